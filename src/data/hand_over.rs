@@ -306,9 +306,9 @@ async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::DataServer;
-    use super::super::testing::{Caller, Fake, block, config};
     use super::*;
+    use crate::DataServer;
+    use crate::testing::{Caller, Fake, block, config};
 
     /// Two servers each believe that the block belongs on the other one. That can happen after a group has
     /// moved to another server and back.

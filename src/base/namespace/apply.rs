@@ -5,12 +5,12 @@
 //! Holds: time never goes back; a request takes effect only once; an update that is answered with an error
 //! changes nothing but the remembered reply, or the count of a long edit.
 
-use super::access;
 use super::command::Caller;
+use super::inodes::{access, backrefs};
 use super::space::{self, Author};
+use super::touched::audit;
 use super::txn::{Step, Stop, for_caller};
-use super::{Command, Op, Reply, Txn, ViewError};
-use super::{audit, backrefs, clients, edits, feed, ops, restore, snapshots};
+use super::{Command, Op, Reply, Txn, ViewError, clients, edits, feed, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
@@ -100,26 +100,26 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
             }
             Ok(UpdateReply::Done)
         }
-        Op::Tiers(step) => super::tiers::step(txn, *step),
+        Op::Tiers(step) => super::servers::tiers::step(txn, *step),
         Op::Sessions(step) => clients::step(txn, at, step),
-        Op::Machines(step) => super::machines::step(txn, step),
+        Op::Machines(step) => super::servers::machines::step(txn, step),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
         Op::Backup(step) => ops::backup::backup(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
-        Op::Pending(step) => super::pending::step(txn, at, step),
+        Op::Pending(step) => super::contents::pending::step(txn, at, step),
         Op::Upkeep(step) => ops::recovery::recovery(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
-        &Op::LimitRate(limit) => super::rate_limit::set(txn, limit),
-        &Op::Sign { node, from, to } => super::signatures::sign(txn, node, from, to),
-        Op::Abandon(blocks) => super::uploads::abandon(txn, blocks),
+        &Op::LimitRate(limit) => super::servers::rate_limit::set(txn, limit),
+        &Op::Sign { node, from, to } => super::servers::signatures::sign(txn, node, from, to),
+        Op::Abandon(blocks) => super::background::uploads::abandon(txn, blocks),
         Op::Space(step) => space::step(txn, at, step),
         Op::Snapshots(step) => snapshots::step(txn, at, step),
         &Op::ContinueEdit(file) => edits::step(txn, file),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
-            blocks.iter().try_for_each(|block| super::extents::reclaimed(&txn.records, *block))?;
+            blocks.iter().try_for_each(|block| super::contents::extents::reclaimed(&txn.records, *block))?;
             Ok(UpdateReply::Done)
         }
     }

@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::edits::Edited;
-use super::reserved_ids::reserving;
+use super::holders::reserved_ids::reserving;
 use super::store::keys;
 use super::store::records::{Delegation, Record, StoredInodeDelegated, read};
 use super::store::view::scan;

@@ -7,19 +7,19 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::acl::{Extended, Named};
 use super::clients::records as clients;
+use super::contents::routes::Route;
 use super::dentry::HashRule;
 use super::edits::records as edits;
 use super::locks::{LockCount, StoredLock, Waiting};
-use super::machines;
 use super::ops::fixture::Bench;
 use super::restore::{Lineage, Restored};
-use super::routes::Route;
-use super::store::keys;
+use super::servers::machines;
+use super::store::acl::{Extended, Named};
 use super::store::records::tests::sample_inode;
 use super::store::records::*;
-use super::{BlockUse, Op, View, acl, block_refs};
+use super::store::{acl, keys};
+use super::{BlockUse, Op, View, block_refs};
 use crate::golden::{self, Sample};
 use crate::types::pending::{CrawlSchedule, Dirty};
 use crate::types::*;
@@ -86,18 +86,18 @@ fn restores() -> Vec<Sample> {
 }
 
 fn samples() -> Vec<Sample> {
-    let dumps = super::retained::Dumps {
+    let dumps = super::contents::dump_retention::Dumps {
         last: Timestamp(9),
         before: Timestamp(8),
         next_session: SessionId(7),
         next_indexes: [(SessionId(5), 6)].into(),
     };
-    let backups = super::backups::Backups {
+    let backups = super::contents::dump_history::Backups {
         ran_ms: 300,
         is_restored: true,
         expired: Timestamp(2),
         marks: vec![(Timestamp(3), 4)],
-        completed: super::backups::Completed { before: Timestamp(5), last: Timestamp(6) },
+        completed: super::contents::dump_history::Completed { before: Timestamp(5), last: Timestamp(6) },
         is_dumping: false,
     };
     let recovery = vec![
@@ -108,23 +108,26 @@ fn samples() -> Vec<Sample> {
         of("", &golden::recovery::orders()),
         of("", &golden::policies::policy()),
         of("", &golden::tiers::RULE),
-        of("", &super::tiers::FastServers([crate::types::NodeId(101)].into())),
+        of("", &super::servers::tiers::FastServers([crate::types::NodeId(101)].into())),
         of("", &golden::policies::BLOCK),
         of("", &super::ops::rewrite::CloneCount(300)),
         of("", &dumps),
-        of("", &super::pending::Packing { is_chosen: true, after_ms: Some(300), unqueued: Some(2) }),
-        of("", &super::pending::Pack(300)),
-        of("", &super::pending::Thinned { near: InodeId(300), at: Timestamp(9) }),
         of(
             "",
-            &super::pending::Crawls {
+            &super::contents::pending::Packing { is_chosen: true, after_ms: Some(300), unqueued: Some(2) },
+        ),
+        of("", &super::contents::pending::Pack(300)),
+        of("", &super::contents::pending::Thinned { near: InodeId(300), at: Timestamp(9) }),
+        of(
+            "",
+            &super::contents::pending::Crawls {
                 has_new_policy: true,
                 is_thinned: false,
                 schedule: CrawlSchedule::OWED,
             },
         ),
         of("", &Dirty { due: Timestamp(1), visited: Timestamp(2), fresh: 3, older: 1 << 100 }),
-        of("", &super::retained::RetainedAt(Timestamp(9))),
+        of("", &super::contents::dump_retention::RetainedAt(Timestamp(9))),
         of("", &backups),
     ];
     [of_files_and_servers(), recovery].concat()
@@ -220,15 +223,15 @@ fn of_files_and_servers() -> Vec<Sample> {
         ),
         of("", &Group { group: GroupId(1), members: vec![NodeId(2), NodeId(3)] }),
         of("", &Reclaim { group: GroupId(1) }),
-        of("", &super::signatures::Signature(300)),
-        of("", &super::rate_limit::RateIsAuto(true)),
-        of("", &super::backrefs::NameCount(2)),
-        of("", &super::backrefs::Crawl(InodeId(3), Cookie(4))),
-        of("", &super::writers::Writer),
-        of("", &super::held::Bits(5)),
-        of("", &super::held::Generation(5)),
-        of("", &super::reserved_ids::Reserver(SessionId(6))),
-        of("", &super::writers::CheckedWriter(3)),
+        of("", &super::servers::signatures::Signature(300)),
+        of("", &super::servers::rate_limit::RateIsAuto(true)),
+        of("", &super::inodes::backrefs::NameCount(2)),
+        of("", &super::inodes::backrefs::Crawl(InodeId(3), Cookie(4))),
+        of("", &super::holders::writers::Writer),
+        of("", &super::holders::inode_lists::Bits(5)),
+        of("", &super::holders::inode_lists::Generation(5)),
+        of("", &super::holders::reserved_ids::Reserver(SessionId(6))),
+        of("", &super::holders::writers::CheckedWriter(3)),
         of("", &super::feed::marks::Summary { until: Timestamp(4), swept: InodeId(3) }),
         of("", &super::feed::pins::Pin),
         of("", &super::feed::marks::Mark { since: Timestamp(3), until: Timestamp(4) }),
@@ -305,8 +308,8 @@ fn values() -> Vec<Sample> {
     assert_eq!(block_refs(&bench.view, &gone).unwrap(), [BlockUse::Reclaimed; 2]);
     let bitmap = bench.view.get(&keys::reclaimed(gone[0])).unwrap().unwrap();
     all.push(("bitmap of reclaimed blocks".to_owned(), bitmap.to_vec()));
-    all.push(of("", &super::sorted::Progress::DONE));
-    all.push(of("", &super::sorted::Target(InodeId(300))));
+    all.push(of("", &super::dentry::sorted::Progress::DONE));
+    all.push(of("", &super::dentry::sorted::Target(InodeId(300))));
     all.push(of("", &golden::objects::access_key()));
     all.extend(client_samples());
     all.extend(machine_samples());
@@ -411,7 +414,8 @@ fn tables() -> BTreeSet<u8> {
 
 /// The names of all records, as the sources define them.
 fn names() -> Vec<String> {
-    let sources = ["store/records.rs", "locks/mod.rs", "restore/mod.rs", "routes.rs"].map(source).concat();
+    let sources =
+        ["store/records.rs", "locks/mod.rs", "restore/mod.rs", "contents/routes.rs"].map(source).concat();
     let lines = sources.lines().map(str::trim).filter(|line| line.ends_with("\";"));
     lines.filter_map(|line| Some(line.split_once(" = \"")?.1.trim_end_matches("\";").to_owned())).collect()
 }
@@ -454,8 +458,16 @@ fn golden_keys() {
         ("extent", keys::extent(InodeId(4), 4096).to_vec()),
         ("block", keys::block(id).to_vec()),
         ("lock of a long edit", edits::lock_key(InodeId(4)).to_vec()),
-        ("held inodes", super::held::key(SessionId(6), super::held::Right::Claim, InodeId(300)).to_vec()),
-        ("reserver of ids", super::reserved_ids::key(300).to_vec()),
+        (
+            "held inodes",
+            super::holders::inode_lists::key(
+                SessionId(6),
+                super::holders::inode_lists::Right::Claim,
+                InodeId(300),
+            )
+            .to_vec(),
+        ),
+        ("reserver of ids", super::holders::reserved_ids::key(300).to_vec()),
         ("orphan", keys::orphan(InodeId(5)).to_vec()),
         ("session", keys::session(SessionId(6)).to_vec()),
         ("grant", keys::delegation(SessionId(6)).to_vec()),
@@ -480,8 +492,8 @@ fn golden_keys() {
         ("lineage", keys::LINEAGE.to_vec()),
         ("policy", keys::policy(InodeId(20)).to_vec()),
         ("fast servers", keys::FAST_SERVERS.to_vec()),
-        ("pack", super::pending::pack_key(&keys::block(id))),
-        ("crawls", super::pending::CRAWLS_KEY.to_vec()),
+        ("pack", super::contents::pending::pack_key(&keys::block(id))),
+        ("crawls", super::contents::pending::CRAWLS_KEY.to_vec()),
         ("retained block", keys::retained(Timestamp(21), id)),
         ("route", keys::route(GroupId(18)).to_vec()),
         ("orders", keys::ORDERS.to_vec()),

@@ -152,9 +152,9 @@ fn roomier<'m>(room: impl Fn(&Group) -> u64, groups: &[&'m Group], seed: u64) ->
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::form_groups;
-    use super::super::testing::{map_of, set_state};
     use super::*;
+    use crate::placement::form_groups;
+    use crate::placement::testing::{map_of, set_state};
     use crate::types::NodeState;
 
     fn ready(domains: &[&str]) -> ClusterMap {
@@ -225,7 +225,7 @@ mod tests {
         let mut map = ready(&["a", "b", "c", "d"]);
         let classes = ["default", "1", "3+1"].map(|name| name.parse::<StorageClass>().unwrap());
         for class in classes {
-            let groups = super::super::form_groups_in(&map, class, |_| true);
+            let groups = crate::placement::form_groups_in(&map, class, |_| true);
             map.groups.extend(groups.into_iter().map(|g| (g.group, g)));
         }
         let class_of = |class, seed, avoid| {
@@ -235,7 +235,7 @@ mod tests {
         assert!(classes.iter().all(|class| (0..20).all(|seed| class_of(*class, seed, &[]) == Some(*class))));
         assert_eq!(class_of(classes[2], 0, &[NodeId(101)]), None, "a coded block needs all members");
         let mut older = map.clone();
-        super::super::hide_classes(&mut older);
+        crate::placement::hide_classes(&mut older);
         for (id, entry) in &older.groups {
             assert_eq!(entry.members, map.groups[id].members);
             assert!(map.groups_of(StorageClass::DEFAULT).any(|group| group.group == entry.group));

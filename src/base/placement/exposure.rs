@@ -45,9 +45,9 @@ pub fn exposure(map: &ClusterMap, class: StorageClass) -> Option<Exposure> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::form_groups_in;
-    use super::super::testing::map_of;
     use super::*;
+    use crate::placement::form_groups_in;
+    use crate::placement::testing::map_of;
 
     #[test]
     fn a_code_is_exposed_if_one_of_several_domains_has_more_shards_than_it_can_lose() {

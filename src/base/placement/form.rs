@@ -144,8 +144,8 @@ fn partners(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{map_of, set_state};
     use super::*;
+    use crate::placement::testing::{map_of, set_state};
     use crate::types::NodeState;
 
     fn grow(map: &mut ClusterMap) {

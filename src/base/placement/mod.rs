@@ -13,7 +13,7 @@ mod facts;
 mod form;
 mod moves;
 mod older_clients;
-mod returns;
+mod returned_servers;
 mod tiers;
 
 #[doc(hidden)]
@@ -26,7 +26,7 @@ pub use form::{form_groups, form_groups_in};
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};
 pub use older_clients::hide_classes;
 #[doc(hidden)]
-pub use returns::{Places, reinstate};
+pub use returned_servers::{Places, reinstate};
 #[doc(hidden)]
 pub use tiers::wanted_classes;
 

@@ -81,9 +81,9 @@ pub fn wanted_classes(map: &ClusterMap) -> BTreeSet<StorageClass> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::map_of;
-    use super::super::{Size, plan};
     use super::*;
+    use crate::placement::testing::map_of;
+    use crate::placement::{Size, plan};
 
     const FAST: StorageClass = StorageClass::fast(3).unwrap();
     const ROOMY: Space = Space { total: 1 << 40, free: 1 << 40, stored: 0 };

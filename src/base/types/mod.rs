@@ -16,7 +16,6 @@ pub mod codec;
 pub mod copies;
 mod cred;
 mod delegation;
-mod description;
 mod dump;
 mod error;
 mod extent;
@@ -55,6 +54,7 @@ mod tier;
 mod time;
 mod token;
 mod update;
+mod update_properties;
 mod uses;
 
 pub use address::AddressError;
@@ -72,8 +72,6 @@ pub use cluster::{
 };
 pub use cred::{Access, Cred};
 pub use delegation::{Logged, OwnerOutcome, OwnerUpdate};
-#[doc(hidden)]
-pub use description::{Delivery, Description, Payload};
 pub use dump::{
     DUMP_BLOCK_LEN_MAX, DumpStamp, FLOOR_MAX, RestoreStep, first_inode, floor_at, floor_secs, pack_record,
     unpack_records,
@@ -114,4 +112,6 @@ pub use update::{
     DirEntry, Found, FsTotals, Listed, Query, QueryReply, Seen, Unreferenced, Update, UpdateReply,
     UpdateResult,
 };
+#[doc(hidden)]
+pub use update_properties::{Delivery, Description, Payload};
 pub use uses::Use;

@@ -1,9 +1,9 @@
 //! Which inodes a request names by number, and what it does with each.
 //!
-//! For a confined key, the client sends their tokens, and `namespace/confinement` judges each use.
+//! For a confined key, the client sends their tokens, and `namespace/confined_keys` judges each use.
 //! Holds: no `match` here has a wildcard arm, so a new kind of request does not compile until its uses are
 //! listed.
-//! Not here: the uses of updates (`description`).
+//! Not here: the uses of updates (`update_properties`).
 
 use super::space::{Account, SpaceQuery, SpaceUpdate};
 use super::{Cred, InodeId, KeyInfo, KeyUsers, Level, Name, Query};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::super::DataServer;
-use super::super::testing::{Caller, block, config, node};
+use crate::DataServer;
+use crate::testing::{Caller, block, config, node};
 use crate::types::BlockRef;
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};

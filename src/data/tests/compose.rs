@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::DataServer;
-use super::super::testing::{Caller, block, config, node};
+use crate::DataServer;
 use crate::runtime::disk::MemoryDisk;
+use crate::testing::{Caller, block, config, node};
 use crate::types::{BlockRef, Checksum};
 use crate::wire::RpcError;
 use crate::wire::compose::{Composition, Destination, Piece, Span};

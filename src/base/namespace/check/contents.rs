@@ -5,13 +5,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::checker::{Checker, hold};
-use super::super::ops::nodes;
-use super::super::routes::Routes;
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Block, Inode, Reclaim, Record, Superblock};
-use super::super::{ViewError, edits, extents, snapshots};
 use super::{each_inode, two};
+use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::contents::extents;
+use crate::namespace::contents::routes::Routes;
+use crate::namespace::ops::nodes;
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Block, Inode, Reclaim, Record, Superblock};
+use crate::namespace::{ViewError, edits, snapshots};
 use crate::types::sorter::{Sorted, Sorter};
 use crate::types::{
     BlockId, BlockRef, Checksum, ExtentSource, FileKind, GroupId, InodeId, SessionId, Timestamp,

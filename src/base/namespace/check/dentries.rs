@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::ViewError;
-use super::super::checker::{Checker, hold};
-use super::super::dentry::{self, HashRule};
-use super::super::lookup::inode_of;
-use super::super::store::keys;
-use super::super::store::records::{Record, Slot, read};
 use super::two;
+use crate::namespace::ViewError;
+use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::dentry::{self, HashRule};
+use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Record, Slot, read};
 use crate::types::sorter::Sorted;
 use crate::types::{Cookie, FileKind, InodeId, Name};
 

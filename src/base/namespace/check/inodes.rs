@@ -1,14 +1,16 @@
 //! Checks each inode against its dentries, its orphan record and its extended attributes.
 
-use super::super::checker::{Checker, hold};
-use super::super::dentry::HashRule;
-use super::super::ops::xattr_record::XATTR_COUNT_MAX;
-use super::super::store::keys;
-use super::super::store::records::{Inode, Orphan, Record, Slot, Superblock, read};
-use super::super::{ViewError, backrefs, held, space};
 use super::dentries::{self, Link};
 use super::tree::Tree;
 use super::{each_inode, exists, one, subject};
+use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::dentry::HashRule;
+use crate::namespace::holders::inode_lists;
+use crate::namespace::inodes::backrefs;
+use crate::namespace::ops::xattr_record::XATTR_COUNT_MAX;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Orphan, Record, Slot, Superblock, read};
+use crate::namespace::{ViewError, space};
 use crate::types::sorter::Sorted;
 use crate::types::{FileKind, InodeId, ROOT_INODE};
 
@@ -17,7 +19,7 @@ pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<(),
     let links = dentries::verify(check, HashRule::of(superblock))?;
     let mut names = Names { check, links, backrefs: backrefs::Verifier::new(check)? };
     let (mut tree, mut count, mut last) = (Tree::new(check), 0, None);
-    let held = held::Verifier::new(check)?;
+    let held = inode_lists::Verifier::new(check)?;
     each_inode(check, |id, inode| {
         (count, last) = (count + 1, Some(id));
         let (links, parent) = names.of(id, inode)?;

@@ -1,7 +1,7 @@
 //! The invariants of the whole namespace.
 //!
 //! Tests check the invariants after every command; operators check them on a frozen copy of the state. The
-//! check reads tables in the order of their keys, and its memory does not grow with the files; `checker` has
+//! check reads tables in the order of their keys, and its memory does not grow with the files; `bounded_check` has
 //! the tools for that.
 //!
 //! What must hold:
@@ -25,13 +25,14 @@ mod tree;
 
 use std::sync::Arc;
 
-use super::checker::{Checker, hold};
+use super::bounded_check::{Checker, hold};
+use super::dentry::sorted;
 use super::ops::nodes;
 use super::store::keys;
 use super::store::read_ahead::ReadAhead;
 use super::store::records::{Healthy, Inode, Superblock, read};
 use super::store::view::corrupt;
-use super::{View, ViewError, snapshots, sorted, space};
+use super::{View, ViewError, snapshots, space};
 use crate::types::InodeId;
 use crate::types::sorter::{MemoryScratch, Scratch};
 
@@ -72,7 +73,7 @@ fn verify(check: &Checker<'_>) -> Result<u64, ViewError> {
     snapshots::verify(check)?;
     let block_count = contents::verify(check, &superblock)?;
     sessions::verify(check, &superblock)?;
-    super::reserved_ids::verify(check)?;
+    super::holders::reserved_ids::verify(check)?;
     let healthy = Healthy::encode(&nodes::healthy_groups(check.view)?);
     let is_current = check.view.get(keys::HEALTHY)? == Some(healthy);
     hold!(check, is_current, "the list of groups whose members are all up is outdated");
@@ -81,7 +82,7 @@ fn verify(check: &Checker<'_>) -> Result<u64, ViewError> {
         Err(error) if check.has_violations() => check.report(error),
         verified => verified?,
     }
-    super::pending::verify(check)?;
+    super::contents::pending::verify(check)?;
     Ok(block_count)
 }
 

@@ -4,14 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::checker::{Checker, hold};
-use super::super::locks::{LOCKS_MAX, LockCount, StoredLock, Table};
-use super::super::lookup::inode_of;
-use super::super::ops::session;
-use super::super::store::keys;
-use super::super::store::records::{Record, Session, StoredReply, Superblock};
-use super::super::{ViewError, clients, extents};
 use super::{one, two};
+use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::contents::extents;
+use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::locks::{LOCKS_MAX, LockCount, StoredLock, Table};
+use crate::namespace::ops::session;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Record, Session, StoredReply, Superblock};
+use crate::namespace::{ViewError, clients};
 use crate::types::{BlockId, InodeId, SessionId};
 
 pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<(), ViewError> {

@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::ops::fixture::Bench;
-use super::super::store::records::{Block, Reclaim, Record, Slot};
-use super::super::{MemoryView, Op};
 use super::*;
+use crate::namespace::ops::fixture::Bench;
+use crate::namespace::store::records::{Block, Reclaim, Record, Slot};
+use crate::namespace::{MemoryView, Op};
 use crate::types::space::{Account, Limit, SpaceUpdate};
 use crate::types::{BlockId, FileKind, GroupId, Level, MakeNode, ROOT_INODE, SessionId, Update, Version};
 

@@ -6,8 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::ViewError;
-use super::super::checker::{Checker, hold};
+use crate::namespace::ViewError;
+use crate::namespace::bounded_check::{Checker, hold};
 use crate::types::sorter::Sorter;
 use crate::types::{InodeId, ROOT_INODE};
 

@@ -3,12 +3,12 @@
 //! Holds: the order does not end an open session, because its client may still trust its locks and
 //! delegations. The leader confirms no further keep-alive, so the client closes the session, or it lapses.
 
-use super::super::store::keys;
-use super::super::store::records::{Session, read};
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, session_alive};
 use super::lapse;
 use super::records::{EVICTION, Eviction, LAPSED, Lapsed, all, key};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Session, read};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError, session_alive};
 use crate::types::{FsError, SessionId, Timestamp};
 
 /// A second order for a session replaces the time of the first.

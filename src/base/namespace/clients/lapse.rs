@@ -1,10 +1,10 @@
 //! Lets a session lapse, and forgets it later.
 
-use super::super::locks::{self, Table, lapsed as lapsed_locks};
-use super::super::store::keys;
-use super::super::store::records::{Session, read};
-use super::super::{Txn, View, ViewError, ops};
 use super::records::{INFO, LAPSED, Lapsed, all, is_evicted, key, numbers};
+use crate::namespace::locks::{self, Table, lapsed as lapsed_locks};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Session, read};
+use crate::namespace::{Txn, View, ViewError, ops};
 use crate::types::sessions::ClientInfo;
 use crate::types::{InodeId, SessionId, Timestamp};
 

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::confinement::DEPTH_MAX;
-use super::super::locks::{self, StoredLock, Table, lapsed as lapsed_locks};
-use super::super::store::keys;
-use super::super::store::records::{Inode, read};
-use super::super::store::view::page;
-use super::super::{View, ViewError, backrefs, sessions};
 use super::records::{EVICTION, Eviction, INFO, LAPSED, LOCKS, Lapsed, all, key, numbers};
+use crate::namespace::confined_keys::DEPTH_MAX;
+use crate::namespace::inodes::backrefs;
+use crate::namespace::locks::{self, StoredLock, Table, lapsed as lapsed_locks};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, read};
+use crate::namespace::store::view::page;
+use crate::namespace::{View, ViewError, sessions};
 use crate::types::sessions::ClientInfo;
 use crate::types::{HeldLock, InodeId, ROOT_INODE, SessionId, Timestamp};
 

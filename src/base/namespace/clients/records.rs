@@ -9,11 +9,11 @@
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use super::super::store::keys::clients::{EVICTION, INFO, LAPSED, LOCKS, key};
-use super::super::store::keys::{self, CLIENTS, Range};
-use super::super::store::records::{Record, Session, records};
-use super::super::store::view::{corrupt, page};
-use super::super::{View, ViewError};
+pub(super) use crate::namespace::store::keys::clients::{EVICTION, INFO, LAPSED, LOCKS, key};
+use crate::namespace::store::keys::{self, CLIENTS, Range};
+use crate::namespace::store::records::{Record, Session, records};
+use crate::namespace::store::view::{corrupt, page};
+use crate::namespace::{View, ViewError};
 use crate::types::sessions::ClientInfo;
 use crate::types::{InodeId, SessionId, Timestamp};
 

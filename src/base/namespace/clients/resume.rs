@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use super::super::command::Caller;
-use super::super::locks::{LOCKS_MAX, StoredLock, Table, lapsed as lapsed_locks};
-use super::super::store::keys;
-use super::super::store::records::{Born, Orphan, read};
-use super::super::store::view::corrupt;
-use super::super::txn::Step;
-use super::super::{Opener, Txn, ViewError, orphans, remembered};
 use super::records::{INFO, LAPSED, Lapsed, key};
 use super::{eviction, lapse};
+use crate::namespace::command::Caller;
+use crate::namespace::locks::{LOCKS_MAX, StoredLock, Table, lapsed as lapsed_locks};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Born, Orphan, read};
+use crate::namespace::store::view::corrupt;
+use crate::namespace::txn::Step;
+use crate::namespace::{Opener, Txn, ViewError, orphans, remembered};
 use crate::types::sessions::{ClientInfo, Resume, Resumed};
 use crate::types::{FsError, InodeId, SessionId, codec};
 

@@ -1,8 +1,8 @@
 //! A lapsed session gets back exactly what no other client has asked for.
 
-use super::super::ops::fixture::{Bench, name};
-use super::super::{Op, Opener, check, orphans, remembered, session_alive};
 use super::*;
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::{Op, Opener, check, orphans, remembered, session_alive};
 use crate::types::sessions::{ClientInfo, Resume, Resumed};
 use crate::types::{
     FsError, KeySerial, Level, Link, Lock, LockKind, LockOwner, LockRange, MakeUnnamed, OpenSession,

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::super::ViewError;
-use super::super::extents::{self, Edit, Used};
-use super::super::txn::Overlay;
+use crate::namespace::ViewError;
+use crate::namespace::contents::extents::{self, Edit, Used};
+use crate::namespace::txn::Overlay;
 use crate::types::{Extent, InodeId};
 
 /// A change of the extents of a file. Its offsets are checked.

@@ -4,16 +4,16 @@
 
 use std::ops::Range;
 
-use super::super::extents::{self, Edit, Used};
-use super::super::store::level_record;
-use super::super::store::records::read;
-use super::super::txn::{Overlay, Step};
-use super::super::{MemoryView, Txn, ViewError};
 use super::change::Change;
 use super::count;
 use super::overtake::overtake;
 use super::records::{Lock, Task, Work, lock_key, task_key};
 use super::view::Edited;
+use crate::namespace::contents::extents::{self, Edit, Used};
+use crate::namespace::store::level_record;
+use crate::namespace::store::records::read;
+use crate::namespace::txn::{Overlay, Step};
+use crate::namespace::{MemoryView, Txn, ViewError};
 use crate::types::{Extent, FsError, InodeId, Level};
 
 /// Changes the extents of a file. Returns by how much its used bytes change. Call this before any other

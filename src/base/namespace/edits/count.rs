@@ -4,12 +4,13 @@ use std::ops::{ControlFlow, Range};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::super::store::records::read;
-use super::super::store::view::scan;
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, extents};
 use super::change::Change;
 use super::records::{Count, Lock, at_once_max, counted_max, ending_in, lock_key};
+use crate::namespace::contents::extents;
+use crate::namespace::store::records::read;
+use crate::namespace::store::view::scan;
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{FsError, InodeId, RequestId, SessionId};
 
 /// The bytes that extents cover in `ranges`. Each extent costs one of `budget`. If that runs out, also

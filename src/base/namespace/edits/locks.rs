@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::super::store::records::read;
-use super::super::txn::Step;
-use super::super::{Touched, Txn, View, ViewError, backrefs};
 use super::records::{Lock, final_task, lock_key};
 use super::steps::{Phase, in_progress};
+use crate::namespace::inodes::backrefs;
+use crate::namespace::store::records::read;
+use crate::namespace::txn::Step;
+use crate::namespace::{Touched, Txn, View, ViewError};
 use crate::types::{FsError, InodeId, RequestId, SessionId, Update};
 
 /// A file with more names than this may be in any directory.

@@ -2,12 +2,12 @@
 //!
 //! The change is computed on the extents that readers see. Each key that it stores leaves its task.
 
-use super::super::extents::{self, Edit, Used};
-use super::super::txn::Overlay;
-use super::super::{Txn, ViewError};
 use super::change::Change;
 use super::records::{Lock, Task, deletion_of, lock_key, task_key};
 use super::view::Edited;
+use crate::namespace::contents::extents::{self, Edit, Used};
+use crate::namespace::txn::Overlay;
+use crate::namespace::{Txn, ViewError};
 use crate::types::InodeId;
 
 pub(super) fn overtake(

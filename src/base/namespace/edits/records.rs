@@ -8,10 +8,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Record, read, records};
-use super::super::store::view::{corrupt, page};
-use super::super::{View, ViewError};
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Record, read, records};
+use crate::namespace::store::view::{corrupt, page};
+use crate::namespace::{View, ViewError};
 use crate::types::{InodeId, RequestId, SessionId};
 
 /// The extents that one step rewrites: a few milliseconds.

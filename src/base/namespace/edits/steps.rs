@@ -2,13 +2,13 @@
 //!
 //! Holds: a step changes no inode and no byte that a reader sees, so it recalls no lease.
 
-use super::super::extents::{self, Edit};
-use super::super::store::keys;
-use super::super::store::records::{Record, read};
-use super::super::store::view::{corrupt, page};
-use super::super::txn::{Overlay, Step};
-use super::super::{Txn, View, ViewError};
 use super::records::{Count, Lock, Task, Work, all_locks, ending_in, lock_key, step_extents, tasks};
+use crate::namespace::contents::extents::{self, Edit};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Record, read};
+use crate::namespace::store::view::{corrupt, page};
+use crate::namespace::txn::{Overlay, Step};
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{Extent, InodeId, UpdateReply};
 
 /// What a step does for a locked file.

@@ -1,9 +1,10 @@
 //! Long edits are compared with a twin that does each change in one command.
 
-use super::super::ops::fixture::{Bench, name};
-use super::super::store::keys;
-use super::super::{Op, Reply, View, check, dump_record, extents, snapshots};
 use super::*;
+use crate::namespace::contents::extents;
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::store::keys;
+use crate::namespace::{Op, Reply, View, check, dump_record, snapshots};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};
 use crate::types::space::{Account, Limit, SpaceStep, SpaceUpdate};
@@ -286,7 +287,7 @@ fn a_restored_cluster_ends_a_long_edit_as_the_dumped_one_does() {
         assert!(reply.is_ok() || shown == old, "story {story}");
         assert_eq!(check(&copy.view).unwrap(), [""; 0], "story {story}");
         phases.extend(in_progress(&copy.view).unwrap().into_iter().map(|(_, phase)| phase));
-        let forget = Op::Backup(super::super::BackupStep::ForgetOrphans(vec![b]));
+        let forget = Op::Backup(crate::namespace::BackupStep::ForgetOrphans(vec![b]));
         for (one, free) in [(&mut bench, Op::FreeOrphans(vec![b])), (&mut copy, forget)] {
             one.command(free.clone()).unwrap();
             assert_eq!(contents(&one.view, a), shown, "story {story}");

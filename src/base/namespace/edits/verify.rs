@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::ViewError;
-use super::super::checker::{Checker, hold};
-use super::super::store::keys::{self, Range};
-use super::super::store::records::Record;
 use super::records::{Lock, Task, Work, lock_key, validate};
+use crate::namespace::ViewError;
+use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::Record;
 use crate::types::InodeId;
 
 /// Returns the files that have tasks, each with the bytes that its records cover beyond what its inode says.

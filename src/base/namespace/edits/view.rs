@@ -7,11 +7,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::store::keys;
-use super::super::store::records::{Record, StoredExtent};
-use super::super::store::view::scan;
-use super::super::{View, ViewError, extents};
 use super::records::{Task, Work, deletion_of, deletions, ending_in, final_task, lock_key};
+use crate::namespace::contents::extents;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Record, StoredExtent};
+use crate::namespace::store::view::scan;
+use crate::namespace::{View, ViewError};
 use crate::types::InodeId;
 
 /// The tasks that a scan reads at a time. More than one, so that a final task comes with its deletion.

@@ -1,8 +1,9 @@
 //! Climbs from an inode to the marks above it.
 
-use super::super::events::{Ancestor, Ancestry, Event};
-use super::super::{Txn, ViewError, backrefs, confinement};
 use super::marks;
+use crate::namespace::inodes::backrefs;
+use crate::namespace::txn::events::{Ancestor, Ancestry, Event};
+use crate::namespace::{Txn, ViewError, confined_keys};
 use crate::types::feed::ChangeKind;
 use crate::types::{InodeId, ROOT_INODE, SessionId};
 
@@ -13,7 +14,7 @@ const NAMES_MAX: usize = 64;
 /// Above the marks, names are only compared with the paths of keys. None of those is longer.
 const KEY_PATH_MAX: usize = 1024;
 /// From a mark, the climb goes on to the root. No key reaches a name that lies deeper than this.
-const WAY_MAX: usize = DEPTH_MAX + confinement::DEPTH_MAX + KEY_PATH_MAX / 2;
+const WAY_MAX: usize = DEPTH_MAX + confined_keys::DEPTH_MAX + KEY_PATH_MAX / 2;
 
 /// `None` if nobody watches the names in `dir`.
 pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Ancestry>, ViewError> {

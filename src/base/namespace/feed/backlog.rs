@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::super::events::{Ancestor, Event};
+use crate::namespace::txn::events::{Ancestor, Event};
 use crate::types::feed::Position;
 use crate::types::{LogIndex, Name};
 

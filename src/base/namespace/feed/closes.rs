@@ -6,12 +6,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::store::keys::{self, FEED, Range};
-use super::super::store::level_record;
-use super::super::store::records::{Record, Superblock, read, records};
-use super::super::store::view::page;
-use super::super::{Txn, View, ViewError};
 use super::{ancestors, marks};
+use crate::namespace::store::keys::{self, FEED, Range};
+use crate::namespace::store::level_record;
+use crate::namespace::store::records::{Record, Superblock, read, records};
+use crate::namespace::store::view::page;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::feed::{ChangeKind, SessionPromise};
 use crate::types::{InodeId, Level, RequestId, SessionId, UpdateReply};
 

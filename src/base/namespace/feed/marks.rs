@@ -4,12 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::command::Caller;
-use super::super::store::keys::{self, FEED, Range};
-use super::super::store::records::{Record, read, records};
-use super::super::store::view::page;
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, access, backrefs};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::{access, backrefs};
+use crate::namespace::store::keys::{self, FEED, Range};
+use crate::namespace::store::records::{Record, read, records};
+use crate::namespace::store::view::page;
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::feed::MARK_MS;
 use crate::types::{Access, FsError, InodeId, Timestamp};
 

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use super::super::events::{Ancestor, Event, Site};
-use super::super::store::records::Inode;
-use super::super::txn::{Step, Stop};
-use super::super::{Touched, Txn, ViewError};
 use super::{ancestors, closes, marks};
+use crate::namespace::store::records::Inode;
+use crate::namespace::txn::events::{Ancestor, Event, Site};
+use crate::namespace::txn::{Step, Stop};
+use crate::namespace::{Touched, Txn, ViewError};
 use crate::types::feed::ChangeKind::{
     self, Changed, Created, Exchanged, Modified, Removed, Renamed, Written,
 };

@@ -5,13 +5,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::command::Caller;
-use super::super::store::keys::{self, FEED, Range};
-use super::super::store::records::{Record, read, records};
-use super::super::store::view::page;
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, access, lookup};
 use super::marks::{self, LIST, SWEPT};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::{access, lookup};
+use crate::namespace::store::keys::{self, FEED, Range};
+use crate::namespace::store::records::{Record, read, records};
+use crate::namespace::store::view::page;
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{InodeId, Timestamp};
 
 const PINS: [u8; 2] = [FEED, 4];

@@ -4,11 +4,12 @@
 //! event, that directory had its present mark and lay within the path of the reader's key, and the reader
 //! could reach it, and list each directory from there down to that name.
 
-use super::super::events::{Ancestor, Event, Site};
-use super::super::txn::{Step, for_caller};
-use super::super::{Verdict, View, ViewError, access, confinement, judge, lookup};
 use super::backlog::Stretch;
 use super::marks::{self, LIST};
+use crate::namespace::inodes::{access, lookup};
+use crate::namespace::txn::events::{Ancestor, Event, Site};
+use crate::namespace::txn::{Step, for_caller};
+use crate::namespace::{Verdict, View, ViewError, confined_keys, judge};
 use crate::types::feed::{ChangeKind, Cursor, FeedAnswer, FeedQuery, Position, Reported, ReportedName};
 use crate::types::{Access, Cred, FsError, FsResult, InodeId, KeyInfo, KeyUsers, LogIndex, ROOT_INODE, Use};
 
@@ -118,7 +119,7 @@ impl Visibility {
         let ((_, uid, gid), acl) = (dir.rights, dir.acl.as_deref());
         let passes = |cred: &Cred| cred.is_root() || access::permits(dir.rights, acl, cred, wanted);
         passes(&self.rights)
-            || (self.is_for_all_users && confinement::any_user_of(self.users, (uid, gid), acl, passes))
+            || (self.is_for_all_users && confined_keys::any_user_of(self.users, (uid, gid), acl, passes))
     }
 
     /// True if a way begins with the path of the key, and the reader could search the rest.

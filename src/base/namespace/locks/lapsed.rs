@@ -5,11 +5,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::store::keys::clients::{LOCKS, key};
-use super::super::store::records::{Record, read, records};
-use super::super::txn::Overlay;
-use super::super::{View, ViewError};
 use super::{LOCKS_MAX, StoredLock, wanted};
+use crate::namespace::store::keys::clients::{LOCKS, key};
+use crate::namespace::store::records::{Record, read, records};
+use crate::namespace::txn::Overlay;
+use crate::namespace::{View, ViewError};
 use crate::types::{InodeId, Lock, RangeClaim, SessionId, Update};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -461,8 +461,8 @@ pub(super) fn deadlocks(
 
 #[cfg(test)]
 mod tests {
-    use super::super::store::records::tests::frozen;
     use super::*;
+    use crate::namespace::store::records::tests::frozen;
 
     /// Running clusters have these bytes on their disks. If this test fails, give the record a new version;
     /// do not change the expected bytes.

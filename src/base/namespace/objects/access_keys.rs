@@ -5,11 +5,12 @@
 
 use std::ops::ControlFlow;
 
-use super::super::store::keys;
-use super::super::store::records::{Record, records};
-use super::super::store::view::{corrupt, scan};
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, dentry, lookup};
+use crate::namespace::inodes::lookup;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Record, records};
+use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError, dentry};
 use crate::types::objects::{AccessKey, AccessKeyUpdate};
 use crate::types::{FsError, InodeId, Name, QueryReply, ROOT_INODE, UpdateReply, codec};
 

@@ -1,8 +1,8 @@
 //! Decides the condition of a put or a removal.
 
-use super::super::Txn;
-use super::super::store::records::Inode;
-use super::super::txn::Step;
+use crate::namespace::Txn;
+use crate::namespace::store::records::Inode;
+use crate::namespace::txn::Step;
 use crate::types::objects::Expect;
 use crate::types::{FsError, InodeId, Name};
 

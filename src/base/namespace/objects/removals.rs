@@ -7,17 +7,18 @@
 
 use std::ops::ControlFlow;
 
-use super::super::command::Caller;
-use super::super::feed::pins;
-use super::super::ops::level::is_reached;
-use super::super::ops::xattr_record::XATTR_COUNT_MAX;
-use super::super::store::keys;
-use super::super::store::records::Inode;
-use super::super::store::view::scan;
-use super::super::txn::{Step, Stop};
-use super::super::{Txn, View, ViewError, access, acl, object_notes, ops, policies, snapshots, space};
 use super::access_keys;
 use super::conditions::expected;
+use crate::namespace::command::Caller;
+use crate::namespace::feed::pins;
+use crate::namespace::inodes::{access, object_notes, policies};
+use crate::namespace::ops::level::is_reached;
+use crate::namespace::ops::xattr_record::XATTR_COUNT_MAX;
+use crate::namespace::store::records::Inode;
+use crate::namespace::store::view::scan;
+use crate::namespace::store::{acl, keys};
+use crate::namespace::txn::{Step, Stop};
+use crate::namespace::{Txn, View, ViewError, ops, snapshots, space};
 use crate::types::objects::{Clearing, EMPTIED, Expect, IMPLIED, Note, UMASK, flags_in};
 use crate::types::{Cred, FsError, InodeId, Level, StoragePolicy, Unlink};
 

@@ -3,10 +3,10 @@
 //! Holds: such a file is open to no more users than its predecessor and each of its sources, apart from its
 //! own owner.
 
-use super::super::access;
-use super::super::acl::Acl;
-use super::super::command::Caller;
-use super::super::store::records::Inode;
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::access;
+use crate::namespace::store::acl::Acl;
+use crate::namespace::store::records::Inode;
 use crate::types::copies::{Original, for_any_group};
 use crate::types::objects::Source;
 use crate::types::{Access, FileKind};

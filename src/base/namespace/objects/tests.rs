@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::super::ops::fixture::{Bench, name};
-use super::super::{DelegatedRecords, Op, Recorder, Reply, check, delegated_records, query};
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::{DelegatedRecords, Op, Recorder, Reply, check, delegated_records, query};
 use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::*;
 use crate::types::snapshots::{Period, SnapshotUpdate};

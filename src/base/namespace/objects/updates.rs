@@ -3,15 +3,16 @@
 
 use bytes::Bytes;
 
-use super::super::command::Caller;
-use super::super::ops::xattr_record::XATTR_COUNT_MAX;
-use super::super::sorted::{self, Progress, Target, UNSORTED_MAX};
-use super::super::store::keys;
-use super::super::store::records::{Inode, Orphan, read};
-use super::super::txn::Step;
-use super::super::{Txn, access, lookup, object_notes, ops};
 use super::conditions::expected;
 use super::{removals, rights};
+use crate::namespace::command::Caller;
+use crate::namespace::dentry::sorted::{self, Progress, Target, UNSORTED_MAX};
+use crate::namespace::inodes::{access, lookup, object_notes};
+use crate::namespace::ops::xattr_record::XATTR_COUNT_MAX;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Orphan, read};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, ops};
 use crate::types::objects::{
     Body, DEPTH_MAX, Expect, IMPLIED, NOTES_LEN_MAX, Note, ObjectUpdate, Put, SOURCES_MAX, Source,
 };

@@ -4,9 +4,9 @@
 //! changes, not even its version.
 //! Not here: which reads are reported (`mount/fs/access_times`).
 
-use super::super::Txn;
-use super::super::command::Caller;
-use super::super::txn::Step;
+use crate::namespace::Txn;
+use crate::namespace::command::Caller;
+use crate::namespace::txn::Step;
 use crate::types::{Accessed, Timestamp, UpdateReply};
 
 /// Sets the access times of `reads`. Skips inodes that are gone or delegated, or whose access time was set
@@ -27,8 +27,8 @@ pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
     use crate::types::{Attr, FsError, InodeId, OwnerUpdate, Update};
 
     #[test]

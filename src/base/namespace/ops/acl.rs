@@ -5,14 +5,15 @@
 
 use bytes::Bytes;
 
-use super::super::acl::{self, Acl};
-use super::super::command::Caller;
-use super::super::store::keys;
-use super::super::store::records::Inode;
-use super::super::store::view::corrupt;
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, access};
 use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::access;
+use crate::namespace::store::acl::{self, Acl};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::Inode;
+use crate::namespace::store::view::corrupt;
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{FileKind, FsError, InodeId, UpdateReply, XattrMode};
 
 /// The two lists that an inode can have.
@@ -141,10 +142,10 @@ pub(super) fn inherit(inode: &mut Inode, default: Acl, txn: &Txn<'_>, id: InodeI
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::acl::tests::value;
-    use super::super::fixture::Bench;
     use super::*;
     use crate::namespace::check;
+    use crate::namespace::ops::fixture::Bench;
+    use crate::namespace::store::acl::tests::value;
     use crate::types::{
         Access, Cred, MakeNode, Query, QueryReply, RemoveXattr, SetAttr, SetAttrs, SetXattr, Update,
     };

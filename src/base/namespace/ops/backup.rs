@@ -6,19 +6,19 @@
 //! entering the reclaim queue, and the grace keeps them like all blocks that the namespace does not know.
 //! Not here: which step is right (`meta/jobs/retention`).
 
-use super::super::backups::Backups;
-use super::super::retained::{self, Dumps};
-use super::super::store::keys;
-use super::super::txn::Step;
-use super::super::{BackupStep, Txn, ViewError};
 use super::{level, nodes, orphans};
+use crate::namespace::contents::dump_history::Backups;
+use crate::namespace::contents::dump_retention::{self, Dumps};
+use crate::namespace::store::keys;
+use crate::namespace::txn::Step;
+use crate::namespace::{BackupStep, Txn, ViewError};
 use crate::types::{Level, Timestamp, UpdateReply};
 
 pub(crate) fn backup(txn: &mut Txn<'_>, at: Timestamp, step: &BackupStep) -> Step<UpdateReply> {
     match step {
         BackupStep::Ran { ms } => change(txn, |backups| backups.run(*ms, at))?,
         BackupStep::DumpEnded { dump, is_complete } => dump_ends(txn, at, *dump, *is_complete)?,
-        BackupStep::ForgetRetained { until, below } => retained::release(&txn.records, *until, *below)?,
+        BackupStep::ForgetRetained { until, below } => dump_retention::release(&txn.records, *until, *below)?,
         BackupStep::ForgetOrphans(inodes) => return orphans::forget(txn, inodes),
         BackupStep::Rejoin(spec) => return nodes::rejoin(txn, at, spec),
     }
@@ -26,9 +26,9 @@ pub(crate) fn backup(txn: &mut Txn<'_>, at: Timestamp, step: &BackupStep) -> Ste
 }
 
 pub(super) fn dump_begins(txn: &mut Txn<'_>, at: Timestamp) -> Result<(), ViewError> {
-    retained::note_dump(txn, at)?;
+    dump_retention::note_dump(txn, at)?;
     if level::is_reached(txn, Level::SAFEGUARDS)? {
-        retained::begin_to_count(&txn.records, at)?;
+        dump_retention::begin_to_count(&txn.records, at)?;
         change(txn, |backups| backups.is_dumping = true)?;
     }
     Ok(())
@@ -37,8 +37,8 @@ pub(super) fn dump_begins(txn: &mut Txn<'_>, at: Timestamp) -> Result<(), ViewEr
 fn dump_ends(txn: &mut Txn<'_>, at: Timestamp, dump: Timestamp, is_complete: bool) -> Result<(), ViewError> {
     let is_last = Dumps::read(&txn.records)?.last <= dump;
     // The dump may refer to blocks that were published after it began, so note the blocks again.
-    retained::note_dump(txn, at)?;
-    retained::begin_to_count(&txn.records, at)?;
+    dump_retention::note_dump(txn, at)?;
+    dump_retention::begin_to_count(&txn.records, at)?;
     change(txn, |backups| {
         backups.is_dumping &= !is_last;
         if is_complete {

@@ -4,15 +4,15 @@
 //! session has ended: the leader ends such a claim when another session needs the file.
 //! Not here: claims on ranges (`range_claim`); recalling a claim (`meta/coherence/claims`).
 
-use super::super::command::Caller;
-use super::super::held::{self, Right};
-use super::super::store::keys;
-use super::super::store::records::{
+use super::range_claim;
+use crate::namespace::command::Caller;
+use crate::namespace::holders::inode_lists::{self, Right};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{
     Inode, Record, StoredInodeClaimed, StoredInodeDelegated, StoredInodeRangeClaimed,
 };
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError};
-use super::range_claim;
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
 
 /// The claim on a file, if it has one. Several claims count as one: see [`Claim::is_joint`].
@@ -120,7 +120,7 @@ pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
             range_claim::end(txn, *inode, (*session, *number))?;
         }
         if txn.any_inode(*inode)?.is_none_or(|file| file.claims().all(|(writer, _)| writer != *session)) {
-            held::note(&txn.records, (*session, Right::Claim), *inode, false)?;
+            inode_lists::note(&txn.records, (*session, Right::Claim), *inode, false)?;
         }
     }
     Ok(UpdateReply::Done)
@@ -128,9 +128,9 @@ pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::Op;
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::Op;
+    use crate::namespace::ops::fixture::Bench;
     use crate::types::{Cred, OpenSession, ROOT_INODE, RequestId, SetAttr, SetAttrs};
 
     #[test]

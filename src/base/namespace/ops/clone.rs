@@ -4,13 +4,14 @@
 //! As for a publish, permissions were checked when the files were opened. A command clones from the start of
 //! the range until it reaches its limit of extents, and reports how far it got. Holes are cloned as holes.
 
-use super::super::command::Caller;
-use super::super::extents::{self, Edit, SIZE_MAX};
-use super::super::routes::Routes;
-use super::super::txn::Step;
-use super::super::usable::require_file;
-use super::super::{Txn, access};
 use super::xattr::drop_outdated;
+use crate::namespace::Txn;
+use crate::namespace::command::Caller;
+use crate::namespace::contents::extents::{self, Edit, SIZE_MAX};
+use crate::namespace::contents::routes::Routes;
+use crate::namespace::inodes::access;
+use crate::namespace::txn::Step;
+use crate::namespace::txn::usable::require_file;
 use crate::types::{CloneRange, Extent, ExtentSource, FsError, UpdateReply};
 
 pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) -> Step<UpdateReply> {
@@ -84,8 +85,8 @@ pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) 
 mod tests {
     use bytes::Bytes;
 
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{BlockUse, block_refs, check, reclaim_queue};
     use crate::types::{
         BlockId, BlockRef, Checksum, FileKind, GroupId, InodeId, MakeNode, Publish, SetAttr, SetAttrs, Update,

@@ -4,13 +4,16 @@
 //! only inodes of its delegation. No other update changes them, not even an update from the holder.
 //! Not here: asking a holder to release an inode (`meta/coherence/claims`). (Decision 0031.)
 
-use super::super::command::Caller;
-use super::super::held::{self, Right};
-use super::super::routes::Routes;
-use super::super::store::keys;
-use super::super::store::records::{Delegation, Inode, read};
-use super::super::txn::{Step, Stop};
-use super::super::{Txn, ViewError, access, delegations, edits, extents, reserved_ids, writers};
+use crate::namespace::command::Caller;
+use crate::namespace::contents::extents;
+use crate::namespace::contents::routes::Routes;
+use crate::namespace::holders::inode_lists::{self, Right};
+use crate::namespace::holders::{reserved_ids, writers};
+use crate::namespace::inodes::access;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Delegation, Inode, read};
+use crate::namespace::txn::{Step, Stop};
+use crate::namespace::{Txn, ViewError, delegations, edits};
 use crate::types::{
     BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Level, Logged, MakeNode, OwnerOutcome,
     OwnerUpdate, ROOT_INODE, SessionId, Update, UpdateReply, codec,
@@ -85,7 +88,7 @@ pub(crate) fn update(
             reserved_ids::set_delegation(&txn.records, caller.session, Some(&delegation))?;
         }
         _ => {
-            held::delegation_ended(&txn.records, caller.session)?;
+            inode_lists::delegation_ended(&txn.records, caller.session)?;
             reserved_ids::set_delegation(&txn.records, caller.session, None)?;
         }
     }
@@ -126,7 +129,7 @@ pub(crate) fn make_delegated(
 
 fn delegate(txn: &mut Txn<'_>, id: InodeId, delegation: (SessionId, u64)) -> Result<(), ViewError> {
     txn.with_inode(id, |inode| inode.delegation = Some(delegation))?;
-    held::note(&txn.records, (delegation.0, Right::Delegation), id, true)
+    inode_lists::note(&txn.records, (delegation.0, Right::Delegation), id, true)
 }
 
 fn take(
@@ -218,7 +221,7 @@ fn replay(
             }
             Logged::Release(id) if bears(txn, *id, (session, delegation.number))? => {
                 txn.with_inode(*id, |inode| inode.delegation = None)?;
-                held::note(&txn.records, (session, Right::Delegation), *id, false)?;
+                inode_lists::note(&txn.records, (session, Right::Delegation), *id, false)?;
             }
             Logged::Release(_) => {}
             Logged::Abandon => return Ok(Sequel::Ends),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::{Command, Memo, MemoryView, Op, Reply, Txn, apply, query};
+use crate::namespace::{Command, Memo, MemoryView, Op, Reply, Txn, apply, query};
 use crate::types::{
     Attr, Capacity, ClusterId, Cred, DomainLabel, Extent, ExtentSource, FileKind, Found, FsError, Group,
     GroupId, InodeId, Layout, MakeNode, Name, NodeAddress, NodeId, NodeSpec, OpenSession, Publish, Query,

@@ -1,9 +1,9 @@
 //! The first command of a cluster: its identity and the root directory.
 
-use super::super::Txn;
-use super::super::store::keys;
-use super::super::store::records::{Healthy, Inode, Superblock};
-use super::super::txn::Step;
+use crate::namespace::Txn;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Healthy, Inode, Superblock};
+use crate::namespace::txn::Step;
 use crate::types::{
     BLOCK_LEN_MAX, ClusterId, Epoch, FileKind, FsError, Layout, ROOT_INODE, SessionId, Timestamp, UpdateReply,
 };
@@ -44,8 +44,8 @@ pub(crate) fn found(
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, T0};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, T0};
     use crate::namespace::{Op, check};
 
     #[test]

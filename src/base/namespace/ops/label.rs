@@ -1,10 +1,10 @@
 //! The label of the cluster: its name for people.
 
-use super::super::command::Caller;
-use super::super::store::records::{Label, Record, read};
-use super::super::store::{keys, level_record};
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError};
+use crate::namespace::command::Caller;
+use crate::namespace::store::records::{Label, Record, read};
+use crate::namespace::store::{keys, level_record};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{FsError, SetLabel, Update, UpdateReply};
 
 /// The label; empty if there is none.
@@ -36,8 +36,8 @@ pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetLabel) -> Ste
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{Op, check};
     use crate::types::{Cred, Level, RequestId};
 

@@ -2,11 +2,13 @@
 //!
 //! Not here: the bytes of its record (`level_record`).
 
-use super::super::backrefs::Crawl;
-use super::super::store::keys;
-use super::super::store::level_record::{encode, level};
-use super::super::txn::Step;
-use super::super::{Txn, ViewError, pending, reserved_ids, retained};
+use crate::namespace::contents::{dump_retention, pending};
+use crate::namespace::holders::reserved_ids;
+use crate::namespace::inodes::backrefs::Crawl;
+use crate::namespace::store::keys;
+use crate::namespace::store::level_record::{encode, level};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, ViewError};
 use crate::types::{FsError, Level, Timestamp, UpdateReply};
 
 /// True if the cluster works at the level `wanted` or above.
@@ -27,10 +29,10 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     // protect it, record a dump at the time of the upgrade. Rewrites then retain the blocks that the unknown
     // dump may need.
     if from < Level::POLICIES && to >= Level::POLICIES {
-        retained::note_dump(txn, at)?;
+        dump_retention::note_dump(txn, at)?;
     }
     if from < Level::SAFEGUARDS && to >= Level::SAFEGUARDS {
-        retained::begin_to_count(&txn.records, at)?;
+        dump_retention::begin_to_count(&txn.records, at)?;
         if txn.founded()?.inode_count > 1 {
             txn.records.put(keys::CRAWL, &Crawl::default())?;
         }
@@ -47,10 +49,10 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::store::level_record::decode;
-    use super::super::fixture::Bench;
     use super::*;
     use crate::golden;
+    use crate::namespace::ops::fixture::Bench;
+    use crate::namespace::store::level_record::decode;
     use crate::namespace::{Op, check};
 
     #[test]

@@ -1,13 +1,12 @@
 //! Give an inode one more dentry.
 
-use super::super::Txn;
-use super::super::access;
-use super::super::command::Caller;
-use super::super::dentry;
-use super::super::store::keys;
-use super::super::store::records::{Entry, Inode, Orphan, read};
-use super::super::txn::Step;
 use super::parent::parent_after_move;
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::access;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Entry, Inode, Orphan, read};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, dentry};
 use crate::types::{Access, FsError, Link, UpdateReply};
 
 pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<UpdateReply> {
@@ -56,8 +55,8 @@ pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, name};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, name};
     use crate::types::{ROOT_INODE, Unlink, Update};
 
     #[test]

@@ -1,9 +1,9 @@
 //! Lock, unlock, cancel a request that waits; and grant the locks that become free.
 
-use super::super::command::Caller;
-use super::super::locks::{self, LOCKS_MAX, Table, Waiting};
-use super::super::txn::Step;
-use super::super::{Txn, ViewError};
+use crate::namespace::command::Caller;
+use crate::namespace::locks::{self, LOCKS_MAX, Table, Waiting};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, ViewError};
 use crate::types::{CancelLock, FsError, InodeId, Lock, LockKind, LockRange, SessionId, Unlock, UpdateReply};
 
 pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<UpdateReply> {
@@ -101,9 +101,9 @@ pub(crate) fn inode_freed(txn: &mut Txn<'_>, inode: InodeId) -> Result<(), ViewE
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::{Op, check};
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
+    use crate::namespace::{Op, check};
     use crate::types::{Cred, HeldLock, LockOwner, OpenSession, Query, QueryReply, RequestId, Update};
 
     /// Several sessions that lock the same file.
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(last, "Err(TooManyLocks)");
         let unlink = crate::types::Unlink {
             parent: crate::types::ROOT_INODE,
-            name: super::super::fixture::name("a"),
+            name: crate::namespace::ops::fixture::name("a"),
             dir: false,
         };
         assert!(l.send(0, Update::Unlink(unlink)).is_ok());

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 
-use super::super::access;
-use super::super::command::Caller;
-use super::super::dentry;
-use super::super::store::keys;
-use super::super::store::records::{Entry, Inode, StoredExtent};
-use super::super::txn::Step;
-use super::super::{Txn, ViewError};
 use super::acl;
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::access;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Entry, Inode, StoredExtent};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, ViewError, dentry};
 use crate::types::{
     Access, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, Level, MODE_BITS, MakeNode,
     SYMLINK_LEN_MAX, UpdateReply,
@@ -124,8 +123,8 @@ fn check_content(make: &MakeNode) -> Result<(), FsError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, name};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::{Op, Reply};
     use crate::types::{Cred, Level, ROOT_INODE, RequestId, Update};
 

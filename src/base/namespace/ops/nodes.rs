@@ -4,12 +4,12 @@
 
 use std::ops::ControlFlow;
 
-use super::super::store::keys;
-use super::super::store::records::{Healthy, Record, read};
-use super::super::store::view::scan;
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError};
 use super::level;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Healthy, Record, read};
+use crate::namespace::store::view::scan;
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{
     Capacity, DataNode, FsError, Group, GroupId, Level, MetaNode, NodeId, NodeReport, NodeSpec, NodeState,
     Orders, StorageClass, Timestamp, UpdateReply,
@@ -224,8 +224,8 @@ pub(crate) fn put_groups(txn: &mut Txn<'_>, groups: &[Group]) -> Step<UpdateRepl
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, node_spec};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, node_spec};
     use crate::namespace::{Op, check, map};
     use crate::types::{Epoch, NodeAddress, NodeLoad};
 

@@ -1,11 +1,12 @@
 //! Free orphans that no session holds, in bounded steps.
 
-use super::super::extents::{self, Edit};
-use super::super::lookup::inode_of;
-use super::super::store::keys;
-use super::super::store::records::{Orphan, read};
-use super::super::txn::Step;
-use super::super::{Op, Txn, View, ViewError, delegations, edits, held, space};
+use crate::namespace::contents::extents::{self, Edit};
+use crate::namespace::holders::inode_lists;
+use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Orphan, read};
+use crate::namespace::txn::Step;
+use crate::namespace::{Op, Txn, View, ViewError, delegations, edits, space};
 use crate::types::{ExtentSource, InodeId, UpdateReply};
 
 /// True if an inode is gone, or partly freed. One that a holder may have yet to send is not.
@@ -81,7 +82,7 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
     if freed < *budget {
         txn.records.delete(&key)?;
         let inode = txn.named(id)?;
-        held::inode_freed(&txn.records, id, &inode)?;
+        inode_lists::inode_freed(&txn.records, id, &inode)?;
         txn.remove_inode(id)?;
     } else {
         txn.records.put(&key, &Orphan { freeing: true, ..orphan })?;
@@ -96,8 +97,8 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, name};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::{check, orphans, superblock};
     use crate::types::{
         Extent, ExtentSource, FsError, Publish, ROOT_INODE, SetXattr, Unlink, Update, XattrMode,

@@ -1,10 +1,10 @@
 //! Decides the `parent` field of an inode that gets a name. A file follows the policy of the directory in
 //! this field.
 
-use super::super::policies::NO_DIR;
-use super::super::store::records::Inode;
-use super::super::{Txn, ViewError};
 use super::level;
+use crate::namespace::inodes::policies::NO_DIR;
+use crate::namespace::store::records::Inode;
+use crate::namespace::{Txn, ViewError};
 use crate::types::{FileKind, InodeId, Level};
 
 /// The value for the `parent` field of an inode whose only name is in `dir`. For a directory, the value is

@@ -4,14 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use super::super::command::Caller;
-use super::super::edits::{self, Change};
-use super::super::extents::{self, SIZE_MAX};
-use super::super::routes::Routes;
-use super::super::txn::Step;
-use super::super::usable::require_file;
-use super::super::{Txn, access};
 use super::xattr::drop_outdated;
+use crate::namespace::Txn;
+use crate::namespace::command::Caller;
+use crate::namespace::contents::extents::{self, SIZE_MAX};
+use crate::namespace::contents::routes::Routes;
+use crate::namespace::edits::{self, Change};
+use crate::namespace::inodes::access;
+use crate::namespace::txn::Step;
+use crate::namespace::txn::usable::require_file;
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, FsError, Level, Publish, UpdateReply};
 
 pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish) -> Step<UpdateReply> {
@@ -110,8 +111,8 @@ pub(super) fn publish_with(
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{BlockUse, Op, block_refs, check, reclaim_queue};
     use crate::types::{Checksum, GroupId, InodeId, SessionId, Update};
 

@@ -4,13 +4,14 @@
 //! Collapse and insert accept any offset and length, because extents need not be aligned. They rewrite the
 //! records of all extents after the range, one write for each.
 
-use super::super::command::Caller;
-use super::super::edits::{self, Change};
-use super::super::extents::SIZE_MAX;
-use super::super::txn::Step;
-use super::super::usable::require_file;
-use super::super::{Txn, access};
 use super::xattr::drop_outdated;
+use crate::namespace::Txn;
+use crate::namespace::command::Caller;
+use crate::namespace::contents::extents::SIZE_MAX;
+use crate::namespace::edits::{self, Change};
+use crate::namespace::inodes::access;
+use crate::namespace::txn::Step;
+use crate::namespace::txn::usable::require_file;
 use crate::types::{Extent, ExtentSource, FallocateMode, FsError, RangeChange, UpdateReply};
 
 pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange) -> Step<UpdateReply> {
@@ -67,8 +68,8 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
     use crate::types::Update;
 
     #[test]

@@ -6,12 +6,13 @@
 
 use std::ops::Range;
 
-use super::super::command::Caller;
-use super::super::held::{self, Right};
-use super::super::store::keys;
-use super::super::store::records::{Inode, StoredRangeClaim};
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, writers};
+use crate::namespace::command::Caller;
+use crate::namespace::holders::inode_lists::{self, Right};
+use crate::namespace::holders::writers;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, StoredRangeClaim};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::SpaceUpdate;
 use crate::types::{FileKind, FsError, InodeId, RangeClaim, SessionId, Update, UpdateReply, overlap};
 
@@ -116,7 +117,7 @@ pub(super) fn claim_whole(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64
 
 fn note_claim(txn: &Txn<'_>, session: SessionId, id: InodeId) -> Result<(), ViewError> {
     writers::enter(&txn.records, session)?;
-    held::note(&txn.records, (session, Right::Claim), id, true)
+    inode_lists::note(&txn.records, (session, Right::Claim), id, true)
 }
 
 /// The ranges that `claim` has after a [`RangeClaim::Change`].
@@ -176,8 +177,8 @@ pub(crate) fn forget_overwritten(txn: &mut Txn<'_>, update: &Update) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{Op, Reply, claim_on, claims_behind};
     use crate::types::{
         Claim, Extent, ExtentSource, Level, OpenSession, Publish, SetAttr, SetAttrs, Timestamp,

@@ -3,12 +3,12 @@
 //! Holds: no group has a removed member; a server with a drain order is never Up. Not here: which step is
 //! right (`placement`, `meta/jobs/recovery`).
 
-use super::super::Txn;
-use super::super::routes::{Route, Routes};
-use super::super::store::keys;
-use super::super::store::records::read;
-use super::super::txn::Step;
 use super::nodes;
+use crate::namespace::Txn;
+use crate::namespace::contents::routes::{Route, Routes};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::read;
+use crate::namespace::txn::Step;
 use crate::types::{
     Epoch, FsError, Group, GroupId, Layout, NodeId, NodeState, Orders, RecoveryStep, Timestamp, UpdateReply,
 };
@@ -91,8 +91,8 @@ fn order(txn: &mut Txn<'_>, at: Timestamp, orders: &Orders) -> Step<()> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::fixture::{Bench, node_spec};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, node_spec};
     use crate::namespace::{self, Op, Reply};
     use crate::types::{
         BlockId, BlockRef, Checksum, Drain, Extent, ExtentSource, InodeId, Publish, Query, QueryReply, Update,

@@ -3,15 +3,15 @@
 //! The checks come in the order of Linux (`do_renameat2`, then `vfs_rename`), because the order decides which
 //! errno a program gets.
 
-use super::super::access;
-use super::super::command::Caller;
-use super::super::store::records::{Entry, Inode};
-use super::super::store::view::corrupt;
-use super::super::txn::Step;
-use super::super::{Txn, ViewError, dentry, object_notes};
 use super::make::born;
 use super::parent::parent_after_move;
 use super::unlink::drop_dentry;
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::{access, object_notes};
+use crate::namespace::store::records::{Entry, Inode};
+use crate::namespace::store::view::corrupt;
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, ViewError, dentry};
 use crate::types::objects::Note;
 use crate::types::{Access, Cookie, FileKind, FsError, InodeId, ROOT_INODE, Rename, RenameMode, UpdateReply};
 
@@ -213,8 +213,8 @@ fn swap(
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, name};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, name};
     use crate::types::{MakeNode, Update};
 
     fn dir(bench: &mut Bench, parent: InodeId, text: &str) -> InodeId {

@@ -2,13 +2,14 @@
 //!
 //! As for a publish, the permission to write was checked when the file was opened.
 
-use super::super::command::Caller;
-use super::super::edits::{self, Change};
-use super::super::extents::Used;
-use super::super::txn::Step;
-use super::super::usable::require_file;
-use super::super::{Txn, access};
 use super::xattr::drop_outdated;
+use crate::namespace::Txn;
+use crate::namespace::command::Caller;
+use crate::namespace::contents::extents::Used;
+use crate::namespace::edits::{self, Change};
+use crate::namespace::inodes::access;
+use crate::namespace::txn::Step;
+use crate::namespace::txn::usable::require_file;
 use crate::types::{Extent, FsError, MODE_BITS, NewContents, Publish, Replace, UpdateReply};
 
 pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace) -> Step<UpdateReply> {
@@ -62,9 +63,9 @@ fn are_in_order(extents: &[Extent], size: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
-    use crate::namespace::extents;
+    use crate::namespace::contents::extents;
+    use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{Command, Op, Recorder, apply, check};
     use crate::types::{Cred, ExtentSource, InodeId, ROOT_INODE, Update, codec};
 

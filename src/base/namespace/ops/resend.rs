@@ -7,13 +7,14 @@
 
 use std::ops::ControlFlow;
 
-use super::super::command::Caller;
-use super::super::store::keys;
-use super::super::store::records::{Delegation, read};
-use super::super::store::view::scan;
-use super::super::txn::{Step, Stop};
-use super::super::{Touched, Txn, View, ViewError, access, locks};
 use super::delegation::{Run, is_checked};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::access;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Delegation, read};
+use crate::namespace::store::view::scan;
+use crate::namespace::txn::{Step, Stop};
+use crate::namespace::{Touched, Txn, View, ViewError, locks};
 use crate::types::{FsError, InodeId, Level, Resend, Resent, SessionId, UpdateReply};
 
 /// How many ended delegations are kept. A killed holder never comes back, so those of the oldest sessions go.
@@ -118,9 +119,9 @@ fn is_in_use(txn: &mut Txn<'_>, sender: SessionId, id: InodeId) -> Result<bool, 
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
     use crate::namespace::Op;
+    use crate::namespace::ops::fixture::Bench;
     use crate::types::{
         Cred, Expected, OpenSession, OwnerUpdate, SetAttr, SetAttrs, Timestamp, Update, codec,
     };

@@ -9,15 +9,16 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::super::backups::Backups;
-use super::super::extents::{self, Edit};
-use super::super::policies::{self, NO_DIR};
-use super::super::routes::Routes;
-use super::super::store::keys;
-use super::super::store::records::{Reclaim, Record, Slot, read, records};
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, edits, retained};
 use super::{backup, delegation, level, nodes};
+use crate::namespace::contents::dump_history::Backups;
+use crate::namespace::contents::dump_retention;
+use crate::namespace::contents::extents::{self, Edit};
+use crate::namespace::contents::routes::Routes;
+use crate::namespace::inodes::policies::{self, NO_DIR};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Reclaim, Record, Slot, read, records};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError, edits};
 use crate::types::{
     BlockRef, Cookie, Copied, Extent, ExtentSource, FileKind, FilesOrder, FsError, InodeId, Level, Policy,
     RewriteStep, SessionId, SwapPiece, Timestamp, UpdateReply,
@@ -38,7 +39,7 @@ pub(crate) fn rewrite(txn: &mut Txn<'_>, at: Timestamp, step: &RewriteStep) -> S
         RewriteStep::Adopt(dentries) => {
             dentries.iter().try_for_each(|(dir, cookie)| adopt(txn, *dir, *cookie))?;
         }
-        RewriteStep::Release(until) => retained::release(&txn.records, *until, SessionId(0))?,
+        RewriteStep::Release(until) => dump_retention::release(&txn.records, *until, SessionId(0))?,
     }
     Ok(UpdateReply::Done)
 }
@@ -67,7 +68,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     extents::admit(&txn.records, block.id.session, &block, named.group)?;
     let (mut runs, mut dumped) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
     let (mut before, mut is_void) = ((NO_DIR, 0), false);
-    let (dumps, backups) = (retained::Dumps::read(&txn.records)?, Backups::read(&txn.records)?);
+    let (dumps, backups) = (dump_retention::Dumps::read(&txn.records)?, Backups::read(&txn.records)?);
     for &SwapPiece { inode, clone_count: counted, offset, len, was, block_offset } in pieces {
         let new = extents::checked(
             &Extent { offset, len, source: ExtentSource::Block { block, block_offset } },
@@ -103,7 +104,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         }
         return Ok(());
     }
-    dumped.values().try_for_each(|block| retained::retain(&txn.records, block, at))?;
+    dumped.values().try_for_each(|block| dump_retention::retain(&txn.records, block, at))?;
     for (inode, mut run) in runs {
         // An earlier step may have moved the bytes right before this range into the same block. If so, join
         // the two extents.

@@ -6,12 +6,12 @@ use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::store::keys;
-use super::super::store::records::{Record, Session, read, records};
-use super::super::store::view::{corrupt, scan};
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError};
 use super::session::LABEL_LEN_MAX;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Record, Session, read, records};
+use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{FsError, KeySerial, RightsStep, SessionId, Signing, Timestamp, UpdateReply};
 
 /// A revoked key.

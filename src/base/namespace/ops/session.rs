@@ -13,16 +13,16 @@
 //!
 //! When a request R arrives that has no stored reply, R is either new, or answered and forgotten. Only a
 //! later request (one above R) can have announced that R is answered, so the replies above R are scanned. One
-//! scan for each session is enough: the [`Memo`](super::super::Memo) of the server keeps the result, and
+//! scan for each session is enough: the [`Memo`](crate::namespace::Memo) of the server keeps the result, and
 //! updates it with later announcements.
 
 use std::ops::ControlFlow;
 
-use super::super::store::keys;
-use super::super::store::records::{Record, Session, StoredReply, read};
-use super::super::store::view::{corrupt, scan};
-use super::super::txn::{Announced, Step};
-use super::super::{Reply, Txn, View, ViewError};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Record, Session, StoredReply, read};
+use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::txn::{Announced, Step};
+use crate::namespace::{Reply, Txn, View, ViewError};
 use crate::types::{FsError, OpenSession, RequestId, SessionId, Timestamp, UpdateReply};
 
 /// Maximum number of replies remembered for a session: a client with more unanswered requests must wait.
@@ -69,14 +69,14 @@ pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
 /// Ends an open session, and leaves its replies to the caller.
 pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(), ViewError> {
     super::lock::session_ended(txn, session)?;
-    super::super::space::session_ended(txn, session)?;
-    super::super::feed::closes::session_ended(txn, session)?;
+    crate::namespace::space::session_ended(txn, session)?;
+    crate::namespace::feed::closes::session_ended(txn, session)?;
     txn.records.delete(&keys::clients::key(keys::clients::INFO, session.0))?;
     txn.records.delete(&keys::session(session))?;
     super::resend::keep_delegation(txn, session)?;
-    super::super::reserved_ids::set_delegation(&txn.records, session, None)?;
+    crate::namespace::holders::reserved_ids::set_delegation(&txn.records, session, None)?;
     txn.records.delete(&keys::writer(session))?;
-    super::super::held::session_ended(&txn.records, session)?;
+    crate::namespace::holders::inode_lists::session_ended(&txn.records, session)?;
     txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;
     txn.memo.announced.remove(&session);
     Ok(())
@@ -189,7 +189,7 @@ pub(crate) fn remember(
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::fixture::{Bench, name};
+    use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::{Op, remembered, sessions};
     use crate::types::{
         Cred, FsError, OpenSession, ROOT_INODE, RequestId, SessionId, Unlink, Update, UpdateReply,

@@ -1,13 +1,13 @@
 //! chmod, chown, utimens, truncate.
 
-use super::super::Txn;
-use super::super::access;
-use super::super::command::Caller;
-use super::super::edits::{self, Change};
-use super::super::extents::SIZE_MAX;
-use super::super::store::records::Inode;
-use super::super::txn::Step;
 use super::xattr::{drop_capability, drop_outdated};
+use crate::namespace::Txn;
+use crate::namespace::command::Caller;
+use crate::namespace::contents::extents::SIZE_MAX;
+use crate::namespace::edits::{self, Change};
+use crate::namespace::inodes::access;
+use crate::namespace::store::records::Inode;
+use crate::namespace::txn::Step;
 use crate::types::{Access, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttrs, SetTime, UpdateReply};
 
 pub(crate) fn set_attrs(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SetAttrs) -> Step<UpdateReply> {
@@ -122,8 +122,8 @@ fn truncate(txn: &mut Txn<'_>, id: InodeId, size: u64) -> Step<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, T0};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, T0};
     use crate::types::{SetAttr, Timestamp, Update};
 
     #[test]

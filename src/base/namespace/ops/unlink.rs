@@ -1,12 +1,12 @@
 //! Remove a dentry. An inode without dentries becomes an orphan.
 
-use super::super::access;
-use super::super::command::Caller;
-use super::super::policies::NO_DIR;
-use super::super::store::keys;
-use super::super::store::records::{Inode, Orphan};
-use super::super::txn::{Step, Stop};
-use super::super::{Txn, ViewError, dentry};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::access;
+use crate::namespace::inodes::policies::NO_DIR;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Orphan};
+use crate::namespace::txn::{Step, Stop};
+use crate::namespace::{Txn, ViewError, dentry};
 use crate::types::{Access, Attr, FsError, InodeId, Level, Timestamp, Unlink, UpdateReply};
 
 pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) -> Step<UpdateReply> {
@@ -86,8 +86,8 @@ pub(super) fn drop_dentry(
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, name};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::orphans;
     use crate::types::{FileKind, MakeNode, ROOT_INODE, SessionId, Update};
 

@@ -3,13 +3,13 @@
 //! The inode is an orphan from the start, and only the session that made it may hold it. That session can
 //! give the inode a first dentry with `link`; from then on it is a file like all others.
 
-use super::super::Txn;
-use super::super::access;
-use super::super::command::Caller;
-use super::super::store::keys;
-use super::super::store::records::{Born, Inode, Orphan};
-use super::super::txn::Step;
 use super::make::born;
+use crate::namespace::Txn;
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::access;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Born, Inode, Orphan};
+use crate::namespace::txn::Step;
 use crate::types::{FileKind, MakeUnnamed, UpdateReply};
 
 pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeUnnamed) -> Step<UpdateReply> {
@@ -28,8 +28,8 @@ pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeUnnamed) -
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{Bench, name};
     use super::*;
+    use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::{Op, check, orphans};
     use crate::types::{
         Cred, FsError, InodeId, Link, OpenSession, ROOT_INODE, RequestId, SessionId, Unlink, Update,

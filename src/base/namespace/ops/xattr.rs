@@ -10,15 +10,15 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::acl;
-use super::super::command::Caller;
-use super::super::store::keys;
-use super::super::store::records::Inode;
-use super::super::store::view::scan;
-use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, access, object_notes};
 use super::acl::Which;
 use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::{access, object_notes};
+use crate::namespace::store::records::Inode;
+use crate::namespace::store::view::scan;
+use crate::namespace::store::{acl, keys};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::copies::{MARK_PREFIX, ORIGINAL_PREFIX};
 use crate::types::{
     Access, Cred, FileKind, FsError, InodeId, Level, RemoveXattr, SetXattr, UpdateReply, XATTR_NAME_LEN_MAX,
@@ -218,8 +218,8 @@ pub(super) fn drop_capability(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::ops::fixture::Bench;
     use crate::types::Update;
 
     fn set(inode: InodeId, name: &[u8], value: &[u8], mode: XattrMode) -> Update {

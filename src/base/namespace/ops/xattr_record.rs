@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-pub(crate) use super::super::store::records::XATTR_COUNT_MAX;
+pub(crate) use crate::namespace::store::records::XATTR_COUNT_MAX;
 
 /// The first byte of each stored value.
 const VERSION: u8 = 1;

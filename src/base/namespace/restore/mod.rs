@@ -22,17 +22,18 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::backrefs::{Crawl, NameCount, backref_in};
-use super::inspect::{SuperblockInfo, info};
+use super::contents::dump_retention::{Dumps, RetainedAt};
+use super::contents::extents;
+use super::contents::routes::Route;
+use super::dentry::sorted::{Progress, Target};
+use super::inodes::backrefs::{Crawl, NameCount, backref_in};
 use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
-use super::retained::{Dumps, RetainedAt};
-use super::routes::Route;
-use super::sorted::{Progress, Target};
+use super::query::inspect::{SuperblockInfo, info};
 use super::store::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read, records};
 use super::store::view::corrupt;
 use super::store::{keys, level_record};
-use super::{View, ViewError, extents, snapshots};
+use super::{View, ViewError, snapshots};
 use crate::types::objects::AccessKey;
 use crate::types::{
     BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
@@ -255,9 +256,11 @@ impl Fate {
                 snapshots::validate(key, value).map(|()| Self::Kept)
             }
             Some(keys::POLICY) if key.len() == 10 => TierRule::decode(value).map(|_| Self::Kept),
-            _ if key == keys::FAST_SERVERS => super::tiers::FastServers::decode(value).map(|_| Self::Kept),
+            _ if key == keys::FAST_SERVERS => {
+                super::servers::tiers::FastServers::decode(value).map(|_| Self::Kept)
+            }
             Some(keys::POLICY) => one().and_then(|_| Policy::decode(value)).map(|_| Self::Kept),
-            Some(keys::PACKING) => super::pending::validate(key, value).map(|()| Self::Kept),
+            Some(keys::PACKING) => super::contents::pending::validate(key, value).map(|()| Self::Kept),
             _ if key == keys::DUMPS => Dumps::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::CLONE_COUNTS) => CloneCount::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::RETAINED) => BlockRef::decode(value).map(|_| Self::Kept),
@@ -265,7 +268,7 @@ impl Fate {
             Some(keys::ROUTE) if key.len() == 5 => Route::decode(value).map(|_| Self::Kept),
             _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
             _ if key == keys::RATE_IS_AUTO => {
-                super::rate_limit::RateIsAuto::decode(value).map(|_| Self::Kept)
+                super::servers::rate_limit::RateIsAuto::decode(value).map(|_| Self::Kept)
             }
             _ if key == keys::LABEL => Label::decode(value).map(|_| Self::Kept),
             _ if key == keys::LINEAGE => Ok(Self::Lineage(Lineage::decode(value)?)),
@@ -277,8 +280,8 @@ impl Fate {
 
 #[cfg(test)]
 mod tests {
-    use super::super::store::records::tests::frozen;
     use super::*;
+    use crate::namespace::store::records::tests::frozen;
 
     /// Running clusters have these bytes on their disks. If this test fails, give the record a new version;
     /// do not change the expected bytes.

@@ -13,14 +13,14 @@
 //!
 //! Not here: what becomes of each record (`mod.rs`).
 
-use super::super::Txn;
-use super::super::backrefs::Crawl;
-use super::super::backups::Backups;
-use super::super::ops::{level, nodes};
-use super::super::store::records::{Healthy, Restoring, Superblock, read};
-use super::super::store::{keys, level_record};
-use super::super::txn::Step;
 use super::{Fate, LIVES_MAX, Lineage, Restored, obstacles};
+use crate::namespace::Txn;
+use crate::namespace::contents::dump_history::Backups;
+use crate::namespace::inodes::backrefs::Crawl;
+use crate::namespace::ops::{level, nodes};
+use crate::namespace::store::records::{Healthy, Restoring, Superblock, read};
+use crate::namespace::store::{keys, level_record};
+use crate::namespace::txn::Step;
 use crate::types::{
     DataNode, DumpStamp, FLOOR_MAX, FsError, InodeId, Level, NodeState, RestoreStep, SessionId, StateHash,
     Tally, Timestamp, UpdateReply, first_inode, unpack_records,

@@ -10,16 +10,17 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use super::super::edits::Edited;
-use super::super::lookup::inode_of;
-use super::super::ops::rewrite::clone_count;
-use super::super::policies::Policies;
-use super::super::{View, ViewError, extents, pending, retained};
 use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Reason, SMALL_MAX, Target, block_of, choose};
 use super::search::has_data;
 use super::shared::SharedUse;
+use crate::namespace::contents::{dump_retention, extents, pending};
+use crate::namespace::edits::Edited;
+use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::inodes::policies::Policies;
+use crate::namespace::ops::rewrite::clone_count;
+use crate::namespace::{View, ViewError};
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, InodeId, Timestamp};
 
 /// The number of extents that the first pass reads in one call.
@@ -90,7 +91,8 @@ impl FileScan {
         let Some(file) = inode_of(view, inode)?.filter(has_data) else { return Ok(Looked::Nothing) };
         let mut policies = Policies::new(view)?;
         let Some(policy) = policies.of_dir(file.parent)? else { return Ok(Looked::Unadopted) };
-        let fast_width = if policy.tier.is_some() { super::super::tiers::fast_width(view)? } else { 0 };
+        let fast_width =
+            if policy.tier.is_some() { crate::namespace::servers::tiers::fast_width(view)? } else { 0 };
         let [target, packed] =
             [Target::of, Target::of_packed].map(|of| of(&file, policy, policies.cluster, fast_width, now));
         // A pack becomes an ordinary shared block when a distant file clones from it.
@@ -178,7 +180,7 @@ impl FileScan {
             let used = (block_offset, block_offset + short_len(extent), extent.offset);
             let uses = match self.blocks.entry(block.id) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(free) => match retained::extent_count(view, block.id)? {
+                Entry::Vacant(free) => match dump_retention::extent_count(view, block.id)? {
                     refs @ 2.. => free.insert(Uses { refs, live: 0, ranges: Vec::new(), is_private: false }),
                     _ => {
                         wasteful

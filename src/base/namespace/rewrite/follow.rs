@@ -7,17 +7,18 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::pending::{
-    self, CRAWLS_KEY, Crawls, Pack, Packing, Thinned, UNPACKED_LEN_MAX, pack_key, thinned_key,
-};
-use super::super::store::keys;
-use super::super::store::records::{Block, Inode, Record, StoredExtent, read};
-use super::super::store::view::page;
-use super::super::txn::{Before, Overlay, Step, Stop};
-use super::super::{Command, Op, Txn, View, ViewError, policies};
 use super::neighbours::SHORT_MAX;
 use super::rules::SMALL_MAX;
 use super::search::has_data;
+use crate::namespace::contents::pending::{
+    self, CRAWLS_KEY, Crawls, Pack, Packing, Thinned, UNPACKED_LEN_MAX, pack_key, thinned_key,
+};
+use crate::namespace::inodes::policies;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Block, Inode, Record, StoredExtent, read};
+use crate::namespace::store::view::page;
+use crate::namespace::txn::{Before, Overlay, Step, Stop};
+use crate::namespace::{Command, Op, Txn, View, ViewError};
 use crate::types::pending::Queue;
 use crate::types::{BlockRef, ExtentSource, InodeId, RewriteStep, SwapPiece, Timestamp, UpdateReply};
 

@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use super::super::backups::Backups;
-use super::super::lookup::inode_of;
-use super::super::ops::rewrite::copied;
-use super::super::retained::Dumps;
-use super::super::store::keys;
-use super::super::store::records::{Block, read};
-use super::super::{View, ViewError, extents, snapshots};
 use super::plan::{Part, Rewrite};
 use super::rules::block_of;
+use crate::namespace::contents::dump_history::Backups;
+use crate::namespace::contents::dump_retention::Dumps;
+use crate::namespace::contents::extents;
+use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::ops::rewrite::copied;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Block, read};
+use crate::namespace::{View, ViewError, snapshots};
 use crate::types::{BlockRef, Timestamp};
 
 /// Fewer dead bytes may free no page of a disk.
@@ -84,10 +85,10 @@ impl Rewrite {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::Op;
-    use super::super::super::ops::fixture::Bench;
-    use super::super::{FileScan, Looked};
     use super::*;
+    use crate::namespace::Op;
+    use crate::namespace::ops::fixture::Bench;
+    use crate::namespace::rewrite::{FileScan, Looked};
     use crate::types::{
         BlockId, Checksum, Extent, ExtentSource, FilesOrder, GroupId, InodeId, Publish, RewriteStep, Update,
     };

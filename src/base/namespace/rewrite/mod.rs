@@ -35,4 +35,4 @@ pub use self::rules::Reason;
 pub use self::sample::InlineSample;
 pub use self::search::{Changed, adoptions, files_after, have_same_policy};
 pub use self::shared::{SharedBlocks, SharedUse};
-pub use super::retained::{release_due, retains_blocks};
+pub use super::contents::dump_retention::{release_due, retains_blocks};

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Record, StoredExtent};
-use super::super::store::view::page;
-use super::super::{View, ViewError, retained};
 use super::rules::is_wasteful;
+use crate::namespace::contents::dump_retention;
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Record, StoredExtent};
+use crate::namespace::store::view::page;
+use crate::namespace::{View, ViewError};
 use crate::types::{BlockId, ExtentSource, InodeId, OwnerUpdate};
 
 /// The longest new file that a holder puts into a shared block. Later extents are passed over.
@@ -38,7 +39,7 @@ pub struct Neighbours {
 impl Neighbours {
     /// Begins at the file `near`, which may be gone.
     pub fn begin(view: &dyn View, block: BlockId, near: InodeId) -> Result<Self, ViewError> {
-        let extent_count = retained::extent_count(view, block)?;
+        let extent_count = dump_retention::extent_count(view, block)?;
         Ok(Self { block, near, distance: 0, block_len: 0, found: Vec::new(), extent_count })
     }
 
@@ -48,7 +49,7 @@ impl Neighbours {
         self.read(view, near.saturating_add(from), near.saturating_add(to))?;
         self.read(view, near.saturating_sub(to), near.saturating_sub(from))?;
         self.distance = to;
-        Ok(to < DISTANCE_MAX && (self.found.len() as u64) < retained::extent_count(view, self.block)?)
+        Ok(to < DISTANCE_MAX && (self.found.len() as u64) < dump_retention::extent_count(view, self.block)?)
     }
 
     fn read(&mut self, view: &dyn View, from: u64, to: u64) -> Result<(), ViewError> {
@@ -83,7 +84,7 @@ impl Neighbours {
         if live > 0 && !is_wasteful(self.block_len, live) {
             return Ok(Some(BTreeSet::new()));
         }
-        let has_all = self.found.len() as u64 >= retained::extent_count(view, self.block)?;
+        let has_all = self.found.len() as u64 >= dump_retention::extent_count(view, self.block)?;
         Ok(has_all.then(|| self.found.iter().map(|(.., file)| *file).collect()))
     }
 }

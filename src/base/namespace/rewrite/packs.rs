@@ -6,15 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::edits::Edited;
-use super::super::pending::{self, UNPACKED_LEN_MAX};
-use super::super::policies::Policies;
-use super::super::store::keys;
-use super::super::store::records::Inode;
-use super::super::store::view::page;
-use super::super::{View, ViewError, extents, retained, snapshots, tiers};
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Reason, SMALL_MAX, Target, block_of, idle_since};
+use crate::namespace::contents::pending::{self, UNPACKED_LEN_MAX};
+use crate::namespace::contents::{dump_retention, extents};
+use crate::namespace::edits::Edited;
+use crate::namespace::inodes::policies::Policies;
+use crate::namespace::servers::tiers;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::Inode;
+use crate::namespace::store::view::page;
+use crate::namespace::{View, ViewError, snapshots};
 use crate::types::pending::Queue;
 use crate::types::{BlockId, ClusterMap, Extent, ExtentSource, FileKind, InodeId, StorageClass, Timestamp};
 
@@ -113,7 +115,7 @@ impl PackScan {
                 ExtentSource::Inline(_) => inline_len += extent.len,
                 ExtentSource::Block { block, .. } if self.packs.contains_key(&block.id) => {}
                 ExtentSource::Block { block, .. } if pending::is_pack(view, block.id)? => {
-                    let refs = retained::extent_count(view, block.id)?;
+                    let refs = dump_retention::extent_count(view, block.id)?;
                     self.packs.insert(block.id, Uses { refs, ..Uses::default() });
                 }
                 ExtentSource::Block { .. } | ExtentSource::Zero => continue,

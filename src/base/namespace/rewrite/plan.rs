@@ -1,9 +1,10 @@
 //! The plan for one new block: which ranges of files it holds, and the steps that swap it in.
 
-use super::super::ops::rewrite::{clone_count, copied, range_now};
-use super::super::routes::Routes;
-use super::super::{View, ViewError, retained};
 use super::rules::{Reason, block_of};
+use crate::namespace::contents::dump_retention;
+use crate::namespace::contents::routes::Routes;
+use crate::namespace::ops::rewrite::{clone_count, copied, range_now};
+use crate::namespace::{View, ViewError};
 use crate::types::{BlockId, BlockRef, Extent, GroupId, InodeId, RewriteStep, StorageClass, SwapPiece};
 
 /// A range of a file, and its place in a new block. Where clones share bytes, their parts overlap in the
@@ -48,7 +49,7 @@ impl Rewrite {
     /// When the view cannot be read.
     pub fn confirm(mut self, view: &dyn View) -> Result<Option<Self>, ViewError> {
         if let Some((id, refs)) = self.shared
-            && retained::extent_count(view, id)? > refs
+            && dump_retention::extent_count(view, id)? > refs
         {
             return Ok(None);
         }

@@ -3,8 +3,8 @@
 //! A file is judged in *windows*: aligned ranges of one block length. Holds: a rewritten block lies within
 //! one window, and no rule asks to rewrite it again. So rewriting terminates.
 
-use super::super::policies::losses_max;
-use super::super::store::records::Inode;
+use crate::namespace::inodes::policies::losses_max;
+use crate::namespace::store::records::Inode;
 use crate::types::{
     BlockRef, CodingTime, Erasure, Extent, ExtentSource, INLINE_LEN_MAX, Layout, Policy, StorageClass,
     StoragePolicy, Timestamp,

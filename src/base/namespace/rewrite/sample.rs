@@ -5,12 +5,12 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::super::pending::UNPACKED_LEN_MAX;
-use super::super::store::keys;
-use super::super::store::records::Inode;
-use super::super::store::view::page;
-use super::super::{View, ViewError};
 use super::rules::SMALL_MAX;
+use crate::namespace::contents::pending::UNPACKED_LEN_MAX;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::Inode;
+use crate::namespace::store::view::page;
+use crate::namespace::{View, ViewError};
 use crate::types::InodeId;
 
 /// The sample has this many runs of adjacent inodes, of this length.

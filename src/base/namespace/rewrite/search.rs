@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use super::super::lookup::named;
-use super::super::policies::{NO_DIR, Policies, safety};
-use super::super::store::keys;
-use super::super::store::records::{Block, Inode, Record, Slot};
-use super::super::store::view::scan;
-use super::super::{Change, View, ViewError};
+use crate::namespace::inodes::lookup::named;
+use crate::namespace::inodes::policies::{NO_DIR, Policies, safety};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Block, Inode, Record, Slot};
+use crate::namespace::store::view::scan;
+use crate::namespace::{Change, View, ViewError};
 use crate::types::{Cookie, FileKind, INLINE_LEN_MAX, InodeId, RewriteStep};
 
 /// The number of records that are read in one call.

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::ops::fixture::{Bench, name};
-use super::super::store::keys;
-use super::super::{Op, blocks, check, dump_record, extents, pending, snapshots};
 use super::{FileScan, InlineSample, Looked, PackScan, Rewrite};
+use crate::namespace::contents::{extents, pending};
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::store::keys;
+use crate::namespace::{Op, blocks, check, dump_record, snapshots};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::pending::{PendingStep, Queue, Visit};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};
@@ -239,8 +240,9 @@ fn a_pack_has_cold_files_in_the_order_of_their_listings() {
     assert_eq!(world.plan(0), []);
     let mut parts = world.visit().remove(0).parts;
     parts.sort_by_key(|part| part.block_offset);
-    let listed =
-        dirs.map(|dir| super::super::lookup::dentries(&world.bench.view, dir, Cookie(0), 99).unwrap().0);
+    let listed = dirs.map(|dir| {
+        crate::namespace::inodes::lookup::dentries(&world.bench.view, dir, Cookie(0), 99).unwrap().0
+    });
     assert!(parts.iter().map(|part| part.inode).eq(listed.iter().flatten().map(|entry| entry.inode)));
 }
 

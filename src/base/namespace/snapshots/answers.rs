@@ -4,12 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::super::lookup::{inode_of, usable_dir};
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Record, Slot, read};
-use super::super::store::view::page;
-use super::super::txn::{Before, Step, Stop, for_caller};
-use super::super::{Touched, Txn, View, ViewError, access, confinement, object_notes};
 use super::catalog::Catalog;
 use super::past::Past;
 use super::records::{
@@ -18,6 +12,13 @@ use super::records::{
 };
 use super::visibility::{Asker, VisibleTree};
 use super::{old_records, rebuilds, walk};
+use crate::namespace::inodes::lookup::{inode_of, usable_dir};
+use crate::namespace::inodes::{access, object_notes};
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Record, Slot, read};
+use crate::namespace::store::view::page;
+use crate::namespace::txn::{Before, Step, Stop, for_caller};
+use crate::namespace::{Touched, Txn, View, ViewError, confined_keys};
 use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
@@ -166,8 +167,8 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
     let tree = asker.open(number)?;
     // As in the live tree, the caller's own way to an inode was checked when it was walked.
     let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
-    if !confinement::permits(tree.users, &inode, used)
-        && !confinement::permits_names(tree.users, &inode, query)
+    if !confined_keys::permits(tree.users, &inode, used)
+        && !confined_keys::permits_names(tree.users, &inode, query)
     {
         return Err(FsError::Denied.into());
     }
@@ -176,7 +177,7 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
     if matches!(query, Extents { .. }) {
         past.trace_extents(id, &inode)?;
     }
-    let mut reply = super::super::query(&past, asker.cred, query)??;
+    let mut reply = crate::namespace::query(&past, asker.cred, query)??;
     if let Some(paused) = past.paused.get() {
         match &mut reply {
             QueryReply::Page { entries, end } if !entries.is_empty() => *end = false,

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::super::store::keys::Range;
-use super::super::store::records::Record;
-use super::super::store::view::scan;
-use super::super::{View, ViewError};
 use super::records::{List, SNAPSHOT, State, snapshot_key};
+use crate::namespace::store::keys::Range;
+use crate::namespace::store::records::Record;
+use crate::namespace::store::view::scan;
+use crate::namespace::{View, ViewError};
 use crate::types::snapshots::Snapshot;
 
 /// The names of the snapshots of one cluster.

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::lookup::named;
-use super::super::ops::fixture::{Bench, name};
-use super::super::ops::rewrite::{clone_count, copied};
-use super::super::store::keys;
-use super::super::{Op, Reply, check, extents};
 use super::records::{STATE, TAGS};
 use super::{answer, chore};
+use crate::namespace::contents::extents;
+use crate::namespace::inodes::lookup::named;
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::ops::rewrite::{clone_count, copied};
+use crate::namespace::store::keys;
+use crate::namespace::{Op, Reply, check};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::*;
 use crate::types::*;
@@ -104,7 +105,8 @@ impl World {
             (self.inode(true), self.inode(false), self.draw(8), 1 + self.draw(4));
         let new = name(&self.draw(4).to_string());
         let from = self.pick(&self.ids(keys::DENTRY)).unwrap_or(ROOT_INODE);
-        let there = super::super::lookup::dentries(&self.bench.view, from, Cookie(0), 9).unwrap().0;
+        let there =
+            crate::namespace::inodes::lookup::dentries(&self.bench.view, from, Cookie(0), 9).unwrap().0;
         let (old, dir) =
             self.pick(&there).map_or((name("0"), false), |old| (old.name, old.kind == FileKind::Dir));
         let data = Bytes::from_iter((0..len).map(|_| u8::try_from(1 + self.draw(255)).unwrap()));

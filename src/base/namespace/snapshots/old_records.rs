@@ -4,14 +4,15 @@
 
 use bytes::Bytes;
 
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Record, read};
-use super::super::store::view::page;
-use super::super::txn::Overlay;
-use super::super::{View, ViewError, extents};
 use super::records::{
     ENTRY, Era, HEAD, Head, List, Old, REMOVED, State, TIES, eras, old_key, saved_for, split_old, wrong,
 };
+use crate::namespace::contents::extents;
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Record, read};
+use crate::namespace::store::view::page;
+use crate::namespace::txn::Overlay;
+use crate::namespace::{View, ViewError};
 
 /// The entries that one command frees. Each takes several reads and writes, and updates wait meanwhile.
 const SWEEP_STEP: usize = if cfg!(test) { 5 } else { 256 };

@@ -9,11 +9,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Inode, Record};
-use super::super::store::view::{page, scan};
-use super::super::{View, ViewError, extents};
 use super::records::{Old, eras, old_bound, old_key, saved_for, split_old};
+use crate::namespace::contents::extents;
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Inode, Record};
+use crate::namespace::store::view::{page, scan};
+use crate::namespace::{View, ViewError};
 use crate::types::{BLOCK_LEN_MAX, InodeId};
 
 /// A scan that may pause passes over at most so many keys of other times: a few milliseconds.

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use super::super::command::Caller;
-use super::super::store::records::read;
-use super::super::txn::{Overlay, Step};
-use super::super::{Txn, View, ViewError, backrefs, session_alive};
 use super::records::{REBUILDS, Rebuild, Rebuilds};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::backrefs;
+use crate::namespace::store::records::read;
+use crate::namespace::txn::{Overlay, Step};
+use crate::namespace::{Txn, View, ViewError, session_alive};
 use crate::types::{FsError, InodeId, ROOT_INODE, SessionId, Timestamp};
 
 /// Most rebuilds at a time in a cluster. They share one record, which each command reads.

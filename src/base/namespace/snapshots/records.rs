@@ -19,10 +19,11 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Record, decode, encode, read};
-use super::super::store::view::{corrupt, page};
-use super::super::{View, ViewError, extents};
+use crate::namespace::contents::extents;
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Record, decode, encode, read};
+use crate::namespace::store::view::{corrupt, page};
+use crate::namespace::{View, ViewError};
 use crate::types::snapshots::{Period, Schedule, Snapshot};
 use crate::types::space::Limit;
 use crate::types::{BlockRef, ExtentSource, InodeId, Policy, SessionId, TierRule};

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::ops::level;
-use super::super::store::keys;
-use super::super::store::records::Inode;
-use super::super::store::view::page;
-use super::super::txn::{Before, Step, Stop};
-use super::super::{Key, Op, Txn, View, ViewError};
 use super::records::{COMMON, List, State, TIES, eras, old_key, saved_for, settings_key, split_old};
 use super::{old_records, rebuilds, settings, walk};
+use crate::namespace::ops::level;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::Inode;
+use crate::namespace::store::view::page;
+use crate::namespace::txn::{Before, Step, Stop};
+use crate::namespace::{Key, Op, Txn, View, ViewError};
 use crate::types::{InodeId, Level, RewriteStep, UpdateReply};
 
 /// What a command has done to one inode.

@@ -7,13 +7,14 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::store::keys;
-use super::super::store::records::{Inode, Record, read};
-use super::super::store::view::page;
-use super::super::txn::{Before, Step};
-use super::super::{Txn, View, ViewError, backrefs, policies, space};
 use super::past::Past;
 use super::records::{Old, SCHEDULE, Settings, eras, settings_key};
+use crate::namespace::inodes::{backrefs, policies};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Record, read};
+use crate::namespace::store::view::page;
+use crate::namespace::txn::{Before, Step};
+use crate::namespace::{Txn, View, ViewError, space};
 use crate::types::snapshots::{Schedule, Snapshot};
 use crate::types::{FileKind, FsError, InodeId};
 

@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::ops::fixture::{Bench, T0, name};
-use super::super::rewrite::{FileScan, Looked, Rewrite, SharedBlocks};
-use super::super::store::keys;
-use super::super::store::records::{Inode, Record};
-use super::super::{BackupStep, Op, Reply, View, ViewError, check, dump_record};
 use super::records::*;
 use super::{Catalog, all, answer, answer_with, in_the_way, schedules};
 use crate::golden;
+use crate::namespace::ops::fixture::{Bench, T0, name};
+use crate::namespace::rewrite::{FileScan, Looked, Rewrite, SharedBlocks};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Record};
+use crate::namespace::{BackupStep, Op, Reply, View, ViewError, check, dump_record};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::*;
 use crate::types::*;

@@ -4,16 +4,17 @@
 
 use std::collections::BTreeSet;
 
-use super::super::backups::Backups;
-use super::super::command::Caller;
-use super::super::locks::Table;
-use super::super::ops::{level, rewrite};
-use super::super::store::keys;
-use super::super::store::records::read;
-use super::super::txn::{Overlay, Step};
-use super::super::{Txn, ViewError, access, backrefs, edits, space};
 use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, Settings, State, of_dir, snapshot_key};
 use super::{old_records, rebuilds, settings, walk};
+use crate::namespace::command::Caller;
+use crate::namespace::contents::dump_history::Backups;
+use crate::namespace::inodes::{access, backrefs};
+use crate::namespace::locks::Table;
+use crate::namespace::ops::{level, rewrite};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::read;
+use crate::namespace::txn::{Overlay, Step};
+use crate::namespace::{Txn, ViewError, edits, space};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
 use crate::types::space::{Account, SpaceUpdate};
 use crate::types::{
@@ -212,7 +213,7 @@ fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &Settings)
         rewrite::rewrite(txn, caller.at, &RewriteStep::Order(order))?;
     }
     if own.tier.is_none() && old.tier.is_some() {
-        super::super::tiers::step(txn, TierStep::Directory(dir, old.tier))?;
+        crate::namespace::servers::tiers::step(txn, TierStep::Directory(dir, old.tier))?;
     }
     // Only an admin may remove the snapshots that an ended schedule has left, and a new one would prune them.
     if own.periods.is_empty()

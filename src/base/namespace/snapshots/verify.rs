@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::ViewError;
-use super::super::backrefs::{self, NameCount};
-use super::super::checker::{Checker, hold};
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Inode, Record, Slot};
 use super::records::{
     ENTRY, Era, HEAD, Head, List, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE, SNAPSHOT, STATE, Settings,
     State, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
 };
+use crate::namespace::ViewError;
+use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::inodes::backrefs::{self, NameCount};
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Inode, Record, Slot};
 use crate::types::BlockRef;
 use crate::types::snapshots::{Schedule, Snapshot};
 

@@ -8,12 +8,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::super::lookup::inode_of;
-use super::super::store::records::{Inode, read};
-use super::super::txn::Step;
-use super::super::{View, ViewError, access, backrefs, confinement};
 use super::past::Past;
 use super::records::snapshot_key;
+use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::inodes::{access, backrefs};
+use crate::namespace::store::records::{Inode, read};
+use crate::namespace::txn::Step;
+use crate::namespace::{View, ViewError, confined_keys};
 use crate::types::snapshots::Snapshot;
 use crate::types::{Access, Cred, FsError, InodeId, KeyInfo, KeyUsers, Name, Use};
 
@@ -31,8 +32,8 @@ impl<'a> Asker<'a> {
     pub(super) fn has(self, dir: InodeId, path: &str) -> Result<bool, ViewError> {
         let Some(key) = self.key else { return Ok(true) };
         Ok(Path::new(path).starts_with(key.path.as_deref().unwrap_or("/"))
-            && confinement::judge(self.live, key, &[(dir, Use::Checked)], &BTreeSet::new())?
-                == confinement::Verdict::Allowed)
+            && confined_keys::judge(self.live, key, &[(dir, Use::Checked)], &BTreeSet::new())?
+                == confined_keys::Verdict::Allowed)
     }
 
     /// ESTALE if the snapshot is gone.
@@ -40,7 +41,7 @@ impl<'a> Asker<'a> {
         let snapshot = read::<Snapshot>(self.live, &snapshot_key(number))?.ok_or(FsError::Stale)?;
         let top = match self.key {
             Some(key) if !self.has(snapshot.dir, &snapshot.path)? => {
-                confinement::follow(self.live, key)?.1.ok_or(FsError::Denied)?
+                confined_keys::follow(self.live, key)?.1.ok_or(FsError::Denied)?
             }
             _ => snapshot.dir,
         };
@@ -108,7 +109,7 @@ impl VisibleTree<'_> {
         {
             is_open &= is_above_top
                 || (access::may(&dir, cred, Access::EXEC)
-                    && confinement::may(self.users, &dir, Access::EXEC));
+                    && confined_keys::may(self.users, &dir, Access::EXEC));
             is_above_top |= at == self.top;
             if at == self.root {
                 return Ok(is_above_top.then_some((way, is_open)));

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use super::super::store::keys;
-use super::super::store::records::Inode;
-use super::super::txn::{Before, Overlay};
-use super::super::{Key, Txn, ViewError, backrefs};
 use super::records::{COMMON, Head, List, State, TIES, Ties};
+use crate::namespace::inodes::backrefs;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::Inode;
+use crate::namespace::txn::{Before, Overlay};
+use crate::namespace::{Key, Txn, ViewError};
 use crate::types::{InodeId, ROOT_INODE};
 
 /// Most names of an inode, and most directories with snapshots, that a walk tells apart. The tests have tiny

@@ -5,13 +5,14 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use super::super::store::records::{Inode, read};
-use super::super::txn::{Step, Stop, for_caller};
-use super::super::{Txn, View, ViewError, access, backrefs};
 use super::records::{
     self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, State, account_key, item_key, key,
 };
 use super::{charges, cross_quota_links, trash};
+use crate::namespace::inodes::{access, backrefs};
+use crate::namespace::store::records::{Inode, read};
+use crate::namespace::txn::{Step, Stop, for_caller};
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::{
     Account, ItemId, Limit, Payer, Quota, Removals, Room, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals,
     Trashed,

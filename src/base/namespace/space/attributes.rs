@@ -7,12 +7,13 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::store::keys;
-use super::super::store::records::{Inode, read};
-use super::super::store::view::scan;
-use super::super::txn::{Before, Overlay};
-use super::super::{Key, View, ViewError, object_notes};
 use super::records::{self, ATTRIBUTES, Attributes, key};
+use crate::namespace::inodes::object_notes;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, read};
+use crate::namespace::store::view::scan;
+use crate::namespace::txn::{Before, Overlay};
+use crate::namespace::{Key, View, ViewError};
 use crate::types::InodeId;
 
 /// The bytes of names and values that are free on each inode: what ext4 keeps in one block.

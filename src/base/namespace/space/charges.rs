@@ -1,12 +1,12 @@
 //! What an inode adds to which accounts, and the way from a directory up to the root.
 
-use super::super::policies::NO_DIR;
-use super::super::store::records::{Inode, read};
-use super::super::store::view::corrupt;
-use super::super::txn::Before;
-use super::super::{Txn, View, ViewError};
 use super::attributes;
 use super::records::{self, LOOSE, Loose, Sums, key};
+use crate::namespace::inodes::policies::NO_DIR;
+use crate::namespace::store::records::{Inode, read};
+use crate::namespace::store::view::corrupt;
+use crate::namespace::txn::Before;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::Account;
 use crate::types::{InodeId, ROOT_INODE};
 

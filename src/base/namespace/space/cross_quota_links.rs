@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Inode, Record, Slot};
-use super::super::store::view::page;
-use super::super::{Txn, View, ViewError, backrefs};
 use super::charges::{self, Charge};
 use super::records::{self, LINK_CHARGE, LINKED, RECOUNT, Recount, Sums, key};
+use crate::namespace::inodes::backrefs;
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Inode, Record, Slot};
+use crate::namespace::store::view::page;
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{Cookie, FileKind, InodeId};
 
 /// Most names of one file that a change looks at. A file with more may stay linked in a quota that it has

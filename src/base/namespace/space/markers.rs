@@ -3,10 +3,11 @@
 //! Such a key is only the notes of the directory. They move to an empty file without a name, which is an item
 //! in that directory. So they expire like any other item.
 
-use super::super::command::Caller;
-use super::super::store::records::{Inode, XATTR_COUNT_MAX};
-use super::super::txn::{Before, Step};
-use super::super::{Key, Txn, View, ViewError, access, object_notes};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::{access, object_notes};
+use crate::namespace::store::records::{Inode, XATTR_COUNT_MAX};
+use crate::namespace::txn::{Before, Step};
+use crate::namespace::{Key, Txn, View, ViewError};
 use crate::types::objects::Note;
 use crate::types::{Access, FileKind, FsError, InodeId};
 

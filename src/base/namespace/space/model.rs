@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::super::ops::fixture::{Bench, name};
-use super::super::{
-    Command, Op, Reply, Txn, apply, check, lookup, object_notes, orphans, snapshots, trash_usage,
-};
 use super::outlook;
 use super::tests::{Dice, at_level, keep, limit, op, quota, removals, restore, tree, unlink, write, xattr};
+use crate::namespace::background::trash_usage;
+use crate::namespace::inodes::{lookup, object_notes};
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::{Command, Op, Reply, Txn, apply, check, orphans, snapshots};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};
 use crate::types::space::{Account, Amount, Cause, Remover, SpaceStep, SpaceUpdate, Trashed};
@@ -367,7 +367,7 @@ fn trash_and_quotas_keep_their_rules_in_random_histories() {
         let changes = txn.finish();
         view.store(&changes);
         assert!(view.records == world.bench.view.records, "the state depends on the division into runs");
-        view.records.iter().for_each(|(key, value)| drop(super::super::dump_record(key, value).unwrap()));
+        view.records.iter().for_each(|(key, value)| drop(crate::namespace::dump_record(key, value).unwrap()));
         world.seen.into_iter().for_each(|(what, count)| *seen.entry(what).or_default() += count);
     }
     for what in ["refusal", "restore", "marker", "recount", "link", "raise"] {

@@ -5,16 +5,16 @@
 //! overdraft covers these cases.
 //! Not here: spending a reservation (`client/reservations`).
 
-use super::super::command::Caller;
-use super::super::store::records::read;
-use super::super::txn::{Overlay, Step};
-use super::super::{Txn, View, ViewError};
 use super::records::{
     self, LIMIT, Overdraft, RESERVATION, RESERVED, Reservation, Reserved, State, Sums, account_key, key,
     overdraft_key, reservation_key,
 };
 use super::sums::{self, Moves};
 use super::{charges, cross_quota_links};
+use crate::namespace::command::Caller;
+use crate::namespace::store::records::read;
+use crate::namespace::txn::{Overlay, Step};
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
 use crate::types::{FsError, InodeId, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 

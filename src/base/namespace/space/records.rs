@@ -23,12 +23,12 @@ use std::ops::{AddAssign, ControlFlow, Neg, RangeInclusive};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::store::keys::Range;
-use super::super::store::level_record;
-use super::super::store::records::{Record, read, records};
-use super::super::store::view::{corrupt, scan};
-use super::super::txn::Overlay;
-use super::super::{View, ViewError};
+use crate::namespace::store::keys::Range;
+use crate::namespace::store::level_record;
+use crate::namespace::store::records::{Record, read, records};
+use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::txn::Overlay;
+use crate::namespace::{View, ViewError};
 use crate::types::space::{Account, Amount, ItemId, Limit, Origin, TrashTotals, Usage};
 use crate::types::{Cookie, InodeId, Level, Name, SessionId, Timestamp};
 

@@ -1,9 +1,11 @@
 //! Stories of format level 5: links, attributes and overdrafts in quotas, and the ways back from the trash.
 
-use super::super::ops::fixture::{Bench, name};
-use super::super::{Op, object_notes, orphans, trash_usage};
 use super::outlook;
 use super::tests::{at_level, keep, limit, make, quota, removals, restore, run, unlink, write, xattr};
+use crate::namespace::background::trash_usage;
+use crate::namespace::inodes::object_notes;
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::{Op, orphans};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};
 use crate::types::space::{Account, SpaceStep, SpaceUpdate};
@@ -175,7 +177,7 @@ fn the_key_of_a_directory_comes_back_although_it_went_before_its_children() {
     let back = Update::Space(SpaceUpdate::RestoreMarker { below: ROOT_INODE, item, dir: dir.inode });
     assert_eq!(run(&mut bench, 7, back.clone()), Err(FsError::NotFound));
     run(&mut bench, 0, back).unwrap();
-    let inode = super::super::lookup::named(&bench.view, dir.inode).unwrap();
+    let inode = crate::namespace::inodes::lookup::named(&bench.view, dir.inode).unwrap();
     let note = |note| object_notes::get(&bench.view, dir.inode, &inode, note).unwrap();
     assert_eq!([Note::Head, Note::Tags, Note::Implied].map(note), ["head", "tags", ""]);
 }

@@ -6,14 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::store::keys;
-use super::super::store::records::{Inode, Record, Slot, read};
-use super::super::txn::{Before, Overlay};
-use super::super::{Txn, View, ViewError, backrefs};
 use super::attributes::{self, Counted};
 use super::charges::{Charge, limited, place, way_up};
 use super::cross_quota_links::{self, Growth};
 use super::records::{self, LOOSE, Loose, SUMS, State, Sums, account_key, key};
+use crate::namespace::inodes::backrefs;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Record, Slot, read};
+use crate::namespace::txn::{Before, Overlay};
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::{Account, SpaceUpdate};
 use crate::types::{FileKind, InodeId};
 

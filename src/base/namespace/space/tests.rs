@@ -1,8 +1,8 @@
 //! Random histories with `check` after each command, and stories of reservations and the trash.
 
-use super::super::ops::fixture::{Bench, name};
-use super::super::{Command, Op, Reply, Txn, apply, check, orphans};
 use super::{answer, outlook};
+use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::{Command, Op, Reply, Txn, apply, check, orphans};
 use crate::types::space::{
     Account, Amount, ItemId, Limit, Payer, Quota, Removals, SpaceAnswer, SpaceQuery, SpaceStep, SpaceUpdate,
     Trashed,
@@ -215,7 +215,7 @@ fn sums_and_trash_stay_exact_in_random_histories() {
         let usage = quota(&bench, Account::Dir(ROOT_INODE)).unwrap().usage.unwrap();
         assert_eq!(usage.inodes(), inodes.len() as u64, "seed {seed}");
         for (key, value) in &bench.view.records {
-            super::super::dump_record(key, value).unwrap();
+            crate::namespace::dump_record(key, value).unwrap();
         }
     }
     assert!(refused > 30 && restored > 10, "{refused} refused, {restored} restored");

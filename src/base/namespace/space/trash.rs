@@ -6,17 +6,18 @@
 
 use std::cmp::Reverse;
 
-use super::super::command::Caller;
-use super::super::store::keys;
-use super::super::store::records::{Entry, Inode, Orphan, Record, Slot, read};
-use super::super::txn::{Before, Overlay, Step};
-use super::super::{Txn, View, ViewError, access, dentry, object_notes};
 use super::charges::{Charge, way_up};
 use super::records::{
     self, EXPIRY, Expiry, ITEM, Item, RULE, Rule, State, TRASHED_INODE, TrashedInode, expiry_key,
     has_accounts, item_key, key,
 };
 use super::{markers, sums};
+use crate::namespace::command::Caller;
+use crate::namespace::inodes::{access, object_notes};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Entry, Inode, Orphan, Record, Slot, read};
+use crate::namespace::txn::{Before, Overlay, Step};
+use crate::namespace::{Txn, View, ViewError, dentry};
 use crate::types::objects::{Note, ObjectUpdate, UPLOADS};
 use crate::types::space::{Amount, Cause, ItemId, Origin, SpaceStep, SpaceUpdate, TrashTotals};
 use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp, Update};

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::super::checker::{Checker, hold};
-use super::super::lookup::inode_of;
-use super::super::store::keys::{self, Range};
-use super::super::store::records::{Inode, Record};
-use super::super::{ViewError, backrefs};
 use super::attributes;
 use super::charges::{Charge, place};
 use super::records::{
     self, Attributes, Expiry, Item, Loose, Reservation, Reserved, Rule, State, Sums, TrashedInode,
     account_in, expiry_key, item_key, last,
 };
+use crate::namespace::ViewError;
+use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::inodes::backrefs;
+use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::store::keys::{self, Range};
+use crate::namespace::store::records::{Inode, Record};
 use crate::types::space::{Account, Amount, Limit};
 use crate::types::{InodeId, SessionId};
 

@@ -1,5 +1,6 @@
 //! How the state is stored: ordered `keys`, the `records` under them, and the `view` that holds both.
 
+pub(super) mod acl;
 pub(super) mod key;
 pub(super) mod keys;
 pub(super) mod level_record;

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::view::corrupt;
-use crate::namespace::acl::Extended;
+use crate::namespace::store::acl::Extended;
 use crate::namespace::{View, ViewError};
 use crate::types::{
     Attr, BlockId, BlockRef, Checksum, Claim, ClusterId, DataNode, DumpStamp, Epoch, ExtentSource, FileKind,

@@ -1,8 +1,8 @@
 //! Clusters without I/O: plans are carried out at once, until nothing is left to do.
 
-use super::super::testing::{map_of, set_state};
-use super::super::{Space, form_groups};
 use super::*;
+use crate::placement::testing::{map_of, set_state};
+use crate::placement::{Space, form_groups};
 use crate::types::{DomainLabel, Drain, NodeState, codec};
 
 /// Space of each server of `map_of`.
@@ -320,7 +320,7 @@ fn a_thousand_servers() {
     set_state(&mut world.map, NodeId(101), NodeState::Up);
     measure("joined", &mut world);
     let began = std::time::Instant::now();
-    assert!(super::super::choose(&world.map, 1, 7, &[]).is_some());
+    assert!(crate::placement::choose(&world.map, 1, 7, &[]).is_some());
     println!("the choice of a group takes {:?}", began.elapsed());
     let began = std::time::Instant::now();
     let count = form_groups(&world.map).len();

@@ -1,7 +1,7 @@
 //! The drain of a directory loses no copy, wherever it is interrupted.
 
-use super::super::{CrashKeeps, DirectoryState};
 use super::*;
+use crate::store::{CrashKeeps, DirectoryState};
 
 fn drain(store: &BlockStore) -> Result<(), StoreError> {
     store.set_leaving(0, true)?;

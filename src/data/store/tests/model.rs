@@ -87,7 +87,7 @@ fn run(mode: Spread, steps: Vec<Step>) {
                     let file = files[file % files.len()];
                     let name = file.file_name().unwrap().to_string_lossy().into_owned();
                     disk.flip(file, at % disk.file_len(file).unwrap(), 0x40);
-                    damaged = super::super::format::parse_name(&name).map(|b| b.id);
+                    damaged = crate::store::format::parse_name(&name).map(|b| b.id);
                 }
             }
             Step::Verify(n) => match store.verify(block(n)) {

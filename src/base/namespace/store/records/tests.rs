@@ -1,7 +1,7 @@
 //! The bytes of records are frozen, and bad bytes are refused.
 
 use super::*;
-use crate::namespace::acl::Named;
+use crate::namespace::store::acl::Named;
 use crate::types::{Capacity, DomainLabel, FsError, NodeAddress, NodeId, NodeState, UpdateReply};
 
 /// An inode that belongs to the user root, has mode 0, and was never changed.

@@ -1,0 +1,9 @@
+//! What operations and queries share about an inode: how it is read (`lookup`), who may use it (`access`),
+//! which names it has (`backrefs`), which storage policy it inherits (`policies`), and its S3 metadata
+//! (`object_notes`).
+
+pub(super) mod access;
+pub(super) mod backrefs;
+pub(super) mod lookup;
+pub(super) mod object_notes;
+pub(super) mod policies;

@@ -1,0 +1,138 @@
+//! Finds the policy that applies to a file or directory.
+//!
+//! A directory inherits each value from the nearest directory above that sets it. A file follows the policy
+//! of the directory in its field `parent`.
+//!
+//! That field is [`NO_DIR`] in files that were made before format level 3. At that level it also becomes
+//! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter lets the
+//! directory with the safest policy adopt such files, and all that have several names.
+//!
+//! Holds: unless a file is an orphan, the directory that it follows contains one of its names.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use super::lookup::inode_of;
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Record, Superblock, read, records};
+use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::{Txn, View, ViewError};
+use crate::types::{
+    Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass, StoragePolicy, StoragePolicyOf,
+};
+
+/// The `parent` of a file whose directory is not known.
+pub(in crate::namespace) const NO_DIR: InodeId = InodeId(0);
+/// Longest path to the root. Only a damaged state, in which directories form a cycle, has a longer one.
+const DEPTH_MAX: usize = 1 << 24;
+
+records! { Policy = "policy"; }
+
+/// The policy of an inode. An inode that is missing, or whose directory is unknown, inherits from the root.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn policy_of(view: &dyn View, id: InodeId) -> Result<PolicyOf, ViewError> {
+    tiered_policy_of(view, id).map(StoragePolicyOf::without_tiers)
+}
+
+/// As [`policy_of`], with the tier.
+#[doc(hidden)]
+pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf, ViewError> {
+    let mut policies = Policies::new(view)?;
+    let inherited = match inode_of(view, id)? {
+        _ if id == ROOT_INODE => StoragePolicy::default(),
+        Some(inode) => policies.of_dir(inode.parent)?.unwrap_or(policies.root),
+        None => policies.root,
+    };
+    Ok(StoragePolicyOf { own: own(view, id)?, inherited, is_uniform: policies.is_uniform })
+}
+
+pub(in crate::namespace) fn own(view: &dyn View, dir: InodeId) -> Result<StoragePolicy, ViewError> {
+    Ok(StoragePolicy {
+        policy: read(view, &keys::policy(dir))?.unwrap_or_default(),
+        tier: read(view, &keys::tier(dir))?,
+    })
+}
+
+/// The policy that applies in `dir`. `parent_of` gives a directory's parent and the directory's own policy.
+/// Returns `None` if the chain of parents does not reach the root.
+fn walk_up(
+    mut dir: InodeId,
+    mut parent_of: impl FnMut(InodeId) -> Result<Option<(InodeId, StoragePolicy)>, ViewError>,
+) -> Result<Option<StoragePolicy>, ViewError> {
+    let mut policy = StoragePolicy::default();
+    for _ in 0..DEPTH_MAX {
+        let Some((parent, own)) = parent_of(dir)? else { return Ok(None) };
+        policy = policy.or(own);
+        if parent == dir {
+            return Ok((dir == ROOT_INODE).then_some(policy));
+        }
+        dir = parent;
+    }
+    Err(corrupt(format!("directory {dir} is not below the root")))
+}
+
+/// The policy that applies in `dir` at this point of a run.
+pub(in crate::namespace) fn of_dir_in(
+    txn: &mut Txn<'_>,
+    dir: InodeId,
+) -> Result<Option<StoragePolicy>, ViewError> {
+    walk_up(dir, |dir| {
+        let own = own(&txn.records, dir)?;
+        Ok(txn.any_inode(dir)?.map(|inode| (inode.parent, own)))
+    })
+}
+
+/// How many of its servers a block of `class` can lose and still be read.
+pub(in crate::namespace) fn losses_max(class: StorageClass, cluster: Layout) -> usize {
+    usize::from(class.width().unwrap_or(cluster.replica_count)).saturating_sub(class.needed())
+}
+
+/// Ranks a policy by how many data servers may be lost without loss of data. The first number holds for every
+/// file, cold or not. The second number holds for a file that is not cold yet; it breaks ties.
+pub(in crate::namespace) fn safety(policy: Policy, cluster: Layout) -> (usize, usize) {
+    let warm = losses_max(policy.class(), cluster);
+    match policy.erasure {
+        Some(Erasure::On { class, .. }) => (warm.min(losses_max(class, cluster)), warm),
+        _ => (warm, warm),
+    }
+}
+
+/// Looks up policies in one view, once for each directory.
+pub(in crate::namespace) struct Policies<'v> {
+    view: &'v dyn View,
+    pub(in crate::namespace) cluster: Layout,
+    /// No directory but the root has a policy.
+    pub(in crate::namespace) is_uniform: bool,
+    root: StoragePolicy,
+    known: BTreeMap<InodeId, Option<StoragePolicy>>,
+}
+
+impl<'v> Policies<'v> {
+    pub(in crate::namespace) fn new(view: &'v dyn View) -> Result<Self, ViewError> {
+        let mut is_uniform = true;
+        scan(view, &keys::all_policies().behind(&keys::tier(ROOT_INODE)), |_, _| {
+            is_uniform = false;
+            Ok(ControlFlow::Break(()))
+        })?;
+        let cluster = read::<Superblock>(view, keys::SUPERBLOCK)?.map(|s| s.layout).unwrap_or_default();
+        Ok(Self { view, cluster, is_uniform, root: own(view, ROOT_INODE)?, known: BTreeMap::new() })
+    }
+
+    /// The policy that applies in `dir`; none if that depends on a directory that is missing.
+    pub(in crate::namespace) fn of_dir(&mut self, dir: InodeId) -> Result<Option<StoragePolicy>, ViewError> {
+        if self.is_uniform {
+            return Ok(Some(self.root));
+        }
+        if let Some(known) = self.known.get(&dir) {
+            return Ok(*known);
+        }
+        let policy = walk_up(dir, |dir| {
+            let parent = inode_of(self.view, dir)?.map(|inode: Inode| inode.parent);
+            Ok(parent.zip(Some(own(self.view, dir)?)))
+        })?;
+        self.known.insert(dir, policy);
+        Ok(policy)
+    }
+}

@@ -1,0 +1,182 @@
+//! Finds an object, and lists keys.
+//!
+//! Holds: the work for a page depends on its length and on the depth of its keys, not on the size of a
+//! directory; only a directory that a removal has marked is searched for keys. A directory that the caller
+//! may not read fails the listing: a tool that syncs would take missing keys for deleted ones.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use crate::namespace::contents::extents;
+use crate::namespace::contents::routes::Routes;
+use crate::namespace::dentry::sorted::{self, Progress, Target, UNSORTED_MAX};
+use crate::namespace::inodes::lookup::{dentries, hash_rule, named, usable_dir};
+use crate::namespace::inodes::{access, object_notes};
+use crate::namespace::store::keys;
+use crate::namespace::store::records::{Inode, Record};
+use crate::namespace::store::view::scan;
+use crate::namespace::txn::Step;
+use crate::namespace::{View, dentry};
+use crate::types::objects::{
+    Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note, ObjectQuery,
+    PAGE_MAX, Trail, UPLOADS, flags_in,
+};
+use crate::types::{Access, Cookie, Cred, FileKind, FsError, InodeId, Name, QueryReply};
+
+/// Most extents in a [`Trail`]: 64 MiB in full blocks.
+const EXTENTS_MAX: usize = 16;
+/// Most notes that one query asks for.
+const NOTES_MAX: usize = 8;
+/// Most directories in which one page searches for keys: some tens of milliseconds. A larger tree counts as
+/// one with keys.
+const SEARCHED_MAX: u32 = 16_384;
+
+pub(crate) fn answer(view: &dyn View, cred: &Cred, dir: InodeId, query: &ObjectQuery) -> Step<QueryReply> {
+    let reply = match query {
+        ObjectQuery::Find { path, notes, extents } => {
+            QueryReply::of_objects(&find(view, cred, dir, path, notes, *extents)?)
+        }
+        ObjectQuery::List(listing) => QueryReply::of_objects(&list(view, cred, dir, listing)?),
+    };
+    Ok(reply.map_err(|_| FsError::TooBig)?)
+}
+
+fn find(
+    view: &dyn View,
+    cred: &Cred,
+    start: InodeId,
+    path: &[Name],
+    wanted: &[Note],
+    with_extents: bool,
+) -> Step<Answer<Trail>> {
+    if path.len() > DEPTH_MAX || wanted.len() > NOTES_MAX {
+        return Err(FsError::NameTooLong.into());
+    }
+    let (rule, mut id, mut inode) = (hash_rule(view)?, start, usable_dir(view, start)?);
+    let mut trail = Trail { steps: vec![inode.attr(id)], ..Trail::default() };
+    for name in path {
+        if !inode.is_dir() {
+            return Ok((trail, Vec::new()));
+        }
+        access::require(&inode, cred, Access::EXEC)?;
+        trail.may_change = access::require_change(&inode, cred).is_ok();
+        let Some((_, entry)) = dentry::find(view, rule, id, name)? else { return Ok((trail, Vec::new())) };
+        (id, inode) = (entry.inode, named(view, entry.inode)?);
+        trail.steps.push(inode.attr(id));
+    }
+    trail.may_read = access::may(&inode, cred, Access::READ);
+    if trail.may_read {
+        for note in wanted {
+            trail.notes.push((*note, object_notes::get(view, id, &inode, *note)?));
+        }
+        if with_extents && inode.kind == FileKind::File {
+            let (mut found, more) = extents::touching(view, id, 0, inode.size, EXTENTS_MAX)?;
+            Routes::new(view).resolve(&mut found)?;
+            trail.extents = (!more).then_some(found);
+        }
+    }
+    Ok((trail, Vec::from_iter(inode.shown_claim(id))))
+}
+
+/// Keys with their inodes.
+type Keys = Vec<(Vec<u8>, InodeId)>;
+
+fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<Answer<KeyPage>> {
+    let from = &(&listing.from).max(&listing.prefix)[..];
+    let limit = usize::from(listing.limit.clamp(1, PAGE_MAX));
+    let (mut page, mut claims, mut effort) = (KeyPage::default(), Vec::new(), SEARCHED_MAX);
+    usable_dir(view, top)?;
+    // The keys that are still to be visited, the next one last.
+    let mut coming: Keys = vec![(Vec::new(), top)];
+    while let Some((key, id)) =
+        coming.pop().filter(|(key, id)| *id == top || key.starts_with(&listing.prefix))
+    {
+        if page.keys.len() == limit {
+            return Ok((page, claims));
+        }
+        let inode = named(view, id)?;
+        if id != top && &key[..] >= from {
+            match is_empty_prefix(view, id, &inode, &mut effort)? {
+                Some(true) => {
+                    page.keys.push(ListedKey::empty_prefix(&key, inode.attr(id)));
+                    continue;
+                }
+                None if !page.keys.is_empty() => return Ok((page, claims)),
+                Some(false) | None => {}
+            }
+            let may_read = access::may(&inode, cred, Access::READ);
+            let mut head =
+                if may_read { object_notes::get(view, id, &inode, Note::Head)? } else { Bytes::new() };
+            head.truncate(HEAD_LISTED);
+            claims.extend(inode.shown_claim(id));
+            page.keys.push(ListedKey { key: key.clone().into(), attr: inode.attr(id), head });
+        }
+        if id == top || (listing.deep && inode.is_dir() && inode.size > 0 && key.len() < KEY_LEN_MAX) {
+            access::require(&inode, cred, Access::READ.and(Access::EXEC))?;
+            let rest = from.strip_prefix(&key[..]).unwrap_or_default();
+            let first = rest.split_inclusive(|byte| *byte == b'/').next().unwrap_or_default();
+            // Three more than fit: the first may lie before `from`, one may be hidden, and the last shows
+            // that the listing goes on.
+            let count = limit - page.keys.len() + 3;
+            let Some(mut names) = names_from(view, (id, &inode), first, count)? else {
+                return Ok((KeyPage { unsorted: Some(id), ..page }, claims));
+            };
+            names.retain(|(name, _)| name.strip_suffix(b"/").unwrap_or(name) != UPLOADS.as_bytes());
+            coming.extend(names.into_iter().rev().map(|(name, id)| ([&key[..], &name].concat(), id)));
+        }
+    }
+    Ok((KeyPage { end: true, ..page }, claims))
+}
+
+/// Whether an inode is an empty prefix. `None` if more than `effort` directories would have to be read.
+fn is_empty_prefix(view: &dyn View, top: InodeId, inode: &Inode, effort: &mut u32) -> Step<Option<bool>> {
+    let may_be = |id, dir: &Inode| -> Step<bool> {
+        let has_only_dirs = dir.is_dir() && dir.size + 2 == u64::from(dir.nlink);
+        Ok(has_only_dirs
+            && flags_in(&object_notes::get(view, id, dir, Note::Implied)?) & EMPTIED != 0
+            && object_notes::get(view, id, dir, Note::Head)?.is_empty())
+    };
+    if !may_be(top, inode)? {
+        return Ok(Some(false));
+    }
+    // One entry at a time, because the first key ends the search.
+    let mut coming = vec![(top, Cookie(0))];
+    while let Some((dir, after)) = coming.pop() {
+        let Some(entry) = dentries(view, dir, after, 1)?.0.pop() else { continue };
+        let Some(rest) = effort.checked_sub(1) else { return Ok(None) };
+        *effort = rest;
+        if !may_be(entry.inode, &named(view, entry.inode)?)? {
+            return Ok(Some(false));
+        }
+        coming.extend([(dir, entry.cookie), (entry.inode, Cookie(0))]);
+    }
+    Ok(Some(true))
+}
+
+/// Up to `count` sorted names from `first` on. `None` if the directory must be sorted first.
+fn names_from(
+    view: &dyn View,
+    (id, dir): (InodeId, &Inode),
+    first: &[u8],
+    count: usize,
+) -> Step<Option<Keys>> {
+    let mut names = Keys::new();
+    if dir.size <= u64::from(UNSORTED_MAX) {
+        let (entries, _) = dentries(view, id, Cookie(0), UNSORTED_MAX)?;
+        names.extend(entries.iter().map(|entry| (sorted::form(&entry.name, entry.kind), entry.inode)));
+        names.retain(|(name, _)| &name[..] >= first);
+        names.sort_unstable();
+        names.truncate(count);
+    } else if Progress::of(view, id)? == Some(Progress::DONE) {
+        // The empty name holds the progress.
+        let range = keys::sorted_names(id).starting(&keys::sorted(id, first.max(&[0][..])));
+        scan(view, &range, |key, value| {
+            names.push((keys::xattr_name(key).to_vec(), Target::decode(value)?.0));
+            Ok(if names.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+    } else {
+        return Ok(None);
+    }
+    Ok(Some(names))
+}

@@ -1,0 +1,11 @@
+//! The records and commands that manage servers: shared settings and maintenance (`machines`), the fast
+//! servers (`tiers`), the `rate_limit` of background work, and the `signatures` that reveal a rollback.
+//!
+//! Not here: the cluster map, which `ops/nodes` changes.
+
+#[doc(hidden)]
+pub mod machines;
+pub(super) mod rate_limit;
+pub(super) mod signatures;
+#[doc(hidden)]
+pub mod tiers;
