@@ -9,9 +9,11 @@
 //! absence has been recorded.
 //! Not here: for how long a record stays true (`client/coherence/leases`).
 
+mod eviction;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Bound::{Excluded, Included};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -78,10 +80,6 @@ pub enum Lacking {
 
 /// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;
-/// Memory for the known ranges of an inode.
-const RANGES_OVERHEAD: usize = 256;
-/// An eviction frees at most this many bytes more than it must, because queries wait meanwhile.
-const EVICTED_LEN_MAX: usize = 1 << 20;
 
 fn weight(key: &[u8], value: Option<&Bytes>) -> usize {
     RECORD_OVERHEAD + key.len() + value.map_or(0, Bytes::len)
@@ -215,37 +213,6 @@ impl Partial {
     #[must_use]
     pub const fn learnt_len(&self) -> u64 {
         self.learnt_len
-    }
-
-    /// Forgets records that no query has used lately, if the part takes more than `len_max` bytes. Returns
-    /// how many. `used` gives the clock at the last use of an inode, or of one of its slots.
-    #[doc(hidden)]
-    pub fn evict(&mut self, len_max: usize, used: impl Fn(InodeId, Option<Cookie>) -> u64) -> usize {
-        let memory = |part: &Self| part.len + part.whole.len() * RANGES_OVERHEAD;
-        if memory(self) <= len_max {
-            return 0;
-        }
-        let (goal, before) = (len_max - EVICTED_LEN_MAX.min(len_max / 16), self.records.len());
-        let (mut age_min, mut has_wrapped) = (len_max as u64 / 2, false);
-        while memory(self) > goal {
-            let mut rest = self.records.range((self.hand.take().map_or(Unbounded, Excluded), Unbounded));
-            let cold = rest.find(|(key, known)| {
-                let slot = keys::second(key).filter(|_| key[0] == keys::DENTRY).map(Cookie);
-                let last = subject(key).map_or(0, |inode| used(inode, slot)).max(known.learnt);
-                self.learnt_len.saturating_sub(last) >= age_min
-            });
-            if let Some(key) = cold.map(|(key, _)| key.clone()) {
-                self.forget_record(&key);
-                self.hand = Some(key);
-                continue;
-            }
-            // No query reads a range without the record of its inode.
-            self.whole.retain(|inode, _| self.records.contains_key(&keys::inode(*inode)[..]));
-            if std::mem::replace(&mut has_wrapped, true) {
-                age_min /= 4;
-            }
-        }
-        before - self.records.len()
     }
 
     fn forget_record(&mut self, key: &[u8]) {

@@ -12,9 +12,10 @@ use std::collections::btree_map::Entry;
 
 use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
-use super::rules::{Reason, SMALL_MAX, Target, block_of, choose};
+use super::rules::{Reason, SMALL_MAX, block_of, choose};
 use super::search::has_data;
 use super::shared::SharedUse;
+use super::tier_and_class::Target;
 use crate::namespace::contents::{dump_retention, extents, pending};
 use crate::namespace::edits::Edited;
 use crate::namespace::inodes::lookup::inode_of;

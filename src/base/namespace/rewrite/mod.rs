@@ -20,6 +20,7 @@ mod search;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod tier_and_class;
 
 pub use self::file::{FileScan, Looked, Window};
 pub(super) use self::follow::following;

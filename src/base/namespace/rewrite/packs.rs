@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Part, Rewrite, short_len};
-use super::rules::{Reason, SMALL_MAX, Target, block_of, idle_since};
+use super::rules::{Reason, SMALL_MAX, block_of};
+use super::tier_and_class::{Target, idle_since};
 use crate::namespace::contents::pending::{self, UNPACKED_LEN_MAX};
 use crate::namespace::contents::{dump_retention, extents};
 use crate::namespace::edits::Edited;

@@ -3,12 +3,9 @@
 //! A file is judged in *windows*: aligned ranges of one block length. Holds: a rewritten block lies within
 //! one window, and no rule asks to rewrite it again. So rewriting terminates.
 
+use super::tier_and_class::Target;
 use crate::namespace::inodes::policies::losses_max;
-use crate::namespace::store::records::Inode;
-use crate::types::{
-    BlockRef, CodingTime, Erasure, Extent, ExtentSource, INLINE_LEN_MAX, Layout, Policy, StorageClass,
-    StoragePolicy, Timestamp,
-};
+use crate::types::{BlockRef, Extent, ExtentSource, INLINE_LEN_MAX};
 
 /// Folding must save at least this many extents.
 const SAVED_MIN: u64 = 8;
@@ -34,96 +31,7 @@ pub enum Reason {
     Fragments,
 }
 
-/// How one file should be stored at one moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Target {
-    /// The class of rewritten blocks.
-    pub(super) class: StorageClass,
-    /// A second class whose blocks need no rewrite. A write makes a cold file warm again, and that must not
-    /// convert the file's coded blocks back to replicas.
-    also: StorageClass,
-    /// The fast class, while the file belongs there. Its blocks stay even if that tier takes no more.
-    fast: Option<StorageClass>,
-    pub(super) block_len: u32,
-    /// An operator has chosen the length of blocks.
-    is_len_chosen: bool,
-    /// When the file will be coded or leave the fast tier, if that is still to come.
-    pub(super) cold_at: Option<Timestamp>,
-    pub(super) cluster: Layout,
-}
-
 impl Target {
-    /// The fast tier has room for `fast_width` replicas. A file that belongs there is not coded.
-    pub(super) fn of(
-        file: &Inode,
-        of: StoragePolicy,
-        cluster: Layout,
-        fast_width: usize,
-        now: Timestamp,
-    ) -> Self {
-        let standard = Self::standard(file, of.policy, cluster, now);
-        let cold_at = of.demotion_ms().map(|ms| idle_since(file).plus_millis(ms));
-        let Some(fast) = of.fast_class(cluster).filter(|_| cold_at.is_none_or(|at| now < at)) else {
-            return standard;
-        };
-        let fits = fast.width().is_some_and(|width| usize::from(width) <= fast_width);
-        let (class, also) = if fits { (fast, fast) } else { (of.policy.class(), standard.also) };
-        Self { class, also, fast: Some(fast), cold_at, ..standard }
-    }
-
-    /// The target of bytes that have come from the metadata. They get at least the replicas of the cluster,
-    /// and no erasure code, under which a reader of one file could read its neighbours.
-    pub(super) fn of_packed(
-        file: &Inode,
-        mut of: StoragePolicy,
-        cluster: Layout,
-        fast_width: usize,
-        now: Timestamp,
-    ) -> Self {
-        of.policy.erasure = None;
-        if of.policy.replica_count.take_if(|count| *count < cluster.replica_count).is_some() {
-            // The fast tier may have no groups of the cluster's width.
-            of.tier = None;
-        }
-        Self::of(file, of, cluster, fast_width, now)
-    }
-
-    fn standard(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
-        let (class, also, cold_at) = match policy.coding().filter(|_| file.used >= Erasure::LEN_MIN) {
-            Some((coded, CodingTime::OnWrite)) => (coded, coded, None),
-            Some((coded, CodingTime::AfterMs(cold_ms))) => {
-                let cold_at = idle_since(file).plus_millis(cold_ms);
-                if now < cold_at { (policy.class(), coded, Some(cold_at)) } else { (coded, coded, None) }
-            }
-            None => (policy.class(), policy.class(), None),
-        };
-        let block_len = policy.layout(cluster).block_len;
-        Self {
-            class,
-            also,
-            fast: None,
-            block_len,
-            is_len_chosen: policy.block_len.is_some(),
-            cold_at,
-            cluster,
-        }
-    }
-
-    /// Ranks this target against others. The class that survives more lost servers ranks higher; in a tie,
-    /// replicas rank above an erasure code. A block that several files share follows the target with the
-    /// highest rank.
-    pub(super) fn rank(&self) -> impl Ord + use<> {
-        let losses = |class| losses_max(class, self.cluster);
-        (
-            losses(self.class),
-            losses(self.also),
-            self.also.code().is_none(),
-            self.class.code().is_none(),
-            self.fast,
-            self.class,
-        )
-    }
-
     /// True if the bytes of `extent` would not survive as many lost servers as this target asks for.
     pub(super) fn exposes(&self, extent: &Extent) -> bool {
         let losses = |class| losses_max(class, self.cluster);
@@ -144,11 +52,6 @@ impl Target {
 /// See [`Reason::Dead`].
 pub(super) fn is_wasteful(block_len: u32, live: u64) -> bool {
     live * 4 < u64::from(block_len) * 3
-}
-
-/// The earlier of two times, because a program may have set the mtime to the far future.
-pub(super) fn idle_since(file: &Inode) -> Timestamp {
-    file.mtime.min(file.ctime)
 }
 
 /// Chooses the extents of one window that go into a new block. Each extent comes with a number: how many

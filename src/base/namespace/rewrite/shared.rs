@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use super::neighbours::SHORT_MAX;
 use super::plan::{Part, Rewrite, short_len};
-use super::rules::{Reason, Target, block_of};
+use super::rules::{Reason, block_of};
+use super::tier_and_class::Target;
 use crate::types::{BlockId, Extent, ExtentSource, InodeId};
 
 /// A reference to a shared block.
