@@ -42,10 +42,10 @@ const QUEUED_MAX: usize = if cfg!(test) { 8 } else { 4 << 20 };
 /// failed: a block that no server has will fail again.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), runner::PERIOD);
 /// Maximum number of blocks that one pass logs as failed; the rest is only counted.
-const FAILURES_TOLD: u64 = 10;
+const FAILURES_LOGGED_MAX: u64 = 10;
 /// Delay before a pass, so that a burst of triggers starts only one pass. Bursts are common: when the scrub
 /// or a reader finds one damaged block, it soon finds more.
-const GATHER: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 /// A long pass that is called counts again, so that new damage does not wait for hours. It first fetches for
 /// this multiple of the time of its count, and at least for [`runner::PERIOD`].
 const RECOUNT_FACTOR: u32 = 30;
@@ -84,7 +84,7 @@ impl Job for CatchUp {
             // Something has changed, so blocks that could not be fetched may be available now.
             self.retry = RETRY.min;
         }
-        runtime::sleep(GATHER).await;
+        runtime::sleep(DEBOUNCE).await;
         let (worker, Pass { compared, fetched, failed }) = (&core.catch_up, pass(core).await?);
         if fetched + failed > 0 {
             logs::info!(compared, fetched, failed, "catch-up pass ended");
@@ -234,7 +234,7 @@ impl<'c> Round<'c> {
                     core.whole.lock().found(self.absences, tally.lacking, true);
                 }
                 // Thousands of blocks may fail for the same reason.
-                if tally.pass.failed <= FAILURES_TOLD {
+                if tally.pass.failed <= FAILURES_LOGGED_MAX {
                     core.catch_up.failed(error);
                 }
                 return;

@@ -82,7 +82,7 @@ pub(super) async fn differences(
             };
             rest = left.behind(part.last);
             let range = IdRange { last: part.last, ..left };
-            let (stored, disputed) = add_up(core, range).await;
+            let (stored, disputed) = summarize(core, range).await;
             let first_damaged = damaged.get(damaged.partition_point(|id| Some(*id) <= range.after));
             let (candidates, others) = match wanted {
                 Wanted::Lacking => (part.expected.count, stored.count),
@@ -115,7 +115,7 @@ fn damaged(store: &BlockStore) -> Vec<BlockId> {
 }
 
 /// The summary of the stored blocks in `range`, and those of them that are disputed.
-async fn add_up(core: &Core, range: IdRange) -> (Summary, Vec<BlockId>) {
+async fn summarize(core: &Core, range: IdRange) -> (Summary, Vec<BlockId>) {
     let (mut summary, mut disputed) = (Summary::default(), Vec::new());
     for page in stored_in(&core.store, range) {
         page.iter().for_each(|block| summary += Summary::of_stored(block.id, block.len, block.checksum));

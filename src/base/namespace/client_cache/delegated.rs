@@ -188,7 +188,7 @@ impl DelegatedRecords {
         let rights = access::rights_of(self, cred).ok()?;
         let caller = Caller { at, session: self.session, request: RequestId(0), cred, rights };
         let (mut delegation, mut txn) = (self.delegation.clone(), Txn::new(self));
-        txn.records.counts_blocks = false;
+        txn.records.is_authoritative = false;
         let reply = match ops::delegation::change(
             &mut txn,
             &caller,

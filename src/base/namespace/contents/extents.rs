@@ -287,7 +287,7 @@ impl<'r, 'v> Edit<'r, 'v> {
     /// Writes the reference counts, and puts blocks without references into the reclaim queue. Returns by how
     /// much the covered bytes changed.
     pub(in crate::namespace) fn write_counts(self) -> Result<Used, ViewError> {
-        if !self.records.counts_blocks {
+        if !self.records.is_authoritative {
             return Ok(self.used);
         }
         for (id, (block, gained, lost)) in self.blocks {
@@ -374,7 +374,7 @@ pub(in crate::namespace) fn admit(
             && records.get(&keys::reclaim(block.id))?.is_none()
             && !was_reclaimed(records, block.id)?
     };
-    if good || !records.counts_blocks { Ok(()) } else { Err(FsError::BadExtent.into()) }
+    if good || !records.is_authoritative { Ok(()) } else { Err(FsError::BadExtent.into()) }
 }
 
 /// True if a block was reclaimed. This is recorded only while the session that wrote the block is open.

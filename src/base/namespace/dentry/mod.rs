@@ -81,7 +81,7 @@ pub(super) fn find(
 
 /// A holder has no sorted names: the servers change them when they apply its batch.
 fn is_sorted(records: &Overlay<'_>, parent: InodeId) -> Result<bool, ViewError> {
-    Ok(records.counts_blocks && Progress::of(records, parent)?.is_some())
+    Ok(records.is_authoritative && Progress::of(records, parent)?.is_some())
 }
 
 fn sort_in(records: &Overlay<'_>, parent: InodeId, entry: &Entry) -> Result<(), ViewError> {

@@ -20,7 +20,7 @@ use crate::types::{Extent, FsError, InodeId, Level};
 /// write, because it may defer the update with [`FsError::TooManyInFlight`].
 pub(in crate::namespace) fn apply(txn: &mut Txn<'_>, file: InodeId, change: Change) -> Step<Used> {
     // A step of a batch cannot wait. So a holder does not log a long change, but sends it by itself.
-    let is_holder = !txn.records.counts_blocks;
+    let is_holder = !txn.records.is_authoritative;
     if !(txn.deferrable.is_some() || is_holder) || level_record::level(&txn.records)?.0 < Level::LONG_EDITS {
         return Ok(change.at_once(&txn.records, file)?);
     }

@@ -21,7 +21,7 @@ pub(super) fn overtake(
         pieces.iter().for_each(|piece| edit.mention(piece));
     }
     let mut scratch = Txn::new(&shown);
-    scratch.records.counts_blocks = false;
+    scratch.records.is_authoritative = false;
     let used = change.at_once(&scratch.records, file)?;
     for record in scratch.finish() {
         if let Some(new) = &record.new {

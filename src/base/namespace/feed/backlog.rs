@@ -13,7 +13,7 @@ use crate::types::{LogIndex, Name};
 /// About 300,000 events: a reader may pause while a source tree of Linux is unpacked.
 const LEN_MAX: usize = 64 << 20;
 /// The most events of one look. `apply` waits for it.
-const LOOK_MAX: usize = 4096;
+const READ_EVENTS_MAX: usize = 4096;
 /// What the allocator adds to an allocation, about.
 const OVERHEAD: usize = 16;
 
@@ -87,7 +87,7 @@ impl Backlog {
             let end = from.max((until.min(self.applied).0 + 1, 0));
             let [start, stop] = [from, end].map(|edge| self.events.partition_point(|kept| kept.0 < edge));
             let mut rest = self.events.range(start..stop);
-            let events = rest.by_ref().take(LOOK_MAX).cloned().collect();
+            let events = rest.by_ref().take(READ_EVENTS_MAX).cloned().collect();
             let more = rest.next().map(|kept| kept.0);
             Stretch { events, end: more.unwrap_or(end), has_more: more.is_some() }
         })

@@ -61,7 +61,7 @@ pub(in crate::namespace) fn note(
     inode: InodeId,
     is_held: bool,
 ) -> Result<(), ViewError> {
-    if !records.counts_blocks {
+    if !records.is_authoritative {
         return Ok(());
     }
     let Some(Generation(generation)) = read(records, &head(session))? else { return Ok(()) };

@@ -42,7 +42,7 @@ pub(in crate::namespace) fn use_up(records: &Overlay<'_>, session: SessionId, nu
 
 pub(in crate::namespace) fn enter(records: &Overlay<'_>, session: SessionId) -> Result<(), ViewError> {
     let key = keys::writer(session);
-    let is_new = records.counts_blocks
+    let is_new = records.is_authoritative
         && records.get(&key)?.is_none()
         && level_record::level(records)?.0 >= Level::SAFEGUARDS
         && records.get(&keys::session(session))?.is_some();

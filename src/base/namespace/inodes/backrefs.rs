@@ -127,7 +127,7 @@ pub(in crate::namespace) fn follow(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     let mut namings = txn.records.namings.take();
     // A holder leaves this to the servers, which run its updates again.
     if !namings.is_empty()
-        && txn.records.counts_blocks
+        && txn.records.is_authoritative
         && let Some(crawl) = Crawl::of(&txn.records)?
     {
         namings.sort_by_key(|naming| naming.inode);

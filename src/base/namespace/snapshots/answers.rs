@@ -10,7 +10,7 @@ use super::records::{
     self, COMMON, ENTRY, HEAD, Head, List, OLD, SCHEDULE, STATE, State, old_key, saved_for, settings_key,
     snapshot_key, split_old, wrong,
 };
-use super::visibility::{Asker, VisibleTree};
+use super::visibility::{Requester, VisibleTree};
 use super::{old_records, rebuilds, walk};
 use crate::namespace::inodes::lookup::{inode_of, usable_dir};
 use crate::namespace::inodes::{access, object_notes};
@@ -61,7 +61,7 @@ pub fn answer_with(
     }
     let key = key.filter(|key| key.is_confined());
     let cred = key.map_or_else(|| cred.clone(), |key| key.users.map(cred));
-    let asker = Asker { live, key, cred: access::rights_of(live, &cred)? };
+    let asker = Requester { live, key, cred: access::rights_of(live, &cred)? };
     let answer = match query {
         PastQuery::List { which, name, upto } => list(asker, catalog, *which, name.as_deref(), *upto),
         PastQuery::At { number, query, skipped } => at(asker, *number, query, *skipped),
@@ -81,13 +81,13 @@ pub fn answer_with(
 }
 
 fn list(
-    asker: Asker<'_>,
+    asker: Requester<'_>,
     catalog: &mut Catalog,
     which: Which,
     name: Option<&str>,
     upto: u32,
 ) -> Step<PastAnswer> {
-    let (Asker { live, cred, .. }, mut numbers) = (asker, BTreeSet::new());
+    let (Requester { live, cred, .. }, mut numbers) = (asker, BTreeSet::new());
     let newest = match which {
         Which::All => vec![List { dir: COMMON, number: upto }],
         Which::Of(dir) => {
@@ -123,7 +123,7 @@ fn list(
     Ok(PastAnswer::List(found, numbers.into_iter().nth_back(len)))
 }
 
-fn listed(asker: Asker<'_>, which: Which, name: Option<&str>, number: u32) -> Step<Option<Snapshot>> {
+fn listed(asker: Requester<'_>, which: Which, name: Option<&str>, number: u32) -> Step<Option<Snapshot>> {
     let (tree, cred) = (asker.open(number)?, asker.cred);
     if name.is_some_and(|name| name != tree.snapshot.name) {
         return Ok(None);
@@ -153,7 +153,7 @@ fn with_kept(view: &dyn View, mut snapshot: Snapshot) -> Result<Snapshot, ViewEr
     Ok(snapshot)
 }
 
-fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAnswer> {
+fn at(asker: Requester<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAnswer> {
     use Query::{
         Extents, GetAttr, GetXattr, Here, ListXattr, Lookup, Parent, ReadDir, ReadLink, Steps, Walk,
     };
@@ -189,7 +189,7 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
     Ok(PastAnswer::At(reply))
 }
 
-fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
+fn notes_of(asker: Requester<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
     let (tree, mut found) = (asker.open(number)?, Vec::new());
     let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
     if access::may(&inode, asker.cred, Access::READ) {
@@ -202,7 +202,7 @@ fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
 }
 
 /// All of a snapshot, or all of it below `top`. EACCES if the key sees less.
-fn whole(asker: Asker<'_>, top: Option<InodeId>, number: u32) -> Step<VisibleTree<'_>> {
+fn whole(asker: Requester<'_>, top: Option<InodeId>, number: u32) -> Step<VisibleTree<'_>> {
     let tree = asker.open(number)?;
     match top {
         Some(top) => tree.below(top, asker.cred),
@@ -214,7 +214,7 @@ fn whole(asker: Asker<'_>, top: Option<InodeId>, number: u32) -> Step<VisibleTre
 /// Reads the common lists and then those of the older snapshot's directory, each from the newest to the
 /// oldest. A sweep moves entries in the same direction, so none escapes between two pages.
 fn touched(
-    asker: Asker<'_>,
+    asker: Requester<'_>,
     top: Option<InodeId>,
     older: u32,
     newer: u32,
@@ -262,7 +262,7 @@ fn touched(
     Ok((found, entries.get(PAGE - 1).map(|(last, _)| Bytes::copy_from_slice(last))))
 }
 
-fn paths(asker: Asker<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
+fn paths(asker: Requester<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
     let (tree, mut all, mut count) = (whole(asker, top, number)?, Vec::new(), 0);
     for id in inodes.iter().take(PAGE) {
         let paths = tree.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
@@ -275,7 +275,7 @@ fn paths(asker: Asker<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]
     Ok(PastAnswer::Paths(all))
 }
 
-fn removed(asker: Asker<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
+fn removed(asker: Requester<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
     let (tree, mut found, mut last) = (whole(asker, None, number)?, Vec::new(), after);
     let range = Range::prefix(&[OLD, STATE]).behind(&old_key(&settings_key(after), u32::MAX));
     let olds = page(asker.live, &range, PAGE)?;
@@ -295,7 +295,7 @@ fn removed(asker: Asker<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
     Ok(PastAnswer::Removed(found, (olds.len() == PAGE).then_some(last)))
 }
 
-fn schedules_of(asker: Asker<'_>, after: InodeId) -> Step<PastAnswer> {
+fn schedules_of(asker: Requester<'_>, after: InodeId) -> Step<PastAnswer> {
     let (all, mut found) = (schedules_after(asker.live, after, PAGE)?, Vec::new());
     let next = all.get(PAGE - 1).map(|last| last.dir);
     for schedule in all {

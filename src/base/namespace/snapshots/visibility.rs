@@ -20,14 +20,14 @@ use crate::types::{Access, Cred, FsError, InodeId, KeyInfo, KeyUsers, Name, Use}
 
 /// Who asks, and in which state.
 #[derive(Clone, Copy)]
-pub(super) struct Asker<'a> {
+pub(super) struct Requester<'a> {
     pub(super) live: &'a dyn View,
     /// Only if it is confined.
     pub(super) key: Option<&'a KeyInfo>,
     pub(super) cred: &'a Cred,
 }
 
-impl<'a> Asker<'a> {
+impl<'a> Requester<'a> {
     /// True if the key may use a directory now, and could when it had `path`.
     pub(super) fn has(self, dir: InodeId, path: &str) -> Result<bool, ViewError> {
         let Some(key) = self.key else { return Ok(true) };

@@ -88,7 +88,7 @@ pub(super) struct Overlay<'v> {
     // of a scan must not use the overlay.
     records: RefCell<BTreeMap<Key, Versions>>,
     /// Whether references to blocks are counted. False on a holder, which has no records of blocks.
-    pub(super) counts_blocks: bool,
+    pub(super) is_authoritative: bool,
     /// What `backrefs::follow` has yet to write into the inodes.
     pub(super) namings: RefCell<Vec<Naming>>,
     before: Option<RefCell<Before>>,
@@ -271,7 +271,7 @@ impl<'v> Txn<'v> {
             records: Overlay {
                 view,
                 records: RefCell::default(),
-                counts_blocks: true,
+                is_authoritative: true,
                 namings: RefCell::default(),
                 before: None,
             },
