@@ -1,4 +1,7 @@
-//! The job that fetches the blocks which this server should hold but lacks, or holds damaged.
+//! Replica repair: the job that fetches the blocks which this server should hold but lacks, or holds damaged.
+//!
+//! Each server finds its own work by anti-entropy (`compare`), and pulls the blocks from other servers. So
+//! the same job serves after an outage, a lost disk and the move of a group.
 //!
 //! ```text
 //! compare summaries -> list the ranges that differ -> count and queue -> fetch, the most endangered first
@@ -46,7 +49,7 @@ const FAILURES_LOGGED_MAX: u64 = 10;
 /// Delay before a pass, so that a burst of triggers starts only one pass. Bursts are common: when the scrub
 /// or a reader finds one damaged block, it soon finds more.
 const DEBOUNCE: Duration = Duration::from_millis(100);
-/// A long pass that is called counts again, so that new damage does not wait for hours. It first fetches for
+/// A long pass that is woken counts again, so that new damage does not wait for hours. It first fetches for
 /// this multiple of the time of its count, and at least for [`runner::PERIOD`].
 const RECOUNT_FACTOR: u32 = 30;
 
@@ -203,7 +206,8 @@ impl<'c> Round<'c> {
         Ok(())
     }
 
-    /// 1 for a missing replica. While this server joins a group, the old members still hold the replicas.
+    /// Returns 1 if the block counts as a missing replica. It does not count while this server joins the
+    /// group, because the old members still hold the replicas.
     fn counts(&self, block: &BlockRef) -> u64 {
         (part(&self.map, self.core.node, block) == Part::Keeps).into()
     }

@@ -1,12 +1,19 @@
-//! Finds the ranges of ids in which the stored blocks differ from those that belong here (decision 0067).
+//! Anti-entropy: finds the ranges of ids in which the stored blocks differ from those that the metadata
+//! expects on this server (decision 0067).
 //!
-//! ```text
-//! ask for the summary of a range -> add up the index -> equal: done; else ask for its parts
-//! ```
+//! Listing all blocks would be expensive even if nothing had changed. So the two sides compare *summaries*,
+//! each a count and a hash of the blocks in a range. As in a Merkle tree, they descend only where these
+//! differ (range-based set reconciliation):
 //!
-//! Holds: outside the returned ranges, each block that belonged here throughout the call is stored, and each
-//! that was stored throughout belongs here. With metadata servers that have no summaries, all ids differ.
-//! Not here: listing the ranges. A summary is never a reason to delete.
+//! 1. This server asks a metadata server for the summary of a range, at first that of all ids.
+//! 2. It computes the same summary from its index. If the two are equal, the range is done, unless the caller
+//!    looks for damaged blocks and the range has one.
+//! 3. Otherwise it repeats this for the parts of the range, until a part cannot be divided or one side has no
+//!    blocks in it. The caller lists the blocks of those parts.
+//!
+//! Holds: a [`Wanted`] block that differs throughout the call lies in a returned range. If the metadata
+//! servers have no summaries, all ids count as different.
+//! Not here: repairs and deletions. A summary alone is never a reason to delete a block.
 
 use std::time::Duration;
 
@@ -23,7 +30,7 @@ use crate::wire::message::{MetaReply, MetaRequest};
 
 /// A range that differs is divided into about this many parts.
 const PART_COUNT: u64 = 16;
-/// Blocks in one look at the index, and in one question to a metadata server.
+/// One read of the index, and one request to a metadata server, covers at most this many blocks.
 pub(super) const PAGE: usize = 1024;
 /// Timeout for a page or for summaries: the metadata server may have to read its disk.
 pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -143,7 +150,7 @@ fn joined(mut found: Vec<Difference>) -> Vec<Difference> {
     found
 }
 
-/// The stored replicas and shards in the ranges, in pages that are not empty. Each is read when it is due.
+/// Lists the stored replicas and shards in the ranges. Pages are read lazily, and none is empty.
 pub(super) fn pages(
     store: &BlockStore,
     of: Vec<Difference>,
@@ -152,7 +159,7 @@ pub(super) fn pages(
 }
 
 fn stored_in(store: &BlockStore, range: IdRange) -> impl Iterator<Item = Vec<StoredBlock>> + Send {
-    // `None` at the end.
+    // The cursor becomes `None` at the end of the range.
     let mut after = Some(range.after);
     std::iter::from_fn(move || {
         loop {

@@ -1,8 +1,11 @@
-//! Composes a new block from ranges of stored ones, and stores it on its keepers (decision 0068).
+//! Server-side copy: composes a new block from ranges of stored blocks, and stores it on the servers that
+//! will keep it (decision 0068).
 //!
-//! `service` calls this for the rewriter, which has a server's key. Holds: each source is verified by the
-//! server that stores it; the answer comes only when every keeper has its replica or shard durably.
-//! Not here: second attempts and the pace, which are the rewriter's; it also gives up a failed block.
+//! `service` calls this module for the rewriter, which has a server's key. The bytes move only between data
+//! servers, so the rewriter's own link does not limit the rate.
+//! Holds: each source is verified by the server that stores it. Success is reported only when every replica
+//! or shard is durable.
+//! Not here: retries, pacing, and giving up a failed block. The rewriter does those.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -88,7 +91,7 @@ fn shares(block: BlockRef, bytes: Bytes, count: usize) -> Result<Vec<(BlockRef, 
     Ok(block.shards().zip(coding::encode(&block, &bytes).map_err(shards::internal)?).collect())
 }
 
-/// Only servers of the map get bytes.
+/// Sends a replica or shard to another server, which must be in the cluster map.
 async fn send(
     core: &Core,
     to: NodeId,

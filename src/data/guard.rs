@@ -1,4 +1,8 @@
-//! Decides whether the caller's key may make a request, and tracks which keys and tokens are valid.
+//! Authorization on a data server: decides whether the caller's key may make a request.
+//!
+//! The server does not know the namespace. So it checks the key's role (`wire/needs`), and a capability that
+//! a metadata server has signed (`types/token`). It polls the metadata servers for the revocation list and
+//! the signing keys.
 //!
 //! Holds: a client stores blocks only under the ids of its own sessions; a confined key reads only bytes for
 //! which it has a token. A server that demands keys serves no block to clients and admins until

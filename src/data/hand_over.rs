@@ -1,4 +1,4 @@
-//! The worker that gives up replicas which belong to other servers now.
+//! Handoff: the worker that deletes replicas which belong to other servers now, once those servers have them.
 //!
 //! ```text
 //! compare summaries -> ask where blocks belong -> mark -> each stayer reads its replica -> delete

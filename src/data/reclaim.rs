@@ -1,4 +1,4 @@
-//! The worker that deletes blocks which nothing refers to, and no others.
+//! Garbage collection: the worker that deletes blocks which nothing refers to, and no others.
 //!
 //! ```text
 //! queue:  ask for the reclaim queue of our groups          -> delete the blocks stored here -> report them

@@ -1,5 +1,7 @@
-//! Runs the jobs of a data server. A job supplies one pass; the runner supplies the rests, the errors, and
-//! the means to keep all disks busy (decision 0067).
+//! Schedules the background jobs of a data server (decision 0067).
+//!
+//! A job implements one *pass* over its work. The runner repeats the pass, waits in between, and handles its
+//! errors. It also has the functions with which a pass keeps all disks busy.
 //!
 //! ```text
 //! rest -> pass: count the work, then do it with `each` or `on_each_disk` -> rest
@@ -22,19 +24,20 @@ use crate::runtime::StopSignal;
 use crate::types::BlockId;
 use crate::wire::RpcError;
 
-/// Time between two comparisons with the metadata that nothing has called for.
+/// A job compares its blocks with the metadata this often, unless an event wakes it earlier.
 pub(super) const PERIOD: Duration = Duration::from_secs(600);
 /// A comparison that had to list many records is repeated later: after this time for each of them, which
 /// makes a day for a large server.
 const PERIOD_PER_RECORD: Duration = Duration::from_millis(3);
 const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The same before a pass is tried again that has achieved nothing: about ten times what its listing took.
+/// A pass that has achieved nothing is retried after this time for each listed record. That is about ten
+/// times as long as the listing took.
 const RETRY_PER_RECORD: Duration = Duration::from_micros(50);
 
 pub(super) trait Job: Send {
-    /// The rest before the first pass, and while the job is not ready.
+    /// The job waits this long before its first pass, and while it is not ready.
     const REST: Duration = PERIOD;
-    /// The rest after a pass that has failed.
+    /// The job waits this long after a pass that has failed.
     const RETRY: Duration = Self::REST;
 
     fn worker(core: &Core) -> &Worker;
@@ -44,7 +47,7 @@ pub(super) trait Job: Send {
         true
     }
 
-    /// Makes one pass, and returns the rest before the next. The pass must bear being dropped at any await.
+    /// Makes one pass, and returns the delay before the next. The pass must be cancel-safe.
     fn pass(&mut self, core: &Core, woken: Woken) -> impl Future<Output = Result<Duration, RpcError>> + Send;
 }
 
@@ -72,12 +75,12 @@ pub(super) fn may_delete(core: &Core, worker: &Worker) -> bool {
     core.standing.lock().registered_with.is_some() && worker.may_begin() && !core.went_back()
 }
 
-/// The rest after a pass of `worker` that has left nothing to do.
+/// Returns the delay after a pass of `worker` that has left nothing to do.
 pub(super) fn period(worker: &Worker) -> Duration {
     (PERIOD_PER_RECORD * worker.listed_in_vain()).clamp(PERIOD, PERIOD_MAX)
 }
 
-/// The rest after a pass of `worker` that has left work: at least `least`.
+/// Returns the delay after a pass of `worker` that has left work: at least `least`.
 pub(super) fn retry(worker: &Worker, least: Duration) -> Duration {
     (RETRY_PER_RECORD * worker.listed_in_vain()).max(least)
 }

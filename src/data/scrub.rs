@@ -1,4 +1,5 @@
-//! The job that reads every stored block within `timers.scrub_ms`, and compares checksums.
+//! Scrubbing: the job that reads every stored block within `timers.scrub_ms`, and compares checksums. It
+//! finds silent corruption in blocks that no client reads, while other replicas can still repair them.
 //!
 //! Each directory has its own rounds over its blocks, and stores its place. A pass of the job takes all
 //! directories a little further.

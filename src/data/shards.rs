@@ -1,4 +1,5 @@
-//! Reads coded blocks from their shards: for clients, and to rebuild a shard (decision 0032).
+//! Reads erasure-coded blocks from their shards, for clients and to rebuild a shard (decision 0032). If a
+//! shard is missing or slow, a degraded read decodes its bytes from the others.
 //!
 //! ```text
 //! 1. ask the keepers of the shards that contain the wanted bytes

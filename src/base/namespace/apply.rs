@@ -1,9 +1,10 @@
-//! Applies one command: view + command -> reply + changes.
+//! The transition function of the state machine: it applies one command, and gives a reply and changes.
 //!
-//! Determines the time, handles sessions and remembered replies for all client updates, and calls the
-//! operation in `ops`.
-//! Holds: time never goes back; a request takes effect only once; an update that is answered with an error
-//! changes nothing but the remembered reply, or the count of a long edit.
+//! It determines the time of the command, and calls the operation in `ops`. A client may send an update
+//! twice, so `apply` first looks for a remembered reply in the client's session (`ops/session`).
+//!
+//! Holds: time never goes back, and a request takes effect only once. An update that is answered with an
+//! error changes nothing but the remembered reply, or the count of a long edit.
 
 use super::command::Caller;
 use super::inodes::{access, backrefs};

@@ -1,4 +1,7 @@
-//! The tools with which `check` and each `verify` test invariants in bounded memory (decision 0071).
+//! Bounds the memory of a check, with external sorting and sort-merge joins (decision 0071).
+//!
+//! An invariant often relates two tables, and neither may fit into memory. So `check` and the `verify`
+//! function of each feature bring both sides into the same order, and compare them as streams.
 //!
 //! | the records that must agree | tool |
 //! |---|---|

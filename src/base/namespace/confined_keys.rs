@@ -1,5 +1,8 @@
 //! Decides which inodes a confined key may use, and which tokens it gets with an answer (decision 0030).
 //!
+//! The key is confined to a subtree, much as by chroot. A directory has one parent, so its ancestors show
+//! whether it is inside. A file may have many names, so the key needs a capability for it: a signed *token*.
+//!
 //! The path to which a key is bound leads to the *key's directory*. For a key that is bound to `/photos`:
 //!
 //! ```text

@@ -1,8 +1,19 @@
-//! All inodes, dentries and extents, and the pure state machine that owns them.
+//! The namespace: all inodes, dentries and extents, and the deterministic state machine that Raft replicates.
 //!
-//! `meta` feeds it commands and queries. Holds: the code here uses no clock, randomness, socket, disk, task
-//! or thread; the same commands in the same order leave the same bytes on every voter. Not here: leadership,
-//! durability, clients that wait.
+//! `meta` passes each committed `command` to `apply`, and each read to `query`. The same commands in the same
+//! order must leave the same bytes on every voter, so the code here uses no clock, randomness, socket, disk,
+//! task or thread.
+//!
+//! | subject | modules |
+//! |---|---|
+//! | keys, records and transactions | `store`, `txn` |
+//! | the filesystem | `dentry`, `inodes`, `contents`, `edits`, `locks`; `ops` changes them |
+//! | sessions and cache coherence | `clients`, `touched`, `holders`, `delegations`, `client_cache` |
+//! | what a confined key may do | `confined_keys`, `tenancy` |
+//! | features | `snapshots`, `space` (quotas and trash), `feed`, `objects` (S3) |
+//! | administration | `servers`, `background`, `rewrite`, `restore`, `check`, `bounded_check` |
+//!
+//! Not here: leadership, durability, and clients that wait.
 
 mod apply;
 mod background;

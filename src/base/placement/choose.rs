@@ -1,4 +1,7 @@
-//! Choosing the group that takes a new block.
+//! Chooses the group that takes a new block, by "the power of two choices".
+//!
+//! Of two random groups that are equally safe, the one with more room wins. Clients choose independently, so
+//! if each took the emptiest group, they would all overload the same servers.
 
 use super::form::stands_apart;
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};

@@ -1,4 +1,7 @@
-//! Erasure coding: from a block to the bytes of its shards, and back.
+//! Systematic Reed-Solomon erasure coding: turns a block into its shards, and back.
+//!
+//! A block is padded and cut into k data shards, from which the parity shards are computed. Any k shards
+//! restore the block. The data shards hold its plain bytes, so a read from them needs no decoding.
 //!
 //! `client` encodes new blocks; `data/shards` decodes for readers and repairs. Holds: the same block always
 //! gives the same shards, so a rebuilt shard fits the others.

@@ -1,5 +1,9 @@
-//! The pure choice of groups: which data servers form a group, which group takes a new block, and which
-//! group moves where. `coding` computes the shards that the members of a coded group keep.
+//! Replica placement by copysets: which data servers form a group, which group takes a new block, and which
+//! group moves where.
+//!
+//! All replicas of a block lie on one *group* of servers, and there are few groups. So servers that fail
+//! together seldom hold all replicas of a block, and a repair changes the members of a group instead of a
+//! record for each block. `coding` computes the shards that the members of a coded group keep.
 //!
 //! `meta` forms groups when it commits them to the cluster map; `client` chooses among them without asking a
 //! server. Holds: the same map and the same seed give the same choice; there is no clock, randomness or

@@ -1,7 +1,9 @@
-//! Ends the repair of a lost server that has returned with its blocks.
+//! Failback: ends the repair of a lost server that has returned late, with its blocks.
 //!
-//! `meta/jobs/recovery` asks here before it plans other moves. Holds: no member is dropped. The server that
-//! stood in becomes a leaver, and goes once the returned server has fetched what it missed.
+//! The server gets its places in its groups back, so that the blocks which it still has need not be copied.
+//! `meta/jobs/recovery` asks here before it plans other moves.
+//! Holds: no member is dropped. The server that stood in becomes a leaver, and goes once the returned server
+//! has fetched what it missed.
 
 use std::collections::BTreeMap;
 

@@ -39,7 +39,8 @@ pub struct Snapshot {
     pub kept_bytes: u64,
     /// The number of metadata records that were changed in that time.
     pub kept_records: u64,
-    /// The running time of the cluster when it was taken (`namespace/contents/dump_history`), or [`Snapshot::ELSEWHERE`].
+    /// The running time of the cluster when it was taken (`namespace/contents/dump_history`), or
+    /// [`Snapshot::ELSEWHERE`].
     pub(crate) ran_ms: u64,
     /// If the last stream of this snapshot was incremental: the number of that stream's base.
     pub(crate) sent_since: Option<u32>,

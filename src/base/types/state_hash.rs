@@ -1,4 +1,4 @@
-//! The state hash: a sum over records.
+//! The state hash: an incremental set hash, which is the sum of the hashes of all records.
 //!
 //! Used for the state of a metadata server, its snapshots and its dumps. Holds: equal sets of records have
 //! equal tallies, however they came about; the hash covers the key, the value, and the border between them.

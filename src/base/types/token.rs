@@ -1,5 +1,5 @@
-//! Tokens: signed proofs that a server has given the holder of a key access to a file, a session or bytes of
-//! a block.
+//! Tokens are capabilities, signed with an HMAC. Each proves that a server has given the holder of a key
+//! access to a file, a session or bytes of a block.
 //!
 //! Metadata servers sign them, clients keep them, and all servers verify them (decision 0030). Holds: a token
 //! is valid only with one client's key. The token expires when the cluster has replaced its signing key

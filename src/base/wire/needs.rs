@@ -1,9 +1,9 @@
-//! The rule of roles: which kind of key the caller needs for each kind of request.
+//! Role-based access control: which role the caller's key needs for each kind of request.
 //!
 //! `meta/rights/guard` and `data/guard` apply the rule before anything else. Holds: no wildcard match arm
 //! allows a request, so a new kind of request needs a decision here, and a row in `docs/security.md`.
-//! Not here: which files a confined key may use (`types/uses`, `namespace/confined_keys`), and the need of each
-//! update (`types/update_properties`).
+//! Not here: which files a confined key may use (`types/uses`, `namespace/confined_keys`), and the need of
+//! each update (`types/update_properties`).
 
 use super::background::BackgroundRequest;
 use super::claims::{ClaimsRequest, Peek};

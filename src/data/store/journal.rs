@@ -1,4 +1,8 @@
-//! The journal of a directory: makes a short block durable with one flush of the disk (decision 0058).
+//! The write-ahead journal of a directory, with group commit (decision 0058).
+//!
+//! A new file needs two fsyncs, one for itself and one for its folder. The journal makes a short block
+//! durable with one, which concurrent puts share. After a crash, the files are written again from the
+//! journal.
 //!
 //! ```text
 //! put          append a record, fdatasync (shared); then write the block's file, without any fsync

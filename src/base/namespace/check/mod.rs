@@ -1,8 +1,8 @@
-//! The invariants of the whole namespace.
+//! The fsck of the namespace: it checks all invariants and reports violations, but repairs nothing.
 //!
 //! Tests check the invariants after every command; operators check them on a frozen copy of the state. The
-//! check reads tables in the order of their keys, and its memory does not grow with the files; `bounded_check` has
-//! the tools for that.
+//! check reads tables in the order of their keys, and its memory does not grow with the files;
+//! `bounded_check` has the tools for that.
 //!
 //! What must hold:
 //! - Every dentry leads to an inode of the kind that it names, and stands where a lookup of its name finds

@@ -1,5 +1,5 @@
-//! The records of the inodes that are delegated to a client. The client runs updates and queries on them as a
-//! server would.
+//! A client's write-back cache of metadata: the records of the inodes that are delegated to it. The client
+//! runs updates and queries on them as a server would, and the servers replay its updates later.
 //!
 //! Holds: an update that succeeds here has the same result when its batch is applied, because it has read
 //! only records that nobody else changes. An update or query that needs any other record gives no result

@@ -1,4 +1,8 @@
-//! A part of the state, from which a client answers queries by itself.
+//! A client's read cache of metadata: a partial replica of the state, from which it answers queries by
+//! itself.
+//!
+//! The cache keeps records instead of answers, so one record serves all users and all kinds of queries. It
+//! also keeps negative entries. `eviction` decides what leaves a full cache.
 //!
 //! ```text
 //!   meta:   query over a Recorder ──> answer, and the records that it rests on

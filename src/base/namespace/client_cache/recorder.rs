@@ -1,7 +1,8 @@
-//! Notes which records a query reads, so that a client can answer the query by itself.
+//! Records the read set of a query, so that a client can answer the query by itself.
 //!
-//! `meta` runs [`crate::namespace::query`] over a [`Recorder`] and sends what was read; a client keeps the records in a
-//! [`crate::namespace::Partial`]. Holds: the noted records are enough to answer the same query again.
+//! `meta` runs [`crate::namespace::query`] over a [`Recorder`] and sends what was read; a client keeps the
+//! records in a [`crate::namespace::Partial`]. Holds: the noted records are enough to answer the same query
+//! again.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

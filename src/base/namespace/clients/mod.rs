@@ -1,13 +1,17 @@
 //! Sessions whose clients have fallen silent, come back, or are evicted (decision 0065).
 //!
+//! A silent client is treated like a *courtesy client* of an NFSv4 server. Its session *lapses*: the session
+//! ends, but its locks and replies are kept. So a client keeps its locks through an outage, unless another
+//! client has asked for them meanwhile.
+//!
 //! ```text
 //! open ── silence ──> lapsed ── the client's next session resumes it ──> forgotten
 //!   │                   ├────── a conflicting request ──> it loses its locks on that file
 //!   └── eviction ───────┴────── a day, or too many lapsed sessions ────> forgotten
 //! ```
 //!
-//! Holds: a lapsed session has ended, so it keeps nobody waiting and changes nothing. What it keeps only
-//! returns if no other client can have noticed that it was free.
+//! Holds: a lapsed session keeps nobody waiting, and changes nothing. Its client gets a lock back only if no
+//! other client can have noticed that the lock was free.
 //!
 //! Reading order: `records`, `../locks/lapsed`, `lapse`, `resume`, `eviction`, `listing`.
 

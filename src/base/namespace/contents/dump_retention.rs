@@ -1,4 +1,4 @@
-//! Blocks that a rewrite has replaced, and that a dump still needs.
+//! Decides how long the blocks of a dump are kept after a rewrite has replaced them, and when they are freed.
 //!
 //! A dump holds the extents as they were when the dump was taken. If a rewrite freed the blocks of these
 //! extents, a restore would lose bytes that nobody has overwritten. So such a block gets one more reference

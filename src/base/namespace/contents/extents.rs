@@ -1,4 +1,7 @@
-//! Changes of a file's extents: cut ranges out, put pieces in, count the references of blocks.
+//! The extent map of a file, with reference counting of blocks.
+//!
+//! Blocks are immutable, so a write trims or splits the extents that it overlaps, and inserts new ones.
+//! Splits, clones and snapshots make several extents share a block, which is why its references are counted.
 //!
 //! ```text
 //! before      [----- A -----][--- B ---]      [- C -]

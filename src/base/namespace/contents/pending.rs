@@ -1,4 +1,7 @@
-//! The records of the rewriter's pending work, and of packs (decision 0075).
+//! The persistent work queues of the rewriter, and the records of packs (decision 0075).
+//!
+//! Commands mark ranges of inode ids as dirty, so that the rewriter visits only the files that have changed.
+//! It still needs a *crawl*, which is a scan of all files, after a change such as a new policy.
 //!
 //! ```text
 //! 4e 00                      the policy of packing
@@ -29,9 +32,9 @@ const PACKING_KEY: &[u8] = &[PACKING, 0];
 const PACKS: &[u8] = &[PACKING, 2];
 pub(in crate::namespace) const CRAWLS_KEY: &[u8] = &[CRAWLS, 0];
 const THINNED: &[u8] = &[CRAWLS, 2];
-/// The thinned blocks that the start of a crawl takes out of their queue.
+/// The start of a crawl takes at most this many [`Thinned`] blocks out of their queue.
 const DEQUEUED_MAX: usize = 4096;
-/// The ranges that one command queues. Each may cost a read of the disk.
+/// One command queues at most this many ranges, because each may cost a read of the disk.
 const ENQUEUED_MAX: usize = if cfg!(test) { 1 } else { 32 };
 /// The leader's clock may be this far ahead of the rewriter's.
 pub const SKEW_MS: u64 = 60_000;

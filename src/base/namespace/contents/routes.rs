@@ -1,4 +1,5 @@
-//! Routes lead from the group that was stored with a block to the group that holds the block today.
+//! A forwarding table from the group that was stored with a block to the group that holds the block today.
+//! With this indirection, a group can be split without rewriting any extent.
 //!
 //! Extents, block records and the reclaim queue store a *tag*. A tag without a route is the id of a group.
 //!

@@ -1,4 +1,4 @@
-//! The dentries of a directory: where each name is stored, and how it is found.
+//! The dentries of a directory, stored as a hash table with open addressing.
 //!
 //! A dentry is stored in a *slot*, whose key is (parent, cookie). The hash of a name gives its *home* cookie.
 //! If the home slot is taken, the dentry goes into the next free slot (linear probing). The field `chain` of

@@ -14,7 +14,7 @@ use crate::namespace::store::view::{corrupt, page};
 use crate::namespace::{View, ViewError};
 use crate::types::{InodeId, RequestId, SessionId};
 
-/// The extents that one step rewrites: a few milliseconds.
+/// One step rewrites this many extents, which takes a few milliseconds.
 const STEP_EXTENTS: usize = 1024;
 
 #[cfg(any(test, feature = "testing"))]
@@ -50,7 +50,7 @@ pub(super) fn counted_max() -> usize {
 pub(in crate::namespace) enum Lock {
     /// An update counts its bytes, and has changed nothing yet.
     Counting(Count),
-    /// It has tasks. Its records cover `surplus` more bytes than the inode and the superblock say.
+    /// The file has tasks. Its records cover `surplus` more bytes than the inode and the superblock say.
     Rewriting { surplus: i128 },
     /// A task of another file copies its extents.
     Copied,
@@ -82,7 +82,7 @@ pub(in crate::namespace) enum Work {
     Delete,
     /// Reserve the holes.
     Fill,
-    /// Move them down by so many bytes.
+    /// Move the extents down by so many bytes.
     Lower(u64),
     /// Move them up, the last ones first. A view scans only forward, so each step tries the last `window`
     /// bytes, and adapts that length to what it finds.
@@ -90,7 +90,7 @@ pub(in crate::namespace) enum Work {
         by: u64,
         window: u64,
     },
-    /// Take them from another file, cut off at `last`.
+    /// Take the extents from another file, cut off at `last`.
     Copy(InodeId),
 }
 

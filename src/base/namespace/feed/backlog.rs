@@ -1,7 +1,8 @@
-//! The newest events, in the memory of one metadata server.
+//! A bounded queue of the newest events, in the memory of one metadata server.
 //!
-//! Holds: it has all events from `first` up to the log index `applied`. It knows no readers, so none can hold
-//! it up.
+//! Like a ring buffer, the backlog drops its oldest events when it is full. It does not track its readers, so
+//! a slow reader cannot hold it up. Such a reader learns that it has missed events.
+//! Holds: the backlog has all events from `first` up to the log index `applied`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,11 +11,12 @@ use crate::namespace::txn::events::{Ancestor, Event};
 use crate::types::feed::Position;
 use crate::types::{LogIndex, Name};
 
-/// About 300,000 events: a reader may pause while a source tree of Linux is unpacked.
+/// The backlog takes at most this many bytes. That is about 300,000 events, so a reader may pause while a
+/// source tree of Linux is unpacked.
 const LEN_MAX: usize = 64 << 20;
-/// The most events of one look. `apply` waits for it.
+/// One read returns at most this many events, because `apply` waits during the read.
 const READ_EVENTS_MAX: usize = 4096;
-/// What the allocator adds to an allocation, about.
+/// The allocator adds about this many bytes to each allocation.
 const OVERHEAD: usize = 16;
 
 /// An event, with its position and its bytes of memory.

@@ -1,7 +1,11 @@
-//! The feed of changes (decision 0063).
+//! The feed of changes: change data capture for watched directories (decision 0063).
 //!
-//! No operation knows of it: `apply` runs each update through `observed`. Holds: all servers make the same
-//! events from the same log; while nobody watches, an update pays one cached read.
+//! A watcher *marks* a directory. `apply` runs each update through `observed`, which makes events for the
+//! changes below a mark, so no operation needs to know of the feed. Each server keeps the newest events in
+//! memory, and readers poll them with a cursor.
+//!
+//! Holds: all servers make the same events from the same log, so a reader may change servers. While nobody
+//! watches, the feed costs an update one cached read.
 //!
 //! ```text
 //! 3c 00                      when the last mark ends

@@ -1,6 +1,8 @@
-//! Makes the events of an update, by looking at what it declares before and after it runs.
+//! Makes the events of an update, by comparing the names and inodes of its write set before and after it
+//! runs.
 //!
-//! `audit` proves that an update changes nothing else. So one that fails or is taken back has no events.
+//! An update changes nothing outside that set, which `touched/audit` checks in all tests. An update that
+//! fails or is rolled back leaves no difference, and so has no events.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +32,7 @@ struct Observer<'a, 'v> {
     update: &'a Update,
 }
 
-/// Calls `run`, which carries out `update`.
+/// Calls `run`, which carries out `update`, and records the events of the update.
 pub(crate) fn observed(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -62,7 +64,7 @@ pub(crate) fn observed(
     reply
 }
 
-/// `None` unless the inode is a directory.
+/// Returns the permissions of a directory, or `None` for any other inode.
 fn permissions_of(id: InodeId, inode: &Inode) -> Option<Ancestor> {
     let rights = (inode.mode, inode.uid, inode.gid);
     inode.is_dir().then(|| Ancestor { id, mark: None, name: None, rights, acl: inode.acl.clone() })

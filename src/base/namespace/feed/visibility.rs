@@ -1,8 +1,10 @@
-//! What one reader sees of the events.
+//! Filters the events by the permissions of one reader, so that the feed reveals no more than listings would.
 //!
-//! Holds: the reader may list the watched directory now. It hears of a name only if, at the time of the
-//! event, that directory had its present mark and lay within the path of the reader's key, and the reader
-//! could reach it, and list each directory from there down to that name.
+//! The reader must be allowed to list the watched directory now. It hears of a name only if all of this was
+//! true at the time of the event:
+//!
+//! - The watched directory had its present mark, and lay within the path of the reader's key.
+//! - The reader could reach that directory, and list each directory from there down to the name.
 
 use super::backlog::Stretch;
 use super::marks::{self, LIST};

@@ -1,12 +1,12 @@
-//! Lists the inodes that each session has claimed or taken.
+//! Lists the inodes on which each session has a claim or a delegation. Each list is a sparse bitmap.
 //!
 //! ```text
 //! 4b session:8                     the session has a list, and its generation
 //! 4b session:8 right inode/64:8    a bit for each of 64 inodes
 //! ```
 //!
-//! Holds: a list has each inode that its session holds. The inode's own record decides whether it does.
-//! A session that has written before format level 6 has no list.
+//! Holds: a list contains every inode that its session holds. Only the inode's own record proves that the
+//! session holds it. A session that has written before format level 6 has no list.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,8 @@ pub(in crate::namespace) enum Right {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Bits(pub(in crate::namespace) u64);
 
-/// It grows whenever an empty list gets an inode.
+/// A counter that grows at least each time an empty list gets an inode. If a list is empty twice with the
+/// same generation, its session has held nothing in between.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Generation(pub(in crate::namespace) u64);
 
@@ -159,7 +160,7 @@ impl Cursor {
         Ok(view.get(&head(session))?.map(|_| Self { session, after: head(session).to_vec() }))
     }
 
-    /// The next inodes, up to 64. None at the end.
+    /// Returns the next inodes, up to 64. The result is empty at the end of the list.
     pub(in crate::namespace) fn advance(&mut self, view: &dyn View) -> Result<Vec<InodeId>, ViewError> {
         let rest = Range::prefix(&head(self.session)).behind(&self.after);
         let Some((key, bits)) = page(view, &rest, 1)?.pop() else { return Ok(Vec::new()) };
@@ -169,7 +170,8 @@ impl Cursor {
     }
 }
 
-/// For a session that certainly has no claim and no delegated inode: a number that changes with its next one.
+/// Returns a number that changes when the session next gets a claim or a delegated inode. Returns `None` if
+/// the session may have one now.
 ///
 /// # Errors
 /// When the view cannot be read.

@@ -1,4 +1,4 @@
-//! The way from an inode back to its names, from format level 4 on.
+//! Back references: the reverse index from an inode to its names. It exists from format level 4 on.
 //!
 //! An inode with one name has its [`Backref`] in its own record, which costs two bytes. A file with several
 //! names has all backrefs in a table, and the directory of one of them as `parent`. `dentry` notes changed

@@ -1,5 +1,6 @@
 //! Applies the steps of the rewriter. A step sets a policy, swaps a new block into files, or tells files
-//! which directory's policy to follow.
+//! which directory's policy to follow. A swap is a compare-and-swap: it replaces only the ranges that nobody
+//! has changed since the rewriter read them.
 //!
 //! Holds: no step changes the contents or an attribute of a file, not even its version. So a swap need not
 //! wait for a claim, and a writer does not notice it. Not here: which step is right (`rewrite`).

@@ -1,4 +1,5 @@
-//! Sessions, and the remembered replies that make it harmless to send a request again.
+//! Sessions and their reply cache, which give updates exactly-once semantics: a request that is sent again
+//! gets the remembered reply, and does not run again.
 //!
 //! ```text
 //! request ids  ... forgotten ... | oldest ... remembered ... lowest | unanswered ... lowest + 4096 | refused

@@ -1,8 +1,9 @@
-//! Finds out whether some sessions have a claim or a delegation below some directories.
+//! Finds out which of the given sessions have a claim or a delegation below the given directories.
 //!
-//! The search reads the inodes in their lists (`holders/inode_lists`), a step at a time. If one has no list, it reads all.
-//! Holds: the search finds each claim and each delegated inode that stands from its first step to its last.
-//! In doubt, a session counts as holding something.
+//! The search reads the inodes in the lists of these sessions (`holders/inode_lists`), a step at a time. If a
+//! session has no list, the search reads all inodes.
+//! Holds: the search finds each claim and each delegation that lasts from its first step to its last. In
+//! doubt, a session counts as a holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -1,12 +1,18 @@
-//! Finds the ranges of files that should move into new blocks (decision 0032).
+//! Plans compaction: finds the ranges of files that should move into new blocks (decision 0032).
 //!
-//! `meta/jobs/rewrite` calls it, one page of the state at a time. Holds: the state may change between two
-//! pages. A plan may then be useless, but never harmful, because the swap compares each range again.
+//! Blocks are immutable, so overwrites leave dead bytes in them, and small writes leave many extents. Like
+//! the cleaner of a log-structured filesystem, the rewriter copies the live bytes into new blocks. In the
+//! same way it moves files to another tier or erasure code, and packs small files.
+//!
+//! `meta/jobs/rewrite` calls this module for one page of the state at a time, and locks no file (optimistic
+//! concurrency control). If the state changes meanwhile, a plan may be useless. It is never harmful, because
+//! the swap compares each range again.
 //! Not here: copying, and the swap (`ops/rewrite`).
 //!
-//! Reading order: `rules` (what is worth a rewrite), `plan` (one new block), `file` (the blocks of one file),
-//! `shared` (blocks of several files), `search` (which files to look at), `gain` (what a rewrite frees),
-//! `follow` (what commands leave to do), `packs` (small files), `sample` (whether packing would pay).
+//! Reading order: `tier_and_class` (how a file should be stored), `rules` (what is worth a rewrite), `plan`
+//! (one new block), `file` (the blocks of one file), `shared` (blocks of several files), `search` (which
+//! files to look at), `gain` (what a rewrite frees), `follow` (what commands leave to do), `packs` (small
+//! files), `sample` (whether packing would pay).
 
 mod file;
 mod follow;

@@ -1,9 +1,14 @@
-//! Snapshots of directories (decision 0048).
+//! Copy-on-write snapshots of directories. As in MVCC with undo records, the live record stays in place and
+//! its old versions go into a separate table, so live reads pay nothing for them (decision 0048).
 //!
-//! Snapshot *n* begins *era n*. The first change of a record after a snapshot that contains it saves the old
-//! value under the present era. A snapshot shows the first old value from its era on, or else the live one.
+//! 1. Snapshots are numbered across the cluster. Taking snapshot *n* begins *era n*, and copies no file.
+//! 2. The first change of a record after a snapshot that contains it saves the old value under the present
+//!    era.
+//! 3. A read of snapshot *n* takes the first old value from era *n* on, or the live value if there is none.
 //!
-//! No operation knows of this: `apply` runs each command through `saving`, which looks at what was written.
+//! An old extent holds a reference to its block, so repair and reclaim treat that block like any other.
+//! Operations do not know of snapshots either: `apply` runs each command through `saving`, which looks at
+//! what the command has written.
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
 //! Reading order: `records`, `past`, `walk`, `old_records`, `rebuilds`, `settings`, `save`, `updates`,

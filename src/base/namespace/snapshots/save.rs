@@ -1,6 +1,8 @@
-//! Saves what a command has overwritten, for the snapshots that contain it.
+//! The copy-on-write step: it saves the values that a command has overwritten, for the snapshots that contain
+//! them.
 //!
-//! This happens after each command, and not at the end of a run: servers divide the log into different runs.
+//! This happens after each command, and not at the end of a run. Servers divide the log into different runs,
+//! and would otherwise save different values.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +23,11 @@ use crate::types::{InodeId, Level, RewriteStep, UpdateReply};
 struct Changed {
     /// The keys that have no old record of this era, with their earlier values.
     unsaved: Vec<(Key, Option<Bytes>)>,
-    /// It may have left a tree.
+    /// True if the inode may have left a tree.
     has_moved: bool,
 }
 
-/// Calls `run`, which applies `op`.
+/// Calls `run`, which applies `op`, and then saves the overwritten values that snapshots need.
 pub(crate) fn saving(
     txn: &mut Txn<'_>,
     op: &Op,

@@ -1,9 +1,10 @@
-//! Decides whether a snapshot contains an inode, and whether the caller reaches it there.
+//! Decides whether a snapshot contains an inode, and whether the caller may reach the inode there.
 //!
-//! The way leads from the inode up to the directory of the snapshot. Each step is tested against the dentry,
-//! because inodes outside the snapshot show any mix of times.
-//! Holds: a confined key sees only what lay below its directory, with the permissions of that time. It needs
-//! no token for a file, and gets none.
+//! The search follows back references from the inode up to the directory of the snapshot. It confirms each
+//! step by the dentry, because the records of inodes outside the snapshot may come from different times.
+//!
+//! Holds: a confined key sees only what lay below its directory, with the permissions of that time. The key
+//! needs no token for a file of a snapshot, and gets none.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +23,7 @@ use crate::types::{Access, Cred, FsError, InodeId, KeyInfo, KeyUsers, Name, Use}
 #[derive(Clone, Copy)]
 pub(super) struct Requester<'a> {
     pub(super) live: &'a dyn View,
-    /// Only if it is confined.
+    /// The caller's key, if that key is confined.
     pub(super) key: Option<&'a KeyInfo>,
     pub(super) cred: &'a Cred,
 }
@@ -36,7 +37,7 @@ impl<'a> Requester<'a> {
                 == confined_keys::Verdict::Allowed)
     }
 
-    /// ESTALE if the snapshot is gone.
+    /// Opens the part of a snapshot that the key may see. Fails with ESTALE if the snapshot is gone.
     pub(super) fn open(self, number: u32) -> Step<VisibleTree<'a>> {
         let snapshot = read::<Snapshot>(self.live, &snapshot_key(number))?.ok_or(FsError::Stale)?;
         let top = match self.key {

@@ -1,8 +1,11 @@
-//! Finds the snapshots that may contain an inode: it climbs from each name to the root, and gathers the ties.
+//! Finds the snapshots that may contain an inode, so that old values are saved only for those.
 //!
-//! A directory is tied to its own snapshots. An inode that leaves a tree is tied to the snapshots of that
-//! tree.
-//! Holds: the walk misses no snapshot. Beyond its bounds it answers "all", which costs space, never data.
+//! A *tie* links an inode to snapshots. A directory is tied to its own snapshots. An inode that leaves a tree
+//! is tied to the snapshots of that tree, because its ancestors no longer lead to them. The walk climbs from
+//! each name of the inode to the root, and gathers the ties on the way.
+//!
+//! Holds: the walk misses no snapshot. If it exceeds its bounds, it answers with all snapshots. That wastes
+//! space, but loses no data.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +17,10 @@ use crate::namespace::txn::{Before, Overlay};
 use crate::namespace::{Key, Txn, ViewError};
 use crate::types::{InodeId, ROOT_INODE};
 
-/// Most names of an inode, and most directories with snapshots, that a walk tells apart. The tests have tiny
-/// bounds, so that they pass them.
+/// A walk tells apart at most this many names of an inode, and directories with snapshots. Tests have tiny
+/// bounds, so that they exceed them.
 const WIDTH_MAX: usize = if cfg!(test) { 3 } else { 8 };
-/// Most directories that a walk visits.
+/// A walk visits at most this many directories.
 const STEPS_MAX: usize = if cfg!(test) { 5 } else { 256 };
 
 /// The newest list of each directory whose snapshots may contain the inode. The walk takes the namespace as

@@ -1,8 +1,10 @@
-//! Sums, quotas and the trash (decision 0049).
+//! Recursive space accounting, quotas and the trash (decision 0049).
 //!
-//! No operation knows of them. `apply` runs each change through `accounted`, which looks at what was
-//! written: it moves the sums, takes the change back if it exceeds a quota, and keeps the names that were
-//! removed. Holds: a cluster without quotas and trash pays one cached read for each change.
+//! The usage of each directory tree, user and group is kept as running *sums*, so checking a quota needs no
+//! scan. Operations do not know of this. `apply` runs each change through `accounted`, which looks at what
+//! was written. It updates the sums, rolls the change back if it exceeds a quota, and keeps removed names in
+//! the trash.
+//! Holds: a cluster without quotas and trash pays one cached read for each change.
 //!
 //! Reading order: `records`, `attributes`, `charges`, `cross_quota_links`, `sums`, `quotas`, `markers`,
 //! `trash`, `answers`, `verify`.

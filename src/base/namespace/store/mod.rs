@@ -1,4 +1,7 @@
-//! How the state is stored: ordered `keys`, the `records` under them, and the `view` that holds both.
+//! The schema of the namespace in an ordered key-value store.
+//!
+//! `keys` lays out the tables, `records` encodes their values, and `view` is the trait through which all code
+//! reads them. Servers and the caches of clients implement that trait, so both run the same queries.
 
 pub(super) mod acl;
 pub(super) mod key;

@@ -1,8 +1,9 @@
-//! Finds the directories that an update takes from a tenant: it moves them out of the key's directory, or
-//! leaves them below a directory that the key's users may not search.
+//! Finds the directories that a tenant loses by an update. The update either moves them out of the key's
+//! directory, or leaves them below a directory that the key's users may not search.
 //!
-//! `meta/coherence/tenants` recalls that tenant's delegations first, whose batches would be refused later.
-//! Not here: the bounds themselves (`confined_keys`), which rest on none of this.
+//! The leader recalls the tenant's delegations before such an update, because the changes that the tenant has
+//! buffered would be refused afterwards.
+//! Not here: enforcing the key's bounds. `confined_keys` does that, and does not depend on this module.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,14 @@
-//! Keeps the leases and delegations of a *tenant*, a client with a confined key, within the key's bounds
-//! (decisions 0060 and 0079).
+//! Decides what a *tenant*, which is a client with a confined key, may cache and write back (decisions 0060
+//! and 0079).
 //!
-//! `meta/rights/guard` narrows a tenant's requests before they run, and the records in their answers.
-//! Holds: only inodes that the key may use and own enter its delegation; no step names a directory that
-//! the key has lost, or an inode that its users may not write.
-//! Not here: which inodes a key may use (`confined_keys`); which records its users may see
-//! (`visible_records`); what a batch may change (`ops/delegation`).
+//! Leases and delegations give a client whole records, which tell more than the answer to a query. So
+//! `meta/rights/guard` uses this module twice. Before a request runs, it removes the parts that reach beyond
+//! the key's bounds. Afterwards, it filters the records in the answer.
+//!
+//! Holds: an inode is delegated to a tenant only if the key may use and own it. No step of a batch names a
+//! directory that the key has lost, or an inode that its users may not write.
+//! Not here: which inodes a key may use (`confined_keys`), which records its users may see
+//! (`visible_records`), and what a batch may change (`ops/delegation`).
 
 pub(super) mod lost_directories;
 mod visible_records;
@@ -51,7 +54,7 @@ enum Purpose {
     Delegation,
 }
 
-/// `None` for an error of the namespace.
+/// Turns a filesystem error into `None`, and passes on an error of the view.
 pub(super) fn found<T>(step: Step<T>) -> Result<Option<T>, ViewError> {
     Ok(for_caller(step)?.ok())
 }
@@ -253,7 +256,8 @@ impl<'v> Tenancy<'v> {
         self.show(records).map(Some)
     }
 
-    /// The same for delegated inodes. A holder needs all records of an inode, and gives back one without any.
+    /// Like [`Self::show_leased`], for delegated inodes. A holder needs all records of an inode, and gives
+    /// the inode back if it gets none.
     pub fn show_delegated(&mut self, records: &mut Records) -> Result<Vec<Scope>, ViewError> {
         let hidden = visible_records::hidden(self.users, &[], records)?;
         let is_shown = |key: &[u8]| keys::subject(key).is_none_or(|id| !hidden.contains(&id));

@@ -1,8 +1,8 @@
-//! The inodes and names that an update may change, as far as the update itself shows.
+//! The write set of an update: the inodes and names that it may change, as far as the update itself shows.
 //!
 //! Before the leader proposes an update, it recalls the leases that other clients have on the touched records
-//! (`meta::recalls`). The client that sends the update stops using its own copies of these records until the
-//! reply has arrived (`client::records`).
+//! (`meta/coherence`). The client that sends the update stops using its own copies of these records until the
+//! reply has arrived (`client/coherence`).
 //!
 //! Holds: if an update changes records of an inode, [`Touched`] lists the inode or one of its names. The
 //! exceptions are inodes that the update itself makes, and the delegated inodes and ended claims of a batch.

@@ -1,4 +1,5 @@
-//! A run of commands over one view: it reads its own writes, caches what it read, and ends as one change set.
+//! A transaction over one view, called a *run*. It buffers the writes of several commands, reads its own
+//! writes, and ends as one change set.
 //!
 //! `meta` makes a run for each batch of log entries, hands it to `apply` command by command and stores what
 //! `finish` returns. Inodes and the superblock are kept decoded. So if a run makes many files in one
@@ -87,7 +88,8 @@ pub(super) struct Overlay<'v> {
     // The records are in a RefCell, because reads fill this cache. A scan borrows the cell, so the callback
     // of a scan must not use the overlay.
     records: RefCell<BTreeMap<Key, Versions>>,
-    /// Whether references to blocks are counted. False on a holder, which has no records of blocks.
+    /// True if the run changes the replicated state. Only then does it maintain the reference counts of
+    /// blocks and the secondary indexes. It is false in a client's write-back cache, and in a scratch run.
     pub(super) is_authoritative: bool,
     /// What `backrefs::follow` has yet to write into the inodes.
     pub(super) namings: RefCell<Vec<Naming>>,

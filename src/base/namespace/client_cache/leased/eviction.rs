@@ -16,7 +16,7 @@ const RANGES_OVERHEAD: usize = 256;
 const EVICTED_LEN_MAX: usize = 1 << 20;
 
 impl Partial {
-    /// Forgets records that no query has used lately, if the part takes more than `len_max` bytes. Returns
+    /// Forgets records that no query has used lately, if the cache takes more than `len_max` bytes. Returns
     /// how many. `used` gives the clock at the last use of an inode, or of one of its slots.
     #[doc(hidden)]
     pub fn evict(&mut self, len_max: usize, used: impl Fn(InodeId, Option<Cookie>) -> u64) -> usize {
