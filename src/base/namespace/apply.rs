@@ -6,8 +6,11 @@
 //! Holds: time never goes back, and a request takes effect only once. An update that is answered with an
 //! error changes nothing but the remembered reply, or the count of a long edit.
 
+use super::background::uploads;
 use super::command::Caller;
+use super::contents::{extents, pending};
 use super::inodes::{access, backrefs};
+use super::servers::{machines, rate_limit, signatures, tiers};
 use super::space::{self, Author};
 use super::touched::audit;
 use super::txn::{Step, Stop, for_caller};
@@ -101,26 +104,26 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
             }
             Ok(UpdateReply::Done)
         }
-        Op::Tiers(step) => super::servers::tiers::step(txn, *step),
+        Op::Tiers(step) => tiers::step(txn, *step),
         Op::Sessions(step) => clients::step(txn, at, step),
-        Op::Machines(step) => super::servers::machines::step(txn, step),
+        Op::Machines(step) => machines::step(txn, step),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
         Op::Backup(step) => ops::backup::backup(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
-        Op::Pending(step) => super::contents::pending::step(txn, at, step),
+        Op::Pending(step) => pending::step(txn, at, step),
         Op::Upkeep(step) => ops::recovery::recovery(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
-        &Op::LimitRate(limit) => super::servers::rate_limit::set(txn, limit),
-        &Op::Sign { node, from, to } => super::servers::signatures::sign(txn, node, from, to),
-        Op::Abandon(blocks) => super::background::uploads::abandon(txn, blocks),
+        &Op::LimitRate(limit) => rate_limit::set(txn, limit),
+        &Op::Sign { node, from, to } => signatures::sign(txn, node, from, to),
+        Op::Abandon(blocks) => uploads::abandon(txn, blocks),
         Op::Space(step) => space::step(txn, at, step),
         Op::Snapshots(step) => snapshots::step(txn, at, step),
         &Op::ContinueEdit(file) => edits::step(txn, file),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
-            blocks.iter().try_for_each(|block| super::contents::extents::reclaimed(&txn.records, *block))?;
+            blocks.iter().try_for_each(|block| extents::reclaimed(&txn.records, *block))?;
             Ok(UpdateReply::Done)
         }
     }

@@ -9,12 +9,14 @@ use bytes::Bytes;
 
 use super::clients::records as clients;
 use super::contents::routes::Route;
+use super::contents::{dump_history, dump_retention, pending};
 use super::dentry::HashRule;
 use super::edits::records as edits;
+use super::holders::{inode_lists, reserved_ids, writers};
 use super::locks::{LockCount, StoredLock, Waiting};
 use super::ops::fixture::Bench;
 use super::restore::{Lineage, Restored};
-use super::servers::machines;
+use super::servers::{machines, rate_limit, signatures, tiers};
 use super::store::acl::{Extended, Named};
 use super::store::records::tests::sample_inode;
 use super::store::records::*;
@@ -86,18 +88,18 @@ fn restores() -> Vec<Sample> {
 }
 
 fn samples() -> Vec<Sample> {
-    let dumps = super::contents::dump_retention::Dumps {
+    let dumps = dump_retention::Dumps {
         last: Timestamp(9),
         before: Timestamp(8),
         next_session: SessionId(7),
         next_indexes: [(SessionId(5), 6)].into(),
     };
-    let backups = super::contents::dump_history::Backups {
+    let backups = dump_history::Backups {
         ran_ms: 300,
         is_restored: true,
         expired: Timestamp(2),
         marks: vec![(Timestamp(3), 4)],
-        completed: super::contents::dump_history::Completed { before: Timestamp(5), last: Timestamp(6) },
+        completed: dump_history::Completed { before: Timestamp(5), last: Timestamp(6) },
         is_dumping: false,
     };
     let recovery = vec![
@@ -108,26 +110,16 @@ fn samples() -> Vec<Sample> {
         of("", &golden::recovery::orders()),
         of("", &golden::policies::policy()),
         of("", &golden::tiers::RULE),
-        of("", &super::servers::tiers::FastServers([crate::types::NodeId(101)].into())),
+        of("", &tiers::FastServers([crate::types::NodeId(101)].into())),
         of("", &golden::policies::BLOCK),
         of("", &super::ops::rewrite::CloneCount(300)),
         of("", &dumps),
-        of(
-            "",
-            &super::contents::pending::Packing { is_chosen: true, after_ms: Some(300), unqueued: Some(2) },
-        ),
-        of("", &super::contents::pending::Pack(300)),
-        of("", &super::contents::pending::Thinned { near: InodeId(300), at: Timestamp(9) }),
-        of(
-            "",
-            &super::contents::pending::Crawls {
-                has_new_policy: true,
-                is_thinned: false,
-                schedule: CrawlSchedule::OWED,
-            },
-        ),
+        of("", &pending::Packing { is_chosen: true, after_ms: Some(300), unqueued: Some(2) }),
+        of("", &pending::Pack(300)),
+        of("", &pending::Thinned { near: InodeId(300), at: Timestamp(9) }),
+        of("", &pending::Crawls { has_new_policy: true, is_thinned: false, schedule: CrawlSchedule::OWED }),
         of("", &Dirty { due: Timestamp(1), visited: Timestamp(2), fresh: 3, older: 1 << 100 }),
-        of("", &super::contents::dump_retention::RetainedAt(Timestamp(9))),
+        of("", &dump_retention::RetainedAt(Timestamp(9))),
         of("", &backups),
     ];
     [of_files_and_servers(), recovery].concat()
@@ -223,15 +215,15 @@ fn of_files_and_servers() -> Vec<Sample> {
         ),
         of("", &Group { group: GroupId(1), members: vec![NodeId(2), NodeId(3)] }),
         of("", &Reclaim { group: GroupId(1) }),
-        of("", &super::servers::signatures::Signature(300)),
-        of("", &super::servers::rate_limit::RateIsAuto(true)),
+        of("", &signatures::Signature(300)),
+        of("", &rate_limit::RateIsAuto(true)),
         of("", &super::inodes::backrefs::NameCount(2)),
         of("", &super::inodes::backrefs::Crawl(InodeId(3), Cookie(4))),
-        of("", &super::holders::writers::Writer),
-        of("", &super::holders::inode_lists::Bits(5)),
-        of("", &super::holders::inode_lists::Generation(5)),
-        of("", &super::holders::reserved_ids::Reserver(SessionId(6))),
-        of("", &super::holders::writers::CheckedWriter(3)),
+        of("", &writers::Writer),
+        of("", &inode_lists::Bits(5)),
+        of("", &inode_lists::Generation(5)),
+        of("", &reserved_ids::Reserver(SessionId(6))),
+        of("", &writers::CheckedWriter(3)),
         of("", &super::feed::marks::Summary { until: Timestamp(4), swept: InodeId(3) }),
         of("", &super::feed::pins::Pin),
         of("", &super::feed::marks::Mark { since: Timestamp(3), until: Timestamp(4) }),
@@ -458,16 +450,8 @@ fn golden_keys() {
         ("extent", keys::extent(InodeId(4), 4096).to_vec()),
         ("block", keys::block(id).to_vec()),
         ("lock of a long edit", edits::lock_key(InodeId(4)).to_vec()),
-        (
-            "held inodes",
-            super::holders::inode_lists::key(
-                SessionId(6),
-                super::holders::inode_lists::Right::Claim,
-                InodeId(300),
-            )
-            .to_vec(),
-        ),
-        ("reserver of ids", super::holders::reserved_ids::key(300).to_vec()),
+        ("held inodes", inode_lists::key(SessionId(6), inode_lists::Right::Claim, InodeId(300)).to_vec()),
+        ("reserver of ids", reserved_ids::key(300).to_vec()),
         ("orphan", keys::orphan(InodeId(5)).to_vec()),
         ("session", keys::session(SessionId(6)).to_vec()),
         ("grant", keys::delegation(SessionId(6)).to_vec()),
@@ -492,8 +476,8 @@ fn golden_keys() {
         ("lineage", keys::LINEAGE.to_vec()),
         ("policy", keys::policy(InodeId(20)).to_vec()),
         ("fast servers", keys::FAST_SERVERS.to_vec()),
-        ("pack", super::contents::pending::pack_key(&keys::block(id))),
-        ("crawls", super::contents::pending::CRAWLS_KEY.to_vec()),
+        ("pack", pending::pack_key(&keys::block(id))),
+        ("crawls", pending::CRAWLS_KEY.to_vec()),
         ("retained block", keys::retained(Timestamp(21), id)),
         ("route", keys::route(GroupId(18)).to_vec()),
         ("orders", keys::ORDERS.to_vec()),

@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::outlook;
 use super::tests::{Dice, at_level, keep, limit, op, quota, removals, restore, tree, unlink, write, xattr};
-use crate::namespace::background::trash_usage;
 use crate::namespace::inodes::{lookup, object_notes};
 use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::trash_usage;
 use crate::namespace::{Command, Op, Reply, Txn, apply, check, orphans, snapshots};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};

@@ -2,9 +2,9 @@
 
 use super::outlook;
 use super::tests::{at_level, keep, limit, make, quota, removals, restore, run, unlink, write, xattr};
-use crate::namespace::background::trash_usage;
 use crate::namespace::inodes::object_notes;
 use crate::namespace::ops::fixture::{Bench, name};
+use crate::namespace::trash_usage;
 use crate::namespace::{Op, orphans};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};
