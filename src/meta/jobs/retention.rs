@@ -3,7 +3,7 @@
 //!
 //! `leading` runs [`Retention::job`] while this server leads; `service` reports the ends of dumps.
 //! Holds: no moment is counted twice; during the grace, no block from before the restore is freed.
-//! Not here: which blocks are retained (`namespace/retained`).
+//! Not here: which blocks are retained (`namespace/contents/dump_retention`).
 
 use std::fmt::Display;
 use std::sync::Arc;

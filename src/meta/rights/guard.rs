@@ -3,7 +3,7 @@
 //! The server that a client asks decides, before it answers or forwards the request. Only a server's key may
 //! forward, so the leader does not decide again. Holds: every decision follows from the key, the tokens and
 //! the replicated state, so a failover changes no decision. (Decision 0030.)
-//! Not here: the rules themselves (`wire/needs`, `namespace/confinement`, `namespace/tenancy`).
+//! Not here: the rules themselves (`wire/needs`, `namespace/confined_keys`, `namespace/tenancy`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
