@@ -103,8 +103,8 @@ impl ScratchFile for Metered<Box<dyn ScratchFile>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::state::StateConfig;
     use super::*;
+    use crate::state::StateConfig;
 
     #[test]
     fn a_check_counts_its_work_and_ends_when_its_caller_has_gone() {

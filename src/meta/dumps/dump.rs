@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::reads::linearizer::Linearizer;
-use super::super::state::{Frozen, State};
 use crate::namespace;
+use crate::reads::linearizer::Linearizer;
 use crate::runtime::{self, Instant, StopSignal};
+use crate::state::{Frozen, State};
 use crate::types::{DUMP_BLOCK_LEN_MAX, DumpStamp, Timestamp};
 use crate::wire::RpcError;
 use crate::wire::dump::{DUMP_IDLE_SECS, DumpReply, DumpRequest};

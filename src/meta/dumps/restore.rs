@@ -7,12 +7,12 @@
 
 use std::sync::Arc;
 
-use super::super::membership::execute::Membership;
-use super::super::reads::reader::StateReader;
-use super::super::state::State;
-use super::super::updates::proposer::Proposer;
+use crate::membership::execute::Membership;
 use crate::namespace::{self, Op, Reply, View, ViewError};
+use crate::reads::reader::StateReader;
+use crate::state::State;
 use crate::types::{FsError, RestoreStep};
+use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::dump::{RestoreProgress, RestoreRefusal};
 

@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::reads::reader::StateReader;
-use super::super::updates::proposer::Proposer;
 use super::runner::{Next, Worker};
 use super::status_board::Line;
 use super::stopwatch::Stopwatch;
 use crate::dumps::grace;
 use crate::namespace::{BackupStep, Backups, Completed, Op, releasable};
+use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::{FilesOrder, Level, RewriteStep, Timestamp};
+use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 
 /// Pause between two rounds without work.

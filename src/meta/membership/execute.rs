@@ -13,14 +13,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::super::peers::Peers;
-use super::super::raft::{Change, Consensus, ConsensusError};
-use super::super::reads::linearizer::Linearizer;
-use super::super::reads::reader::StateReader;
-use super::super::updates::proposer::Proposer;
 use super::rules::{self, MemberView, Step, Stranger, View};
+use crate::peers::Peers;
+use crate::raft::{Change, Consensus, ConsensusError};
+use crate::reads::linearizer::Linearizer;
+use crate::reads::reader::StateReader;
 use crate::runtime::{self, Failures};
 use crate::types::{MetaNode, NodeAddress, NodeId, NodeSpec, NodeState};
+use crate::updates::proposer::Proposer;
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::{Program, RpcError};
 

@@ -65,10 +65,10 @@ where
 mod tests {
     use futures::channel::mpsc;
 
-    use super::super::log::EntryId;
-    use super::super::store::log_id;
-    use super::super::types::Vote;
     use super::*;
+    use crate::raft::log::EntryId;
+    use crate::raft::store::log_id;
+    use crate::raft::types::Vote;
 
     /// An append after entry `prev`, with one entry or none. `committed` tells the appends apart.
     fn append(prev: u64, with_entry: bool, committed: u64) -> Append {

@@ -13,8 +13,8 @@ use crate::runtime::disk::{Disk, RealDisk};
 use crate::types::{NodeAddress, NodeId};
 use crate::wire::Hello;
 
-use super::super::StoreError;
 use super::log::LogOptions;
+use crate::StoreError;
 
 /// Timing of consensus. Eight heartbeats fit into `election_max`, the time for which followers stay with a
 /// silent leader. So one lost packet or one slow fsync causes no election.

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::super::Room;
 use super::types::LogId;
 use super::{Consensus, RaftConfig};
+use crate::Room;
 use crate::runtime::{self, Failures, Instant};
 
 /// Time between two checks.

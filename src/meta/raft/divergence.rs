@@ -20,11 +20,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::super::StoreError;
 use super::messages::{Compared, History, kind, pack, unpack};
 use super::network::RECONNECT_MAX;
 use super::types::{Vote, log_index};
 use super::{Consensus, RaftConfig};
+use crate::StoreError;
 use crate::runtime::{self, Instant};
 use crate::types::{LogIndex, NodeId};
 use crate::wire::RpcError;

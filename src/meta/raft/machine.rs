@@ -15,7 +15,6 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
-use super::super::{Entry, Machine, Room, SnapshotFile, StoreError};
 use super::log::Log;
 use super::snapshot_repair::{choose_mirrors, current_or_new};
 use super::snapshot_sends::SnapshotSends;
@@ -27,6 +26,7 @@ use super::types::{
 };
 use crate::runtime;
 use crate::types::LogIndex;
+use crate::{Entry, Machine, Room, SnapshotFile, StoreError};
 
 /// Pause before another attempt to build a snapshot for which the disk had no room. Another server on the
 /// same disk may be using the room to build its own snapshot.

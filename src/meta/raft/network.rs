@@ -22,7 +22,6 @@ use openraft::raft::{
 use openraft::{BasicNode, OptionalSend};
 use parking_lot::Mutex;
 
-use super::super::Machine;
 use super::commit_notices::with_next_entries;
 use super::config::{Peers, Timers};
 use super::election::check_quorum::CheckQuorum;
@@ -34,6 +33,7 @@ use super::messages::{Appended, Candidacy, kind, pack, pack_append, unpack};
 use super::snapshot;
 use super::snapshot_sends::SnapshotSends;
 use super::types::{TypeConfig, Vote};
+use crate::Machine;
 use crate::net::{Channel, ChannelOptions};
 use crate::runtime;
 use crate::runtime::disk::Disk;

@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use super::super::{Entry, Machine, StoreError};
 use super::log::{EntryKind, Remains};
 use super::store::{entry_id, raft_entry};
 use super::types::{MembersCell, PositionWriter};
 use crate::runtime::disk::Disk;
+use crate::{Entry, Machine, StoreError};
 
 /// Applies all readable entries of the log in `dir` that follow the state of `machine`. Returns a reason if
 /// the log may have had more.

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::super::{Machine, StoreError};
 use super::config::Timers;
 use super::machine::{Snapshot, SnapshotFileRef};
 use super::messages::{
@@ -23,6 +22,7 @@ use crate::net::Channel;
 use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::wire::RpcError;
+use crate::{Machine, StoreError};
 
 type Response = openraft::raft::SnapshotResponse<TypeConfig>;
 

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use super::super::{Machine, SnapshotFile, StoreError};
 use super::Consensus;
 use super::types::{log_index, read_position};
 use crate::runtime::{self, Failures};
 use crate::types::LogIndex;
 use crate::wire::message::Trouble;
+use crate::{Machine, SnapshotFile, StoreError};
 
 /// Time between two looks at the names of the snapshots.
 const LOOK: Duration = Duration::from_secs(2);

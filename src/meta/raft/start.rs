@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::super::{Machine, StoreError};
 use super::divergence::{self, Comparisons};
 use super::election::leader_lease::LeaderLease;
 use super::election::restart_delay::RestartDelay;
@@ -26,6 +25,7 @@ use super::types::{MembersCell, log_index, read_position};
 use super::{Consensus, Peers, RaftConfig, RaftOf, Shared, disk_space};
 use crate::runtime::{self, Tasks};
 use crate::types::LogIndex;
+use crate::{Machine, StoreError};
 
 /// A verified log with which consensus can start.
 pub(crate) struct Prepared {

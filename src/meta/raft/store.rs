@@ -211,8 +211,8 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use super::super::log::LogOptions;
     use super::*;
+    use crate::raft::log::LogOptions;
     use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 
     #[tokio::test]

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::super::{Position, StoreError};
 use crate::namespace::Reply;
 use crate::types::{LogIndex, NodeAddress, NodeId, codec};
+use crate::{Position, StoreError};
 
 openraft::declare_raft_types!(
     /// Standard raft: at most one leader in a term.

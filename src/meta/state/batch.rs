@@ -10,12 +10,12 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 
-use super::super::StoreError;
 use super::engine::{Engine, Ledger, Part, Root, part_of};
 use super::layer::{Caching, Layer, LayerId};
 use super::merge::merge;
 use super::page::{PAGE_LEN, Page, PageWriter, Record, record_len};
 use super::record::Stamp;
+use crate::StoreError;
 use crate::namespace::Key;
 
 /// The most pages of a base: 256 KiB, as a block of a snapshot. Tests get many parts from few records.

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use quick_cache::sync::Cache;
 
-use super::super::StoreError;
 use super::layer::ByLength;
 use super::page::{PAGE_LEN, Page};
 use super::table::{Pages, Pointer, Table};
+use crate::StoreError;
 use crate::runtime;
 
 /// Bytes of the cache of one pass.

@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::StoreError;
 use super::record::{Stamp, seal, unseal};
 use super::section::{self, Section, Sections};
 use super::snapshot::Fault;
 use super::table::{Table, TableName};
 use super::tables::Tables;
+use crate::StoreError;
 use crate::runtime::disk::Disk;
 use crate::types::codec;
 

@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::super::StoreError;
 use super::core::Core;
 use super::memory::ReadView;
 use super::page::Page;
 use super::table::{Pages, Pointer, Table};
+use crate::StoreError;
 use crate::namespace::{Key, View, ViewError};
 use crate::runtime;
 use crate::types::LogIndex;

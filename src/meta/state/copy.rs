@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use super::super::StoreError;
 use super::engine::{Engine, Part};
 use super::layer::LayerId;
 use super::packing::Packing;
 use super::snapshot::{Block, SnapshotWriter};
+use crate::StoreError;
 use crate::runtime::disk::Disk;
 
 /// Where the parts of the running view are in a snapshot file.

@@ -22,7 +22,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use super::super::{Position, Room, SnapshotFile, StoreError};
 use super::cache::Prefetcher;
 use super::copy::{self, Contents, Failure};
 use super::engine::Engine;
@@ -44,6 +43,7 @@ use crate::namespace::rewrite::Changed;
 use crate::namespace::summaries::Summaries;
 use crate::namespace::{self, ChangeSet, Memo, Published};
 use crate::runtime;
+use crate::{Position, Room, SnapshotFile, StoreError};
 
 /// While entries are applied, the building of a snapshot rests after each slice of work. All servers build
 /// theirs at the same index, so writers would otherwise lose a processor on each.

@@ -22,7 +22,6 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
-use super::super::StoreError;
 use super::checkpoint::Checkpoint;
 use super::filter::Probe;
 use super::gaps::Gaps;
@@ -33,6 +32,7 @@ use super::record::{KEY_LEN_MAX, Stamp, Tally, seal, unseal};
 use super::section::Each;
 use super::store::Store;
 use super::table::Pages;
+use crate::StoreError;
 use crate::namespace::{Key, ViewError};
 use crate::types::codec;
 

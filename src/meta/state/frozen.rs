@@ -11,13 +11,13 @@ use std::sync::OnceLock;
 
 use bytes::{Bytes, BytesMut};
 
-use super::super::StoreError;
 use super::cache::PageCache;
 use super::checkpoint::Checkpoint;
 use super::packing::BLOCK_LEN;
 use super::record::Stamp;
 use super::section::Sections;
 use super::table::weight;
+use crate::StoreError;
 use crate::namespace::{View, ViewError};
 use crate::types::{LogIndex, Tally, pack_record};
 

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::StoreError;
+use crate::StoreError;
 use crate::runtime::disk::{Disk, DiskLock};
 
 const MANIFEST: &str = "view.json";

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::super::StoreError;
 use super::memory::ApplyView;
 use super::page::Page;
 use super::table::{Pages, Pointer, Table};
+use crate::StoreError;
 use crate::namespace::{self, Command, Key, Op, Txn, View, ViewError};
 
 /// Enough for a directory, a name in it, and that name's inode.

@@ -7,9 +7,9 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::super::StoreError;
 use super::StateConfig;
 use super::section::Sections;
+use crate::StoreError;
 
 const FOLDER: &str = "aside";
 /// A server that falls behind once or twice more must not lose the state that mattered.

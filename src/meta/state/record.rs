@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::Position;
+use crate::Position;
 use crate::namespace::Change;
 pub(super) use crate::types::Tally;
 

@@ -20,7 +20,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::super::StoreError;
 use super::batch::Batch;
 use super::checkpoint::{Checkpoint, Listing};
 use super::database::Database;
@@ -33,6 +32,7 @@ use super::snapshots::Snapshots;
 use super::store::Store;
 use super::tables::Tables;
 use super::{StateConfig, legacy};
+use crate::StoreError;
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 

@@ -7,13 +7,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::super::StoreError;
 use super::StateConfig;
 use super::manifest::Manifest;
 use super::record::Stamp;
 use super::recover::{self, Opened};
 use super::snapshots::Snapshots;
 use super::tables::Tables;
+use crate::StoreError;
 use crate::runtime::disk::Disk;
 
 /// Bytes that are copied at a time.

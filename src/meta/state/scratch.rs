@@ -3,8 +3,8 @@
 //! Holds: a file has no name, so it is gone with its user. Writing ends with an error before the files take
 //! the room that the server needs for itself.
 
-use super::super::Machine;
 use super::State;
+use crate::Machine;
 use crate::runtime::disk::DiskFile;
 use crate::types::sorter::{ScratchError, ScratchFile};
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::StoreError;
 use super::filter::Probe;
 use super::page::Record;
 use super::record::Tally;
 use super::table::{Pages, Table, TableCursor};
+use crate::StoreError;
 
 /// Takes a record, and says whether it wants the next one.
 pub(super) type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;

@@ -21,9 +21,9 @@ use bytes::Bytes;
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::StoreError;
 use super::packing::{BLOCK_LEN, Packing};
 use super::record::{KEY_LEN_MAX, Stamp, Tally, show};
+use crate::StoreError;
 use crate::namespace;
 use crate::runtime::disk::{Disk, DiskFile, FileStream};
 use crate::types::{Level, codec, unpack_records};

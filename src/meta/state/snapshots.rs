@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::super::{Room, SnapshotFile, StoreError};
 use super::checkpoint::Listing;
 use super::record::Stamp;
 use super::snapshot::{Fault, measure, verify, verify_checksums};
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
+use crate::{Room, SnapshotFile, StoreError};
 
 /// How many snapshots are kept.
 const KEPT: usize = 2;

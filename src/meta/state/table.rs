@@ -19,10 +19,10 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::StoreError;
 use super::filter::{FILTER_LEN, Filter, Probe};
 use super::page::{Page, PageWriter, Record};
 use super::snapshot::{Fault, RECORD_HEAD_LEN};
+use crate::StoreError;
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::types::codec;
 

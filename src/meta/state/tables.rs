@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::super::StoreError;
 use super::cache::PageCache;
 use super::snapshot::Fault;
 use super::table::{Folder, MIRROR, SUFFIX, Table, TableWriter};
+use crate::StoreError;
 use crate::runtime::disk::Disk;
 
 /// A section with more bytes of records is split. Each takes a few open files, and is rewritten as a whole.

@@ -9,13 +9,13 @@ use std::ops::{ControlFlow, Range};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::super::StoreError;
 use super::cache::PageCache;
 use super::checkpoint::Checkpoint;
 use super::packing::Packing;
 use super::record::{KEY_LEN_MAX, Stamp, Tally};
 use super::section::{self, Span};
 use super::updater::Updater;
+use crate::StoreError;
 use crate::machine::Difference;
 use crate::types::{codec, pack_record, unpack_records};
 

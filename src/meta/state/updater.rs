@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::StoreError;
 use super::cache::PageCache;
 use super::page::{PAGE_LEN, Page, PageWriter, Record};
 use super::section::{self, Cursor, Section, Sections};
 use super::table::{Table, TableWriter, weight};
 use super::tables::{Lifetime, Tables};
+use crate::StoreError;
 
 /// A section is rewritten when its outdated records exceed the others divided by this number.
 const GARBAGE_SHARE: u64 = 4;

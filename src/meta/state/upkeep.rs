@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::super::{SnapshotFile, StoreError};
 use super::batch::Batch;
 use super::cache::PageCache;
 use super::checkpoint::{Checkpoint, Listing};
@@ -35,6 +34,7 @@ use super::updater::{self, Updater};
 use super::{quarantine, recover, writer};
 use crate::namespace::Key;
 use crate::runtime::Failures;
+use crate::{SnapshotFile, StoreError};
 
 /// A view with more bytes of records gets a checkpoint, however short the log is.
 const VIEW_LEN_MAX: u64 = 256 << 20;

@@ -15,10 +15,10 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
-use super::super::StoreError;
 use super::batch::Batch;
 use super::core::Core;
 use super::overlay::Overlay;
+use crate::StoreError;
 use crate::runtime::{self, Instant};
 
 /// A batch takes all sets once the oldest has waited this long. A record that changes again meanwhile

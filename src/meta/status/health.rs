@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::peer_health::{Disks, seconds};
 use super::word;
+use crate::peer_health::{Disks, seconds};
 use crate::placement;
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, Timestamp};
 use crate::wire::members::{PROMOTE_LAG_MAX, warning};

@@ -162,7 +162,7 @@ mod tests {
             }
             map.groups.insert(GroupId(1), Group { group: GroupId(1), members });
             let unfetched = Vec::from_iter(lacking.iter().map(|&(n, g)| (NodeId(n), vec![GroupId(g)])));
-            let mut totals = super::super::group_totals(&map);
+            let mut totals = crate::status::group_totals(&map);
             let reason = count_lost(&map, &unfetched, &mut totals);
             (reason.map(|reason| reason.health), totals.not_whole, totals.lost)
         };

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use futures::future::{join, join_all};
 use tokio::sync::Mutex;
 
-use super::super::peers::Peers;
 use crate::namespace::SessionInfo;
 use crate::net::{Channel, ChannelOptions, Key};
+use crate::peers::Peers;
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};

@@ -70,8 +70,8 @@ impl Settled {
 mod tests {
     use std::time::Duration;
 
-    use super::super::Patience;
     use super::*;
+    use crate::jobs::recovery::Patience;
     use crate::placement::testing::map_of;
     use crate::runtime;
 

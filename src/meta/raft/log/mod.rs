@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
-use super::super::StoreError;
+use crate::StoreError;
 
 pub use self::record::ENTRY_LEN_MAX;
 use super::types::log_index;

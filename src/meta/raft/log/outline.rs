@@ -95,8 +95,8 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use super::super::{EntryKind, LogOptions, StoredEntry, StoredVote};
     use super::*;
+    use crate::raft::log::{EntryKind, LogOptions, StoredEntry, StoredVote};
     use crate::runtime::disk::MemoryDisk;
 
     /// A log from words such as `2b`: an entry of term 2 with the data `b`. A `!` marks the last committed

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::types::WAY_OUT;
 use super::record::{self, EntryId, Record, StoredEntry};
 use super::scan::{Segment, Slot};
 use super::{Log, READ_LEN_MAX, State};
+use crate::raft::types::WAY_OUT;
 use crate::runtime;
 
 /// Two entries are fetched with one disk read if at most this many bytes lie between them.

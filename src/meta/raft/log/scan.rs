@@ -16,9 +16,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::super::super::StoreError;
-use super::super::types::WAY_OUT;
 use super::record::{self, Bad, Behind, EntryId, HardState, Record, SEGMENT_HEADER_LEN};
+use crate::StoreError;
+use crate::raft::types::WAY_OUT;
 use crate::runtime::disk::{Disk, DiskFile};
 
 /// One file of the log.

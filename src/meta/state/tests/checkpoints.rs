@@ -1,11 +1,11 @@
 //! Checkpoints: what they hold, what they cost, crashes, damage, and their way to a follower.
 
-use super::super::section::Sections;
-use super::super::table::{MIRROR, SUFFIX};
-use super::super::transfer::Step;
 use super::places::without_threads;
 use super::*;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
+use crate::state::section::Sections;
+use crate::state::table::{MIRROR, SUFFIX};
+use crate::state::transfer::Step;
 
 fn in_memory() -> (Arc<MemoryDisk>, TestFolder) {
     let disk = Arc::new(MemoryDisk::new());

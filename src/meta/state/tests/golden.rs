@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use super::super::manifest::{LEGACY_VERSION, Manifest};
-use super::super::packing::Packing;
-use super::super::record::{Stamp, Tally, seal, unseal};
-use super::super::snapshot::{SnapshotReader, SnapshotWriter};
-use super::super::{legacy, snapshot};
 use super::position;
 use crate::golden::check;
 use crate::runtime::disk::{Disk, MemoryDisk};
+use crate::state::manifest::{LEGACY_VERSION, Manifest};
+use crate::state::packing::Packing;
+use crate::state::record::{Stamp, Tally, seal, unseal};
+use crate::state::snapshot::{SnapshotReader, SnapshotWriter};
+use crate::state::{legacy, snapshot};
 use crate::types::{Level, codec};
 
 const RECORDS: [(&[u8], &[u8]); 2] = [(b"a", b"one"), (b"bc", b"")];
@@ -74,24 +74,21 @@ fn golden_view() {
 /// read, and must keep its own state when it refuses one.
 #[test]
 fn a_snapshot_of_a_level_that_is_not_known_is_refused() {
-    use super::super::{Machine, State};
     use crate::namespace::{Command, Op};
+    use crate::state::{Machine, State};
     use crate::types::{ClusterId, Layout, LevelRange, Timestamp};
 
     let (newer, older) = (tempfile::TempDir::new().unwrap(), tempfile::TempDir::new().unwrap());
     let entry = |index, op| {
         let commands = vec![Command { at: Timestamp(5), op }];
-        super::super::super::Entry {
-            position: position(index),
-            commands: Some(codec::encode(&commands).unwrap().into()),
-        }
+        crate::Entry { position: position(index), commands: Some(codec::encode(&commands).unwrap().into()) }
     };
     let found = Op::Found { cluster: ClusterId(1), hash_seed: 2, layout: Layout::default() };
     let state = State::open(super::config(newer.path())).unwrap();
     state.apply(&[entry(1, found.clone()), entry(2, Op::RaiseLevel(Level(2)))]).unwrap();
     let built = state.build_snapshot().unwrap();
 
-    let before = super::super::StateConfig { levels: LevelRange::BEFORE, ..super::config(older.path()) };
+    let before = crate::state::StateConfig { levels: LevelRange::BEFORE, ..super::config(older.path()) };
     let old = State::open(before.clone()).unwrap();
     old.apply(&[entry(1, found)]).unwrap();
     let hash = old.hash();
@@ -111,7 +108,7 @@ fn a_snapshot_of_a_level_that_is_not_known_is_refused() {
     }
 
     // A directory that a newer program has used is refused at the start too.
-    let before = super::super::StateConfig { dir: newer.path().to_owned(), ..before };
+    let before = crate::state::StateConfig { dir: newer.path().to_owned(), ..before };
     let told = State::open(before).err().unwrap().to_string();
     assert!(told.contains("the state in") && told.contains("format level 2"), "{told}");
     let again = State::open(super::config(newer.path())).unwrap();

@@ -1,14 +1,14 @@
 //! The view in its store: random changes, what they cost, lost and outdated entries, and views of earlier
 //! releases.
 
-use super::super::batch::Batch;
-use super::super::engine::{Engine, Part, ROOT};
-use super::super::layer::PAGES;
-use super::super::page::PageWriter;
-use super::super::record::{Stamp, seal};
-use super::super::store::{Store, Visit};
 use super::*;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
+use crate::state::batch::Batch;
+use crate::state::engine::{Engine, Part, ROOT};
+use crate::state::layer::PAGES;
+use crate::state::page::PageWriter;
+use crate::state::record::{Stamp, seal};
+use crate::state::store::{Store, Visit};
 
 /// A store in memory that remembers all writes.
 #[derive(Clone, Default)]
