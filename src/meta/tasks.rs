@@ -53,7 +53,7 @@ pub(super) fn start_tasks(
         start_job(Signer::new(trustee, consensus), &service, tasks);
     }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
-    tasks.spawn("forget-silent", leases::forget_silent(service.recalls.clone(), tasks.stopping()));
+    tasks.spawn("forget-silent", leases::forget_silent(service.coherence.leases.clone(), tasks.stopping()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
     let (consensus, peers) = (service.consensus.clone(), service.peers.clone());
     tasks.spawn("follow-members", follow_members(service.node, consensus, peers, tasks.stopping()));

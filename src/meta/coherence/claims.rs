@@ -86,7 +86,7 @@ impl Drop for Wanting<'_> {
 }
 
 impl Claims {
-    pub(crate) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
+    pub(super) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
         let signals = std::iter::repeat_with(Notify::new).take(SIGNALS).collect();
         let (wanted, ended, flushed, queues, starved, peeks, overdue) = Default::default();
         Self {
@@ -246,7 +246,7 @@ impl Claims {
     }
 
     /// The claims for which an update of the session `own` must wait.
-    pub(crate) fn in_the_way(&self, own: SessionId, update: &Update) -> Result<Vec<Claim>, RpcError> {
+    pub(super) fn in_the_way(&self, own: SessionId, update: &Update) -> Result<Vec<Claim>, RpcError> {
         let update = match *update {
             Update::ClaimRanges(inode, RangeClaim::Begin { number, .. })
                 if self.starved.lock().get(&inode).is_some_and(|at| at.elapsed() < STARVED_FOR) =>
@@ -260,7 +260,7 @@ impl Claims {
 
     /// Waits until no claim is in the way of an update of the file. No other session can begin a claim while
     /// the returned guard exists. `None`: the wait took too long, and the client must send the update again.
-    pub(crate) async fn take_turn(
+    pub(super) async fn take_turn(
         &self,
         inode: InodeId,
         own: SessionId,
@@ -293,14 +293,14 @@ impl Claims {
     }
 
     /// Recalls a claim without waiting for its end.
-    pub(crate) fn tell(&self, claim: Claim) {
+    pub(super) fn tell(&self, claim: Claim) {
         self.wanted.lock().insert(claim);
         self.signal(claim.session).notify_waiters();
     }
 
     /// Makes waiting recalls check their claims again. Call this after an update that may have released
     /// inodes or ranges.
-    pub(crate) fn look_again(&self) {
+    pub(super) fn look_again(&self) {
         self.ended.notify_waiters();
     }
 
@@ -324,7 +324,7 @@ impl Claims {
     }
 
     /// Asks the writers to end their claims. Returns the claims that still stand at `until`.
-    pub(crate) async fn recall(&self, claims: Vec<Claim>, until: Instant) -> Result<Vec<Claim>, RpcError> {
+    pub(super) async fn recall(&self, claims: Vec<Claim>, until: Instant) -> Result<Vec<Claim>, RpcError> {
         let left = self.recall_found(claims.clone(), Ok, until).await?;
         // The claims behind many joint ones may not fit into the next request.
         Ok(if left.len() > Claim::BATCH_MAX { claims } else { left })

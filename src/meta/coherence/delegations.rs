@@ -58,7 +58,7 @@ pub(crate) struct Delegations {
 }
 
 impl Delegations {
-    pub(crate) const fn new(
+    pub(super) const fn new(
         settings: Settings,
         reader: Arc<StateReader>,
         linearizer: Arc<Linearizer>,
@@ -69,7 +69,7 @@ impl Delegations {
     }
 
     /// Notes that the cluster may have delegations. From now on, each update is checked against them.
-    pub(crate) fn expect_delegations(&self) {
+    pub(super) fn expect_delegations(&self) {
         self.has_holders.store(true, Ordering::SeqCst);
     }
 
@@ -95,15 +95,15 @@ impl Delegations {
         }
     }
 
-    /// Call this first for each update. Returns true if the update comes from a holder.
-    pub(crate) fn admit(&self, request: &mut UpdateRequest) -> bool {
+    /// Notes an update that comes from a holder, and adapts it to full disks.
+    pub(super) fn admit(&self, request: &mut UpdateRequest) {
         // A batch must pass even if its create must not. The client then sends the create by itself.
         if let Update::MakeOwned { batch, make, .. } = &request.update
             && (self.peer_health.is_full() || !make.content.is_empty())
         {
             request.update = Update::Owner((**batch).clone());
         }
-        let Some(update) = request.update.of_holder() else { return false };
+        let Some(update) = request.update.of_holder() else { return };
         self.expect_delegations();
         // If the disks are full, do not refuse the batch: the holder has already told programs that these
         // changes are done. Accept the batch, and recall the whole delegation so that the holder stops making
@@ -113,14 +113,13 @@ impl Delegations {
         {
             self.claims.tell(Claim::of_grant(request.session, *delegation, Claim::ALL_INODES));
         }
-        true
     }
 
     /// Finds the delegations that keep an update from running. Call this right before the update is proposed.
     /// If the result is `Some`, the caller must recall these delegations, and begin the update again. An
     /// empty list means that no delegation is in the way, but the update must begin again anyway: its names
     /// now lead to other inodes, and `turn` has not recalled the leases on those inodes.
-    pub(crate) fn delegations_in_the_way(
+    pub(super) fn delegations_in_the_way(
         &self,
         update: &Update,
         turn: Option<&Turn>,

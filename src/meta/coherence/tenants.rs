@@ -83,7 +83,7 @@ pub(crate) struct Losers {
 }
 
 impl Tenants {
-    pub(crate) fn new(reader: Arc<StateReader>) -> Self {
+    pub(super) fn new(reader: Arc<StateReader>) -> Self {
         Self { reader, table: Mutex::default() }
     }
 
@@ -110,7 +110,7 @@ impl Tenants {
     }
 
     /// Call this right before an update of `session` is proposed.
-    pub(crate) fn losers(&self, session: SessionId, update: &Update) -> Result<Losers, RpcError> {
+    pub(super) fn losers(&self, session: SessionId, update: &Update) -> Result<Losers, RpcError> {
         let mut losers = Losers::default();
         if !Departures::may_follow(update) {
             return Ok(losers);
@@ -140,7 +140,7 @@ impl Tenants {
 
     /// Notes that an update has waited in vain. Tenants then leave its inodes alone: with ever new
     /// delegations, of which none is overdue, they could make it wait for ever.
-    pub(crate) fn note_starved(&self, update: &Update) -> Result<(), RpcError> {
+    pub(super) fn note_starved(&self, update: &Update) -> Result<(), RpcError> {
         let needed = namespace::needed_by(update);
         let targets = self.reader.read(|view, _| needed.find_targets(view))?;
         let (mut table, now) = (self.table.lock(), runtime::now());
@@ -150,7 +150,7 @@ impl Tenants {
     }
 
     /// Leaves the inodes of starved updates out of a tenant's take.
-    pub(crate) fn spare_starved(&self, update: &mut Update) {
+    pub(super) fn spare_starved(&self, update: &mut Update) {
         let of_holder = match update {
             Update::Owner(update) => update,
             Update::MakeOwned { batch, .. } => &mut **batch,
@@ -184,7 +184,7 @@ impl Tenants {
     }
 
     /// The clients that may have leases within `bounds`.
-    pub(crate) fn holders(&self, bounds: &[Bound]) -> Vec<u64> {
+    pub(super) fn holders(&self, bounds: &[Bound]) -> Vec<u64> {
         let table = self.table.lock();
         let all = bounds.iter().filter_map(|bound| table.bounds.get(bound));
         all.flat_map(|clients| clients.holders.keys().copied()).collect()

@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::types::summary::IdRange;
 use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query, QueryReply};
 use crate::wire::RpcError;
-use crate::wire::message::MetaReply;
+use crate::wire::message::{MetaReply, UpdateRequest};
 use crate::wire::owners::OwnerReply;
 
 /// The reason that a server gives when it refuses a request during a restore.
@@ -185,6 +185,15 @@ impl StateReader {
         let map = self.map_of(view, now)?;
         let addresses = if map.epoch == epoch { Vec::new() } else { map.addresses_in(&result) };
         Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of })
+    }
+
+    /// True if the update has no remembered reply, and its session is alive. In the other cases, `apply`
+    /// answers the update without running it.
+    pub(crate) fn would_run(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
+        self.read(|view, _| {
+            let is_answered = namespace::remembered(view, request.session, request.request)?.is_some();
+            Ok(!is_answered && namespace::session_alive(view, request.session)?)
+        })
     }
 }
 

@@ -65,7 +65,7 @@ impl Service {
             && self.level()? >= key.tenant_level()
         {
             let path = key.path.as_deref().unwrap_or("/");
-            self.tenants.note(Bound { path: path.into(), users: key.users }, request)?;
+            self.coherence.tenants.note(Bound { path: path.into(), users: key.users }, request)?;
             // A leader of format level 5 expects only a path.
             let encoded = if key.users == KeyUsers::Any {
                 encode(&(request, path))
@@ -84,7 +84,7 @@ impl Service {
                 .map(|(request, path)| (request, path, KeyUsers::Any))
                 .or_else(|_| codec::decode(bytes))
                 .map_err(|_| RpcError::Refused { reason: error.to_string() })?;
-            self.tenants.note(Bound { path, users }, &request).map(|()| request)
+            self.coherence.tenants.note(Bound { path, users }, &request).map(|()| request)
         })
     }
 }

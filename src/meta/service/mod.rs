@@ -31,10 +31,7 @@ use tokio::sync::watch;
 
 pub use self::entrance::Entrance;
 use super::check::Checks;
-use super::coherence::claims::Claims;
-use super::coherence::delegations::{self, Delegations};
-use super::coherence::leases::Recalls;
-use super::coherence::tenants::Tenants;
+use super::coherence::{Coherence, delegations};
 use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
@@ -102,10 +99,7 @@ pub struct Service {
     pub(super) keeper: SpaceKeeper,
     guard: Guard,
     pub(super) trustee: Trustee,
-    pub(super) recalls: Arc<Recalls>,
-    pub(super) claims: Arc<Claims>,
-    delegations: Delegations,
-    tenants: Tenants,
+    pub(super) coherence: Arc<Coherence>,
     pub(super) peer_health: Arc<PeerHealth>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
@@ -154,30 +148,22 @@ impl Service {
         let grace_ms = bounds.settings[Setting::ReclaimGraceMs];
         let data_servers = DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms);
         let peer_health = Arc::new(PeerHealth::new(own.node, own.address.clone()));
-        let claims = Arc::new(Claims::new(reader.clone(), linearizer.clone(), proposer.clone()));
         let (write_back, wait_max) = (bounds.settings[Setting::WriteBack] != 0, bounds.request_max);
         let settings = delegations::Settings { address: own.address.clone(), write_back, wait_max };
         Self {
             node: own.node,
-            delegations: Delegations::new(
+            coherence: Arc::new(Coherence::new(
                 settings,
-                reader.clone(),
-                linearizer.clone(),
-                claims.clone(),
-                peer_health.clone(),
-            ),
-            tenants: Tenants::new(reader.clone()),
-            keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), peer_health.clone(), grace_ms),
-            peer_health,
-            data_servers: Arc::new(data_servers),
-            recalls: Arc::new(Recalls::new(
                 consensus.clone(),
                 peers.clone(),
                 reader.clone(),
                 linearizer.clone(),
-                bounds.request_max,
+                proposer.clone(),
+                peer_health.clone(),
             )),
-            claims,
+            keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), peer_health.clone(), grace_ms),
+            peer_health,
+            data_servers: Arc::new(data_servers),
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
             retention: Retention::new(reader.clone(), proposer.clone(), grace_ms),
@@ -225,7 +211,7 @@ impl Service {
             peers: self.peers.clone(),
             peer_health: self.peer_health.clone(),
             data_servers: self.data_servers.clone(),
-            recalls: self.recalls.clone(),
+            leases: self.coherence.leases.clone(),
             counts: self.counts.clone(),
             board: self.board.clone(),
             exposed: self.exposed.clone(),
@@ -499,12 +485,15 @@ impl Service {
             MetaRequest::Records(asked) => {
                 self.allow_records(&asked.holder)?;
                 Ok(MetaReply::Records(
-                    self.recalls.lease(&asked.holder, &asked.cred, &[asked.query], asked.epoch).await?,
+                    self.coherence
+                        .leases
+                        .lease(&asked.holder, &asked.cred, &[asked.query], asked.epoch)
+                        .await?,
                 ))
             }
             MetaRequest::Watch { holder, wait_ms, prolongs } => {
                 self.allow_records(&holder)?;
-                self.recalls.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
+                self.coherence.leases.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
             other => Box::pin(self.lead_rare(&leader, other)).await,
         };
@@ -518,10 +507,12 @@ impl Service {
         request: MetaRequest,
     ) -> Result<MetaReply, RpcError> {
         match request {
-            MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.claims.peek(peek).await)),
-            MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
-            MetaRequest::Flush(flush) => self.claims.answer_flush(flush, None).await,
-            MetaRequest::FlushBelow(dir, flush) => self.claims.answer_flush(flush, Some(dir)).await,
+            MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.coherence.claims.peek(peek).await)),
+            MetaRequest::Claims(request) => {
+                Ok(MetaReply::Claims(self.coherence.claims.answer(request).await?))
+            }
+            MetaRequest::Flush(flush) => self.coherence.claims.answer_flush(flush, None).await,
+            MetaRequest::FlushBelow(dir, flush) => self.coherence.claims.answer_flush(flush, Some(dir)).await,
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
             MetaRequest::Renew(renewal) => self.renew(leader, &renewal).await,
             MetaRequest::Query { query: Query::TestLock { lock, .. }, .. } => {
@@ -556,7 +547,9 @@ impl Service {
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(leader, node, kept),
             MetaRequest::Lease(request) => Box::pin(self.answer_without_lease(request)).await,
-            MetaRequest::Owner(request) => self.delegations.answer(request).await.map(MetaReply::Owner),
+            MetaRequest::Owner(request) => {
+                self.coherence.delegations.answer(request).await.map(MetaReply::Owner)
+            }
             MetaRequest::Troubles { node, troubles } => {
                 self.recovery()?.heard_from(node)?;
                 self.data_servers.has_troubles(leader, node, troubles)

@@ -107,7 +107,7 @@ impl Service {
             let reply = answer()?;
             let MetaReply::Owner(OwnerReply::Met { mut claims, .. }) = reply else { return Ok(reply) };
             claims.retain(|claim| claim.is_grant());
-            let request = MetaRequest::Claims(self.delegations.recall_before(until, claims)?);
+            let request = MetaRequest::Claims(self.coherence.delegations.recall_before(until, claims)?);
             let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
             self.through_leader(bytes.into(), request, deadline).await?;
             self.linearize(deadline).await?;
@@ -127,7 +127,10 @@ impl Service {
             if delegations.is_empty() {
                 return Ok(MetaReply::Leased { result, span_ms: 0 });
             }
-            self.claims.answer(self.delegations.recall_before(until, delegations)?).await?;
+            self.coherence
+                .claims
+                .answer(self.coherence.delegations.recall_before(until, delegations)?)
+                .await?;
         }
     }
 }

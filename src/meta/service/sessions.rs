@@ -53,7 +53,7 @@ impl Service {
         if !alive {
             return Ok(None);
         }
-        if self.claims.is_overdue(session)? {
+        if self.coherence.claims.is_overdue(session)? {
             return Err(RpcError::NotReady { reason: "the session has not answered a recall".into() });
         }
         let asked = leader.keep_alive(session, &keep_alive.handles, asking, runtime::now());

@@ -1,23 +1,25 @@
-//! Runs an update on the leader: the checks that may refuse the update before it enters the log, and the
-//! waits before and after its commit.
+//! Runs an update on the leader, in three stages.
 //!
-//! The functions here are methods of [`Service`], because an update touches most parts of the service:
-//! bounds, levels, disks, leases and the log.
+//! 1. *Admit* checks the bounds of the request, its format level, and the room on the metadata disks. It
+//!    comes first, so that an update that is refused here costs no other client its cache.
+//! 2. *Recall* takes back the claims, leases and delegations that are in the way. `coherence` has their
+//!    order. If a holder takes too long, the client is told to send the update again.
+//! 3. *Commit* hands the update to the `proposer`, and waits until it is applied and no client relies on a
+//!    lease from before it.
+//!
 //! Not here: the order of updates (`proposer`), their meaning (`namespace`).
 
 use std::sync::atomic::Ordering;
 
 use super::Service;
-use crate::coherence::leases::{Own, Turn};
-use crate::coherence::tenants::Bound;
+use crate::coherence::Clearance;
+use crate::coherence::leases::Own;
 use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
-use crate::runtime;
-use crate::types::{Cred, Epoch, FsError, InodeId, Level, Query, RangeClaim, Update, UpdateResult};
+use crate::types::{Cred, Epoch, FsError, Level, Query, Update, UpdateResult};
 use crate::updates::prepare::client_op;
 use crate::wire::RpcError;
-use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
 
 impl Service {
@@ -29,6 +31,22 @@ impl Service {
         mut request: UpdateRequest,
         own: Own<'_>,
     ) -> Result<(UpdateResult, Epoch), RpcError> {
+        if let Err(refusal) = self.admit_update(leader, &mut request)? {
+            return Ok((Err(refusal), self.map()?.epoch));
+        }
+        let Some(mut clearance) = self.coherence.recall_for_update(&mut request, own).await? else {
+            return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
+        };
+        let result = self.commit_update(request, &mut clearance).await?;
+        Ok((result, self.map()?.epoch))
+    }
+
+    /// Decides whether an update may go on. The inner error is the update's result, as programs see it.
+    fn admit_update(
+        &self,
+        leader: &Leader,
+        request: &mut UpdateRequest,
+    ) -> Result<Result<(), FsError>, RpcError> {
         if let Update::OpenSession(open) = &request.update {
             self.admit_session(leader, open)?;
         }
@@ -39,71 +57,31 @@ impl Service {
             return Err(RpcError::Refused { reason });
         }
         self.allowed(request.update.level())?;
-        let is_holder = self.delegations.admit(&mut request);
-        self.tenants.spare_starved(&mut request.update);
-        let may_narrow = matches!(request.update, Update::ClaimRanges(_, RangeClaim::Change { .. }));
+        self.coherence.admit(request);
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
-        if self.peer_health.is_full() && self.takes_room(&request.update)? && self.is_new(&request)? {
-            return Ok((Err(FsError::NoSpace), self.map()?.epoch));
+        if self.peer_health.is_full()
+            && self.takes_room(&request.update)?
+            && self.reader.would_run(request)?
+        {
+            return Ok(Err(FsError::NoSpace));
         }
-        let session = request.session;
-        let _turn_at_file = match self.contested_file(&request)? {
-            Some(inode) => match self.claims.take_turn(inode, session, &mut request.update).await? {
-                None => return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch)),
-                turn => turn,
-            },
-            None => None,
-        };
-        let Some((turn, losers)) = self.clear_the_way(&request, own).await? else {
-            self.tenants.note_starved(&request.update)?;
-            return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
-        };
+        Ok(Ok(()))
+    }
+
+    /// Proposes an update, and waits until its result may be told to the client.
+    async fn commit_update(
+        &self,
+        request: UpdateRequest,
+        clearance: &mut Clearance,
+    ) -> Result<UpdateResult, RpcError> {
         let ttl_ms_max = self.ttl_ms_max(&request.update)?;
-        let result = self.proposer.submit_in_turn(client_op(request, ttl_ms_max), turn).await?;
-        if is_holder || may_narrow {
-            self.claims.look_again();
-        } else if result == Err(FsError::TooManyInFlight) {
-            // The update may have been refused because of a delegation that an earlier leader gave.
-            self.delegations.expect_delegations();
-        }
+        let result =
+            self.proposer.submit_in_turn(client_op(request, ttl_ms_max), clearance.turn.take()).await?;
+        self.coherence.after_commit(clearance, &result).await;
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
         }
-        if result.is_ok() && !losers.is_empty() {
-            Box::pin(self.recalls.recall_all(self.tenants.holders(&losers))).await;
-        }
-        if result.is_ok() {
-            // Wait for leases that this server gave before its restart.
-            self.consensus.old_leases_over().await;
-        }
-        let epoch = self.map()?.epoch;
-        Ok((result, epoch))
-    }
-
-    /// Recalls the leases and delegations that are in the way of an update. Also returns the bounds of the
-    /// tenants that lose a directory. `None`: that took too long, and the client must send the update again.
-    async fn clear_the_way(
-        &self,
-        request: &UpdateRequest,
-        own: Own<'_>,
-    ) -> Result<Option<(Option<Turn>, Vec<Bound>)>, RpcError> {
-        let mut until = None;
-        loop {
-            let turn = self.recalls.recall(&request.update, own).await?;
-            let losers = self.tenants.losers(request.session, &request.update)?;
-            let delegations = self.delegations.delegations_in_the_way(&request.update, turn.as_ref())?;
-            // A batch waits for tenants only once: its moves have returned, and its log must go on.
-            let is_due = delegations.is_none() && request.update.of_holder().is_some();
-            if delegations.is_none() && (losers.delegations.is_empty() || (is_due && until.is_some())) {
-                return Ok(Some((turn, losers.bounds)));
-            }
-            drop(turn);
-            let until = *until.get_or_insert_with(|| runtime::now() + ClaimsRequest::WAIT_MAX);
-            self.claims.recall([losers.delegations, delegations.unwrap_or_default()].concat(), until).await?;
-            if runtime::now() >= until && !is_due {
-                return Ok(None);
-            }
-        }
+        Ok(result)
     }
 
     /// Executes an update of a client that keeps records. The reply brings the new records.
@@ -130,7 +108,9 @@ impl Service {
         // Passing the current `epoch` makes `lease` leave the groups of data servers out of the reply. The
         // update has changed no group, and the client either has the groups or asks when it needs them.
         let then = match result {
-            Ok(_) if has_leases => self.recalls.lease(&holder, &Cred::root(), &then, epoch).await.ok(),
+            Ok(_) if has_leases => {
+                self.coherence.leases.lease(&holder, &Cred::root(), &then, epoch).await.ok()
+            }
             _ => None,
         };
         Ok(MetaReply::Changed { result, epoch, then })
@@ -151,23 +131,5 @@ impl Service {
     /// Even a removal takes room on the metadata disks if a snapshot keeps what it removes.
     fn takes_room(&self, update: &Update) -> Result<bool, RpcError> {
         Ok(update.grows() || self.read(|view, _| namespace::snapshots::in_the_way(view, update))?.is_some())
-    }
-
-    /// The file for which this update must wait its turn, if any. An update must wait if it claims the file,
-    /// or if the claim of another session is in its way.
-    fn contested_file(&self, request: &UpdateRequest) -> Result<Option<InodeId>, RpcError> {
-        let Some(inode) = request.update.subject() else { return Ok(None) };
-        let is_contested = request.update.begins_claim()
-            || !self.claims.in_the_way(request.session, &request.update)?.is_empty();
-        Ok((is_contested && self.is_new(request)?).then_some(inode))
-    }
-
-    /// True if the update would really run: it has no remembered reply, and its session is alive. In the
-    /// other cases, `apply` answers the update without running it.
-    fn is_new(&self, request: &UpdateRequest) -> Result<bool, RpcError> {
-        self.read(|view, _| {
-            let is_answered = namespace::remembered(view, request.session, request.request)?.is_some();
-            Ok(!is_answered && namespace::session_alive(view, request.session)?)
-        })
     }
 }

@@ -43,8 +43,9 @@ impl Service {
         let records = match request {
             MetaRequest::Records(asked) if self.level()? >= Level::SAFEGUARDS => {
                 self.allow_records(&asked.holder)?;
-                let read = || self.recalls.read_async(&asked.cred, std::slice::from_ref(&asked.query));
-                self.recalls.follower.answer(&asked.holder, asked.epoch, read).await?
+                let read =
+                    || self.coherence.leases.read_async(&asked.cred, std::slice::from_ref(&asked.query));
+                self.coherence.leases.follower.answer(&asked.holder, asked.epoch, read).await?
             }
             _ => None,
         };
@@ -64,10 +65,10 @@ impl Service {
             }
             Division::Sublease { .. } if !self.leads() => Err(RpcError::NoLeader),
             Division::Sublease { sublessee, lease_epoch, ranges } => {
-                encode(&self.recalls.sublease_ranges(sublessee, lease_epoch, &ranges).await?)
+                encode(&self.coherence.leases.sublease_ranges(sublessee, lease_epoch, &ranges).await?)
             }
             Division::Collect { table_id, ranges } => {
-                encode(&self.recalls.follower.hand_over(table_id, &ranges)?)
+                encode(&self.coherence.leases.follower.hand_over(table_id, &ranges)?)
             }
             Division::Rewrite(node, request) => encode(&self.coordinator().answer(node, request).await?),
             Division::MakeRoom => encode(&self.coordinator().make_room_here()?),
@@ -81,8 +82,7 @@ impl Service {
             peers: self.peers.clone(),
             reader: self.reader.clone(),
             proposer: self.proposer.clone(),
-            recalls: self.recalls.clone(),
-            claims: self.claims.clone(),
+            coherence: self.coherence.clone(),
             recovery: self.recovery.clone(),
             assignment: self.assignment.clone(),
             shortage: self.shortage.clone(),

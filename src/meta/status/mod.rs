@@ -272,7 +272,7 @@ impl MetaStatusSource {
             members: members.collect(),
             removed: parts.consensus.members().removed.iter().copied().collect(),
             session_count: sessions as u64,
-            lease_fill: parts.recalls.fill(),
+            lease_fill: parts.leases.fill(),
             inode_count: superblock.as_ref().map_or(0, |s| s.inode_count),
             epoch: superblock.as_ref().map_or(0, |s| s.epoch.0),
             level: level.0.0,

@@ -34,7 +34,7 @@ pub(crate) struct Observed {
     pub peers: Arc<Peers>,
     pub peer_health: Arc<PeerHealth>,
     pub data_servers: Arc<DataServers>,
-    pub recalls: Arc<Recalls>,
+    pub leases: Arc<Recalls>,
     pub counts: Arc<Counts>,
     /// The tables of the leader, while this server leads.
     pub leader: watch::Receiver<Option<Arc<Leader>>>,

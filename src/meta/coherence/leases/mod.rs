@@ -93,7 +93,7 @@ impl Drop for Turn {
 }
 
 impl Recalls {
-    pub(crate) fn new(
+    pub(super) fn new(
         consensus: Consensus,
         peers: Arc<Peers>,
         reader: Arc<StateReader>,
@@ -272,7 +272,7 @@ impl Recalls {
 
     /// Call this before an update is proposed. Waits until no client except `own` relies on the records that
     /// the update touches. No other client gets a lease on them while the returned turn exists.
-    pub(crate) async fn recall(
+    pub(super) async fn recall(
         self: &Arc<Self>,
         update: &Update,
         own: Own<'_>,
@@ -281,7 +281,7 @@ impl Recalls {
     }
 
     /// As [`Recalls::recall`], for any command.
-    pub(crate) async fn recall_touched(
+    pub(super) async fn recall_touched(
         self: &Arc<Self>,
         touched: Touched,
         own: Own<'_>,
@@ -307,7 +307,7 @@ impl Recalls {
     }
 
     /// Returns when these clients rely on none of the records that they have now.
-    pub(crate) async fn recall_all(&self, clients: Vec<u64>) {
+    pub(super) async fn recall_all(&self, clients: Vec<u64>) {
         let recall = |client| self.table.lock().recall_all(client, runtime::now());
         let waits = clients.into_iter().filter_map(recall).collect();
         self.wait_for(waits).await;

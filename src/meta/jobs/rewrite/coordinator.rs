@@ -11,8 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::assignment::{Assignment, SILENCE_MAX};
 use super::shortage::Shortage;
-use crate::coherence::claims::Claims;
-use crate::coherence::leases::Recalls;
+use crate::coherence::Coherence;
 use crate::failover::while_leading;
 use crate::jobs::recovery::Recovery;
 use crate::namespace::{self, Op, Touched};
@@ -36,8 +35,7 @@ pub(crate) struct Coordinator {
     pub(crate) peers: Arc<Peers>,
     pub(crate) reader: Arc<StateReader>,
     pub(crate) proposer: Proposer,
-    pub(crate) recalls: Arc<Recalls>,
-    pub(crate) claims: Arc<Claims>,
+    pub(crate) coherence: Arc<Coherence>,
     pub(crate) recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     pub(crate) assignment: Arc<Mutex<Assignment>>,
     pub(crate) shortage: Arc<Mutex<Shortage>>,
@@ -98,9 +96,7 @@ impl Coordinator {
             ),
             RewriteRequest::Commit(step) => result = Some(self.propose(step).await?),
             RewriteRequest::Record(step) => result = Some(self.proposer.submit(Op::Pending(step)).await?),
-            RewriteRequest::Recall(delegations) => {
-                delegations.into_iter().for_each(|delegation| self.claims.tell(delegation))
-            }
+            RewriteRequest::Recall(delegations) => self.coherence.ask_to_release(delegations),
         }
         Ok(Assigned { has_job, result, index: self.reader.read_at(|at, _, _| Ok(at))? })
     }
@@ -131,7 +127,7 @@ impl Coordinator {
             }
         }
         touched.inodes.dedup();
-        let turn = self.recalls.recall_touched(touched, None).await?;
+        let turn = self.coherence.recall_for_job(touched).await?;
         self.proposer.submit_in_turn(Op::Rewrite(step), turn).await
     }
 }
