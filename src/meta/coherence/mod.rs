@@ -31,7 +31,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use self::claims::Claims;
 use self::delegations::{Delegations, Settings};
-use self::leases::{Own, Recalls, Turn};
+use self::leases::{LeaseManager, Own, Turn};
 use self::tenants::{Bound, Tenants};
 use crate::namespace::Touched;
 use crate::peer_health::PeerHealth;
@@ -48,7 +48,7 @@ use crate::wire::message::UpdateRequest;
 
 /// All that clients hold. Each part answers its own requests; recalls for a command go through this type.
 pub(crate) struct Coherence {
-    pub(crate) leases: Arc<Recalls>,
+    pub(crate) leases: Arc<LeaseManager>,
     pub(crate) claims: Arc<Claims>,
     pub(crate) delegations: Delegations,
     pub(crate) tenants: Tenants,
@@ -80,8 +80,13 @@ impl Coherence {
         peer_health: Arc<PeerHealth>,
     ) -> Self {
         let claims = Arc::new(Claims::new(reader.clone(), linearizer.clone(), proposer));
-        let leases =
-            Recalls::new(consensus.clone(), peers, reader.clone(), linearizer.clone(), settings.wait_max);
+        let leases = LeaseManager::new(
+            consensus.clone(),
+            peers,
+            reader.clone(),
+            linearizer.clone(),
+            settings.wait_max,
+        );
         let delegations = Delegations::new(settings, reader.clone(), linearizer, claims.clone(), peer_health);
         let tenants = Tenants::new(reader.clone());
         Self { leases: Arc::new(leases), claims, delegations, tenants, consensus, reader }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::coherence::leases::Recalls;
+use crate::coherence::leases::LeaseManager;
 use crate::data_servers::DataServers;
 use crate::jobs::recovery::Recovery;
 use crate::jobs::status_board::Board;
@@ -34,7 +34,7 @@ pub(crate) struct Observed {
     pub peers: Arc<Peers>,
     pub peer_health: Arc<PeerHealth>,
     pub data_servers: Arc<DataServers>,
-    pub leases: Arc<Recalls>,
+    pub leases: Arc<LeaseManager>,
     pub counts: Arc<Counts>,
     /// The tables of the leader, while this server leads.
     pub leader: watch::Receiver<Option<Arc<Leader>>>,

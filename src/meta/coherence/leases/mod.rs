@@ -55,7 +55,7 @@ const FORGET_PERIOD: Duration = Duration::from_secs(5);
 const LEASE_STEPS: u32 = 4;
 
 /// The leases on records, and the updates on their way that touch leased records.
-pub(crate) struct Recalls {
+pub(crate) struct LeaseManager {
     consensus: Consensus,
     reader: Arc<StateReader>,
     linearizer: Arc<Linearizer>,
@@ -73,7 +73,7 @@ pub(crate) struct Recalls {
 /// An update in flight. While this value exists, no other client gets a lease on the records that the update
 /// touches.
 pub(crate) struct Turn {
-    recalls: Arc<Recalls>,
+    leases: Arc<LeaseManager>,
     marks: Marks,
 }
 
@@ -86,13 +86,13 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        if self.recalls.table.lock().unmark(&mut self.marks) {
-            self.recalls.freed.notify_waiters();
+        if self.leases.table.lock().unmark(&mut self.marks) {
+            self.leases.freed.notify_waiters();
         }
     }
 }
 
-impl Recalls {
+impl LeaseManager {
     pub(super) fn new(
         consensus: Consensus,
         peers: Arc<Peers>,
@@ -119,7 +119,7 @@ impl Recalls {
             tokio::pin!(freed);
             freed.as_mut().enable();
             if let Some(marks) = self.table.lock().mark(touched, own) {
-                return Turn { recalls: self.clone(), marks };
+                return Turn { leases: self.clone(), marks };
             }
             freed.await;
         }
@@ -177,7 +177,7 @@ impl Recalls {
         self.reader.read_at(|at, view, now| Ok((at, now, records_for(view, cred, queries)?)))
     }
 
-    /// As [`Recalls::read`], for records that may have to come from the disk.
+    /// As [`LeaseManager::read`], for records that may have to come from the disk.
     pub(crate) async fn read_async(
         &self,
         cred: &Cred,
@@ -280,7 +280,7 @@ impl Recalls {
         self.recall_touched(Touched::by(update), own).await
     }
 
-    /// As [`Recalls::recall`], for any command.
+    /// As [`LeaseManager::recall`], for any command.
     pub(super) async fn recall_touched(
         self: &Arc<Self>,
         touched: Touched,
@@ -344,15 +344,15 @@ fn records_for(view: &dyn View, cred: &Cred, queries: &[Query]) -> Result<Record
 }
 
 /// Forgets clients that have fallen silent, and collects old subleases.
-pub(crate) async fn forget_silent(recalls: Arc<Recalls>, stop: runtime::StopSignal) {
+pub(crate) async fn forget_silent(leases: Arc<LeaseManager>, stop: runtime::StopSignal) {
     while stop.until(runtime::sleep(FORGET_PERIOD)).await.is_some() {
-        let clients = recalls.table.lock().tidy(runtime::now());
+        let clients = leases.table.lock().tidy(runtime::now());
         for client in clients {
-            let is_forgotten = recalls.table.lock().forget_if_silent(client, runtime::now());
+            let is_forgotten = leases.table.lock().forget_if_silent(client, runtime::now());
             if is_forgotten {
                 runtime::yield_now().await;
             }
         }
-        recalls.collector.collect_old(recalls.term());
+        leases.collector.collect_old(leases.term());
     }
 }

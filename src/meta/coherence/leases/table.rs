@@ -1,7 +1,7 @@
 //! Which client relies on the records of which inode, and which updates are about to change them.
 //!
-//! `Recalls` talks to clients and waits for them; this file keeps the tables. All leases of a client end at
-//! the same time. Each recall stays in a queue until the client confirms it.
+//! `LeaseManager` talks to clients and waits for them; this file keeps the tables. All leases of a client end
+//! at the same time. Each recall stays in a queue until the client confirms it.
 //!
 //! Holds: no client gets a lease on an inode while an update of another client touches the inode; an update
 //! finds every client that relies on an inode that it touches. All tables are in memory only. Not here:
