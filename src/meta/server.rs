@@ -99,6 +99,7 @@ impl MetaServer {
     }
 
     /// An `async fn` is compiled anew in each crate that awaits it, with all that it calls. This one is not.
+    #[inline(never)]
     pub(crate) fn start_boxed(
         disk: Arc<dyn Disk>,
         config: MetaConfig,
@@ -242,12 +243,22 @@ impl MetaServer {
 
     /// Hands leadership over, stops all tasks, and closes log and state.
     pub async fn stop(self) {
-        self.service.consensus.transfer_leader().await;
-        self.tasks.signal_stop();
-        self.service.consensus.shutdown().await;
-        self.tasks.stop().await;
-        let state = self.service.state.clone();
-        runtime::blocking("close-state", move || state.shutdown()).await;
+        self.stop_boxed().await;
+    }
+
+    /// Keeps the code of the stop in this crate, as [`MetaServer::start_boxed`] does for the start.
+    #[inline(never)]
+    fn stop_boxed(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            // The whole server must live until its state is closed, not only the fields that are named here.
+            let server = self;
+            server.service.consensus.transfer_leader().await;
+            server.tasks.signal_stop();
+            server.service.consensus.shutdown().await;
+            server.tasks.stop().await;
+            let state = server.service.state.clone();
+            runtime::blocking("close-state", move || state.shutdown()).await;
+        })
     }
 }
 

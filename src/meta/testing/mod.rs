@@ -4,6 +4,9 @@
 //! on disks in memory and on sockets of the loopback interface.
 //! Holds: the cluster has the newest format level, unless a test asks for an older one. Data servers send no
 //! heartbeats, so the leader never finds one silent, and no block moves.
+//!
+//! The larger entries return boxed futures, because an `async fn` is compiled again in each crate that awaits
+//! it.
 
 mod data;
 mod fault;
@@ -14,7 +17,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
@@ -76,12 +79,15 @@ impl FakeServer {
     }
 
     /// Breaks all connections and stops. A leader does not hand over, so the others have to elect one.
-    pub async fn die(&self) {
-        let service = self.world.services.lock().remove(&self.node);
-        if let Some(service) = service {
-            self.world.run(async move { service.consensus.shutdown().await }).await;
-        }
-        self.tasks.stop_within(Duration::ZERO).await;
+    #[inline(never)]
+    pub fn die(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let service = self.world.services.lock().remove(&self.node);
+            if let Some(service) = service {
+                self.world.run(async move { service.consensus.shutdown().await }).await;
+            }
+            self.tasks.stop_within(Duration::ZERO).await;
+        })
     }
 }
 
@@ -186,16 +192,19 @@ impl Fake {
 
     /// As [`Fake::start`], but the metadata servers know no level above `level`, like those of an older
     /// release. Only for tests of what a client does with such servers.
-    pub async fn at_level(level: Level, meta_count: u64, data_count: u64) -> Self {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let world = World::new(runtime.handle().clone());
-        let mut cluster =
-            Self { world: world.clone(), meta: Vec::new(), data: HashMap::new(), runtime: Some(runtime) };
-        let replica_count = u8::try_from(data_count.clamp(1, 3)).unwrap();
-        let layout = Layout { replica_count, durable_min: replica_count.min(2), block_len: BLOCK_LEN };
-        cluster.meta = world.run(start_meta(world.clone(), meta_count, level, layout)).await;
-        cluster.data = start_data(&world, data_count).await;
-        cluster
+    #[inline(never)]
+    pub fn at_level(level: Level, meta_count: u64, data_count: u64) -> BoxFuture<'static, Self> {
+        Box::pin(async move {
+            let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+            let world = World::new(runtime.handle().clone());
+            let mut cluster =
+                Self { world: world.clone(), meta: Vec::new(), data: HashMap::new(), runtime: Some(runtime) };
+            let replica_count = u8::try_from(data_count.clamp(1, 3)).unwrap();
+            let layout = Layout { replica_count, durable_min: replica_count.min(2), block_len: BLOCK_LEN };
+            cluster.meta = world.run(start_meta(world.clone(), meta_count, level, layout)).await;
+            cluster.data = start_data(&world, data_count).await;
+            cluster
+        })
     }
 
     /// The addresses of the metadata servers.
@@ -204,8 +213,9 @@ impl Fake {
     }
 
     /// Connects a client with `options`.
-    pub async fn connect(&self, options: ClientOptions) -> Client {
-        Client::connect(&self.addresses(), options).await.unwrap()
+    #[inline(never)]
+    pub fn connect(&self, options: ClientOptions) -> BoxFuture<'_, Client> {
+        Box::pin(async move { Client::connect(&self.addresses(), options).await.unwrap() })
     }
 
     /// Connects a client whose calls take at most `call_timeout`.
@@ -224,26 +234,32 @@ impl Fake {
     }
 
     /// Makes another metadata server the leader.
-    pub async fn elect(&self, node: NodeId) {
-        let world = self.world.clone();
-        let elected = async move {
-            loop {
-                let leader = world.leader().await;
-                if leader.node == node {
-                    break;
+    #[inline(never)]
+    pub fn elect(&self, node: NodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let world = self.world.clone();
+            let elected = async move {
+                loop {
+                    let leader = world.leader().await;
+                    if leader.node == node {
+                        break;
+                    }
+                    leader.consensus.transfer_leader_to(node).await.unwrap();
                 }
-                leader.consensus.transfer_leader_to(node).await.unwrap();
-            }
-        };
-        self.world.run(elected).await;
+            };
+            self.world.run(elected).await;
+        })
     }
 
     /// Waits until each metadata server has applied all updates that have been answered.
-    pub async fn replicate(&self) {
-        let services = self.world.services.lock().clone();
-        let applied = || services.values().map(|service| service.state.read_at(|index, _| index));
-        let newest = applied().max();
-        until("all servers have caught up", || (applied().min() >= newest).then_some(())).await;
+    #[inline(never)]
+    pub fn replicate(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let services = self.world.services.lock().clone();
+            let applied = || services.values().map(|service| service.state.read_at(|index, _| index));
+            let newest = applied().max();
+            until("all servers have caught up", || (applied().min() >= newest).then_some(())).await;
+        })
     }
 
     /// Ends all sessions, as if the keep-alives had stopped.
@@ -255,21 +271,24 @@ impl Fake {
 
     /// Lets the replies of the first `count` data servers pass through a slow network, 1 KiB per `pause`.
     /// Applies to clients that connect afterwards.
-    pub async fn slow_down(&self, count: usize, pause: Duration) {
-        let nodes = namespace::map(&self.world.view()).unwrap().data.into_values().take(count);
-        for DataNode { node, name, address: behind, http, domain, capacity, .. } in nodes {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = NodeAddress(listener.local_addr().unwrap().to_string());
-            let spec = NodeSpec { node, name, address, http, domain, capacity };
-            self.world.apply(Op::RegisterData(spec)).unwrap();
-            runtime::spawn("slow-network", async move {
-                while let Ok((near, _)) = listener.accept().await {
-                    let far = TcpStream::connect(behind.0.as_str()).await.unwrap();
-                    runtime::spawn("slow-network", carry(near, far, pause)).detach();
-                }
-            })
-            .detach();
-        }
+    #[inline(never)]
+    pub fn slow_down(&self, count: usize, pause: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let nodes = namespace::map(&self.world.view()).unwrap().data.into_values().take(count);
+            for DataNode { node, name, address: behind, http, domain, capacity, .. } in nodes {
+                let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+                let address = NodeAddress(listener.local_addr().unwrap().to_string());
+                let spec = NodeSpec { node, name, address, http, domain, capacity };
+                self.world.apply(Op::RegisterData(spec)).unwrap();
+                runtime::spawn("slow-network", async move {
+                    while let Ok((near, _)) = listener.accept().await {
+                        let far = TcpStream::connect(behind.0.as_str()).await.unwrap();
+                        runtime::spawn("slow-network", carry(near, far, pause)).detach();
+                    }
+                })
+                .detach();
+            }
+        })
     }
 
     /// Sets the free space of each data server in the cluster map.
