@@ -15,7 +15,7 @@ use super::leading::{self, LeaderConfig};
 use super::peers::Peers;
 use super::raft::Consensus;
 use super::reads::reader::StateReader;
-use super::rights::trust::{Revocations, Signer};
+use super::rights::revocation::{Revocations, Signer};
 use super::service::Service;
 use super::{operator_notes, peer_health};
 use crate::net::Server;

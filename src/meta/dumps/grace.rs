@@ -3,7 +3,7 @@
 //!
 //! If the restored dump was too old, a newer dump can still be restored, as long as its blocks have not been
 //! deleted. `data_servers` asks here before every answer that makes data servers delete blocks. `leading`
-//! asks before it frees orphans, and so do the rewriter and `retention`. `status` shows the grace.
+//! asks before it frees orphans, and so do the rewriter and `dump_retention`. `status` shows the grace.
 //! Holds: neither a restart, a new leader nor a clock that jumps shortens the grace; blocks that clients
 //! write or free after the restore are reclaimed as usual.
 //! Not here: the deletion itself (the data servers).

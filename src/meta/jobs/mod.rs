@@ -1,7 +1,7 @@
 //! The background jobs of the metadata servers. `runner` runs each of them, and `status_board` shows them.
 
+pub(crate) mod dump_retention;
 pub(crate) mod recovery;
-pub(crate) mod retention;
 pub(crate) mod rewrite;
 pub(crate) mod runner;
 pub(crate) mod schedules;

@@ -7,6 +7,7 @@
 //! that tests choose the time.
 
 mod edits;
+mod id_conflicts;
 mod lapsed;
 mod map;
 mod nodes;
@@ -14,7 +15,6 @@ mod orphans;
 mod reclaim;
 mod rounds;
 mod sessions;
-mod takeovers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -34,6 +34,7 @@ use crate::wire::message::{Kept, Trouble};
 use crate::wire::renewal::Survey;
 
 use edits::EditTurns;
+use id_conflicts::IdConflicts;
 use lapsed::LapsedTable;
 use map::MapTable;
 use nodes::NodeTable;
@@ -41,7 +42,6 @@ pub(crate) use orphans::Asking;
 use orphans::OrphanTable;
 use reclaim::ReclaimTable;
 use sessions::SessionTable;
-use takeovers::Takeovers;
 
 /// Maximum number of sessions, of orphans, and of blocks of the reclaim queue, that one tick looks at. This
 /// keeps a tick within a few milliseconds; the next tick continues where this one ended.
@@ -92,7 +92,7 @@ struct Tables {
     lapsed: LapsedTable,
     orphans: OrphanTable,
     nodes: NodeTable,
-    takeovers: Takeovers,
+    id_conflicts: IdConflicts,
     reclaim: ReclaimTable,
     edits: EditTurns,
     /// True if the last tick has left work for the next.
@@ -116,7 +116,7 @@ impl Leader {
             edits: EditTurns::default(),
             is_busy: false,
             nodes: NodeTable::begin(now),
-            takeovers: Takeovers::default(),
+            id_conflicts: IdConflicts::default(),
             reclaim: ReclaimTable::default(),
             kept: BTreeMap::new(),
             troubles: BTreeMap::new(),
@@ -167,7 +167,7 @@ impl Leader {
         self.tables.lock().nodes.seen(report, now);
     }
 
-    /// Whether `spec` may take its id from the server at another address: see `takeovers`.
+    /// Whether `spec` may take its id from the server at another address: see `id_conflicts`.
     pub(crate) fn may_take_over(
         &self,
         spec: &NodeSpec,
@@ -176,7 +176,7 @@ impl Leader {
     ) -> Result<(), FsError> {
         let mut tables = self.tables.lock();
         let heard = tables.nodes.heard(spec.node);
-        tables.takeovers.judge((spec.node, spec.address.clone()), heard, is_vacant, now)
+        tables.id_conflicts.judge((spec.node, spec.address.clone()), heard, is_vacant, now)
     }
 
     /// Notes that a data server has deleted its replicas of `blocks`.

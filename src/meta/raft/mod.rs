@@ -7,7 +7,6 @@
 
 mod commit_notices;
 mod config;
-mod disk_space;
 mod divergence;
 mod election;
 mod executor;
@@ -17,6 +16,7 @@ mod join;
 mod links;
 #[doc(hidden)]
 pub mod log;
+mod log_compaction;
 mod machine;
 mod membership;
 mod messages;

@@ -2,7 +2,7 @@
 //!
 //! Without a snapshot that reaches the log, the view is the only copy of the state, and a power cut destroys
 //! the view. Holds: a new snapshot is built as soon as the loss is known; while that fails, the status says
-//! so. Not here: the regular snapshots, which openraft and `disk_space` ask for.
+//! so. Not here: the regular snapshots, which openraft and `log_compaction` ask for.
 
 use std::time::Duration;
 

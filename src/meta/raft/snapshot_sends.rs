@@ -6,7 +6,7 @@
 //! purged, and the receiver would need another snapshot. With a large state under full load, that would
 //! repeat for ever. `network` notes what is sent, and `machine` waits before it builds a snapshot.
 //! Holds: a snapshot is delayed by at most [`HELD_MAX`] after a transfer has last moved. The delay ends
-//! earlier if the module `disk_space` finds the log too long.
+//! earlier if the module `log_compaction` finds the log too long.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,7 +22,7 @@ use super::snapshot::Receiver;
 use super::state_hashes::StateHashes;
 use super::store::{self, LogStore};
 use super::types::{MembersCell, log_index, read_position};
-use super::{Consensus, Peers, RaftConfig, RaftOf, Shared, disk_space};
+use super::{Consensus, Peers, RaftConfig, RaftOf, Shared, log_compaction};
 use crate::runtime::{self, Tasks};
 use crate::types::LogIndex;
 use crate::{Machine, StoreError};
@@ -68,7 +68,7 @@ impl Prepared {
         let Self { mut config, log, .. } = self;
         // The log is removed by whole segments, so a segment must be small compared with the disk.
         if let Ok(space) = config.disk.make_dirs(&config.dir).and_then(|()| config.disk.space(&config.dir)) {
-            config.segment_len = disk_space::segment_len(config.segment_len, space.total);
+            config.segment_len = log_compaction::segment_len(config.segment_len, space.total);
         }
         let log = Log::resume(log, config.log_options())?;
         let restart_delay = RestartDelay::begin(&config)?;

@@ -1,4 +1,4 @@
-//! Keys: `guard` decides what a caller may do, and `trust` changes who is trusted.
+//! Keys: `guard` decides what a caller may do, and `revocation` changes who is trusted.
 
 pub(crate) mod guard;
-pub(crate) mod trust;
+pub(crate) mod revocation;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Holds: `Written` succeeds only if the cluster has retained the blocks of the dump from its beginning.
-//! Not here: the copy (`dumps/dump`), and what follows from the end of a dump (`jobs/retention`).
+//! Not here: the copy (`dumps/dump`), and what follows from the end of a dump (`jobs/dump_retention`).
 
 use std::sync::Arc;
 use std::time::Duration;

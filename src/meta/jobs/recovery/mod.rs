@@ -7,8 +7,8 @@
 //! a replica (decision 0027).
 //! Not here: the choice of moves (`placement`), and copying (`data`).
 
-mod absences;
 mod census;
+mod maintenance;
 mod orders;
 mod policies;
 mod progress;
@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::absences::Absences;
 use self::census::Census;
+use self::maintenance::Absences;
 use self::settled::{Inputs, Settled};
 pub(crate) use self::table::Patience;
 use self::table::Table;

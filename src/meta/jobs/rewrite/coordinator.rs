@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 
 use super::assignment::{Assignment, SILENCE_MAX};
-use super::shortage::Shortage;
+use super::space_shortage::Shortage;
 use crate::coherence::Coherence;
 use crate::failover::while_leading;
 use crate::jobs::recovery::Recovery;

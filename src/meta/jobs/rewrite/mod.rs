@@ -3,9 +3,9 @@
 //!
 //! Every server offers to run it, and the leader picks one (`assignment`, `coordinator`). `scan_queue` says
 //! when files are scanned, `finder` scans them, `packer` finds the small files to pack, and `copier` has data
-//! servers write the new blocks, each at the pace of its `pacer`. During a `shortage`, blocks are shrunk
-//! first (decision 0068). Holds: the rewriter may be dropped at any moment; blocks that it has not swapped in
-//! are reclaimed after its session ends.
+//! servers write the new blocks, each at the pace of its `pacer`. During a `space_shortage`, blocks are
+//! shrunk first (decision 0068). Holds: the rewriter may be dropped at any moment; blocks that it has not
+//! swapped in are reclaimed after its session ends.
 
 mod assignment;
 mod coordinator;
@@ -17,7 +17,7 @@ mod finder;
 mod pacer;
 mod packer;
 mod scan_queue;
-mod shortage;
+mod space_shortage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
@@ -38,7 +38,7 @@ pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
 use self::pacer::Pacer;
 use self::packer::Packer;
-pub(crate) use self::shortage::Shortage;
+pub(crate) use self::space_shortage::Shortage;
 use super::runner::{self, Next, Worker};
 use super::status_board::{Board, Line};
 use crate::client::{Client, ClientOptions};
@@ -245,7 +245,8 @@ impl Rewriter {
         }
         let servers = self.tools.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
         let (server_count, layout) = (servers.len(), self.tools.reader.map()?.layout);
-        let least = if is_awaited { Some(Waste::Little) } else { shortage::worthwhile(servers, layout) };
+        let least =
+            if is_awaited { Some(Waste::Little) } else { space_shortage::worthwhile(servers, layout) };
         self.is_space_short = least.is_some();
         self.finder.search(changed, least).await?;
         let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));

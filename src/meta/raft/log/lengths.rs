@@ -1,4 +1,4 @@
-//! How the bytes of the log are spread over its entries. `disk_space` decides by that where to cut.
+//! How the bytes of the log are spread over its entries. `log_compaction` decides by that where to cut.
 
 use std::sync::atomic::Ordering;
 

@@ -16,9 +16,9 @@ const ATTEMPT_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// The first and the last attempt of each waiting newcomer.
 #[derive(Default)]
-pub(super) struct Takeovers(BTreeMap<(NodeId, NodeAddress), (Instant, Instant)>);
+pub(super) struct IdConflicts(BTreeMap<(NodeId, NodeAddress), (Instant, Instant)>);
 
-impl Takeovers {
+impl IdConflicts {
     /// `heard` is the holder's last heartbeat, and `is_vacant` says whether it has been silent long enough.
     /// Fails with EBUSY while the newcomer has to wait, and with `NodeConflict` if the holder runs.
     pub(super) fn judge(
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_waits_until_the_holder_is_heard_or_gone() {
-        let (mut table, began) = (Takeovers::default(), crate::runtime::now());
+        let (mut table, began) = (IdConflicts::default(), crate::runtime::now());
         let at = |secs| began + Duration::from_secs(secs);
         let mut judge = |heard, is_vacant, now| {
             table.judge((NodeId(101), NodeAddress("new:1".into())), Some(at(heard)), is_vacant, at(now))
