@@ -28,6 +28,7 @@ mod data_servers;
 mod dumps;
 mod errors;
 mod failover;
+mod full_disks;
 #[doc(hidden)]
 pub mod identity;
 mod jobs;

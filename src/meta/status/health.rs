@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::word;
-use crate::peer_health::{Disks, seconds};
+use crate::full_disks::Disks;
+use crate::peer_health::seconds;
 use crate::placement;
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, Timestamp};
 use crate::wire::members::{PROMOTE_LAG_MAX, warning};

@@ -1,7 +1,7 @@
 //! Which client has leases on which inodes: one entry for each client and range of inodes.
 //!
 //! Holds: an entry leaves only by eviction or with its client, so both tables list the same entries.
-//! Not here: when a lease may be given or evicted (`table`).
+//! Not here: when a lease may be given or evicted (`table/granting`, `table/eviction`).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 

@@ -7,6 +7,9 @@
 //! finds every client that relies on an inode that it touches. All tables are in memory only. Not here:
 //! waiting, and clocks: methods take `now`.
 
+mod eviction;
+mod granting;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -212,68 +215,6 @@ impl Table {
             .is_some_and(|holder| (holder.life, holder.lease_epoch) == (life, lease_epoch))
     }
 
-    /// Gives a client leases on the records of `inodes`. Returns the inodes for which the lease is refused.
-    pub(super) fn grant(
-        &mut self,
-        client: u64,
-        inodes: impl IntoIterator<Item = InodeId>,
-        now: Instant,
-    ) -> Vec<InodeId> {
-        let mut refused = Vec::new();
-        // A client that confirms no evictions must not make the table grow without a bound.
-        let may_grow = self.holders.get(&client).is_some_and(|holder| {
-            holder.recalls.len() < EVICTIONS_MAX || self.has_room() || !self.grants.exceeds_share(client)
-        });
-        for inode in inodes {
-            let is_cooling = self.is_cooling(inode, client, now);
-            let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
-            // A client keeps a lease that it has. If another client had updated the inode, the lease would
-            // have been recalled.
-            if may_grow && !is_cooling && !is_changing {
-                self.grants.add(client, Range::of(inode));
-            } else if !self.grants.has(client, inode) {
-                refused.push(inode);
-            }
-        }
-        refused
-    }
-
-    /// As [`Table::grant`], for leases on permissions alone.
-    pub(super) fn grant_permissions(
-        &mut self,
-        client: u64,
-        inodes: impl IntoIterator<Item = InodeId>,
-    ) -> Vec<InodeId> {
-        let may_grow = self.holders.get(&client).is_some_and(|holder| holder.recalls.len() < EVICTIONS_MAX);
-        let (granted, refused): (Vec<_>, _) = inodes.into_iter().partition(|inode| {
-            may_grow && self.marked.get(inode).is_none_or(|marked| marked.whole_count == 0)
-        });
-        granted.into_iter().for_each(|inode| self.permissions.add(client, Range::of(inode)));
-        refused
-    }
-
-    fn is_cooling(&self, inode: InodeId, client: u64, now: Instant) -> bool {
-        let lasts = |until: &Instant| *until > now;
-        self.cooling.get(&inode).is_some_and(lasts)
-            && (!self.name_changers.get(&(inode, client)).is_some_and(lasts)
-                || self.permissions.has(client, inode))
-    }
-
-    /// Recalls the oldest leases of a client that exceeds its share. Call this before the client gets an
-    /// answer: the recalls then cost no message, and none piles up for an idle client.
-    pub(super) fn evict(&mut self, client: u64, now: Instant) {
-        let Some(holder) = self.holders.get_mut(&client) else { return };
-        while holder.recalls.len() < EVICTIONS_MAX
-            && let Some((range, inodes)) =
-                self.grants.evict(client).or_else(|| self.permissions.evict(client))
-        {
-            let last = range.inodes(inodes).fold(None, |_, inode| holder.recall(client, inode, now));
-            if let Some(wait) = last {
-                self.evicted.entry(range).or_default().push((inodes, wait));
-            }
-        }
-    }
-
     /// Prolongs the leases of a client, if `until` is given. Returns the recalls that the client has to carry
     /// out first.
     pub(super) fn prolong(&mut self, client: u64, until: Option<Instant>) -> Vec<Recall> {
@@ -414,23 +355,6 @@ impl Table {
         let mut clients = Vec::from_iter(self.holders.iter().map(|(client, holder)| (holder.heard, *client)));
         clients.sort_unstable();
         clients.into_iter().map(|(_, client)| client).collect()
-    }
-
-    /// Forgets a client that was silent for long or has missed too many recalls, once its leases have ended.
-    /// Such a client begins anew when it comes back. False if the client stays.
-    pub(super) fn forget_if_silent(&mut self, client: u64, now: Instant) -> bool {
-        let crowds = self.grants.overflows() && self.grants.exceeds_share(client);
-        let silence_max = if crowds { CROWDED_SILENCE_MAX } else { SILENCE_MAX };
-        let is_gone = self.holders.get(&client).is_some_and(|holder| {
-            let is_silent = now.saturating_duration_since(holder.heard) > silence_max;
-            holder.until <= now && (is_silent || holder.recalls.len() > RECALLS_MAX)
-        });
-        if is_gone {
-            self.holders.remove(&client);
-            self.grants.forget(client);
-            self.permissions.forget(client);
-        }
-        is_gone
     }
 }
 

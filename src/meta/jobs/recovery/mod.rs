@@ -12,6 +12,7 @@ mod maintenance;
 mod orders;
 mod policies;
 mod progress;
+mod repair_delay;
 mod settled;
 mod table;
 
@@ -25,8 +26,8 @@ use parking_lot::Mutex;
 
 use self::census::Census;
 use self::maintenance::Absences;
+pub(crate) use self::repair_delay::Patience;
 use self::settled::{Inputs, Settled};
-pub(crate) use self::table::Patience;
 use self::table::Table;
 use super::runner::{Next, Worker};
 use super::status_board::{Board, Line};

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::repair_delay::Patience;
 use crate::placement::{Facts, Space};
 use crate::runtime::Instant;
 use crate::types::{ClusterMap, DataNode, Epoch, Group, GroupId, NodeId, NodeState, Orders, Timestamp};
@@ -17,22 +18,9 @@ use crate::wire::recovery::{Comparison, Report};
 const FIRST_REPORT: Duration = Duration::from_secs(3);
 /// The time that running data servers need to find a new or restored cluster, and to report.
 const RETURN: Duration = Duration::from_secs(6);
-/// The wait before a repair is multiplied by this factor during an outage. An outage means that more than a
-/// third of the data servers, and at least two, do not answer. Then the network has most likely failed, and
-/// new copies would fill the remaining servers for nothing.
-const OUTAGE_FACTOR: u32 = 6;
 
 /// A server counts as starting for this long after it last said so, which it does every few seconds.
 const STARTING: Duration = Duration::from_secs(15);
-
-/// How long a data server may be silent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Patience {
-    /// After a silence of this length, the server counts as down.
-    pub down_after: Duration,
-    /// After a silence of this length, the server counts as lost: other servers take its place.
-    pub repair_after: Duration,
-}
 
 /// What a move waits for; the more serious reasons come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -202,7 +190,13 @@ impl Table {
             takers: up
                 .filter_map(|server| Some((server.node, space(self.reports.get(&server.node)?))))
                 .collect(),
-            lost: self.lost(map, &members, now, clock),
+            lost: self.patience.lost(
+                map,
+                &members,
+                clock,
+                |server| self.in_state(server, now),
+                |server| self.is_starting(server, now),
+            ),
             cramped: cramped
                 .flat_map(|(node, c)| c.incomplete.iter().map(move |group| (*group, node)))
                 .collect(),
@@ -239,31 +233,6 @@ impl Table {
                 self.moves.remove(&group.group);
             }
         }
-    }
-
-    /// The data servers that have been down for so long that others take their places. The wait is multiplied
-    /// by [`OUTAGE_FACTOR`] while more than a third of the `members`, and at least two, do not answer.
-    fn lost(
-        &self,
-        map: &ClusterMap,
-        members: &BTreeSet<NodeId>,
-        now: Instant,
-        clock: Timestamp,
-    ) -> BTreeSet<NodeId> {
-        let away = map.data.values().filter(|server| !server.state.answers());
-        let away_count = away.clone().filter(|server| members.contains(&server.node)).count();
-        let is_outage = away_count > 1 && 3 * away_count > members.len();
-        // How long a server has been down is measured in two ways, and the longer result counts. The time in
-        // the map survives a change of leader; the leader's own count stays right if a clock was set back.
-        let is_lost = |server: &&DataNode| {
-            let by_map = u64::try_from(clock.0.saturating_sub(server.since.0)).unwrap_or(0);
-            let down_for = Duration::from_nanos(by_map).max(self.in_state(server, now));
-            // Even a starting server is given up in the end, because it may die at each start.
-            let factor = if is_outage || self.is_starting(server, now) { OUTAGE_FACTOR } else { 1 };
-            let limit = self.patience.repair_after * factor;
-            server.state == NodeState::Down && self.patience.down_after + down_for >= limit
-        };
-        away.filter(is_lost).map(|server| server.node).collect()
     }
 
     /// The last comparison that `node` has reported, unless `node` began it under a map older than epoch

@@ -1,0 +1,61 @@
+//! Decides whether a client gets a lease.
+//!
+//! A client gets none while another client's update touches the inode, because the record is about to change.
+//! It gets none for a moment after a recall, so that a busy writer does not wait for a recall each time. And
+//! it gets none while it leaves too many evictions from a full table unconfirmed.
+//!
+//! A lease on the permissions of a directory is given even while names in that directory change.
+
+use super::{EVICTIONS_MAX, Table};
+use crate::runtime::Instant;
+use crate::types::InodeId;
+use crate::work_division::Range;
+
+impl Table {
+    /// Gives a client leases on the records of `inodes`. Returns the inodes for which the lease is refused.
+    pub(in crate::coherence::leases) fn grant(
+        &mut self,
+        client: u64,
+        inodes: impl IntoIterator<Item = InodeId>,
+        now: Instant,
+    ) -> Vec<InodeId> {
+        let mut refused = Vec::new();
+        // A client that confirms no evictions must not make the table grow without a bound.
+        let may_grow = self.holders.get(&client).is_some_and(|holder| {
+            holder.recalls.len() < EVICTIONS_MAX || self.has_room() || !self.grants.exceeds_share(client)
+        });
+        for inode in inodes {
+            let is_cooling = self.is_cooling(inode, client, now);
+            let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
+            // A client keeps a lease that it has. If another client had updated the inode, the lease would
+            // have been recalled.
+            if may_grow && !is_cooling && !is_changing {
+                self.grants.add(client, Range::of(inode));
+            } else if !self.grants.has(client, inode) {
+                refused.push(inode);
+            }
+        }
+        refused
+    }
+
+    /// As [`Table::grant`], for leases on permissions alone.
+    pub(in crate::coherence::leases) fn grant_permissions(
+        &mut self,
+        client: u64,
+        inodes: impl IntoIterator<Item = InodeId>,
+    ) -> Vec<InodeId> {
+        let may_grow = self.holders.get(&client).is_some_and(|holder| holder.recalls.len() < EVICTIONS_MAX);
+        let (granted, refused): (Vec<_>, _) = inodes.into_iter().partition(|inode| {
+            may_grow && self.marked.get(inode).is_none_or(|marked| marked.whole_count == 0)
+        });
+        granted.into_iter().for_each(|inode| self.permissions.add(client, Range::of(inode)));
+        refused
+    }
+
+    fn is_cooling(&self, inode: InodeId, client: u64, now: Instant) -> bool {
+        let lasts = |until: &Instant| *until > now;
+        self.cooling.get(&inode).is_some_and(lasts)
+            && (!self.name_changers.get(&(inode, client)).is_some_and(lasts)
+                || self.permissions.has(client, inode))
+    }
+}
