@@ -1,8 +1,8 @@
-//! Takes a view from one stamp to the next: writes new layers, then the root, then removes replaced layers.
+//! Takes a view from one stamp to the next: writes new runs, then the root, then removes replaced runs.
 //!
 //! `writer` brings changes, and `recover` fills new views. Holds: after a crash of the process, the view has
-//! the state of its last root. Readers see the parts change one by one; that is safe, because the overlay
-//! answers for all keys of a batch until the batch has ended.
+//! the state of its last root. Readers see the partitions change one by one; that is safe, because the
+//! memtable answers for all keys of a batch until the batch has ended.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 
-use super::engine::{Engine, Ledger, Part, Root, part_of};
-use super::layer::{Caching, Layer, LayerId};
+use super::engine::{Engine, Ledger, Partition, Root, partition_of};
 use super::merge::merge;
 use super::page::{PAGE_LEN, Page, PageWriter, Record, record_len};
 use super::record::Stamp;
+use super::sorted_run::{Caching, RunId, SortedRun};
 use crate::StoreError;
 use crate::namespace::Key;
 
-/// The most pages of a base: 256 KiB, as a block of a snapshot. Tests get many parts from few records.
+/// The most pages of a base: 256 KiB, as a block of a snapshot. Tests get many partitions from few records.
 const BASE_PAGES_MAX: usize = if cfg!(test) { 8 } else { 64 };
-/// A shorter base is joined with the next part.
+/// A shorter base is joined with the next partition.
 const BASE_PAGES_MIN: usize = BASE_PAGES_MAX / 4;
-/// A part gets a new base when its later layers reach the base's bytes or records, divided by this number.
+/// A partition gets a new base when its later runs reach the base's bytes or records, divided by this number.
 /// That bounds both the outdated records and the rewriting.
 const BASE_SHARE: usize = 3;
 
@@ -46,27 +46,27 @@ impl<'a> Batch<'a> {
     pub(super) fn change(&mut self, all: &[Record<'_>]) -> Result<(), StoreError> {
         let mut changes = all;
         while let Some((key, _)) = changes.first() {
-            let at = part_of(&self.engine.parts.read(), &Key::from(*key));
-            let (mut layers, own) = self.take(at, &mut changes);
-            let kept = kept_count(&layers, own);
+            let at = partition_of(&self.engine.partitions.read(), &Key::from(*key));
+            let (mut runs, own) = self.take(at, &mut changes);
+            let kept = kept_count(&runs, own);
             let mut out = PageWriter::default();
-            self.join(&layers[kept..], own, kept > 0, &mut out)?;
-            let mut replaced = layers.split_off(kept);
-            if let Some(base) = layers.first().map(|base| base.id) {
-                layers.push(self.write(Some(base), &out.finish(), Caching::Keep)?);
-                self.replace(at..at + 1, vec![Part::of(layers)], replaced);
+            self.join(&runs[kept..], own, kept > 0, &mut out)?;
+            let mut replaced = runs.split_off(kept);
+            if let Some(base) = runs.first().map(|base| base.id) {
+                runs.push(self.write(Some(base), &out.finish(), Caching::Keep)?);
+                self.replace(at..at + 1, vec![Partition::of(runs)], replaced);
                 continue;
             }
-            let part_count = self.engine.parts.read().len();
-            let mut end = part_count.min(at + 1);
-            while out.full.len() < BASE_PAGES_MIN && end < part_count {
-                let (layers, own) = self.take(end, &mut changes);
-                self.join(&layers, own, false, &mut out)?;
-                replaced.extend(layers);
+            let partition_count = self.engine.partitions.read().len();
+            let mut end = partition_count.min(at + 1);
+            while out.full.len() < BASE_PAGES_MIN && end < partition_count {
+                let (runs, own) = self.take(end, &mut changes);
+                self.join(&runs, own, false, &mut out)?;
+                replaced.extend(runs);
                 end += 1;
             }
-            let parts = self.write_bases(&out.finish(), Caching::Keep)?;
-            self.replace(at..end, parts, replaced);
+            let partitions = self.write_bases(&out.finish(), Caching::Keep)?;
+            self.replace(at..end, partitions, replaced);
         }
         self.engine.gaps.trim(all);
         Ok(())
@@ -89,8 +89,8 @@ impl<'a> Batch<'a> {
 
     fn append_pages(&mut self, pages: &[Page]) -> Result<(), StoreError> {
         // The view that this one replaces still has its cache.
-        let parts = self.write_bases(pages, Caching::Pass)?;
-        self.engine.parts.write().extend(parts);
+        let partitions = self.write_bases(pages, Caching::Pass)?;
+        self.engine.partitions.write().extend(partitions);
         Ok(())
     }
 
@@ -99,48 +99,52 @@ impl<'a> Batch<'a> {
         let (engine, pages) = (self.engine, std::mem::take(&mut self.appended).finish());
         self.append_pages(&pages)?;
         self.reserve()?;
-        let replaced = self.ledger.replaced.iter().map(|layer| layer.id).collect();
+        let replaced = self.ledger.replaced.iter().map(|run| run.id).collect();
         let root = Root { stamp: stamp.clone(), next: self.ledger.next, replaced, sum: self.ledger.sum };
-        root.write(&*engine.layers.store).map_err(|e| engine.failed("writing", e))?;
+        root.write(&*engine.runs.store).map_err(|e| engine.failed("writing", e))?;
         self.ledger.stamp = Some(root.stamp);
         // In the order of the store, which then loads each of its own nodes once.
-        self.ledger.replaced.sort_by_key(|layer| layer.id);
-        for layer in std::mem::take(&mut self.ledger.replaced) {
-            if Arc::strong_count(&layer) == 1 && engine.layers.store.has_room() {
-                engine.layers.remove(&layer).map_err(|e| engine.failed("writing", e))?;
+        self.ledger.replaced.sort_by_key(|run| run.id);
+        for run in std::mem::take(&mut self.ledger.replaced) {
+            if Arc::strong_count(&run) == 1 && engine.runs.store.has_room() {
+                engine.runs.remove(&run).map_err(|e| engine.failed("writing", e))?;
             } else {
-                self.ledger.replaced.push(layer);
+                self.ledger.replaced.push(run);
             }
         }
         Ok(())
     }
 
-    /// The layers of part `at`, and the first of `changes` as far as they belong to it.
-    fn take<'c, 'r>(&self, at: usize, changes: &mut &'c [Record<'r>]) -> (Vec<Arc<Layer>>, &'c [Record<'r>]) {
-        let parts = self.engine.parts.read();
-        let next = parts.get(at + 1);
+    /// The runs of partition `at`, and the first of `changes` as far as they belong to it.
+    fn take<'c, 'r>(
+        &self,
+        at: usize,
+        changes: &mut &'c [Record<'r>],
+    ) -> (Vec<Arc<SortedRun>>, &'c [Record<'r>]) {
+        let partitions = self.engine.partitions.read();
+        let next = partitions.get(at + 1);
         let count = changes.partition_point(|(key, _)| next.is_none_or(|next| **key < next.first[..]));
         let (own, rest) = changes.split_at(count);
         *changes = rest;
-        (parts.get(at).map(|part| part.layers.to_vec()).unwrap_or_default(), own)
+        (partitions.get(at).map(|partition| partition.runs.to_vec()).unwrap_or_default(), own)
     }
 
-    /// Writes the records of `layers` with `changes` to `out`. Deleted keys matter only above older records.
+    /// Writes the records of `runs` with `changes` to `out`. Deleted keys matter only above older records.
     fn join(
         &self,
-        layers: &[Arc<Layer>],
+        runs: &[Arc<SortedRun>],
         changes: &[Record<'_>],
         has_older: bool,
         out: &mut PageWriter,
     ) -> Result<(), StoreError> {
         let mut changes = changes.iter().copied().peekable();
-        let has_older = has_older || self.engine.keeps_deleted.load(Ordering::SeqCst);
+        let has_older = has_older || self.engine.keeps_tombstones.load(Ordering::SeqCst);
         let mut add = |record: Record<'_>| {
             if has_older || record.1.is_some() {
                 out.add(record);
             }
         };
-        let merged = merge(&self.engine.layers, layers, &Key::default(), Caching::Pass, &mut |old| {
+        let merged = merge(&self.engine.runs, runs, &Key::default(), Caching::Pass, &mut |old| {
             let mut is_replaced = false;
             while let Some(new) = changes.next_if(|new| new.0 <= old.0) {
                 is_replaced = new.0 == old.0;
@@ -155,39 +159,39 @@ impl<'a> Batch<'a> {
         merged.map(|_| ()).map_err(|e| self.engine.failed("reading", e))
     }
 
-    /// Writes pages as new parts of about equal length.
-    fn write_bases(&mut self, pages: &[Page], caching: Caching) -> Result<Vec<Part>, StoreError> {
+    /// Writes pages as new partitions of about equal length.
+    fn write_bases(&mut self, pages: &[Page], caching: Caching) -> Result<Vec<Partition>, StoreError> {
         let count = pages.len().div_ceil(BASE_PAGES_MAX);
         let bases = (0..count).map(|i| &pages[pages.len() * i / count..pages.len() * (i + 1) / count]);
-        bases.map(|pages| Ok(Part::of(vec![self.write(None, pages, caching)?]))).collect()
+        bases.map(|pages| Ok(Partition::of(vec![self.write(None, pages, caching)?]))).collect()
     }
 
     fn write(
         &mut self,
-        base: Option<LayerId>,
+        base: Option<RunId>,
         pages: &[Page],
         caching: Caching,
-    ) -> Result<Arc<Layer>, StoreError> {
+    ) -> Result<Arc<SortedRun>, StoreError> {
         self.reserve()?;
         let id = self.ledger.next;
         self.ledger.next += 1;
-        let layer = self.engine.layers.write(id, base.unwrap_or(id), pages, caching);
-        let layer = layer.map_err(|e| self.engine.failed("writing", e))?;
-        self.ledger.sum = self.ledger.sum.wrapping_add(layer.checksum);
-        Ok(Arc::new(layer))
+        let run = self.engine.runs.write(id, base.unwrap_or(id), pages, caching);
+        let run = run.map_err(|e| self.engine.failed("writing", e))?;
+        self.ledger.sum = self.ledger.sum.wrapping_add(run.checksum);
+        Ok(Arc::new(run))
     }
 
-    fn replace(&mut self, old: Range<usize>, new: Vec<Part>, replaced: Vec<Arc<Layer>>) {
-        self.engine.parts.write().splice(old, new);
-        for layer in replaced {
-            self.engine.layers.forget(&layer);
-            self.ledger.sum = self.ledger.sum.wrapping_sub(layer.checksum);
-            self.ledger.replaced.push(layer);
+    fn replace(&mut self, old: Range<usize>, new: Vec<Partition>, replaced: Vec<Arc<SortedRun>>) {
+        self.engine.partitions.write().splice(old, new);
+        for run in replaced {
+            self.engine.runs.forget(&run);
+            self.ledger.sum = self.ledger.sum.wrapping_sub(run.checksum);
+            self.ledger.replaced.push(run);
         }
     }
 
     fn reserve(&self) -> Result<(), StoreError> {
-        while !self.engine.layers.store.has_room() {
+        while !self.engine.runs.store.has_room() {
             if !(self.wait)() {
                 return Err(StoreError {
                     is_full: true,
@@ -199,21 +203,21 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// How many of a part's layers stay as they are; the others become one layer with `changes`. A layer stays if
-/// it is more than twice as long as all that follows, so a part has few layers, and a record is seldom
+/// How many of a partition's runs stay as they are; the others become one run with `changes`. A run stays if
+/// it is more than twice as long as all that follows, so a partition has few runs, and a record is seldom
 /// rewritten.
-fn kept_count(layers: &[Arc<Layer>], changes: &[Record<'_>]) -> usize {
-    let Some((base, later)) = layers.split_first() else { return 0 };
+fn kept_count(runs: &[Arc<SortedRun>], changes: &[Record<'_>]) -> usize {
+    let Some((base, later)) = runs.split_first() else { return 0 };
     let mut len: usize = changes.iter().copied().map(record_len).sum();
-    let later_len = len + later.iter().map(|layer| layer.len).sum::<usize>();
-    let later_count = changes.len() + later.iter().map(|layer| layer.record_count).sum::<usize>();
+    let later_len = len + later.iter().map(|run| run.len).sum::<usize>();
+    let later_count = changes.len() + later.iter().map(|run| run.record_count).sum::<usize>();
     if later_len * BASE_SHARE >= base.len || later_count * BASE_SHARE >= base.record_count {
         return 0;
     }
-    let mut kept = layers.len();
-    while kept > 1 && layers[kept - 1].len <= (2 * len).max(PAGE_LEN / 2) {
+    let mut kept = runs.len();
+    while kept > 1 && runs[kept - 1].len <= (2 * len).max(PAGE_LEN / 2) {
         kept -= 1;
-        len += layers[kept].len;
+        len += runs[kept].len;
     }
     kept
 }

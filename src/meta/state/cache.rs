@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use quick_cache::sync::Cache;
 
-use super::layer::ByLength;
 use super::page::{PAGE_LEN, Page};
+use super::sorted_run::ByLength;
 use super::table::{Pages, Pointer, Table};
 use crate::StoreError;
 use crate::runtime;

@@ -63,7 +63,7 @@ impl View for Attempt<'_> {
             return self.view.get(key);
         }
         let (key, ReadView { memory, core }) = (&Key::from(key), &self.view);
-        if let Some(value) = memory.overlay.get(key) {
+        if let Some(value) = memory.memtable.get(key) {
             return Ok(value.clone());
         }
         memory.engine()?.get_through(key, Some(self)).inspect_err(|error| {

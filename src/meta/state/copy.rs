@@ -1,5 +1,5 @@
-//! Writes a cut of the view into a snapshot file. A part that has not changed since the last snapshot is
-//! copied from that file, without being unpacked.
+//! Writes a pinned version of the view into a snapshot file. A partition that has not changed since the last
+//! snapshot is copied from that file, without being unpacked.
 //!
 //! Holds: each snapshot is a whole file that needs no other. A block is copied only if it is as it was
 //! written; otherwise the view gives its records again.
@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use super::engine::{Engine, Part};
-use super::layer::LayerId;
+use super::engine::{Engine, Partition};
 use super::packing::Packing;
 use super::snapshot::{Block, SnapshotWriter};
+use super::sorted_run::RunId;
 use crate::StoreError;
 use crate::runtime::disk::Disk;
 
-/// Where the parts of the running view are in a snapshot file.
+/// Where the partitions of the running view are in a snapshot file.
 #[derive(Default)]
 pub(super) struct Contents {
     pub path: PathBuf,
     packing: Packing,
-    by_version: BTreeMap<LayerId, Vec<Block>>,
+    by_version: BTreeMap<RunId, Vec<Block>>,
 }
 
 /// Why a copy has failed.
@@ -30,10 +30,10 @@ pub(super) enum Failure {
     File(StoreError),
 }
 
-/// Writes `parts` to `out`, and calls `rest` after each. Returns the contents of `out`, without a path.
+/// Writes `partitions` to `out`, and calls `rest` after each. Returns the contents of `out`, without a path.
 pub(super) fn write(
     engine: &Engine,
-    parts: Vec<Part>,
+    partitions: Vec<Partition>,
     (disk, last): (&dyn Disk, &Contents),
     out: &mut SnapshotWriter,
     rest: &mut dyn FnMut(),
@@ -41,23 +41,23 @@ pub(super) fn write(
     let mut contents = Contents { packing: out.packing(), ..Contents::default() };
     let may_copy = last.packing == contents.packing && !last.by_version.is_empty();
     let file = may_copy.then(|| disk.open(&last.path).ok()).flatten();
-    // Each part is dropped when it is written, so that the store can remove its layers.
-    for part in parts {
-        let known = file.as_deref().zip(last.by_version.get(&part.version()));
+    // Each partition is dropped when it is written, so that the store can remove its runs.
+    for partition in partitions {
+        let known = file.as_deref().zip(last.by_version.get(&partition.version()));
         let copies: Option<Vec<_>> =
             known.and_then(|(file, blocks)| blocks.iter().map(|b| Some((b, b.read(file)?))).collect());
         let mut written = Ok(());
         if let Some(copies) = copies {
             written = copies.iter().try_for_each(|(block, packed)| out.copy(block, packed));
         } else {
-            let read = engine.read_part(&part, &mut |key, value| {
+            let read = engine.read_partition(&partition, &mut |key, value| {
                 written = out.add(key, value);
                 if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
             read.map_err(|e| Failure::View(e.reason))?;
         }
-        let blocks = written.and_then(|()| out.end_part()).map_err(Failure::File)?;
-        contents.by_version.insert(part.version(), blocks);
+        let blocks = written.and_then(|()| out.end_partition()).map_err(Failure::File)?;
+        contents.by_version.insert(partition.version(), blocks);
         rest();
     }
     out.check().map(|()| contents).map_err(Failure::View)

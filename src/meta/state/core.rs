@@ -9,7 +9,7 @@
 //! applier         one run of entries, or the swap to an installed snapshot, at a time;
 //!                 this lock also guards the `Memo`, which passes what one run has learnt to the next run
 //! disk            one step of the writer, or that swap, at a time
-//! memory          overlay, stamp, engine; locked for writing only to add changes to the overlay, to drop
+//! memory          memtable, stamp, engine; locked for writing only to add changes to the memtable, to drop
 //!                 written changes from it, or to swap the engine
 //! queue, locks, manifest, failure   no other lock is taken while one of these is held
 //! ```
@@ -37,7 +37,7 @@ use super::snapshots::Snapshots;
 use super::tables::Tables;
 use super::transfer::Incoming;
 use super::writer::{self, Ended, Queue};
-use super::{StateConfig, quarantine, updater};
+use super::{StateConfig, compaction, quarantine};
 use crate::namespace::feed::Backlog;
 use crate::namespace::rewrite::Changed;
 use crate::namespace::summaries::Summaries;
@@ -250,7 +250,7 @@ impl Core {
         let mut memory = self.memory.write();
         memory.add(&changes, stamp);
         self.summaries.lock().note(&changes);
-        self.queue.push(&memory.overlay);
+        self.queue.push(&memory.memtable);
         drop(memory);
         self.locks.changed(&changes);
         if let Some(changed) = &mut *self.changed.lock() {
@@ -322,8 +322,8 @@ impl Core {
         .map(|(folder, _)| folder)
     }
 
-    /// Writes a cut of the state to a file. The closure `place` chooses the path. The closure `end` finishes
-    /// the file and makes the return value. The caller holds `snapshot_work`.
+    /// Writes a pinned version of the state to a file. The closure `place` chooses the path. The closure
+    /// `end` finishes the file and makes the return value. The caller holds `snapshot_work`.
     fn copy<R>(
         &self,
         (packing, last): (Packing, &Contents),
@@ -334,10 +334,10 @@ impl Core {
         self.usable()?;
         writer::wait_until_written(self).map_err(|e| self.ended(e))?;
         let engine = self.engine()?;
-        let (stamp, parts) = engine.cut()?;
+        let (stamp, partitions) = engine.pin_version()?;
         let (disk, path) = (&*self.config.disk, place(&stamp));
         let written = SnapshotWriter::create(disk, &path, &stamp, packing).and_then(|mut out| {
-            match copy::write(&engine, parts, (disk, last), &mut out, rest) {
+            match copy::write(&engine, partitions, (disk, last), &mut out, rest) {
                 Ok(contents) => Ok((end(out, &stamp, &path)?, contents)),
                 Err(Failure::File(error)) => Err(error),
                 Err(Failure::View(reason)) => {
@@ -426,10 +426,10 @@ impl Core {
     pub(super) fn room_for(&self, growth: u64) -> Result<Room, StoreError> {
         let (engine, unwritten, count) = {
             let memory = self.memory.read();
-            (memory.engine.clone(), memory.overlay.bytes(), memory.stamp.tally.records)
+            (memory.engine.clone(), memory.memtable.bytes(), memory.stamp.tally.records)
         };
         let (view_len, written) =
-            engine.as_ref().map_or((0, 0), |engine| (engine.layers.store.disk_bytes(), engine.extent().0));
+            engine.as_ref().map_or((0, 0), |engine| (engine.runs.store.disk_bytes(), engine.extent().0));
         let (newest, records_len) = match engine.as_ref().and_then(|engine| engine.base.as_ref()) {
             Some(base) => {
                 let stored = base.sections.disk_bytes();
@@ -437,7 +437,7 @@ impl Core {
                 let heads = base.stamp.tally.records * RECORD_HEAD_LEN;
                 let now = (base.sections.weight() - heads)
                     .saturating_add_signed(self.growth.load(Ordering::Relaxed));
-                (stored.min(updater::budget(&self.tables, &base.sections)), now)
+                (stored.min(compaction::budget(&self.tables, &base.sections)), now)
             }
             None => {
                 self.view_len.store(view_len, Ordering::Relaxed);

@@ -18,7 +18,7 @@ use super::store::{Store, Visit};
 
 /// The file with sled's segments, by the name that sled gives it.
 const FILE: &str = "db";
-/// Bytes reserved after the end of [`FILE`]: four of sled's segments, which is about what the largest layer
+/// Bytes reserved after the end of [`FILE`]: four of sled's segments, which is about what the largest run
 /// takes.
 const AHEAD: u64 = 2 << 20;
 /// Bytes that must be free besides. sled writes a node above 128 KiB into a file of its own, for which no

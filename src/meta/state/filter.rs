@@ -1,7 +1,7 @@
 //! A Bloom filter (B. H. Bloom, 1970) of the keys of one page.
 //!
 //! Most commands ask for absent keys, such as the name that a create is about to take, and a key that exists
-//! is absent from most layers of its part. The filters answer for these without a page.
+//! is absent from most runs of its partition. The filters answer for these without a page.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use super::checkpoint::{HEADER, Listing};
 use super::engine::Root;
-use super::layer::Layer;
 use super::legacy;
 use super::packing::Packing;
 use super::page::{Page, PageWriter};
 use super::record::{Stamp, Tally, seal, unseal};
 use super::snapshot::{SnapshotWriter, reseal, verify};
+use super::sorted_run::SortedRun;
 use super::transfer::Step;
 use crate::runtime::disk::{Disk, MemoryDisk};
 use crate::types::codec;
@@ -41,7 +41,7 @@ pub fn record(input: &[u8]) {
         }
     }
     drop(legacy::records(key, stored, &mut |_, _| Ok(())));
-    drop(Layer::decode(key, &seal(key, stored)));
+    drop(SortedRun::decode(key, &seal(key, stored)));
     drop(codec::decode::<Root>(stored));
     drop(Listing::decode(&seal(b"", &[HEADER, stored].concat())));
     drop(codec::decode::<Step>(stored));

@@ -38,20 +38,20 @@ impl Gaps {
         }
     }
 
-    pub(super) fn begin_scan(&self) -> Run<'_> {
-        Run { gaps: self, batches: self.batches.load(Ordering::SeqCst), count: 0, start: None }
+    pub(super) fn begin_scan(&self) -> Tombstones<'_> {
+        Tombstones { gaps: self, batches: self.batches.load(Ordering::SeqCst), count: 0, start: None }
     }
 }
 
 /// The deleted keys that one scan has met since its last record.
-pub(super) struct Run<'a> {
+pub(super) struct Tombstones<'a> {
     gaps: &'a Gaps,
     batches: u64,
     count: usize,
     start: Option<Key>,
 }
 
-impl Run<'_> {
+impl Tombstones<'_> {
     /// Notes a deleted key. Returns a later key if the scan may continue there.
     pub(super) fn pass(&mut self, key: &[u8]) -> Option<Key> {
         self.count += 1;
@@ -64,7 +64,7 @@ impl Run<'_> {
         end
     }
 
-    /// Notes that the run ends at `key`.
+    /// Notes that the tombstones end at `key`.
     pub(super) fn end(&mut self, key: &[u8]) {
         self.count = 0;
         let Some(start) = self.start.take() else { return };

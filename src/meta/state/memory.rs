@@ -1,8 +1,8 @@
 //! What readers lock, and the two views that read through it.
 //!
 //! ```text
-//! apply ──> overlay ──(writer, in batches)──> sled + cache
-//! read  ──> overlay, else cache, else sled, else the tables of the checkpoint
+//! apply ──> memtable ──(writer, in batches)──> sled + cache
+//! read  ──> memtable, else cache, else sled, else the tables of the checkpoint
 //! ```
 
 use std::ops::ControlFlow;
@@ -12,11 +12,11 @@ use bytes::Bytes;
 
 use super::core::Core;
 use super::engine::Engine;
-use super::overlay::Overlay;
+use super::memtable::Memtable;
 use super::record::Stamp;
 use crate::namespace::{Change, Key, View, ViewError};
 
-/// Entries that the applier copies from the overlay at a time during a scan. Limits how long it
+/// Entries that the applier copies from the memtable at a time during a scan. Limits how long it
 /// holds the lock.
 const SCAN_CHUNK: usize = 256;
 
@@ -25,7 +25,7 @@ pub(super) struct Memory {
     /// None after shutdown.
     pub engine: Option<Arc<Engine>>,
     /// For each key, the newest value, if sled does not have that value yet.
-    pub overlay: Overlay,
+    pub memtable: Memtable,
     /// The stamp of the state that readers see.
     pub stamp: Stamp,
     /// The records whose key is one byte, once they were read or changed. Nearly every request asks for some
@@ -36,7 +36,7 @@ pub(super) struct Memory {
 impl Memory {
     pub(super) fn new(engine: Engine, stamp: Stamp) -> Self {
         let singles = Box::new([const { OnceLock::new() }; 256]);
-        Self { engine: Some(Arc::new(engine)), overlay: Overlay::default(), stamp, singles }
+        Self { engine: Some(Arc::new(engine)), memtable: Memtable::default(), stamp, singles }
     }
 
     /// Makes `changes` visible, which lead to `stamp`.
@@ -46,7 +46,7 @@ impl Memory {
                 self.singles[usize::from(tag)] = OnceLock::from(change.new.clone());
             }
         }
-        self.overlay.add(changes);
+        self.memtable.add(changes);
         self.stamp = stamp;
     }
 
@@ -79,7 +79,7 @@ impl View for ReadView<'_> {
             return self.memory.single(tag, self.core);
         }
         let key = &Key::from(key);
-        if let Some(value) = self.memory.overlay.get(key) {
+        if let Some(value) = self.memory.memtable.get(key) {
             return Ok(value.clone());
         }
         self.memory.engine()?.get(key).inspect_err(|e| self.core.damaged(&e.reason))
@@ -94,23 +94,23 @@ impl View for ReadView<'_> {
         if from >= to {
             return Ok(());
         }
-        let overlay = self.memory.overlay.range(Key::from(from)..Key::from(to));
-        merge_scan(overlay, self.memory.engine()?, (from, to), each)
+        let memtable = self.memory.memtable.range(Key::from(from)..Key::from(to));
+        merge_scan(memtable, self.memory.engine()?, (from, to), each)
             .map(|_| ())
             .inspect_err(|e| self.core.damaged(&e.reason))
     }
 }
 
 /// The state as the applier sees it. This view takes the `memory` lock only for single lookups in the
-/// overlay. The state stays the same between these lookups, because only the applier changes records. The
-/// writer only moves records from the overlay into sled.
+/// memtable. The state stays the same between these lookups, because only the applier changes records. The
+/// writer only moves records from the memtable into sled.
 pub(super) struct ApplyView<'a> {
     /// The caller holds the `applier` lock of this core.
     pub core: &'a Core,
 }
 
 impl ApplyView<'_> {
-    /// The value in the overlay, or else the one that `stored` finds. A checkpoint may replace the engine
+    /// The value in the memtable, or else the one that `stored` finds. A checkpoint may replace the engine
     /// between two calls.
     pub(super) fn get_or(
         &self,
@@ -118,7 +118,7 @@ impl ApplyView<'_> {
         stored: impl FnOnce(&Engine) -> Result<Option<Bytes>, ViewError>,
     ) -> Result<Option<Bytes>, ViewError> {
         let memory = self.core.memory.read();
-        if let Some(value) = memory.overlay.get(key) {
+        if let Some(value) = memory.memtable.get(key) {
             return Ok(value.clone());
         }
         let engine = memory.engine()?.clone();
@@ -144,11 +144,11 @@ impl View for ApplyView<'_> {
     ) -> Result<(), ViewError> {
         let (mut from, to) = (Key::from(from), Key::from(to));
         while from < to {
-            // Read the overlay first, then sled. A record that moves into sled between the two reads is then
+            // Read the memtable first, then sled. A record that moves into sled between the two reads is then
             // seen twice, and never missed.
             let (mut chunk, engine): (Vec<(Key, Option<Bytes>)>, _) = {
                 let memory = self.core.memory.read();
-                let range = memory.overlay.range(from.clone()..to.clone());
+                let range = memory.memtable.range(from.clone()..to.clone());
                 let chunk = range.take(SCAN_CHUNK).map(|(key, value)| (key.clone(), value.clone()));
                 (chunk.collect(), memory.engine()?.clone())
             };
@@ -167,17 +167,17 @@ impl View for ApplyView<'_> {
     }
 }
 
-/// Calls `each` for the records of the overlay and of sled, in key order. If both have a key, the value in
-/// the overlay is used.
+/// Calls `each` for the records of the memtable and of sled, in key order. If both have a key, the value in
+/// the memtable is used.
 fn merge_scan<'a>(
-    overlay: impl Iterator<Item = (&'a Key, &'a Option<Bytes>)>,
+    memtable: impl Iterator<Item = (&'a Key, &'a Option<Bytes>)>,
     engine: &Engine,
     (from, to): (&[u8], &[u8]),
     each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, ViewError> {
-    let mut overlay = overlay.peekable();
+    let mut memtable = memtable.peekable();
     let mut up_to = |key: &[u8], mut stored: Option<&[u8]>| {
-        while let Some((newer_key, newer)) = overlay.next_if(|(k, _)| k[..] <= *key) {
+        while let Some((newer_key, newer)) = memtable.next_if(|(k, _)| k[..] <= *key) {
             stored = stored.filter(|_| newer_key[..] != *key);
             if let Some(newer) = newer {
                 each(newer_key, newer)?;

@@ -1,17 +1,17 @@
-//! Reads several layers as one sequence of records.
+//! Reads several runs as one sequence of records.
 //!
-//! Holds: keys ascend; if several layers have a key, the newest one counts. Deleted keys are passed on.
+//! Holds: keys ascend; if several runs have a key, the newest one counts. Deleted keys are passed on.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::layer::{Caching, Layer, Layers};
 use super::page::{Page, Record};
+use super::sorted_run::{Caching, RunStore, SortedRun};
 use crate::namespace::Key;
 
-/// A place in a layer.
+/// A place in a run.
 struct Cursor<'a> {
-    layer: &'a Layer,
+    run: &'a SortedRun,
     page_index: usize,
     page: Page,
     index: usize,
@@ -25,26 +25,26 @@ impl Cursor<'_> {
 
 /// Calls `each` for the records of `stack`, which come oldest first, from the key `from` on.
 pub(super) fn merge(
-    layers: &Layers,
-    stack: &[Arc<Layer>],
+    runs: &RunStore,
+    stack: &[Arc<SortedRun>],
     from: &Key,
     caching: Caching,
     each: &mut dyn FnMut(Record<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, String> {
     let mut cursors = Vec::with_capacity(stack.len());
-    for layer in stack.iter().rev() {
-        let page_index = layer.page_of(from);
-        let page = layers.page(layer, page_index, caching)?;
-        cursors.push(Cursor { layer, page_index, index: page.seek(from), page });
+    for run in stack.iter().rev() {
+        let page_index = run.page_of(from);
+        let page = runs.page(run, page_index, caching)?;
+        cursors.push(Cursor { run, page_index, index: page.seek(from), page });
     }
     loop {
         for cursor in &mut cursors {
-            if cursor.index == cursor.page.count() && cursor.page_index + 1 < cursor.layer.pages.len() {
+            if cursor.index == cursor.page.count() && cursor.page_index + 1 < cursor.run.pages.len() {
                 (cursor.page_index, cursor.index) = (cursor.page_index + 1, 0);
-                cursor.page = layers.page(cursor.layer, cursor.page_index, caching)?;
+                cursor.page = runs.page(cursor.run, cursor.page_index, caching)?;
             }
         }
-        // The two lowest keys. Of equal keys, that of the newer layer comes first.
+        // The two lowest keys. Of equal keys, that of the newer run comes first.
         let (mut lowest, mut second) = (None, None);
         for found in cursors.iter().enumerate().filter_map(|(at, cursor)| Some((cursor.key()?, at))) {
             if lowest.is_none_or(|lowest| found < lowest) {

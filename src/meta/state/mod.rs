@@ -1,4 +1,4 @@
-//! The state of a metadata server. The newest changes are in an ordered overlay in memory; all other records
+//! The state of a metadata server. The newest changes are in an ordered memtable in memory; all other records
 //! are in sled, or in the tables of the checkpoint below it, behind a bounded cache. This module also keeps
 //! the snapshots and the state hash. On a disk that is not the operating system's, such as a simulated one, a
 //! journal takes sled's place.
@@ -7,14 +7,16 @@
 //! sled always holds the state at one log index; every value read from a file is checked before it is used.
 //! Not here: what the records mean (`namespace`), when to take a snapshot or purge the log (`raft`).
 //!
-//! Reading order: `record`, `memory` (how reads find a record), `overlay`, `engine`, `layer`, `page`,
+//! Reading order: `record`, `memory` (how reads find a record), `memtable`, `engine`, `sorted_run`, `page`,
 //! `writer`, `batch`, `snapshot` and `copy`, `recover`, `core`. For checkpoints: `table`, `section`,
-//! `checkpoint`, `updater`, `transfer`, `upkeep`.
+//! `checkpoint`, `compaction`, `transfer`, `checkpointing`.
 
 mod batch;
 mod cache;
 mod checkpoint;
+mod checkpointing;
 mod cold_reads;
+mod compaction;
 mod copy;
 mod core;
 mod database;
@@ -25,13 +27,12 @@ mod frozen;
 pub mod fuzz;
 mod gaps;
 mod journal;
-mod layer;
 mod legacy;
 mod lock_watch;
 mod manifest;
 mod memory;
+mod memtable;
 mod merge;
-mod overlay;
 mod packing;
 mod page;
 mod prefetch;
@@ -43,14 +44,13 @@ mod scratch;
 mod section;
 mod snapshot;
 mod snapshots;
+mod sorted_run;
 mod store;
 mod table;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod transfer;
-mod updater;
-mod upkeep;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -138,7 +138,7 @@ pub struct StateStatus {
     pub overlay_bytes_max: u64,
     /// Changes applied but not yet in sled.
     pub overlay_records: u64,
-    /// How many times apply has waited for room in the overlay.
+    /// How many times apply has waited for room in the memtable.
     pub overlay_waits: u64,
     /// Bytes in the read cache, with overhead.
     pub cache_bytes: u64,
@@ -238,7 +238,7 @@ impl State {
         let lock = DirLock::take(&**disk, dir)?;
         let snapshots = Snapshots::open(disk.clone(), dir.join("snapshots"))?;
         let tables =
-            Arc::new(Tables::at(disk, dir, config.cache_bytes - config.cache_bytes / engine::LAYERS_SHARE)?);
+            Arc::new(Tables::at(disk, dir, config.cache_bytes - config.cache_bytes / engine::RUNS_SHARE)?);
         let opened = open(&config, &snapshots, &tables)?;
         let core = Arc::new(Core::new(config, opened, snapshots, tables, lock));
         let writer = match core.queue.woken() {
@@ -378,9 +378,9 @@ impl State {
             let engine = memory.engine.as_ref();
             (
                 memory.stamp.clone(),
-                memory.overlay.bytes(),
-                memory.overlay.record_count(),
-                engine.map_or(0, |e| e.layers.cache_bytes()) + core.tables.cache.len(),
+                memory.memtable.bytes(),
+                memory.memtable.record_count(),
+                engine.map_or(0, |e| e.runs.cache_bytes()) + core.tables.cache.len(),
             )
         };
         StateStatus {

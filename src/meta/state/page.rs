@@ -1,7 +1,7 @@
 //! A *page*: about 4 KiB of records in key order. It is one entry of the store, and never changes.
 //!
 //! Holds: a page has at least one record, and all its offsets lie within it. A record without a value says
-//! that its key was deleted. Not here: checksums (`layer`).
+//! that its key was deleted. Not here: checksums (`sorted_run`).
 //!
 //! ```text
 //! stored   len u32 | LZ4 block of the page

@@ -36,9 +36,9 @@ use crate::StoreError;
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 
-/// Parts that are read before the first answer: up to 64 MiB, in a fraction of a second. Damage in them is
-/// repaired by this start; damage that is found later needs another one.
-const PARTS_AT_START: usize = if cfg!(test) { 8 } else { 256 };
+/// Partitions that are read before the first answer: up to 64 MiB, in a fraction of a second. Damage in them
+/// is repaired by this start; damage that is found later needs another one.
+const PARTITIONS_AT_START: usize = if cfg!(test) { 8 } else { 256 };
 /// The same for the tables of a checkpoint, in bytes. After damage was found, a start reads all of them.
 const TABLES_AT_START: usize = if cfg!(test) { 4 << 10 } else { 2 << 20 };
 /// The file in a view's directory with a copy of the checkpoint below the view.
@@ -209,7 +209,7 @@ fn keep(
     tables: &Arc<Tables>,
 ) -> Result<(Engine, Stamp), StoreError> {
     let (engine, stamp) = open_or_convert(config, tables, number)?;
-    (0..PARTS_AT_START).try_for_each(|_| engine.read_ahead().map(drop))?;
+    (0..PARTITIONS_AT_START).try_for_each(|_| engine.read_ahead().map(drop))?;
     let behind = |newest: LogIndex| newest > stamp.position.index;
     // Give up the view for a newer snapshot only if that snapshot is undamaged. That check reads the whole
     // snapshot, so first see whether its name claims a later index at all.

@@ -1,7 +1,7 @@
 //! *Sections*: ranges of keys, each with a few tables. Together they hold the records of a checkpoint.
 //!
 //! Holds: if several tables of a section have a key, the newest one counts; the first section begins with the
-//! empty key. Not here: changing them (`updater`).
+//! empty key. Not here: changing them (`compaction`).
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -105,8 +105,8 @@ pub(super) struct SnapshotWriter {
     block: Vec<u8>,
     block_tally: Tally,
     blocks: u32,
-    /// The blocks since the end of the last part.
-    part: Vec<Block>,
+    /// The blocks since the end of the last partition.
+    partition: Vec<Block>,
     len: u64,
 }
 
@@ -136,7 +136,7 @@ impl SnapshotWriter {
             packing,
             block: Vec::with_capacity(BLOCK_LEN + 4096),
             block_tally: Tally::default(),
-            part: Vec::new(),
+            partition: Vec::new(),
             len: 0,
             blocks: 0,
         };
@@ -169,14 +169,14 @@ impl SnapshotWriter {
         self.put_block(&packed, xxh3_64(&packed), tally)
     }
 
-    /// Adds a block of another file with the same packing. A part has either records or such blocks.
+    /// Adds a block of another file with the same packing. A partition has either records or such blocks.
     pub(super) fn copy(&mut self, block: &Block, packed: &[u8]) -> Result<(), StoreError> {
         self.put_block(packed, block.checksum, block.tally)
     }
 
     /// Ends the block, and returns the blocks since the last call.
-    pub(super) fn end_part(&mut self) -> Result<Vec<Block>, StoreError> {
-        self.end_block().map(|()| std::mem::take(&mut self.part))
+    pub(super) fn end_partition(&mut self) -> Result<Vec<Block>, StoreError> {
+        self.end_block().map(|()| std::mem::take(&mut self.partition))
     }
 
     pub(super) const fn packing(&self) -> Packing {
@@ -190,7 +190,7 @@ impl SnapshotWriter {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&head[..8]), block);
         head[8..].copy_from_slice(&crc.to_le_bytes());
         self.put(&head)?;
-        self.part.push(Block { at: self.len, len: block.len(), checksum, tally });
+        self.partition.push(Block { at: self.len, len: block.len(), checksum, tally });
         self.put(block)?;
         self.tally.join(tally);
         self.blocks += 1;

@@ -18,7 +18,7 @@ pub(super) trait Store: Send + Sync {
     /// Writes an entry; `None` removes it.
     fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), String>;
 
-    /// Reserves room on the disk for writing or removing one layer; false if there is none.
+    /// Reserves room on the disk for writing or removing one run; false if there is none.
     fn has_room(&self) -> bool;
 
     /// Bytes of the database's files.

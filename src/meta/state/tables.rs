@@ -1,6 +1,6 @@
 //! The directory of tables: writes new ones, makes their names durable, and removes unused ones.
 //!
-//! Holds: no file is overwritten in place. Not here: which tables are in use (`upkeep`).
+//! Holds: no file is overwritten in place. Not here: which tables are in use (`checkpointing`).
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};

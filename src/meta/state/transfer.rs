@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::cache::PageCache;
 use super::checkpoint::Checkpoint;
+use super::compaction::Compactor;
 use super::packing::Packing;
 use super::record::{KEY_LEN_MAX, Stamp, Tally};
 use super::section::{self, Span};
-use super::updater::Updater;
 use crate::StoreError;
 use crate::machine::Difference;
 use crate::types::{codec, pack_record, unpack_records};
@@ -138,7 +138,7 @@ impl Step {
 /// The follower's side.
 pub(super) struct Incoming {
     pub stamp: Stamp,
-    pub updater: Updater,
+    pub compactor: Compactor,
 }
 
 impl Incoming {
@@ -146,11 +146,11 @@ impl Incoming {
         match step {
             Step::Begin(stamp) => {
                 self.stamp = stamp;
-                self.updater.finish().map(|_| Vec::new())
+                self.compactor.finish().map(|_| Vec::new())
             }
             // The spans lie above all pending changes.
             Step::Compare(sums) => {
-                let Updater { sections, cache, .. } = &self.updater;
+                let Compactor { sections, cache, .. } = &self.compactor;
                 sums.iter()
                     .map(|(span, sum)| Ok((sections.tally_of(&**cache, span)? != *sum).into()))
                     .collect()
@@ -165,13 +165,13 @@ impl Incoming {
         let records = unpack_records(packed)
             .filter(|records| records.iter().all(|(key, _)| (1..=KEY_LEN_MAX).contains(&key.len())))
             .ok_or_else(|| failed("a record is malformed"))?;
-        let (sections, cache) = (self.updater.sections.clone(), self.updater.cache.clone());
+        let (sections, cache) = (self.compactor.sections.clone(), self.compactor.cache.clone());
         let mut old = sections.cursor(&*cache, from, to.as_deref())?;
         let mut records = records.iter().map(|(key, value)| Some((&key[..], Some(&value[..])))).chain([None]);
         records.try_for_each(|new| {
             let merged = old.merge(new, &mut |(key, _)| {
                 let value = new.filter(|new| new.0 == key).and_then(|new| new.1);
-                self.updater.change((key, value)).map(ControlFlow::Continue)
+                self.compactor.change((key, value)).map(ControlFlow::Continue)
             });
             merged.map(drop)
         })

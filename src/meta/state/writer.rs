@@ -1,12 +1,12 @@
 //! The writer that moves applied change sets from memory into sled, and the bounded queue before it.
 //!
 //! If the disk has threads, the writer is a thread. Otherwise the writer is a task, and a caller that would
-//! have to wait for the writer writes the batch itself. The sets themselves are in the overlay; the queue
+//! have to wait for the writer writes the batch itself. The sets themselves are in the memtable; the queue
 //! counts them, and makes the applier wait while they have too many bytes.
 //! Holds: one batch is a series of whole sets with the stamp of the last one, so sled never holds half a
 //! set; sets reach sled in the order in which they were applied.
 //!
-//! Batches are large, because a batch costs about as much for one change in a part as for fifty.
+//! Batches are large, because a batch costs about as much for one change in a partition as for fifty.
 
 use std::cell::Cell;
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::batch::Batch;
 use super::core::Core;
-use super::overlay::Overlay;
+use super::memtable::Memtable;
 use crate::StoreError;
 use crate::runtime::{self, Instant};
 
@@ -26,7 +26,7 @@ use crate::runtime::{self, Instant};
 /// remembered reply) never.
 const HOLD: Duration = Duration::from_millis(2000);
 /// After a batch, the writer pauses for the duration of that batch multiplied by this factor, or until the
-/// queue is half full. So batches grow when changes are spread over many parts.
+/// queue is half full. So batches grow when changes are spread over many partitions.
 const REST: u32 = 29;
 /// The longest pause after a batch. A start replays what was applied meanwhile.
 const REST_MAX: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(100);
 struct Waiting {
     /// When the oldest set was pushed that no batch has taken.
     since: Option<Instant>,
-    /// Those of the overlay.
+    /// Those of the memtable.
     bytes: u64,
     /// Number of the newest set pushed.
     pushed: u64,
@@ -113,12 +113,12 @@ impl Queue {
         self.waiting.lock().pushed + 1
     }
 
-    /// Counts a set that was just added to `overlay`, which is still locked.
-    pub(super) fn push(&self, overlay: &Overlay) {
+    /// Counts a set that was just added to `memtable`, which is still locked.
+    pub(super) fn push(&self, memtable: &Memtable) {
         let mut waiting = self.waiting.lock();
         let was_pressed = self.is_pressed(&waiting);
         waiting.pushed += 1;
-        waiting.bytes = overlay.bytes();
+        waiting.bytes = memtable.bytes();
         // Wake the writer for the first set, because with an empty queue it sleeps without a timeout. Also
         // wake it when it must stop holding sets back.
         if waiting.since.is_none() || (!was_pressed && self.is_pressed(&waiting)) {
@@ -224,10 +224,10 @@ impl Queue {
         waiting.since.take().map(|_| waiting.pushed)
     }
 
-    fn written(&self, number: u64, overlay: &Overlay) {
+    fn written(&self, number: u64, memtable: &Memtable) {
         let mut waiting = self.waiting.lock();
         waiting.written = number;
-        waiting.bytes = overlay.bytes();
+        waiting.bytes = memtable.bytes();
         self.progress.notify_all();
     }
 
@@ -275,7 +275,7 @@ pub(super) fn run(core: &Arc<Core>) {
     }
 }
 
-/// Reads one more part of a view that was just opened. False if none is left.
+/// Reads one more partition of a view that was just opened. False if none is left.
 fn read_ahead(core: &Core) -> Result<bool, StoreError> {
     // With this lock, no snapshot replaces the view and removes its files meanwhile.
     let _disk = core.disk.lock();
@@ -375,7 +375,7 @@ fn write_batch(core: &Core) -> Result<(), StoreError> {
     let mut disk = core.disk.lock();
     let mut memory = core.memory.write();
     let (Some(number), Some(engine)) = (core.queue.take(), memory.engine.clone()) else { return Ok(()) };
-    let (changes, stamp) = (memory.overlay.begin_batch(), memory.stamp.clone());
+    let (changes, stamp) = (memory.memtable.begin_batch(), memory.stamp.clone());
     drop(memory);
     let has_warned = Cell::new(false);
     let wait = || {
@@ -389,8 +389,8 @@ fn write_batch(core: &Core) -> Result<(), StoreError> {
     batch.end(&stamp)?;
     *disk = stamp;
     let mut memory = core.memory.write();
-    memory.overlay.end_batch();
-    core.queue.written(number, &memory.overlay);
+    memory.memtable.end_batch();
+    core.queue.written(number, &memory.memtable);
     // Readers do not wait while the changes are freed.
     drop(memory);
     Ok(())

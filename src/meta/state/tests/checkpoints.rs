@@ -231,14 +231,15 @@ fn the_space_of_overwritten_records_comes_back_in_steps() {
         let is_compact = |sections: Sections| {
             sections.tables().map(|table| table.name.weight).sum::<u64>() <= sections.weight() / 4 * 5
         };
-        let due =
-            |sections: &Sections| sections.0.iter().any(|one| updater::is_due(&state.core().tables, one, 0));
+        let due = |sections: &Sections| {
+            sections.0.iter().any(|one| compaction::is_due(&state.core().tables, one, 0))
+        };
         assert!(due(&checkpoint(&state, &model)), "one checkpoint does not write everything again");
         (0..3).for_each(|_| state.tend().unwrap());
         let sections = state.core().base().unwrap().sections;
         assert!(!due(&sections) && is_compact(sections));
         assert_is_tidy(&place, &state);
-        assert!(state.core().engine().unwrap().layers.store.disk_bytes() < 1000);
+        assert!(state.core().engine().unwrap().runs.store.disk_bytes() < 1000);
     });
 }
 

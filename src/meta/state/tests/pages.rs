@@ -4,10 +4,10 @@
 use super::*;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 use crate::state::batch::Batch;
-use crate::state::engine::{Engine, Part, ROOT};
-use crate::state::layer::PAGES;
+use crate::state::engine::{Engine, Partition, ROOT};
 use crate::state::page::PageWriter;
 use crate::state::record::{Stamp, seal};
+use crate::state::sorted_run::PAGES;
 use crate::state::store::{Store, Visit};
 
 /// A store in memory that remembers all writes.
@@ -64,10 +64,13 @@ impl Recording {
     }
 
     fn assert_has_only(&self, engine: &Engine) {
-        let parts = engine.parts.read();
-        let of_layers: usize =
-            parts.iter().flat_map(|part| part.layers.iter()).map(|layer| 1 + layer.pages.len()).sum();
-        assert_eq!(self.0.lock().entries.len(), 1 + of_layers, "nothing is left over");
+        let partitions = engine.partitions.read();
+        let of_runs: usize = partitions
+            .iter()
+            .flat_map(|partition| partition.runs.iter())
+            .map(|run| 1 + run.pages.len())
+            .sum();
+        assert_eq!(self.0.lock().entries.len(), 1 + of_runs, "nothing is left over");
     }
 }
 
@@ -77,7 +80,7 @@ fn stamp_of(model: &Model, index: usize) -> Stamp {
 
 /// Writes the change sets that `engine` lacks, each as a batch.
 fn catch_up(engine: &Engine, model: &Model) -> Result<(), StoreError> {
-    let done = usize::try_from(engine.cut()?.0.position.index.0).unwrap();
+    let done = usize::try_from(engine.pin_version()?.0.position.index.0).unwrap();
     (1..).zip(&model.log).skip(done).try_for_each(|(index, changes)| {
         let mut batch = Batch::begin(engine, &|| false);
         batch.change(&changes.iter().map(|c| (&c.key[..], c.new.as_deref())).collect::<Vec<_>>())?;
@@ -94,19 +97,19 @@ fn scanned(engine: &Engine, from: &[u8], to: &[u8]) -> Result<Vec<(Bytes, Bytes)
     Ok(found)
 }
 
-fn tally_of(engine: &Engine, parts: &[Part]) -> Tally {
+fn tally_of(engine: &Engine, partitions: &[Partition]) -> Tally {
     let mut tally = Tally::default();
-    for part in parts {
+    for partition in partitions {
         let mut add = |key: &[u8], value: &[u8]| {
             tally.add(key, value);
             ControlFlow::Continue(())
         };
-        engine.read_part(part, &mut add).unwrap();
+        engine.read_partition(partition, &mut add).unwrap();
     }
     tally
 }
 
-/// A store with several parts, of several layers.
+/// A store with several partitions, of several runs.
 fn filled() -> (Recording, Model) {
     let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(1));
     for count in [1500, 200, 300, 200, 30, 5] {
@@ -117,12 +120,12 @@ fn filled() -> (Recording, Model) {
 }
 
 #[test]
-fn a_view_follows_random_changes_while_a_cut_stays_as_it_was() {
+fn a_view_follows_random_changes_while_a_pinned_version_stays_as_it_was() {
     let mut deepest = 0;
     for seed in 0..2 {
         let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(seed));
         let mut engine = store.open().unwrap();
-        let mut cut = engine.cut().unwrap();
+        let mut pinned = engine.pin_version().unwrap();
         for step in 0..150 {
             let some = model.records.keys().skip(rng.below(model.records.len() + 1)).cloned();
             match rng.below(14) {
@@ -144,20 +147,24 @@ fn a_view_follows_random_changes_while_a_cut_stays_as_it_was() {
                 let expected = model.records.iter().filter(|(key, _)| (from..to).contains(&&key[..]));
                 assert!(scanned(&engine, from, to).unwrap().iter().map(|(k, v)| (k, v)).eq(expected));
             }
-            assert!(engine.layers.cache_bytes() <= 64 << 10);
-            deepest = engine.parts.read().iter().fold(deepest, |most, part| part.layers.len().max(most));
+            assert!(engine.runs.cache_bytes() <= 64 << 10);
+            deepest = engine
+                .partitions
+                .read()
+                .iter()
+                .fold(deepest, |most, partition| partition.runs.len().max(most));
             if step % 20 == 0 {
-                assert_eq!(tally_of(&engine, &cut.1), cut.0.tally);
+                assert_eq!(tally_of(&engine, &pinned.1), pinned.0.tally);
                 engine = store.open().unwrap();
-                cut = engine.cut().unwrap();
+                pinned = engine.pin_version().unwrap();
             }
         }
-        drop(cut);
+        drop(pinned);
         model.change(model.records.keys().map(|key| (key.clone(), None)).collect());
         catch_up(&engine, &model).unwrap();
         assert_eq!(store.0.lock().entries.len(), 1, "an empty state is only a root");
     }
-    assert!((3..=6).contains(&deepest), "{deepest} layers in a part");
+    assert!((3..=6).contains(&deepest), "{deepest} runs in a partition");
 }
 
 #[test]
@@ -169,7 +176,7 @@ fn a_crash_or_a_full_disk_after_any_write_leaves_a_whole_state_and_no_garbage() 
         let full = Recording::default();
         full.0.lock().room = Some(count);
         let engine = full.open().unwrap();
-        assert!(catch_up(&engine, &model).unwrap_err().is_full && engine.cut().is_err());
+        assert!(catch_up(&engine, &model).unwrap_err().is_full && engine.pin_version().is_err());
         for store in [so_far.copy(), full.copy()] {
             let engine = store.open().unwrap();
             engine.verify().unwrap();
@@ -264,7 +271,7 @@ fn a_lost_page_is_found_by_the_start_of_a_small_state_and_soon_after_that_of_a_l
 }
 
 #[test]
-fn a_snapshot_copies_unchanged_parts_from_the_last_one_unless_that_is_damaged() {
+fn a_snapshot_copies_unchanged_partitions_from_the_last_one_unless_that_is_damaged() {
     places::without_threads(|| {
         let place = TestFolder::on(Arc::new(MemoryDisk::new()));
         let state = State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
@@ -283,7 +290,7 @@ fn a_snapshot_copies_unchanged_parts_from_the_last_one_unless_that_is_damaged() 
         build(3, Packing::Lz4);
         build(3, Packing::Lz4);
         // Without pages, only the last snapshot has the records.
-        lose_pages(&*state.core().memory.read().engine.as_ref().unwrap().layers.store, usize::MAX);
+        lose_pages(&*state.core().memory.read().engine.as_ref().unwrap().runs.store, usize::MAX);
         build(0, Packing::Lz4);
         assert!(state.read(|view| collect(view, b"", b"\xff")).is_err() && state.status().failure.is_some());
     });

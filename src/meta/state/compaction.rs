@@ -36,7 +36,7 @@ pub(super) fn is_due(tables: &Tables, section: &Section, added: u64) -> bool {
         || (section.weight > tables.section_len_max() && (added > 0 || section.tables.len() > 1))
 }
 
-pub(super) struct Updater {
+pub(super) struct Compactor {
     tables: Arc<Tables>,
     lifetime: Lifetime,
     pub cache: Arc<PageCache>,
@@ -50,7 +50,7 @@ pub(super) struct Updater {
     own: BTreeSet<u64>,
 }
 
-impl Updater {
+impl Compactor {
     pub(super) fn new(
         tables: &Arc<Tables>,
         sections: Sections,

@@ -22,7 +22,7 @@ use crate::namespace::{Change, Key};
 const CHANGE_OVERHEAD: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Overlay {
+pub(super) struct Memtable {
     recent: Changes,
     writing: Arc<Changes>,
 }
@@ -70,7 +70,7 @@ impl Changes {
     }
 }
 
-impl Overlay {
+impl Memtable {
     pub(super) fn add(&mut self, changes: &[Change]) {
         changes.iter().for_each(|change| self.recent.add(change));
     }
@@ -92,7 +92,7 @@ impl Overlay {
         })
     }
 
-    /// Hands the recent changes to a batch. They stay readable until [`Overlay::end_batch`].
+    /// Hands the recent changes to a batch. They stay readable until [`Memtable::end_batch`].
     pub(super) fn begin_batch(&mut self) -> Arc<Changes> {
         assert!(self.writing.slots.is_empty(), "no batch follows one that has failed");
         self.writing = Arc::new(std::mem::take(&mut self.recent));
@@ -124,23 +124,23 @@ mod tests {
             old: old.map(Bytes::from),
             new: new.map(Bytes::from),
         };
-        let shown = |overlay: &Overlay| {
-            let all = overlay.range("a".into().."z".into());
-            let all = all.inspect(|(key, value)| assert_eq!(overlay.get(key), Some(*value)));
+        let shown = |memtable: &Memtable| {
+            let all = memtable.range("a".into().."z".into());
+            let all = all.inspect(|(key, value)| assert_eq!(memtable.get(key), Some(*value)));
             Vec::from_iter(all.flat_map(|(key, value)| [key[0], value.as_ref().map_or(b'-', |v| v[0])]))
         };
-        let mut overlay = Overlay::default();
-        overlay.add(&[change("a", None, Some("1")), change("a", Some("1"), None)]);
-        assert_eq!((overlay.bytes(), overlay.record_count()), (0, 0));
-        overlay.add(&["b", "c", "f"].map(|key| change(key, None, Some("1"))));
-        overlay.add(&[change("d", Some("0"), None)]);
-        assert_eq!(overlay.begin_batch().records().len(), 4);
-        overlay.add(&["a", "d", "e"].map(|key| change(key, None, Some("2"))));
-        overlay.add(&[change("c", Some("1"), Some("2"))]);
-        assert_eq!(shown(&overlay), b"a2b1c2d2e2f1");
-        overlay.add(&["c", "d"].map(|key| change(key, Some("2"), None)));
-        assert_eq!(shown(&overlay), b"a2b1c-d-e2f1");
-        overlay.end_batch();
-        assert_eq!(shown(&overlay), b"a2c-e2");
+        let mut memtable = Memtable::default();
+        memtable.add(&[change("a", None, Some("1")), change("a", Some("1"), None)]);
+        assert_eq!((memtable.bytes(), memtable.record_count()), (0, 0));
+        memtable.add(&["b", "c", "f"].map(|key| change(key, None, Some("1"))));
+        memtable.add(&[change("d", Some("0"), None)]);
+        assert_eq!(memtable.begin_batch().records().len(), 4);
+        memtable.add(&["a", "d", "e"].map(|key| change(key, None, Some("2"))));
+        memtable.add(&[change("c", Some("1"), Some("2"))]);
+        assert_eq!(shown(&memtable), b"a2b1c2d2e2f1");
+        memtable.add(&["c", "d"].map(|key| change(key, Some("2"), None)));
+        assert_eq!(shown(&memtable), b"a2b1c-d-e2f1");
+        memtable.end_batch();
+        assert_eq!(shown(&memtable), b"a2c-e2");
     }
 }

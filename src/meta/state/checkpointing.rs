@@ -17,10 +17,10 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::cache::PageCache;
 use super::checkpoint::{Checkpoint, Listing};
+use super::compaction::{self, Compactor};
 use super::core::Core;
 use super::engine::Engine;
 use super::frozen::Frozen;
-use super::layer::{Caching, LayerId};
 use super::manifest::Manifest;
 use super::merge::merge;
 use super::page::Record;
@@ -28,9 +28,9 @@ use super::record::Stamp;
 use super::section::Sections;
 use super::snapshot::Fault;
 use super::snapshots::Snapshots;
+use super::sorted_run::{Caching, RunId};
 use super::tables::Lifetime;
 use super::transfer::{self, Incoming, Step};
-use super::updater::{self, Updater};
 use super::{quarantine, recover, writer};
 use crate::namespace::Key;
 use crate::runtime::Failures;
@@ -66,7 +66,7 @@ impl Core {
     pub(super) fn build_checkpoint(&self) -> Result<SnapshotFile, StoreError> {
         self.with_tables(|| {
             let covered = self.growth.load(Ordering::Relaxed);
-            self.engine()?.keeps_deleted.store(true, Ordering::SeqCst);
+            self.engine()?.keeps_tombstones.store(true, Ordering::SeqCst);
             let (checkpoint, later) = self.write_view(Lifetime::Durable)?;
             let path = self.snapshots.building_path(&Snapshots::id(&checkpoint.stamp));
             self.tables.secure(checkpoint.sections.tables())?;
@@ -120,35 +120,37 @@ impl Core {
         })
     }
 
-    /// Writes a cut of the view into tables. Also returns the first layer that may have later changes.
-    fn write_view(&self, lifetime: Lifetime) -> Result<(Checkpoint, LayerId), StoreError> {
+    /// Writes a pinned version of the view into tables. Also returns the first run that may have later
+    /// changes.
+    fn write_view(&self, lifetime: Lifetime) -> Result<(Checkpoint, RunId), StoreError> {
         writer::wait_until_written(self).map_err(|e| self.ended(e))?;
         let is_frozen = matches!(lifetime, Lifetime::Temporary);
-        let mut updater = Updater::new(&self.tables, self.base_sections(), lifetime)?;
+        let mut compactor = Compactor::new(&self.tables, self.base_sections(), lifetime)?;
         let (stamp, later) = self.read_changes(&*self.engine()?, 0, &mut |record| {
             if is_frozen {
                 self.frozen_len.fetch_add(super::table::weight(record), Ordering::Relaxed);
             }
-            updater.change(record)
+            compactor.change(record)
         })?;
-        let checkpoint = Checkpoint::new(stamp, updater.finish()?, &self.tables);
+        let checkpoint = Checkpoint::new(stamp, compactor.finish()?, &self.tables);
         Ok((checkpoint.map_err(|reason| self.found_damage(reason))?, later))
     }
 
-    /// Calls `each` for the changes in a cut of the layers from `first` on. Returns the stamp of the cut, and
-    /// the first id after its layers.
+    /// Calls `each` for the changes in a pinned version of the runs from `first` on. Returns the stamp of
+    /// that version, and the first id after its runs.
     fn read_changes(
         &self,
         engine: &Engine,
-        first: LayerId,
+        first: RunId,
         each: &mut dyn FnMut(Record<'_>) -> Result<(), StoreError>,
-    ) -> Result<(Stamp, LayerId), StoreError> {
-        let ((stamp, parts), mut later) = (engine.cut()?, first);
-        // Each part is dropped when it is read, so that the store can remove its layers.
-        for part in parts {
-            later = later.max(part.version() + 1);
-            let (layers, mut done) = (&part.layers[part.layers.partition_point(|l| l.id < first)..], Ok(()));
-            let read = merge(&engine.layers, layers, &Key::default(), Caching::Pass, &mut |record| {
+    ) -> Result<(Stamp, RunId), StoreError> {
+        let ((stamp, partitions), mut later) = (engine.pin_version()?, first);
+        // Each partition is dropped when it is read, so that the store can remove its runs.
+        for partition in partitions {
+            later = later.max(partition.version() + 1);
+            let (runs, mut done) =
+                (&partition.runs[partition.runs.partition_point(|l| l.id < first)..], Ok(()));
+            let read = merge(&engine.runs, runs, &Key::default(), Caching::Pass, &mut |record| {
                 done = each(record);
                 if done.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
@@ -162,9 +164,9 @@ impl Core {
         StoreError::new(format!("the state in {}", self.config.dir.display()), reason)
     }
 
-    /// Replaces the view by one that has only the changes after `base`, which are in the layers from `later`
+    /// Replaces the view by one that has only the changes after `base`, which are in the runs from `later`
     /// on. The view is a new database, because sled's files never shrink. Entries are applied meanwhile.
-    fn rebase(&self, base: &Checkpoint, later: LayerId) -> Result<(), StoreError> {
+    fn rebase(&self, base: &Checkpoint, later: RunId) -> Result<(), StoreError> {
         let (old, view) = (self.engine()?, self.manifest.lock().view + 1);
         recover::remove_views(&*self.config.disk, &self.config.dir, Some(view - 1))?;
         let (new, cache) = (recover::view_above(&self.config, view, base)?, PageCache::for_one_pass());
@@ -192,7 +194,7 @@ impl Core {
         self.usable()?;
         let mut used = self.snapshots.table_ids()?;
         used.extend(self.base_sections().ids());
-        used.extend(self.incoming.lock().iter().flat_map(|incoming| incoming.updater.sections.ids()));
+        used.extend(self.incoming.lock().iter().flat_map(|incoming| incoming.compactor.sections.ids()));
         self.tables.keep_only(&used)
     }
 
@@ -207,9 +209,9 @@ impl Core {
     pub(super) fn keep_remains(&self) -> Result<(), StoreError> {
         let is_empty = self.memory.read().stamp.tally.records == 0;
         if is_empty && let Some(listing) = self.snapshots.damaged_checkpoint()? {
-            let updater =
-                Updater::new(&self.tables, listing.whole_sections(&self.tables), Lifetime::Durable)?;
-            *self.incoming.lock() = Some(Incoming { stamp: listing.stamp, updater });
+            let compactor =
+                Compactor::new(&self.tables, listing.whole_sections(&self.tables), Lifetime::Durable)?;
+            *self.incoming.lock() = Some(Incoming { stamp: listing.stamp, compactor });
             self.tables.folder.is_suspect.store(false, Ordering::Relaxed);
         }
         Ok(())
@@ -226,8 +228,8 @@ impl Core {
             (Some(incoming), _) if Snapshots::id(&incoming.stamp) == id => incoming,
             (empty, Step::Begin(stamp)) => {
                 logs::info!(snapshot = id, "receiving a snapshot");
-                let updater = Updater::new(&self.tables, self.base_sections(), Lifetime::Durable)?;
-                empty.insert(Incoming { stamp: stamp.clone(), updater })
+                let compactor = Compactor::new(&self.tables, self.base_sections(), Lifetime::Durable)?;
+                empty.insert(Incoming { stamp: stamp.clone(), compactor })
             }
             _ => return Err(transfer::failed("another one has begun meanwhile")),
         };
@@ -242,9 +244,9 @@ impl Core {
         self.with_tables(|| {
             let mut slot = self.incoming.lock();
             let incoming = slot.as_mut().filter(|incoming| Snapshots::id(&incoming.stamp) == id);
-            let Some(Incoming { stamp, updater }) = incoming else { return Ok(None) };
-            let checkpoint =
-                Checkpoint::new(stamp.clone(), updater.finish()?, &self.tables).map_err(transfer::failed)?;
+            let Some(Incoming { stamp, compactor }) = incoming else { return Ok(None) };
+            let checkpoint = Checkpoint::new(stamp.clone(), compactor.finish()?, &self.tables)
+                .map_err(transfer::failed)?;
             let path = self.snapshots.incoming_path(id)?;
             self.tables.secure(checkpoint.sections.tables())?;
             checkpoint.write(&path).map(|()| Some(path))
@@ -307,7 +309,7 @@ impl Core {
             return Ok(());
         }
         let is_due = self.engine()?.extent().0 > VIEW_LEN_MAX
-            || self.base_sections().0.iter().any(|section| updater::is_due(&self.tables, section, 0));
+            || self.base_sections().0.iter().any(|section| compaction::is_due(&self.tables, section, 0));
         if is_due && !self.room()?.is_short() {
             self.build_checkpoint()?;
         }

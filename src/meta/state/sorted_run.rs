@@ -1,12 +1,12 @@
-//! A *layer*: pages with ascending keys that were written together, and a *head* that describes them.
+//! A *run*: pages with ascending keys that were written together, and a *index* that describes them.
 //!
-//! `engine` reads layers, and `batch` writes and removes them. Holds: a layer never changes; a page is used
-//! only if it has the checksum that its head names. The head is written first and removed last, so no crash
+//! `engine` reads runs, and `batch` writes and removes them. Holds: a run never changes; a page is used
+//! only if it has the checksum that its index names. The index is written first and removed last, so no crash
 //! leaves a page that nothing knows.
 //!
 //! ```text
-//! 81 layer:8            head (bincode) | crc32c(key, head)
-//! 82 layer:8 page:4     page
+//! 81 run:8            index (bincode) | crc32c(key, index)
+//! 82 run:8 page:4     page
 //! ```
 
 use bytes::Bytes;
@@ -22,32 +22,32 @@ use super::store::Store;
 use crate::namespace::Key;
 use crate::types::codec;
 
-pub(super) const HEADS: u8 = 0x81;
+pub(super) const INDEXES: u8 = 0x81;
 pub(super) const PAGES: u8 = 0x82;
 /// Bytes that a cached page takes besides its own: counters, its slot, and what the allocator adds.
 const CACHE_OVERHEAD: u64 = 160;
 
-/// Layers are numbered in the order in which they are written.
-pub(super) type LayerId = u64;
+/// Runs are numbered in the order in which they are written.
+pub(super) type RunId = u64;
 
-/// The head of a layer. All heads are in memory.
+/// The index of a run. All indexes are in memory.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Layer {
-    pub id: LayerId,
-    /// The oldest layer of the same part.
-    pub base: LayerId,
+pub(super) struct SortedRun {
+    pub id: RunId,
+    /// The oldest run of the same partition.
+    pub base: RunId,
     /// Bytes of the pages when they are unpacked.
     pub len: usize,
     pub record_count: usize,
-    pub pages: Vec<Outline>,
-    /// The hash of the stored head.
+    pub pages: Vec<IndexEntry>,
+    /// The hash of the stored index.
     #[serde(skip)]
     pub checksum: u64,
 }
 
-/// What a head says of one page.
+/// What an index says of one page.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Outline {
+pub(super) struct IndexEntry {
     #[serde(serialize_with = "encode_key", deserialize_with = "decode_key")]
     pub first: Key,
     checksum: u64,
@@ -62,13 +62,12 @@ fn decode_key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Key, D::Erro
     Bytes::deserialize(deserializer).map(|key| Key::from(&key[..]))
 }
 
-impl Layer {
+impl SortedRun {
     pub(super) fn decode(key: &[u8], stored: &[u8]) -> Result<Self, String> {
-        let layer = unseal(key, stored).and_then(|head| codec::decode::<Self>(head).ok());
-        let layer = layer.filter(|layer| !layer.pages.is_empty());
-        layer
-            .map(|layer| Self { checksum: xxh3_64(stored), ..layer })
-            .ok_or_else(|| format!("the head {} is damaged", show(key)))
+        let run = unseal(key, stored).and_then(|index| codec::decode::<Self>(index).ok());
+        let run = run.filter(|run| !run.pages.is_empty());
+        run.map(|run| Self { checksum: xxh3_64(stored), ..run })
+            .ok_or_else(|| format!("the index {} is damaged", show(key)))
     }
 
     /// The only page that may hold `key`.
@@ -76,12 +75,12 @@ impl Layer {
         self.pages.partition_point(|page| page.first <= *key).saturating_sub(1)
     }
 
-    fn head_key(&self) -> Vec<u8> {
-        [&[HEADS][..], &self.id.to_be_bytes()].concat()
+    fn index_key(&self) -> Vec<u8> {
+        [&[INDEXES][..], &self.id.to_be_bytes()].concat()
     }
 
-    fn page_key(&self, index: usize) -> Vec<u8> {
-        [&[PAGES][..], &self.id.to_be_bytes(), &(index as u64).to_be_bytes()[4..]].concat()
+    fn page_key(&self, number: usize) -> Vec<u8> {
+        [&[PAGES][..], &self.id.to_be_bytes(), &(number as u64).to_be_bytes()[4..]].concat()
     }
 }
 
@@ -101,13 +100,13 @@ impl<K> Weighter<K, Page> for ByLength {
     }
 }
 
-/// The layers in a store, behind a cache of unpacked pages.
-pub(super) struct Layers {
+/// The runs in a store, behind a cache of unpacked pages.
+pub(super) struct RunStore {
     pub store: Box<dyn Store>,
-    cache: Cache<(LayerId, usize), Page, ByLength>,
+    cache: Cache<(RunId, usize), Page, ByLength>,
 }
 
-impl Layers {
+impl RunStore {
     pub(super) fn new(store: Box<dyn Store>, cache_bytes: u64) -> Self {
         let count = usize::try_from(cache_bytes).unwrap_or(usize::MAX) / PAGE_LEN;
         Self { store, cache: Cache::with_weighter(count.max(1), cache_bytes, ByLength) }
@@ -122,18 +121,18 @@ impl Layers {
         if self.cache.weight() < self.cache.capacity() / 16 * 15 { Caching::Keep } else { Caching::Pass }
     }
 
-    pub(super) fn page(&self, layer: &Layer, index: usize, caching: Caching) -> Result<Page, String> {
-        let id = (layer.id, index);
+    pub(super) fn page(&self, run: &SortedRun, number: usize, caching: Caching) -> Result<Page, String> {
+        let id = (run.id, number);
         if let Some(page) = if caching == Caching::Keep { self.cache.get(&id) } else { self.cache.peek(&id) }
         {
             return Ok(page);
         }
-        let page = self.store.get(&layer.page_key(index)).and_then(|stored| match stored {
-            Some(stored) if xxh3_64(&stored) == layer.pages[index].checksum => Page::unpack(stored),
+        let page = self.store.get(&run.page_key(number)).and_then(|stored| match stored {
+            Some(stored) if xxh3_64(&stored) == run.pages[number].checksum => Page::unpack(stored),
             Some(_) => Err("wrong checksum".into()),
             None => Err("it is missing".into()),
         });
-        let page = page.map_err(|reason| format!("page {index} of layer {}: {reason}", layer.id))?;
+        let page = page.map_err(|reason| format!("page {number} of sorted run {}: {reason}", run.id))?;
         if caching == Caching::Keep {
             self.cache.insert(id, page.clone());
         }
@@ -142,39 +141,39 @@ impl Layers {
 
     pub(super) fn write(
         &self,
-        id: LayerId,
-        base: LayerId,
+        id: RunId,
+        base: RunId,
         pages: &[Page],
         caching: Caching,
-    ) -> Result<Layer, String> {
+    ) -> Result<SortedRun, String> {
         let packed: Vec<Vec<u8>> = pages.iter().map(Page::pack).collect();
-        let outlines = pages.iter().zip(&packed).map(|(page, packed)| {
+        let entries = pages.iter().zip(&packed).map(|(page, packed)| {
             let filter = Filter::of(page.records().map(|(key, _)| key));
-            Outline { first: Key::from(page.first_key()), checksum: xxh3_64(packed), filter }
+            IndexEntry { first: Key::from(page.first_key()), checksum: xxh3_64(packed), filter }
         });
         let (len, record_count) = (pages.iter().map(Page::len).sum(), pages.iter().map(Page::count).sum());
-        let layer = Layer { id, base, len, record_count, pages: outlines.collect(), checksum: 0 };
-        let head = seal(&layer.head_key(), &codec::encode(&layer).map_err(|e| e.to_string())?);
-        self.store.put(&layer.head_key(), Some(&head))?;
-        for (index, (page, packed)) in pages.iter().zip(&packed).enumerate() {
-            self.store.put(&layer.page_key(index), Some(packed))?;
+        let run = SortedRun { id, base, len, record_count, pages: entries.collect(), checksum: 0 };
+        let sealed = seal(&run.index_key(), &codec::encode(&run).map_err(|e| e.to_string())?);
+        self.store.put(&run.index_key(), Some(&sealed))?;
+        for (number, (page, packed)) in pages.iter().zip(&packed).enumerate() {
+            self.store.put(&run.page_key(number), Some(packed))?;
             if caching == Caching::Keep {
-                self.cache.insert((id, index), page.clone());
+                self.cache.insert((id, number), page.clone());
             }
         }
-        Ok(Layer { checksum: xxh3_64(&head), ..layer })
+        Ok(SortedRun { checksum: xxh3_64(&sealed), ..run })
     }
 
-    /// Drops the pages of `layer` from the cache.
-    pub(super) fn forget(&self, layer: &Layer) {
-        for index in 0..layer.pages.len() {
-            self.cache.remove(&(layer.id, index));
+    /// Drops the pages of `sorted_run` from the cache.
+    pub(super) fn forget(&self, run: &SortedRun) {
+        for number in 0..run.pages.len() {
+            self.cache.remove(&(run.id, number));
         }
     }
 
-    pub(super) fn remove(&self, layer: &Layer) -> Result<(), String> {
-        self.forget(layer);
-        (0..layer.pages.len()).try_for_each(|index| self.store.put(&layer.page_key(index), None))?;
-        self.store.put(&layer.head_key(), None)
+    pub(super) fn remove(&self, run: &SortedRun) -> Result<(), String> {
+        self.forget(run);
+        (0..run.pages.len()).try_for_each(|number| self.store.put(&run.page_key(number), None))?;
+        self.store.put(&run.index_key(), None)
     }
 }
