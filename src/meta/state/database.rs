@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::store::{Store, Visit};
+use super::store::{DatabaseError, Store, Visit};
 
 /// The file with sled's segments, by the name that sled gives it.
 const FILE: &str = "db";
@@ -42,8 +42,8 @@ pub(super) struct Database {
 
 impl Database {
     /// Opens or makes the database in `dir`.
-    pub(super) fn open(dir: &Path, sled_cache_bytes: u64) -> Result<Self, String> {
-        fs::create_dir_all(dir).and_then(|()| remove_half_made_tables(dir)).map_err(|e| e.to_string())?;
+    pub(super) fn open(dir: &Path, sled_cache_bytes: u64) -> Result<Self, DatabaseError> {
+        fs::create_dir_all(dir).and_then(|()| remove_half_made_tables(dir))?;
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(sled_cache_bytes)
@@ -53,34 +53,34 @@ impl Database {
             tries += 1;
             match guarded(|| config.open()) {
                 Ok(db) => break db,
-                Err(reason) if tries < OPEN_TRIES && reason.contains("acquire lock") => {
+                Err(DatabaseError::Locked(_)) if tries < OPEN_TRIES => {
                     std::thread::sleep(OPEN_RETRY);
                 }
-                Err(reason) => return Err(reason),
+                Err(error) => return Err(error),
             }
         };
-        let file = fs::File::options().write(true).open(dir.join(FILE)).map_err(|e| e.to_string())?;
+        let file = fs::File::options().write(true).open(dir.join(FILE))?;
         Ok(Self { db, dir: dir.to_owned(), file })
     }
 }
 
 impl Store for Database {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
         Ok(guarded(|| self.db.get(key))?.map(Bytes::from_owner))
     }
 
-    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), String> {
+    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
         let (mut entries, mut last) = (self.db.scan_prefix(prefix), None);
         while let Some((key, value)) = guarded(|| entries.next().transpose())? {
             if last.replace(key.clone()).is_some_and(|last| last >= key) {
-                return Err("its keys are out of order".into());
+                return Err(DatabaseError::Unordered);
             }
-            visit(&key, &value)?;
+            visit(&key, &value).map_err(DatabaseError::Rejected)?;
         }
         Ok(())
     }
 
-    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), DatabaseError> {
         guarded(|| value.map_or_else(|| self.db.remove(key), |value| self.db.insert(key, value))).map(drop)
     }
 
@@ -106,26 +106,28 @@ impl Store for Database {
 
     /// Writes sled's buffers, and fsyncs all its files and folders. sled fsyncs neither folders nor the files
     /// of large nodes.
-    fn close(self: Box<Self>) -> Result<(), String> {
+    fn close(self: Box<Self>) -> Result<(), DatabaseError> {
         let Self { db, dir, file: _ } = *self;
         guarded(move || db.flush())?;
-        sync_tree(&dir).map_err(|e| e.to_string())
+        Ok(sync_tree(&dir)?)
     }
 }
 
-/// Runs a call into sled, and turns an error or a panic into an error text. A panic leaves nothing locked,
+/// Runs a call into sled, and turns a panic into an error. A panic leaves nothing locked,
 /// because sled's lock guards are dropped.
-fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, String> {
+fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, DatabaseError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(e)) => Err(e.to_string()),
+        // sled has no kind of error for its lock.
+        Ok(Err(e)) if e.to_string().contains("acquire lock") => Err(DatabaseError::Locked(e)),
+        Ok(Err(e)) => Err(DatabaseError::Sled(e)),
         Err(panic) => {
             let text = panic
                 .downcast_ref::<String>()
                 .map(String::as_str)
                 .or_else(|| panic.downcast_ref::<&str>().copied())
                 .unwrap_or("no message");
-            Err(format!("sled panicked: {text}"))
+            Err(DatabaseError::Panicked(text.into()))
         }
     }
 }

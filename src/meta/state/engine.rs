@@ -64,7 +64,7 @@ impl Root {
     }
 
     pub(super) fn write(&self, store: &dyn Store) -> Result<(), String> {
-        store.put(ROOT, Some(&seal(ROOT, &codec::encode(self).map_err(|e| e.to_string())?)))
+        Ok(store.put(ROOT, Some(&seal(ROOT, &codec::encode(self).map_err(|e| e.to_string())?)))?)
     }
 }
 
@@ -142,7 +142,7 @@ impl Engine {
             }
             Ok(())
         };
-        store.each(&[INDEXES], &mut note).map_err(failed)?;
+        store.each(&[INDEXES], &mut note).map_err(|e| failed(e.to_string()))?;
         if ledger.sum != root.sum {
             return Err(failed("its sorted runs are not those of its root".into()));
         }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::record::{seal, unseal};
-use super::store::{Store, Visit};
+use super::store::{DatabaseError, Store, Visit};
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::types::codec;
 
@@ -78,23 +78,25 @@ fn first_write(bytes: &[u8]) -> Option<(Write, usize)> {
 }
 
 impl Store for Journal {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
         Ok(self.written.lock().entries.get(key).cloned())
     }
 
-    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), String> {
+    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
         let written = self.written.lock();
         let from = written.entries.range(Bytes::copy_from_slice(prefix)..);
-        from.take_while(|(key, _)| key.starts_with(prefix)).try_for_each(|(key, value)| visit(key, value))
+        from.take_while(|(key, _)| key.starts_with(prefix))
+            .try_for_each(|(key, value)| visit(key, value))
+            .map_err(DatabaseError::Rejected)
     }
 
-    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), DatabaseError> {
         let write: Write = (Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
-        let sealed = seal(b"", &codec::encode(&write).map_err(|e| e.to_string())?);
-        let head = u32::try_from(sealed.len()).map_err(|e| e.to_string())?.to_le_bytes();
+        let sealed = seal(b"", &codec::encode(&write).map_err(io::Error::other)?);
+        let head = u32::try_from(sealed.len()).map_err(io::Error::other)?.to_le_bytes();
         let bytes = [&head[..], &sealed].concat();
         let mut written = self.written.lock();
-        self.file.write_at(&bytes, written.len as u64).map_err(|e| e.to_string())?;
+        self.file.write_at(&bytes, written.len as u64)?;
         written.note(write, bytes.len());
         Ok(())
     }
@@ -108,7 +110,7 @@ impl Store for Journal {
         self.written.lock().len as u64
     }
 
-    fn close(self: Box<Self>) -> Result<(), String> {
-        self.file.sync().and_then(|()| self.disk.sync_dir(&self.dir)).map_err(|e| e.to_string())
+    fn close(self: Box<Self>) -> Result<(), DatabaseError> {
+        self.file.sync().and_then(|()| self.disk.sync_dir(&self.dir)).map_err(DatabaseError::Io)
     }
 }

@@ -332,7 +332,9 @@ pub(super) fn open_store(config: &StateConfig, number: u64) -> Result<Box<dyn St
     let dir = view_dir(&config.dir, number);
     let failed = |reason: String| StoreError::new(format!("opening the view {}", dir.display()), reason);
     if config.disk.is_the_systems() {
-        return Ok(Box::new(Database::open(&dir, config.sled_cache_bytes).map_err(failed)?));
+        return Ok(Box::new(
+            Database::open(&dir, config.sled_cache_bytes).map_err(|e| failed(e.to_string()))?,
+        ));
     }
     Ok(Box::new(Journal::open(config.disk.clone(), &dir).map_err(|e| failed(e.to_string()))?))
 }

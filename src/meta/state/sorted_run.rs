@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::filter::Filter;
 use super::page::{PAGE_LEN, Page};
 use super::record::{seal, show, unseal};
-use super::store::Store;
+use super::store::{DatabaseError, Store};
 use crate::namespace::Key;
 use crate::types::codec;
 
@@ -127,11 +127,12 @@ impl RunStore {
         {
             return Ok(page);
         }
-        let page = self.store.get(&run.page_key(number)).and_then(|stored| match stored {
-            Some(stored) if xxh3_64(&stored) == run.pages[number].checksum => Page::unpack(stored),
-            Some(_) => Err("wrong checksum".into()),
-            None => Err("it is missing".into()),
-        });
+        let page =
+            self.store.get(&run.page_key(number)).map_err(String::from).and_then(|stored| match stored {
+                Some(stored) if xxh3_64(&stored) == run.pages[number].checksum => Page::unpack(stored),
+                Some(_) => Err("wrong checksum".into()),
+                None => Err("it is missing".into()),
+            });
         let page = page.map_err(|reason| format!("page {number} of sorted run {}: {reason}", run.id))?;
         if caching == Caching::Keep {
             self.cache.insert(id, page.clone());
@@ -171,7 +172,7 @@ impl RunStore {
         }
     }
 
-    pub(super) fn remove(&self, run: &SortedRun) -> Result<(), String> {
+    pub(super) fn remove(&self, run: &SortedRun) -> Result<(), DatabaseError> {
         self.forget(run);
         (0..run.pages.len()).try_for_each(|number| self.store.put(&run.page_key(number), None))?;
         self.store.put(&run.index_key(), None)

@@ -8,7 +8,7 @@ use crate::state::engine::{Engine, Partition, ROOT};
 use crate::state::page::PageWriter;
 use crate::state::record::{Stamp, seal};
 use crate::state::sorted_run::PAGES;
-use crate::state::store::{Store, Visit};
+use crate::state::store::{DatabaseError, Store, Visit};
 
 /// A store in memory that remembers all writes.
 #[derive(Clone, Default)]
@@ -23,15 +23,21 @@ struct Recorded {
 }
 
 impl Store for Recording {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
         Ok(self.0.lock().entries.get(key).cloned())
     }
 
-    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), String> {
-        self.0.lock().entries.iter().filter(|(k, _)| k.starts_with(prefix)).try_for_each(|(k, v)| visit(k, v))
+    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
+        self.0
+            .lock()
+            .entries
+            .iter()
+            .filter(|(k, _)| k.starts_with(prefix))
+            .try_for_each(|(k, v)| visit(k, v))
+            .map_err(DatabaseError::Rejected)
     }
 
-    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), DatabaseError> {
         let (mut all, key, value) =
             (self.0.lock(), Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
         all.entries.remove(&key);
@@ -49,7 +55,7 @@ impl Store for Recording {
         0
     }
 
-    fn close(self: Box<Self>) -> Result<(), String> {
+    fn close(self: Box<Self>) -> Result<(), DatabaseError> {
         Ok(())
     }
 }
