@@ -1,4 +1,9 @@
-//! Takes a view from one stamp to the next: writes new runs, then the root, then removes replaced runs.
+//! Flushes a memtable into the view, with size-tiered compaction of each partition that it changes.
+//!
+//! 1. The changes of a partition are merged with its newest, short runs into one new run.
+//! 2. If the later runs would reach a third of the base, the whole partition is merged instead. A long result
+//!    is split, and a short one is joined with the next partition.
+//! 3. One write of the root commits the batch. Only then are the replaced runs removed.
 //!
 //! `writer` brings changes, and `recover` fills new views. Holds: after a crash of the process, the view has
 //! the state of its last root. Readers see the partitions change one by one; that is safe, because the

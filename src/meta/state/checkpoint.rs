@@ -1,4 +1,5 @@
-//! A *checkpoint*: a snapshot that only names the tables with its records (decision 0074).
+//! A *checkpoint*: a Raft snapshot that only lists the SSTables with its records (decision 0074). Successive
+//! checkpoints share the tables that have not changed, so building one does not copy the state.
 //!
 //! Holds: the sums of the sections add up to the stamp.
 //!

@@ -1,7 +1,7 @@
 //! What the state does with checkpoints: builds, receives and verifies them, and removes unused tables.
 //!
 //! ```text
-//! cut of the view ──> tables, synced ──> checkpoint, synced ──> new view above it ──> old files removed
+//! pinned view ──> tables, synced ──> checkpoint, synced ──> new view above it ──> old files removed
 //! ```
 //!
 //! Holds: tables are written and removed only under `snapshot_work`; a table stays while a file in

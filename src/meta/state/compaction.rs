@@ -1,4 +1,9 @@
-//! Makes the sections of a new checkpoint from those of an older one, and changes.
+//! Size-tiered compaction of SSTables: makes the sections of a new checkpoint from those of an older one and
+//! the changes since.
+//!
+//! The changes of a section are merged with its newest, short tables into one new table. A section with too
+//! many outdated records, or too many bytes, is rewritten as a whole, which drops its tombstones and may
+//! split it. Short neighbours are joined. The other tables are shared with the older checkpoint.
 //!
 //! Holds: the older sections stay readable; memory is bounded, however many changes come; a changed section
 //! gets one new table, and old records are written again only within a budget.
@@ -40,7 +45,7 @@ pub(super) struct Compactor {
     tables: Arc<Tables>,
     lifetime: Lifetime,
     pub cache: Arc<PageCache>,
-    /// Without the pending changes.
+    /// The new sections so far, which lack the changes in `pending`.
     pub sections: Sections,
     pending: PageWriter,
     pending_weight: u64,

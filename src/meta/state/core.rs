@@ -67,11 +67,12 @@ pub(super) struct Core {
     pub locks: LockWatch,
     /// The changes since the rewriter last took them; `None` unless this server rewrites.
     pub changed: Mutex<Option<Changed>>,
-    /// The blocks that were published lately. Never behind `memory`, except after a snapshot.
+    /// The blocks that were published lately. The list is never behind `memory`, except after a snapshot.
     pub published: Mutex<Published>,
-    /// Always those of `memory`: locked only while `memory` is locked.
+    /// The summaries of the blocks. They always match `memory`, because they are locked only while `memory`
+    /// is locked.
     pub summaries: Mutex<Summaries>,
-    /// The events below watched directories. Never ahead of `memory`.
+    /// The events below watched directories. They are never ahead of `memory`.
     pub backlog: watch::Sender<Backlog>,
     pub queue: Queue,
     pub manifest: Mutex<Manifest>,

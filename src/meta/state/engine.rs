@@ -1,8 +1,13 @@
-//! The view: the records that have left the memtable, in a store (decision 0005).
-//! Above a checkpoint, the store has only the later changes, and the checkpoint answers for all other keys.
+//! The *view*: the part of the LSM tree that lies in sled, between the memtable and the SSTables (decision
+//! 0005). It is a materialized view of the Raft log, and can be rebuilt. Above a checkpoint, it has only the
+//! later changes, and the checkpoint answers for all other keys.
 //!
-//! The keys are divided into *partitions*. A partition has a base run of up to 256 KiB, and a few short runs
-//! with later changes. The *root* has the stamp, and vouches for everything else:
+//! The keys are divided into ranges, the *partitions*. A partition has one sorted run of up to 256 KiB, its
+//! *base*, and a few short runs with later changes. Partitions are so small that a flush compacts them on its
+//! way, and no compaction runs in the background.
+//!
+//! The checksums form a Merkle tree, because sled may lose or alter entries unnoticed. The *root* has the
+//! stamp, and says which runs are current:
 //!
 //! ```text
 //! root ──sum of checksums──> indexes of all runs ──a checksum each──> pages
@@ -72,7 +77,7 @@ impl Root {
 #[derive(Clone)]
 pub(super) struct Partition {
     pub first: Key,
-    /// Oldest first; at least one.
+    /// The runs, oldest first. A partition has at least one.
     pub runs: Arc<[Arc<SortedRun>]>,
 }
 
@@ -257,7 +262,8 @@ impl Engine {
         if passed?.is_continue() { pass(None).map(drop) } else { Ok(()) }
     }
 
-    /// The state between two batches. It can be read for as long as the partitions are held.
+    /// Pins the version of the view between two batches. That version can be read for as long as the
+    /// partitions are held.
     pub(super) fn pin_version(&self) -> Result<(Stamp, Vec<Partition>), StoreError> {
         let ledger = self.ledger.lock();
         let stamp =

@@ -1,4 +1,5 @@
-//! The whole state at one moment. A reader may take as long as it needs, while the state goes on changing.
+//! A point-in-time copy of the whole state. A reader may take as long as it needs, while the state goes on
+//! changing.
 //!
 //! [`super::State::frozen`] makes one for `check`, and [`super::State::freeze`] for a dump. It shares the
 //! tables of the newest checkpoint, and has the later changes in unlinked tables, which disappear with it.

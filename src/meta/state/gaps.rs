@@ -1,4 +1,4 @@
-//! Ranges in which scans have met only deleted keys.
+//! Remembers ranges in which scans have met only tombstones, so that later scans skip them.
 //!
 //! A deleted key stays until its section is rewritten. A queue is read from its head again and again, so each
 //! scan would pass all that has left the queue. Holds: between two batches, a gap has no record.

@@ -1,4 +1,4 @@
-//! What readers lock, and the two views that read through it.
+//! The read path of the LSM tree, for queries and for apply, and the data that readers lock.
 //!
 //! ```text
 //! apply ──> memtable ──(writer, in batches)──> sled + cache

@@ -1,4 +1,7 @@
-//! The changes that are applied but not yet in the view: the newest value of each key.
+//! The memtable: the newest value of each key whose change is applied, but not yet in the view.
+//!
+//! It has two sorted maps, so that apply need not wait for a flush. `recent` takes new changes, while
+//! `writing` is immutable and is being flushed.
 //!
 //! ```text
 //! apply ──> recent ──(a batch begins)──> writing ──(the batch has ended)──> dropped
@@ -64,7 +67,7 @@ impl Changes {
         self.bytes += added;
     }
 
-    /// In key order.
+    /// The changes, in key order.
     pub(super) fn records(&self) -> Vec<Record<'_>> {
         self.slots.iter().map(|(key, slot)| (&key[..], slot.value.as_deref())).collect()
     }
@@ -103,7 +106,7 @@ impl Memtable {
         self.writing = Arc::default();
     }
 
-    /// With overhead.
+    /// The bytes that the changes take in memory, with overhead.
     pub(super) fn bytes(&self) -> u64 {
         self.recent.bytes + self.writing.bytes
     }

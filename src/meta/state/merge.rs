@@ -1,4 +1,4 @@
-//! Reads several runs as one sequence of records.
+//! A k-way merge, which reads several sorted runs as one sequence of records.
 //!
 //! Holds: keys ascend; if several runs have a key, the newest one counts. Deleted keys are passed on.
 

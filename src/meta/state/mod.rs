@@ -1,15 +1,38 @@
-//! The state of a metadata server. The newest changes are in an ordered memtable in memory; all other records
-//! are in sled, or in the tables of the checkpoint below it, behind a bounded cache. This module also keeps
-//! the snapshots and the state hash. On a disk that is not the operating system's, such as a simulated one, a
-//! journal takes sled's place.
+//! The state of a metadata server: an ordered map of records, stored on disk as a log-structured merge tree
+//! (LSM tree). The Raft log is its write-ahead log.
+//!
+//! Names are ordered by hash, so creates change keys all over the map, and a B-tree would rewrite a page for
+//! nearly each one. An LSM tree gathers changes in memory, writes them sorted, and merges them later.
+//!
+//! | place | holds | after a power loss |
+//! |---|---|---|
+//! | memory | the *memtable* with the newest changes; indexes; bounded caches of pages | is lost |
+//! | sled, the *view* | *sorted runs* with the flushed changes since the last checkpoint | is rebuilt |
+//! | `tables/` | *SSTables* with all records as of the last *checkpoint* | is intact |
+//!
+//! 1. `apply` adds the changes of committed entries to the `memtable`. Queries see them at once.
+//! 2. About two seconds later, the `writer` flushes the memtable into the view (`engine`), where a `batch`
+//!    writes a new `sorted_run` for each changed range of keys. A reply waits for that only if the memtable
+//!    is full.
+//! 3. From time to time, `checkpointing` merges the view into the SSTables (`table`, `compaction`), and
+//!    begins a new view. The `checkpoint` lists these tables, and serves as Raft's snapshot.
+//! 4. A read asks the memtable, then the runs, then the tables, always the newest first (`memory`). A Bloom
+//!    `filter` spares it most pages that lack the key. A deleted key has a tombstone, which hides older
+//!    values.
+//! 5. A start keeps the view if it can be trusted, and otherwise begins from the newest snapshot (`recover`).
+//!    Raft then replays the rest of the log.
+//!
+//! Below format level 6 there are no checkpoints: the view holds all records, and a `snapshot` is one file
+//! with a copy of them. On a simulated disk, a `journal` takes sled's place.
+//!
+//! Each version of the state has a *stamp*: its log position, and a *tally*, which is the number of its
+//! records and the sum of their hashes (`record`). Such a multiset hash follows each change without a pass
+//! over the state. It shows damage on a disk, and differences between servers (`transfer`).
 //!
 //! `raft` applies entries and installs snapshots, `service` reads. Holds: a reader sees one applied position;
-//! sled always holds the state at one log index; every value read from a file is checked before it is used.
-//! Not here: what the records mean (`namespace`), when to take a snapshot or purge the log (`raft`).
-//!
-//! Reading order: `record`, `memory` (how reads find a record), `memtable`, `engine`, `sorted_run`, `page`,
-//! `writer`, `batch`, `snapshot` and `copy`, `recover`, `core`. For checkpoints: `table`, `section`,
-//! `checkpoint`, `compaction`, `transfer`, `checkpointing`.
+//! the view and its checkpoint together give the state at one log index; every value read from a file is
+//! checked before it is used.
+//! Not here: what the records mean (`namespace`), when the log is purged (`raft/log_compaction`).
 
 mod batch;
 mod cache;
@@ -343,7 +366,7 @@ impl State {
         self.core().backlog.subscribe()
     }
 
-    /// Hash of the state in memory, and its log index.
+    /// Hash of the applied state, and its log index.
     pub fn hash(&self) -> (LogIndex, StateHash) {
         let memory = self.core().memory.read();
         (memory.stamp.position.index, memory.stamp.tally.hash)

@@ -39,7 +39,8 @@ use crate::types::LogIndex;
 /// Partitions that are read before the first answer: up to 64 MiB, in a fraction of a second. Damage in them
 /// is repaired by this start; damage that is found later needs another one.
 const PARTITIONS_AT_START: usize = if cfg!(test) { 8 } else { 256 };
-/// The same for the tables of a checkpoint, in bytes. After damage was found, a start reads all of them.
+/// Bytes of a checkpoint's tables that are read before the first answer. After damage was found, a start
+/// reads all of them.
 const TABLES_AT_START: usize = if cfg!(test) { 4 << 10 } else { 2 << 20 };
 /// The file in a view's directory with a copy of the checkpoint below the view.
 const BASE: &str = "base";

@@ -1,4 +1,5 @@
-//! *Sections*: ranges of keys, each with a few tables. Together they hold the records of a checkpoint.
+//! *Sections*: the range partitions of a checkpoint, each with a few SSTables that may overlap. A section is
+//! compacted by itself, so the cost of one compaction does not grow with the state.
 //!
 //! Holds: if several tables of a section have a key, the newest one counts; the first section begins with the
 //! empty key. Not here: changing them (`compaction`).
@@ -28,7 +29,7 @@ pub(super) struct Section<T = Arc<Table>> {
     /// The sum and the weight of the records, without outdated and deleted ones.
     pub tally: Tally,
     pub weight: u64,
-    /// Oldest first.
+    /// The tables, oldest first.
     pub tables: Vec<T>,
 }
 
@@ -145,9 +146,9 @@ pub(super) struct Cursor<'a> {
     pages: &'a dyn Pages,
     later: &'a [Section],
     to: Option<&'a [u8]>,
-    /// In the tables of the current section, newest first.
+    /// One cursor for each table of the current section, newest first.
     cursors: Vec<TableCursor<'a>>,
-    /// The one that has the current record.
+    /// The cursor that has the current record.
     lowest: Option<usize>,
 }
 

@@ -1,8 +1,10 @@
-//! A *run*: pages with ascending keys that were written together, and a *index* that describes them.
+//! A *sorted run* of the view: pages with ascending keys that were written together, and an *index* with the
+//! first key, the checksum and the Bloom filter of each page. sled is slow for each entry, so an entry holds
+//! a page, not a record.
 //!
 //! `engine` reads runs, and `batch` writes and removes them. Holds: a run never changes; a page is used
 //! only if it has the checksum that its index names. The index is written first and removed last, so no crash
-//! leaves a page that nothing knows.
+//! leaves a page without an index.
 //!
 //! ```text
 //! 81 run:8            index (bincode) | crc32c(key, index)
@@ -116,7 +118,7 @@ impl RunStore {
         self.cache.weight()
     }
 
-    /// For pages that nobody has asked for: they take only free room.
+    /// How to cache pages that are read ahead: they may take only free room.
     pub(super) fn while_room(&self) -> Caching {
         if self.cache.weight() < self.cache.capacity() / 16 * 15 { Caching::Keep } else { Caching::Pass }
     }

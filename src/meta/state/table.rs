@@ -1,4 +1,7 @@
-//! A *table*: a file of pages with ascending keys, which never changes.
+//! An SSTable (sorted string table): an immutable file of pages with ascending keys.
+//!
+//! The index has two levels, and only the short top level stays in memory. A lookup reads one index page, and
+//! reads the page of records only if that page's Bloom filter may contain the key.
 //!
 //! Holds: checksums lead from the [`TableName`] to each page, so damage gives an error and never a wrong
 //! record. The file stays open, so a reader may outlast its name. Opening reads nothing.
@@ -217,7 +220,7 @@ pub(super) struct TableCursor<'a> {
 }
 
 impl<'a> TableCursor<'a> {
-    /// At the first record whose key is not below `from`.
+    /// Returns a cursor at the first record whose key is not below `from`.
     pub(super) fn seek(table: &'a Arc<Table>, pages: &dyn Pages, from: &[u8]) -> Result<Self, StoreError> {
         let (index_number, index, slot) = table.locate(pages, from)?;
         let page = pages.page(table, table.entry(&index, slot)?.1)?;

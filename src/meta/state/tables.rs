@@ -16,7 +16,7 @@ use crate::runtime::disk::Disk;
 
 /// A section with more bytes of records is split. Each takes a few open files, and is rewritten as a whole.
 const SECTION_LEN_MAX: u64 = 16 << 20;
-/// The same on a simulated disk, where few records should make many sections.
+/// The limit of a section on a simulated disk, where few records should make many sections.
 const SIMULATED_SECTION_LEN_MAX: u64 = 16 << 10;
 
 /// Whether a table must survive its process.

@@ -1,4 +1,5 @@
-//! Brings a follower to the leader's checkpoint, by sending only the ranges of keys whose sums differ.
+//! Brings a follower to the leader's checkpoint by range-based set reconciliation: the two compare the hashes
+//! of ranges of keys, and the leader sends only the ranges that differ.
 //!
 //! The leader halves its sections until sums agree, or one section is left. That one is compared in short
 //! pieces. `raft/snapshot` carries the messages. Holds: the follower's state does not change here; the result

@@ -1,4 +1,4 @@
-//! The writer that moves applied change sets from memory into sled, and the bounded queue before it.
+//! Decides when the memtable is flushed into sled, and makes apply wait while it is full (a write stall).
 //!
 //! If the disk has threads, the writer is a thread. Otherwise the writer is a task, and a caller that would
 //! have to wait for the writer writes the batch itself. The sets themselves are in the memtable; the queue
@@ -37,7 +37,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(100);
 struct Waiting {
     /// When the oldest set was pushed that no batch has taken.
     since: Option<Instant>,
-    /// Those of the memtable.
+    /// The bytes of the memtable.
     bytes: u64,
     /// Number of the newest set pushed.
     pushed: u64,
