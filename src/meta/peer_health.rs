@@ -1,5 +1,5 @@
-//! What the metadata servers tell each other every second: the room on their disks, their clocks, and which
-//! process runs at which address.
+//! Heartbeats among the metadata servers. Every second they tell each other the room on their disks, their
+//! clocks, and which process runs at which address.
 //!
 //! `service` uses the answers to refuse requests that make the namespace grow, and `status` to report
 //! problems. Every server asks all others, so that a new leader knows at once what the last one knew.

@@ -1,4 +1,8 @@
-//! Mediates between the client that has claimed a file and the clients that need the file.
+//! Recalls claims, which are write tokens: a client that has claimed a file may buffer its writes, and
+//! publishes them when another client needs the file.
+//!
+//! Servers never connect to clients, so each writer keeps a long poll open, and the recall is its answer.
+//! Updates of a claimed file wait in order of arrival, so that none starves.
 //!
 //! ```text
 //!   writer                leader                      reader

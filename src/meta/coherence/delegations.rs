@@ -1,5 +1,6 @@
-//! The metadata server's side of delegations: the server recalls delegated inodes for other clients, and
-//! gives holders the records of their inodes.
+//! Write delegations, as in NFSv4 but for directories too: the holder changes inodes locally, and sends a log
+//! of its changes later. The server gives holders the records of their inodes, and recalls these inodes for
+//! other clients.
 //!
 //! A delegation is recalled like a claim (`claims`). If a query reads a delegated inode, most clients recall
 //! the delegation themselves. The server does the recalls for all updates, and for the queries of older

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The table is in memory, and a new leader learns it from the next requests. Until then, each move recalls
-//! the checked delegations of unknown sessions. The bound rests on none of this (`rights/guard`).
+//! the checked delegations of unknown sessions. Confinement itself does not depend on this table:
+//! `rights/guard` checks each request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +79,7 @@ pub(crate) struct Tenants {
 #[derive(Default)]
 pub(crate) struct Losers {
     pub(crate) bounds: Vec<Bound>,
-    /// Their delegations, each as a whole.
+    /// The delegations of these tenants, each as a whole.
     pub(crate) delegations: Vec<Claim>,
 }
 

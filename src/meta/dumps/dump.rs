@@ -1,4 +1,5 @@
-//! Copies of the state for dumps: made once, read block by block, deleted when nobody reads them any more.
+//! Point-in-time copies of the state for dumps. A copy is made once and read block by block, so a slow reader
+//! holds up no update. It is deleted when nobody reads it any more.
 //!
 //! `service` calls this module for `MetaRequest::Dump`. Holds: a copy is the state at one log index. It shows
 //! every update that was acknowledged before the request, unless the caller asks for a stale read

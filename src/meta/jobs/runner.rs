@@ -13,7 +13,7 @@ use crate::wire::RpcError;
 
 /// A background job.
 pub(crate) trait Worker: Send {
-    /// Its name in `pohmelfs workers`.
+    /// The job's name in `pohmelfs workers`.
     const NAME: &'static str;
     /// The pause after a step that has failed, or has left no work.
     const PAUSE: Duration;

@@ -13,7 +13,7 @@ use crate::types::{BlockId, DataNode, Layout, NodeState};
 
 /// Space is short when less than this part of the data servers is free. The trash then frees twice as much.
 const SHORT_PARTS: u64 = 20;
-/// The same while a data server is away. Its room may come back, and freed items would not.
+/// The threshold while a data server is away. Its room may come back, and freed items would not.
 const SHORT_PARTS_IN_OUTAGE: u64 = 100;
 /// A shortage that the restart of a server may explain must last this long before the trash gives way.
 const PATIENCE: Duration = Duration::from_secs(300);

@@ -1,6 +1,8 @@
 //! Decides whether a data server may register under an id that the map has at another address.
 //!
-//! The server may have moved, may replace a lost machine, or may have the id by mistake. Only time tells.
+//! The server may have moved, may replace a lost machine, or may have the id by mistake. So the newcomer
+//! waits: it is refused if the holder of the id sends another heartbeat, and accepted if the holder stays
+//! silent.
 //! Holds: a server that goes on reporting keeps its id.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! The cluster map from one tick to the next.
+//! Caches the cluster map from one tick of the leader to the next, because reading it takes a pass over all
+//! groups. The map is read again when its epoch or the record of a data server has changed.
 //!
 //! Holds: a tick in which the map is unchanged looks at the data servers, and at no group. Unlike the map of
 //! `reader`, this one has the newest capacities, which change without a new epoch.

@@ -1,5 +1,6 @@
-//! What only the leader does, apart from proposing: it watches sessions, orphans, data servers and the
-//! reclaim queue, and turns what it sees into commands.
+//! The leader's soft state: it watches sessions, orphans, data servers and the reclaim queue, and turns what
+//! it sees into commands. It detects failures by heartbeats and timeouts. Only the conclusions enter the log,
+//! so a heartbeat costs no commit.
 //!
 //! `service` and `data_servers` report signs of life; `leading` calls [`Leader::decide`] at every tick.
 //! Holds: all tables are volatile. A new leader starts from the namespace and counts every silence from its

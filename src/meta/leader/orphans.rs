@@ -53,7 +53,7 @@ struct Waiting {
     holder: Option<SessionId>,
     /// When the inode became an orphan. A file in the trash may be one several times.
     at: Timestamp,
-    /// It grows when a session takes the orphan over from a lapsed one.
+    /// This bound grows when a session takes the orphan over from a lapsed one.
     sessions_below: SessionId,
     /// When the leader began to ask.
     since: Instant,
@@ -70,7 +70,7 @@ impl Waiting {
 /// The questions to one session.
 #[derive(Default)]
 struct Asked {
-    /// Of the orphans up to this round, the session may hold only those below.
+    /// Of the orphans up to this round, the session may hold only those in the following fields.
     round: u64,
     unanswered: BTreeSet<InodeId>,
     held: BTreeSet<InodeId>,
@@ -88,7 +88,7 @@ pub(super) struct OrphanTable {
     holders: BTreeMap<InodeId, BTreeSet<SessionId>>,
     /// The orphans that a command may be freeing, until the state shows that they are gone.
     doomed: BTreeSet<InodeId>,
-    /// Those of the last page.
+    /// The doomed orphans of the last page.
     last_doomed: Vec<InodeId>,
     cursor: Option<InodeId>,
     is_busy: bool,

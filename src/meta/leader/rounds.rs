@@ -20,7 +20,7 @@ struct Round {
 
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// Those that still have an orphan. The first number is 1.
+    /// The rounds that still have an orphan. The first number is 1.
     all: BTreeMap<u64, Round>,
     newest: u64,
 }

@@ -1,5 +1,6 @@
-//! The format level of the cluster: which levels the members know, when it is raised, and which commands must
-//! wait for it.
+//! Version gating for rolling upgrades. Servers of two releases apply the same log, so a new command may be
+//! proposed only after the cluster's format level is raised. This file knows which levels the members have,
+//! and when that may happen.
 //!
 //! `execute` raises the level for an operator. `leading` raises it in a new cluster: right after the
 //! founding, or when a failed founder is back. `service` checks the level here before a command goes to the

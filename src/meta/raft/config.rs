@@ -1,6 +1,6 @@
 //! The settings of consensus: timers, snapshot thresholds, and the peers.
 //!
-//! Made by `meta/server` from the configuration. Holds: [`RaftConfig::openraft`]
+//! `meta/server` makes them from the configuration. Holds: [`RaftConfig::openraft`]
 //! refuses values that cannot work.
 
 use std::collections::BTreeMap;

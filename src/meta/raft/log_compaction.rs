@@ -1,4 +1,9 @@
-//! Keeps the raft log from filling the disk, and snapshots from taking the room that the log needs.
+//! Raft's log compaction: decides when a snapshot is built and the log is cut, so that the log does not fill
+//! the disk, and snapshots do not take the room that the log needs.
+//!
+//! This file asks for a snapshot by the bytes of the log, and sooner at rest or on a nearly full disk.
+//! Besides, openraft builds one after [`super::RaftConfig::snapshot_every`] entries, and the state builds a
+//! checkpoint when its view is long or its tables need compaction (`state/checkpointing`).
 //!
 //! All voters have about the same log and state, and often the same size of disk, so their disks fill up
 //! together. A server that cannot write its log drops out of consensus. So this node checks every second how
@@ -39,7 +44,7 @@ const LEN_USEFUL_MIN: u64 = 256 << 20;
 /// With checkpoints: after how many bytes of log one is built, and how many bytes stay for followers.
 const CHECKPOINT_LEN: u64 = 64 << 20;
 const KEPT_LEN: u64 = 64 << 20;
-/// The same at rest, which is when the log has grown by less than `REST_LEN` in the last `REST`.
+/// The two lengths at rest, which is when the log has grown by less than `REST_LEN` in the last `REST`.
 const CHECKPOINT_LEN_AT_REST: u64 = 256 << 10;
 const KEPT_LEN_AT_REST: u64 = 12 << 20;
 const REST: Duration = Duration::from_secs(10);

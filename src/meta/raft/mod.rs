@@ -1,4 +1,5 @@
-//! Consensus: the only place that knows openraft.
+//! Consensus by Raft, with pre-vote and leader leases (`election`). Only this folder knows openraft, so a
+//! change of its interfaces reaches no other.
 //!
 //! `proposer` proposes encoded commands and gets their replies when a majority has them on disk and this node
 //! has applied them. `service` passes on what peers send ([`Consensus::handle_peer`]). Entries reach the

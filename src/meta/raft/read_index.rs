@@ -1,5 +1,5 @@
-//! Shares read indexes among calls. The leader gets a read index in a *round*, in which a majority confirms
-//! that it still leads. Calls that arrive during a round share the next round.
+//! Raft's ReadIndex, in batches. The leader gets a read index in a *round*, in which a majority confirms that
+//! it still leads. Calls that arrive during a round share the next round.
 //!
 //! Holds: the round that answers a call began after the call, so its index covers everything
 //! acknowledged before the call.

@@ -25,7 +25,7 @@ pub(super) struct StateHashes(Arc<Mutex<Passed>>);
 #[derive(Default)]
 struct Passed {
     applied: Option<EntryId>,
-    /// Oldest first.
+    /// The state hashes with their log indexes, oldest first.
     hashes: Vec<(LogIndex, StateHash)>,
 }
 

@@ -1,4 +1,6 @@
-//! Waits until the state of this server shows every update that was acknowledged before a read began.
+//! Linearizable reads, by a quorum read or by Raft's ReadIndex: waits until the state of this server shows
+//! every update that was acknowledged before a read began. The read writes nothing to the log, and any server
+//! can answer it.
 //!
 //! Readers share rounds of questions. A round asks a majority how far its logs reach (`quorum`); if that
 //! fails, it asks the leader for a read index. Holds: a reader gets the answer of a round that began after

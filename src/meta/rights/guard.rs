@@ -1,4 +1,6 @@
-//! Decides whether the caller's key may make a request, and signs the tokens that go with the answer.
+//! Authorization, with signed tokens as capabilities: decides whether the caller's key may make a request,
+//! and signs the tokens that go with the answer. With them, a data server checks an access without asking a
+//! metadata server.
 //!
 //! The server that a client asks decides, before it answers or forwards the request. Only a server's key may
 //! forward, so the leader does not decide again. Holds: every decision follows from the key, the tokens and

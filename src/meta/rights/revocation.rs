@@ -1,4 +1,8 @@
-//! Revokes keys and replaces the signing key through the log, and answers questions about both.
+//! The revocation list of keys, and the rotation of the key that signs tokens.
+//!
+//! Both are records of the state, and change through the log. Each metadata server reads the list four times
+//! a second, and passes it to its connections, which refuse a revoked key (`net/keys`). Data servers fetch
+//! the list (`data/guard`).
 //!
 //! Holds: the signing keys go only to a caller with a server's key, and to the user root on this machine. The
 //! clock is used only to decide when the leader proposes a new signing key. Whether a token is valid never

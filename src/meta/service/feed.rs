@@ -1,4 +1,8 @@
-//! Serves the feed of changes: any server answers readers, and the leader asks writers for their closes.
+//! Serves the feed of changes by long polling with a cursor.
+//!
+//! A reader sends its cursor, and waits up to a second for later events. Every server derives the same events
+//! from the log, so any server can answer. Servers do not see the close of a file, so the leader's replies
+//! tell a writer which closes it must report.
 
 use std::time::Duration;
 
@@ -19,7 +23,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(10);
 /// The unclosed files that the reply to a request names.
 #[derive(Clone, Copy)]
 pub(super) enum Reminder {
-    /// The one that the update changes, or else the one that it makes.
+    /// The file that the update changes, or else the file that it makes.
     One(SessionId, Option<InodeId>),
     All(SessionId),
 }

@@ -1,4 +1,6 @@
-//! Load and space of the cluster during the last hour and the last day, in memory.
+//! Load and space of the cluster as two time series of fixed length, as in a round-robin database: a fine one
+//! for the last hour, and a coarse one for the last day. They are in memory only, so they cost no log
+//! entries.
 //!
 //! Holds: each of the two series has at most [`POINTS_MAX`] points, in order of time; a server that restarts
 //! or was silent makes no spike. Not here: the clock, and asking the servers (`reports`).

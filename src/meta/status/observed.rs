@@ -55,7 +55,7 @@ pub(crate) struct Counts {
     pub forwarded: AtomicU64,
     /// Questions for records that this server has answered as a follower.
     pub on_sublease: AtomicU64,
-    /// Those that it has left to the leader.
+    /// The questions for records that this server has left to the leader.
     pub declined: AtomicU64,
 }
 

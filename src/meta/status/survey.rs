@@ -1,4 +1,4 @@
-//! Asks every server of the cluster what it does, and adds up the answers.
+//! Scatter-gather for the status: asks every server of the cluster what it does, and adds up the answers.
 //!
 //! Holds: a silent server delays a survey by a bounded time, and adds no figures. The servers are asked at
 //! most twice a second, no matter how many people are watching.

@@ -1,4 +1,4 @@
-//! Decides when queued operations are proposed as a log entry.
+//! Adaptive batching for the group commit: decides when queued operations are proposed as a log entry.
 //!
 //! An entry costs each of three servers a write, an fsync and some messages, however many operations it
 //! holds. So `proposer` asks here before it makes an entry. A single caller never waits for others. Callers

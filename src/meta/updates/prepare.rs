@@ -1,6 +1,7 @@
-//! Turns the requests of clients into operations, and gives every command its time.
+//! Turns the requests of clients into deterministic commands. All copies of a replicated state machine must
+//! compute the same result, so the leader reads the clock, and puts the time into the command.
 //!
-//! Called by the proposer of the leader.
+//! The leader calls this module before it proposes.
 //! Holds: everything that depends on a clock is decided here, once; each command has a later time than the
 //! previous one, even across a change of leader. (Inode, session and group ids come from counters in the
 //! replicated state. Block ids come from the writers of the blocks.)

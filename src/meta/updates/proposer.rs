@@ -1,4 +1,4 @@
-//! The leader's queue of operations on their way into the log.
+//! Group commit with pipelining: the leader's queue of operations on their way into the log.
 //!
 //! `service` and `leading` submit operations. One task turns all queued operations into one entry when
 //! `batch_timing` says so, and keeps several entries in flight. So many callers share one fsync. Holds:

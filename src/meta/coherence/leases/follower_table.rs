@@ -18,7 +18,7 @@ struct Sublease {
     inodes: Mask,
     index: LogIndex,
     has_room: bool,
-    /// By client.
+    /// The leased inodes of each client.
     leases: BTreeMap<u64, Mask>,
 }
 

@@ -12,13 +12,13 @@ use crate::work_division::{Mask, Range};
 
 /// Number of entries from which on the leader evicts, for each 2 GiB of memory. Each takes about 80 bytes.
 const ENTRIES_MAX: usize = 1_000_000;
-/// The same for one client, whose entries are all removed under one lock when it leaves.
+/// The limit of entries for one client, whose entries are all removed under one lock when it leaves.
 const OF_CLIENT_MAX: usize = 262_144;
 
 #[derive(Debug)]
 pub(super) struct Grants {
     masks: BTreeMap<(Range, u64), Mask>,
-    /// By client, the oldest first.
+    /// The ranges of each client, the oldest first.
     ranges: HashMap<u64, VecDeque<Range>>,
     len_max: usize,
 }

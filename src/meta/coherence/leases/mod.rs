@@ -1,5 +1,6 @@
-//! Leases on records: clients answer queries from records that they keep, and the leader recalls the records
-//! that are about to change.
+//! Read leases with callbacks: clients answer queries from records that they keep, and the leader recalls the
+//! records that are about to change. A lease ends by itself, so a silent client delays an update only for a
+//! moment.
 //!
 //! ```text
 //!   client A              leader                                client B

@@ -35,7 +35,7 @@ const EVICTIONS_MAX: usize = RECALLS_MAX / 2;
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// The same time for a client that exceeds its share of an overflowing table.
+/// The longest silence of a client that exceeds its share of an overflowing table.
 const CROWDED_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The leases of one client.
@@ -78,7 +78,7 @@ pub(super) struct Wait {
 #[derive(Debug)]
 struct Marked {
     count: u32,
-    /// Those that may change more of the inode than its names.
+    /// The number of these updates that may change more of the inode than its names.
     whole_count: u32,
     /// The client that makes all these updates and invalidates its own copy of the inode; `None` if there is
     /// no such client.
@@ -119,7 +119,7 @@ pub(super) struct Table {
     /// Recalls that clients may not have confirmed yet, by inode. Every update of the inode waits for them,
     /// not only the update that caused them.
     unconfirmed: HashMap<InodeId, Vec<Wait>>,
-    /// The same for the recalls of evicted leases.
+    /// The unconfirmed recalls of evicted leases, by range.
     evicted: BTreeMap<Range, Vec<(Mask, Wait)>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,

@@ -1,4 +1,8 @@
-//! The leader's part of recovery: it begins and ends moves of groups, and removes drained servers.
+//! Repair, draining and rebalancing, as a reconciliation loop on the leader.
+//!
+//! Each round compares the cluster map with the reports of the data servers and the orders of operators. It
+//! ends the moves of groups that are complete, begins the next ones, and removes drained servers. A round
+//! starts from what is there, not from a stored plan, so a new leader simply goes on.
 //!
 //! `leading` runs [`Recovery::job`] while this server leads; `service` passes on reports and orders. `table`
 //! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status,

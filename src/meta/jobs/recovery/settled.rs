@@ -1,4 +1,5 @@
-//! Tells when a round would only repeat the last one, which had nothing to commit.
+//! Memoizes the rounds of recovery: a round is skipped if its inputs equal those of the last one, and that
+//! one had nothing to commit. So an idle cluster makes no passes over its groups.
 //!
 //! Holds: [`Inputs`] has all that a round reads besides the census. Gathering it takes a look at each data
 //! server and each moving group, and none at the other groups.
@@ -15,7 +16,7 @@ pub(super) struct Inputs {
     epoch: Epoch,
     orders: Orders,
     takers: Vec<NodeId>,
-    /// Changes with every write, but matters only to a plan.
+    /// The space of each taker. It changes with every write, but matters only to a plan.
     spaces: Vec<Space>,
     is_uneven: bool,
     lost: BTreeSet<NodeId>,

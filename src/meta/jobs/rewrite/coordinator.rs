@@ -1,5 +1,5 @@
-//! What the leader does for the rewriter, on whichever server that runs: it gives out the job, recalls, and
-//! commits.
+//! The leader's side of rewrites. The rewriter usually runs on a follower, to spare the leader its scans. But
+//! only the leader can recall and commit, so it gives out the job, and does both for the server that has it.
 //!
 //! Holds: when a commit returns, the rewriter's own server has applied it, so the next scan sees the step.
 //! Not here: who gets the job (`assignment`).

@@ -1,4 +1,6 @@
-//! Carries out one rewrite: lets a data server compose the new block, and the leader swap it in.
+//! Carries out one rewrite by copy-on-write: a data server composes the new block, and the leader swaps it
+//! in. The concurrency control is optimistic. Files are not locked during the copy, and the swap replaces
+//! only the ranges that are still unchanged.
 //!
 //! If no data server can do that, the bytes pass through this server.
 //! Holds: a block is swapped in only when all servers of its group have it, so a rewrite never lowers the

@@ -1,4 +1,5 @@
-//! Whether space is short, and whether a writer that lacks room should wait for it.
+//! Decides whether space on the data servers is short, and whether a writer that lacks room should wait.
+//! Blocks may hold dead bytes that a rewrite frees, so a full cluster need not stay full.
 //!
 //! Holds: a writer is told to give up only after a search has lately found nothing to free, and no blocks are
 //! being deleted. Not here: clocks; methods take `now`.

@@ -1,4 +1,5 @@
-//! Who leads: the rules that this server adds to openraft's elections.
+//! Leader election: the rules that this server adds to those of openraft, such as a leader lease, CheckQuorum
+//! and leadership transfer.
 //!
 //! openraft runs pre-votes and votes, and lets no follower vote for `election_max` after it has heard from
 //! its leader. Clients' leases rest on that time, so no rule here shortens it. openraft's timeouts are fixed,

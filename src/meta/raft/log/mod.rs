@@ -1,5 +1,5 @@
-//! The raft log of this node: one stream of records in segment files. A record holds either an entry or the
-//! *marks*, which are the vote and all other state besides the entries (`HardState`).
+//! The raft log of this node, a segmented write-ahead log with group commit. A record holds either an entry
+//! or the *marks*, which are the vote and all other state besides the entries (`HardState`).
 //!
 //! `store` implements openraft's storage traits on top of this log; `join` stores in it whether this node may
 //! vote. Appending, voting and purging only queue records, in order. One thread or task (`writer`) writes all

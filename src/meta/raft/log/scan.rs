@@ -80,7 +80,7 @@ pub(super) struct Found {
     /// The log index of the entry in `slots[0]`.
     pub(super) first: u64,
     pub(super) slots: VecDeque<Slot>,
-    /// Oldest first. New records go to the last one.
+    /// The segments, oldest first. New records go to the last one.
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// The offset at which the records of the last segment end.
     pub(super) tail_len: u32,
