@@ -126,7 +126,7 @@ impl StateReader {
         &self,
         f: impl FnOnce(LogIndex, &dyn View, Epoch) -> Result<R, ViewError>,
     ) -> Result<R, RpcError> {
-        self.state.read_at(|at, view| unless_restoring(view, |epoch| f(at, view, epoch)))
+        self.state.read_at(|at, view| f(at, view, epoch_unless_restoring(view)?).map_err(store_failed))
     }
 
     /// As [`StateReader::read_at`], through [`State::read_async`].
@@ -134,7 +134,9 @@ impl StateReader {
         &self,
         f: impl Fn(LogIndex, &dyn View, Epoch) -> Result<R, ViewError> + Sync,
     ) -> Result<R, RpcError> {
-        self.state.read_async(|at, view| unless_restoring(view, |epoch| f(at, view, epoch))).await
+        self.state
+            .read_async(|at, view| f(at, view, epoch_unless_restoring(view)?).map_err(store_failed))
+            .await
     }
 
     /// Answers a query. `epoch` is the epoch of the map that the client knows. `as_of` turns the applied log
@@ -198,14 +200,19 @@ impl StateReader {
 }
 
 /// This one check hides a partly restored state, because every answer that anybody acts on passes it.
-fn unless_restoring<R>(
-    view: &dyn View,
-    f: impl FnOnce(Epoch) -> Result<R, ViewError>,
-) -> Result<R, RpcError> {
-    let failed = |error: ViewError| RpcError::StoreFailed { reason: error.to_string() };
-    let superblock = namespace::superblock(view).map_err(failed)?;
+///
+/// The generic readers have over a hundred instances, so what they share is kept out of line.
+#[inline(never)]
+fn epoch_unless_restoring(view: &dyn View) -> Result<Epoch, RpcError> {
+    let superblock = namespace::superblock(view).map_err(store_failed)?;
     if superblock.is_some_and(|s| s.restoring.is_some()) {
         return Err(RpcError::NotReady { reason: RESTORING.into() });
     }
-    f(superblock.map_or(Epoch(0), |s| s.epoch)).map_err(failed)
+    Ok(superblock.map_or(Epoch(0), |s| s.epoch))
+}
+
+#[cold]
+#[inline(never)]
+fn store_failed(error: ViewError) -> RpcError {
+    RpcError::StoreFailed { reason: error.to_string() }
 }

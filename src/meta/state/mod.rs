@@ -89,7 +89,7 @@ use self::core::Core;
 pub use self::frozen::Frozen;
 pub use self::lock_watch::LockWatch;
 use self::manifest::DirLock;
-use self::memory::ReadView;
+use self::memory::{Memory, ReadView};
 use self::packing::Packing;
 pub(super) use self::recover::{Needed, OpenError};
 use self::snapshots::Snapshots;
@@ -301,8 +301,14 @@ impl State {
 
     /// As [`State::read`], and tells `f` the log index too.
     pub fn read_at<R>(&self, f: impl FnOnce(LogIndex, &dyn View) -> R) -> R {
-        let memory = self.core().memory.read();
+        let memory = self.lock_to_read();
         f(memory.stamp.position.index, &ReadView { memory: &memory, core: self.core() })
+    }
+
+    /// Keeps the code of the lock out of the many instances of [`State::read_at`].
+    #[inline(never)]
+    fn lock_to_read(&self) -> parking_lot::RwLockReadGuard<'_, Memory> {
+        self.core().memory.read()
     }
 
     /// As [`State::read_at`], but other tasks run while a lookup waits for the disk. `f` may be repeated.
