@@ -14,8 +14,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-
 use super::identity::Identity;
 use super::leading::LeaderConfig;
 use super::peers::Peers as PeerChannels;
@@ -89,7 +87,7 @@ impl MetaServer {
             );
         }
         let (tasks, layout) = (Tasks::new(), config.layout());
-        match Self::start_boxed(disk, config, layout, key, &tasks).await {
+        match Self::start_in(disk, config, layout, key, &tasks).await {
             Ok(server) => Ok(server),
             Err(e) => {
                 tasks.stop().await;
@@ -98,19 +96,8 @@ impl MetaServer {
         }
     }
 
-    /// An `async fn` is compiled anew in each crate that awaits it, with all that it calls. This one is not.
-    #[inline(never)]
-    pub(crate) fn start_boxed(
-        disk: Arc<dyn Disk>,
-        config: MetaConfig,
-        layout: Layout,
-        key: Option<Key>,
-        tasks: &Tasks,
-    ) -> BoxFuture<'_, Result<Self, StoreError>> {
-        Box::pin(Self::start_in(disk, config, layout, key, tasks))
-    }
-
-    async fn start_in(
+    #[macros::boxed(Self)]
+    pub(crate) async fn start_in(
         disk: Arc<dyn Disk>,
         config: MetaConfig,
         layout: Layout,
@@ -242,23 +229,16 @@ impl MetaServer {
     }
 
     /// Hands leadership over, stops all tasks, and closes log and state.
+    #[macros::boxed]
     pub async fn stop(self) {
-        self.stop_boxed().await;
-    }
-
-    /// Keeps the code of the stop in this crate, as [`MetaServer::start_boxed`] does for the start.
-    #[inline(never)]
-    fn stop_boxed(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            // The whole server must live until its state is closed, not only the fields that are named here.
-            let server = self;
-            server.service.consensus.transfer_leader().await;
-            server.tasks.signal_stop();
-            server.service.consensus.shutdown().await;
-            server.tasks.stop().await;
-            let state = server.service.state.clone();
-            runtime::blocking("close-state", move || state.shutdown()).await;
-        })
+        // The whole server must live until its state is closed, not only the fields that are named here.
+        let server = self;
+        server.service.consensus.transfer_leader().await;
+        server.tasks.signal_stop();
+        server.service.consensus.shutdown().await;
+        server.tasks.stop().await;
+        let state = server.service.state.clone();
+        runtime::blocking("close-state", move || state.shutdown()).await;
     }
 }
 

@@ -15,7 +15,6 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
@@ -64,19 +63,13 @@ pub struct QuotaReport {
 }
 
 impl QuotaReport {
+    #[macros::boxed(Self)]
     pub async fn of(client: &Client, account: Account) -> Result<Self, ClientError> {
-        Self::of_boxed(client, account).await
-    }
-
-    #[inline(never)]
-    fn of_boxed(client: &Client, account: Account) -> BoxFuture<'_, Result<Self, ClientError>> {
-        Box::pin(async move {
-            let mut report = Self::from(client.quota(account).await?);
-            if let Account::Dir(dir) = account {
-                report.others = client.other_quotas_at(dir).await?;
-            }
-            Ok(report)
-        })
+        let mut report = Self::from(client.quota(account).await?);
+        if let Account::Dir(dir) = account {
+            report.others = client.other_quotas_at(dir).await?;
+        }
+        Ok(report)
     }
 }
 
@@ -103,16 +96,10 @@ pub struct Rule {
 }
 
 impl Rule {
+    #[macros::boxed(Self)]
     pub async fn at(client: &Client, path: &Path) -> Result<Self, ClientError> {
-        Self::at_boxed(client, path).await
-    }
-
-    #[inline(never)]
-    fn at_boxed<'a>(client: &'a Client, path: &'a Path) -> BoxFuture<'a, Result<Self, ClientError>> {
-        Box::pin(async move {
-            let (keep, totals) = client.trash_rule(path).await?;
-            Ok(Self { keep, is_bypassed: totals.is_bypassed, gave_way: totals.gave_way })
-        })
+        let (keep, totals) = client.trash_rule(path).await?;
+        Ok(Self { keep, is_bypassed: totals.is_bypassed, gave_way: totals.gave_way })
     }
 }
 
@@ -123,15 +110,9 @@ pub struct TrashList {
 }
 
 impl TrashList {
+    #[macros::boxed(Self)]
     pub async fn at(client: &Client, path: &Path) -> Result<Self, ClientError> {
-        Self::at_boxed(client, path).await
-    }
-
-    #[inline(never)]
-    fn at_boxed<'a>(client: &'a Client, path: &'a Path) -> BoxFuture<'a, Result<Self, ClientError>> {
-        Box::pin(
-            async move { Ok(Self { items: client.trash(path).await?, rule: Rule::at(client, path).await? }) },
-        )
+        Ok(Self { items: client.trash(path).await?, rule: Rule::at(client, path).await? })
     }
 }
 
@@ -149,33 +130,23 @@ pub struct Restored {
 }
 
 impl Choice {
+    #[macros::boxed]
     pub async fn restore(self, client: &Client, path: &Path) -> Result<Restored, ClientError> {
-        self.restore_boxed(client, path).await
-    }
-
-    #[inline(never)]
-    fn restore_boxed<'a>(
-        self,
-        client: &'a Client,
-        path: &'a Path,
-    ) -> BoxFuture<'a, Result<Restored, ClientError>> {
-        Box::pin(async move {
-            let (rule, mut options) = (Rule::at(client, path).await?, RestoreOptions::default());
-            (options.since, options.inode, options.to) = (self.since, self.inode, self.to.map(Into::into));
-            let done = Box::pin(client.restore_from_large_trash(path, &options)).await?;
-            Ok(Restored {
-                restored: done.restored,
-                left_out: done.left_out,
-                newest_left_out: done.left_out_paths().first().map(Into::into),
-                refused: done.refused.iter().map(|error| (error.to_string(), error.is_exists())).collect(),
-                of_others: done.of_others(),
-                lost_settings: done
-                    .lost_settings()
-                    .iter()
-                    .map(|(path, what)| (path.into(), (*what).into()))
-                    .collect(),
-                rule,
-            })
+        let (rule, mut options) = (Rule::at(client, path).await?, RestoreOptions::default());
+        (options.since, options.inode, options.to) = (self.since, self.inode, self.to.map(Into::into));
+        let done = client.restore_from_large_trash(path, &options).await?;
+        Ok(Restored {
+            restored: done.restored,
+            left_out: done.left_out,
+            newest_left_out: done.left_out_paths().first().map(Into::into),
+            refused: done.refused.iter().map(|error| (error.to_string(), error.is_exists())).collect(),
+            of_others: done.of_others(),
+            lost_settings: done
+                .lost_settings()
+                .iter()
+                .map(|(path, what)| (path.into(), (*what).into()))
+                .collect(),
+            rule,
         })
     }
 }
@@ -184,26 +155,24 @@ impl ControlRequest {
     /// Hands the request to the mount, and waits for its result.
     pub async fn send<T: DeserializeOwned>(self) -> Result<T, String> {
         let mount = Path::new(&self.mount_point).display().to_string();
-        serde_json::from_slice(&self.send_boxed(&mount).await?)
+        serde_json::from_slice(&self.send_encoded(&mount).await?)
             .map_err(|error| format!("cannot read the answer of the mount {mount}: {error}"))?
     }
 
-    #[inline(never)]
-    fn send_boxed(self, mount: &str) -> BoxFuture<'_, Result<Vec<u8>, String>> {
-        Box::pin(async move {
-            let text = serde_json::to_vec(&self).map_err(|error| error.to_string())?;
-            // The mount knows its caller by the thread.
-            let result = runtime::blocking("control", move || self.exchange(&text)).await;
-            result.map_err(|errno| match errno {
-                Errno::NODATA | Errno::NOTSUP => {
-                    format!("the mount {mount} shows a snapshot, or is of an older release: give --key FILE")
-                }
-                Errno::ROFS => format!("the mount {mount} is read-only"),
-                Errno::SRCH => {
-                    format!("the mount {mount} was restarted, or has waited too long: repeat the command")
-                }
-                other => format!("cannot ask the mount {mount}: {other}"),
-            })
+    #[macros::boxed]
+    async fn send_encoded(self, mount: &str) -> Result<Vec<u8>, String> {
+        let text = serde_json::to_vec(&self).map_err(|error| error.to_string())?;
+        // The mount knows its caller by the thread.
+        let result = runtime::blocking("control", move || self.exchange(&text)).await;
+        result.map_err(|errno| match errno {
+            Errno::NODATA | Errno::NOTSUP => {
+                format!("the mount {mount} shows a snapshot, or is of an older release: give --key FILE")
+            }
+            Errno::ROFS => format!("the mount {mount} is read-only"),
+            Errno::SRCH => {
+                format!("the mount {mount} was restarted, or has waited too long: repeat the command")
+            }
+            other => format!("cannot ask the mount {mount}: {other}"),
         })
     }
 

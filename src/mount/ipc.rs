@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -41,18 +40,12 @@ impl IpcStream {
     }
 
     /// Makes the peer's next [`IpcStream::receive`] fail with `reason`.
+    #[macros::boxed]
     pub async fn fail(&self, reason: String) {
-        self.fail_boxed(reason).await
-    }
-
-    #[inline(never)]
-    fn fail_boxed(&self, reason: String) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let message = serde_json::json!({ "Err": reason }).to_string();
-            if let Err(error) = self.send_bytes(message.into()).await {
-                logs::debug!(%error, "the other program does not learn of the failure");
-            }
-        })
+        let message = serde_json::json!({ "Err": reason }).to_string();
+        if let Err(error) = self.send_bytes(message.into()).await {
+            logs::debug!(%error, "the other program does not learn of the failure");
+        }
     }
 
     pub async fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
@@ -60,29 +53,25 @@ impl IpcStream {
         message.map_err(io::Error::other)
     }
 
-    #[inline(never)]
-    pub(crate) fn send_bytes(&self, bytes: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async move {
-            let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-            self.with(move |mut stream| {
-                stream.write_all(&len.to_be_bytes()).and_then(|()| stream.write_all(&bytes))
-            })
-            .await
+    #[macros::boxed]
+    pub(crate) async fn send_bytes(&self, bytes: Bytes) -> io::Result<()> {
+        let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+        self.with(move |mut stream| {
+            stream.write_all(&len.to_be_bytes()).and_then(|()| stream.write_all(&bytes))
         })
+        .await
     }
 
-    #[inline(never)]
-    pub(crate) fn receive_bytes(&self) -> BoxFuture<'_, io::Result<Bytes>> {
-        Box::pin(async move {
-            self.with(|mut stream| {
-                let (mut len, mut bytes) = ([0; 4], Vec::new());
-                stream.read_exact(&mut len)?;
-                let mut frame = stream.take(u32::from_be_bytes(len).into());
-                frame.read_to_end(&mut bytes)?;
-                if frame.limit() == 0 { Ok(bytes.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
-            })
-            .await
+    #[macros::boxed]
+    pub(crate) async fn receive_bytes(&self) -> io::Result<Bytes> {
+        self.with(|mut stream| {
+            let (mut len, mut bytes) = ([0; 4], Vec::new());
+            stream.read_exact(&mut len)?;
+            let mut frame = stream.take(u32::from_be_bytes(len).into());
+            frame.read_to_end(&mut bytes)?;
+            if frame.limit() == 0 { Ok(bytes.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
         })
+        .await
     }
 
     pub(crate) async fn send_descriptors(&self, all: Vec<Arc<OwnedFd>>) -> io::Result<()> {

@@ -6,9 +6,6 @@
 //! an unmount wait until everything is stored; `caches` keeps what was read; `control` has what users without
 //! a key may ask of a mount.
 //!
-//! An `async fn` is compiled again in each crate that awaits it, with all that it calls. So the entries that
-//! other crates await only call a non-generic `..._boxed` function, which is compiled once, here.
-//!
 //! Not here: what a lookup or a write does in the cluster (`client`).
 
 use pohmelfs_base::{types, wire};

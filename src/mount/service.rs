@@ -22,8 +22,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-
 use self::crash_recovery::Served;
 use self::figures::Status;
 use super::caches::Caches;
@@ -129,90 +127,72 @@ impl Service {
 
     /// Like [`Service::start`], with all that the command line offers.
     #[doc(hidden)]
+    #[macros::boxed(Self)]
     pub async fn start_with(dir: &Path, options: MountOptions, extras: Extras) -> Result<Self, StartError> {
-        Self::start_with_boxed(dir, options, extras).await
-    }
-
-    #[inline(never)]
-    fn start_with_boxed(
-        dir: &Path,
-        options: MountOptions,
-        extras: Extras,
-    ) -> BoxFuture<'_, Result<Self, StartError>> {
-        Box::pin(async move {
-            let memory = options.memory_max;
-            let client_options = ClientOptions {
-                label: format!("{}{} on {}", Flush::MOUNT, dir.display(), options.host),
-                cred: Cred::root(),
-                call_timeout: options.timeout,
-                connect_timeout: options.connect_timeout,
-                session_ttl: extras.session_ttl.unwrap_or(ClientOptions::default().session_ttl),
-                channel_count: 2,
-                // Half of the memory is for blocks in flight and dirty bytes, the other half for read-ahead
-                // and the cache.
-                memory_max: memory / 8 * 3,
-                dirty_max: memory / 8,
-                read_ahead_max: memory / 4,
-                cache_max: memory / 4,
-                ..ClientOptions::default()
-            };
-            let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())
-                .await
-                .map_err(StartError::Cluster)?;
-            client.let_blocks_in_flight_grow();
-            let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
-            options.separate |= snapshot.is_some();
-            let checked = client.read_from(extras.read_from.as_deref());
-            if let Err(error) = checked.and_then(|()| has_ttl(&client, extras.session_ttl)) {
-                if matches!(extras.predecessor, Predecessor::None) {
-                    client.close().await;
-                    return Err(StartError::Cluster(error));
-                }
-                // A change of the servers since the first start must not end the mount.
-                logs::warn!(%error, "an option of the mount has no effect");
-            }
-            client.keep_files().await;
-            let mut started = match extras.predecessor {
-                Predecessor::None => {
-                    let notify = notify::paths(&options.subdir, &extras.notify);
-                    Self::mount(&client, dir, &options, snapshot, &notify, false).await
-                }
-                Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
-                Predecessor::Dead(dead, link) => {
-                    Box::pin(Self::recover(&client, &options, snapshot, (dir, &extras.notify), &dead, link))
-                        .await
-                }
-            };
-            if let (Some(_), Ok(Self { behind: Behind::Other(joined), warnings, .. })) =
-                (&extras.read_from, &mut started)
-            {
-                let with = joined.with.display();
-                let warning =
-                    format!("-o read_from has no effect: this mount shares its filesystem with {with}");
-                logs::warn!("{warning}");
-                warnings.push(warning);
-            }
-            if started.is_err() {
+        let memory = options.memory_max;
+        let client_options = ClientOptions {
+            label: format!("{}{} on {}", Flush::MOUNT, dir.display(), options.host),
+            cred: Cred::root(),
+            call_timeout: options.timeout,
+            connect_timeout: options.connect_timeout,
+            session_ttl: extras.session_ttl.unwrap_or(ClientOptions::default().session_ttl),
+            channel_count: 2,
+            // Half of the memory is for blocks in flight and dirty bytes, the other half for read-ahead
+            // and the cache.
+            memory_max: memory / 8 * 3,
+            dirty_max: memory / 8,
+            read_ahead_max: memory / 4,
+            cache_max: memory / 4,
+            ..ClientOptions::default()
+        };
+        let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())
+            .await
+            .map_err(StartError::Cluster)?;
+        client.let_blocks_in_flight_grow();
+        let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
+        options.separate |= snapshot.is_some();
+        let checked = client.read_from(extras.read_from.as_deref());
+        if let Err(error) = checked.and_then(|()| has_ttl(&client, extras.session_ttl)) {
+            if matches!(extras.predecessor, Predecessor::None) {
                 client.close().await;
+                return Err(StartError::Cluster(error));
             }
-            started
-        })
+            // A change of the servers since the first start must not end the mount.
+            logs::warn!(%error, "an option of the mount has no effect");
+        }
+        client.keep_files().await;
+        let mut started = match extras.predecessor {
+            Predecessor::None => {
+                let notify = notify::paths(&options.subdir, &extras.notify);
+                Self::mount(&client, dir, &options, snapshot, &notify, false).await
+            }
+            Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
+            Predecessor::Dead(dead, link) => {
+                Box::pin(Self::recover(&client, &options, snapshot, (dir, &extras.notify), &dead, link)).await
+            }
+        };
+        if let (Some(_), Ok(Self { behind: Behind::Other(joined), warnings, .. })) =
+            (&extras.read_from, &mut started)
+        {
+            let with = joined.with.display();
+            let warning = format!("-o read_from has no effect: this mount shares its filesystem with {with}");
+            logs::warn!("{warning}");
+            warnings.push(warning);
+        }
+        if started.is_err() {
+            client.close().await;
+        }
+        started
     }
 
     /// Closes the client of a mount that has joined another mount. Call this after [`Service::start`]. The
     /// close is not part of `start`, because a signal during the close would then cancel `start` although the
     /// directory is already mounted.
+    #[macros::boxed]
     pub async fn close_spare_client(&mut self) {
-        self.close_spare_client_boxed().await
-    }
-
-    #[inline(never)]
-    fn close_spare_client_boxed(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(client) = self.spare.take() {
-                client.close().await;
-            }
-        })
+        if let Some(client) = self.spare.take() {
+            client.close().await;
+        }
     }
 
     /// With `is_dead`, `dir` has a mount whose program has died.
@@ -273,24 +253,15 @@ impl Service {
 
     /// Starts the caches of a new mount.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn start_caches(&mut self, caches: Caches) {
-        self.start_caches_boxed(caches).await
-    }
-
-    #[inline(never)]
-    fn start_caches_boxed(&mut self, caches: Caches) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let warning = match &self.behind {
-                Behind::Own(server) => caches.start(server.fs.client(), &server.tasks).await,
-                Behind::Other(joined) => caches.disk.map(|_| {
-                    format!(
-                        "-o cache has no effect: this mount shares the caches of {}",
-                        joined.with.display()
-                    )
-                }),
-            };
-            self.warnings.extend(warning.inspect(|warning| logs::warn!("{warning}")));
-        })
+        let warning = match &self.behind {
+            Behind::Own(server) => caches.start(server.fs.client(), &server.tasks).await,
+            Behind::Other(joined) => caches.disk.map(|_| {
+                format!("-o cache has no effect: this mount shares the caches of {}", joined.with.display())
+            }),
+        };
+        self.warnings.extend(warning.inspect(|warning| logs::warn!("{warning}")));
     }
 
     async fn mount_snapshot(
@@ -342,60 +313,42 @@ impl Service {
 
     /// Returns when the directory is unmounted. If this process serves several directories, waits until all
     /// of them are unmounted.
+    #[macros::boxed]
     pub async fn gone(&self) {
-        self.gone_boxed().await
-    }
-
-    #[inline(never)]
-    fn gone_boxed(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            match &self.behind {
-                Behind::Own(server) => tokio::select! {
-                    () = server.mount.gone() => {}
-                    () = server.unmount.given_up() => {}
-                },
-                Behind::Other(joined) => joined.gone().await,
-            }
-        })
+        match &self.behind {
+            Behind::Own(server) => tokio::select! {
+                () = server.mount.gone() => {}
+                () = server.unmount.given_up() => {}
+            },
+            Behind::Other(joined) => joined.gone().await,
+        }
     }
 
     /// If this process serves several directories, unmounts only the directory with which it started. Returns
     /// false and does nothing if it serves no other directory.
+    #[macros::boxed]
     pub async fn let_go(&self) -> bool {
-        self.let_go_boxed().await
-    }
-
-    #[inline(never)]
-    fn let_go_boxed(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let Behind::Own(server) = &self.behind else { return false };
-            let (number, dir) = (server.mount.number(), server.mount.dir());
-            if table::all_of(&number).iter().all(|entry| entry.dir == dir) {
-                return false;
-            }
-            // The directory may be unmounted already, or hidden by another mount.
-            if table::at(dir).is_some_and(|entry| entry.device == number)
-                && let Err(error) = shared_superblock::let_go(dir.to_owned()).await
-            {
-                logs::warn!(dir = %dir.display(), %error, "cannot unmount the directory");
-            }
-            true
-        })
+        let Behind::Own(server) = &self.behind else { return false };
+        let (number, dir) = (server.mount.number(), server.mount.dir());
+        if table::all_of(&number).iter().all(|entry| entry.dir == dir) {
+            return false;
+        }
+        // The directory may be unmounted already, or hidden by another mount.
+        if table::at(dir).is_some_and(|entry| entry.device == number)
+            && let Err(error) = shared_superblock::let_go(dir.to_owned()).await
+        {
+            logs::warn!(dir = %dir.display(), %error, "cannot unmount the directory");
+        }
+        true
     }
 
     /// Stores what was written so far. False if this process still has writes that the cluster does not take;
     /// the log names them.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn store(&self) -> bool {
-        self.store_boxed().await
-    }
-
-    #[inline(never)]
-    fn store_boxed(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let Behind::Own(server) = &self.behind else { return true };
-            !matches!(server.unmount.store().await, Err(NotStored::Unsent { .. }))
-        })
+        let Behind::Own(server) = &self.behind else { return true };
+        !matches!(server.unmount.store().await, Err(NotStored::Unsent { .. }))
     }
 
     /// Stores what was written, unmounts the directory and ends the session.
@@ -403,18 +356,12 @@ impl Service {
     /// # Errors
     /// When something is not stored, or the directory cannot be unmounted. Everything of this process is
     /// stopped even then.
+    #[macros::boxed]
     pub async fn stop(self) -> Result<(), MountError> {
-        self.stop_boxed().await
-    }
-
-    #[inline(never)]
-    fn stop_boxed(self) -> BoxFuture<'static, Result<(), MountError>> {
-        Box::pin(async move {
-            match self.behind {
-                Behind::Own(server) => server.stop().await,
-                Behind::Other(joined) => leave(joined).await,
-            }
-        })
+        match self.behind {
+            Behind::Own(server) => server.stop().await,
+            Behind::Other(joined) => leave(joined).await,
+        }
     }
 }
 

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -217,39 +216,29 @@ pub async fn closed(stream: std::os::unix::net::UnixStream) -> std::io::Result<(
 ///
 /// # Errors
 /// A text that says what is wrong and what to do.
+#[macros::boxed]
 pub async fn ask(mounted: &MountEntry) -> Result<MountStatus, String> {
-    ask_boxed(mounted).await
-}
-
-#[inline(never)]
-fn ask_boxed(mounted: &MountEntry) -> BoxFuture<'_, Result<MountStatus, String>> {
-    Box::pin(async move {
-        let dir = mounted.dir.display();
-        let path = socket_of(mounted);
-        let silent =
-            || format!("the program of the mount {dir} does not answer at {}: check its log", path.display());
-        let stream = UnixStream::connect(&path).await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::PermissionDenied => {
-                format!(
-                    "{dir} was mounted by user {}: run this command as that user, or as root",
-                    mounted.owner
-                )
-            }
-            std::io::ErrorKind::NotFound | std::io::ErrorKind::ConnectionRefused => {
-                format!(
-                    "no program answers for {dir} at {}: if it has ended, run `umount -l {dir}`",
-                    path.display()
-                )
-            }
-            _ => format!("{}: {error}", silent()),
-        })?;
-        let mut text = Vec::new();
-        match runtime::timeout(TIMEOUT, stream.take(LEN_MAX).read_to_end(&mut text)).await {
-            Ok(Ok(_)) => {}
-            _ => return Err(silent()),
+    let dir = mounted.dir.display();
+    let path = socket_of(mounted);
+    let silent =
+        || format!("the program of the mount {dir} does not answer at {}: check its log", path.display());
+    let stream = UnixStream::connect(&path).await.map_err(|error| match error.kind() {
+        std::io::ErrorKind::PermissionDenied => {
+            format!("{dir} was mounted by user {}: run this command as that user, or as root", mounted.owner)
         }
-        serde_json::from_slice(&text).map_err(|e| {
-            format!("cannot read the status of {dir} ({e}): its program may have another version")
-        })
-    })
+        std::io::ErrorKind::NotFound | std::io::ErrorKind::ConnectionRefused => {
+            format!(
+                "no program answers for {dir} at {}: if it has ended, run `umount -l {dir}`",
+                path.display()
+            )
+        }
+        _ => format!("{}: {error}", silent()),
+    })?;
+    let mut text = Vec::new();
+    match runtime::timeout(TIMEOUT, stream.take(LEN_MAX).read_to_end(&mut text)).await {
+        Ok(Ok(_)) => {}
+        _ => return Err(silent()),
+    }
+    serde_json::from_slice(&text)
+        .map_err(|e| format!("cannot read the status of {dir} ({e}): its program may have another version"))
 }

@@ -20,7 +20,6 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -244,15 +243,9 @@ pub struct Program {
 }
 
 impl Program {
+    #[macros::boxed(Self)]
     pub async fn connect(socket: &Path) -> io::Result<Self> {
-        Self::connect_boxed(socket).await
-    }
-
-    #[inline(never)]
-    fn connect_boxed(socket: &Path) -> BoxFuture<'_, io::Result<Self>> {
-        Box::pin(async move {
-            Ok(Self { stream: BufReader::new(UnixStream::connect(socket).await?), ended: None })
-        })
+        Ok(Self { stream: BufReader::new(UnixStream::connect(socket).await?), ended: None })
     }
 
     /// Lets the program store everything. Calls `waiting` each second meanwhile.
@@ -285,18 +278,16 @@ impl Program {
         }
     }
 
-    #[inline(never)]
-    fn next(&mut self) -> BoxFuture<'_, Result<Report, NotStored>> {
-        Box::pin(async move {
-            let unknown = |what: &str| NotStored::Unknown(format!("the program of the mount {what}"));
-            let (mut line, mut limited) = (Vec::new(), (&mut self.stream).take(REPORT_LEN_MAX));
-            match runtime::timeout(SILENCE_MAX, limited.read_until(b'\n', &mut line)).await {
-                Err(_) => Err(unknown("does not answer")),
-                Ok(Ok(0) | Err(_)) => Err(unknown("has ended without an answer: see its log")),
-                Ok(Ok(_)) => {
-                    serde_json::from_slice(&line).map_err(|e| unknown(&format!("is not understood: {e}")))
-                }
+    #[macros::boxed]
+    async fn next(&mut self) -> Result<Report, NotStored> {
+        let unknown = |what: &str| NotStored::Unknown(format!("the program of the mount {what}"));
+        let (mut line, mut limited) = (Vec::new(), (&mut self.stream).take(REPORT_LEN_MAX));
+        match runtime::timeout(SILENCE_MAX, limited.read_until(b'\n', &mut line)).await {
+            Err(_) => Err(unknown("does not answer")),
+            Ok(Ok(0) | Err(_)) => Err(unknown("has ended without an answer: see its log")),
+            Ok(Ok(_)) => {
+                serde_json::from_slice(&line).map_err(|e| unknown(&format!("is not understood: {e}")))
             }
-        })
+        }
     }
 }

@@ -4,9 +4,6 @@
 //! on disks in memory and on sockets of the loopback interface.
 //! Holds: the cluster has the newest format level, unless a test asks for an older one. Data servers send no
 //! heartbeats, so the leader never finds one silent, and no block moves.
-//!
-//! The larger entries return boxed futures, because an `async fn` is compiled again in each crate that awaits
-//! it.
 
 mod data;
 mod fault;
@@ -79,15 +76,13 @@ impl FakeServer {
     }
 
     /// Breaks all connections and stops. A leader does not hand over, so the others have to elect one.
-    #[inline(never)]
-    pub fn die(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let service = self.world.services.lock().remove(&self.node);
-            if let Some(service) = service {
-                self.world.run(async move { service.consensus.shutdown().await }).await;
-            }
-            self.tasks.stop_within(Duration::ZERO).await;
-        })
+    #[macros::boxed]
+    pub async fn die(&self) {
+        let service = self.world.services.lock().remove(&self.node);
+        if let Some(service) = service {
+            self.world.run(async move { service.consensus.shutdown().await }).await;
+        }
+        self.tasks.stop_within(Duration::ZERO).await;
     }
 }
 
@@ -117,8 +112,7 @@ async fn start_meta(world: Arc<World>, count: u64, level: Level, layout: Layout)
         let (config, disk) =
             (MetaConfig { node: peer.node, name: peer.name.clone(), ..common.clone() }, MemoryDisk::new());
         disk.set_threads(false);
-        let server =
-            MetaServer::start_boxed(Arc::new(disk), config, layout, None, &front.tasks).await.unwrap();
+        let server = MetaServer::start_in(Arc::new(disk), config, layout, None, &front.tasks).await.unwrap();
         world.services.lock().insert(front.node, server.service.clone());
         let is_ready = || {
             let is_listed = server.service.map().is_ok_and(|map| map.meta.len() == common.peers.len());
@@ -192,19 +186,17 @@ impl Fake {
 
     /// As [`Fake::start`], but the metadata servers know no level above `level`, like those of an older
     /// release. Only for tests of what a client does with such servers.
-    #[inline(never)]
-    pub fn at_level(level: Level, meta_count: u64, data_count: u64) -> BoxFuture<'static, Self> {
-        Box::pin(async move {
-            let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-            let world = World::new(runtime.handle().clone());
-            let mut cluster =
-                Self { world: world.clone(), meta: Vec::new(), data: HashMap::new(), runtime: Some(runtime) };
-            let replica_count = u8::try_from(data_count.clamp(1, 3)).unwrap();
-            let layout = Layout { replica_count, durable_min: replica_count.min(2), block_len: BLOCK_LEN };
-            cluster.meta = world.run(start_meta(world.clone(), meta_count, level, layout)).await;
-            cluster.data = start_data(&world, data_count).await;
-            cluster
-        })
+    #[macros::boxed(Self)]
+    pub async fn at_level(level: Level, meta_count: u64, data_count: u64) -> Self {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let world = World::new(runtime.handle().clone());
+        let mut cluster =
+            Self { world: world.clone(), meta: Vec::new(), data: HashMap::new(), runtime: Some(runtime) };
+        let replica_count = u8::try_from(data_count.clamp(1, 3)).unwrap();
+        let layout = Layout { replica_count, durable_min: replica_count.min(2), block_len: BLOCK_LEN };
+        cluster.meta = world.run(start_meta(world.clone(), meta_count, level, layout)).await;
+        cluster.data = start_data(&world, data_count).await;
+        cluster
     }
 
     /// The addresses of the metadata servers.
@@ -213,9 +205,9 @@ impl Fake {
     }
 
     /// Connects a client with `options`.
-    #[inline(never)]
-    pub fn connect(&self, options: ClientOptions) -> BoxFuture<'_, Client> {
-        Box::pin(async move { Client::connect(&self.addresses(), options).await.unwrap() })
+    #[macros::boxed]
+    pub async fn connect(&self, options: ClientOptions) -> Client {
+        Client::connect(&self.addresses(), options).await.unwrap()
     }
 
     /// Connects a client whose calls take at most `call_timeout`.
@@ -234,32 +226,28 @@ impl Fake {
     }
 
     /// Makes another metadata server the leader.
-    #[inline(never)]
-    pub fn elect(&self, node: NodeId) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let world = self.world.clone();
-            let elected = async move {
-                loop {
-                    let leader = world.leader().await;
-                    if leader.node == node {
-                        break;
-                    }
-                    leader.consensus.transfer_leader_to(node).await.unwrap();
+    #[macros::boxed]
+    pub async fn elect(&self, node: NodeId) {
+        let world = self.world.clone();
+        let elected = async move {
+            loop {
+                let leader = world.leader().await;
+                if leader.node == node {
+                    break;
                 }
-            };
-            self.world.run(elected).await;
-        })
+                leader.consensus.transfer_leader_to(node).await.unwrap();
+            }
+        };
+        self.world.run(elected).await;
     }
 
     /// Waits until each metadata server has applied all updates that have been answered.
-    #[inline(never)]
-    pub fn replicate(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let services = self.world.services.lock().clone();
-            let applied = || services.values().map(|service| service.state.read_at(|index, _| index));
-            let newest = applied().max();
-            until("all servers have caught up", || (applied().min() >= newest).then_some(())).await;
-        })
+    #[macros::boxed]
+    pub async fn replicate(&self) {
+        let services = self.world.services.lock().clone();
+        let applied = || services.values().map(|service| service.state.read_at(|index, _| index));
+        let newest = applied().max();
+        until("all servers have caught up", || (applied().min() >= newest).then_some(())).await;
     }
 
     /// Ends all sessions, as if the keep-alives had stopped.
@@ -271,24 +259,22 @@ impl Fake {
 
     /// Lets the replies of the first `count` data servers pass through a slow network, 1 KiB per `pause`.
     /// Applies to clients that connect afterwards.
-    #[inline(never)]
-    pub fn slow_down(&self, count: usize, pause: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let nodes = namespace::map(&self.world.view()).unwrap().data.into_values().take(count);
-            for DataNode { node, name, address: behind, http, domain, capacity, .. } in nodes {
-                let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-                let address = NodeAddress(listener.local_addr().unwrap().to_string());
-                let spec = NodeSpec { node, name, address, http, domain, capacity };
-                self.world.apply(Op::RegisterData(spec)).unwrap();
-                runtime::spawn("slow-network", async move {
-                    while let Ok((near, _)) = listener.accept().await {
-                        let far = TcpStream::connect(behind.0.as_str()).await.unwrap();
-                        runtime::spawn("slow-network", carry(near, far, pause)).detach();
-                    }
-                })
-                .detach();
-            }
-        })
+    #[macros::boxed]
+    pub async fn slow_down(&self, count: usize, pause: Duration) {
+        let nodes = namespace::map(&self.world.view()).unwrap().data.into_values().take(count);
+        for DataNode { node, name, address: behind, http, domain, capacity, .. } in nodes {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = NodeAddress(listener.local_addr().unwrap().to_string());
+            let spec = NodeSpec { node, name, address, http, domain, capacity };
+            self.world.apply(Op::RegisterData(spec)).unwrap();
+            runtime::spawn("slow-network", async move {
+                while let Ok((near, _)) = listener.accept().await {
+                    let far = TcpStream::connect(behind.0.as_str()).await.unwrap();
+                    runtime::spawn("slow-network", carry(near, far, pause)).detach();
+                }
+            })
+            .detach();
+        }
     }
 
     /// Sets the free space of each data server in the cluster map.

@@ -16,7 +16,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use tokio::sync::watch;
 use zerocopy::FromBytes;
 
@@ -145,39 +144,33 @@ impl Mount {
     ///
     /// # Errors
     /// When the directory is still mounted, for instance because the user may not unmount it.
+    #[macros::boxed]
     pub async fn unmount(self) -> Result<(), MountError> {
-        self.unmount_boxed().await
-    }
-
-    #[inline(never)]
-    fn unmount_boxed(self) -> BoxFuture<'static, Result<(), MountError>> {
-        Box::pin(async move {
-            let Self { mut mountpoint, phases, .. } = self;
-            let connection = mountpoint.connection();
-            let mut unmounting = Box::pin(runtime::blocking("unmount", move || {
-                mountpoint.unmount().or_else(|e| {
-                logs::warn!(dir = %mountpoint.dir().display(), error = %e, "cannot unmount normally: unmounting by force");
-                mountpoint.unmount_by_force()
-            })
-            }));
-            let unmounted = match runtime::timeout(UNMOUNT_TIMEOUT, &mut unmounting).await {
-                Ok(unmounted) => unmounted,
-                Err(_) => {
-                    logs::warn!("the kernel cannot write back its cache in time: the mount is aborted");
-                    connection.abort();
-                    unmounting.await
-                }
-            };
-            unmounted.map_err(|errno| MountError::System { what: "unmount", errno })?;
-            if runtime::timeout(GONE_TIMEOUT, wait(&phases, Phase::Gone)).await.is_err() {
-                // A program detached the mount from its directory while files were open.
-                connection.abort();
-            }
-            if runtime::timeout(END_TIMEOUT, wait(&phases, Phase::Ended)).await.is_err() {
-                logs::warn!("some requests of the mount do not end: not waiting for them");
-            }
-            Ok(())
+        let Self { mut mountpoint, phases, .. } = self;
+        let connection = mountpoint.connection();
+        let mut unmounting = Box::pin(runtime::blocking("unmount", move || {
+            mountpoint.unmount().or_else(|e| {
+            logs::warn!(dir = %mountpoint.dir().display(), error = %e, "cannot unmount normally: unmounting by force");
+            mountpoint.unmount_by_force()
         })
+        }));
+        let unmounted = match runtime::timeout(UNMOUNT_TIMEOUT, &mut unmounting).await {
+            Ok(unmounted) => unmounted,
+            Err(_) => {
+                logs::warn!("the kernel cannot write back its cache in time: the mount is aborted");
+                connection.abort();
+                unmounting.await
+            }
+        };
+        unmounted.map_err(|errno| MountError::System { what: "unmount", errno })?;
+        if runtime::timeout(GONE_TIMEOUT, wait(&phases, Phase::Gone)).await.is_err() {
+            // A program detached the mount from its directory while files were open.
+            connection.abort();
+        }
+        if runtime::timeout(END_TIMEOUT, wait(&phases, Phase::Ended)).await.is_err() {
+            logs::warn!("some requests of the mount do not end: not waiting for them");
+        }
+        Ok(())
     }
 }
 

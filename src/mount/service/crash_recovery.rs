@@ -10,7 +10,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::submounts::{self, NotedSubmount, Shown, Submounts};
@@ -220,43 +219,31 @@ impl Service {
 
     /// After [`Service::gone`]: true if nobody has unmounted, and the kernel has ended the connection.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn is_aborted(&self) -> bool {
-        self.is_aborted_boxed().await
-    }
-
-    #[inline(never)]
-    fn is_aborted_boxed(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let is_mounted = || self.served().is_some_and(|served| !served.mounts().is_empty());
-            if !fuse::may_abort() || !is_mounted() {
-                return false;
-            }
-            runtime::sleep(UNMOUNT_TIME).await;
-            is_mounted()
-        })
+        let is_mounted = || self.served().is_some_and(|served| !served.mounts().is_empty());
+        if !fuse::may_abort() || !is_mounted() {
+            return false;
+        }
+        runtime::sleep(UNMOUNT_TIME).await;
+        is_mounted()
     }
 
     /// Stores what was written, and leaves the dead directories to the supervisor. The process must then end.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn abandon(self) -> Result<(), MountError> {
-        self.abandon_boxed().await
-    }
-
-    #[inline(never)]
-    fn abandon_boxed(self) -> BoxFuture<'static, Result<(), MountError>> {
-        Box::pin(async move {
-            let Behind::Own(server) = self.behind else { return Ok(()) };
-            let Server { mount, fs, tasks, unmount, .. } = *server;
-            // A drop would unmount.
-            std::mem::forget(mount);
-            // This closes the sockets, so that the next program does not try to join this filesystem.
-            tasks.stop().await;
-            let stored = unmount.store().await;
-            if runtime::timeout(HOPELESS_CLOSE_TIMEOUT, fs.client().clone().close()).await.is_err() {
-                logs::info!("the session is left to expire");
-            }
-            stored.map_err(not_stored)
-        })
+        let Behind::Own(server) = self.behind else { return Ok(()) };
+        let Server { mount, fs, tasks, unmount, .. } = *server;
+        // A drop would unmount.
+        std::mem::forget(mount);
+        // This closes the sockets, so that the next program does not try to join this filesystem.
+        tasks.stop().await;
+        let stored = unmount.store().await;
+        if runtime::timeout(HOPELESS_CLOSE_TIMEOUT, fs.client().clone().close()).await.is_err() {
+            logs::info!("the session is left to expire");
+        }
+        stored.map_err(not_stored)
     }
 
     /// What a crash of this program would cost now.

@@ -20,7 +20,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::{Behind, MountOptions, Server, Service, StartError, fs_options, fuse_options};
@@ -86,24 +85,18 @@ pub struct Offered {
 impl Offered {
     /// Gives the mount away. Whatever the result, this process must then end without dropping the service,
     /// which would unmount.
+    #[macros::boxed]
     pub async fn complete(self, link: &IpcStream) -> io::Result<()> {
-        self.complete_boxed(link).await
-    }
-
-    #[inline(never)]
-    fn complete_boxed(self, link: &IpcStream) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async move {
-            // The next program would take an echo of this one for a real change.
-            std::mem::forget(self.paused);
-            link.set_patience(Some(LAST_STEP_TIMEOUT))?;
-            self.frozen.leave().await;
-            let heads: Vec<_> = self.calls.iter().map(|call| (call.origin, call.is_interrupted)).collect();
-            link.send(&heads).await?;
-            for call in self.calls {
-                link.send_bytes(call.bytes).await?;
-            }
-            link.receive().await
-        })
+        // The next program would take an echo of this one for a real change.
+        std::mem::forget(self.paused);
+        link.set_patience(Some(LAST_STEP_TIMEOUT))?;
+        self.frozen.leave().await;
+        let heads: Vec<_> = self.calls.iter().map(|call| (call.origin, call.is_interrupted)).collect();
+        link.send(&heads).await?;
+        for call in self.calls {
+            link.send_bytes(call.bytes).await?;
+        }
+        link.receive().await
     }
 }
 
@@ -111,59 +104,47 @@ impl Service {
     /// Leads the program at `link` up to the last step. After an error, end that program, and then call
     /// [`Service::go_on`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn offer(&self, link: &IpcStream) -> io::Result<Offered> {
-        self.offer_boxed(link).await
-    }
-
-    #[inline(never)]
-    fn offer_boxed<'a>(&'a self, link: &'a IpcStream) -> BoxFuture<'a, io::Result<Offered>> {
-        Box::pin(async move {
-            let Behind::Own(server) = &self.behind else {
-                return Err(io::Error::other("another program serves it"));
-            };
-            link.set_patience(Some(server.options.connect_timeout.min(LAST_STEP_TIMEOUT) + STEP_TIMEOUT))?;
-            if !link.receive::<Vec<u32>>().await?.contains(&FORMAT) {
-                return Err(io::Error::other("the two versions are too far apart: unmount, and mount again"));
-            }
-            link.set_patience(Some(STEP_TIMEOUT))?;
-            server.send_outline(link).await?;
-            link.receive::<()>().await?;
-            // No mount may join while the sockets change hands.
-            let turn = if rustix::process::geteuid().is_root() && !server.options.separate {
-                Turn::wait().await
-            } else {
-                None
-            };
-            let paused = server.echoes.pause().await;
-            let (frozen, mut state) = Box::pin(server.come_to_rest()).await?;
-            (state.feeds, state.owed_echoes) = (paused.positions(), paused.owed());
-            state.known_names = server.fs.inotify().handed_names();
-            if server.fs.client().write_back_use().lost > 0 {
-                return Err(io::Error::other(
-                    "it has lost changes, which programs must learn of: see its log, unmount, and mount again",
-                ));
-            }
-            link.send(&state).await?;
-            let joiners = server.joiners.lock().clone();
-            link.send_descriptors(joiners).await?;
-            link.receive::<()>().await?;
-            Ok(Offered { frozen, calls: server.mount.held_calls().await?, paused, _turn: turn })
-        })
+        let Behind::Own(server) = &self.behind else {
+            return Err(io::Error::other("another program serves it"));
+        };
+        link.set_patience(Some(server.options.connect_timeout.min(LAST_STEP_TIMEOUT) + STEP_TIMEOUT))?;
+        if !link.receive::<Vec<u32>>().await?.contains(&FORMAT) {
+            return Err(io::Error::other("the two versions are too far apart: unmount, and mount again"));
+        }
+        link.set_patience(Some(STEP_TIMEOUT))?;
+        server.send_outline(link).await?;
+        link.receive::<()>().await?;
+        // No mount may join while the sockets change hands.
+        let turn = if rustix::process::geteuid().is_root() && !server.options.separate {
+            Turn::wait().await
+        } else {
+            None
+        };
+        let paused = server.echoes.pause().await;
+        let (frozen, mut state) = Box::pin(server.come_to_rest()).await?;
+        (state.feeds, state.owed_echoes) = (paused.positions(), paused.owed());
+        state.known_names = server.fs.inotify().handed_names();
+        if server.fs.client().write_back_use().lost > 0 {
+            return Err(io::Error::other(
+                "it has lost changes, which programs must learn of: see its log, unmount, and mount again",
+            ));
+        }
+        link.send(&state).await?;
+        let joiners = server.joiners.lock().clone();
+        link.send_descriptors(joiners).await?;
+        link.receive::<()>().await?;
+        Ok(Offered { frozen, calls: server.mount.held_calls().await?, paused, _turn: turn })
     }
 
     /// Serves requests again after a failed offer.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn go_on(&self) {
-        self.go_on_boxed().await
-    }
-
-    #[inline(never)]
-    fn go_on_boxed(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Behind::Own(server) = &self.behind {
-                server.mount.reopen().await;
-            }
-        })
+        if let Behind::Own(server) = &self.behind {
+            server.mount.reopen().await;
+        }
     }
 
     pub(super) async fn take_over(

@@ -13,7 +13,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::mount::{OpenTreeFlags, open_tree};
 use serde::{Deserialize, Serialize};
@@ -96,42 +95,30 @@ impl Submounts {
     }
 
     /// Follows the table of mounts. Dropping the future loses nothing.
+    #[macros::boxed]
     pub async fn follow(&self) -> Infallible {
-        self.follow_boxed().await
-    }
-
-    #[inline(never)]
-    fn follow_boxed(&self) -> BoxFuture<'_, Infallible> {
-        Box::pin(async move {
-            let Err(error): io::Result<Infallible> = async {
-                let changes = Changes::watch()?;
-                loop {
-                    let some_are_gone = self.look(false).await;
-                    runtime::sleep(LOOK_GAP).await;
-                    if some_are_gone {
-                        runtime::timeout(GRACE, changes.next()).await.unwrap_or(Ok(()))?;
-                    } else {
-                        changes.next().await?;
-                    }
+        let Err(error): io::Result<Infallible> = async {
+            let changes = Changes::watch()?;
+            loop {
+                let some_are_gone = self.look(false).await;
+                runtime::sleep(LOOK_GAP).await;
+                if some_are_gone {
+                    runtime::timeout(GRACE, changes.next()).await.unwrap_or(Ok(()))?;
+                } else {
+                    changes.next().await?;
                 }
             }
-            .await;
-            logs::warn!(%error, "cannot watch the table of mounts: a crash may drop the mounts inside this one");
-            std::future::pending().await
-        })
+        }
+        .await;
+        logs::warn!(%error, "cannot watch the table of mounts: a crash may drop the mounts inside this one");
+        std::future::pending().await
     }
 
     /// Reads the table. True if some noted mounts have left it.
+    #[macros::boxed]
     pub async fn look(&self, is_dead: bool) -> bool {
-        self.look_boxed(is_dead).await
-    }
-
-    #[inline(never)]
-    fn look_boxed(&self, is_dead: bool) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let this = self.clone();
-            runtime::blocking("submounts", move || this.note(&mountinfo::lines(), is_dead)).await
-        })
+        let this = self.clone();
+        runtime::blocking("submounts", move || this.note(&mountinfo::lines(), is_dead)).await
     }
 
     fn note(&self, table: &[Line], is_dead: bool) -> bool {
@@ -183,17 +170,11 @@ impl Submounts {
     }
 
     /// Passes the mounts to the program that mounts anew.
+    #[macros::boxed]
     pub async fn send(&self, link: &IpcStream) -> io::Result<()> {
-        self.send_boxed(link).await
-    }
-
-    #[inline(never)]
-    fn send_boxed<'a>(&'a self, link: &'a IpcStream) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async move {
-            let all = self.noted().await;
-            link.send(&Vec::from_iter(all.iter().map(|noted| (noted, noted.tree.is_some())))).await?;
-            link.send_descriptors(all.into_iter().filter_map(|noted| noted.tree).collect()).await
-        })
+        let all = self.noted().await;
+        link.send(&Vec::from_iter(all.iter().map(|noted| (noted, noted.tree.is_some())))).await?;
+        link.send_descriptors(all.into_iter().filter_map(|noted| noted.tree).collect()).await
     }
 }
 
