@@ -167,7 +167,7 @@ impl RunStore {
         Ok(SortedRun { checksum: xxh3_64(&sealed), ..run })
     }
 
-    /// Drops the pages of `sorted_run` from the cache.
+    /// Drops the pages of `run` from the cache.
     pub(super) fn forget(&self, run: &SortedRun) {
         for number in 0..run.pages.len() {
             self.cache.remove(&(run.id, number));
