@@ -2,7 +2,8 @@
 //! places in groups are remembered for its return.
 //!
 //! Holds: maintenance never keeps the blocks of a drained server from moving.
-//! Not here: how long is too long (`repair_delay`), and who gives way at a return (`placement/returned_servers`).
+//! Not here: how long is too long (`repair_delay`), and who gives way at a return
+//! (`placement/returned_servers`).
 
 use std::collections::BTreeSet;
 
