@@ -1,6 +1,6 @@
 //! A filter of `--log` that was written for a release selects the same modules today.
 //!
-//! `targets.txt` has the targets under which releases 0.3 and 0.4 log.
+//! `targets.txt` has the targets under which releases 0.3 to 0.5 log.
 
 use std::collections::BTreeSet;
 use std::path::Path;
