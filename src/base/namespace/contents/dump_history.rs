@@ -2,7 +2,7 @@
 //! the cluster has run.
 //!
 //! A wall clock may jump ahead by years, and the times of commands follow it. So leaders also count the
-//! *running time* with their monotonic clocks (`meta/jobs/retention`), and a period ends only when it is
+//! *running time* with their monotonic clocks (`meta/jobs/dump_retention`), and a period ends only when it is
 //! over by both measures (decision 0017).
 //! Holds: the running time is never more than the time that has really passed. The record exists from format
 //! level 4 on, once the cluster was dumped or restored, or got a schedule of snapshots.

@@ -4,7 +4,7 @@
 //! cluster may have deleted these blocks since, so the restored cluster must not miss them. But a newer dump
 //! may need them, so it must not delete them either. It *forgets* them: they lose their records without
 //! entering the reclaim queue, and the grace keeps them like all blocks that the namespace does not know.
-//! Not here: which step is right (`meta/jobs/retention`).
+//! Not here: which step is right (`meta/jobs/dump_retention`).
 
 use super::{level, nodes, orphans};
 use crate::namespace::contents::dump_history::Backups;
