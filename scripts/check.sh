@@ -44,6 +44,20 @@ if grep -q '^warning' <<<"$messages"; then echo "$messages" >&2; exit 1; fi
 # Lint the client alone, as other programs embed it.
 cargo clippy --lib --no-default-features --locked --quiet -- -D warnings
 
+step "borders of the crates"
+# The body of an async function has a symbol that ends with {{closure}}.
+for library in "${CARGO_TARGET_DIR:-target}"/debug/libpohmelfs*.rlib; do
+    name=$(basename "$library" .rlib)
+    nm --demangle --print-size --radix=d "$library" 2>/dev/null | awk -v own="${name#lib}" -v kb_max=350 '
+        $4 ~ /^pohmelfs/ && /closure[}][}]$/ { split($4, path, "::"); if (path[1] != own) kb[path[1]] += $2 / 1000 }
+        END {
+            for (other in kb) if (kb[other] > kb_max) {
+                printf "%s compiles %d KB of async code of %s: mark its entries #[macros::boxed]\n", own, kb[other], other
+                exit 1
+            }
+        }' >&2
+done
+
 if [ "${1:-}" = --release ]; then
     step "the program as it ships, and its documentation"
     cargo clippy --locked -- -D warnings

@@ -5,7 +5,7 @@
 //! ordinary function of the defining crate puts the future into a `Box<dyn Future>`, and callers see only
 //! that box. A `Box::pin` at the caller does not help, because it keeps the type.
 
-use proc_macro::{Span, TokenStream};
+use proc_macro::TokenStream;
 use quote::{ToTokens, format_ident, quote};
 use syn::visit_mut::{self, VisitMut};
 use syn::{Error, FnArg, ItemFn, Lifetime, Pat, ReturnType, Signature, Type, Visibility, parse_quote};
@@ -85,21 +85,9 @@ fn is_any_path(input: &FnArg) -> bool {
     matches!(input, FnArg::Typed(input) if text(&input.ty) == "implAsRef<Path>")
 }
 
-/// Turns the signature of an `async fn` into that of a function which returns `Boxed<'call, _>`. Each
-/// lifetime of the arguments gets a name, and must outlive `'call`.
+/// Turns the signature of an `async fn` into that of a function which returns `Boxed<'call, _>`.
 fn return_box(sig: &mut Signature) {
-    let mut names = Vec::new();
-    let mut fresh = ReplaceElided(|| {
-        let name = Lifetime::new(&format!("'elided_{}", names.len()), Span::call_site().into());
-        names.push(name.clone());
-        name
-    });
-    sig.inputs.iter_mut().for_each(|input| fresh.visit_fn_arg_mut(input));
-    // An elided lifetime of the result is that of the first argument.
-    if let Some(first) = names.first() {
-        ReplaceElided(|| first.clone()).visit_return_type_mut(&mut sig.output);
-    }
-    sig.generics.params.extend(names.iter().map(|name| -> syn::GenericParam { parse_quote!(#name) }));
+    BorrowForCall.visit_signature_mut(sig);
     sig.generics.lifetimes_mut().for_each(|lifetime| lifetime.bounds.push(parse_quote!('call)));
     sig.generics.params.push(parse_quote!('call));
     sig.asyncness = None;
@@ -109,28 +97,24 @@ fn return_box(sig: &mut Signature) {
     };
 }
 
-/// Replaces each elided lifetime with one that the closure gives.
-struct ReplaceElided<F>(F);
+/// Names the outermost elided lifetimes `'call`. Those behind a reference outlive it anyway.
+struct BorrowForCall;
 
-impl<F: FnMut() -> Lifetime> VisitMut for ReplaceElided<F> {
+impl VisitMut for BorrowForCall {
     fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
         if lifetime.ident == "_" {
-            *lifetime = self.0();
+            *lifetime = parse_quote!('call);
         }
     }
 
     fn visit_type_reference_mut(&mut self, reference: &mut syn::TypeReference) {
-        reference.lifetime.get_or_insert_with(|| parse_quote!('_));
-        visit_mut::visit_type_reference_mut(self, reference);
+        reference.lifetime.get_or_insert_with(|| parse_quote!('call));
     }
 
     fn visit_receiver_mut(&mut self, receiver: &mut syn::Receiver) {
         if let syn::ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
-            lifetime.get_or_insert_with(|| parse_quote!('_));
+            lifetime.get_or_insert_with(|| parse_quote!('call));
         }
         visit_mut::visit_receiver_mut(self, receiver);
     }
-
-    /// The lifetimes in `Fn(&T)` belong to the closure's calls, and stay elided.
-    fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut syn::ParenthesizedGenericArguments) {}
 }
