@@ -57,7 +57,7 @@ metrics! {
     META_MATCHED = "pohmelfs_meta_matched_index", Gauge, "On the leader: index up to which a member's log matches; label: member.";
     META_OVERLAY = "pohmelfs_meta_overlay_bytes", Gauge, "Bytes of changes in memory that the database does not hold yet.";
     META_CACHE = "pohmelfs_meta_cache_bytes", Gauge, "Bytes of the cache in front of the database.";
-    META_SLED = "pohmelfs_meta_sled_bytes", Gauge, "Bytes of the database on disk.";
+    META_SLED = "pohmelfs_meta_sled_bytes", Gauge, "Bytes of the metadata on disk: sled and the tables of the checkpoint.";
     META_LOG = "pohmelfs_meta_log_bytes", Gauge, "Bytes of the raft log on disk.";
     META_DISK_FREE = "pohmelfs_meta_disk_free_bytes", Gauge, "Free bytes on the disk of the database and the log.";
     META_DISK_NEEDED = "pohmelfs_meta_disk_needed_bytes", Gauge, "Free bytes that the metadata disk needs for the next Raft snapshot, and for the log until then.";
