@@ -63,46 +63,33 @@ fn is_test(path: &str) -> bool {
 /// Replaces comments and the contents of strings and characters with spaces.
 pub fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
-    let mut out = String::with_capacity(text.len());
+    let mut out = bytes.to_vec();
     let mut i = 0;
-    let keep = |out: &mut String, range: std::ops::Range<usize>, visible: bool| {
-        for c in String::from_utf8_lossy(&bytes[range]).chars() {
-            out.push(if c == '\n' || visible { c } else { ' ' });
-        }
-    };
+    // Tests are not optimised, so this loop over all sources calls no function for an ordinary byte.
     while i < bytes.len() {
-        let rest = &bytes[i..];
-        let word_before = i > 0 && (bytes[i - 1].is_ascii_alphanumeric() || bytes[i - 1] == b'_');
-        let len = if rest.starts_with(b"//") {
-            rest.iter().position(|&b| b == b'\n').unwrap_or(rest.len())
-        } else if rest.starts_with(b"/*") {
-            rest.windows(2).position(|w| w == b"*/").map_or(rest.len(), |p| p + 2)
-        } else if rest[0] == b'"' {
-            string_len(rest)
-        } else if !word_before && (rest.starts_with(b"r\"") || rest.starts_with(b"r#")) && raw_len(rest) > 0 {
-            raw_len(rest)
-        } else if rest[0] == b'\'' && rest.get(1) == Some(&b'\\') {
-            rest[2..].iter().skip(1).position(|&b| b == b'\'').map_or(1, |p| p + 4)
-        } else if rest[0] == b'\'' && rest.get(2) == Some(&b'\'') {
-            3
-        } else {
-            keep(&mut out, i..i + utf8_len(rest[0]), true);
-            i += utf8_len(rest[0]);
+        if !matches!(bytes[i], b'/' | b'"' | b'r' | b'\'') {
+            i += 1;
             continue;
+        }
+        let rest = &bytes[i..];
+        let word_before = || i > 0 && (bytes[i - 1].is_ascii_alphanumeric() || bytes[i - 1] == b'_');
+        let len = match rest {
+            [b'/', b'/', ..] => text[i..].find('\n').unwrap_or(rest.len()),
+            [b'/', b'*', ..] => text[i..].find("*/").map_or(rest.len(), |p| p + 2),
+            [b'"', ..] => string_len(rest),
+            [b'r', b'"' | b'#', ..] if !word_before() => raw_len(rest),
+            [b'\'', b'\\', _, after @ ..] => after.iter().position(|&b| b == b'\'').map_or(1, |p| p + 4),
+            [b'\'', _, b'\'', ..] => 3,
+            _ => 0,
         };
-        keep(&mut out, i..i + len, false);
-        i += len;
+        for byte in &mut out[i..i + len] {
+            if *byte != b'\n' {
+                *byte = b' ';
+            }
+        }
+        i += len.max(1);
     }
-    out
-}
-
-fn utf8_len(first: u8) -> usize {
-    match first {
-        0..0x80 => 1,
-        0x80..0xe0 => 2,
-        0xe0..0xf0 => 3,
-        _ => 4,
-    }
+    String::from_utf8(out).unwrap()
 }
 
 fn string_len(rest: &[u8]) -> usize {
