@@ -11,6 +11,7 @@
 
 mod cache_stories;
 mod cluster;
+mod consensus_stories;
 mod delegation_outage;
 mod delegation_stories;
 mod delegations;

@@ -1,0 +1,107 @@
+//! Stories about the basic promises of the replicated log, in orders of events that few seeds produce.
+//! Server 0 leads at first.
+
+use pohmelfs::types::{Cred, Epoch, Query, ROOT_INODE};
+use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
+use pohmelfs_kit::judges::invariants::true_health::{ask, channel};
+
+use super::cluster::{META, address_of, node_of};
+use super::delegation_stories::{mkdir, name};
+use super::stage::{SHORT, Stage};
+
+/// A path with this limit carries votes and queries, but not the entry of [`commit_large_entry`].
+const SMALL_PACKETS: Option<usize> = Some(1400);
+
+fn commit_large_entry(stage: &mut Stage) {
+    let client = stage.client(0);
+    stage.run(async move { client.symlink_at(ROOT_INODE, name("large"), vec![b'x'; 4000]).await }).unwrap();
+}
+
+/// Asks one server for a linearizable read of that entry. `None` if the server gives no answer.
+fn shows_large_entry(stage: &mut Stage, server: usize) -> Option<bool> {
+    let query = Query::Lookup { parent: ROOT_INODE, name: name("large") };
+    let request = MetaRequest::Query { cred: Cred::root(), query, epoch: Epoch(0), reading: Reading::Exact };
+    match stage.run(async move { ask(&channel(&address_of(node_of(server))), &request).await })? {
+        MetaReply::Answered { result, .. } => Some(result.is_ok()),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn cut_between(stage: &Stage, one: usize, other: usize, is_cut: bool) {
+    stage.network.cut(one, other, is_cut);
+    stage.network.cut(other, one, is_cut);
+}
+
+#[test]
+fn an_update_whose_reply_is_lost_takes_effect_once() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    let client = stage.client(0);
+    // The first update may have to wait for a connection, so it may not arrive before the reset.
+    for dir in ["a", "b", "c"] {
+        (0..META).for_each(|server| stage.network.cut(server, META, true));
+        let client = client.clone();
+        let call = async move { mkdir(&client, ROOT_INODE, dir).await };
+        let [call] = stage.run(async move { [tokio::spawn(call)] });
+        stage.pass(100);
+        stage.network.reset_some(1000);
+        (0..META).for_each(|server| stage.network.cut(server, META, false));
+        stage.run(call).unwrap().unwrap();
+        stage.pass(2000);
+    }
+}
+
+#[test]
+fn a_follower_that_lacks_a_committed_entry_gives_no_old_answer() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.network.set_packet_max(0, 1, SMALL_PACKETS);
+    commit_large_entry(&mut stage);
+    assert_ne!(shows_large_entry(&mut stage, 1), Some(false));
+    stage.network.set_packet_max(0, 1, None);
+    stage.pass(10_000);
+    assert_eq!(shows_large_entry(&mut stage, 1), Some(true));
+}
+
+#[test]
+fn a_wiped_voter_elects_no_server_that_lacks_a_committed_entry() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    cut_between(&stage, 0, 2, true);
+    commit_large_entry(&mut stage);
+    stage.hosts[1].kill();
+    stage.hosts[1].new_disk();
+    stage.network.set_packet_max(0, 1, SMALL_PACKETS);
+    stage.hosts[1].start();
+    stage.pass(1000);
+    // Only server 0 has the entry now.
+    stage.hosts[0].kill();
+    stage.pass(10_000);
+    assert_eq!(shows_large_entry(&mut stage, 2), None);
+    cut_between(&stage, 0, 2, false);
+    stage.network.set_packet_max(0, 1, None);
+    stage.hosts[0].start();
+    stage.pass(10_000);
+    assert_eq!(shows_large_entry(&mut stage, 2), Some(true));
+}
+
+#[test]
+fn entries_that_only_snapshots_hold_survive_a_power_cut_of_all_voters() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    for server in stage.servers.values() {
+        server.lock().edit = |config| (config.limits.snapshot_entries, config.limits.keep_entries) = (25, 0);
+    }
+    commit_large_entry(&mut stage);
+    for round in 0..4 {
+        let client = stage.client(0);
+        stage.run(async move {
+            for number in 0..80 {
+                mkdir(&client, ROOT_INODE, &format!("{round}-{number}")).await.unwrap();
+            }
+        });
+        stage.pass(1000);
+        for host in &mut stage.hosts[..META] {
+            host.power_off(round);
+            host.start();
+        }
+        stage.pass(5000);
+        (0..META).for_each(|server| assert_eq!(shows_large_entry(&mut stage, server), Some(true)));
+    }
+}
