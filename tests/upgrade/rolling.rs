@@ -72,7 +72,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 6", "knows level 1", "start the program that ran here before"]);
+    says(&told, &["format level 7", "knows level 1", "start the program that ran here before"]);
     load.progress(10).await;
     // If that server comes back with an empty disk, it learns the format level from the other servers.
     let kept = cluster.nodes[late].dir.with_extension("kept");
@@ -80,7 +80,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     // If the other servers are too busy to answer, the restarted server waits, and learns the format level
     // later.
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 6", "knows level 1"]);
+    says(&told, &["format level 7", "knows level 1"]);
     if cluster.nodes[late].dir.exists() {
         cluster.nodes[late].wipe();
     }

@@ -16,7 +16,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, None).await;
-    says(&told, &["format level 7", "knows level 1 to 6", "start the program that ran here before"]);
+    says(&told, &["format level 8", "knows level 1 to 7", "start the program that ran here before"]);
     load.progress(10).await;
     cluster.nodes[late].pretend = Some(NEWER.into());
     cluster.nodes[late].start();
@@ -27,7 +27,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut node = cluster.dismiss(fourth);
     let status = until("the older server to give up", async || node.ended().ok_or("it runs".into())).await;
     assert!(!status.success());
-    says(&node.log_text(), &["the servers in `peers`", "format level 7"]);
+    says(&node.log_text(), &["the servers in `peers`", "format level 8"]);
     let output = cluster.command(&["cluster", "add", "4", &address]);
     assert!(!output.status.success());
     load.finish(&cluster).await.assert_clean("load beside programs that do not fit");
@@ -62,7 +62,7 @@ async fn an_older_program_is_not_added_to_a_newer_cluster() {
         &told,
         &[
             "metadata server 4 runs program 0.0.9",
-            "format level 6",
+            "format level 7",
             "install the program of the other servers",
         ],
     );

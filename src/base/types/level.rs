@@ -125,7 +125,7 @@ impl Level {
     #[doc(hidden)]
     pub const MACHINES: Self = Self(6);
     /// The newest level that this program knows.
-    pub const NEWEST: Self = Self(6);
+    pub const NEWEST: Self = Self(7);
 }
 
 impl Default for Level {
