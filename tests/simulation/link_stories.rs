@@ -45,33 +45,37 @@ impl Stage {
     }
 
     pub fn start_data_count(&mut self, count: usize) {
-        for number in 1..=count {
-            let config = DataConfig {
-                node: 100 + number as u64,
-                name: format!("data-{number}"),
-                listen: format!("10.0.0.{}:7000", self.hosts.len() + 1),
-                advertise: format!("data-{number}:7000"),
-                http_listen: String::new(),
-                http_advertise: String::new(),
-                meta_servers: meta_addresses().into_iter().map(|address| address.0).collect(),
-                directories: vec!["/data".into()],
-                domain: format!("host-{number}"),
-                reserve_bytes: 1 << 20,
-                ..DataConfig::example()
-            };
-            let name = config.name.clone();
-            let program: Program = Box::new(move |disk| {
-                let starting = DataServer::start_with_key(disk, config.clone(), None);
-                Box::pin(async move {
-                    let _server = starting.await.unwrap();
-                    std::future::pending::<()>().await;
-                })
-            });
-            let mut host = Host::new(&self.network, &name, program);
-            host.start();
-            self.hosts.push(host);
-        }
+        (1..=count).for_each(|number| self.start_data(number, |_| ()));
         self.pass(3000);
+    }
+
+    /// Starts the data server with this number on a new host.
+    pub fn start_data(&mut self, number: usize, edit: impl FnOnce(&mut DataConfig)) {
+        let mut config = DataConfig {
+            node: 100 + number as u64,
+            name: format!("data-{number}"),
+            listen: format!("10.0.0.{}:7000", self.hosts.len() + 1),
+            advertise: format!("data-{number}:7000"),
+            http_listen: String::new(),
+            http_advertise: String::new(),
+            meta_servers: meta_addresses().into_iter().map(|address| address.0).collect(),
+            directories: vec!["/data".into()],
+            domain: format!("host-{number}"),
+            reserve_bytes: 1 << 20,
+            ..DataConfig::example()
+        };
+        edit(&mut config);
+        let name = config.name.clone();
+        let program: Program = Box::new(move |disk| {
+            let starting = DataServer::start_with_key(disk, config.clone(), None);
+            Box::pin(async move {
+                let _server = starting.await.unwrap();
+                std::future::pending::<()>().await;
+            })
+        });
+        let mut host = Host::new(&self.network, &name, program);
+        host.start();
+        self.hosts.push(host);
     }
 }
 

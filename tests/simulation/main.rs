@@ -45,6 +45,7 @@ mod seeded;
 mod sharers;
 mod sharing_stories;
 mod shrink;
+mod single_losses;
 mod sleepers;
 mod slow_stories;
 mod slowness;
