@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::client::{Client, ClientError};
 use crate::protocol::error::{Code, Result};
 pub(crate) use crate::types::copies::seal;
-use crate::types::{Attr, Cred, FsError, XATTR_VALUE_LEN_MAX, XattrMode, codec};
+use crate::types::{Attr, Cred, FsError, XATTR_SHORT_LEN_MAX, XattrMode, codec};
 
 pub(crate) trait Setting: Serialize + DeserializeOwned + Sync {
     /// The name of the attribute.
@@ -29,7 +29,7 @@ pub(crate) async fn get<S: Setting>(client: &Client, attr: &Attr) -> Result<Opti
 /// Fails if the setting is too long.
 pub(crate) fn encode(attr: &Attr, setting: &impl Setting) -> Result<Vec<u8>> {
     let bytes = codec::encode(setting).ok().map(|value| [seal(attr), value].concat());
-    bytes.filter(|bytes| bytes.len() <= XATTR_VALUE_LEN_MAX).ok_or_else(|| {
+    bytes.filter(|bytes| bytes.len() <= XATTR_SHORT_LEN_MAX).ok_or_else(|| {
         Code::MaxMessageLengthExceeded
             .because("a bucket keeps about 3,800 bytes of this setting: use fewer or shorter prefixes")
     })

@@ -30,6 +30,11 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
     names.progress(20).await;
     files.progress(4).await;
     let (names, files) = (names.stop().await, files.stop().await);
+    let (tagger, long) = (cluster.client().await, content_of("tag", 64 << 10));
+    for at in 0..15 {
+        tagger.setxattr("/files", format!("user.{at}"), long.clone()).await.unwrap();
+    }
+    tagger.close().await;
     let file = cluster.root().join("metadata.dump");
     let value = dump(&cluster, &file);
     assert!(value["blocks"].as_u64().unwrap() > 0 && value["data_servers"].as_array().unwrap().len() == 3);
@@ -83,6 +88,7 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
     let client = cluster.client().await;
     load::write_file(&client, "/new", content_of("new", 500_000).into()).await.unwrap();
     assert_eq!(load::read_all(&client, "/new").await.unwrap(), content_of("new", 500_000));
+    assert!(client.getxattr("/files", "user.14").await.unwrap() == long);
     let new = client.stat("/new").await.unwrap().inode;
     assert!(new.0 > late.0 + 1_000_000, "inode {new} after {late}");
     assert!(client.stat("/late").await.is_err());

@@ -43,8 +43,17 @@ fn attributes(a: &Path, b: &Path) {
     assert_eq!(getxattr(&there, "user.taste", &mut value), Err(Errno::NODATA));
     assert_eq!(setxattr(&there, "user.colour", b"red", XattrFlags::CREATE), Err(Errno::EXIST));
     assert_eq!(setxattr(&there, "user.taste", b"red", XattrFlags::REPLACE), Err(Errno::NODATA));
-    let long = setxattr(&there, "user.colour", &[0; 5000], XattrFlags::empty()).unwrap_err();
-    assert!(matches!(long, Errno::TOOBIG | Errno::NOSPC), "{long}");
+
+    // As generic/486 of xfstests, replace a short value by the longest one.
+    let (long, mut read) = (Vec::from_iter((0..251).cycle().take(64 << 10)), vec![0_u8; 64 << 10]);
+    setxattr(&there, "user.colour", &long, XattrFlags::REPLACE).unwrap();
+    assert_eq!(getxattr(&here, "user.colour", &mut read[..]), Ok(long.len()));
+    assert!(read == long);
+    fs::write(a.join("full"), "").unwrap();
+    let add = |at: u32| setxattr(a.join("full"), format!("user.{at}"), &long, XattrFlags::CREATE);
+    (0..15).try_for_each(add).unwrap();
+    assert_eq!(add(15), Err(Errno::NOSPC));
+    assert_eq!(getxattr(b.join("full"), "user.14", &mut read[..]), Ok(long.len()));
 }
 
 fn ranges(a: &Path, b: &Path) {

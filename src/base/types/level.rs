@@ -95,6 +95,9 @@ impl Level {
     /// From this level on, the copy of a symlink or special file can record its original owner.
     #[doc(hidden)]
     pub const ORIGINALS: Self = Self(6);
+    /// From this level on, the value of an extended attribute may be as long as Linux allows.
+    #[doc(hidden)]
+    pub const LONG_XATTRS: Self = Self(7);
     /// From this level on, small files may be packed, and the state has the rewriter's pending work.
     #[doc(hidden)]
     pub const PACKS: Self = Self(6);

@@ -84,8 +84,11 @@ pub use ids::{
 pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers, Need};
 pub use level::{Level, LevelRange};
 pub use lock::{CancelLock, HeldLock, Lock, LockKind, LockOwner, LockRange, Unlock};
+#[doc(hidden)]
+pub use name::XATTR_SHORT_LEN_MAX;
 pub use name::{
-    NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, SYMLINKS_MAX, XATTR_NAME_LEN_MAX, XATTR_VALUE_LEN_MAX,
+    NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, SYMLINKS_MAX, XATTR_NAME_LEN_MAX, XATTR_TOTAL_LEN_MAX,
+    XATTR_VALUE_LEN_MAX,
 };
 pub use params::{
     Accessed, CloneRange, FallocateMode, Link, MakeNode, MakeUnnamed, NewContents, NodeReport, NodeSpec,

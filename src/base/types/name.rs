@@ -12,9 +12,15 @@ pub const SYMLINK_LEN_MAX: usize = 4095;
 pub const SYMLINKS_MAX: u32 = 40;
 /// Longest name of an extended attribute, in bytes (`XATTR_NAME_MAX`).
 pub const XATTR_NAME_LEN_MAX: usize = 255;
-/// Longest value of an extended attribute, in bytes. Linux permits 64 KiB; this limit keeps a database record
-/// within 4 KiB, as ext4 does with its default block size.
-pub const XATTR_VALUE_LEN_MAX: usize = 3840;
+/// Longest value of an extended attribute, in bytes (`XATTR_SIZE_MAX` of Linux). An ACL, and any value
+/// below format level 7, has at most 3,840 bytes.
+pub const XATTR_VALUE_LEN_MAX: usize = 64 << 10;
+/// Longest value that every format level takes. Stored notes are cut at this length, so it never changes.
+#[doc(hidden)]
+pub const XATTR_SHORT_LEN_MAX: usize = 3840;
+/// Most bytes in the names and values of one inode's extended attributes. They travel together, in a lease
+/// or in a frame of a stream.
+pub const XATTR_TOTAL_LEN_MAX: usize = 1 << 20;
 
 /// Name of a dentry: 1 to 255 bytes without `/` and NUL, and not `.` or `..`. Need not be UTF-8.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]

@@ -209,7 +209,9 @@ impl Drop for LocalTree {
 /// lacks, and ext4 says ENOSPC when the attributes of an inode fill one block.
 fn is_possible(result: Result<(), Errno>) -> io::Result<bool> {
     match result {
-        Err(Errno::PERM | Errno::NOTSUP | Errno::INVAL | Errno::NOSPC) => Ok(false),
+        Err(Errno::PERM | Errno::NOTSUP | Errno::INVAL | Errno::NOSPC | Errno::TOOBIG | Errno::RANGE) => {
+            Ok(false)
+        }
         other => Ok(other.map(|()| true)?),
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::step::Attributes;
 use super::stream::encode;
 use crate::types::copies::{ACCESS_LIST, ORIGINAL_PREFIX, SEALED_PREFIX};
-use crate::types::{Attr, Cred, FileKind, MODE_BITS, XATTR_VALUE_LEN_MAX, codec};
+use crate::types::{Attr, Cred, FileKind, MODE_BITS, XATTR_SHORT_LEN_MAX, codec};
 
 /// An inode has room for 255 extended attributes, among them its marks and the notes of S3.
 const XATTRS_MAX: usize = 245;
@@ -53,7 +53,7 @@ pub(super) fn stand_in(set: &Attributes, copy: &Attr, caller: &Cred) -> io::Resu
     let xattrs =
         set.xattrs.iter().filter(|(name, _)| is_withheld(name) || name == ACCESS_LIST).cloned().collect();
     let record = encode(&Record { mode_of_copy: mode, mode: set.mode, uid: set.uid, gid: set.gid, xattrs })?;
-    let parts = record.chunks(XATTR_VALUE_LEN_MAX).enumerate().map(|(index, part)| {
+    let parts = record.chunks(XATTR_SHORT_LEN_MAX).enumerate().map(|(index, part)| {
         (
             Bytes::from([ORIGINAL_PREFIX, format!("{index:03}").as_bytes()].concat()),
             Bytes::copy_from_slice(part),

@@ -30,7 +30,8 @@ use crate::types::objects::{Note, ObjectUpdate};
 use crate::types::space::{Cause, Remover};
 use crate::types::{
     Access, Attr, CloneRange, Cred, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name,
-    RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Unlink, Update, UpdateReply, XattrMode,
+    RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Unlink, Update, UpdateReply, XATTR_NAME_LEN_MAX,
+    XATTR_TOTAL_LEN_MAX, XATTR_VALUE_LEN_MAX, XattrMode,
 };
 use crate::{Client, ClientError, Spot};
 
@@ -489,7 +490,7 @@ impl<'a> Target<'a> {
             }
         }
         let mut mode = original.mode_of_copy(uid, gid, gid);
-        for (name, value) in &set.xattrs {
+        for (name, value) in in_storing_order(client, inode, set).await? {
             let is_old_setting = name.starts_with(MARK_PREFIX)
                 || (name.starts_with(SEALED_PREFIX) && value.starts_with(&seal));
             if in_effect.contains(name) || is_old_setting || (is_private && name == ACCESS_LIST) {
@@ -637,4 +638,26 @@ pub(super) async fn remove(client: &Client, parent: InodeId, name: Name) -> Resu
         }
     }
     Box::pin(client.remove_tree_at(spot, &shown, || {})).await.map(drop)
+}
+
+/// The extended attributes of `set`, in an order in which `inode` never exceeds its total on the way. Values
+/// that shrink come first.
+async fn in_storing_order<'s>(
+    client: &Client,
+    inode: InodeId,
+    set: &'s Attributes,
+) -> Result<Vec<&'s (Bytes, Bytes)>, ClientError> {
+    let may_exceed = set.xattrs.len() * (XATTR_NAME_LEN_MAX + XATTR_VALUE_LEN_MAX) > XATTR_TOTAL_LEN_MAX;
+    let mut ordered = Vec::new();
+    for xattr @ (name, value) in &set.xattrs {
+        // An ACL stays last, because it may forbid the owner to set the others.
+        let shrinks = may_exceed
+            && name != ACCESS_LIST
+            && match Box::pin(client.getxattr_at(inode, name.clone())).await {
+                Err(error) if matches!(error.fs(), Some(FsError::NoXattr | FsError::Denied)) => false,
+                old => old?.len() > value.len(),
+            };
+        ordered.insert(if shrinks { 0 } else { ordered.len() }, xattr);
+    }
+    Ok(ordered)
 }

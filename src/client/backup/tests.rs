@@ -240,6 +240,43 @@ async fn a_result_that_cannot_fit_leaves_the_inodes_of_an_overfull_quota_alone()
 }
 
 #[tokio::test]
+async fn a_full_inode_keeps_its_long_attributes_in_streams_clones_and_rollbacks() {
+    let (fake, root) = cluster(Level::NEWEST).await;
+    write(&root, "/home/f", 9).await;
+    let store = async |at: u8, len| {
+        root.setxattr("/home/f", format!("security.{at:x}"), vec![at; len]).await.unwrap();
+    };
+    let assert_long = async |path: &str, long: std::ops::Range<u8>| {
+        for at in 0..16 {
+            let len = if long.contains(&at) { XATTR_VALUE_LEN_MAX } else { 1 };
+            assert!(
+                root.getxattr(path, format!("security.{at:x}")).await.unwrap() == vec![at; len],
+                "{path}"
+            );
+        }
+    };
+    for at in 0..16 {
+        store(at, if at == 0 { 1 } else { XATTR_VALUE_LEN_MAX }).await;
+    }
+    let (mon, full) = night(&root, "mon", None).await;
+    // The first name fits only after the last one has shrunk.
+    store(15, 1).await;
+    store(0, XATTR_VALUE_LEN_MAX).await;
+    let (_, step) = night(&root, "tue", Some(&mon)).await;
+    receive(&root, "/far", &full).await.unwrap();
+    receive(&root, "/far", &step).await.unwrap();
+    assert_long("/far/f", 0..15).await;
+    root.clone_snapshot(&mon, "/clone", &Progress::default()).await.unwrap();
+    assert_long("/clone/f", 1..16).await;
+    root.roll_back(&mon, &Progress::default()).await.unwrap();
+    assert_long("/home/f", 1..16).await;
+    assert_eq!(fake.violations(), Vec::<String>::new());
+
+    let (_fake, older) = cluster(Level(6)).await;
+    assert_eq!(receive(&older, "/far", &full).await.unwrap_err().fs(), Some(FsError::XattrTooBig));
+}
+
+#[tokio::test]
 async fn a_full_group_does_not_count_the_files_of_others_in_its_directory() {
     let (_fake, root) = cluster(Level::NEWEST).await;
     write(&root, "/home/guest", 9000).await;

@@ -197,7 +197,8 @@ impl DelegatedRecords {
             crate::namespace::apply::client_update,
         ) {
             Ok(reply) => reply,
-            Err(Stop::View(_) | Stop::Fs(FsError::TooManyInFlight)) => return None,
+            // The level, on which the length of an attribute depends, may have risen under the delegation.
+            Err(Stop::View(_) | Stop::Fs(FsError::TooManyInFlight | FsError::XattrTooBig)) => return None,
             Err(Stop::Fs(error)) => return Some(Err(error)),
         };
         for change in txn.finish() {

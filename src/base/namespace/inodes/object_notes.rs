@@ -10,7 +10,7 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::Inode;
 use crate::namespace::{Txn, View, ViewError};
 use crate::types::objects::Note;
-use crate::types::{InodeId, XATTR_VALUE_LEN_MAX as PIECE_LEN};
+use crate::types::{InodeId, XATTR_SHORT_LEN_MAX as PIECE_LEN};
 
 /// The names of all pieces begin with this.
 pub(in crate::namespace) const PREFIX: &[u8] = b"system.s3.";

@@ -255,7 +255,7 @@ mod tests {
         entries.extend(users);
         entries.extend([(4, 7, NO_ID), (16, 7, NO_ID), (32, 7, NO_ID)]);
         let longest = value(&entries);
-        assert_eq!(longest.len(), crate::types::XATTR_VALUE_LEN_MAX - 4);
+        assert_eq!(longest.len(), crate::types::XATTR_SHORT_LEN_MAX - 4);
         assert!(bench.update(set(inode, acl::ACCESS, longest.clone())).is_ok());
         assert_eq!(get(&bench, inode, acl::ACCESS), Ok(longest));
         assert!(bench.view.records.values().all(|record| record.len() < 4096));

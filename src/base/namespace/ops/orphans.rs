@@ -1,13 +1,16 @@
 //! Free orphans that no session holds, in bounded steps.
 
+use std::ops::ControlFlow;
+
 use crate::namespace::contents::extents::{self, Edit};
 use crate::namespace::holders::inode_lists;
 use crate::namespace::inodes::lookup::inode_of;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Orphan, read};
+use crate::namespace::store::view::scan;
 use crate::namespace::txn::Step;
 use crate::namespace::{Op, Txn, View, ViewError, delegations, edits, space};
-use crate::types::{ExtentSource, InodeId, UpdateReply};
+use crate::types::{ExtentSource, InodeId, PAGE_LEN, UpdateReply};
 
 /// True if an inode is gone, or partly freed. One that a holder may have yet to send is not.
 ///
@@ -74,6 +77,7 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
     let mut edit = Edit::new(&txn.records, id);
     let mut freed = edit.remove_some(*budget)?;
     let used = edit.write_counts()?;
+    let surcharge = long_xattr_pages(&txn.records, id)?;
     for range in [keys::xattrs(id), keys::dentries(id)] {
         freed += txn.records.delete_range(&range, *budget - freed)?;
     }
@@ -91,8 +95,19 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
             inode.freeing = true;
         })?;
     }
-    *budget -= freed;
+    *budget = budget.saturating_sub(freed + surcharge);
     Ok(())
+}
+
+/// The whole pages in the extended attributes of an inode. A command holds what it deletes in memory, so
+/// each page costs as much budget as a record. No value fills a page below format level 7.
+fn long_xattr_pages(view: &dyn View, id: InodeId) -> Result<usize, ViewError> {
+    let mut pages = 0;
+    scan(view, &keys::xattrs(id), |_, record| {
+        pages += record.len() / PAGE_LEN as usize;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(pages)
 }
 
 #[cfg(test)]
@@ -101,7 +116,7 @@ mod tests {
     use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::{check, orphans, superblock};
     use crate::types::{
-        Extent, ExtentSource, FsError, Publish, ROOT_INODE, SetXattr, Unlink, Update, XattrMode,
+        Extent, ExtentSource, FsError, Level, Publish, ROOT_INODE, SetXattr, Unlink, Update, XattrMode,
     };
 
     #[test]
@@ -132,5 +147,23 @@ mod tests {
         let left = superblock(&bench.view).unwrap().unwrap();
         assert_eq!((left.inode_count, left.used), (1, 0));
         assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn one_command_frees_a_few_megabytes_of_long_attributes() {
+        let mut bench = Bench::new();
+        bench.command(Op::RaiseLevel(Level::LONG_XATTRS)).unwrap();
+        let mut inodes = Vec::new();
+        for _ in 0..70 {
+            let (inode, value) = (bench.make_file("a"), vec![7; 64 << 10].into());
+            let set = SetXattr { inode, name: "user.a".into(), value, mode: XattrMode::Any };
+            bench.update(Update::SetXattr(set)).unwrap();
+            bench.update(Update::Unlink(Unlink { parent: ROOT_INODE, name: name("a"), dir: false })).unwrap();
+            inodes.push(inode);
+        }
+        for left in [9, 0] {
+            bench.command(Op::FreeOrphans(inodes.clone())).unwrap();
+            assert_eq!(orphans(&bench.view, None, 99).unwrap().len(), left);
+        }
     }
 }

@@ -22,8 +22,12 @@ use crate::namespace::{Txn, View, ViewError};
 use crate::types::copies::{MARK_PREFIX, ORIGINAL_PREFIX};
 use crate::types::{
     Access, Cred, FileKind, FsError, InodeId, Level, RemoveXattr, SetXattr, UpdateReply, XATTR_NAME_LEN_MAX,
-    XATTR_VALUE_LEN_MAX, XattrMode,
+    XATTR_SHORT_LEN_MAX, XATTR_TOTAL_LEN_MAX, XATTR_VALUE_LEN_MAX, XattrMode,
 };
+
+// Short values cannot exceed the total, so it changes no result below `Level::LONG_XATTRS`.
+const _: () =
+    assert!(XATTR_COUNT_MAX as usize * (XATTR_NAME_LEN_MAX + XATTR_SHORT_LEN_MAX) <= XATTR_TOTAL_LEN_MAX);
 
 /// The attribute that gives a program capabilities, no matter which user runs the program (`setcap(8)`).
 const CAPABILITY: &[u8] = b"security.capability";
@@ -144,9 +148,7 @@ fn is_listed(cred: &Cred, name: &[u8]) -> bool {
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Step<UpdateReply> {
     let inode = txn.inode(set.inode)?;
     space_or_length(&set.name)?;
-    if set.value.len() > XATTR_VALUE_LEN_MAX {
-        return Err(FsError::XattrTooBig.into());
-    }
+    require_length(txn, set)?;
     if let Ok(Space::Acl(which)) = space(&set.name) {
         return super::acl::set(txn, caller, set.inode, which, &set.value, set.mode);
     }
@@ -159,6 +161,7 @@ pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Ste
         (_, false) if inode.xattr_count >= XATTR_COUNT_MAX => return Err(FsError::NoSpace.into()),
         _ => {}
     }
+    require_room(&txn.records, &inode, set)?;
 
     txn.records.put_bytes(&key, record_of(&set.value))?;
     txn.with_inode(set.inode, |inode| {
@@ -166,6 +169,40 @@ pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Ste
         inode.changed(caller.at);
     })?;
     Ok(UpdateReply::Done)
+}
+
+/// E2BIG if the value is too long. An ACL stays short, because it is a part of the inode's record, which each
+/// lookup and listing reads.
+fn require_length(txn: &Txn<'_>, set: &SetXattr) -> Step<()> {
+    let fits = set.value.len() <= XATTR_SHORT_LEN_MAX
+        || (set.value.len() <= XATTR_VALUE_LEN_MAX
+            && !matches!(space(&set.name), Ok(Space::Acl(_)))
+            && super::level::is_reached(txn, Level::LONG_XATTRS)?);
+    if fits { Ok(()) } else { Err(FsError::XattrTooBig.into()) }
+}
+
+/// ENOSPC if the attributes of the inode would exceed their total.
+fn require_room(view: &dyn View, inode: &Inode, set: &SetXattr) -> Step<()> {
+    if usize::from(inode.xattr_count) < XATTR_TOTAL_LEN_MAX / (XATTR_NAME_LEN_MAX + XATTR_VALUE_LEN_MAX) {
+        return Ok(());
+    }
+    let mut total = counted_len(&set.name, &set.value);
+    scan(view, &keys::xattrs(set.inode), |key, record| {
+        let name = keys::xattr_name(key);
+        if set.name != name {
+            total += counted_len(name, &value_of(record));
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    if total <= XATTR_TOTAL_LEN_MAX { Ok(()) } else { Err(FsError::NoSpace.into()) }
+}
+
+/// What an attribute adds to the total. The short records that a copy may inherit, or get from a backup or a
+/// gateway, are free. So the attributes of any inode also fit into its copy.
+fn counted_len(name: &[u8], value: &[u8]) -> usize {
+    let free: [&[u8]; 4] = [acl::DEFAULT, object_notes::PREFIX, MARK_PREFIX, ORIGINAL_PREFIX];
+    let is_free = value.len() <= XATTR_SHORT_LEN_MAX && free.iter().any(|prefix| name.starts_with(prefix));
+    if is_free { 0 } else { name.len() + value.len() }
 }
 
 /// Checks only the length of the name, because ERANGE comes before all other errors about an attribute.
@@ -220,6 +257,7 @@ pub(super) fn drop_capability(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> 
 mod tests {
     use super::*;
     use crate::namespace::ops::fixture::Bench;
+    use crate::namespace::{Op, check};
     use crate::types::Update;
 
     fn set(inode: InodeId, name: &[u8], value: &[u8], mode: XattrMode) -> Update {
@@ -238,12 +276,12 @@ mod tests {
         assert_eq!(any(b"user.a\0", 1), Err(FsError::Invalid));
         assert_eq!(any(b"system.posix_acl_access", 1), Err(FsError::Invalid));
         assert_eq!(any(b"system.posix_acl", 1), Err(FsError::Unsupported));
-        assert_eq!(any(b"user.a", XATTR_VALUE_LEN_MAX + 1), Err(FsError::XattrTooBig));
+        assert_eq!(any(b"user.a", XATTR_SHORT_LEN_MAX + 1), Err(FsError::XattrTooBig));
         for i in 0..XATTR_COUNT_MAX {
             assert_eq!(any(format!("user.{i}").as_bytes(), 0), Ok(UpdateReply::Done));
         }
         assert_eq!(any(b"user.one_more", 1), Err(FsError::NoSpace));
-        assert_eq!(any(b"user.3", XATTR_VALUE_LEN_MAX), Ok(UpdateReply::Done));
+        assert_eq!(any(b"user.3", XATTR_SHORT_LEN_MAX), Ok(UpdateReply::Done));
     }
 
     #[test]
@@ -257,5 +295,28 @@ mod tests {
         let remove = RemoveXattr { inode, name: Bytes::from_static(b"user.a") };
         assert!(bench.update(Update::RemoveXattr(remove.clone())).is_ok());
         assert_eq!(bench.update(Update::RemoveXattr(remove)), Err(FsError::NoXattr));
+    }
+
+    #[test]
+    fn long_values_need_their_level_and_share_a_total() {
+        let mut bench = Bench::new();
+        let inode = bench.make_file("a");
+        let of = |name: &[u8], len: usize| set(inode, name, &vec![7; len], XattrMode::Any);
+        bench.command(Op::RaiseLevel(Level(6))).unwrap();
+        assert_eq!(bench.update(of(b"user.a", XATTR_SHORT_LEN_MAX + 1)), Err(FsError::XattrTooBig));
+        bench.command(Op::RaiseLevel(Level::LONG_XATTRS)).unwrap();
+        assert_eq!(bench.update(of(b"user.a", XATTR_VALUE_LEN_MAX + 1)), Err(FsError::XattrTooBig));
+        assert_eq!(bench.update(of(acl::ACCESS, XATTR_SHORT_LEN_MAX + 4)), Err(FsError::XattrTooBig));
+        for i in 0..15 {
+            bench.update(of(format!("user.{i:x}").as_bytes(), XATTR_VALUE_LEN_MAX)).unwrap();
+        }
+        let rest = XATTR_VALUE_LEN_MAX - 16 * "user.f".len();
+        assert_eq!(bench.update(of(b"user.f", rest + 1)), Err(FsError::NoSpace));
+        bench.update(of(b"user.f", rest)).unwrap();
+        bench.update(of(b"user.0", XATTR_VALUE_LEN_MAX)).expect("a replaced value makes room");
+        assert_eq!(bench.update(of(b"user.g", 0)), Err(FsError::NoSpace));
+        bench.update(of(ORIGINAL_PREFIX, XATTR_SHORT_LEN_MAX)).unwrap();
+        assert_eq!(bench.update(of(ORIGINAL_PREFIX, XATTR_SHORT_LEN_MAX + 1)), Err(FsError::NoSpace));
+        assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
     }
 }
