@@ -222,13 +222,17 @@ pub(super) fn any_user_of(
 ) -> bool {
     let permits = |uid, gid| passes(&users.map(&Cred { uid, gid, groups: Vec::new() }));
     // The client may claim to be any user, but the inode's permissions tell only a few users apart. So try
-    // one of each: root, the owner, each user in the access list, and a member of each group in it.
-    permits(0, 0)
-        || permits(uid, gid)
-        || acl.is_some_and(|acl| {
-            acl.users.iter().any(|user| permits(user.id, 0))
-                || acl.groups.iter().any(|group| permits(0, group.id))
-        })
+    // one of each: root, the owner, each named user, a member of each group, and somebody else.
+    if permits(0, 0) || permits(uid, gid) {
+        return true;
+    }
+    let mut uids = acl.iter().flat_map(|acl| &acl.users).map(|user| user.id);
+    let gids = acl.iter().flat_map(|acl| &acl.groups).map(|group| group.id).chain([gid]);
+    // The first class that matches decides, so the later classes are tried with an id that no entry has.
+    let named = BTreeSet::from_iter(uids.clone().chain(gids.clone()).chain([uid]));
+    let stranger = (1..KeyUsers::NOBODY).find(|id| !named.contains(id));
+    uids.any(|uid| permits(uid, gid))
+        || stranger.is_some_and(|stranger| gids.chain([stranger]).any(|gid| permits(stranger, gid)))
 }
 
 /// The tokens that a confined key gets with the answer to a query.
@@ -268,4 +272,37 @@ pub(super) fn bytes_of(extent: &Extent) -> Option<Scope> {
     let ExtentSource::Block { block, block_offset } = &extent.source else { return None };
     let to = block_offset.checked_add(u32::try_from(extent.len).ok()?)?;
     Some(Scope::Bytes { block: block.id, group: block.group, from: *block_offset, to })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::store::acl::{Extended, Named};
+
+    #[test]
+    fn the_tried_users_pass_exactly_if_some_user_of_the_key_does() {
+        const IDS: [u32; 6] = [0, 1, 2, KeyUsers::NOBODY, 3, 77];
+        for users in [KeyUsers::SquashRoot, KeyUsers::Only { uid: 1, gid: 2 }] {
+            for case in 0..1_usize << 14 {
+                let [uid, gid, user, group] = [0, 2, 4, 6].map(|shift| IDS[(case >> shift) & 3]);
+                let bit = |shift: u32| u8::from((case >> shift) & 1 == 1);
+                let mode = u32::from(bit(8)) * 0o100 + 0o010 + u32::from(bit(9));
+                let acl = (bit(10) == 1).then(|| Extended {
+                    users: vec![Named { id: user, perm: bit(11) }],
+                    group: bit(12),
+                    groups: vec![Named { id: group, perm: bit(13) }],
+                });
+                let passes =
+                    |cred: &Cred| access::permits((mode, uid, gid), acl.as_ref(), cred, Access::EXEC);
+                let mut all =
+                    IDS.into_iter().flat_map(|uid| IDS.map(|gid| Cred { uid, gid, groups: Vec::new() }));
+                let expected = all.any(|cred| passes(&users.map(&cred)));
+                assert_eq!(
+                    any_user_of(users, (uid, gid), acl.as_ref(), passes),
+                    expected,
+                    "{users:?} {case:b}"
+                );
+            }
+        }
+    }
 }
