@@ -84,6 +84,7 @@ async fn a_mount_keeps_to_the_bounds_of_its_key() {
     // One mount reads what another has written to a file that is still open.
     assert_eq!(sh(&any.dir, 0, "exec 3> open; echo seen >&3; cat ../reader/open").unwrap(), "seen");
     root_passes_no_closed_directory_by_a_cached_name(&squashed);
+    a_refused_lookup_harms_no_other_user(&keyed).await;
     the_last_of_many_groups_count(&any, &squashed);
     root_links_only_what_its_mapped_user_may(&any, [&squashed, &holder, &one]);
     an_unpacked_file_costs_two_updates(&keyed.cluster, &squashed).await;
@@ -196,6 +197,15 @@ fn root_passes_no_closed_directory_by_a_cached_name(mount: &Mount) {
         sh(&mount.dir, 2000, script).unwrap();
         assert!(!mount.path("closed/f").exists(), "{script}");
     }
+}
+
+/// `setarch` makes the mount take any kernel for one that needs the workaround.
+async fn a_refused_lookup_harms_no_other_user(keyed: &Keyed) {
+    let mut place = keyed.place(&KeyInfo { users: KeyUsers::SquashRoot, ..key_for("/home/photos") });
+    place.launcher = vec!["setarch".into(), "--uname-2.6".into()];
+    let mount = Mount::start_at(&place, &keyed.cluster, "older", &[]).await;
+    let script = include_str!("refused_lookups.py");
+    sh(&mount.dir, 0, &format!("unshare --mount python3 - <<'END'\n{script}END")).unwrap();
 }
 
 /// The time travels with the bytes. A busy machine may send an update twice, so one good round is enough.

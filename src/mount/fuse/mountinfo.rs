@@ -120,6 +120,11 @@ impl Line {
 #[doc(hidden)]
 #[must_use]
 pub fn lines() -> Vec<Line> {
+    parse_lines(&std::fs::read(TABLE).unwrap_or_default())
+}
+
+/// As [`lines`], for the table of any process.
+pub(crate) fn parse_lines(table: &[u8]) -> Vec<Line> {
     let line = |bytes: &[u8]| {
         let text = String::from_utf8_lossy(bytes);
         let mut words = text.split(' ');
@@ -127,7 +132,7 @@ pub fn lines() -> Vec<Line> {
         let flags = words.nth(3)?.split(',').map(str::to_owned).collect();
         Some(Line { entry: entry(bytes)?, parent, flags })
     };
-    std::fs::read(TABLE).unwrap_or_default().split(|b| *b == b'\n').filter_map(line).collect()
+    table.split(|b| *b == b'\n').filter_map(line).collect()
 }
 
 /// Parses a table in the format of `/proc/self/mountinfo`. Malformed lines are skipped.

@@ -30,6 +30,7 @@ mod page_basis;
 mod page_cache;
 mod pinned_reads;
 mod protected_links;
+mod refused_lookups;
 mod search_rights;
 mod serve;
 mod size_limit;
@@ -269,12 +270,17 @@ impl KernelCache {
         // Nothing is mounted on a symlink, and the kernel follows it without its attributes.
         let attr = state.nodes.last_attr(node).filter(|attr| attr.kind != FileKind::Symlink)?;
         lookup.at = runtime::now();
-        state.nodes.count(node, &attr, lookup.at);
         state.unconfirmed.retain(|_, (earlier, ..)| lookup.at < earlier.at + STARVED_MAX);
         state.unconfirmed.insert(lookup.thread, (lookup, node, error));
         drop(state);
+        Some(self.confirm(node, attr))
+    }
+
+    /// An entry that only lets the kernel keep its name of `node`. The kernel ignores the attributes.
+    fn confirm(&self, node: u64, attr: Attr) -> Entry {
+        self.count(node, &attr);
         self.notifier.barrier(node);
-        Some(Entry { inode: node, generation: 0, attr, entry_ttl: Duration::ZERO, attr_ttl: Duration::ZERO })
+        Entry { inode: node, generation: 0, attr, entry_ttl: Duration::ZERO, attr_ttl: Duration::ZERO }
     }
 
     /// Call this before an entry is noted: under a new name, the kernel would keep its access lists.

@@ -11,6 +11,7 @@ use super::mapped::Mappings;
 use super::owner_cache::OwnerCache;
 use super::page_cache::PageCache;
 use super::pinned_reads::{Piece, PinnedReads};
+use super::refused_lookups::RefusedLookups;
 use super::search_rights::SearchRights;
 use super::{Arrival, KernelCache, by_handle};
 use crate::client::{Client, File};
@@ -25,6 +26,7 @@ use crate::types::{FileKind, InodeId};
 pub(in crate::fs) struct Workarounds {
     attr_requests: AttrRequests,
     file_servers: FileServers,
+    refused_lookups: Option<RefusedLookups>,
     client: Client,
     notifier: Notifier,
     kernel: Arc<KernelCache>,
@@ -51,6 +53,7 @@ impl Workarounds {
         Self {
             attr_requests: AttrRequests::default(),
             file_servers: FileServers::default(),
+            refused_lookups: RefusedLookups::new(common),
             client: common.client.clone(),
             notifier: common.notifier.clone(),
             kernel: common.kernel.clone(),
@@ -94,9 +97,14 @@ impl Workarounds {
         let call = self.kernel.begin(&request);
         call.pass_outdated().await;
         let (arrival, node) = (call.arrival, request.inode);
-        let mut answer = match call.doom {
-            Some(error) => Err(error),
-            None => operation(request, arrival).await,
+        let looked_up = match (&self.refused_lookups, &request.op) {
+            (Some(refused), Op::Lookup { name }) => Some((refused, name.clone())),
+            _ => None,
+        };
+        let mut answer = match (call.doom, &self.refused_lookups) {
+            (Some(error), _) => Err(error),
+            (None, Some(refused)) if refused.bars(&request).await => Err(Errno::ACCESS),
+            (None, _) => operation(request, arrival).await,
         };
         for dir in closing {
             Box::pin(self.search_rights.await_closed(dir)).await;
@@ -123,7 +131,13 @@ impl Workarounds {
             self.page_cache.prolong(arrival, entry);
         }
         self.forget_dirs(dirs);
-        answer
+        if let (Ok(answer), Some(refused)) = (&mut answer, &self.refused_lookups) {
+            refused.withhold_ttl(node, answer);
+        }
+        match (answer, looked_up) {
+            (Err(Errno::ACCESS), Some((refused, name))) => Box::pin(refused.answer(arrival, &name)).await,
+            (answer, _) => answer,
+        }
     }
 
     /// Voids answers with old attributes of `dirs`, whose names have changed, if any may be on their way.
