@@ -81,29 +81,38 @@ pub(in crate::cli) struct RetireArgs {
     successor: Option<String>,
     #[command(flatten)]
     waiting: Waiting,
+    /// True if the same command has added the successor.
+    #[arg(skip)]
+    follows_join: bool,
 }
 
 impl RetireArgs {
     pub(in crate::cli) fn for_successor(host: &str, successor: &Host) -> Self {
         let waiting = Waiting { no_wait: false, timeout: None };
-        Self { host: host.to_owned(), successor: Some(successor.address(0)), waiting }
+        Self { host: host.to_owned(), successor: Some(successor.address(0)), waiting, follows_join: true }
     }
 
     pub(in crate::cli) async fn run(&self, operator: &mut Operator, json: bool) -> Result<ExitCode, Failure> {
         let (status, host) = (operator.look().await?, &self.host);
         let old = Servers::on(&status, host)?;
         let heirs = self.successor.as_ref().map(|word| Servers::on(&status, word)).transpose()?;
-        let refused =
-            |why: &str| refuse(&format!("{host} cannot be retired: {why}. Nothing was changed"), json);
-        if heirs.as_ref().is_some_and(|heirs| heirs.data.is_empty()) {
+        let state = if self.follows_join {
+            "This machine has joined, and both are members now: repeat the command to finish the replacement"
+        } else {
+            "Nothing was changed"
+        };
+        let refused = |why: &str| refuse(&format!("{host} cannot be retired: {why}. {state}"), json);
+        if !old.data.is_empty() && heirs.as_ref().is_some_and(|heirs| heirs.data.is_empty()) {
             return refused("its successor has no data server");
         }
         if let Some(why) = keeps_voters(&status, &old) {
             return refused(&why);
         }
-        // Both lists are in the order of ids, so the servers of fast disks meet.
-        let mut heirs = heirs.iter().flat_map(|heirs| &heirs.data).map(|heir| heir.node);
-        let drains = old.data.iter().map(|d| (d.node, Drain { successor: heirs.next(), gives_up: true }));
+        let mut heirs = heirs.map(|heirs| heirs.data).unwrap_or_default();
+        let drains = old.data.iter().map(|data| {
+            let heir = heirs.iter().position(|heir| heir.tier == data.tier);
+            (data.node, Drain { successor: heir.map(|index| heirs.remove(index).node), gives_up: true })
+        });
         match operator.until_judged(&MetaRequest::Machines(MachineRequest::Retire(drains.collect()))).await? {
             Ordered::Refused(why) => return refused(&why),
             Ordered::Later => return refused("the leader is still counting blocks: repeat the command"),
