@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use toml::de::DeTable;
 
+use super::meta::FOUNDER_COUNTS;
 use super::parts::{FAST, File, Part};
 use super::{ConfigError, DataConfig, Detail, Machine, Peer, Source, fast, read};
 
@@ -44,7 +45,7 @@ impl Draft {
     }
 
     /// Appends `[fast]` with a directory on each of `disks`, unless the part is there already. `id_for` gets
-    /// the server with its usual id, and may choose another one.
+    /// the server with its usual id, and may choose another one. `directory_on` finds its place on a disk.
     ///
     /// # Errors
     /// When the part has other directories, or the result would have a mistake.
@@ -52,23 +53,48 @@ impl Draft {
         &mut self,
         disks: &[PathBuf],
         id_for: impl FnOnce(&DataConfig) -> u64,
+        directory_on: impl Fn(&Path, &DataConfig) -> PathBuf,
     ) -> Result<(), ConfigError> {
         let (machine, there) = self.load()?;
         let refuse = |why: &str| Err(ConfigError::Read(format!("{} {why}", self.path.display())));
-        let server = match (machine.data, there) {
+        let mut server = match (machine.data, there) {
             _ if disks.is_empty() => return Ok(()),
             (_, Some(there)) if are_on(&there.directories, disks) => return Ok(()),
             (_, Some(_)) => return refuse("has other fast disks: `pohmelfs disk` changes them"),
             (None, None) => return refuse("has no data server: give --data-dirs too"),
             (Some(data), None) => fast::beside(&data),
         };
-        let directory = |disk: &PathBuf| match disk.join(&server.name).to_str() {
+        server.node = id_for(&server);
+        let directory = |disk: &PathBuf| match directory_on(disk, &server).to_str() {
             Some(path) if disk.is_absolute() => Ok(toml::Value::from(path)),
             _ => Err(ConfigError::value("directory", disk.display(), "a path in UTF-8 that begins with /")),
         };
         let directories = toml::Value::Array(disks.iter().map(directory).collect::<Result<_, _>>()?);
-        self.text += &format!("\n[{FAST}]\nnode = {}\ndirectories = {directories}\n", id_for(&server));
+        self.text += &format!("\n[{FAST}]\nnode = {}\ndirectories = {directories}\n", server.node);
         self.load().map(drop)
+    }
+
+    /// Takes the part `[fast]` out. Its comments stay.
+    ///
+    /// # Errors
+    /// When the part is not written as a table with a header.
+    pub fn remove_fast(&mut self) -> Result<(), ConfigError> {
+        let (mut is_within, mut text) = (false, String::new());
+        for line in self.text.split_inclusive('\n') {
+            if let Some(header) = line.trim_start().strip_prefix('[') {
+                is_within = header.split([']', '.']).next().map(str::trim) == Some(FAST);
+            }
+            if !is_within || line.trim_start().starts_with('#') {
+                text += line;
+            }
+        }
+        let changed = Self { text, ..self.clone() };
+        if changed.load().ok() != Some((self.load()?.0, None)) {
+            let file = self.path.display();
+            return Err(ConfigError::Read(format!("take `{FAST}` out of {file}, and repeat the command")));
+        }
+        *self = changed;
+        Ok(())
     }
 
     /// Replaces the value of `meta_servers` in `[data]`, if the text has that key.
@@ -78,25 +104,41 @@ impl Draft {
         }
     }
 
-    /// Makes `peers` in `[meta]` list the `voters`, which a server with an empty directory must find. The
-    /// text stays if it lists them all, if it has `[[meta.peers]]`, or if the new list would not be valid.
-    pub fn set_peers(&mut self, voters: &[Peer]) {
-        let Ok((Machine { meta: Some(meta), .. }, _)) = self.load() else { return };
-        let Some(span) = self.span(Part::Meta, "peers") else { return };
+    /// Makes `peers` in `[meta]` list the `voters`, which a server with an empty directory must find. If they
+    /// can found a cluster with this server, as a restore needs, `join` is turned off, and otherwise on.
+    ///
+    /// Returns false if the list is outdated but stays, as it does in the form `[[meta.peers]]`.
+    #[must_use]
+    pub fn set_peers(&mut self, voters: &[Peer]) -> bool {
+        let Ok((Machine { meta: Some(meta), .. }, _)) = self.load() else { return true };
         let listed = |node: u64| meta.peers.iter().find(|peer| peer.node == node);
-        if self.text[span.clone()].starts_with("[[") || voters.iter().all(|one| listed(one.node).is_some()) {
-            return;
+        let votes = |node: u64| voters.iter().any(|voter| voter.node == node);
+        let join = !votes(meta.node) || !FOUNDER_COUNTS.contains(&voters.len());
+        let all_vote = meta.peers.iter().all(|peer| votes(peer.node));
+        let is_current = all_vote && meta.peers.len() == voters.len();
+        // Several founders that all still vote find the others, and can found a cluster again.
+        let stays_founder = join && !meta.join && all_vote && meta.peers.len() > 1;
+        if (is_current && join == meta.join) || stays_founder {
+            return true;
         }
+        let span = self.span(Part::Meta, "peers").filter(|span| !self.text[span.clone()].starts_with("[["));
+        let Some(span) = span else { return is_current };
         let lines = Vec::from_iter(voters.iter().map(|voter| {
             let Peer { node, name, address, http } = listed(voter.node).unwrap_or(voter);
             let [name, address, http] = [name, address, http].map(|text| toml::Value::from(text.as_str()));
             format!("  {{ node = {node}, name = {name}, address = {address}, http = {http} }},\n")
         }));
         let mut changed = self.clone();
-        changed.text.replace_range(span, &format!("[\n{}]", lines.concat()));
-        if changed.load().is_ok() {
+        let added = if join && self.span(Part::Meta, "join").is_none() { "\njoin = true" } else { "" };
+        changed.text.replace_range(span, &format!("[\n{}]{added}", lines.concat()));
+        if let Some(span) = changed.span(Part::Meta, "join") {
+            changed.text.replace_range(span, &join.to_string());
+        }
+        let is_valid = changed.load().is_ok();
+        if is_valid {
             *self = changed;
         }
+        is_valid
     }
 
     /// Where the text has the value of `key`.
@@ -110,4 +152,49 @@ impl Draft {
 #[must_use]
 pub fn are_on(directories: &[PathBuf], disks: &[PathBuf]) -> bool {
     disks.iter().all(|disk| directories.iter().any(|directory| directory.starts_with(disk)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Plan;
+
+    fn founder() -> Draft {
+        let hosts = ["h1", "h2", "h3"].map(|host| host.parse().unwrap());
+        let machines = Plan::new(hosts.into(), Path::new("/state")).machines().unwrap();
+        Draft { path: "/h1.toml".into(), stored: None, text: machines[0].to_toml(Detail::Changed) }
+    }
+
+    #[test]
+    fn peers_follow_the_voters_and_found_a_cluster_if_they_can() {
+        let mut draft = founder();
+        let mut after = |nodes: &[u64]| {
+            let peer = |&node: &u64| Peer {
+                node,
+                name: format!("meta-{node}"),
+                address: format!("h{node}:7000"),
+                http: String::new(),
+            };
+            assert!(draft.set_peers(&Vec::from_iter(nodes.iter().map(peer))));
+            let meta = draft.load().unwrap().0.meta.unwrap();
+            (Vec::from_iter(meta.peers.iter().map(|peer| peer.node)), meta.join)
+        };
+        assert_eq!(after(&[1, 2, 3, 4]), (vec![1, 2, 3], false));
+        assert_eq!(after(&[1, 2, 3, 4, 5]), (vec![1, 2, 3, 4, 5], false));
+        assert_eq!(after(&[1, 2, 4, 5]), (vec![1, 2, 4, 5], true));
+        assert_eq!(after(&[1, 4, 5]), (vec![1, 4, 5], false));
+        assert_eq!(after(&[1]), (vec![1], false));
+        assert_eq!(after(&[1, 6]), (vec![1, 6], true));
+    }
+
+    #[test]
+    fn only_the_fast_part_is_removed() {
+        let (mut draft, rest) = (founder(), "# mine\n[founding]\ntrash = '1d'\n");
+        let before = draft.text.clone();
+        draft.text += &format!("[fast]\ndirectories = [\n'/ssd',\n]\n[fast.limits]\nthreads = 2\n{rest}");
+        draft.remove_fast().unwrap();
+        assert_eq!(draft.text, format!("{before}{rest}"));
+        draft.text = format!("fast.directories = ['/ssd']\n{before}");
+        assert!(draft.remove_fast().is_err());
+    }
 }

@@ -17,6 +17,8 @@ use crate::wire::{Program, VersionRange};
 /// The maximum number of servers in `peers`. It leaves room for all members that a cluster may have, and for
 /// some former members.
 const PEERS_MAX: usize = 16;
+/// The numbers of voters that can found a cluster.
+pub(super) const FOUNDER_COUNTS: [usize; 3] = [1, 3, 5];
 /// The memory of an idle server: its program, stacks and buffers.
 const PROGRAM_BYTES: u64 = 48 << 20;
 
@@ -355,7 +357,7 @@ impl MetaConfig {
             let allowed = format!("1 to {PEERS_MAX} servers of the cluster that this one is to join");
             found.add(ConfigError::value("peers", format!("{count} entries"), allowed));
         }
-        if !self.join && ![1, 3, 5].contains(&count) {
+        if !self.join && !FOUNDER_COUNTS.contains(&count) {
             let allowed = "a list of 1, 3 or 5 initial voters, this one among them (an even number survives no \
                            more failures than one less); or set join = true for a server that is added later";
             found.add(ConfigError::value("peers", format!("{count} entries"), allowed));

@@ -60,8 +60,8 @@ fn note_change(core: &Core) {
 /// Carries out an order of `pohmelfs disk`, to its end even if the command is interrupted.
 pub(super) async fn order(core: &Arc<Core>, path: String, order: DiskOrder) -> Result<DiskAnswer, RpcError> {
     if core.is_removed() {
-        let again = "For the fast disks of a machine, take `[fast]` out of its file, and run `pohmelfs init --join \
-                     HOST --fast-dirs DISK`";
+        let again = "For the fast disks of a machine, `pohmelfs init --join HOST --start` stops the server, and with \
+                     `--fast-dirs DISK` starts a new one";
         return Err(RpcError::Refused { reason: format!("{REMOVED}. {again}") });
     }
     let called = core.clone();

@@ -10,7 +10,9 @@ on host4 'dpkg -i next/*.deb'
 says host2 'pohmelfs cluster retire host1' 'survive no failure'
 join='pohmelfs init --join host2 --start --key /root/host4.key --replace host1'
 says host4 "mkdir /unmounted; $join --data-dirs /unmounted" 'mount its disk'
-on host4 "test ! -e /etc/pohmelfs/pohmelfs.toml; $join; $join; pohmelfs fs cat /file | cmp - file"
+on host4 "test ! -e /etc/pohmelfs/pohmelfs.toml; $join"
+fails host4 'grep -e host1:7000 -e "join = true" /etc/pohmelfs/pohmelfs.toml'
+on host4 "$join; pohmelfs fs cat /file | cmp - file"
 await is_healthy
 on host2 'pohmelfs init --join host2 --start; grep "address = .host4:" /etc/pohmelfs/pohmelfs.toml'
 fails host2 'grep host1:7000 /etc/pohmelfs/pohmelfs.toml'

@@ -82,7 +82,11 @@ pub(super) async fn take_out(
     }
     let deadline = waiting.timeout.and_then(|timeout| runtime::now().checked_add(timeout));
     let name = await_removal(operator, node, deadline).await?;
-    tell(&ordered, &format!("data server {name} is removed, and its directories can be wiped"), json)
+    let effect = format!(
+        "data server {name} is removed, and its directories can be wiped. Stop it first; for the server of `[fast]`, \
+         run `pohmelfs init --join HOST --start` on its machine"
+    );
+    tell(&ordered, &effect, json)
 }
 
 /// Waits until a drained server is removed, and returns its name.

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::join::{Join, JoinArgs};
-use super::{files, systemd};
+use super::{disks, files, systemd};
 use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::cli::{Failure, Global, text};
 use crate::config::draft::Draft;
@@ -36,7 +36,7 @@ A host uses the ports 7000, 7010, 7020 and 7050, and for fast disks
 7030 and 7060; HOST:PORT moves all of them.")]
 pub(in crate::cli) struct InitArgs {
     /// Names or IP addresses of the machines, separated by commas, in the same order on each machine
-    #[arg(long, required_unless_present = "join", conflicts_with_all = ["join", "meta", "replace", "domain", "shared"], num_args = 1..)]
+    #[arg(long, required_unless_present = "join", conflicts_with_all = ["join", "meta", "meta_only", "replace", "domain"], num_args = 1..)]
     hosts: Vec<String>,
     #[command(flatten)]
     joining: JoinArgs,
@@ -56,11 +56,15 @@ pub(in crate::cli) struct InitArgs {
     #[arg(long, value_name = "DIR", default_value = STATE_DIRECTORY)]
     meta_dir: PathBuf,
     /// Where each machine stores blocks: a directory for each disk, separated by commas
-    #[arg(long, value_name = "DIRS", value_delimiter = ',', default_value = STATE_DIRECTORY)]
+    /// [default: /var/lib/pohmelfs]
+    #[arg(long, value_name = "DIRS", value_delimiter = ',')]
     data_dirs: Vec<PathBuf>,
     /// The same for the fast disks of each machine, which get a data server of their own
     #[arg(long, value_name = "DIRS", value_delimiter = ',')]
     fast_dirs: Vec<PathBuf>,
+    /// Accept directories for blocks on the root filesystem
+    #[arg(long)]
+    shared: bool,
     /// Keep removed files for this time, such as 1d
     #[arg(long, value_name = "TIME", value_parser = text::period, conflicts_with = "join")]
     trash: Option<std::time::Duration>,
@@ -74,9 +78,13 @@ impl InitArgs {
         founding
     }
 
+    fn names_only_fast_disks(&self) -> bool {
+        self.data_dirs.is_empty() && !self.fast_dirs.is_empty() && !self.shared
+    }
+
     fn draft(&self, file: &Path, machine: &Machine) -> Result<Draft, Failure> {
         let mut draft = files::draft(file, machine, self.founding())?;
-        draft.add_fast(&self.fast_dirs, |fast| fast.node).map_err(Failure::usage)?;
+        draft.add_fast(&self.fast_dirs, |fast| fast.node, disks::directory_on).map_err(Failure::usage)?;
         Ok(draft)
     }
 }
@@ -85,9 +93,13 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
     let plan = Plan {
         hosts: Host::parse_lists(&args.hosts).map_err(Failure::usage)?,
         meta_directory: args.meta_dir.clone(),
-        data_directories: args.data_dirs.clone(),
+        data_directories: if args.data_dirs.is_empty() {
+            vec![STATE_DIRECTORY.into()]
+        } else {
+            args.data_dirs.clone()
+        },
     };
-    if let Some(disk) = args.fast_dirs.iter().find(|disk| args.data_dirs.contains(disk)) {
+    if let Some(disk) = args.fast_dirs.iter().find(|disk| plan.data_directories.contains(disk)) {
         return Err(Failure::usage(format!(
             "{} is in --fast-dirs and in --data-dirs: choose one",
             disk.display()
@@ -95,14 +107,25 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
     }
     if !args.joining.join.is_empty() {
         let (out, this) = ((!args.start).then_some(&*args.out), args.this.as_ref());
-        let join =
-            Join { args: &args.joining, plan, fast_disks: &args.fast_dirs, this, out, no_keys: args.no_keys };
+        let join = Join {
+            args: &args.joining,
+            plan,
+            data_disks: &args.data_dirs,
+            fast_disks: &args.fast_dirs,
+            may_share: args.shared,
+            this,
+            out,
+            no_keys: args.no_keys,
+        };
         return Box::pin(join.run(global)).await;
     }
     if args.this.is_some() && !args.start {
         return Err(Failure::usage("--this needs --start or --join"));
     }
-    let machines = plan.machines().map_err(Failure::usage)?;
+    let mut machines = plan.machines().map_err(Failure::usage)?;
+    for machine in &mut machines {
+        machine.data = machine.data.take().map(|data| disks::placed(data, &plan.data_directories));
+    }
     if global.key_file.is_some() && (args.no_keys || !args.start) {
         return Err(Failure::usage("--key needs --start, and cannot be combined with --no-keys"));
     }
@@ -111,7 +134,10 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         let own = &machines[own_index(&plan.hosts, args.this.as_ref()).await?];
         let key = (!args.no_keys).then(|| systemd::read_key(global.key_file.as_deref())).transpose()?;
         let own = own.clone().with_key(Path::new(if key.is_some() { systemd::KEY_FILE } else { "" }));
-        let states = systemd::start(&args.draft(Path::new(MACHINE_FILE), &own)?, key).await?;
+        if let Some(data) = own.data.as_ref().filter(|_| args.names_only_fast_disks()) {
+            disks::require_default_in_use(data, disks::ONLY_FAST)?;
+        }
+        let states = systemd::start(&args.draft(Path::new(MACHINE_FILE), &own)?, key, args.shared).await?;
         format!(
             "Wrote {MACHINE_FILE} and started the service pohmelfs.\n{states}\nOnce that is done on every host, as root:\n  pohmelfs status\n  pohmelfs mount /mnt\n"
         )
@@ -145,6 +171,10 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
         args.data_dirs.iter().chain(&args.fast_dirs).filter(|disk| *disk != Path::new(STATE_DIRECTORY));
     commands
         .extend(disks.map(|disk| format!("Each host needs the directory {} first.\n", files::quoted(disk))));
+    if args.names_only_fast_disks() {
+        commands +=
+            &format!("Without --data-dirs, the blocks of the standard tier go to {STATE_DIRECTORY}.\n");
+    }
     commands +=
         &format!("\nThen, on any machine:\n  pohmelfs mount --cluster {}", machines[0].cluster().join(","));
     if args.no_keys {

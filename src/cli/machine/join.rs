@@ -3,23 +3,24 @@
 //! Holds: ids come from the cluster. Each step looks at the file and at the cluster first, so the command can
 //! be repeated after an interruption.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 
-use super::{files, systemd};
+use super::process::why_not_ready;
+use super::roles::{Roles, Wishes};
+use super::{disks, files, systemd};
 use crate::cli::cluster::Operator;
 use crate::cli::cluster::hosts::{RetireArgs, Servers};
 use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, Global, text};
 use crate::config::draft::{Draft, are_on};
-use crate::config::{DataConfig, Host, MACHINE_FILE, Machine, MetaConfig, Peer, Plan, STATE_DIRECTORY};
+use crate::config::{DataConfig, Host, MACHINE_FILE, Machine, MetaConfig, Peer, Plan};
 use crate::types::machines::{MachineRequest, ServerKind, Settings};
-use crate::types::{Level, NodeAddress, NodeId};
-use crate::wire::message::{MetaReply, MetaRequest};
+use crate::types::{Cred, Epoch, Layout, Level, NodeAddress, NodeId, Query, QueryReply, Tier};
+use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::status::ClusterStatus;
 use crate::{net, runtime};
 
@@ -27,6 +28,8 @@ use crate::{net, runtime};
 const REGISTER_MAX: Duration = Duration::from_secs(180);
 /// Longest wait for a new metadata server to fetch the state.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
+/// After this time, the command says why a data server has not registered yet.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 const LOOK_GAP: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Debug, Args)]
@@ -37,22 +40,25 @@ pub(super) struct JoinArgs {
     /// With --join: run a metadata server too
     #[arg(long)]
     meta: bool,
-    /// With --join: take over the work of this running or dead host, and retire it
+    /// With --join: run only a metadata server, and store no blocks
+    #[arg(long, conflicts_with_all = ["data_dirs", "fast_dirs", "domain"])]
+    meta_only: bool,
+    /// With --join: take over the roles of this running or dead host, and retire it
     #[arg(long, value_name = "HOST")]
     replace: Option<String>,
     /// With --join: the failure domain, such as a rack [default: that of --replace, or one of its own]
     #[arg(long, value_name = "NAME")]
     domain: Option<String>,
-    /// With --join: accept directories for blocks on the root filesystem
-    #[arg(long)]
-    shared: bool,
 }
 
 pub(super) struct Join<'a> {
     pub(super) args: &'a JoinArgs,
     /// The directories; it has no hosts.
     pub(super) plan: Plan,
+    /// Empty without the flag.
+    pub(super) data_disks: &'a [PathBuf],
     pub(super) fast_disks: &'a [PathBuf],
+    pub(super) may_share: bool,
     pub(super) this: Option<&'a Host>,
     /// Where the file goes. `None`: it is that of the service, which is started.
     pub(super) out: Option<&'a Path>,
@@ -78,53 +84,133 @@ impl Join<'_> {
                 "--fast-dirs needs a newer format level: see `pohmelfs cluster upgrade`",
             ));
         }
-        let old = self.args.replace.as_deref().map(|word| Servers::on(&status, word)).transpose()?;
-        // A machine with the address of a member takes over its ids, and nothing is left to retire.
-        let old = old.filter(|old| !old.addresses().any(|address| host.has(address)));
-        let votes = self.args.meta || old.iter().any(|old| old.meta.iter().any(|meta| meta.is_voter()));
-        self.check_flags(&had, &draft.path)?;
-        cluster.check_file(&had, votes, &draft.path).await?;
+        let old = self.replaced(&cluster, &had)?;
+        let old_meta = || old.iter().flat_map(|old| &old.meta);
+        let votes = self.args.meta || self.args.meta_only || old_meta().any(|meta| meta.is_voter());
+        let adds_meta = votes || old_meta().next().is_some();
+        let roles = self.roles(&cluster, &had, old.as_ref());
+        self.check_flags(&roles, &had, &draft.path)?;
+        cluster.check_file(&had, adds_meta, &draft.path).await?;
 
         let mut new = Machine { meta: None, data: None };
-        if had.data.is_none() && (draft.stored.is_none() || self.names_disks()) {
-            let shared = old.iter().flat_map(|old| old.data.first()).find(|data| data.domain != data.name);
-            new.data =
-                Some(cluster.data(self.args.domain.as_ref().or(shared.map(|data| &data.domain))).await?);
+        if had.data.is_none() {
+            new.data = self.new_data(&mut cluster, &roles, old.as_ref()).await?;
         }
-        if had.meta.is_none() && (votes || status.meta.iter().any(|meta| host.has(&meta.address))) {
+        if had.meta.is_none() && (adds_meta || status.meta.iter().any(|meta| host.has(&meta.address))) {
             new.meta = Some(cluster.meta().await?);
         }
         draft.add(&new.with_key(&key_later));
-        draft.set_meta_servers(cluster.voters().into_iter().map(|peer| peer.address).collect());
-        draft.set_peers(&cluster.voters());
-        draft.add_fast(self.fast_disks, |fast| cluster.fast_id(fast)).map_err(Failure::usage)?;
+        set_voters(&mut draft, &voters(&status));
+        cluster.set_fast(&mut draft, roles.fast_disks)?;
 
         let (machine, fast) = draft.load().map_err(Failure::usage)?;
-        let voter = machine.meta.as_ref().filter(|_| votes);
+        let data = Vec::from_iter(machine.data.iter().chain(&fast));
+        self.check_tiers(&cluster, &data, old.as_ref())?;
+        let meta = machine.meta.as_ref().filter(|_| adds_meta);
         let retired = self.args.replace.as_deref().filter(|_| old.is_some());
         if self.out.is_some() {
             files::save(&draft)?;
-            return text::end(text::print(&next_steps(&draft, &host, voter, retired)), ExitCode::SUCCESS);
+            let steps = next_steps(&draft, &host, meta, votes, retired);
+            return text::end(text::print(&steps), ExitCode::SUCCESS);
         }
-        systemd::start(&draft, given_key.map(net::read_secret).transpose()?).await?;
+        systemd::start(&draft, given_key.map(net::read_secret).transpose()?, self.may_share).await?;
         text::print(&format!("Wrote {MACHINE_FILE}; the service pohmelfs runs.\n"))?;
-        for data in machine.data.iter().chain(&fast) {
+        for data in data {
             cluster.await_member(data).await?;
         }
-        if let Some(meta) = voter {
-            cluster
-                .operator
-                .add(meta.node_id(), meta.address(), Some(CATCH_UP_MAX))
-                .await?
-                .map_err(Failure::new)?;
-            // The retirement asks any server for the voters, and followers hear of the new one later.
-            runtime::sleep(LOOK_GAP).await;
-            text::print(&format!("  {} is a voter\n", meta.name))?;
+        if let Some(meta) = meta {
+            cluster.add_meta(meta, votes).await?;
         }
-        match retired {
-            Some(old) => RetireArgs::for_successor(old, &host).run(&mut cluster.operator, false).await,
-            None => Ok(ExitCode::SUCCESS),
+        let code = match retired {
+            Some(old) => RetireArgs::for_successor(old, &host).run(&mut cluster.operator, false).await?,
+            None => ExitCode::SUCCESS,
+        };
+        if adds_meta {
+            cluster.store_voters(&draft.path, &Vec::from_iter(old_meta().map(|meta| meta.node))).await?;
         }
+        Ok(code)
+    }
+
+    /// The servers that this machine replaces.
+    fn replaced<'s>(&self, cluster: &Cluster<'s>, had: &Machine) -> Result<Option<Servers<'s>>, Failure> {
+        let Some(word) = &self.args.replace else { return Ok(None) };
+        match Servers::on(cluster.status, word) {
+            // A machine with the address of a member takes over its ids, and nothing is left to retire.
+            Ok(old) => Ok(Some(old).filter(|old| !old.addresses().any(|address| cluster.host.has(address)))),
+            // The cluster forgets a retired host that had no data server, so a repeated command finds none.
+            Err(why) if had.meta.is_some() && had.data.is_none() && !cluster.own().meta.is_empty() => {
+                text::note(&format!("nothing is retired, because {why}\n"));
+                Ok(None)
+            }
+            Err(why) => Err(why),
+        }
+    }
+
+    fn roles(&self, cluster: &Cluster<'_>, had: &Machine, old: Option<&Servers<'_>>) -> Roles<'_> {
+        let tiers = |servers: &Servers<'_>| {
+            servers.addresses().next().map(|_| Vec::from_iter(servers.data.iter().map(|data| data.tier)))
+        };
+        let before = match had.servers().next() {
+            Some(_) => Some(Vec::from_iter(had.data.iter().map(|data| data.tier))),
+            None => tiers(&cluster.own()).or_else(|| tiers(old?)),
+        };
+        let wishes = Wishes {
+            data_disks: self.data_disks,
+            fast_disks: self.fast_disks,
+            is_meta_only: self.args.meta_only,
+        };
+        Roles::of(wishes, before.as_deref())
+    }
+
+    /// The part `[data]` for a file that has none.
+    async fn new_data(
+        &self,
+        cluster: &mut Cluster<'_>,
+        roles: &Roles<'_>,
+        old: Option<&Servers<'_>>,
+    ) -> Result<Option<DataConfig>, Failure> {
+        let Some(tier) = roles.tier else { return Ok(None) };
+        let shared = old.and_then(|old| old.data.first()).filter(|data| data.domain != data.name);
+        let data = cluster.data(self.args.domain.as_ref().or(shared.map(|data| &data.domain)), tier).await?;
+        if let Some(doubt) = roles.doubt(!cluster.own().data.is_empty()).filter(|_| !self.may_share) {
+            disks::require_default_in_use(&data, doubt)?;
+        }
+        let chosen =
+            if roles.data_disks.is_empty() { &self.plan.data_directories[..] } else { roles.data_disks };
+        Ok(Some(disks::placed(data, chosen)))
+    }
+
+    /// Names each data server of a predecessor that none of `data` stands for. Fails if this command would
+    /// retire such a server.
+    fn check_tiers(
+        &self,
+        cluster: &Cluster<'_>,
+        data: &[&DataConfig],
+        old: Option<&Servers<'_>>,
+    ) -> Result<(), Failure> {
+        let flag = |tier| if tier == Tier::Fast { "--fast-dirs" } else { "--data-dirs" };
+        for own in cluster.own().data {
+            if !own.answers() && data.iter().all(|new| new.node_id() != own.node) {
+                let (name, flag) = (&own.name, flag(own.tier));
+                text::note(&format!(
+                    "{name} of this machine stays down: repeat the command with its disks in {flag}, or run \
+                     `pohmelfs cluster remove {name}`\n"
+                ));
+            }
+        }
+        let mut going = old.iter().flat_map(|old| &old.data).filter(|old| old.state != "draining");
+        let Some(lacking) = going.find(|old| data.iter().all(|new| new.tier != old.tier)) else {
+            return Ok(());
+        };
+        let (name, flag) = (&lacking.name, flag(lacking.tier));
+        let why = format!(
+            "this machine has no disks to replace {name}: give {flag}, or first run `pohmelfs cluster remove {name}`"
+        );
+        if self.out.is_none() {
+            return Err(Failure::usage(why));
+        }
+        text::note(&format!("{why}\n"));
+        Ok(())
     }
 
     /// This machine, and its file.
@@ -138,7 +224,6 @@ impl Join<'_> {
         let disks =
             self.plan.data_directories.iter().chain(self.fast_disks).chain([&self.plan.meta_directory]);
         systemd::require_disks(disks.map(PathBuf::as_path))?;
-        self.require_mounted()?;
         let draft = open(Path::new(MACHINE_FILE))?;
         if draft.stored.is_some() && self.this.is_none() {
             let Machine { meta, data } = files::load(&draft.path, &[])?;
@@ -148,22 +233,6 @@ impl Join<'_> {
             }
         }
         Ok((self.host(key).await?, draft))
-    }
-
-    /// The mount point of a disk that is not mounted is a directory of the root filesystem.
-    fn require_mounted(&self) -> Result<(), Failure> {
-        let device =
-            |path: &Path| path.metadata().map(|found| found.dev()).map_err(files::cannot("look at", path));
-        let named = self.plan.data_directories.iter().filter(|disk| *disk != Path::new(STATE_DIRECTORY));
-        for disk in named.chain(self.fast_disks).filter(|_| !self.args.shared) {
-            if device(disk)? == device(Path::new("/"))? {
-                return Err(Failure::usage(format!(
-                    "{} is a part of the root filesystem: mount its disk, or repeat the command with --shared",
-                    disk.display()
-                )));
-            }
-        }
-        Ok(())
     }
 
     async fn host(&self, key: Option<&Path>) -> Result<Host, Failure> {
@@ -203,14 +272,12 @@ impl Join<'_> {
         Ok((file, later))
     }
 
-    fn names_disks(&self) -> bool {
-        self.plan.data_directories != [Path::new(STATE_DIRECTORY)]
-    }
-
     /// Refuses flags that contradict the data server in the file.
-    fn check_flags(&self, had: &Machine, file: &Path) -> Result<(), Failure> {
+    fn check_flags(&self, roles: &Roles<'_>, had: &Machine, file: &Path) -> Result<(), Failure> {
         let Some(data) = &had.data else { return Ok(()) };
-        let why = if self.names_disks() && !are_on(&data.directories, &self.plan.data_directories) {
+        let why = if self.args.meta_only {
+            "a data server: give --meta instead of --meta-only"
+        } else if !are_on(&data.directories, roles.data_disks) {
             "other disks: `pohmelfs disk` changes them"
         } else if self.args.domain.as_ref().is_some_and(|domain| *domain != data.domain_label().0) {
             "another `domain`: edit it there, and restart the servers"
@@ -229,17 +296,35 @@ struct Cluster<'a> {
     plan: &'a Plan,
 }
 
+fn voters(status: &ClusterStatus) -> Vec<Peer> {
+    let voters = status.meta.iter().filter(|meta| meta.is_voter());
+    voters
+        .map(|m| Peer {
+            node: m.node.0,
+            name: m.name.clone(),
+            address: m.address.clone(),
+            http: m.http.clone(),
+        })
+        .collect()
+}
+
+fn set_voters(draft: &mut Draft, voters: &[Peer]) {
+    let addresses = Vec::from_iter(voters.iter().map(|peer| peer.address.clone()));
+    if !draft.set_peers(voters) {
+        let (file, all) = (draft.path.display(), addresses.join(", "));
+        text::note(&format!(
+            "edit `peers` in {file}, which this command cannot update: the voters are {all}\n"
+        ));
+    }
+    draft.set_meta_servers(addresses);
+}
+
 impl Cluster<'_> {
-    fn voters(&self) -> Vec<Peer> {
-        let voters = self.status.meta.iter().filter(|meta| meta.is_voter());
-        voters
-            .map(|m| Peer {
-                node: m.node.0,
-                name: m.name.clone(),
-                address: m.address.clone(),
-                http: m.http.clone(),
-            })
-            .collect()
+    /// The members at the addresses of this machine.
+    fn own(&self) -> Servers<'_> {
+        let meta = self.status.meta.iter().filter(|m| self.host.has(&m.address) && m.role != "removed");
+        let data = self.status.data.iter().filter(|d| self.host.has(&d.address) && d.state != "removed");
+        Servers { meta: meta.collect(), data: data.collect() }
     }
 
     fn check_host(&self) -> Result<(), Failure> {
@@ -261,9 +346,9 @@ impl Cluster<'_> {
     }
 
     /// Fails unless the servers in the file are members, or have got their ids from this cluster.
-    async fn check_file(&mut self, had: &Machine, votes: bool, file: &Path) -> Result<(), Failure> {
+    async fn check_file(&mut self, had: &Machine, adds_meta: bool, file: &Path) -> Result<(), Failure> {
         let data = had.data.iter().map(|data| (ServerKind::Data, data.node_id(), data.address()));
-        let meta = had.meta.iter().filter(|_| votes || had.data.is_none());
+        let meta = had.meta.iter().filter(|_| adds_meta || had.data.is_none());
         for (kind, node, address) in
             data.chain(meta.map(|meta| (ServerKind::Meta, meta.node_id(), meta.address())))
         {
@@ -294,7 +379,7 @@ impl Cluster<'_> {
     }
 
     /// A new data server, or the one that this host ran before it was installed anew.
-    async fn data(&mut self, domain: Option<&String>) -> Result<DataConfig, Failure> {
+    async fn data(&mut self, domain: Option<&String>, tier: Tier) -> Result<DataConfig, Failure> {
         let address = self.host.address_of(ServerKind::Data);
         let former = self.status.data.iter().find(|d| d.address == address.0 && d.state != "removed");
         let (node, name) = match former {
@@ -306,7 +391,8 @@ impl Cluster<'_> {
             }
         };
         let domain = domain.or(former.map(|former| &former.domain)).cloned().unwrap_or_default();
-        Ok(DataConfig { domain, ..self.plan.data(node, name, self.host, &self.voters()) })
+        let tier = former.map_or(tier, |former| former.tier);
+        Ok(DataConfig { domain, tier, ..self.plan.data(node, name, self.host, &voters(self.status)) })
     }
 
     /// The same for a metadata server.
@@ -320,9 +406,30 @@ impl Cluster<'_> {
         let node = former.map_or(new, |former| former.node);
         let name = former.map(|former| former.name.clone()).filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| ServerKind::Meta.name(node));
-        let mut config = self.plan.joining_meta(node, name, self.host, &self.voters());
+        let mut config = self.plan.joining_meta(node, name, self.host, &voters(self.status));
         config.share(settings);
-        Ok(config)
+        let layout = self.layout().await?;
+        Ok(MetaConfig { replicas: layout.replica_count, durable_min: layout.durable_min, ..config })
+    }
+
+    async fn layout(&mut self) -> Result<Layout, Failure> {
+        let (query, epoch) = (Query::Map { newer_than: Epoch(0) }, Epoch(0));
+        let request = MetaRequest::Query { cred: Cred::root(), query, epoch, reading: Reading::Exact };
+        match self.operator.send(&request).await? {
+            MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } => Ok(map.layout),
+            other => Err(Failure::new(format!("unexpected answer {other:?}"))),
+        }
+    }
+
+    /// Takes a removed server of fast disks out of `draft`, and adds one on `fast_disks`.
+    fn set_fast(&self, draft: &mut Draft, fast_disks: &[PathBuf]) -> Result<(), Failure> {
+        let (_, fast) = draft.load().map_err(Failure::usage)?;
+        let is_removed = |node| self.status.data.iter().any(|d| d.node == node && d.state == "removed");
+        if let Some(fast) = fast.filter(|fast| is_removed(fast.node_id())) {
+            text::note(&format!("{} was removed from the cluster, so its part [fast] goes too\n", fast.name));
+            draft.remove_fast().map_err(Failure::usage)?;
+        }
+        draft.add_fast(fast_disks, |fast| self.fast_id(fast), disks::directory_on).map_err(Failure::usage)
     }
 
     /// The first id for `fast` that has not belonged to another server.
@@ -335,8 +442,27 @@ impl Cluster<'_> {
         id
     }
 
+    async fn add_meta(&mut self, meta: &MetaConfig, votes: bool) -> Result<(), Failure> {
+        let added = self.operator.add(meta.node_id(), meta.address(), votes.then_some(CATCH_UP_MAX)).await?;
+        added.map_err(Failure::new)?;
+        // The next steps ask any server for the voters, and followers hear of the new one later.
+        runtime::sleep(LOOK_GAP).await;
+        text::print(&format!("  {} is a {}\n", meta.name, if votes { "voter" } else { "member" }))
+    }
+
+    /// Writes the present voters into `file`. The server that answers may not know yet who is `gone`.
+    async fn store_voters(&mut self, file: &Path, gone: &[NodeId]) -> Result<(), Failure> {
+        let mut left = voters(&self.operator.look().await?);
+        left.retain(|voter| !gone.contains(&NodeId(voter.node)));
+        let mut draft = Draft::open(file, String::new()).map_err(Failure::usage)?;
+        set_voters(&mut draft, &left);
+        draft.load().map_err(Failure::usage)?;
+        files::save(&draft)
+    }
+
     async fn await_member(&mut self, data: &DataConfig) -> Result<(), Failure> {
         let (began, name) = (runtime::now(), &data.name);
+        let mut untold = Machine { meta: None, data: Some(data.clone()) }.servers().next();
         while began.elapsed() < REGISTER_MAX {
             // The metadata server of this machine may be restarting.
             let members = self.operator.look().await.map(|status| status.data).unwrap_or_default();
@@ -346,6 +472,12 @@ impl Cluster<'_> {
                 }
                 Some(own) if own.answers() => return text::print(&format!("  {name} is a member\n")),
                 _ => runtime::sleep(LOOK_GAP).await,
+            }
+            if let Some(server) = untold.take_if(|_| began.elapsed() > SILENCE_MAX) {
+                let silent = |_| Some("it does not answer, and `journalctl -u pohmelfs` says why".to_owned());
+                if let Some(why) = why_not_ready(&server).await.unwrap_or_else(silent) {
+                    text::note(&format!("waiting for {name}: {why}\n"));
+                }
             }
         }
         Err(Failure::new(format!(
@@ -362,10 +494,16 @@ fn runs_already(name: &str, address: &NodeAddress) -> Failure {
 }
 
 /// What an operator without the service has to run.
-fn next_steps(draft: &Draft, host: &Host, voter: Option<&MetaConfig>, retired: Option<&str>) -> String {
+fn next_steps(
+    draft: &Draft,
+    host: &Host,
+    meta: Option<&MetaConfig>,
+    votes: bool,
+    retired: Option<&str>,
+) -> String {
     let (file, verb) = (files::quoted(&draft.path), if draft.stored.is_some() { "Restart" } else { "Run" });
-    let add =
-        voter.map(|meta| format!("  pohmelfs cluster add {} {} --promote\n", meta.node, meta.address()));
+    let promote = if votes { " --promote" } else { "" };
+    let add = meta.map(|meta| format!("  pohmelfs cluster add {} {}{promote}\n", meta.node, meta.address()));
     let retire =
         retired.map(|old| format!("  pohmelfs cluster retire {old} --successor {}\n", host.address(0)));
     let later = String::from_iter(add.into_iter().chain(retire));

@@ -4,11 +4,13 @@
 //! Not here: what happens within such a process (`cli/serve`).
 
 pub(super) mod configure;
+pub(super) mod disks;
 pub(super) mod files;
 mod gateway;
 pub(super) mod init;
 mod join;
 mod process;
+mod roles;
 pub(super) mod service;
 mod systemd;
 pub(super) mod trial;

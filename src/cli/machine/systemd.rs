@@ -2,23 +2,26 @@
 //!
 //! Holds: the user of the service becomes the owner of the servers' own directories, never of their parents.
 
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use super::disks;
 use super::files::{self, cannot};
 use super::process::{LOOK_GAP, why_not_ready};
-use crate::cli::Failure;
 use crate::cli::keys::folder::write_secret;
 use crate::cli::keys::own::of_server;
+use crate::cli::{Failure, text};
 use crate::config::draft::Draft;
-use crate::config::{MACHINE_FILE, STATE_DIRECTORY, Server};
+use crate::config::{DataConfig, MACHINE_FILE, STATE_DIRECTORY, Server};
 use crate::{net, runtime};
 
 const UNIT: &str = "pohmelfs.service";
 pub(super) const KEY_FILE: &str = "/etc/pohmelfs/server.key";
 const USER: &str = "pohmelfs";
+/// The directory of each server has one of these files.
+const IDENTITY_FILES: [&str; 2] = ["pohmelfs-meta", "pohmelfs-data"];
 /// If a server answers but is still not ready after this time, it probably waits for other machines.
 const READY_WAIT: Duration = Duration::from_secs(2);
 /// Longest wait for a server's first answer. A server answers before it opens its disks, so this is enough
@@ -66,20 +69,34 @@ pub(super) fn require_disks<'d>(disks: impl IntoIterator<Item = &'d Path>) -> Re
 }
 
 /// Installs `draft` as the configuration of this machine, and starts the service. Returns a line about the
-/// state of each server.
-pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>) -> Result<String, Failure> {
+/// state of each server. With `may_share`, new directories for blocks may be on the root filesystem.
+pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>, may_share: bool) -> Result<String, Failure> {
     let (machine, fast) = draft.load().map_err(Failure::usage)?;
     let (file, is_new, servers) = (&draft.path, draft.stored.is_none(), machine.servers_with(fast.as_ref()));
-    // A running server has its directories, and one of them may be missing because its disk is not mounted.
-    let mut directories = Vec::new();
+    let user =
+        uzers::get_user_by_name(USER).ok_or_else(|| Failure::new(format!("there is no user {USER}")))?;
+    let (had, all) = (stored_data_servers(draft)?, Vec::from_iter(machine.data.iter().chain(&fast)));
+    let (mut directories, mut all_run) = (Vec::new(), had.len() == all.len());
     for server in &servers {
-        if is_new || why_not_ready(server).await.is_err() {
-            directories.extend(&server.directories);
+        let data = all.iter().find(|data| data.name == server.name);
+        let is_added = is_new || data.is_some_and(|data| had.iter().all(|old| old.node != data.node));
+        // A running server has its directories.
+        if !is_added && why_not_ready(server).await.is_ok() {
+            continue;
+        }
+        all_run = false;
+        for directory in &server.directories {
+            match data.and_then(|data| disks::objection(directory, data, may_share)) {
+                None => directories.push(directory),
+                Some(why) if is_added => return Err(Failure::usage(why)),
+                // The server can go on with its other disks.
+                Some(why) => text::note(&format!("{why}\n")),
+            }
         }
     }
     require_disks(directories.iter().filter_map(|directory| directory.parent()))?;
-    let all_run = directories.is_empty();
-    if !all_run {
+    require_owner(&directories, &user)?;
+    if !directories.is_empty() {
         run(Command::new("install").args(["-d", "-m", "750", "-o", USER, "-g", USER]).args(&directories))?;
     }
     files::save(draft)?;
@@ -89,8 +106,6 @@ pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>) -> Result<String,
             .map_err(cannot("set the mode of", file))?;
     }
     if let Some(key) = key {
-        let user =
-            uzers::get_user_by_name(USER).ok_or_else(|| Failure::new(format!("there is no user {USER}")))?;
         write_secret(Path::new(KEY_FILE), &key, Some(user.uid()))?;
     }
     // `systemctl enable` also makes systemd reload the unit files. So systemd learns which disks the service
@@ -98,6 +113,39 @@ pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>) -> Result<String,
     run(Command::new("systemctl").args(["enable", UNIT]))?;
     run(Command::new("systemctl").args([if all_run { "start" } else { "restart" }, UNIT]))?;
     states(&servers).await
+}
+
+/// The data servers of the file before its change.
+fn stored_data_servers(draft: &Draft) -> Result<Vec<DataConfig>, Failure> {
+    let Some(text) = draft.stored.clone() else { return Ok(Vec::new()) };
+    let (machine, fast) = Draft { text, ..draft.clone() }.load().map_err(Failure::usage)?;
+    Ok(machine.data.into_iter().chain(fast).collect())
+}
+
+/// Fails if a server has left files in `directories` that `user` cannot write. A reinstalled system may have
+/// given the user another id.
+fn require_owner(directories: &[&PathBuf], user: &uzers::User) -> Result<(), Failure> {
+    let denies = |path: &Path, right: u32| {
+        path.metadata().is_ok_and(|found| {
+            let bit = if found.gid() == user.primary_group_id() { right << 3 } else { right };
+            found.uid() != user.uid() && found.mode() & bit == 0
+        })
+    };
+    let (write, search, state) = (0o2, 0o1, Path::new(STATE_DIRECTORY));
+    let all = || directories.iter().map(|directory| directory.as_path());
+    let closed = all().filter(|dir| IDENTITY_FILES.iter().any(|name| denies(&dir.join(name), write)));
+    let above = (all().any(|dir| dir.starts_with(state)) && denies(state, search)).then_some(state);
+    // With a slash at its end, a symlink stands for its directory.
+    let paths = Vec::from_iter(closed.chain(above).map(|dir| files::quoted(&dir.join(""))));
+    if paths.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "the stored files belong to another user id than that of {USER} ({}): run `chown -R {USER}: {}`, and \
+         repeat this command",
+        user.uid(),
+        paths.join(" ")
+    )))
 }
 
 async fn states(servers: &[Server]) -> Result<String, Failure> {

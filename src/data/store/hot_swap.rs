@@ -23,6 +23,15 @@ pub fn directory_owner(path: &Path) -> Option<NodeId> {
     identity::read(&RealDisk, path).ok()?.map(|record| record.node)
 }
 
+/// True if `path` is a data directory whose last name is the one with which it joined its server.
+#[doc(hidden)]
+#[must_use]
+pub fn has_first_name(path: &Path) -> bool {
+    let Ok(Some(record)) = identity::read(&RealDisk, path) else { return false };
+    let own = record.members.iter().find(|member| member.directory == record.directory);
+    own.is_some_and(|own| Path::new(&own.path).file_name() == path.file_name())
+}
+
 /// True if `path` is a data directory that the server `node` has drained, or still drains.
 #[must_use]
 pub fn is_drained_directory(path: &Path, node: NodeId) -> bool {

@@ -76,7 +76,7 @@ pub use disk_balancer::DiskMove;
 pub use error::{CopyFault, StoreError};
 pub(crate) use high_water_mark::HighWaterMark;
 #[doc(hidden)]
-pub use hot_swap::{directory_owner, is_drained_directory};
+pub use hot_swap::{directory_owner, has_first_name, is_drained_directory};
 pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub(crate) use open::Survey;

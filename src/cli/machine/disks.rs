@@ -1,0 +1,77 @@
+//! Finds the directory of a data server on a disk, for `init` and `disk`.
+//!
+//! Holds: a directory that the server has on a disk is found, whichever command has made it.
+//! Not here: whether its contents are whole, and of this cluster. The server checks that.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::cli::Failure;
+use crate::config::{DataConfig, STATE_DIRECTORY};
+use crate::data::store::{directory_owner, has_first_name};
+
+/// The directory that `server` has on `disk`: the path itself, or a directory in it.
+pub(in crate::cli) fn existing(disk: &Path, server: &DataConfig) -> Option<PathBuf> {
+    let is_own = |path: &PathBuf| directory_owner(path) == Some(server.node_id());
+    [disk.to_owned(), disk.join(&server.name)].into_iter().find(is_own).or_else(|| {
+        // A directory that was renamed is a copy, or the operator has put it aside.
+        let inner = disk.read_dir().ok()?.flatten().map(|entry| entry.path());
+        let mut own =
+            inner.filter(|path| share_filesystem(path, disk) && is_own(path) && has_first_name(path));
+        own.next().filter(|_| own.next().is_none())
+    })
+}
+
+/// The directory that `server` has on `disk`, or else the one that `init` makes.
+pub(super) fn directory_on(disk: &Path, server: &DataConfig) -> PathBuf {
+    existing(disk, server).unwrap_or_else(|| disk.join(&server.name))
+}
+
+/// `server`, with its directory on each of `disks`.
+pub(super) fn placed(server: DataConfig, disks: &[PathBuf]) -> DataConfig {
+    DataConfig { directories: disks.iter().map(|disk| directory_on(disk, &server)).collect(), ..server }
+}
+
+/// True if both paths exist, on one filesystem.
+pub(in crate::cli) fn share_filesystem(one: &Path, other: &Path) -> bool {
+    matches!([one, other].map(Path::metadata), [Ok(one), Ok(other)] if one.dev() == other.dev())
+}
+
+/// Fails unless `server` is in the default directory already. `doubt` says why the operator may not want it.
+pub(super) fn require_default_in_use(server: &DataConfig, doubt: &str) -> Result<(), Failure> {
+    existing(Path::new(STATE_DIRECTORY), server).map(drop).ok_or_else(|| {
+        Failure::usage(format!(
+            "{doubt}: name the disks of {} with --data-dirs, or accept its blocks in {STATE_DIRECTORY} with \
+             --shared",
+            server.name
+        ))
+    })
+}
+
+/// The doubt about the default directory on a machine that names only fast disks.
+pub(super) const ONLY_FAST: &str = "--fast-dirs chooses no disk for the standard tier";
+
+/// Why `server` must not begin to store blocks in `directory`.
+pub(super) fn objection(directory: &Path, server: &DataConfig, may_share: bool) -> Option<String> {
+    let (owned, parent) =
+        (directory.ancestors().find_map(|dir| Some((dir, directory_owner(dir)?))), directory.parent()?);
+    let place = if directory.exists() { directory } else { parent };
+    match owned {
+        Some((dir, node)) if node != server.node_id() => Some(format!(
+            "{} belongs to data server {node}, but {} has the id {}: choose another disk, or empty that directory \
+             if `pohmelfs cluster members` shows its server as removed",
+            dir.display(),
+            server.name,
+            server.node
+        )),
+        Some(_) => None,
+        None if may_share || parent == Path::new(STATE_DIRECTORY) => None,
+        // The mount point of a disk that is not mounted is a directory of the root filesystem.
+        None => share_filesystem(place, Path::new("/")).then(|| {
+            format!(
+                "{} is a part of the root filesystem: mount its disk, or repeat the command with --shared",
+                place.display()
+            )
+        }),
+    }
+}
