@@ -3,7 +3,12 @@
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::machine::{ADMIN, Folder, at, free_port, is_ready};
+use super::machine::{ADMIN, Folder, at, free_port, is_ready, run_apart};
+
+#[test]
+fn a_reinstalled_or_replaced_machine_keeps_its_disks_and_roles() {
+    run_apart("roles.sh");
+}
 
 #[test]
 fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {

@@ -400,6 +400,11 @@ fn the_package_is_installed_upgraded_removed_and_purged_and_the_files_stay() {
 
 #[test]
 fn disks_are_added_replaced_and_removed_while_the_server_runs() {
+    run_apart("disks.sh");
+}
+
+/// Runs a script of this folder with mounts and a network of its own.
+pub(super) fn run_apart(script: &str) {
     let apart = |program: &str| {
         let mut command = Command::new("unshare");
         command.args(["--mount", "--net", program]);
@@ -409,7 +414,7 @@ fn disks_are_added_replaced_and_removed_while_the_server_runs() {
         return pohmelfs_kit::skip("disks need root, unshare and ip");
     }
     let (folder, program) = (Folder::new(), fs::canonicalize(pohmelfs_kit::node::program_path()).unwrap());
-    let mut script = apart(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server_process/disks.sh"));
+    let mut script = apart(&format!("{}/tests/server_process/{script}", env!("CARGO_MANIFEST_DIR")));
     assert!(script.arg(program).arg(folder.0.path()).status().unwrap().success());
 }
 

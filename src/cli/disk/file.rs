@@ -11,9 +11,10 @@ use std::process::Command;
 
 use rustix::fs::{FlockOperation, flock};
 
+use crate::cli::machine::disks;
 use crate::cli::machine::files::{self, cannot};
 use crate::cli::{Failure, text};
-use crate::config::{DataConfig, MACHINE_FILE, with_directory};
+use crate::config::{DataConfig, MACHINE_FILE, MetaConfig, Server, with_directory};
 use crate::types::Tier;
 
 pub(super) struct ConfigFile {
@@ -22,6 +23,9 @@ pub(super) struct ConfigFile {
     part: &'static str,
     /// The configuration when the command began.
     pub config: DataConfig,
+    pub meta: Option<MetaConfig>,
+    /// All servers of the file.
+    pub servers: Vec<Server>,
 }
 
 impl ConfigFile {
@@ -39,7 +43,7 @@ impl ConfigFile {
         servers.sort_by_key(|server| directories.map(|directory| !has_it(server, directory)));
         servers.into_iter().find(|server| !is_fast || server.config.tier == Tier::Fast).ok_or_else(|| {
             let lack = if is_fast {
-                "fast disks: `pohmelfs init` with --fast-dirs adds the first one"
+                "fast disks: `pohmelfs init --join HOST --start --fast-dirs DISK` adds the first one"
             } else {
                 "data server: run this on the machine with the disk"
             };
@@ -49,10 +53,18 @@ impl ConfigFile {
 
     fn servers(path: &Path, set: &[(String, String)]) -> Result<Vec<Self>, Failure> {
         let (machine, fast) = files::load_with_fast(path, set)?;
+        let (servers, meta) = (machine.servers_with(fast.as_ref()), machine.meta);
         let parts = [("data", machine.data), ("fast", fast)].into_iter();
         Ok(parts
             .filter_map(|(part, config)| {
-                Some(Self { path: path.to_owned(), set: set.to_vec(), part, config: config? })
+                Some(Self {
+                    path: path.to_owned(),
+                    set: set.to_vec(),
+                    part,
+                    config: config?,
+                    meta: meta.clone(),
+                    servers: servers.clone(),
+                })
             })
             .collect())
     }
@@ -67,14 +79,16 @@ impl ConfigFile {
         Some((user.uid(), user.primary_group_id()))
     }
 
-    /// The data directory that an operator means by `path`, as the file spells it. `pohmelfs init` makes a
-    /// directory with the server's name on each disk.
+    /// The data directory that an operator means by `path`, as the file spells it. The path may be that of
+    /// its disk.
     pub(super) fn directory(&self, path: &Path) -> Result<String, Failure> {
-        let path: PathBuf = std::path::absolute(path).map_err(cannot("find", path))?.components().collect();
+        let path = absolute(path)?;
         let (named, all) = (path.join(&self.config.name), self.config.directories.iter());
         // Compare the names first, because a look at a dead disk may hang.
         let found = all.clone().find(|dir| **dir == path || **dir == named).cloned().unwrap_or_else(|| {
-            let path = if named.is_dir() { named } else { path };
+            let has_metadata = self.meta.iter().any(|meta| meta.directory.parent() == Some(path.as_path()));
+            let existing = disks::existing(&path, &self.config);
+            let path = existing.unwrap_or_else(|| if has_metadata || named.is_dir() { named } else { path });
             let is_same = |dir: &&PathBuf| resolved(dir) == resolved(&path);
             all.clone().find(is_same).cloned().unwrap_or_else(|| resolved(&path))
         });
@@ -113,6 +127,11 @@ impl ConfigFile {
             Err(elsewhere())
         }
     }
+}
+
+/// `path` from the root, without a slash at its end.
+pub(super) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
+    Ok(std::path::absolute(path).map_err(cannot("find", path))?.components().collect())
 }
 
 /// `path` without symlinks, as far as it exists.

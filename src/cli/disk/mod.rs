@@ -5,6 +5,7 @@
 //! server has refused or given up, so the server can restart at any moment, and the command can be repeated.
 
 mod file;
+mod neighbours;
 mod new_directory;
 mod server;
 
@@ -16,7 +17,7 @@ use clap::{Args, Subcommand};
 use super::cluster::{refuse, tell};
 use super::{Failure, key_value};
 use crate::config::MACHINE_FILE;
-use crate::data::store::is_drained_directory;
+use crate::data::store::{directory_owner, is_drained_directory};
 use crate::wire::RpcError;
 use crate::wire::disks::{DiskAnswer, DiskOrder};
 use crate::wire::recovery::{DirectoryOrder, Ordered};
@@ -122,7 +123,7 @@ pub(super) async fn run(args: &DiskArgs) -> Result<ExitCode, Failure> {
     let new = if let Command::Replace { new: Some(new), .. } = &args.command { new } else { path };
     let file = ConfigFile::load(&args.config, &args.set, [path, new], args.fast)?;
     let disks = Disks { server: LocalServer::of(&file.config)?, file };
-    match disks.carry_out(&args.command).await {
+    match Box::pin(disks.carry_out(&args.command)).await {
         Ok((true, effect)) => tell(&Ordered::Done, &effect, args.json),
         Ok((false, effect)) => tell(&Ordered::Already, &effect, args.json),
         Err(failure) => refuse(&failure.to_string(), args.json),
@@ -140,13 +141,13 @@ impl Disks {
         let name = &self.file.config.name;
         match command {
             Command::Add { path, sharing } => {
-                let path = self.file.directory(path)?;
+                let path = self.directory(path).await?;
                 let found = self.look(&path, &path).await?;
                 let has_changed = self.add(&path, DiskOrder::Add, &found, *sharing).await?;
                 Ok((has_changed, format!("{name} stores blocks in {path}")))
             }
             Command::Remove { path, loss } => {
-                let path = self.file.directory(path)?;
+                let path = self.directory(path).await?;
                 let found = self.look(&path, &path).await?;
                 self.check_removal(&path, &found, *loss)?;
                 if self.file.config.directories == [Path::new(&path)] {
@@ -156,17 +157,15 @@ impl Disks {
                     )));
                 }
                 let has_changed = self.remove(&path, &found, DirectoryOrder::Drain, *loss).await?;
-                Ok((
-                    has_changed,
-                    format!("{name} does not use {path}: its disk can be unmounted{}", loss.advice()),
-                ))
+                Ok((has_changed, format!("{name} does not use {path}; {}", self.farewell(&path, *loss))))
             }
             Command::Replace { old, new, sharing, loss } => {
                 let (new, old) =
-                    (self.file.directory(new.as_ref().unwrap_or(old))?, self.file.directory(old)?);
+                    (self.directory(new.as_ref().unwrap_or(old)).await?, self.directory(old).await?);
                 if new == old {
                     return Ok((self.renew(&old, *sharing).await?, format!("{name} stores blocks in {old}")));
                 }
+                let new = neighbours::successor(&self.file, &old, new);
                 let found = self.look(&old, &new).await?;
                 self.check_removal(&old, &found, *loss)?;
                 let is_added = self.add(&new, DiskOrder::Add, &found, *sharing).await?;
@@ -175,10 +174,47 @@ impl Disks {
                     removed.map_err(|why| Failure::new(format!("{new} is in use, but: {why}")))?;
                 Ok((
                     is_added || is_removed,
-                    format!("{name} stores blocks in {new}; {old} can be unmounted{}", loss.advice()),
+                    format!("{name} stores blocks in {new}; {}", self.farewell(&old, *loss)),
                 ))
             }
         }
+    }
+
+    /// The data directory that an operator means by `path`. A path that the server has or misses means
+    /// itself, because the status prints such paths in its advice.
+    async fn directory(&self, path: &Path) -> Result<String, Failure> {
+        let (meant, exact) = (self.file.directory(path)?, file::absolute(path)?);
+        let is_inner = Path::new(&meant).parent() == Some(exact.as_path());
+        let Some(exact) = exact.to_str().filter(|_| is_inner) else { return Ok(meant) };
+        match self.server.order(exact, DiskOrder::Look).await {
+            Ok(found) if found.is_known => Ok(exact.to_owned()),
+            // `renew` can help a server that does not run.
+            Ok(_) | Err(RpcError::Unreachable { .. }) => Ok(meant),
+            Err(error) => Err(self.server.failure(error)),
+        }
+    }
+
+    /// What the operator may do with the disk of the former directory `old`.
+    fn farewell(&self, old: &str, loss: Loss) -> String {
+        neighbours::verdict(&self.file, old, loss.lost) + loss.advice()
+    }
+
+    /// Gives up an empty directory that the file names within the data directory `path`. The `init` of
+    /// release 0.5 writes such a file for a disk from `disk add`.
+    async fn uncover(&self, path: &str, found: &DiskAnswer) -> Result<(), Failure> {
+        let inner = format!("{path}/{}", self.file.config.name);
+        if self.file.has(&inner)
+            && directory_owner(path.as_ref()) == Some(self.file.config.node_id())
+            && std::fs::read_dir(&inner).is_ok_and(|mut names| names.next().is_none())
+        {
+            self.remove(&inner, found, DirectoryOrder::Drain, Loss { lost: true }).await.map_err(|why| {
+                let file = self.file.path.display();
+                Failure::new(format!(
+                    "write {path} in place of {inner} in {file}, and restart the server ({why})"
+                ))
+            })?;
+        }
+        Ok(())
     }
 
     /// Asks the server about `path`. Fails if the file lacks any of its directories but `path` and `other`.
@@ -205,6 +241,7 @@ impl Disks {
         found: &DiskAnswer,
         sharing: Sharing,
     ) -> Result<bool, Failure> {
+        self.uncover(path, found).await?;
         let edit = self.file.stage(path, true)?;
         let new = NewDirectory::prepare(path.as_ref(), &self.file.config, found.owner, sharing.shared)?;
         let answer = self.server.order(path, order).await;
@@ -219,12 +256,16 @@ impl Disks {
     /// Puts the new disk into use that is mounted in the place of an old one.
     async fn renew(&self, path: &str, sharing: Sharing) -> Result<bool, Failure> {
         match self.server.order(path, DiskOrder::Look).await {
-            Ok(found) if found.is_known => self.add(path, DiskOrder::Renew, &found, sharing).await,
+            Ok(found) if found.is_known => {
+                let has_changed = self.add(path, DiskOrder::Renew, &found, sharing).await?;
+                neighbours::renew_metadata(&self.file, path.as_ref(), found.owner).map(|()| has_changed)
+            }
             Ok(found) => Err(self.unknown(path, &found)),
             // A server does not start if its only disk is new, and closed to the user of the service.
             Err(error @ RpcError::Unreachable { .. }) if self.file.has(path) => {
                 let Some(owner) = self.file.service_owner() else { return Err(self.server.failure(error)) };
                 NewDirectory::prepare(path.as_ref(), &self.file.config, owner, sharing.shared)?;
+                neighbours::renew_metadata(&self.file, path.as_ref(), owner)?;
                 self.server.await_start(path).await?;
                 let renewed = self.server.order(path, DiskOrder::Renew).await;
                 renewed.map(|_| true).map_err(|error| self.server.failure(error))

@@ -9,6 +9,7 @@ use crate::cli::cluster::await_drained;
 use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, text};
 use crate::config::DataConfig;
+use crate::data::REMOVED;
 use crate::net::{Channel, ChannelOptions};
 use crate::runtime;
 use crate::types::{NodeAddress, codec};
@@ -63,12 +64,14 @@ impl LocalServer {
         match self.call(&DataRequest::Disk { path: path.into(), order }, timeout).await {
             Ok(DataReply::Disk(answer)) => Ok(answer),
             Ok(other) => Err(internal(format!("{other:?} in answer to Disk"))),
-            Err(RpcError::Refused { reason }) if order == DiskOrder::Look => Err(RpcError::Refused {
-                reason: format!(
-                    "{} may run an older release: restart it with this one ({reason})",
-                    self.name
-                ),
-            }),
+            Err(RpcError::Refused { reason }) if order == DiskOrder::Look && !reason.contains(REMOVED) => {
+                Err(RpcError::Refused {
+                    reason: format!(
+                        "{} may run an older release: restart it with this one ({reason})",
+                        self.name
+                    ),
+                })
+            }
             Err(error) => Err(error),
         }
     }
