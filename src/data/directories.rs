@@ -55,6 +55,7 @@ fn note_change(core: &Core) {
     core.sweep_due.store(true, Relaxed);
     core.reclaim.call();
     core.hand_over.call();
+    core.disk_balancer.call();
 }
 
 /// Carries out an order of `pohmelfs disk`, to its end even if the command is interrupted.
@@ -91,7 +92,6 @@ fn obey(core: &Core, path: &Path, order: DiskOrder) -> Result<bool, StoreError> 
     if matches!(changed, Ok(true)) || store.directory_count() > count {
         note_change(core);
         core.directory_added.notify_one();
-        core.disk_balancer.call();
         core.health_checks_due.notify_one();
     }
     let (has_changed, may_join) = (changed?, order == DiskOrder::Renew && store.cluster().is_none());

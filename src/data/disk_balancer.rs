@@ -1,5 +1,5 @@
-//! The job `shift`, which moves blocks between the directories of this server. This module also carries out
-//! an operator's orders for a directory, such as a drain.
+//! The job `shift`, which restores `mirrors`, and then moves blocks between the directories of this server.
+//! This module also carries out an operator's orders for a directory, such as a drain.
 //!
 //! Holds: moves that share no directory run at the same time, together at the rate limit, and give way to
 //! clients. Not here: which copies move, and how (`store/disk_balancer`).
@@ -15,6 +15,7 @@ use futures::future::join_all;
 use super::client_load::give_way;
 use super::compare::PAGE;
 use super::core::Core;
+use super::mirrors;
 use super::runner::{self, Job};
 use super::store::{BlockStore, DiskMove, StoreError, StoredBlock};
 use super::worker::{Woken, Worker};
@@ -64,7 +65,8 @@ pub(super) async fn order(
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     core.disk_balancer.say("waits");
-    runner::run(core, stop, Shift { pause: PAUSE.min }).await;
+    let job = runner::run(core.clone(), stop.clone(), Shift { pause: PAUSE.min });
+    futures::future::join(job, stop.until(mirrors::watch(&core))).await;
 }
 
 struct Shift {
@@ -80,9 +82,10 @@ impl Job for Shift {
 
     /// A block that is being moved when the server stops still finishes its move.
     async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
+        core.disk_balancer.begin();
+        let has_mirrored = mirrors::restore(core).await;
         let mut plans = core.with_store("plan-moves", BlockStore::plan_moves).await;
         let mut moved = 0;
-        core.disk_balancer.begin();
         // With mirrors, the first plans may move nothing: their targets may have a copy of every block.
         while moved == 0 && !plans.is_empty() {
             let wave = take_disjoint(&mut plans);
@@ -95,10 +98,10 @@ impl Job for Shift {
             core.disk_balancer.say(if is_drain { "drains a directory" } else { "evens out the directories" });
             moved = join_all(wave.into_iter().map(|plan| carry_out(core, plan))).await.into_iter().sum();
             if moved == 0 && !is_drain && !core.disk_balancer.is_paused() {
-                core.disk_balancer.set_left(0);
+                core.disk_balancer.set_left(core.store.unmirrored_count());
             }
         }
-        self.pause = if moved > 0 { PAUSE.min } else { PAUSE.after(self.pause) };
+        self.pause = if moved > 0 || has_mirrored { PAUSE.min } else { PAUSE.after(self.pause) };
         Ok(self.pause)
     }
 }
@@ -148,7 +151,9 @@ async fn carry_out(core: &Core, plan: DiskMove) -> u64 {
             room.map(|_| move_one(block))
         };
         runner::each(worker, || MOVES_MAX, next).await;
-        if worker.is_paused() || has_failed.load(Relaxed) {
+        // A drain may take hours, for which newly missing mirrors must not wait.
+        let has_urgent_work = worker.is_called() && core.store.unmirrored_count() > 0;
+        if has_urgent_work || worker.is_paused() || has_failed.load(Relaxed) {
             return moved.load(Relaxed);
         }
     }

@@ -86,6 +86,7 @@ pub(super) fn failing(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
     // Only the first troubles may fit into a report, and this one decides the health of the cluster.
     let mut troubles = Vec::from_iter(history_check::trouble(core));
     troubles.extend(disk_troubles::of_store(core, usage));
+    troubles.extend(super::mirrors::trouble(core));
     troubles.extend(super::scrub::trouble(core));
     let leftover_count = core.store.leftover_count();
     if leftover_count > 0 {

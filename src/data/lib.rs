@@ -40,6 +40,7 @@ mod health_checks;
 mod history_check;
 mod membership;
 mod meta_servers;
+mod mirrors;
 mod new_store_check;
 mod reclaim;
 mod recovery_throttle;

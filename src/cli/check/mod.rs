@@ -28,6 +28,7 @@ use super::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
+use crate::wire::status::Disks;
 
 /// Longest wait for a page of blocks from the metadata servers. `VERIFY_TIMEOUT` is the longest wait for a
 /// data server to read blocks.
@@ -80,6 +81,10 @@ struct Report {
     replicas_untested: u64,
     /// Blocks that cannot be read from any replica.
     blocks_lost: u64,
+    /// Replicas that lack a mirror inside their server.
+    replicas_unmirrored: u64,
+    /// The data servers that have answered for their replicas.
+    servers: BTreeSet<NodeId>,
     problem_count: u64,
     problems: Vec<String>,
     harmed: BTreeMap<BlockId, Harm>,
@@ -102,6 +107,7 @@ impl Report {
         self.replicas_missing += page.replicas_missing;
         self.replicas_corrupt += page.replicas_corrupt;
         self.replicas_untested += page.replicas_untested;
+        self.servers.extend(page.servers);
         self.blocks_lost += page.blocks_lost;
         self.problem_count += page.problem_count;
         self.problems.extend(page.problems);
@@ -152,6 +158,7 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
                 "corrupt": report.replicas_corrupt,
                 "untested": report.replicas_untested,
             },
+            "unmirrored": report.replicas_unmirrored,
             "blocks_lost": report.blocks_lost,
             "snapshots": {
                 "count": report.snapshot_count,
@@ -243,7 +250,28 @@ async fn count_snapshots(client: &Client, report: &mut Report) -> Result<(), Cli
 
 async fn check_all(global: &Global, client: &Client, deep: bool) -> Result<Report, Failure> {
     let channels = channels_to(Some(client.map().cluster), &global.servers()?, global.key()?.as_ref());
-    Ok(check(client, long_request::check(&channels).await?, deep).await?)
+    let mut report = check(client, long_request::check(&channels).await?, deep).await?;
+    // This comes last, because the check of a replica may find or restore a missing mirror.
+    for node in std::mem::take(&mut report.servers) {
+        match unmirrored_count(client, node).await {
+            Ok(0) => {}
+            Ok(count) => {
+                report.replicas_unmirrored += count;
+                report.problem(format!("node {node}: {count} blocks lack a mirror; see `pohmelfs status`"));
+            }
+            Err(reason) => report.problem(format!("node {node}: mirrors not tested: {reason}")),
+        }
+    }
+    Ok(report)
+}
+
+async fn unmirrored_count(client: &Client, node: NodeId) -> Result<u64, String> {
+    match client.ask_data(node, &DataRequest::Status, VERIFY_TIMEOUT).await.map_err(|e| e.to_string())? {
+        DataReply::Status(json) => {
+            Ok(serde_json::from_str::<Disks>(&json).map_err(|e| e.to_string())?.unmirrored_count)
+        }
+        other => Err(format!("unexpected answer {other:?}")),
+    }
 }
 
 /// Checks the blocks, after the namespace.
@@ -325,6 +353,7 @@ async fn check_page(
         bar.set_position(start + (page_len * answered / asked) as u64);
         match answer {
             Ok(replicas) => {
+                report.servers.insert(node);
                 for (block, (state, is_readable)) in blocks.iter().zip(replicas) {
                     if is_readable {
                         readable.insert(block.id);
@@ -422,6 +451,7 @@ async fn check_coded(
         .buffer_unordered(VERIFY_IN_FLIGHT);
     let mut found: BTreeMap<BlockId, Vec<shards::Found>> = BTreeMap::new();
     while let Some((node, asked, answer)) = answers.next().await {
+        report.servers.extend(answer.is_ok().then_some(node));
         if let Err(reason) = &answer {
             let count = BTreeSet::from_iter(asked.iter().map(|shard| shard.id.whole())).len();
             report.replicas_untested += count as u64;

@@ -45,6 +45,11 @@ impl Entry {
         StoredBlock { id, len: self.len, checksum: self.checksum }
     }
 
+    /// True if the block has a good copy, but fewer than `copy_count`.
+    pub(super) fn lacks_mirror(&self, copy_count: u8) -> bool {
+        (1..u32::from(copy_count)).contains(&(self.copies & !self.bad).count_ones())
+    }
+
     /// The entry that the rows of one block stand for.
     fn of(rows: &[Row]) -> Option<Self> {
         let StoredBlock { len, checksum, .. } = rows.first()?.block();
@@ -94,6 +99,8 @@ struct Page {
     /// skips the other pages.
     holders: DirectorySet,
     had_bad: bool,
+    /// The number of blocks in this page that lack a mirror.
+    unmirrored_count: usize,
 }
 
 impl Page {
@@ -111,6 +118,18 @@ impl Page {
     fn corrupt(&self) -> impl Iterator<Item = BlockId> {
         self.blocks().filter(|rows| rows.iter().all(Row::is_bad)).map(|rows| rows[0].id)
     }
+
+    fn unmirrored(&self, copy_count: u8) -> impl Iterator<Item = (BlockId, Entry)> {
+        let entries = self.blocks().filter_map(|rows| Some((rows[0].id, Entry::of(rows)?)));
+        entries.filter(move |(_, entry)| entry.lacks_mirror(copy_count))
+    }
+
+    fn recount(&mut self, copy_count: u8) {
+        if copy_count > 1 {
+            let count = self.unmirrored(copy_count).count();
+            self.unmirrored_count = count;
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -121,11 +140,19 @@ pub(super) struct Index {
     block_bytes: u64,
     /// The number of blocks without a good copy.
     corrupt_count: usize,
+    /// The number of copies that each block should have.
+    copy_count: u8,
+    /// The number of blocks that lack a mirror.
+    unmirrored_count: usize,
     /// Number of copies in each directory, and their bytes.
     usage: Vec<(u64, u64)>,
 }
 
 impl Index {
+    pub(super) fn new(copy_count: u8) -> Self {
+        Self { copy_count, ..Self::default() }
+    }
+
     pub(super) const fn len(&self) -> usize {
         self.block_count
     }
@@ -158,11 +185,15 @@ impl Index {
         }
         page.holders |= entry.copies;
         page.had_bad |= entry.bad != 0;
+        page.unmirrored_count += usize::from(entry.lacks_mirror(self.copy_count));
+        page.unmirrored_count -= usize::from(old.is_some_and(|old| old.lacks_mirror(self.copy_count)));
         if page.rows.len() > PAGE_LEN_MAX {
             let middle = page.rows[page.rows.len() / 2].id;
-            let upper = Page { rows: page.rows.split_off(page.place(middle).start), ..*page };
+            let mut upper = Page { rows: page.rows.split_off(page.place(middle).start), ..*page };
             // Copy the rows, because an allocator may shrink a piece of memory without freeing any of it.
             page.rows = page.rows.clone();
+            upper.recount(self.copy_count);
+            page.unmirrored_count -= upper.unmirrored_count;
             self.pages.insert(middle, upper);
         }
         if let Some(old) = old {
@@ -174,6 +205,7 @@ impl Index {
     pub(super) fn remove(&mut self, id: BlockId) -> Option<Entry> {
         let (&key, page) = self.pages.range_mut(..=id).next_back()?;
         let entry = Entry::of(page.rows.drain(page.place(id)).as_slice())?;
+        page.unmirrored_count -= usize::from(entry.lacks_mirror(self.copy_count));
         if page.rows.is_empty() {
             self.pages.remove(&key);
         } else if page.rows.capacity() > page.rows.len() + PAGE_GROWTH {
@@ -224,6 +256,17 @@ impl Index {
         pages.flat_map(Page::corrupt).take(limit.min(self.corrupt_count)).collect()
     }
 
+    /// Up to `limit` blocks after `after` that lack a mirror.
+    pub(super) fn unmirrored(&self, after: Option<BlockId>, limit: usize) -> Vec<(BlockId, Entry)> {
+        let pages = self.pages_after(after).filter(|page| page.unmirrored_count > 0);
+        let blocks = pages.flat_map(|page| page.unmirrored(self.copy_count));
+        blocks.skip_while(|(id, _)| Some(*id) <= after).take(limit.min(self.unmirrored_count)).collect()
+    }
+
+    pub(super) const fn unmirrored_count(&self) -> usize {
+        self.unmirrored_count
+    }
+
     /// True if the block has no good copy.
     pub(super) fn is_corrupt(&self, id: BlockId) -> bool {
         self.corrupt_count > 0 && self.get(id).is_some_and(|entry| entry.bad == entry.copies)
@@ -240,6 +283,9 @@ impl Index {
                 row.packed |= BAD;
             }
             self.corrupt_count += page.corrupt().count();
+            self.unmirrored_count -= page.unmirrored_count;
+            page.recount(self.copy_count);
+            self.unmirrored_count += page.unmirrored_count;
         }
         self.usage(directory_index).0
     }
@@ -261,6 +307,9 @@ impl Index {
         self.block_bytes = self.block_bytes.wrapping_add_signed(len);
         if entry.bad == entry.copies {
             self.corrupt_count = self.corrupt_count.wrapping_add_signed(sign.into());
+        }
+        if entry.lacks_mirror(self.copy_count) {
+            self.unmirrored_count = self.unmirrored_count.wrapping_add_signed(sign.into());
         }
         self.usage.resize(POSITION_COUNT, (0, 0));
         for directory in positions(entry.copies) {
@@ -287,7 +336,7 @@ mod tests {
 
     #[test]
     fn the_index_agrees_with_a_plain_map() {
-        let (mut index, mut map) = (Index::default(), BTreeMap::<BlockId, Entry>::new());
+        let (mut index, mut map) = (Index::new(2), BTreeMap::<BlockId, Entry>::new());
         let sets = [1, 1, 2, 1 << 127, 1 << 127 | 1, 6, 1 << 64, !0];
         for step in 0..12_000_u64 {
             let draw = xxh3_64(&step.to_le_bytes());
@@ -312,6 +361,10 @@ mod tests {
             assert_eq!(index.list_in(127, Some(id), 300), later(1 << 127));
             let corrupt = Vec::from_iter(map.iter().filter(|(_, e)| e.bad == e.copies).map(|(id, _)| *id));
             assert_eq!((index.corrupt_count, index.corrupt(usize::MAX)), (corrupt.len(), corrupt));
+            let single = map.iter().filter(|(_, e)| (e.copies & !e.bad).is_power_of_two());
+            assert_eq!(index.unmirrored_count(), single.clone().count());
+            let single = single.map(|(id, e)| (*id, *e)).filter(|(other, _)| *other > id);
+            assert_eq!(index.unmirrored(Some(id), 300), Vec::from_iter(single.take(300)));
             assert_eq!(index.last_ids(9), Vec::from_iter(map.keys().rev().take(9).copied()));
             assert_eq!((index.len(), index.block_bytes() >> 22), (map.len(), map.len() as u64));
         }

@@ -18,7 +18,7 @@
 //! `delete`, `read` (get, verify, repair), `reattach`, `disk_balancer`, `high_water_mark`. `journal_format`,
 //! `journal`, `replay` and `checkpoints` make short blocks cheap, and `index_file`, `listings` and
 //! `relisting` a start. `probe` tries writes; `positions` and `hot_swap` change the directories of a running
-//! store. `runtime::disk` is the interface to a disk.
+//! store, and `mirrors` restores missing copies. `runtime::disk` is the interface to a disk.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod background;
@@ -42,6 +42,7 @@ mod io_pool;
 mod journal;
 mod journal_format;
 mod listings;
+mod mirrors;
 mod open;
 mod pages;
 mod positions;
@@ -331,6 +332,7 @@ impl BlockStore {
     ) -> Result<Self, StoreError> {
         let opened = survey.open()?;
         let store = Self {
+            index: Mutex::new(Index::new(config.mode.copy_count())),
             config,
             disk,
             directories: Positions::of(opened.directories),
@@ -346,7 +348,6 @@ impl BlockStore {
             may_journal: AtomicBool::new(false),
             node: opened.node,
             missing: Mutex::new(opened.missing),
-            index: Mutex::default(),
             lately: Mutex::default(),
             hot: hot_cache::HotSectors::default(),
             busy: Busy::default(),

@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use crate::config::DataConfig;
+use crate::config::{DataConfig, DirectoryMode};
 use crate::store::{BlockStore, ScrubCursor};
 use crate::testing::{Caller, Fake, block, config, damage};
 use crate::types::{Job, Timestamp};
-use crate::{DataServer, catch_up, runner, runtime, scrub};
+use crate::{DataServer, catch_up, health_checks, runner, runtime, scrub};
 
 async fn with_blocks(config: DataConfig, count: u64) -> DataServer {
     let server = DataServer::start(config).await.unwrap();
@@ -86,4 +86,22 @@ async fn a_catch_up_counts_and_fetches_more_blocks_than_its_queue_holds() {
     first.stop().await;
     second.stop().await;
     fake.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn missing_mirrors_are_a_trouble_until_the_job_has_restored_them() {
+    let place = tempfile::tempdir().unwrap();
+    let directories = ["a", "b"].map(|name| place.path().join(name)).to_vec();
+    let spread = DataConfig { directories, ..config(101, place.path(), &["127.0.0.1:1"]) };
+    with_blocks(spread.clone(), 5).await.stop().await;
+    let server = with_blocks(DataConfig { mode: DirectoryMode::Mirror, mirror_count: 2, ..spread }, 0).await;
+    let core = server.core();
+    core.disk_balancer.obey(&[Job::Shift].into());
+    let troubles = format!("{:?}", health_checks::failing(core, &[]));
+    assert!(troubles.contains("5 blocks of data server data-101 lack a mirror"), "{troubles}");
+    assert_eq!(core.store.disks().unmirrored_count, 5);
+    core.disk_balancer.obey(&[].into());
+    server.wait_for("the mirrors", |core| health_checks::failing(core, &[]).is_empty().then_some(())).await;
+    assert_eq!([0, 1].map(|index| core.store.held_in(index).0), [5, 5]);
+    server.stop().await;
 }

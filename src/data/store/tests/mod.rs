@@ -9,6 +9,7 @@ mod group_commit;
 mod hot_swap;
 mod index_file;
 mod journal;
+mod mirrors;
 mod model;
 mod opening;
 mod silence;
