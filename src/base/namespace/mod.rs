@@ -55,7 +55,7 @@ pub use apply::apply;
 #[doc(hidden)]
 pub use background::summaries;
 #[doc(hidden)]
-pub use background::trash_usage::{TrashUsage, is_being_freed, trash_usage};
+pub use background::trash_usage::{ShortGroups, TrashUsage, is_being_freed, trash_usage};
 #[doc(hidden)]
 pub use background::uploads::Published;
 pub use check::check;

@@ -13,7 +13,7 @@ use super::stopwatch::{LOOK_MS_MAX, Stopwatch};
 use super::trash_eviction::{Census, Disks, Shortage, Want};
 use crate::dumps::grace;
 use crate::namespace::space::{Outlook, outlook};
-use crate::namespace::{self, Op, TrashUsage, is_being_freed, trash_usage};
+use crate::namespace::{self, Op, ShortGroups, TrashUsage, is_being_freed, trash_usage};
 use crate::peer_health::PeerHealth;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
@@ -106,7 +106,10 @@ impl SpaceKeeper {
         } else if self.has_settled(settling, now)?
             && let Some(want) = want
         {
-            let last = self.give_way(seen.trash, want).await?;
+            let nodes = self.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
+            let map = self.reader.map()?;
+            let short = ShortGroups::of(&map, &nodes, shortage.goal(want));
+            let last = self.give_way(seen.trash, want, &short).await?;
             // If nothing has gone ahead of time, a real shortage must not wait.
             let pause =
                 if last.is_none() && want.bytes == 0 && want.inodes == 0 { REPORTING } else { SETTLING };
@@ -140,10 +143,15 @@ impl SpaceKeeper {
     }
 
     /// Returns the last inode that has gone, if the leader has chosen the items.
-    async fn give_way(&self, mut trash: TrashTotals, want: Want) -> Result<Option<InodeId>, RpcError> {
+    async fn give_way(
+        &self,
+        mut trash: TrashTotals,
+        want: Want,
+        short: &ShortGroups,
+    ) -> Result<Option<InodeId>, RpcError> {
         let (mut census, mut cursor) = (Census::default(), Some(None));
         while let Some(after) = cursor {
-            let (page, next) = self.trash_usage(after).await?;
+            let (page, next) = self.trash_usage(short, after).await?;
             page.iter().for_each(|usage| census.count(usage));
             cursor = next.map(Some);
         }
@@ -166,7 +174,7 @@ impl SpaceKeeper {
         census.apportion(want);
         let (mut last, mut count, mut cursor) = (None, 0, Some(None));
         while let Some(after) = cursor.filter(|_| !census.is_done()) {
-            let (mut page, next) = self.trash_usage(after).await?;
+            let (mut page, next) = self.trash_usage(short, after).await?;
             page.retain(|usage| census.takes(usage));
             if let Some(usage) = page.last() {
                 (last, count) = (Some(usage.inode), count + page.len());
@@ -182,10 +190,11 @@ impl SpaceKeeper {
 
     async fn trash_usage(
         &self,
+        short: &ShortGroups,
         after: Option<Vec<u8>>,
     ) -> Result<(Vec<TrashUsage>, Option<Vec<u8>>), RpcError> {
         runtime::yield_now().await;
-        self.reader.read(|view, _| trash_usage(view, after.as_deref()))
+        self.reader.read(|view, _| trash_usage(view, short, after.as_deref()))
     }
 
     /// False while the room that the trash has given may be missing from the reports of the data servers.

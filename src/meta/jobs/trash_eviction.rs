@@ -107,6 +107,11 @@ impl Shortage {
         (want != Want::default()).then_some(want)
     }
 
+    /// The free room that the last `want` aims at.
+    pub(super) fn goal(&self, want: Want) -> u64 {
+        if want.early_bytes > 0 { self.last.writable + want.early_bytes } else { self.last.free + want.bytes }
+    }
+
     /// The room that writes have lately taken; 0 unless they still go on. Both figures must show them: other
     /// programs may fill a disk, and reserved ranges take no room.
     fn written(&mut self, now: Instant, disks: Disks) -> u64 {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::namespace::{self, View, ViewError, clients};
+use crate::namespace::{self, ShortGroups, View, ViewError, clients};
 use crate::types::sessions::{ClientInfo, SessionStep};
 use crate::types::{InodeId, NodeState, SessionId, Timestamp};
 
@@ -87,25 +87,32 @@ impl LapsedTable {
         view: &dyn View,
         orphans: impl Iterator<Item = InodeId>,
     ) -> Result<BTreeSet<InodeId>, ViewError> {
-        let (mut kept, mut is_short) = (BTreeSet::new(), None);
+        let (mut kept, mut short) = (BTreeSet::new(), None);
         let lapsing = BTreeSet::from_iter(self.lapsing.values().flatten());
         for orphan in orphans.filter(|orphan| self.kept.contains(orphan) || lapsing.contains(orphan)) {
-            let is_short = match is_short {
-                Some(known) => known,
-                None => *is_short.insert(is_space_short(view)?),
+            if short.is_none() {
+                short = Some(short_groups(view)?);
+            }
+            let takes_scarce_room = match &short {
+                Some(Some(groups)) => groups.gain_from(view, orphan)?,
+                _ => false,
             };
-            kept.extend((!is_short && !namespace::space::is_crowded_by(view, orphan)?).then_some(orphan));
+            kept.extend(
+                (!takes_scarce_room && !namespace::space::is_crowded_by(view, orphan)?).then_some(orphan),
+            );
         }
         Ok(kept)
     }
 }
 
 /// Data servers that are away count with their last figures: the outage that has cut a client off may have
-/// cut them off too.
-fn is_space_short(view: &dyn View) -> Result<bool, ViewError> {
+/// cut them off too. `None` while there is enough space.
+fn short_groups(view: &dyn View) -> Result<Option<ShortGroups>, ViewError> {
     let mut nodes = namespace::tiers::standard_nodes(view)?;
     nodes.retain(|node| !matches!(node.state, NodeState::Draining | NodeState::Removed));
     nodes.iter_mut().for_each(|node| node.state = NodeState::Up);
-    let (total, free) = namespace::room_for_files(nodes, namespace::map(view)?.layout);
-    Ok(free < total / SHORT_PARTS)
+    let map = namespace::map(view)?;
+    let (total, free) = namespace::room_for_files(nodes.clone(), map.layout);
+    let goal = total / SHORT_PARTS;
+    Ok((free < goal).then(|| ShortGroups::of(&map, &nodes, goal)))
 }

@@ -173,7 +173,13 @@ impl World {
             40 => return Some(Op::FreeOrphans(nameless(&self.bench))),
             41 => return Some(Op::Space(SpaceStep::Expire { ran_ms: 50 })),
             42 if is_raised => {
-                let usage = self.dice.of(&trash_usage(&self.bench.view, None).unwrap().0)?;
+                let usage = self.dice.of(&trash_usage(
+                    &self.bench.view,
+                    &crate::namespace::ShortGroups::default(),
+                    None,
+                )
+                .unwrap()
+                .0)?;
                 return Some(Op::Space(SpaceStep::GiveUp(vec![usage.item])));
             }
             42 => return Some(Op::Space(SpaceStep::GiveWay(Amount { bytes: u64::MAX, inodes: 5 }))),

@@ -5,7 +5,7 @@ use super::tests::{at_level, keep, limit, make, quota, removals, restore, run, u
 use crate::namespace::inodes::object_notes;
 use crate::namespace::ops::fixture::{Bench, name};
 use crate::namespace::trash_usage;
-use crate::namespace::{Op, orphans};
+use crate::namespace::{Op, ShortGroups, orphans};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};
 use crate::types::space::{Account, SpaceStep, SpaceUpdate};
@@ -210,7 +210,46 @@ fn only_blocks_that_nothing_else_keeps_count_as_trash_usage() {
         run(&mut bench, 0, update).unwrap();
     }
     let found = Vec::from_iter(
-        trash_usage(&bench.view, None).unwrap().0.iter().map(|one| (one.bytes, one.shared.len())),
+        trash_usage(&bench.view, &ShortGroups([GroupId(1)].into()), None)
+            .unwrap()
+            .0
+            .iter()
+            .map(|one| (one.bytes, one.shared.len())),
     );
     assert_eq!(found, [(0, 0), (5_000, 0), (0, 1), (0, 0), (0, 0)]);
+}
+
+#[test]
+fn only_blocks_on_servers_that_are_short_of_space_count_as_trash_usage() {
+    let (mut bench, [.., dir]) = homes(5);
+    bench.with_groups();
+    let groups =
+        [(2, 12), (3, 13)].map(|(id, node)| Group { group: GroupId(id), members: vec![NodeId(node)] });
+    bench.command(Op::PutGroups(groups.into())).unwrap();
+    keep(&mut bench, ROOT_INODE, Some(1_000));
+    let mut inodes = Vec::new();
+    for (text, halves) in [("full", [1, 1]), ("roomy", [2, 2]), ("fast", [3, 3]), ("overflowed", [3, 1])] {
+        let inode = make(&mut bench, dir, text, FileKind::File);
+        let extents = Vec::from_iter((0..32_u64).map(|at| {
+            let id = BlockId { session: bench.session, index: inode.0 * 32 + at };
+            let group = GroupId(halves[usize::from(at >= 16)]);
+            let block = BlockRef { id, group, len: 5_000, checksum: Checksum(0) };
+            Extent { offset: at * 5_000, len: 5_000, source: ExtentSource::Block { block, block_offset: 0 } }
+        }));
+        run(&mut bench, 0, Update::Publish(Publish { extents, ..write(inode, 0, 1) })).unwrap();
+        run(&mut bench, 0, unlink(dir, text, false)).unwrap();
+        inodes.push(inode);
+    }
+    // Server 13 is of another tier.
+    let map = crate::namespace::map(&bench.view).unwrap();
+    let servers = [(11, 99), (12, 100)].map(|(node, free)| {
+        let mut server = map.data[&NodeId(node)].clone();
+        (server.state, server.capacity.free) = (NodeState::Up, free);
+        server
+    });
+    let short = ShortGroups::of(&map, &servers, 100);
+    let found = trash_usage(&bench.view, &short, None).unwrap().0;
+    assert_eq!(Vec::from_iter(found.iter().map(|one| one.bytes)), [160_000, 0, 0, 80_000]);
+    let gains = inodes.iter().map(|inode| short.gain_from(&bench.view, *inode).unwrap());
+    assert_eq!(Vec::from_iter(gains), [true, false, false, true]);
 }
