@@ -73,7 +73,16 @@ for to in disk/home disk; do
     done
 done
 is "$(ls disk)" ''
+
+echo 'an override holds for one run'
 p backup /home --to disk/home --force
+fails 'disk is not mounted' p backup /home --to disk/home
+mount -t tmpfs none disk
+p backup /home --to disk/home
+umount disk
+for _ in 1 2; do fails 'disk is not mounted' p backup /home --to disk/home; done
+p backup /home --to disk/home --forget-disk
+fails 'disk is not mounted' p backup /home --to disk
 
 echo 'what a failed run has left stops no later one'
 install -o 7 stream disk/home/next.partial

@@ -29,7 +29,7 @@ use self::night::Fault;
 use self::remote::{Remote, Transport};
 use self::retention::Keep;
 use self::ssh::Ssh;
-use self::streams::{ID_FILE, Streams};
+use self::streams::Streams;
 use super::common::{INCOMPLETE, outcome, summary};
 use crate::cli::connect::connect;
 use crate::cli::interrupt::unless_interrupted;
@@ -71,10 +71,13 @@ pub(in crate::cli) struct BackupArgs {
     /// Save nothing, but compare every byte of the newest backup with its snapshot
     #[arg(long)]
     compare: bool,
-    /// Roll back a target that has changed; a new snapshot keeps those changes. Also create a missing local
-    /// target even if its disk is not mounted
+    /// Roll back a target that has changed; a new snapshot keeps those changes. Also save to a local
+    /// target whose disk is not mounted, for this run only
     #[arg(long)]
     force: bool,
+    /// Stop expecting the disk that a local target was on, because the target has left it for good
+    #[arg(long, conflicts_with = "compare", hide_short_help = true)]
+    forget_disk: bool,
     /// The key for a pohmelfs:// target
     #[arg(long, value_name = "FILE")]
     to_key: Option<PathBuf>,
@@ -109,12 +112,18 @@ async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Res
     {
         Box::pin(refuse_inside(client, dir, target)).await?;
         mount_points = Box::pin(MountPoints::read(client, dir, target)).await?;
-        if let Some(lost) = mount_points.as_ref().and_then(MountPoints::lost) {
+        if let Some(lost) = mount_points.as_ref().and_then(MountPoints::lost)
+            && !args.forget_disk
+        {
             let fact = format!("{} is not mounted, unlike at the last backup to this target", lost.display());
-            if !args.force && !target.join(ID_FILE).exists() {
-                return Err(Failure::new(format!("{fact}: mount the disk, or save without it with --force")));
+            if !args.force {
+                return Err(Failure::new(format!(
+                    "{fact}: mount the disk. To save without it, give --force for this run, or --forget-disk for good"
+                )));
             }
             text::complain(&fact);
+            // The next run must expect the disk again.
+            mount_points = None;
         }
     }
     let mut job = Job::new(client, dir, args.target(global).await?);
@@ -208,6 +217,7 @@ impl BackupArgs {
             ),
             (self.ssh.is_some() && !is_ssh, "--ssh needs a target HOST:/DIR"),
             (self.remote_program.is_some() && !is_ssh, "--remote-program needs a target HOST:/DIR"),
+            (self.forget_disk && !is_local, "--forget-disk needs a local target"),
             (self.full_every.is_some() && !is_local, "--full-every needs a local target"),
         ] {
             if is_wrong {

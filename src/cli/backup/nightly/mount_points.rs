@@ -31,8 +31,11 @@ impl Entry {
         Path::new(OsStr::from_bytes(&self.mount_point))
     }
 
-    fn has_target_of(&self, other: &Self) -> bool {
-        self.paths.iter().any(|path| other.paths.contains(path))
+    /// True if this entry is about the target at `resolved`, which is no longer on its mount.
+    fn is_lost(&self, now: &Self, resolved: &Path) -> bool {
+        self.paths.iter().any(|path| now.paths.contains(path))
+            && resolved.starts_with(self.mount_point())
+            && !now.mount_point().starts_with(self.mount_point())
     }
 }
 
@@ -62,17 +65,16 @@ impl MountPoints {
 
     /// The directory above the target that was a mount point at its last backup, and is none now.
     pub(super) fn lost(&self) -> Option<&Path> {
-        let before = self.known.iter().filter(|old| old.has_target_of(&self.now));
-        before
-            .map(Entry::mount_point)
-            .find(|old| self.resolved.starts_with(old) && !self.now.mount_point().starts_with(old))
+        self.known.iter().find(|old| old.is_lost(&self.now, &self.resolved)).map(Entry::mount_point)
     }
 
+    /// Notes where the target lies now, and forgets a lost mount point.
     pub(super) async fn remember(self, client: &Client, source: InodeId) -> Result<(), Fault> {
-        let Self { now, mut known, .. } = self;
-        let (count, is_known) = (known.len(), known.contains(&now));
+        let is_known = self.known.contains(&self.now) && self.lost().is_none();
+        let Self { now, mut known, resolved } = self;
+        let count = known.len();
         // A symlink may lead to several disks in turn, which keep an entry each.
-        known.retain(|old| old.paths[1] != now.paths[1]);
+        known.retain(|old| old.paths[1] != now.paths[1] && !old.is_lost(&now, &resolved));
         let can_go = now.mount_point() != Path::new("/");
         if is_known || (!can_go && known.len() == count) {
             return Ok(());

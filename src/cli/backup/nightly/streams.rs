@@ -24,7 +24,7 @@ use crate::runtime;
 use crate::types::InodeId;
 
 /// The file that makes a directory a target.
-pub(super) const ID_FILE: &str = "target-id";
+const ID_FILE: &str = "target-id";
 
 pub(super) struct Streams {
     dir: PathBuf,
