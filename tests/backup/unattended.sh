@@ -2,7 +2,7 @@
 # Backups that nobody watches. nights.rs runs this as root, with the program.
 set -Eeuo pipefail
 trap 'echo "unattended.sh: line $LINENO (${BASH_LINENO[*]}) failed: $BASH_COMMAND" >&2' ERR
-trap 'umount -l m disk 2>/dev/null || true' EXIT
+trap 'umount -l m disk small 2>/dev/null || true' EXIT
 export LC_ALL=C PATH=$PWD/bin:$PATH
 p() { pohmelfs "$@"; }
 is() { [ "$1" = "$2" ] || { echo "'$1' instead of '$2'" >&2; return 1; }; }
@@ -83,6 +83,20 @@ umount disk
 for _ in 1 2; do fails 'disk is not mounted' p backup /home --to disk/home; done
 p backup /home --to disk/home --forget-disk
 fails 'disk is not mounted' p backup /home --to disk
+
+echo 'a full disk names the streams that may go, and a smaller --keep makes room'
+mkdir small m/films
+mount -t tmpfs -o size=1M none small
+head -c 400K /dev/urandom >m/films/one
+full() { p backup /films --to small --full-every 1 "$@"; }
+for _ in 1 2; do full; done
+fails 'chains before 0002-' full --keep-last 2
+is "$(echo small/*.stream | wc -w)" 2
+full --keep-last 1
+p receive --verify small/0003-*
+cp m/films/one m/films/two
+fails 'Remove none of 0003-' full --keep-last 1
+umount small
 
 echo 'what a failed run has left stops no later one'
 install -o 7 stream disk/home/next.partial

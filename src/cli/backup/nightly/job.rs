@@ -44,6 +44,8 @@ pub(super) struct Job<'a> {
     /// The snapshots of the source, the oldest first.
     ours: Vec<Snapshot>,
     theirs: Survey,
+    /// The target had no room for the last night that was sent.
+    is_target_full: bool,
 }
 
 pub(super) struct Saved {
@@ -55,7 +57,16 @@ pub(super) struct Saved {
 
 impl<'a> Job<'a> {
     pub(super) fn new(client: &'a Client, dir: InodeId, target: Target) -> Self {
-        Self { client, dir, target, locker: None, tag: 0, ours: Vec::new(), theirs: Survey::default() }
+        Self {
+            client,
+            dir,
+            target,
+            locker: None,
+            tag: 0,
+            ours: Vec::new(),
+            theirs: Survey::default(),
+            is_target_full: false,
+        }
     }
 
     /// Locks the target, and refuses one that does not belong to the source.
@@ -134,7 +145,34 @@ impl<'a> Job<'a> {
         self.own_nights().rfind(|night| !night.is_received()).filter(|night| night.number > base).cloned()
     }
 
-    pub(super) async fn save(&mut self) -> Result<Saved, Fault> {
+    /// Saves a night. If it does not fit, prunes the nights that `keep` lets go even without it, and tries
+    /// again. Also returns their names.
+    pub(super) async fn save(&mut self, keep: &Keep) -> Result<(Saved, Vec<String>), Fault> {
+        let mut pruned = Vec::new();
+        loop {
+            let full = match Box::pin(self.save_once()).await {
+                Err(fault) if fault.lacks_room && self.is_target_full => fault.message,
+                saved => return Ok((saved?, pruned)),
+            };
+            let more = Box::pin(self.prune(keep)).await;
+            let more = more.map_err(|why| Fault::new(format!("{full}; cannot prune: {}", why.message)))?;
+            if more.is_empty() {
+                let by_hand = match &self.target {
+                    Target::Streams(streams) => streams.dispensable(),
+                    Target::Remote(_) => "`pohmelfs snapshot rm` on the target may remove any backup before the last complete one".into(),
+                };
+                return Err(Fault::new(format!(
+                    "{full}; this backup was not saved. Make room on the target, or keep fewer backups with the \
+                     --keep flags. {by_hand}"
+                )));
+            }
+            text::complain(&format!("the target is full: trying again without {}", more.join(", ")));
+            pruned.extend(more);
+            self.survey().await?;
+        }
+    }
+
+    async fn save_once(&mut self) -> Result<Saved, Fault> {
         if let Some(night) = self.pending() {
             text::complain(&match Box::pin(self.deliver(&night)).await {
                 Ok(Saved { copy, progress, .. }) => {
@@ -167,7 +205,9 @@ impl<'a> Job<'a> {
     /// Sends a night, and removes the snapshots that the source no longer needs for this target.
     async fn deliver(&mut self, night: &Snapshot) -> Result<Saved, Fault> {
         let progress = Progress::default();
-        let (copy, base) = match showing(&progress, Box::pin(self.send(night, &progress))).await {
+        let sent = showing(&progress, Box::pin(self.send(night, &progress))).await;
+        self.is_target_full = sent.as_ref().is_err_and(|fault| fault.lacks_room);
+        let (copy, base) = match sent {
             Err(fault) if fault.is_refusal => {
                 if let Err(why) = self.give_up(night).await {
                     text::complain(&format!("the snapshot {} stays: {}", night.name, why.message));

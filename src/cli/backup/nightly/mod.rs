@@ -153,7 +153,7 @@ async fn refuse_inside(client: &Client, dir: InodeId, target: &Path) -> Result<(
 }
 
 async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
-    let saved = Box::pin(job.save()).await?;
+    let (saved, mut pruned) = Box::pin(job.save(&args.keep)).await?;
     let (name, mut missing) = (&saved.copy.name, Vec::new());
     for (path, reason) in saved.progress.unreadable() {
         let (path, mut one) = (args.dir.join(path), json!({ "reason": reason }));
@@ -162,9 +162,8 @@ async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure>
         text::put_path(&mut one, path);
         missing.push(one);
     }
-    let pruned = Box::pin(job.prune(&args.keep)).await;
-    let pruned =
-        pruned.map_err(|fault| Failure::new(format!("saved {name}, but cannot prune: {}", fault.message)))?;
+    let unpruned = |fault: Fault| Failure::new(format!("saved {name}, but cannot prune: {}", fault.message));
+    pruned.extend(Box::pin(job.prune(&args.keep)).await.map_err(unpruned)?);
     let json = args.json.then(|| {
         json!({
             "snapshot": name, "base": saved.base, "complete": !saved.copy.is_incomplete() && !saved.lacks_attributes,

@@ -61,11 +61,14 @@ pub(super) struct Fault {
     pub(super) message: String,
     /// The same stream would fail again, but that of a newer snapshot may not.
     pub(super) is_refusal: bool,
+    /// A disk or a quota is full.
+    #[serde(default)]
+    pub(super) lacks_room: bool,
 }
 
 impl Fault {
     pub(super) fn new(message: impl ToString) -> Self {
-        Self { message: message.to_string(), is_refusal: false }
+        Self { message: message.to_string(), is_refusal: false, lacks_room: false }
     }
 
     pub(super) fn at(path: &Path, error: io::Error) -> Self {
@@ -92,7 +95,12 @@ impl From<ClientError> for Fault {
                 | ErrorKind::NotFound
                 | ErrorKind::TooManyLinks
         );
-        Self { is_refusal: is_full(&error) || (is_refused && !error.is_about_key()), ..Self::new(error) }
+        let lacks_room = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        Self {
+            lacks_room,
+            is_refusal: is_full(&error) || (is_refused && !error.is_about_key()),
+            ..Self::new(error)
+        }
     }
 }
 

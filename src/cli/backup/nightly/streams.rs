@@ -189,8 +189,7 @@ impl Streams {
         let ends =
             chains.flat_map(|chain| chain.iter().rev().take_while(|one| expired.contains(&one.night.id)));
         let needless = Vec::from_iter(ends);
-        let best = self.whole.iter().rfind(|one| !one.night.is_incomplete()).or(self.whole.last());
-        if let Some(best) = best.filter(|_| !needless.is_empty()) {
+        if let Some(best) = self.best().filter(|_| !needless.is_empty()) {
             for stream in self.chain(&best.night) {
                 stream.verify().await?;
             }
@@ -199,6 +198,24 @@ impl Streams {
             fs::remove_file(path).and_then(|()| sync_dir(&self.dir)).map_err(|e| Fault::at(path, e))?;
         }
         Ok(needless.iter().map(|one| one.night.name.clone()).collect())
+    }
+
+    /// Tells an operator which streams may be removed by hand.
+    pub(super) fn dispensable(&self) -> String {
+        match self.best().map(|best| best.place.0) {
+            None => "The disk must hold a full copy".into(),
+            Some(chain) if self.whole.iter().any(|one| one.place.0 < chain) => format!(
+                "You may also remove whole chains before {chain:04}-*.stream, and lose only their older backups"
+            ),
+            Some(chain) => format!(
+                "Remove none of {chain:04}-*.stream: the last backup needs them until a new chain is complete"
+            ),
+        }
+    }
+
+    /// The last complete night, or else the last one.
+    fn best(&self) -> Option<&Stream> {
+        self.whole.iter().rfind(|one| !one.night.is_incomplete()).or(self.whole.last())
     }
 
     /// The inventory of a night, and the flaws of all other streams.
