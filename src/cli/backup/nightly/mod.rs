@@ -48,7 +48,7 @@ Examples:
   pohmelfs backup /home --to far:/home --compare
 
 To restore, use `receive` as root, into a new or empty directory.
-From a cluster, log in as the user who received the backup:
+From a cluster, log in as the user who received the backup, with an ssh key that is not confined to backup-target:
   ssh far pohmelfs snapshot ls /home
   ssh far pohmelfs send /home@NAME | pohmelfs receive /home
 
