@@ -11,7 +11,7 @@ use serde_json::json;
 use super::super::Failure;
 use super::super::text::{self, Out};
 use super::file::{DumpReader, Header};
-use crate::namespace::{DumpRecord, SuperblockInfo, ViewError, dump_record};
+use crate::namespace::{DumpRecord, Restored, SuperblockInfo, ViewError, dump_record, dumped_lineage};
 use crate::types::{DataNode, Level, NodeState};
 
 /// Size of the read buffer, in bytes.
@@ -31,6 +31,8 @@ pub(crate) struct Contents {
     pub(crate) session_count: u64,
     /// Format level of the dump's cluster.
     pub(crate) level: Level,
+    /// The restores that led to the dumped state, the newest last.
+    pub(super) lineage: Vec<Restored>,
     /// Size of the file in bytes.
     pub(crate) len: u64,
 }
@@ -46,6 +48,7 @@ impl Contents {
             block_count: 0,
             session_count: 0,
             level: Level::FIRST,
+            lineage: Vec::new(),
             len: 0,
         }
     }
@@ -63,7 +66,9 @@ impl Contents {
             DumpRecord::DataNode(node) => self.data.push(node),
             DumpRecord::Session => self.session_count += 1,
             DumpRecord::Level(level) => self.level = level,
-            DumpRecord::Other => {}
+            DumpRecord::Other => {
+                self.lineage.extend(dumped_lineage(key, value).map_err(unknown)?.unwrap_or_default())
+            }
         }
         Ok(())
     }

@@ -9,9 +9,11 @@
 pub(super) mod contents;
 mod directory;
 pub(crate) mod file;
+mod rotation;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
+use std::num::NonZeroUsize;
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -49,6 +51,7 @@ const ROUNDS: usize = 2;
 #[command(after_help = "\
 Examples:
   pohmelfs dump /backup/pohmelfs-$(date +%F).dump
+  pohmelfs dump --rotate 24 /backup                 keeps the newest 24 dumps there
   pohmelfs dump --from host2:7000 metadata.dump     asks this server, leader or not
   pohmelfs dump --from host2:7000 --as-it-is last.dump    when all other servers are lost for good
   pohmelfs dump --directory /var/lib/pohmelfs/meta-1 last.dump  from a server that does not start
@@ -60,7 +63,7 @@ data servers. `pohmelfs restore` makes a new metadata cluster from a dump. Exit 
 2 wrong arguments.")]
 pub(super) struct DumpArgs {
     /// The file to write, or `-` for standard output. An existing file is replaced once the new one is
-    /// complete
+    /// complete, unless it is the dump of another cluster
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Ask only this metadata server, HOST:PORT
@@ -74,6 +77,9 @@ pub(super) struct DumpArgs {
     /// no cluster, but room for a copy of the state next to FILE
     #[arg(long, value_name = "DIR", conflicts_with_all = ["from", "verify"])]
     directory: Option<PathBuf>,
+    /// FILE is a directory: add a dump to it, and keep this many of this cluster. Fails if it has no files
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["as_it_is", "directory", "verify"])]
+    rotate: Option<NonZeroUsize>,
     /// Read a dump, verify all its checksums, and say what it contains
     #[arg(long)]
     verify: bool,
@@ -115,8 +121,9 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         let out = target.open()?;
         let contents =
             unless_interrupted(directory::dump(directory, target.temporary.as_deref(), out)).await??;
+        target.admit(&contents)?;
         target.keep()?;
-        return report(args, &contents, Some("no running cluster knows of it"));
+        return report(args, &target.file, &contents, Some("no running cluster knows of it"));
     }
     let servers = match &args.from {
         Some(address) => {
@@ -125,13 +132,19 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         }
         None => global.servers()?,
     };
-    let mut target = Target::new(&args.file)?;
+    let mut target =
+        if args.rotate.is_some() { Target::rotating(&args.file)? } else { Target::new(&args.file)? };
     let channels = channels(&servers, global.key()?.as_ref());
     let mut last = String::new();
     for (address, channel) in channels.iter().cycle().take(ROUNDS * channels.len()) {
         // After a signal, dropping `target` removes the incomplete file.
         match unless_interrupted(attempt(channel, args.as_it_is, &mut target)).await? {
-            Ok((contents, unprotected)) => return report(args, &contents, unprotected.as_deref()),
+            Ok((contents, unprotected)) => {
+                if let Some(count) = args.rotate {
+                    rotation::prune(&target.file, &contents, count.get())?;
+                }
+                return report(args, &target.file, &contents, unprotected.as_deref());
+            }
             Err(Failed::NotBegun(reason)) => last = format!("{address}: {reason}"),
             Err(Failed::Here(reason)) if target.is_untouched() => {
                 return Err(Failure::new(format!(
@@ -153,18 +166,23 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
 }
 
 /// Says what a complete dump contains. `unprotected` is the reason if the cluster may not retain its blocks.
-fn report(args: &DumpArgs, contents: &Contents, unprotected: Option<&str>) -> Result<ExitCode, Failure> {
+fn report(
+    args: &DumpArgs,
+    file: &Path,
+    contents: &Contents,
+    unprotected: Option<&str>,
+) -> Result<ExitCode, Failure> {
     let mut value = contents.json();
     value["protected"] = json!(unprotected.is_none());
     // If the dump goes to standard output, the summary goes to standard error.
-    match (args.file == Path::new("-"), args.json) {
+    match (file == Path::new("-"), args.json) {
         (true, true) => {
             writeln!(io::stderr(), "{value}")?;
             return Ok(ExitCode::SUCCESS);
         }
         (true, false) => io::stderr().write_all(contents.words().as_bytes())?,
         (false, true) => {
-            value["file"] = json!(args.file.display().to_string());
+            value["file"] = json!(file.display().to_string());
             let mut out = text::Out::new();
             out.json(&value)?;
             out.end()?;
@@ -181,17 +199,18 @@ fn report(args: &DumpArgs, contents: &Contents, unprotected: Option<&str>) -> Re
 }
 
 /// The destination of a dump.
-struct Target<'a> {
-    file: &'a Path,
+struct Target {
+    file: PathBuf,
+    rotates: bool,
     /// The path that the dump is written to until it is complete. `None`: the dump goes to standard output.
     temporary: Option<PathBuf>,
     begun: bool,
 }
 
-impl<'a> Target<'a> {
-    fn new(file: &'a Path) -> Result<Self, Failure> {
+impl Target {
+    fn new(file: &Path) -> Result<Self, Failure> {
         if file == Path::new("-") {
-            return Ok(Self { file, temporary: None, begun: false });
+            return Ok(Self { file: file.into(), rotates: false, temporary: None, begun: false });
         }
         let name = file.file_name().filter(|_| !file.is_dir());
         let name = name.ok_or_else(|| {
@@ -206,7 +225,26 @@ impl<'a> Target<'a> {
         }
         let mut temporary = name.to_owned();
         temporary.push(format!(".{}.tmp", std::process::id()));
-        Ok(Self { file, temporary: Some(file.with_file_name(temporary)), begun: false })
+        Ok(Self {
+            file: file.into(),
+            rotates: false,
+            temporary: Some(file.with_file_name(temporary)),
+            begun: false,
+        })
+    }
+
+    fn rotating(dir: &Path) -> Result<Self, Failure> {
+        let mut target = Self::new(&rotation::next_in(dir)?)?;
+        target.rotates = true;
+        Ok(target)
+    }
+
+    /// Settles the name of a complete dump. Fails if it would displace one that it cannot stand in for.
+    fn admit(&mut self, contents: &Contents) -> Result<(), Failure> {
+        if self.rotates {
+            self.file = rotation::destination(&self.file, contents)?;
+        }
+        if self.temporary.is_some() { rotation::check_replacement(&self.file, contents) } else { Ok(()) }
     }
 
     fn is_untouched(&self) -> bool {
@@ -233,7 +271,7 @@ impl<'a> Target<'a> {
             let is_file = out.metadata().map_err(failed)?.is_file();
             return if is_file { out.sync_all().map(|()| true).map_err(failed) } else { Ok(false) };
         };
-        std::fs::rename(temporary, self.file).map_err(failed)?;
+        std::fs::rename(temporary, &self.file).map_err(failed)?;
         let parent = self.file.parent().filter(|parent| !parent.as_os_str().is_empty());
         sync_dir(parent.unwrap_or(Path::new("."))).map_err(failed)?;
         self.temporary = None;
@@ -241,7 +279,7 @@ impl<'a> Target<'a> {
     }
 }
 
-impl Drop for Target<'_> {
+impl Drop for Target {
     fn drop(&mut self) {
         if let Some(temporary) = self.temporary.take()
             && self.begun
@@ -282,7 +320,7 @@ impl Write for Output {
 async fn attempt(
     channel: &Channel,
     as_it_is: bool,
-    target: &mut Target<'_>,
+    target: &mut Target,
 ) -> Result<(Contents, Option<String>), Failed> {
     let begin = if as_it_is { DumpRequest::BeginAsIs } else { DumpRequest::Begin };
     let request = MetaRequest::Dump(begin);
@@ -306,6 +344,7 @@ async fn attempt(
     let header = Header { stamp, program: env!("CARGO_PKG_VERSION").to_owned() };
     let writing = async {
         let contents = copy(channel, dump, block_count, header, target.open()?).await?;
+        target.admit(&contents).map_err(Failed::Everywhere)?;
         let is_durable = target.keep().map_err(Failed::Everywhere)?;
         if as_it_is {
             return Ok((contents, Some("with --as-it-is, no leader hears of the dump".into())));

@@ -161,6 +161,12 @@ pub fn dump_record(key: &[u8], value: &Bytes) -> Result<DumpRecord, ViewError> {
     })
 }
 
+/// The restores that led to a dump, if this is their record.
+#[doc(hidden)]
+pub fn dumped_lineage(key: &[u8], value: &Bytes) -> Result<Option<Vec<Restored>>, ViewError> {
+    (key == keys::LINEAGE).then(|| Ok(Lineage::decode(value)?.restored)).transpose()
+}
+
 /// The tables that mean nothing in another cluster.
 const DROPPED: &[u8] = &[
     keys::SESSION,
