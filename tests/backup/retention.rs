@@ -203,3 +203,43 @@ async fn a_drain_that_retained_blocks_prevent_says_how_to_free_them() {
     dump(&cluster, &file);
     until("the drain", drain).await;
 }
+
+/// Waits until `dump --verify` counts these blocks as found, lost and unknown.
+async fn verify_counts(cluster: &Cluster, file: &Path, wanted: [u64; 3]) {
+    until("the blocks of the dump", async || {
+        let told = run(cluster, &["dump", "--verify", "--json", file.to_str().unwrap()])?;
+        let value: serde_json::Value = serde_json::from_str(&told).unwrap();
+        let counts = ["blocks_found", "blocks_lost", "blocks_unknown"].map(|key| value[key].as_u64());
+        if counts == wanted.map(Some) { Ok(()) } else { Err(told) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verification_says_which_dumps_have_lost_blocks() {
+    let mut cluster = start(shape(3)).await;
+    let [old, new, newest] = ["old", "new", "newest"].map(|name| cluster.root().join(name));
+    write(&cluster, "/a").await;
+    dump(&cluster, &old);
+    convert(&cluster, "/a", &["--erasure=2+1", "--cold-after=0"], &["2+1"]).await;
+    dump(&cluster, &new);
+    verify_counts(&cluster, &old, [1, 0, 0]).await;
+    write(&cluster, "/b").await;
+    dump(&cluster, &newest);
+    dump(&cluster, &newest);
+    verify_counts(&cluster, &old, [0, 1, 0]).await;
+    // No file of this dump needs the block that was retained for the old one.
+    verify_counts(&cluster, &new, [1, 0, 0]).await;
+    cluster.nodes[1].kill();
+    verify_counts(&cluster, &old, [0, 0, 1]).await;
+    verify_counts(&cluster, &new, [1, 0, 0]).await;
+
+    // A new cluster overwrites no dump, and can still be restored after these commands.
+    cluster.kill_all();
+    lose_all_metadata(&mut cluster).await;
+    let (file, dir) = (newest.to_str().unwrap(), cluster.root().to_str().unwrap());
+    assert!(run(&cluster, &["dump", "--verify", file]).unwrap().contains("not checked"));
+    assert!(run(&cluster, &["dump", file]).unwrap_err().contains("Name another file"));
+    assert!(run(&cluster, &["dump", "--rotate=1", dir]).unwrap_err().contains("has no files"));
+    restore(&cluster, &newest);
+}

@@ -104,9 +104,9 @@ pub use query::inspect::{data_nodes, sessions_after};
 pub use query::query;
 #[doc(hidden)]
 pub use query::room_for_files;
-#[doc(hidden)]
-pub use restore::dumped_lineage;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
+#[doc(hidden)]
+pub use restore::{dumped_block, dumped_lineage, dumped_retention};
 #[doc(hidden)]
 pub use servers::machines;
 #[doc(hidden)]

@@ -515,7 +515,7 @@ async fn ask(
     Ok(read.into_iter().zip(known).map(replica).collect())
 }
 
-async fn verify(
+pub(super) async fn verify(
     client: &Client,
     node: NodeId,
     blocks: &[BlockRef],

@@ -1,7 +1,7 @@
 //! The contents of a dump, counted while it is written or read.
 
 use std::fs::File;
-use std::io::{BufReader, Write};
+use std::io::BufReader;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 
 use super::super::Failure;
-use super::super::text::{self, Out};
+use super::super::text;
 use super::file::{DumpReader, Header};
 use crate::namespace::{DumpRecord, Restored, SuperblockInfo, ViewError, dump_record, dumped_lineage};
 use crate::types::{DataNode, Level, NodeState};
@@ -137,17 +137,6 @@ impl Contents {
             names.join(", "),
             self.session_count,
         )
-    }
-
-    /// Prints the contents.
-    pub(crate) fn show(&self, as_json: bool) -> Result<(), Failure> {
-        let mut out = Out::new();
-        if as_json {
-            out.json(&self.json())?;
-        } else {
-            write!(out, "{}", self.words())?;
-        }
-        out.end()
     }
 }
 

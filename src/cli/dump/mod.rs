@@ -10,6 +10,7 @@ pub(super) mod contents;
 mod directory;
 pub(crate) mod file;
 mod rotation;
+mod verify;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -56,7 +57,7 @@ Examples:
   pohmelfs dump --from host2:7000 --as-it-is last.dump    when all other servers are lost for good
   pohmelfs dump --directory /var/lib/pohmelfs/meta-1 last.dump  from a server that does not start
   pohmelfs dump - | ssh vault 'cat > metadata.dump'
-  pohmelfs dump --verify metadata.dump              needs no cluster
+  pohmelfs dump --verify metadata.dump              with a cluster, also looks for the blocks
 
 A dump contains names, attributes, small files, and where the blocks of larger files are. The blocks themselves stay on the \
 data servers. `pohmelfs restore` makes a new metadata cluster from a dump. Exit codes: 0 the dump is complete, 1 it is not, \
@@ -80,7 +81,8 @@ pub(super) struct DumpArgs {
     /// FILE is a directory: add a dump to it, and keep this many of this cluster. Fails if it has no files
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["as_it_is", "directory", "verify"])]
     rotate: Option<NonZeroUsize>,
-    /// Read a dump, verify all its checksums, and say what it contains
+    /// Read a dump, verify all its checksums, and say what it contains. If a cluster answers, also say
+    /// whether its blocks still exist; the exit code is only about the file
     #[arg(long)]
     verify: bool,
     /// Print the contents as JSON
@@ -113,7 +115,7 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         if args.file == Path::new("-") {
             return Err(Failure::usage("--verify reads a file, not standard input: give its name"));
         }
-        Contents::verify(&args.file)?.show(args.json)?;
+        verify::run(global, &args.file, args.json).await?;
         return Ok(ExitCode::SUCCESS);
     }
     if let Some(directory) = &args.directory {
@@ -187,7 +189,7 @@ fn report(
             out.json(&value)?;
             out.end()?;
         }
-        (false, false) => contents.show(false)?,
+        (false, false) => text::print(&contents.words())?,
     }
     if let Some(reason) = unprotected {
         text::complain(&format!(

@@ -167,6 +167,20 @@ pub fn dumped_lineage(key: &[u8], value: &Bytes) -> Result<Option<Vec<Restored>>
     (key == keys::LINEAGE).then(|| Ok(Lineage::decode(value)?.restored)).transpose()
 }
 
+/// The block that this record of a dump describes, with the number of its references. Its group has the right
+/// class, but may have been split.
+#[doc(hidden)]
+pub fn dumped_block(key: &[u8], value: &Bytes) -> Result<Option<(BlockRef, u64)>, ViewError> {
+    let id = super::query::inspect::block_id(key).filter(|_| key.first() == Some(&keys::BLOCK));
+    id.map(|id| Block::decode(value).map(|block| (block.block_ref(id), block.refs))).transpose()
+}
+
+/// The block that this record of a dump retains for earlier dumps, which counts as one reference.
+#[doc(hidden)]
+pub fn dumped_retention(key: &[u8], value: &Bytes) -> Result<Option<BlockRef>, ViewError> {
+    key.starts_with(keys::RETAINED).then(|| BlockRef::decode(value)).transpose()
+}
+
 /// The tables that mean nothing in another cluster.
 const DROPPED: &[u8] = &[
     keys::SESSION,
