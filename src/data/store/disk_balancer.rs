@@ -303,7 +303,7 @@ impl BlockStore {
         copies & 1 << plan.from != 0 && has_target
     }
 
-    /// Moves the copy of a block, if `plan` applies to it.
+    /// Moves the copy of a block, if `plan` applies to it. The old copy stays while mirrors are missing.
     ///
     /// # Errors
     /// - If no copy is good, or if no directory takes the new copy. The old copy then stays.
@@ -315,16 +315,22 @@ impl BlockStore {
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
         let from: DirectorySet = 1 << plan.from;
-        // If the block has other copies, make sure that they are good before deleting this one.
+        let wanted = usize::from(self.config.mode.copy_count());
+        // If the block has or needs other copies, make sure that they are good before deleting this one.
         // `repair_locked` reads all copies, and writes those that are bad or missing. It does not read back
         // what it wrote, so after a write, call it a second time. If that call has to write too, give up.
         let had_to_write = || Ok::<_, StoreError>(self.repair_locked(id, entry()?)?.mended_count > 0);
-        if entry()?.copies != from && had_to_write()? && had_to_write()? {
+        if (wanted > 1 || entry()?.copies != from) && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });
+        }
+        // The repair may have put a missing mirror on the target, or have dropped this copy as a surplus.
+        if !self.is_to_move(id, plan) {
+            return Ok(());
         }
         let mut entry = entry()?;
         let others = self.holders(entry.copies & !entry.bad & !from).filter(|(index, _)| self.stays(*index));
-        if entry.copies & from != 0 && others.count() < self.config.mode.copy_count().into() {
+        let other_count = others.count();
+        if other_count < wanted {
             let copy_to =
                 |to: Option<usize>| self.copy(id, entry, entry.copies | to.map_or(0, |to| !(1 << to)));
             let successor = self.successor(plan.from).filter(|to| entry.copies & 1 << to == 0);
@@ -338,6 +344,11 @@ impl BlockStore {
                 })?,
                 _ => copy_to(plan.to)?,
             };
+        }
+        if other_count + 1 < wanted {
+            // Even with the new copy, the block needs the old one.
+            self.index.lock().set(id, entry);
+            return Ok(());
         }
         self.index.lock().set(id, Entry { copies: entry.copies & !from, bad: entry.bad & !from, ..entry });
         let directory = &self.directories[plan.from];

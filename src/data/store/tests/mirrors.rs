@@ -1,7 +1,7 @@
 //! Missing mirrors are counted and restored, whatever has caused them.
 
 use super::*;
-use crate::store::Disk;
+use crate::store::{Disk, DiskMove};
 
 /// Six blocks, written in `mode`, in a store that now wants two copies.
 fn filled(mode: Spread, directory_count: u8) -> (Arc<MemoryDisk>, BlockStore) {
@@ -43,4 +43,17 @@ fn the_mirrors_of_a_failed_disk_wait_unread_until_there_is_another_disk() {
     assert!(store.restore_mirrors(id(1, 0)).is_err());
     store.add_directory("/c".as_ref(), false).unwrap();
     assert_restores(&store, 6);
+}
+
+#[test]
+fn a_move_deletes_no_copy_of_a_block_that_lacks_a_mirror() {
+    for (directory_count, to) in [(2, Some(1)), (3, Some(1)), (3, None)] {
+        let (_, store) = filled(Spread::Spread, directory_count);
+        store.set_leaving(0, to.is_none()).unwrap();
+        let block = store.list_in(0, None, 1)[0].id;
+        store.move_copy(block, DiskMove { from: 0, to, len: u64::MAX }).unwrap();
+        let copies = store.index.lock().get(block).unwrap().copies;
+        assert_eq!(copies.count_ones(), 2, "{directory_count} directories, to {to:?}");
+        assert!(to.is_some() || copies == 0b110);
+    }
 }
