@@ -37,7 +37,7 @@ impl Listing {
         if disk.open(path)?.read_at(0, HEADER.len())? != HEADER {
             return Ok(None);
         }
-        Self::decode(&disk.read(path)?).map(Some).map_err(Fault::Damaged)
+        Self::decode(&disk.read_uncached(path)?).map(Some).map_err(Fault::Damaged)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {

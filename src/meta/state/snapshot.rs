@@ -18,14 +18,13 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::packing::{BLOCK_LEN, Packing};
 use super::record::{KEY_LEN_MAX, Stamp, Tally, show};
 use crate::StoreError;
 use crate::namespace;
-use crate::runtime::disk::{Disk, DiskFile, FileStream};
+use crate::runtime::disk::{Disk, DiskFile, FileStream, is_damage};
 use crate::types::{Level, codec, unpack_records};
 
 const MAGIC: &[u8; 8] = b"PHMLSNAP";
@@ -66,8 +65,7 @@ impl Fault {
     /// True if the file itself may be at fault: its bytes, or the sectors or the filesystem's records of it.
     pub(super) fn is_of_file(&self) -> bool {
         let Self::Io(e) = self else { return true };
-        let of_file = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
-        Errno::from_io_error(e).is_some_and(|errno| of_file.contains(&errno))
+        is_damage(e)
     }
 
     /// The error for a file at `path`.
@@ -238,7 +236,7 @@ impl SnapshotReader {
     /// Opens a file and checks its header.
     pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
         let opened = disk.open(path)?;
-        let mut file = BufReader::with_capacity(BUFFER_LEN, FileStream::new(opened));
+        let mut file = BufReader::with_capacity(BUFFER_LEN, FileStream::uncached(opened));
         let mut header = [0; 16];
         file.read_exact(&mut header)?;
         if &header[..8] != MAGIC {

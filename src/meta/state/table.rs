@@ -52,7 +52,10 @@ impl Pointer {
     }
 
     fn read(self, file: &dyn DiskFile) -> Result<Vec<u8>, Fault> {
-        let bytes = file.read_at(self.at, self.len)?;
+        self.check(file.read_at(self.at, self.len)?)
+    }
+
+    fn check(self, bytes: Vec<u8>) -> Result<Vec<u8>, Fault> {
         let is_whole = xxh3_64(&bytes) == self.checksum;
         is_whole.then_some(bytes).ok_or_else(|| Fault::Damaged(format!("wrong checksum at byte {}", self.at)))
     }
@@ -112,8 +115,10 @@ impl Table {
         self.folder.path(self.name.id, SUFFIX)
     }
 
+    /// Reads from the disk itself, past the page cache.
     fn read_copy(&self, suffix: &str, pointer: Pointer) -> Result<Vec<u8>, Fault> {
-        pointer.read(&*self.folder.disk.open(&self.folder.path(self.name.id, suffix))?)
+        let file = self.folder.disk.open(&self.folder.path(self.name.id, suffix))?;
+        pointer.check(file.read_uncached_at(pointer.at, pointer.len)?)
     }
 
     /// Reads from the open file. If that fails, tries it once more by its name, and then the mirror.
@@ -125,20 +130,34 @@ impl Table {
         })
     }
 
-    /// Reads the whole file.
-    pub(super) fn verify(&self) -> Result<Vec<u8>, Fault> {
-        self.read(self.name.file).map_err(|fault| match fault {
+    /// An error unless the disk has a whole copy.
+    pub(super) fn verify(&self) -> Result<(), Fault> {
+        let Err(fault) = self.read_copy(SUFFIX, self.name.file) else { return Ok(()) };
+        self.folder.is_suspect.store(true, Ordering::Relaxed);
+        match (self.read_copy(MIRROR, self.name.file), fault) {
+            (Ok(_), _) => Ok(()),
+            (Err(of_mirror), Fault::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
+                Err(self.named(of_mirror))
+            }
+            (Err(_), fault) => Err(self.named(fault)),
+        }
+    }
+
+    fn named(&self, fault: Fault) -> Fault {
+        match fault {
             Fault::Damaged(_) => Fault::Damaged(format!("{} fails its checksum", self.path().display())),
             fault if fault.is_of_file() => Fault::Damaged(format!("{}: {fault}", self.path().display())),
             fault => fault,
-        })
+        }
     }
 
     /// Verifies the copy with `suffix`, and writes it anew from another one unless it is whole.
     pub(super) fn mend(&self, suffix: &str) -> Result<(), Fault> {
         let Err(fault) = self.read_copy(suffix, self.name.file) else { return Ok(()) };
         let (disk, path) = (&self.folder.disk, self.folder.path(self.name.id, suffix));
-        disk.replace(&path, &path.with_extension("tmp"), &self.verify()?)?;
+        // The page cache may still have what the disk has lost.
+        let bytes = self.read(self.name.file).map_err(|fault| self.named(fault))?;
+        disk.replace(&path, &path.with_extension("tmp"), &bytes)?;
         if suffix == SUFFIX {
             *self.file.write() = disk.open(&path)?;
         }

@@ -346,6 +346,28 @@ fn a_server_with_mirrors_mends_its_tables_itself() {
 }
 
 #[test]
+fn a_verification_finds_damage_that_the_page_cache_hides() {
+    without_threads(|| {
+        for (has_tables, suffix) in [(true, SUFFIX), (true, MIRROR), (true, "snap"), (false, "snap")] {
+            let ((disk, place), (model, _)) = (in_memory(), grown(100));
+            let state = place.open();
+            state.set_mirrored(suffix == MIRROR);
+            model.replay(&state);
+            let built = if has_tables { state.core().build_checkpoint() } else { state.build_snapshot() };
+            let mut files = disk.files_below(&place.dir).into_iter();
+            let path = files.find(|path| path.to_string_lossy().ends_with(suffix)).unwrap();
+            let whole = disk.read(&path).unwrap();
+            disk.rot(&path, whole.len() / 2);
+            assert!(disk.read(&path).unwrap() == whole && disk.read_uncached(&path).unwrap() != whole);
+            // A table is mended, and any other file gives way to a new snapshot.
+            let is_table = [SUFFIX, MIRROR].contains(&suffix);
+            assert_eq!(state.is_whole(&built.unwrap().path).unwrap(), is_table, "{suffix}");
+            assert!(!is_table || disk.read_uncached(&path).unwrap() == whole, "{suffix}");
+        }
+    });
+}
+
+#[test]
 fn mirrors_wait_until_the_disk_has_room_for_them() {
     without_threads(|| {
         let ((disk, place), (model, _)) = (in_memory(), grown(3000));

@@ -102,9 +102,9 @@ pub(super) enum Change {
 #[derive(Debug, Default)]
 pub(super) struct File {
     pub(super) live: Vec<u8>,
-    durable: Vec<u8>,
+    pub(super) durable: Vec<u8>,
     /// The changes that lead from `durable` to `live`.
-    pending: Vec<Write>,
+    pub(super) pending: Vec<Write>,
     /// Tells whether the file is open: each open file holds a clone of this `Arc`.
     pub(super) open: Arc<()>,
 }
@@ -399,6 +399,16 @@ impl MemoryDisk {
                     *byte ^= mask;
                 }
             }
+        }
+    }
+
+    /// Flips a synced byte behind the page cache: only direct reads see that, until the power fails.
+    #[doc(hidden)]
+    pub fn rot(&self, path: &Path, at: usize) {
+        let mut state = self.state.lock();
+        let Ok(id) = state.file(path) else { return };
+        if let Some(byte) = state.files.get_mut(&id).and_then(|file| file.durable.get_mut(at)) {
+            *byte ^= 1;
         }
     }
 

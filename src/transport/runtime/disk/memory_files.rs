@@ -127,9 +127,10 @@ impl DiskFile for MemoryFile {
         let mut state = self.call()?;
         state.direct_reads += u64::from(way == Way::Direct);
         let file = state.files.get(&self.id).ok_or_else(|| errno(Errno::IO))?;
-        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(file.live.len());
-        let read = room.len().min(file.live.len() - from);
-        room[..read].copy_from_slice(&file.live[from..from + read]);
+        let bytes = if way == Way::Direct && file.pending.is_empty() { &file.durable } else { &file.live };
+        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
+        let read = room.len().min(bytes.len() - from);
+        room[..read].copy_from_slice(&bytes[from..from + read]);
         Ok(read)
     }
 }

@@ -28,6 +28,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::io::Errno;
+
 #[cfg(any(test, feature = "testing"))]
 pub use memory_disk::{CrashKeeps, MemoryDisk};
 pub use real::RealDisk;
@@ -100,6 +102,18 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
         Ok(bytes)
     }
 
+    /// As [`DiskFile::read_at`], but by [`Way::Direct`] at any offset and length. A verification reads in
+    /// this way, because the page cache hides damage. No other thread may use this handle meanwhile.
+    #[doc(hidden)]
+    fn read_uncached_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let head = usize::try_from(offset % direct::ALIGN as u64).map_err(io::Error::other)?;
+        let pages_len = (head + len).next_multiple_of(direct::ALIGN);
+        let mut memory = vec![0; pages_len + direct::ALIGN];
+        let pages = direct::aligned(&mut memory, pages_len);
+        let read = self.read_into(pages, offset - head as u64, Way::Direct)?;
+        Ok(pages[head.min(read)..read.min(head + len)].to_vec())
+    }
+
     /// Fills `room` with the bytes from `offset` on and returns their number; less than `room.len()` only
     /// where the file ends.
     ///
@@ -166,6 +180,14 @@ pub struct DiskEntry {
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// True if an error may come from the sectors of one file, or from the filesystem's records of that file.
+#[doc(hidden)]
+#[must_use]
+pub fn is_damage(error: &io::Error) -> bool {
+    let of_file = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
+    Errno::from_io_error(error).is_some_and(|errno| of_file.contains(&errno))
 }
 
 /// Access to files by absolute path. One `Disk` may therefore stand for several physical disks.
@@ -350,6 +372,13 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
         let file = self.open(path)?;
         let len = usize::try_from(file.length()?).map_err(io::Error::other)?;
         file.read_at(0, len)
+    }
+
+    /// All bytes of a file, by [`DiskFile::read_uncached_at`].
+    #[doc(hidden)]
+    fn read_uncached(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let file = self.open(path)?;
+        file.read_uncached_at(0, usize::try_from(file.length()?).map_err(io::Error::other)?)
     }
 
     /// Durably puts `bytes` into the file `path`: after a crash the file has its old contents or all of the

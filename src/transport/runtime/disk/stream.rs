@@ -12,13 +12,21 @@ use super::{DiskFile, Way};
 pub struct FileStream {
     file: Box<dyn DiskFile>,
     at: u64,
+    way: Way,
 }
 
 impl FileStream {
     /// The file from its start.
     #[must_use]
     pub fn new(file: Box<dyn DiskFile>) -> Self {
-        Self { file, at: 0 }
+        Self { file, at: 0, way: Way::Cached }
+    }
+
+    /// The file from its start, for reads that bypass the page cache.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uncached(file: Box<dyn DiskFile>) -> Self {
+        Self { file, at: 0, way: Way::Direct }
     }
 
     /// The file itself.
@@ -30,7 +38,10 @@ impl FileStream {
 
 impl Read for FileStream {
     fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_into(room, self.at, Way::Cached)?;
+        let read = match self.way {
+            Way::Cached => self.file.read_into(room, self.at, Way::Cached)?,
+            Way::Direct => self.file.read_uncached_at(self.at, room.len())?.as_slice().read(room)?,
+        };
         self.at += read as u64;
         Ok(read)
     }
