@@ -135,15 +135,16 @@ async fn a_start_without_any_part_of_the_log_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_view_that_cannot_be_rebuilt_stays_and_gives_a_dump() {
+async fn a_view_that_cannot_be_rebuilt_stays_and_a_damaged_checkpoint_gives_a_dump() {
     let (mut cluster, dir) = with_purged_log().await;
     distrust_view(&dir);
     let newest = with_suffix(&dir.join("state/snapshots"), "snap").pop().unwrap();
-    for part in [&newest, &dir.join("state")] {
-        is_refused_without(&mut cluster, part, "cannot be rebuilt").await;
+    for part in ["state/tables", "state"] {
+        is_refused_without(&mut cluster, &dir.join(part), "cannot be rebuilt").await;
     }
     damage(&newest);
-    assert!(refusal(&mut cluster, 0).await.contains(newest.to_str().unwrap()));
+    let base = contents(&dir).into_keys().find(|path| path.ends_with("base")).unwrap();
+    is_refused_without(&mut cluster, &base, newest.to_str().unwrap()).await;
     assert!(!dump(&cluster, 0).contains("may be missing"));
     assert!(restored(&mut cluster).await.contains("last-4"));
 }

@@ -128,8 +128,9 @@ fn a_view_that_cannot_be_rebuilt_stays_until_a_peer_has_the_state() {
     let whole = files(root.path());
     for config in &all {
         fs::remove_file(config.directory.join("state/view.json")).unwrap();
-        files(&config.directory.join("state/snapshots"))
+        files(&config.directory.join("state"))
             .keys()
+            .filter(|path| path.ends_with("base") || path.extension().is_some_and(|suffix| suffix == "snap"))
             .for_each(|path| fs::remove_file(path).unwrap());
     }
     let before = files(root.path());
@@ -138,7 +139,6 @@ fn a_view_that_cannot_be_rebuilt_stays_until_a_peer_has_the_state() {
         assert!(runtime::timeout(4 * PEERS_PAUSE, starts).await.is_err(), "a server does not wait");
     });
     assert!(files(root.path()) == before);
-    assert!(dump_has(&all[0].directory, "precious"));
 
     for (path, bytes) in whole.iter().filter(|(path, _)| !path.starts_with(&all[0].directory)) {
         fs::write(path, bytes).unwrap();

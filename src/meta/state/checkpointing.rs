@@ -270,6 +270,14 @@ impl Core {
         lacks
     }
 
+    /// True if the newest snapshot is a checkpoint of which no view has a whole copy.
+    pub(super) fn lacks_base(&self) -> Result<bool, StoreError> {
+        let _work = self.snapshot_work.lock();
+        let (Some(_), Some(newest)) = (self.base(), self.snapshots.newest()?) else { return Ok(false) };
+        let bases = recover::bases(&*self.config.disk, &self.config.dir)?;
+        Ok(bases.iter().all(|(_, stamp)| Snapshots::id(stamp) != newest.id))
+    }
+
     /// Reads all tables below the view, and mends their copies. A table without a whole copy stops the state.
     pub(super) fn verify_tables(&self) -> Result<(), StoreError> {
         for id in Vec::from_iter(self.base_sections().ids()) {

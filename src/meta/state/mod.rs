@@ -541,7 +541,7 @@ impl Machine for State {
     }
 
     fn is_whole(&self, snapshot: &Path) -> Result<bool, StoreError> {
-        let is_whole = self.core().snapshots.is_whole(snapshot)?;
+        let is_whole = self.core().snapshots.is_whole(snapshot)? && !self.core().lacks_base()?;
         self.core().verify_tables().map(|()| is_whole)
     }
 

@@ -42,7 +42,8 @@ const PARTITIONS_AT_START: usize = if cfg!(test) { 8 } else { 256 };
 /// Bytes of a checkpoint's tables that are read before the first answer. After damage was found, a start
 /// reads all of them.
 const TABLES_AT_START: usize = if cfg!(test) { 4 << 10 } else { 2 << 20 };
-/// The file in a view's directory with a copy of the checkpoint below the view.
+/// The file in a view's directory with a copy of the checkpoint below the view. Unlike the rest of the view
+/// it is durable, so it stands in for a damaged file in `snapshots/`.
 const BASE: &str = "base";
 /// The maximum number of attempts to remove a view.
 const REMOVE_TRIES: u32 = 10;
@@ -104,23 +105,17 @@ fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), 
         Needed::Nothing | Needed::UpTo(LogIndex(0)) => return Ok(()),
         Needed::Everything => "the raft log is missing".to_owned(),
         Needed::UpTo(index) => {
-            let mut lack = format!("no snapshot reaches log index {index}, after which the log begins");
             let snapshots = Snapshots::at(config.disk.clone(), config.dir.join("snapshots"));
             let tables = Arc::new(Tables::at(&config.disk, &config.dir, 0)?);
-            for path in snapshots.after(LogIndex(index.0 - 1))? {
-                let verified = checkpoint_in(config, &tables, &path).and_then(|found| match found {
-                    Some(_) => Ok(()),
-                    None => verify(&*config.disk, &path).map(drop),
-                });
-                match verified {
-                    Ok(()) => return Ok(()),
-                    Err(fault) if !fault.is_of_file() => {
-                        return Err(fault.into_error("reading", &path).into());
-                    }
-                    Err(fault) => lack = format!("{}: {fault}", path.display()),
-                }
+            let mut paths = snapshots.after(LogIndex(index.0 - 1))?;
+            let copies = bases(&*config.disk, &config.dir)?.into_iter();
+            paths.extend(copies.filter(|(_, stamp)| stamp.position.index >= index).map(|(path, _)| path));
+            let mut faults = Vec::new();
+            if any_is_whole(config, &tables, &paths, &mut faults)? {
+                return Ok(());
             }
-            lack
+            let none = || format!("no snapshot reaches log index {index}, after which the log begins");
+            faults.into_iter().next().unwrap_or_else(none)
         }
     };
     let reason = format!(
@@ -129,6 +124,63 @@ fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), 
          newest dump into a new directory"
     );
     Err(OpenError::Lacks(StoreError::new(format!("the state in {}", config.dir.display()), reason)))
+}
+
+/// True if one of these snapshots verifies. Adds to `faults` what is wrong with those before it.
+fn any_is_whole(
+    config: &StateConfig,
+    tables: &Arc<Tables>,
+    paths: &[PathBuf],
+    faults: &mut Vec<String>,
+) -> Result<bool, StoreError> {
+    for path in paths {
+        let verified = checkpoint_in(config, tables, path).and_then(|found| match found {
+            Some(_) => Ok(()),
+            None => verify(&*config.disk, path).map(drop),
+        });
+        match verified {
+            Ok(()) => return Ok(true),
+            Err(fault) if !fault.is_of_file() => return Err(fault.into_error("reading", path)),
+            Err(fault) => faults.push(format!("{}: {fault}", path.display())),
+        }
+    }
+    Ok(false)
+}
+
+/// The whole copies of checkpoints in the views of `dir`. Their tables are not verified.
+pub(super) fn bases(disk: &dyn Disk, dir: &Path) -> Result<Vec<(PathBuf, Stamp)>, StoreError> {
+    let mut bases = Vec::new();
+    for path in views(disk, dir)?.into_iter().map(|(_, view)| view.join(BASE)) {
+        match Listing::read(disk, &path) {
+            Ok(listing) => bases.extend(listing.map(|listing| (path, listing.stamp))),
+            Err(Fault::Io(e)) if e.kind() == std::io::ErrorKind::NotFound => {}
+            Err(fault) if fault.is_of_file() => {}
+            Err(fault) => return Err(fault.into_error("reading", &path)),
+        }
+    }
+    Ok(bases)
+}
+
+/// Before the views are removed, makes a snapshot of each checkpoint of which they have the last copy.
+fn save_bases(config: &StateConfig, snapshots: &Snapshots, tables: &Arc<Tables>) -> Result<(), StoreError> {
+    for (path, stamp) in bases(&*config.disk, &config.dir)? {
+        let as_new = snapshots.after(LogIndex(stamp.position.index.0.saturating_sub(1)))?;
+        let mut faults = Vec::new();
+        if any_is_whole(config, tables, &as_new, &mut faults)? {
+            continue;
+        }
+        match checkpoint_in(config, tables, &path) {
+            Ok(Some(base)) => {
+                let copy = snapshots.building_path(&Snapshots::id(&stamp));
+                base.write(&copy)?;
+                let snapshot = snapshots.adopt(&copy, &stamp)?.id;
+                logs::warn!(%snapshot, ?faults, "a checkpoint is written anew: check this disk");
+            }
+            Err(fault) if !fault.is_of_file() => return Err(fault.into_error("reading", &path)),
+            Ok(None) | Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Opens the state in `config.dir`. The caller has locked the directory, and has called [`check`].
@@ -183,6 +235,7 @@ pub(super) fn open(
     logs::warn!(reason, "the view is rebuilt from a snapshot");
     let newest = views(disk, dir)?.into_iter().map(|(number, _)| number).max();
     manifest.view = newest.unwrap_or(number).max(number) + 1;
+    save_bases(config, snapshots, tables)?;
     remove_views(disk, dir, None)?;
     let (engine, stamp) = rebuild(config, manifest.view, snapshots, tables)?;
     manifest.write(disk, dir)?;
@@ -291,6 +344,7 @@ fn checkpoint_in(
 pub(super) fn view_above(config: &StateConfig, number: u64, base: &Checkpoint) -> Result<Engine, StoreError> {
     let (store, dir) = (open_store(config, number)?, view_dir(&config.dir, number));
     base.write(&dir.join(BASE))?;
+    config.disk.sync_dir(&dir).map_err(|e| StoreError::of_disk(format!("syncing {}", dir.display()), &e))?;
     Engine::open(store, &dir, config.cache_bytes, Some(base.clone())).map(|(engine, _)| engine)
 }
 
@@ -349,7 +403,11 @@ pub(super) fn view_dir(dir: &Path, number: u64) -> PathBuf {
 pub(super) fn views(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, StoreError> {
     let failed = |e: std::io::Error| StoreError::new(format!("reading {}", dir.display()), e);
     let mut views = Vec::new();
-    for entry in disk.list(dir).map_err(failed)? {
+    let entries = match disk.list(dir) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(failed)?,
+    };
+    for entry in entries {
         if let Some(number) = entry.name.to_string_lossy().strip_prefix("view-").and_then(|n| n.parse().ok())
         {
             views.push((number, dir.join(&entry.name)));

@@ -49,7 +49,11 @@ pub(super) fn copy(
             Err(e) => notes.push(format!("{} cannot be used: {}", path.display(), e.reason)),
         }
     }
-    for path in Snapshots::at(config.disk.clone(), from.join("snapshots")).after(best.stamp.position.index)? {
+    let index = best.stamp.position.index;
+    let mut paths = Snapshots::at(config.disk.clone(), from.join("snapshots")).after(index)?;
+    let bases = recover::bases(disk, from).inspect_err(|e| notes.push(e.to_string())).unwrap_or_default();
+    paths.extend(bases.into_iter().filter(|(_, stamp)| stamp.position.index > index).map(|(path, _)| path));
+    for path in paths {
         number += 1;
         match recover::load(config, &tables, number, &path)? {
             Ok((engine, stamp)) => return Ok(opened(number, engine, stamp)),

@@ -348,7 +348,9 @@ fn a_server_with_mirrors_mends_its_tables_itself() {
 #[test]
 fn a_verification_finds_damage_that_the_page_cache_hides() {
     without_threads(|| {
-        for (has_tables, suffix) in [(true, SUFFIX), (true, MIRROR), (true, "snap"), (false, "snap")] {
+        for (has_tables, suffix) in
+            [(true, SUFFIX), (true, MIRROR), (true, "snap"), (true, "base"), (false, "snap")]
+        {
             let ((disk, place), (model, _)) = (in_memory(), grown(100));
             let state = place.open();
             state.set_mirrored(suffix == MIRROR);
