@@ -20,6 +20,9 @@
 //! The format level is in this file because the file is read first. So a program that does not know the level
 //! stops before it touches anything.
 //!
+//! From [`Level::META_MIRRORS`] on, `DIR/pohmelfs-meta.mirror` stands in for a damaged or missing file. It is
+//! written first, so it never names a lower level.
+//!
 //! The empty file `DIR/founding` exists from the first start until the format level is raised. A leader that
 //! has this file raises the cluster from the first level without an operator (`membership/levels`).
 
@@ -32,6 +35,7 @@ use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, Level, LevelRange, NodeId};
 
 const FILE: &str = "pohmelfs-meta";
+const MIRROR: &str = "pohmelfs-meta.mirror";
 const TEMP: &str = "pohmelfs-meta.tmp";
 const FOUNDING: &str = "founding";
 const MAGIC: [u8; 8] = *b"PMFSMETA";
@@ -44,7 +48,7 @@ const CRC_LEN: usize = 4;
 const LEN_MAX: usize = BODY_LEN + LEVEL_LEN + CRC_LEN;
 
 /// The identity of a directory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Identity {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -78,7 +82,10 @@ impl Identity {
         }
         disk.make_dirs(dir).map_err(|e| StoreError::new(format!("making {}", dir.display()), e))?;
         let path = dir.join(FILE);
-        let found = match read(&*disk, &path) {
+        let is_whole = |copy: &io::Result<Vec<u8>>| copy.as_ref().is_ok_and(|bytes| decode(bytes).is_ok());
+        let (first, mirror) = (read(&*disk, &path), read(&*disk, &dir.join(MIRROR)));
+        let better = if is_whole(&mirror) && !is_whole(&first) { mirror } else { first };
+        let found = match better {
             Ok(bytes) => Some(bytes),
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
             Err(e) => return Err(StoreError::new(format!("reading {}", path.display()), e)),
@@ -173,9 +180,37 @@ impl Identity {
         }
     }
 
+    /// Verifies the copies, and writes a damaged one anew. If none is left, the disk may be unmounted, and
+    /// nothing is written.
+    pub(super) fn mend(&self) -> Result<(), StoreError> {
+        let (bytes, mut lost, mut is_there) = (encode(&self.told), Vec::new(), false);
+        for name in self.copies() {
+            let found = read(&*self.disk, &self.dir.join(name));
+            is_there |= !found.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
+            lost.extend((found.ok().as_ref() != Some(&bytes)).then_some(*name));
+        }
+        if !is_there {
+            let reason = format!("{FILE} is gone; put it back, or mount the disk that belongs there");
+            return Err(StoreError::new(format!("directory {}", self.dir.display()), reason));
+        }
+        for file in lost {
+            self.write_copy(file)?;
+            logs::warn!(dir = %self.dir.display(), file, "an identity file is written anew: check this disk");
+        }
+        Ok(())
+    }
+
+    fn copies(&self) -> &'static [&'static str] {
+        if self.told.level >= Level::META_MIRRORS { &[MIRROR, FILE] } else { &[FILE] }
+    }
+
     fn write(&self) -> Result<(), StoreError> {
+        self.copies().iter().try_for_each(|name| self.write_copy(name))
+    }
+
+    fn write_copy(&self, name: &str) -> Result<(), StoreError> {
         let bytes = encode(&self.told);
-        let (path, temp) = (self.dir.join(FILE), self.dir.join(TEMP));
+        let (path, temp) = (self.dir.join(name), self.dir.join(TEMP));
         let replaced = self.disk.replace(&path, &temp, &bytes);
         replaced.map_err(|e| StoreError::new(format!("writing {}", path.display()), e))
     }
@@ -183,7 +218,7 @@ impl Identity {
 
 /// Reads at most one byte more than an identity has, however long the file is.
 fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
-    disk.open(path)?.read_at(0, LEN_MAX + 1)
+    disk.open(path)?.read_uncached_at(0, LEN_MAX + 1)
 }
 
 /// For a directory without an identity file: the name of an entry that does not belong there, if there is

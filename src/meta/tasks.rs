@@ -26,6 +26,8 @@ use crate::types::{Layout, Level, NodeId};
 const CLUSTER_LOOK: Duration = Duration::from_millis(150);
 /// Time between two checks of the format level. The level rises rarely: about once in the life of a program.
 const LEVEL_LOOK: Duration = Duration::from_millis(500);
+/// Time between two verifications of the identity file.
+const IDENTITY_LOOK: Duration = Duration::from_secs(3600);
 
 /// Starts the tasks.
 pub(super) fn start_tasks(
@@ -113,7 +115,7 @@ struct Parts {
 }
 
 /// Waits until the cluster id is known, and passes the id to the listener, the channels and the identity
-/// file. Afterwards keeps the format level in that file up to date, until the level is `last`.
+/// file. Afterwards keeps the format level in that file up to date.
 ///
 /// The task in `leading` cannot do this work: on the server that founds the cluster, that task leads from the
 /// start. Meanwhile the listener already needs the id, to refuse servers of other clusters.
@@ -148,18 +150,22 @@ async fn learn_cluster(
     }
 }
 
-/// Lets the raft log preallocate its files, if the format level in the identity file is high enough. Older
-/// programs cannot read preallocated files, and that level keeps such programs out of the directory.
-fn allow_preallocation(consensus: &Consensus, identity: &Identity) {
+/// Lets the raft log preallocate and mirror its files, if the format level in the identity file is high
+/// enough. Older programs cannot keep such files, and that level keeps them out of the directory.
+fn allow_log_formats(consensus: &Consensus, identity: &Identity) {
     if identity.level() >= Level::PACKED
         && let Err(error) = consensus.room_ahead()
     {
         logs::warn!(%error, "the raft log cannot preallocate its files");
     }
+    if identity.level() >= Level::META_MIRRORS {
+        consensus.allow_log_mirrors();
+    }
 }
 
 /// Keeps the format level up to date in the directory's identity file. A program that does not know this
-/// level then leaves the directory unchanged. Ends at `last`, the highest level that this program knows.
+/// level then leaves the directory unchanged. `last` is the highest level that this program knows.
+/// Also verifies that file, at first and then once an hour.
 async fn keep_level(
     reader: &StateReader,
     consensus: &Consensus,
@@ -167,9 +173,16 @@ async fn keep_level(
     last: Level,
     stop: &StopSignal,
 ) {
-    allow_preallocation(consensus, &identity);
-    let failures = Failures::new();
-    while identity.level() < last {
+    allow_log_formats(consensus, &identity);
+    let (failures, mut due) = (Failures::new(), runtime::now());
+    loop {
+        if runtime::now() >= due {
+            due = runtime::now() + IDENTITY_LOOK;
+            let identity = identity.clone();
+            if let Err(error) = runtime::blocking("mend-identity", move || identity.mend()).await {
+                logs::error!(%error, "cannot repair the identity of this server's directory");
+            }
+        }
         match reader.level() {
             Ok(level) if level > identity.level() => {
                 logs::info!(%level, "the cluster works at a new format level");
@@ -180,7 +193,7 @@ async fn keep_level(
                         return logs::error!(%error, "cannot store the format level in this server's directory");
                     }
                 };
-                allow_preallocation(consensus, &identity);
+                allow_log_formats(consensus, &identity);
             }
             Ok(_) => {}
             Err(error) => {
@@ -189,6 +202,7 @@ async fn keep_level(
                 }
             }
         }
-        let Some(()) = stop.until(runtime::sleep(LEVEL_LOOK)).await else { return };
+        let pause = if identity.level() < last { LEVEL_LOOK } else { IDENTITY_LOOK };
+        let Some(()) = stop.until(runtime::sleep(pause)).await else { return };
     }
 }

@@ -86,6 +86,8 @@ async fn alone(shape: Shape) -> (Cluster, PathBuf) {
     let dir = cluster.nodes[0].dir.clone();
     let second = dir.join("log/0000000000000002.raftlog");
     until("a second segment", async || second.metadata().map_err(|e| e.to_string())).await;
+    let mirror = second.with_extension("mirror");
+    until("its mirror", async || mirror.metadata().map_err(|e| e.to_string())).await;
     mkdirs(&cluster, "dir", 30).await;
     (cluster, dir)
 }
@@ -129,6 +131,7 @@ async fn a_start_without_any_part_of_the_log_is_refused_and_changes_nothing() {
     is_refused_without(&mut cluster, &dir.join("log"), "not closed in order").await;
     distrust_view(&dir);
     for segment in with_suffix(&dir.join("log"), "raftlog") {
+        fs::remove_file(segment.with_extension("mirror")).unwrap();
         is_refused_without(&mut cluster, &segment, segment.to_str().unwrap()).await;
     }
     starts_whole(&mut cluster).await;
@@ -182,7 +185,9 @@ async fn a_dump_from_a_directory_has_the_entries_behind_a_damaged_one() {
     client.mkdir("/only-in-the-log", 0o755).await.unwrap();
     cluster.kill_all();
     drop(client);
-    with_suffix(&dir.join("log"), "raftlog").iter().for_each(|segment| damage(segment));
+    for suffix in ["raftlog", "mirror"] {
+        with_suffix(&dir.join("log"), suffix).iter().for_each(|segment| damage(segment));
+    }
     assert!(refusal(&mut cluster, 0).await.contains("dump --directory"));
     assert!(!dump(&cluster, 0).contains("may be missing"));
     assert!(restored(&mut cluster).await.contains("only-in-the-log"));

@@ -59,6 +59,9 @@ impl Level {
     /// From this level on, data servers keep journals of short blocks.
     #[doc(hidden)]
     pub const JOURNALS: Self = Self(5);
+    /// The raft log and the identity file of a metadata server may have mirrors.
+    #[doc(hidden)]
+    pub const META_MIRRORS: Self = Self(7);
     /// From this level on, a key that is bound to a directory gets leases and delegations.
     #[doc(hidden)]
     pub const TENANTS: Self = Self(5);

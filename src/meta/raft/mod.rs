@@ -38,7 +38,7 @@ mod tests;
 mod types;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -193,6 +193,8 @@ struct Shared {
     state_hashes: StateHashes,
     comparisons: Comparisons,
     round_trips: RoundTrips,
+    /// True once the format level of the directory allows mirrors of the log.
+    may_mirror_log: AtomicBool,
     /// Set while a lost snapshot cannot be replaced.
     snapshot_trouble: Mutex<Option<Trouble>>,
     leader: watch::Sender<Option<Leader>>,

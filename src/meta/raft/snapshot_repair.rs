@@ -1,9 +1,10 @@
-//! Replaces a snapshot that is damaged, unreadable or gone.
+//! Replaces a snapshot that is damaged, unreadable or gone, and decides which files have mirrors.
 //!
 //! Without a snapshot that reaches the log, the view is the only copy of the state, and a power cut destroys
 //! the view. Holds: a new snapshot is built as soon as the loss is known; while that fails, the status says
 //! so. Not here: the regular snapshots, which openraft and `log_compaction` ask for.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Consensus;
@@ -18,11 +19,15 @@ const LOOK: Duration = Duration::from_secs(2);
 /// Time between two readings of the whole snapshot. A quiet cluster keeps the same one for weeks.
 const READ_AGAIN: Duration = Duration::from_secs(3600);
 
-/// A server that has lost its state does not vote. Unless the others are a majority without it, no leader
-/// could replace a damaged file, so the state must keep a second copy.
+/// A server that has lost its log does not vote. Unless the others are a majority without it, no leader
+/// could replace a damaged file, so the server must keep a second copy.
+const fn needs_mirrors(voter_count: usize) -> bool {
+    matches!(voter_count, 1 | 2)
+}
+
 pub(super) fn choose_mirrors(machine: &dyn Machine) -> Result<(), StoreError> {
     let (_, members) = read_position(&machine.position())?;
-    machine.set_mirrored(matches!(members.voter_ids().count(), 1 | 2));
+    machine.set_mirrored(needs_mirrors(members.voter_ids().count()));
     Ok(())
 }
 
@@ -71,6 +76,29 @@ pub(super) fn current_or_new(
 }
 
 impl Consensus {
+    /// Call this once the directory is closed to programs that would leave the mirrors of the log behind.
+    pub(crate) fn allow_log_mirrors(&self) {
+        self.shared.may_mirror_log.store(true, Ordering::Relaxed);
+        self.choose_log_mirrors();
+    }
+
+    fn choose_log_mirrors(&self) {
+        static FAILURES: Failures = Failures::new();
+        let (log, voter_count) = (&self.shared.log, self.members().voters.len());
+        let is_needed = needs_mirrors(voter_count);
+        if !self.shared.may_mirror_log.load(Ordering::Relaxed) || is_needed == log.is_mirrored() {
+            return;
+        }
+        if !is_needed || self.room().is_none_or(|room| room.free >= room.reserve.saturating_add(log.len())) {
+            log.set_mirrored(is_needed);
+        } else if FAILURES.failed("no room").is_some() {
+            logs::warn!(
+                "there are fewer than three voters, and no room for a second copy of the raft log: free some \
+                 space, or add a voter"
+            );
+        }
+    }
+
     /// Builds a snapshot if the newest one is lost. With `reads`, verifies that one even if it was good
     /// before.
     pub(super) async fn repair_snapshot(&self, reads: bool) {
@@ -102,7 +130,9 @@ impl Consensus {
             self.repair_snapshot(reads).await;
             if reads && self.shared.snapshot_trouble.lock().is_none() {
                 read = runtime::now();
+                self.shared.log.verify_soon();
             }
+            self.choose_log_mirrors();
             let machine = self.shared.machine.clone();
             if let Err(error) = runtime::blocking("tend state", move || machine.tend()).await
                 && let Some(failures) = failures.failed(&error)

@@ -122,6 +122,7 @@ impl Consensus {
             state_hashes: StateHashes::default(),
             comparisons: Comparisons::default(),
             round_trips: RoundTrips::default(),
+            may_mirror_log: false.into(),
             snapshot_trouble: Mutex::default(),
             leader: watch::Sender::new(None),
             failure: watch::Sender::new(None),

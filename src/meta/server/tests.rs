@@ -157,6 +157,65 @@ fn a_lost_table_is_fetched_from_the_leader() {
     assert!(dump_has(&all[0].directory, "precious") && dump_has(&all[0].directory, "later"));
 }
 
+/// Starts a server on these files, and looks for the last directory that [`run`] has made.
+fn assert_starts_whole(config: &MetaConfig, image: &BTreeMap<PathBuf, Vec<u8>>, what: &str) {
+    fs::remove_dir_all(&config.directory).unwrap();
+    for (path, bytes) in image {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+    phase(async {
+        let server = MetaServer::start(config.clone()).await.expect(what);
+        let client = Client::connect_with_key(&[config.address()], ClientOptions::default(), None).await;
+        client.expect(what).stat("/precious/49").await.expect(what);
+        server.stop().await;
+    });
+}
+
+/// Applies `harm` to each file of a server without peers in turn, with and without a view that it trusts.
+fn harm_each_file(harm: fn(Vec<u8>) -> Option<Vec<u8>>) {
+    let root = TempDir::new().unwrap();
+    let mut config = configs(root.path()).remove(0);
+    config.peers.truncate(1);
+    phase(async {
+        let server = MetaServer::start(config.clone()).await.unwrap();
+        let log = || fs::read_dir(config.directory.join("log")).unwrap().map(|entry| entry.unwrap().path());
+        let is_safe =
+            |path: PathBuf| path.with_extension("raftlog").exists() == path.with_extension("mirror").exists();
+        until("the log has mirrors", || log().all(is_safe)).await;
+        server.stop().await;
+    });
+    run(std::slice::from_ref(&config), "precious");
+    let mut whole = files(root.path());
+    for stop in ["in order", "by a power cut"] {
+        for (path, bytes) in whole.iter().filter(|(_, bytes)| !bytes.is_empty()) {
+            let mut image = whole.clone();
+            image.remove(path);
+            image.extend(harm(bytes.clone()).map(|bytes| (path.clone(), bytes)));
+            assert_starts_whole(&config, &image, &format!("{}, stopped {stop}", path.display()));
+        }
+        whole.remove(&config.directory.join("state/view.json"));
+    }
+}
+
+#[test]
+fn a_server_without_peers_survives_the_damage_of_any_one_file() {
+    harm_each_file(|mut bytes| {
+        let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;
+        bytes[middle] ^= 1;
+        Some(bytes)
+    });
+}
+
+#[test]
+fn a_server_without_peers_survives_the_loss_of_any_one_file() {
+    harm_each_file(|_| None);
+    if std::env::var_os("POHMELFS_FULL").is_some() {
+        harm_each_file(|_| Some(Vec::new()));
+        harm_each_file(|bytes| Some(vec![0xa5; bytes.len()]));
+    }
+}
+
 #[test]
 fn a_start_on_a_busy_port_changes_nothing() {
     let root = TempDir::new().unwrap();

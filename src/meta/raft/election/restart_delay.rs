@@ -36,6 +36,7 @@ impl RestartDelay {
         let stored = match config.disk.read(&path) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().ok().map(Duration::from_millis),
             Err(e) if e.kind() == ErrorKind::NotFound => Some(Timers::default().election_max),
+            Err(e) if runtime::disk::is_damage(&e) => None,
             Err(e) => return Err(StoreError::of_disk(format!("reading {}", path.display()), &e)),
         };
         let stored = stored.filter(|stored| *stored <= STORED_MAX);

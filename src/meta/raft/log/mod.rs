@@ -12,6 +12,7 @@
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod lengths;
+mod mirror;
 mod outline;
 mod probe;
 mod read;
@@ -137,6 +138,8 @@ struct State {
     tail_len: u32,
     /// Whether new segments are preallocated with zeros.
     behind: Behind,
+    /// Whether all segments should have mirrors.
+    is_mirrored: bool,
     queue: Vec<Chunk>,
     queued_len: usize,
     /// The position up to which records are written to the file (`written`) and synced to the disk
@@ -257,6 +260,7 @@ impl Log {
             slots: found.slots,
             cache: VecDeque::new(),
             cache_len: 0,
+            is_mirrored: found.segments.back().is_some_and(|tail| tail.is_mirrored),
             segments: found.segments,
             tail_len: found.tail_len,
             behind: found.behind,
@@ -457,6 +461,21 @@ impl Log {
         Ok(())
     }
 
+    pub(super) fn is_mirrored(&self) -> bool {
+        self.shared().state.lock().is_mirrored
+    }
+
+    /// Says whether records are stored twice from now on. `probe` copies the earlier segments, and mirrors
+    /// that are no longer needed go with their segments.
+    pub(super) fn set_mirrored(&self, is_mirrored: bool) {
+        let mut state = self.shared().state.lock();
+        if state.check().is_ok() && std::mem::replace(&mut state.is_mirrored, is_mirrored) != is_mirrored {
+            state.roll(&self.shared().dir);
+            drop(state);
+            self.shared().wake();
+        }
+    }
+
     /// Lets an empty log begin at any index, which openraft's storage tests require.
     #[cfg(test)]
     pub(super) fn begin_anywhere(&self) {
@@ -605,7 +624,7 @@ impl State {
 
     fn roll(&mut self, dir: &Path) {
         let number = self.segments.back().map_or(scan::FIRST_SEGMENT, |tail| tail.number + 1);
-        self.segments.push_back(Arc::new(Segment::new(dir, number, self.behind)));
+        self.segments.push_back(Arc::new(Segment::new(dir, number, self.behind, self.is_mirrored)));
         self.tail_len = 0;
         let header = record::segment_header(number, self.behind);
         self.put(|out, _, _| out.extend_from_slice(&header));

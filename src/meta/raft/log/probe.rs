@@ -1,15 +1,19 @@
 //! Finds out whether the log would keep its next entry, also while no entries come.
 //!
 //! An open file takes writes after its name is removed, and a disk that hangs or has turned read-only shows
-//! that only when it is written to. Holds: a segment that has lost its name is written out again from the
-//! open file; whatever else is found lasts as a trouble until a later look succeeds. Not here: damage within
-//! a segment, which a read or the next start finds.
+//! that only when it is written to. Holds: a copy of a segment that is missing or damaged is written again
+//! from the open file or the other copy; whatever else is found lasts as a trouble until a later look
+//! succeeds. A look reads only the headers, except in suspect segments.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
+
+use super::mirror::{self, is_loss, whole_len};
 use super::record::{SEGMENT_HEADER_LEN, check_segment_header};
 use super::scan::{SUFFIX_NEW, Segment};
 use super::{Log, Shared};
@@ -22,8 +26,6 @@ const LOOK: Duration = Duration::from_secs(3);
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The file that is written if the log itself has not been since the last look.
 const PROBE: &str = "probe";
-/// Bytes of a segment that are copied at a time.
-const COPY_LEN: usize = 1 << 20;
 
 /// What the disk of the log has lately done.
 #[derive(Default)]
@@ -61,13 +63,23 @@ impl Log {
         }
     }
 
+    /// Lets the next looks read all records from the disk.
+    pub(in super::super) fn verify_soon(&self) {
+        for segment in &self.shared().state.lock().segments {
+            segment.is_suspect.store(true, Ordering::Relaxed);
+        }
+    }
+
     pub(super) async fn look(&self, is_idle: bool) -> io::Result<()> {
         let shared = self.handle.shared.clone();
         let look = move || {
             shared.findings.lock().looking = Some(runtime::now());
-            let found = match nameless(&shared) {
+            let found = match lost_copies(&shared) {
                 Ok(lost) if lost.is_empty() && is_idle => probe(&shared).map(|()| lost),
-                Ok(lost) if !lost.is_empty() => reopen_directory(&shared).map(|()| lost),
+                // On a disk that takes no writes, a repair would end the log.
+                Ok(lost) if !lost.is_empty() => {
+                    reopen_directory(&shared).and_then(|()| probe(&shared)).map(|()| lost)
+                }
                 found => found,
             };
             shared.findings.lock().looking = None;
@@ -80,42 +92,55 @@ impl Log {
         // A segment can be copied only when it no longer changes.
         {
             let mut state = self.shared().state.lock();
-            if lost.iter().any(|segment| segment.number == state.tail().number) {
+            if lost.iter().any(|(segment, _)| segment.number == state.tail().number) {
                 state.roll(&self.shared().dir);
             }
         }
         self.update_durably(|_| {}).await?;
         let shared = self.handle.shared.clone();
-        runtime::blocking("save raft log", move || lost.iter().try_for_each(|lost| save(&shared, lost))).await
+        // A segment that cannot be saved does not keep the others from it.
+        let save_all = move || lost.iter().map(|(segment, path)| save(&shared, segment, path)).collect();
+        let saved: Vec<io::Result<()>> = runtime::blocking("save raft log", save_all).await;
+        saved.into_iter().collect()
     }
 }
 
-fn begins_as(segment: &Segment, file: &dyn DiskFile) -> io::Result<bool> {
-    Ok(check_segment_header(&file.read_at(0, SEGMENT_HEADER_LEN)?, segment.number).is_ok())
-}
-
-fn at(path: &std::path::Path) -> impl Fn(io::Error) -> io::Error {
+fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// The segments that a start would not find under their names.
-fn nameless(shared: &Shared) -> io::Result<Vec<Arc<Segment>>> {
-    let (segments, mut lost) = (shared.state.lock().segments.clone(), Vec::new());
-    for segment in segments {
-        let Some(open) = segment.file.get() else { continue };
-        match shared.disk.open(&segment.path).and_then(|named| begins_as(&segment, &*named)) {
-            Ok(true) => continue,
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(&segment.path)(error)),
-            _ => {}
+/// The copies of segments that a start could not use.
+fn lost_copies(shared: &Shared) -> io::Result<Vec<(Arc<Segment>, PathBuf)>> {
+    let (segments, synced, copy_count) = {
+        let state = shared.state.lock();
+        (state.segments.clone(), state.synced, 1 + usize::from(state.is_mirrored))
+    };
+    let mut lost = Vec::new();
+    for segment in segments.iter().filter(|segment| segment.number <= synced.0) {
+        shared.findings.lock().looking = Some(runtime::now());
+        let len = if segment.number == synced.0 { synced.1 } else { segment.len.load(Ordering::Relaxed) };
+        let (is_suspect, before) = (segment.is_suspect.load(Ordering::Relaxed), lost.len());
+        let is_whole = |file: Box<dyn DiskFile>| -> io::Result<bool> {
+            Ok(if is_suspect {
+                whole_len(&file.read_uncached_at(0, len as usize)?.into(), segment.number) == len as usize
+            } else {
+                check_segment_header(&file.read_at(0, SEGMENT_HEADER_LEN)?, segment.number).is_ok()
+            })
+        };
+        for path in mirror::copies(&segment.path).into_iter().take(copy_count) {
+            match shared.disk.open(&path).and_then(is_whole) {
+                Ok(true) => {}
+                Err(error) if !is_loss(&error) => return Err(at(&path)(error)),
+                _ => lost.push((segment.clone(), path)),
+            }
         }
-        if !begins_as(&segment, &**open).map_err(at(&segment.path))? {
-            return Err(at(&segment.path)(io::Error::other("it was emptied or overwritten")));
+        if is_suspect && lost.len() == before {
+            segment.is_suspect.store(false, Ordering::Relaxed);
         }
-        lost.push(segment);
     }
     // A purge may have removed some meanwhile.
     let oldest = shared.state.lock().segments.front().map_or(0, |segment| segment.number);
-    lost.retain(|segment| segment.number >= oldest);
+    lost.retain(|(segment, _)| segment.number >= oldest);
     Ok(lost)
 }
 
@@ -151,26 +176,27 @@ fn reopen_directory(shared: &Shared) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies a complete segment from its open file to its name.
-fn save(shared: &Shared, segment: &Segment) -> io::Result<()> {
-    let (disk, making) = (&shared.disk, segment.path.with_extension(SUFFIX_NEW));
-    let copy = || {
-        let (from, to) = (segment.file()?, disk.create(&making)?);
-        let len = segment.len.load(Ordering::Relaxed) as usize;
-        for offset in (0..len).step_by(COPY_LEN) {
-            let mut part = vec![0; COPY_LEN.min(len - offset)];
-            from.read_exact_at(&mut part, offset as u64)?;
-            to.write_at(&part, offset as u64)?;
-        }
-        to.sync()?;
-        disk.rename(&making, &segment.path)?;
-        disk.sync_dir(&shared.dir)
+/// Writes a complete segment to `path`, from its open file or from a whole copy.
+fn save(shared: &Shared, segment: &Segment, path: &Path) -> io::Result<()> {
+    let (disk, making) = (&shared.disk, path.with_extension(SUFFIX_NEW));
+    let len = segment.len.load(Ordering::Relaxed) as usize;
+    let read = |file: &dyn DiskFile| -> io::Result<Bytes> {
+        let bytes = Bytes::from(file.read_at(0, len)?);
+        let is_whole = whole_len(&bytes, segment.number) == len;
+        is_whole.then_some(bytes).ok_or_else(|| io::Error::other("it was damaged, emptied or overwritten"))
     };
+    let bytes = read(segment.file()?).or_else(|error| {
+        let copies = mirror::copies(&segment.path);
+        copies.iter().find_map(|copy| read(&*disk.open(copy).ok()?).ok()).ok_or(error)
+    });
+    let saved = disk.replace(path, &making, &bytes.map_err(at(&segment.path))?);
     // A partial copy must not take the room of the log. If it cannot be removed, the next start does that.
-    copy().inspect_err(|_| drop(disk.unlink(&making))).map_err(at(&segment.path))?;
-    logs::error!(
-        segment = %segment.path.display(),
-        "a file of the raft log was removed, and is written again: only the server may remove these files"
-    );
+    saved.inspect_err(|_| drop(disk.unlink(&making))).map_err(at(path))?;
+    if segment.is_mirrored || path == segment.path {
+        logs::error!(
+            segment = %path.display(),
+            "a file of the raft log was removed or damaged, and is written again: check this disk, and let only the server remove these files"
+        );
+    }
     Ok(())
 }

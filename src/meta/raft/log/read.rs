@@ -5,14 +5,16 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
 use super::record::{self, EntryId, Record, StoredEntry};
 use super::scan::{Segment, Slot};
-use super::{Log, READ_LEN_MAX, State};
+use super::{Log, READ_LEN_MAX, State, mirror};
 use crate::raft::types::WAY_OUT;
 use crate::runtime;
+use crate::runtime::disk::{Disk, DiskFile};
 
 /// Two entries are fetched with one disk read if at most this many bytes lie between them.
 const GAP_MAX: u32 = 4096;
@@ -62,7 +64,8 @@ impl Log {
         if plan.is_empty() {
             return Ok(entries);
         }
-        let mut read = runtime::blocking("raft log read", move || read_runs(&plan)).await?;
+        let disk = self.shared().disk.clone();
+        let mut read = runtime::blocking("raft log read", move || read_runs(&*disk, &plan)).await?;
         read.append(&mut entries);
         Ok(read)
     }
@@ -129,32 +132,43 @@ impl Run {
     }
 }
 
-fn read_runs(runs: &[Run]) -> io::Result<Vec<StoredEntry>> {
+/// Reads from the open files. Where that fails, tries both copies by their names.
+fn read_runs(disk: &dyn Disk, runs: &[Run]) -> io::Result<Vec<StoredEntry>> {
     let mut entries = Vec::new();
     for run in runs {
-        let path = &run.segment.path;
-        let wrong = |reason: &str| {
-            let text =
-                format!("raft log {}: damaged at byte {}: {reason}; {WAY_OUT}", path.display(), run.offset);
-            io::Error::new(io::ErrorKind::InvalidData, text)
-        };
-        let mut bytes = vec![0; run.len as usize];
-        run.segment.file()?.read_exact_at(&mut bytes, u64::from(run.offset)).map_err(|e| {
-            if e.kind() == io::ErrorKind::UnexpectedEof {
-                wrong("it ends too early")
-            } else {
-                io::Error::new(e.kind(), format!("raft log {}: {e}", path.display()))
-            }
-        })?;
-        let bytes = Bytes::from(bytes);
-        for (id, slot) in &run.wanted {
-            let at = (slot.offset - run.offset) as usize;
-            match record::record(&bytes.slice(at..), slot.segment, slot.offset) {
-                Ok((Record::Entry(entry), _)) if entry.id == *id => entries.push(entry),
-                Ok(_) => return Err(wrong("it holds another record than was written there")),
-                Err(record::Bad::Short) => return Err(wrong("a record is cut short")),
-                Err(record::Bad::Damaged(reason)) => return Err(wrong(reason)),
-            }
+        entries.extend(read_run(run.segment.file()?, run).or_else(|error| {
+            run.segment.is_suspect.store(true, Ordering::Relaxed);
+            let copies = mirror::copies(&run.segment.path);
+            copies.iter().find_map(|path| read_run(&*disk.open(path).ok()?, run).ok()).ok_or(error)
+        })?);
+    }
+    Ok(entries)
+}
+
+fn read_run(file: &dyn DiskFile, run: &Run) -> io::Result<Vec<StoredEntry>> {
+    let mut entries = Vec::new();
+    let path = &run.segment.path;
+    let wrong = |reason: &str| {
+        let text =
+            format!("raft log {}: damaged at byte {}: {reason}; {WAY_OUT}", path.display(), run.offset);
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    };
+    let mut bytes = vec![0; run.len as usize];
+    file.read_exact_at(&mut bytes, u64::from(run.offset)).map_err(|e| {
+        if e.kind() == io::ErrorKind::UnexpectedEof {
+            wrong("it ends too early")
+        } else {
+            io::Error::new(e.kind(), format!("raft log {}: {e}", path.display()))
+        }
+    })?;
+    let bytes = Bytes::from(bytes);
+    for (id, slot) in &run.wanted {
+        let at = (slot.offset - run.offset) as usize;
+        match record::record(&bytes.slice(at..), slot.segment, slot.offset) {
+            Ok((Record::Entry(entry), _)) if entry.id == *id => entries.push(entry),
+            Ok(_) => return Err(wrong("it holds another record than was written there")),
+            Err(record::Bad::Short) => return Err(wrong("a record is cut short")),
+            Err(record::Bad::Damaged(reason)) => return Err(wrong(reason)),
         }
     }
     Ok(entries)

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::mirror::Best;
 use super::record::{self, Record, SEGMENT_HEADER_LEN, StoredEntry};
 use super::scan::{next, number_in, path};
 use crate::runtime::disk::Disk;
@@ -34,8 +35,8 @@ impl Remains {
                 remains.doubt = Some(format!("{} is missing", path(dir, number - 1).display()));
             }
             let path = path(dir, number);
-            match disk.read(&path) {
-                Ok(bytes) => remains.read_segment(&bytes.into(), number, &path),
+            match Best::read(disk, &path, number) {
+                Ok(best) => remains.read_segment(&best.bytes, number, &path),
                 Err(e) => remains.doubt = Some(format!("{}: {e}", path.display())),
             }
         }

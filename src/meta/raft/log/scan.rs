@@ -3,6 +3,7 @@
 //!
 //! The scan changes nothing: it only notes what a crash has left, and [`tidy`] removes that once the server
 //! is certain to start.
+//! Of a segment with a mirror, the scan reads the better copy (`mirror`).
 //! Holds: any damage is an error that names the file. The one exception is an unfinished write at the end of
 //! the newest segment, which `tidy` cuts off. A bad record counts as an unfinished write if its end is
 //! missing or still consists of preallocated zeros. It also counts as one if the machine has rebooted since
@@ -11,11 +12,10 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-
+use super::mirror::{self, Best, Repair, SUFFIX_MIRROR};
 use super::record::{self, Bad, Behind, EntryId, HardState, Record, SEGMENT_HEADER_LEN};
 use crate::StoreError;
 use crate::raft::types::WAY_OUT;
@@ -34,12 +34,25 @@ pub(super) struct Segment {
     pub(super) behind: Behind,
     /// The length of the file, including the preallocated zeros. The writer keeps it up to date.
     pub(super) room: AtomicU32,
+    /// True if `file` writes to a mirror too.
+    pub(super) is_mirrored: bool,
+    /// True until `probe` has found the copies whole, or has mended them.
+    pub(super) is_suspect: AtomicBool,
 }
 
 impl Segment {
-    pub(super) fn new(dir: &Path, number: u64, behind: Behind) -> Self {
+    pub(super) fn new(dir: &Path, number: u64, behind: Behind, is_mirrored: bool) -> Self {
         let (path, none) = (path(dir, number), || AtomicU32::new(0));
-        Self { number, path, file: OnceLock::new(), len: none(), behind, room: none() }
+        Self {
+            number,
+            path,
+            file: OnceLock::new(),
+            len: none(),
+            behind,
+            room: none(),
+            is_mirrored,
+            is_suspect: false.into(),
+        }
     }
 
     pub(super) fn file(&self) -> std::io::Result<&dyn DiskFile> {
@@ -90,6 +103,7 @@ pub(super) struct Found {
     is_torn: bool,
     /// Files that the log does not need.
     leftovers: Vec<PathBuf>,
+    repairs: Vec<Repair>,
 }
 
 /// The error for a damaged file of the log.
@@ -113,7 +127,7 @@ pub(super) fn next(id: Option<EntryId>) -> u64 {
 /// Reads the log in `dir` of `disk`. `boot` is the machine's current boot id. A directory without segments
 /// gives an empty log.
 pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, StoreError> {
-    let (mut found, mut numbers, mut begun) = (Found::default(), Vec::new(), Vec::new());
+    let (mut found, mut files, mut begun) = (Found::default(), Vec::new(), Vec::new());
     for item in disk.list(dir).map_err(io_error("reading", dir))? {
         let path = dir.join(&item.name);
         let Some((stem, suffix)) = item.name.to_str().and_then(|n| n.rsplit_once('.')) else { continue };
@@ -121,18 +135,22 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, Sto
             found.leftovers.push(path);
         } else if suffix == SUFFIX_BEGUN {
             begun.extend(u64::from_str_radix(stem, 16));
-        } else if suffix == SUFFIX {
+        } else if suffix == SUFFIX || suffix == SUFFIX_MIRROR {
             let number = u64::from_str_radix(stem, 16)
                 .map_err(|_| damaged(&path, 0, "its name is not a segment number"))?;
-            numbers.push(number);
+            files.push((number, path));
         }
     }
-    numbers.sort_unstable();
+    files.sort_unstable();
+    let mut numbers: Vec<u64> = files.iter().map(|(number, _)| *number).collect();
+    numbers.dedup();
     // Purged segments are unlinked oldest first, but a power cut may undo some of these unlinks. So the
     // segments before a gap in the numbers are leftovers. If one of them was still needed,
     // `check_whole` reports the missing entries.
     let run = (1..numbers.len()).rev().find(|&i| numbers[i - 1] + 1 != numbers[i]).unwrap_or(0);
-    found.leftovers.extend(numbers[..run].iter().map(|&number| path(dir, number)));
+    found
+        .leftovers
+        .extend(files.into_iter().filter(|(number, _)| *number < numbers[run]).map(|(_, path)| path));
     for number in begun {
         if Some(&number) > numbers.last() {
             return Err(gone(dir, number));
@@ -149,8 +167,18 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, Sto
     Ok(found)
 }
 
-/// Cuts off an unfinished write, and removes the files that the log does not need.
+/// Makes the copies of each segment equal and opens them, cuts off an unfinished write, and removes the files
+/// that the log does not need.
 pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &Found) -> Result<(), StoreError> {
+    for repair in &found.repairs {
+        let temporary = repair.path.with_extension(SUFFIX_NEW);
+        repair.run(disk, &temporary).map_err(io_error("writing", &repair.path))?;
+    }
+    for segment in &found.segments {
+        let file = mirror::open(&segment.path, segment.is_mirrored, |path| disk.open_to_write(path));
+        let file = file.map_err(io_error("opening", &segment.path))?;
+        segment.file.get_or_init(|| file);
+    }
     if let Some(tail) = found.segments.back() {
         let file = tail.file().map_err(io_error("opening", &tail.path))?;
         if found.is_torn {
@@ -167,7 +195,11 @@ pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &Found) -> Result<(), Sto
     // crash could then undo the rename.
     disk.sync_dir(dir).map_err(io_error("syncing", dir))?;
     for path in &found.leftovers {
-        disk.unlink(path).map_err(io_error("removing", path))?;
+        match disk.unlink(path) {
+            // A repair has used the same temporary name.
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
+            removed => removed.map_err(io_error("removing", path))?,
+        }
     }
     let noted = found.segments.back().map_or(Ok(()), |tail| note_begun(disk, dir, tail.number));
     noted.map_err(io_error("writing to", dir))
@@ -190,7 +222,7 @@ fn begun_path(dir: &Path, number: u64) -> PathBuf {
 /// The number of the segment whose existence a file of this name proves.
 pub(super) fn number_in(name: &std::ffi::OsStr) -> Option<u64> {
     let (stem, suffix) = name.to_str()?.rsplit_once('.')?;
-    u64::from_str_radix(stem, 16).ok().filter(|_| [SUFFIX, SUFFIX_BEGUN].contains(&suffix))
+    u64::from_str_radix(stem, 16).ok().filter(|_| [SUFFIX, SUFFIX_MIRROR, SUFFIX_BEGUN].contains(&suffix))
 }
 
 /// The error for a log that lacks segment `number`.
@@ -212,10 +244,15 @@ fn scan_segment(
     is_last: bool,
 ) -> Result<(), StoreError> {
     let path = path(dir, number);
-    let bytes = Bytes::from(disk.read(&path).map_err(io_error("reading", &path))?);
+    let Best { bytes, is_mirrored, repair } =
+        Best::read(disk, &path, number).map_err(io_error("reading", &path))?;
     let behind = record::check_segment_header(&bytes, number).map_err(|e| damaged(&path, 0, &e))?;
-    let segment = Segment::new(dir, number, behind);
-    let file = disk.open_to_write(&path).map_err(io_error("opening", &path))?;
+    let segment = Segment::new(dir, number, behind, is_mirrored);
+    match repair {
+        Some(repair) => found.repairs.push(repair),
+        // A log that cannot be written is refused before anything has changed.
+        None => drop(disk.open_to_write(&path).map_err(io_error("opening", &path))?),
+    }
 
     let is_first = found.segments.is_empty();
     let mut at = SEGMENT_HEADER_LEN;
@@ -259,9 +296,6 @@ fn scan_segment(
     }
     if end == SEGMENT_HEADER_LEN {
         return Err(damaged(&path, end, "it holds no state"));
-    }
-    if segment.file.set(file).is_err() {
-        return Err(damaged(&path, 0, "it was opened twice"));
     }
     found.tail_len = u32::try_from(end).map_err(|_| damaged(&path, end, "it is longer than 4 GiB"))?;
     segment.len.store(found.tail_len, Ordering::Relaxed);

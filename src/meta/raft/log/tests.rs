@@ -10,6 +10,7 @@ use super::*;
 use crate::runtime::disk::{MemoryDisk, RealDisk};
 
 mod crash;
+mod mirrors;
 
 const OPTIONS: LogOptions = LogOptions { cache_len: 1 << 20, segment_len: 128 << 10 };
 const SMALL: LogOptions = LogOptions { cache_len: 100, segment_len: 600 };
@@ -545,6 +546,7 @@ async fn a_look_finds_an_emptied_file_and_a_disk_that_takes_no_writes() {
     disk.fail_below(&dir.join("probe"), Some(rustix::io::Errno::ROFS));
     log.look(false).await.unwrap();
     assert!(log.look(true).await.unwrap_err().to_string().contains("Read-only"));
+    disk.fail_below(&dir.join("probe"), None);
     disk.cut(&scan::path(dir, scan::FIRST_SEGMENT), 0);
     assert!(log.look(false).await.unwrap_err().to_string().contains("emptied"));
 }

@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 
 use super::record::Behind;
 use super::scan::{SUFFIX_NEW, Segment, note_begun};
-use super::{Chunk, Shared, closed};
+use super::{Chunk, Shared, closed, mirror};
 use crate::runtime;
 use crate::runtime::disk::{self, Disk, DiskFile};
 
@@ -231,11 +231,15 @@ pub(super) fn write(to: &SegmentFolder<'_>, chunk: &Chunk, before: Before) -> io
         return write_behind(to, segment.file()?, chunk, offset, before);
     }
     let making = segment.path.with_extension(SUFFIX_NEW);
-    let file = to.disk.create(&making)?;
-    file.write_at(&chunk.bytes, 0)?;
-    preallocate(to, &*file, chunk);
-    file.sync()?;
-    to.disk.rename(&making, &segment.path)?;
+    let file = mirror::open(&segment.path, segment.is_mirrored, |path| {
+        let file = to.disk.create(&making)?;
+        file.write_at(&chunk.bytes, 0)?;
+        // This file has no zeros yet, whatever the other copy has.
+        segment.room.store(0, Ordering::Relaxed);
+        preallocate(to, &*file, chunk);
+        file.sync()?;
+        to.disk.rename(&making, path).map(|()| file)
+    })?;
     to.disk.sync_dir(to.dir)?;
     note_begun(to.disk, to.dir, segment.number)?;
     segment.file.set(file).map_err(|_| io::Error::other("a segment was made twice"))
@@ -295,7 +299,11 @@ fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
 
 /// Removes a purged segment.
 fn remove_file(disk: &dyn Disk, segment: &Segment) {
-    match disk.unlink(&segment.path) {
+    let removed = mirror::copies(&segment.path).iter().try_for_each(|path| match disk.unlink(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    });
+    match removed {
         Ok(()) => logs::debug!(segment = %segment.path.display(), "purged raft log file removed"),
         // The file holds nothing that is needed. The next open of the log removes the file, or reads it and
         // drops its purged entries.

@@ -1,0 +1,146 @@
+//! The second copy of a segment, which a server keeps if no leader could replace its log.
+//!
+//! Holds: each copy that has a name has all acknowledged records of its segment, unless it is damaged. Both
+//! get the same bytes at the same offsets, so the copy whose records reach further has all that the other
+//! has. Not here: finding damage while the server runs (`probe`).
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::record::{self, SEGMENT_HEADER_LEN};
+use crate::runtime::disk::{self, Disk, DiskFile, Way};
+
+pub(super) const SUFFIX_MIRROR: &str = "mirror";
+
+/// The paths of both copies of the segment at `path`.
+pub(super) fn copies(path: &Path) -> [PathBuf; 2] {
+    [path.to_owned(), path.with_extension(SUFFIX_MIRROR)]
+}
+
+/// True if an error means that a file is gone or damaged.
+pub(super) fn is_loss(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound || disk::is_damage(error)
+}
+
+/// The offset up to which `bytes` are the header and whole records of segment `number`.
+pub(super) fn whole_len(bytes: &Bytes, number: u64) -> usize {
+    if record::check_segment_header(bytes, number).is_err() {
+        return 0;
+    }
+    let mut at = SEGMENT_HEADER_LEN;
+    while let Ok(offset) = u32::try_from(at)
+        && let Ok((_, len)) = record::record(&bytes.slice(at..), number, offset)
+    {
+        at += len;
+    }
+    at
+}
+
+/// The better copy of a segment.
+pub(super) struct Best {
+    pub(super) bytes: Bytes,
+    pub(super) is_mirrored: bool,
+    /// What the other copy needs, if it differs.
+    pub(super) repair: Option<Repair>,
+}
+
+impl Best {
+    /// Reads the copies of segment `number`, which is at `path`. Changes nothing.
+    pub(super) fn read(disk: &dyn Disk, path: &Path, number: u64) -> io::Result<Self> {
+        let [first, second] = copies(path);
+        let repair = match [&first, &second].map(|path| disk.read(path).map(Bytes::from)) {
+            [only, Err(e)] if e.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self { bytes: only?, is_mirrored: false, repair: None });
+            }
+            [Ok(bytes), Ok(other)] if bytes == other => {
+                return Ok(Self { bytes, is_mirrored: true, repair: None });
+            }
+            [Ok(one), Ok(other)] => {
+                let [of_one, of_other] = [&one, &other].map(|bytes| {
+                    let len = whole_len(bytes, number);
+                    (len, record::is_blank(&bytes[len..]))
+                });
+                let (path, bytes) = if of_one >= of_other { (second, one) } else { (first, other) };
+                Repair { path, bytes, from: of_one.0.min(of_other.0) }
+            }
+            [Ok(bytes), Err(e)] if is_loss(&e) => Repair { path: second, bytes, from: 0 },
+            [Err(e), Ok(bytes)] if is_loss(&e) => Repair { path: first, bytes, from: 0 },
+            [Err(e), _] | [_, Err(e)] => return Err(e),
+        };
+        Ok(Self { bytes: repair.bytes.clone(), is_mirrored: true, repair: Some(repair) })
+    }
+}
+
+/// A copy that must get the bytes of the better one.
+#[derive(Debug)]
+pub(super) struct Repair {
+    pub(super) path: PathBuf,
+    bytes: Bytes,
+    /// The copy is whole up to this offset.
+    from: usize,
+}
+
+impl Repair {
+    /// A crash between the writes of both copies is repaired in place, so that a start needs little room.
+    pub(super) fn run(&self, disk: &dyn Disk, temporary: &Path) -> io::Result<()> {
+        if !record::is_blank(&self.bytes[self.from..]) {
+            logs::warn!(
+                path = %self.path.display(), offset = self.from,
+                "a file of the raft log is completed from its other copy: unless the server has crashed, check this disk"
+            );
+        }
+        if self.from == 0 {
+            return disk.replace(&self.path, temporary, &self.bytes);
+        }
+        let file = disk.open_to_write(&self.path)?;
+        file.write_at(&self.bytes[self.from..], self.from as u64)?;
+        file.set_len(self.bytes.len() as u64)?;
+        file.sync()
+    }
+}
+
+/// Opens the segment at `path` as one file, with a call of `open` for each copy.
+pub(super) fn open(
+    path: &Path,
+    is_mirrored: bool,
+    open: impl Fn(&Path) -> io::Result<Box<dyn DiskFile>>,
+) -> io::Result<Box<dyn DiskFile>> {
+    let [first, second] = copies(path);
+    if is_mirrored { Ok(Box::new(Mirrored([open(&first)?, open(&second)?]))) } else { open(&first) }
+}
+
+/// Writes to both copies, and reads the first.
+#[derive(Debug)]
+struct Mirrored([Box<dyn DiskFile>; 2]);
+
+impl DiskFile for Mirrored {
+    fn write(&mut self, parts: &[&[u8]]) -> io::Result<()> {
+        self.0.iter_mut().try_for_each(|file| file.write(parts))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.iter().try_for_each(|file| file.sync())
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.0.iter().try_for_each(|file| file.write_at(bytes, offset))
+    }
+
+    fn write_through(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.0.iter().try_for_each(|file| file.write_through(bytes, offset))
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.iter().try_for_each(|file| file.set_len(len))
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        self.0[0].length()
+    }
+
+    fn read_into(&self, room: &mut [u8], offset: u64, way: Way) -> io::Result<usize> {
+        self.0[0].read_into(room, offset, way)
+    }
+}

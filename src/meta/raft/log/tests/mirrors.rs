@@ -1,0 +1,94 @@
+//! A log with mirrors loses no acknowledged entry with any one file.
+
+use super::*;
+use crate::runtime::disk::CrashKeeps;
+
+const DIR: &str = "/log";
+
+fn reopen(disk: &Arc<MemoryDisk>, keeps: CrashKeeps) -> Log {
+    disk.crash(keeps);
+    Log::open(disk.clone(), Path::new(DIR), SMALL).unwrap()
+}
+
+/// A log of 20 entries, of which the first half is older than the mirrors.
+async fn mirrored() -> (Arc<MemoryDisk>, Log) {
+    let disk = Arc::new(MemoryDisk::new());
+    disk.set_threads(false);
+    let log = reopen(&disk, CrashKeeps::Nothing);
+    log.room_ahead().unwrap();
+    append(&log, entries(0..10)).await;
+    log.set_mirrored(true);
+    append(&log, entries(10..20)).await;
+    log.look(false).await.unwrap();
+    (disk, log)
+}
+
+fn files(disk: &MemoryDisk, suffix: &str) -> Vec<PathBuf> {
+    let mut files = disk.files_below(Path::new(DIR));
+    files.retain(|path| path.extension().is_some_and(|found| found == suffix));
+    files
+}
+
+#[tokio::test]
+async fn a_start_or_a_verification_mends_one_copy_before_the_other_is_lost() {
+    let harms: [fn(&MemoryDisk, &Path); 5] = [
+        |disk, path| disk.flip(path, 3, 1),
+        |disk, path| disk.flip(path, 60, 1),
+        |disk, path| disk.rot(path, 60),
+        |disk, path| disk.cut(path, 40),
+        |disk, path| disk.unlink(path).and_then(|()| disk.sync_parent(path)).unwrap(),
+    ];
+    for (harm, restarts) in harms.into_iter().flat_map(|harm| [(harm, false), (harm, true)]) {
+        let (disk, mut log) = mirrored().await;
+        for suffix in ["raftlog", "mirror", "raftlog"] {
+            files(&disk, suffix).iter().for_each(|path| harm(&disk, path));
+            assert_eq!(all(&log).await, entries(0..20));
+            if restarts {
+                log = reopen(&disk, CrashKeeps::Nothing);
+                log.set_mirrored(true);
+                log.update_durably(|_| {}).await.unwrap();
+            } else {
+                log.verify_soon();
+            }
+            log.look(false).await.unwrap();
+        }
+        files(&disk, "mirror").iter().for_each(|path| harm(&disk, path));
+        assert_eq!(all(&reopen(&disk, CrashKeeps::Nothing)).await, entries(0..20));
+    }
+}
+
+#[tokio::test]
+async fn after_a_crash_at_any_call_either_copy_has_all_later_entries() {
+    for call in 0..60 {
+        for (keeps, suffix) in [
+            (CrashKeeps::All, "raftlog"),
+            (CrashKeeps::Some(call), "raftlog"),
+            (CrashKeeps::Some(call), "mirror"),
+        ] {
+            let ((disk, log), mut acknowledged) = (mirrored().await, 20);
+            disk.stop_after(call);
+            while log.append(entries(acknowledged..acknowledged + 3), Box::new(|_| ())).is_ok()
+                && log.update_durably(|_| {}).await.is_ok()
+            {
+                acknowledged += 3;
+            }
+            let log = reopen(&disk, keeps);
+            let end = next(log.hard().last);
+            assert!(end >= acknowledged, "call {call}");
+            log.set_mirrored(true);
+            append(&log, entries(end..end + 1)).await;
+            log.look(false).await.unwrap();
+            files(&disk, suffix).iter().for_each(|path| disk.cut(path, 0));
+            assert_eq!(all(&reopen(&disk, keeps)).await, entries(0..end + 1), "call {call}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn mirrors_go_with_their_segments() {
+    let (disk, log) = mirrored().await;
+    log.set_mirrored(false);
+    log.purge(EntryId { term: 1, index: 19 }).unwrap();
+    append(&log, entries(20..21)).await;
+    assert_eq!(files(&disk, "mirror").first(), None);
+}
