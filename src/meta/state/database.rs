@@ -34,7 +34,8 @@ const OPEN_TRIES: u32 = 50;
 const OPEN_RETRY: std::time::Duration = std::time::Duration::from_millis(100);
 
 pub(super) struct Database {
-    db: sled::Db,
+    /// `None` once the database is closed.
+    db: Option<sled::Db>,
     dir: PathBuf,
     /// The file that sled writes to.
     file: fs::File,
@@ -60,17 +61,34 @@ impl Database {
             }
         };
         let file = fs::File::options().write(true).open(dir.join(FILE))?;
-        Ok(Self { db, dir: dir.to_owned(), file })
+        Ok(Self { db: Some(db), dir: dir.to_owned(), file })
+    }
+
+    fn db(&self) -> &sled::Db {
+        self.db.as_ref().expect("closing consumes the database")
+    }
+}
+
+/// sled panics if its last fsync fails. Only a view that [`Store::close`] has closed relies on that fsync.
+impl Drop for Database {
+    fn drop(&mut self) {
+        let dropped = guarded(|| {
+            drop(self.db.take());
+            Ok(())
+        });
+        if let Err(error) = dropped {
+            logs::warn!(dir = %self.dir.display(), %error, "an unused database cannot be synced: check this disk");
+        }
     }
 }
 
 impl Store for Database {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
-        Ok(guarded(|| self.db.get(key))?.map(Bytes::from_owner))
+        Ok(guarded(|| self.db().get(key))?.map(Bytes::from_owner))
     }
 
     fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
-        let (mut entries, mut last) = (self.db.scan_prefix(prefix), None);
+        let (mut entries, mut last) = (self.db().scan_prefix(prefix), None);
         while let Some((key, value)) = guarded(|| entries.next().transpose())? {
             if last.replace(key.clone()).is_some_and(|last| last >= key) {
                 return Err(DatabaseError::Unordered);
@@ -81,7 +99,8 @@ impl Store for Database {
     }
 
     fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), DatabaseError> {
-        guarded(|| value.map_or_else(|| self.db.remove(key), |value| self.db.insert(key, value))).map(drop)
+        guarded(|| value.map_or_else(|| self.db().remove(key), |value| self.db().insert(key, value)))
+            .map(drop)
     }
 
     /// The room must be reserved in advance, because sled writes at times of its own choosing, and a single
@@ -101,15 +120,14 @@ impl Store for Database {
     }
 
     fn disk_bytes(&self) -> u64 {
-        guarded(|| self.db.size_on_disk()).unwrap_or(0)
+        guarded(|| self.db().size_on_disk()).unwrap_or(0)
     }
 
     /// Writes sled's buffers, and fsyncs all its files and folders. sled fsyncs neither folders nor the files
     /// of large nodes.
-    fn close(self: Box<Self>) -> Result<(), DatabaseError> {
-        let Self { db, dir, file: _ } = *self;
-        guarded(move || db.flush())?;
-        Ok(sync_tree(&dir)?)
+    fn close(mut self: Box<Self>) -> Result<(), DatabaseError> {
+        guarded(|| self.db.take().map_or(Ok(0), |db| db.flush()))?;
+        Ok(sync_tree(&self.dir)?)
     }
 }
 
@@ -157,4 +175,38 @@ fn sync_tree(dir: &Path) -> std::io::Result<()> {
         }
     }
     fs::File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::mem::ManuallyDrop;
+    use std::os::fd::{FromRawFd, OwnedFd};
+
+    use super::*;
+
+    /// A database whose descriptors lead to `/dev/null`, which refuses every fsync.
+    #[expect(unsafe_code, reason = "sled does not give out its file")]
+    fn failing(dir: &Path) -> Database {
+        let (database, null) = (Database::open(dir, 1 << 20).unwrap(), fs::File::open("/dev/null").unwrap());
+        database.db().flush().unwrap();
+        let path = dir.join(FILE).canonicalize().unwrap();
+        for entry in fs::read_dir("/proc/self/fd").unwrap().map(Result::unwrap) {
+            if fs::read_link(entry.path()).is_ok_and(|target| target == path) {
+                let number = entry.file_name().to_string_lossy().parse().unwrap();
+                // SAFETY: `database` keeps this descriptor open, and nothing here closes it.
+                let mut descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(number) });
+                rustix::io::dup2(&null, &mut descriptor).unwrap();
+            }
+        }
+        database
+    }
+
+    #[test]
+    fn a_failed_fsync_of_a_dropped_database_is_no_panic() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let bare = failing(&dir.path().join("bare")).db.take();
+        assert!(catch_unwind(AssertUnwindSafe(|| drop(bare))).is_err(), "sled needs no guard any more");
+        drop(failing(&dir.path().join("dropped")));
+        assert!(Box::new(failing(&dir.path().join("closed"))).close().is_err());
+    }
 }
