@@ -105,3 +105,78 @@ fn entries_that_only_snapshots_hold_survive_a_power_cut_of_all_voters() {
         (0..META).for_each(|server| assert_eq!(shows_large_entry(&mut stage, server), Some(true)));
     }
 }
+
+/// Servers that make a checkpoint after 25 entries, and keep 10 of those.
+fn with_short_logs() -> Stage {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    for server in 0..META {
+        stage.servers[&server].lock().edit =
+            |config| (config.limits.snapshot_entries, config.limits.keep_entries) = (25, 10);
+        stage.hosts[server].kill();
+        stage.hosts[server].start();
+    }
+    stage.pass(3000);
+    fill_logs(&mut stage, "first");
+    stage
+}
+
+fn fill_logs(stage: &mut Stage, prefix: &'static str) {
+    let client = stage.client(0);
+    stage.run(async move {
+        for number in 0..80 {
+            mkdir(&client, ROOT_INODE, &format!("{prefix}-{number}")).await.unwrap();
+        }
+    });
+    stage.pass(1000);
+}
+
+/// If the third voter lags, only the damaged one has the last entry, and only the third has a state.
+#[test]
+fn a_leader_that_loses_a_table_keeps_its_log_and_its_vote_while_another_voter_is_down() {
+    for (third_lags, lost) in [(false, 1), (true, usize::MAX)] {
+        let mut stage = with_short_logs();
+        let leader = stage.leader();
+        let (down, third) = ((leader + 1) % META, (leader + 2) % META);
+        if third_lags {
+            stage.hosts[third].kill();
+        }
+        commit_large_entry(&mut stage);
+        stage.hosts[down].kill();
+        let disk = stage.hosts[leader].disk.clone();
+        for table in disk.files_below("/meta/state/tables".as_ref()).iter().rev().take(lost) {
+            disk.flip(table, 9, 1);
+        }
+        stage.hosts[leader].power_off(1);
+        stage.hosts[leader].start();
+        stage.hosts[third].start();
+        stage.pass(5000);
+        let answers = [leader, third].map(|server| shows_large_entry(&mut stage, server));
+        assert_eq!(answers, [Some(true); 2], "the third lags: {third_lags}");
+        let snapshots = disk.files_below("/meta/state/snapshots".as_ref());
+        assert!(snapshots.iter().any(|path| path.extension().unwrap() == "damaged"), "{snapshots:?}");
+    }
+}
+
+#[test]
+fn a_follower_says_that_it_cannot_store_a_checkpoint_until_it_has_room() {
+    let mut stage = with_short_logs();
+    let follower = (stage.leader() + 1) % META;
+    stage.hosts[follower].kill();
+    commit_large_entry(&mut stage);
+    fill_logs(&mut stage, "later");
+    let leader = stage.leader();
+    cut_between(&stage, leader, follower, true);
+    stage.hosts[follower].start();
+    // A simulated view does not survive a full disk, so it first gets the replayed entries.
+    stage.pass(5000);
+    cut_between(&stage, leader, follower, false);
+    stage.hosts[follower].set_full(true);
+    let tells = |stage: &Stage| {
+        let troubles = stage.status(follower).unwrap().troubles;
+        troubles.iter().any(|trouble| trouble.what.contains("cannot store the leader's snapshot"))
+    };
+    stage.until(|stage| tells(stage).then_some(()));
+    stage.hosts[follower].set_full(false);
+    stage.pass(5000);
+    assert!(!tells(&stage) && shows_large_entry(&mut stage, follower) == Some(true));
+}

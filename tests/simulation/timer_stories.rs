@@ -46,6 +46,64 @@ fn a_leader_with_longer_timers_gives_no_lease_that_outlasts_those_of_its_followe
     Stage::new(1, [LONG, SHORT, SHORT]).assert_exact_after(|stage| stage.hosts[0].is_paused = true);
 }
 
+/// Server 1 deposes server 0 by a higher term. Server 0 campaigns, and dies once server 2 has voted for it.
+/// That vote has ended the promise of server 2 to elect nobody else. The seed draws the election timeouts.
+fn deposed_leader_campaigns(seed: u64) {
+    let mut stage = Stage::new(seed, [LONG; META]);
+    let term = |stage: &Stage, server| stage.status(server).map_or(0, |status| status.meta.unwrap().term);
+    let cut = |stage: &Stage, is_cut| {
+        for (from, to) in [(0, 1), (1, 0), (2, 1), (1, 2)] {
+            stage.network.cut(from, to, is_cut);
+        }
+    };
+    let first = term(&stage, 0);
+    stage.set_round_trip(40);
+    stage.hosts[0].is_paused = true;
+    stage.until(|stage| (term(stage, 1) > first).then_some(()));
+    cut(&stage, true);
+    stage.network.reset_some(1000);
+    for server in [1, 2] {
+        stage.hosts[server].kill();
+        stage.hosts[server].start();
+    }
+    stage.hosts[0].is_paused = false;
+    stage.pass(LONG * 2);
+    assert_eq!([0, 1, 2].map(|server| term(&stage, server)), [first, first + 1, first]);
+    let (reader, writer) = (stage.client(0), stage.client(1));
+    stage.set_mode(&writer, 0o750);
+    for step in 0.. {
+        if step == 200 {
+            assert!(stage.hosts[META].ask(async { reader.lease_count() }) > Some(0));
+            cut(&stage, false);
+        }
+        if term(&stage, 0) > first {
+            break;
+        }
+        assert!(step < 5000, "server 0 is not deposed");
+        stage.mode(&reader);
+    }
+    stage.network.cut(0, META, true);
+    stage.until(|stage| (term(stage, 2) > first).then_some(()));
+    stage.hosts[0].is_paused = true;
+    stage.set_round_trip(2);
+    stage.leader();
+    let writer = stage.client(1);
+    stage.set_mode(&writer, 0o700);
+    assert_eq!(stage.mode(&reader), 0o700, "seed {seed}: a stale read");
+}
+
+#[test]
+fn the_campaign_of_a_deposed_leader_cuts_no_lease_short() {
+    deposed_leader_campaigns(1);
+}
+
+/// Only some election timeouts are short enough for two elections within a lease.
+#[test]
+#[ignore = "variant of the_campaign_of_a_deposed_leader_cuts_no_lease_short"]
+fn the_campaign_of_a_deposed_leader_cuts_no_lease_short_with_any_timeouts() {
+    (2..=16).for_each(deposed_leader_campaigns);
+}
+
 /// The last heartbeat is up to 50 ms older than the strike.
 #[test]
 fn a_killed_or_silent_leader_is_replaced_when_its_lease_ends() {
