@@ -35,8 +35,9 @@ use super::runner::{self, Job};
 use super::store::StoredBlock;
 use super::worker::{Woken, Worker};
 use super::{reclaim, search};
+use crate::placement::{Quorum, domain_count};
 use crate::runtime::{self, StopSignal};
-use crate::types::{BlockId, BlockRef, ClusterId, DataNode, GroupId, NodeId};
+use crate::types::{BlockId, BlockRef, ClusterId, DataNode, GroupId, NodeId, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 use crate::wire::recovery::Home;
@@ -156,7 +157,9 @@ impl Pass<'_> {
                 }
                 Home::Elsewhere { block, stayers } => {
                     self.found += 1;
-                    by_stayers.entry(stayers).or_default().push(block);
+                    if !is_second_domain(core, block, &stayers) {
+                        by_stayers.entry(stayers).or_default().push(block);
+                    }
                 }
                 Home::Pending if is_leaving && !core.hand_over.is_paused() => {
                     self.found += 1;
@@ -292,16 +295,32 @@ async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
     answers.retain(|(_, has_it)| has_it.is_ok());
     answers.sort_by_key(|(server, has_it)| (matches!(has_it, Ok(true)), server.capacity.free));
     let put = DataRequest::Put { id: block.id, checksum: block.checksum };
-    let mut holders = Vec::new();
+    let mut holders: Vec<NodeId> = Vec::new();
     let mut reason = format!("fewer than {wanted} other data servers answer");
     while holders.len() < wanted {
+        // The sort is stable, so among the servers of new domains the order above decides.
+        answers.sort_by_key(|(server, _)| domain_count(&map, holders.iter().chain([&server.node])));
         let Some((server, _)) = answers.pop() else { return Err(reason) };
         match search::call(core, &server, &put, bytes.clone(), core.timeout()).await {
             Ok(_) => holders.push(server.node),
             Err(error) => reason = format!("{}: {error}", server.name),
         }
     }
+    if !Quorum::of(&map, StorageClass::DEFAULT, wanted).is_met(&map, holders.iter().copied()) {
+        return Err("no data server in a second failure domain takes the block".into());
+    }
     Ok(holders)
+}
+
+/// True if all stayers lie in one failure domain, and this server in another. It then keeps its replica until
+/// the rebalance has spread the group, unless it is being emptied or the rebalance needs its room.
+fn is_second_domain(core: &Core, block: BlockRef, stayers: &[NodeId]) -> bool {
+    let map = core.map();
+    let has_room = |own: &DataNode| own.state.takes_blocks() && own.capacity.free >= u64::from(block.len);
+    domain_count(&map, stayers) == 1
+        && domain_count(&map, stayers.iter().chain([&core.node])) > 1
+        && map.data.get(&core.node).is_some_and(has_room)
+        && Quorum::of(&map, block.group.class(), stayers.len()).spans_domains
 }
 
 #[cfg(test)]

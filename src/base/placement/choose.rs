@@ -4,6 +4,7 @@
 //! if each took the emptiest group, they would all overload the same servers.
 
 use super::form::stands_apart;
+use super::quorum::{Quorum, crowding, has_spread_groups, survives_a_domain};
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};
 
 /// If a class has more groups than this, [`choose_in`] first tries a random sample of this many groups. It
@@ -41,10 +42,10 @@ pub struct Choice<'m> {
 }
 
 /// Chooses the group for a block of `len` bytes. `None` if no group has as many usable members as the write
-/// rule asks for.
+/// rule asks for. Unless that rule is 1, they must lie in two failure domains while two are up.
 ///
 /// Whole groups (see [`Choice::whole`]) are preferred, so that a writer does not depend on repair. Next,
-/// groups whose members lie in different failure domains are preferred. (A group may have two members in one
+/// groups with the fewest members in one failure domain are preferred. (A group may have more members in one
 /// domain if it was formed while fewer domains were up. Such groups remain, because groups are never
 /// removed.)
 ///
@@ -88,8 +89,13 @@ pub fn choose_by_load<'m>(
     let is_whole = |g: &&Group| g.members.len() >= width && map.stayers(g).iter().all(usable);
     let sampled = sample(map, class, seed).filter(is_whole).filter(|g| stands_apart(map, map.stayers(g)));
     let mut whole: Vec<&Group> = sampled.collect();
+    let quorum = Quorum::of(map, class, demand.durable_min(map));
+    let has_quorum = |g: &&Group| quorum.is_met(map, g.members.iter().copied().filter(usable));
     if whole.is_empty() {
-        whole = apart(map, map.groups_of(class).filter(is_whole).collect());
+        whole = apart(map, map.groups_of(class).filter(is_whole).filter(has_quorum).collect());
+        if class.code().is_some() && has_spread_groups(map, class) {
+            whole.retain(|g| survives_a_domain(map, class, map.stayers(g)));
+        }
     }
     // Only the room of usable members counts, because the others do not get the block.
     let room = |g: &Group| {
@@ -113,12 +119,11 @@ pub fn choose_by_load<'m>(
     if class.code().is_some() {
         return None;
     }
-    let durable_min = demand.durable_min(map);
     let mut partial: Vec<(usize, &Group)> = map
         .groups_of(class)
         .filter(|g| class == StorageClass::DEFAULT || g.members.len() >= width)
+        .filter(has_quorum)
         .map(|g| (g.members.iter().filter(|m| usable(m)).count(), g))
-        .filter(|(count, _)| *count >= durable_min)
         .collect();
     let most = partial.iter().map(|(count, _)| *count).max()?;
     partial.retain(|(count, _)| *count == most);
@@ -137,10 +142,11 @@ fn sample(map: &ClusterMap, class: StorageClass, seed: u64) -> impl Iterator<Ite
     })
 }
 
-/// The groups whose stayers lie in different failure domains. If there is no such group, returns all groups.
+/// The groups with the fewest stayers in one failure domain.
 fn apart<'m>(map: &ClusterMap, groups: Vec<&'m Group>) -> Vec<&'m Group> {
-    let apart: Vec<&Group> = groups.iter().copied().filter(|g| stands_apart(map, map.stayers(g))).collect();
-    if apart.is_empty() { groups } else { apart }
+    let ranked = Vec::from_iter(groups.into_iter().map(|g| (crowding(map, map.stayers(g)), g)));
+    let least = ranked.iter().map(|(count, _)| *count).min();
+    ranked.into_iter().filter(|(count, _)| Some(*count) == least).map(|(_, group)| group).collect()
 }
 
 /// Draws two groups by `seed` and returns the one with more room.
@@ -193,6 +199,37 @@ mod tests {
             let choice = choose(&map, 1, u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15), &[]).unwrap();
             let domains: BTreeSet<_> = choice.group.members.iter().map(|m| &map.data[m].domain).collect();
             assert_eq!(domains.len(), 3, "{:?}", choice.group);
+        }
+    }
+
+    #[test]
+    fn a_block_stays_in_one_domain_only_if_the_other_is_down_or_the_rule_is_one() {
+        let (mut map, far) = (ready(&["a", "a", "a", "b"]), NodeId(104));
+        set_state(&mut map, far, NodeState::Down);
+        let new = form_groups(&map);
+        map.groups.extend(new.into_iter().map(|g| (g.group, g)));
+        assert!(choose(&map, 1, 7, &[]).unwrap().whole);
+        set_state(&mut map, far, NodeState::Suspect);
+        assert_eq!(choose(&map, 1, 7, &[]), None);
+        set_state(&mut map, far, NodeState::Up);
+        assert!((0..20).all(|seed| choose(&map, 1, seed, &[]).unwrap().group.members.contains(&far)));
+        assert_eq!(choose(&map, 1, 7, &[far]), None);
+        assert!(choose_in(&map, Demand { write_rule: Some(1), ..Demand::default() }, 1, 7, &[far]).is_some());
+        map.data.get_mut(&far).unwrap().capacity.free = 0;
+        assert_eq!(choose(&map, 1, 7, &[]), None);
+        map.data.get_mut(&far).unwrap().capacity.total = 0;
+        assert!(choose(&map, 1, 7, &[]).is_some(), "all its disks have failed");
+    }
+
+    #[test]
+    fn no_block_is_coded_into_too_few_domains_during_an_outage() {
+        let (mut map, class) = (ready(&["a", "a", "b", "c"]), StorageClass::coded(2, 1).unwrap());
+        for state in [NodeState::Up, NodeState::Down] {
+            set_state(&mut map, NodeId(104), state);
+            let new = crate::placement::form_groups_in(&map, class, |_| true);
+            map.groups.extend(new.into_iter().map(|g| (g.group, g)));
+            let choice = choose_in(&map, Demand { class, write_rule: None }, 1, 7, &[]);
+            assert_eq!(choice.is_some(), state == NodeState::Up);
         }
     }
 

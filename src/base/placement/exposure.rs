@@ -1,6 +1,6 @@
 //! Finds erasure codes whose blocks do not survive the loss of one failure domain.
 //!
-//! `pohmelfs policy` warns of such a code, and the health reports it once files use it.
+//! `pohmelfs policy` warns of such a code. Not here: the health (`meta/status/risks`).
 //! Holds: a cluster with one failure domain has no exposure, because replicas would not survive either.
 
 use std::collections::BTreeSet;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::facts::domain_count;
 use crate::types::{ClusterMap, DataNode, Group, NodeId, StorageClass};
 
 /// One call forms at most this many groups, so that each change of the map stays a small record. The next
@@ -36,11 +37,10 @@ pub fn form_groups_in(
     let distinct: BTreeSet<_> = up.iter().map(|n| &n.domain).collect();
     // With fewer domains than replicas, some members must share a domain. Members are then spread over the
     // domains as evenly as possible.
-    let by_domain = distinct.len() >= replica_count;
+    let domains_wanted = distinct.len().min(replica_count);
 
-    // Once there are enough domains, a group whose stayers share a domain no longer counts towards the groups
-    // that a server should have.
-    let counts = |group: &&Group| !by_domain || stands_apart(map, map.stayers(group));
+    // A group that was formed in fewer domains no longer counts towards the groups that a server should have.
+    let counts = |group: &&Group| domain_count(map, map.stayers(group)) >= domains_wanted;
     let is_up: BTreeSet<NodeId> = up.iter().map(|n| n.node).collect();
     let is_whole = |group: &&Group| {
         group.members.len() >= replica_count && group.members.iter().all(|m| is_up.contains(m))

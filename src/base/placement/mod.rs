@@ -17,6 +17,7 @@ mod facts;
 mod form;
 mod moves;
 mod older_clients;
+mod quorum;
 mod returned_servers;
 mod tiers;
 
@@ -29,6 +30,8 @@ pub use facts::{Facts, Size, Space, domain_count};
 pub use form::{form_groups, form_groups_in};
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};
 pub use older_clients::hide_classes;
+#[doc(hidden)]
+pub use quorum::{Quorum, has_spread_groups, spans_domains, survives_a_domain};
 #[doc(hidden)]
 pub use returned_servers::{Places, reinstate};
 #[doc(hidden)]

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{FULL, Facts, GAP_MAX, Size, domain_count};
+use super::quorum::survives_a_domain;
 use crate::types::{
     BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, RecoveryStep, StorageClass, Tier,
 };
@@ -58,7 +59,9 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     planner.plan.uneven_len =
         Tier::ALL.map(|tier| planner.uneven_len(tier)).into_iter().fold(0, u64::saturating_add);
     let mut jobs = facts.jobs(map);
-    jobs.sort_by_cached_key(|(group, job)| (margin(map, group), *job));
+    jobs.sort_by_cached_key(|(group, job)| {
+        (margin(map, group), *job, survives_a_domain(map, group.group.class(), map.stayers(group)))
+    });
     for (group, _) in jobs {
         if !planner.is_complete() && !planner.shrink(group) {
             planner.mend(group);

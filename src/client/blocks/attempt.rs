@@ -16,9 +16,9 @@ use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
 use super::flow_control::Flows;
 use crate::connection::link_speed::Uplink;
 use crate::error::ClientError;
-use crate::placement::coding;
+use crate::placement::{Quorum, coding};
 use crate::runtime::{self, Backoff, Instant};
-use crate::types::{BlockId, BlockRef, GroupId, NodeId};
+use crate::types::{BlockId, BlockRef, ClusterMap, GroupId, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
@@ -34,6 +34,9 @@ const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The group of an attempt, and its members.
 pub(super) struct Target {
+    /// The map from which the group and the quorum follow.
+    pub(super) map: Arc<ClusterMap>,
+    pub(super) quorum: Quorum,
     pub(super) group: GroupId,
     pub(super) servers: Vec<Arc<DataServer>>,
     /// Members that failed lately. They get the block only if the other members fail or take long.
@@ -47,6 +50,11 @@ pub(super) struct Target {
 }
 
 impl Target {
+    /// True if the write rule is met once the servers `more` have stored the block too.
+    pub(super) fn is_met(&self, attempt: &Attempt, more: &[NodeId]) -> bool {
+        self.quorum.is_met(&self.map, attempt.stored.iter().chain(more).copied())
+    }
+
     fn patience(&self, rule_met: bool, usual: Option<Duration>) -> Duration {
         let grown = if rule_met { Duration::ZERO } else { GROUP_TIMEOUT.nth(self.ran_out) };
         patience(rule_met, usual).max(grown) + self.lag
@@ -56,7 +64,8 @@ impl Target {
 /// How an attempt ended.
 #[derive(Default)]
 pub(super) struct Attempt {
-    pub(super) durable_count: usize,
+    /// Members that have stored the block.
+    pub(super) stored: Vec<NodeId>,
     pub(super) last_error: Option<String>,
     /// Members that had no room for the block.
     pub(super) full: Vec<NodeId>,
@@ -152,12 +161,7 @@ impl<'a> Shipment<'a> {
 /// Sends the block to the servers of the target, and also to its spare servers if the first ones fail or take
 /// long. Returns when all servers have answered, or when the wait for the silent ones has timed out. Waits
 /// beyond `deadline` only while bytes move.
-pub(super) async fn store(
-    target: &Target,
-    shipment: &Shipment<'_>,
-    durable_min: usize,
-    deadline: Instant,
-) -> Attempt {
+pub(super) async fn store(target: &Target, shipment: &Shipment<'_>, deadline: Instant) -> Attempt {
     let began = runtime::now();
     let usual = target.servers.iter().filter_map(|s| s.usual(Work::Put)).max();
     let put = |server| shipment.put(server);
@@ -169,7 +173,7 @@ pub(super) async fn store(
     let late = limit.min(began + target.patience(true, usual));
     let mut met_after = None;
     loop {
-        let cannot_be_met = attempt.durable_count + silent.len() < durable_min;
+        let cannot_be_met = !target.is_met(&attempt, &Vec::from_iter(silent.iter().map(|to| to.server.node)));
         if cannot_be_met && spare.is_empty() {
             // The write rule cannot be met any more, so the other answers do not matter.
             return attempt;
@@ -194,9 +198,11 @@ pub(super) async fn store(
                 // group would not help: the new upload would queue behind this one on the same link. So wait
                 // as long as bytes move. The wait has no fixed limit, because other blocks may be ahead of
                 // this block in the queue.
-                let coming: usize =
-                    silent.iter_mut().map(|to| usize::from(shipment.is_coming(to, pause))).sum();
-                if attempt.durable_count + coming < durable_min {
+                let coming: Vec<NodeId> = silent
+                    .iter_mut()
+                    .filter_map(|to| shipment.is_coming(to, pause).then_some(to.server.node))
+                    .collect();
+                if !target.is_met(&attempt, &coming) {
                     return attempt.without(&silent, shipment);
                 }
                 attempt.is_slow |= silent.iter().any(|to| to.is_here() || shipment.is_collecting(to));
@@ -210,7 +216,7 @@ pub(super) async fn store(
         let Some((server, result)) = next else { return attempt };
         silent.retain(|block| block.server.node != server.node);
         attempt.note(&server, result, shipment.block.id, began.elapsed());
-        if attempt.durable_count == durable_min && met_after.is_none() {
+        if met_after.is_none() && target.is_met(&attempt, &[]) {
             spare.clear();
             let at = runtime::now();
             met_after = Some(at - began);
@@ -239,7 +245,7 @@ impl Attempt {
                 // End the series of failures without a log line: `took` has already logged that the server
                 // answers again.
                 server.refusals.ended();
-                self.durable_count += 1;
+                self.stored.push(server.node);
             }
             Ok(Answer { reply: other, .. }) => {
                 self.last_error = Some(format!("node {} answered {other:?} to a put", server.node));

@@ -2,7 +2,8 @@
 //!
 //! Reading order: `budget`, `short_reads`, `read_rate`, `data_servers`, `nearby`, `sector_cache`, `fetches`,
 //! `policy_cache`, `transfers`, `upload`, `download`, `local_cache`, `cached`, `stream`, `policies`, `copy`,
-//! `wait_for_space`, `abandoned`. Below `upload` lie `depth`, `flow_control`, `chunked_upload` and `attempt`.
+//! `wait_for_space`, `abandoned`, `lone_blocks`. Below `upload` lie `depth`, `flow_control`, `chunked_upload`
+//! and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
@@ -17,6 +18,7 @@ mod download;
 pub(super) mod fetches;
 mod flow_control;
 pub(super) mod local_cache;
+mod lone_blocks;
 mod nearby;
 mod policies;
 mod policy_cache;

@@ -3,6 +3,7 @@
 //! `upload`, `download`, `policies` and `copy` have the calls.
 //! Holds: a transfer needs only the connection, so it never waits for a recall or for the owner's log.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -19,12 +20,15 @@ use super::nearby::Nearby;
 use super::policy_cache::PolicyCache;
 use super::sector_cache::SectorCache;
 use crate::connection::Connection;
+use crate::types::{BlockId, DomainLabel};
 
 /// The data servers of a client, and the memory that it spends on blocks.
 pub(crate) struct Transfers {
     pub(crate) data: Arc<DataServers>,
     pub(super) policies: PolicyCache,
     pub(super) flows: Flows,
+    /// The unpublished blocks that lie in one of several failure domains, each with that domain.
+    pub(super) lone: Mutex<BTreeMap<BlockId, DomainLabel>>,
     pub(super) uploads: Depth,
     pub(super) downloads: Depth,
     /// The unused part of the budget for whole blocks that sequential writers have begun to fill.
@@ -58,6 +62,7 @@ impl Transfers {
             data,
             policies: PolicyCache::default(),
             flows: Flows::default(),
+            lone: Mutex::default(),
             uploads: Depth::default(),
             downloads: Depth::default(),
             filling: Arc::new(Semaphore::new(budget::units(options.dirty_max / 2))),

@@ -3,8 +3,8 @@
 //! The client chooses a group of data servers, and stores the block on its members in parallel (`attempt`).
 //! If too few of them confirm it, the client chooses another group.
 //!
-//! `file` and `delegations` call [`Transfers::upload`]. Holds: an upload returns a [`BlockRef`] only after as
-//! many members of the group as the write rule asks (`durable_min`) have confirmed that the block is durable.
+//! `file` and `delegations` call [`Transfers::upload`]. Holds: an upload returns a [`BlockRef`] only after a
+//! [`Quorum`] of the group has confirmed that the block is durable.
 //! An attempt with another group uses a new block id, so the copies of an abandoned attempt are garbage that
 //! nobody reads; an attempt with the same group sends the same block again.
 //! Not here: publishing the block.
@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::placement::{Demand, choose_by_load, choose_in};
+use crate::placement::{Demand, Quorum, choose_by_load, choose_in};
 use crate::runtime::{self, Backoff, Instant};
 use crate::types::{
     BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
@@ -145,13 +145,12 @@ impl Transfers {
             if let Some(target) = self.target(demand, u64::from(len), &full, insists, failed_count == 0) {
                 let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
-                let durable_min = demand.durable_min(&self.connection.map());
                 let shipment = Shipment::new(&target, block, bytes.clone(), &self.flows).await?;
                 let (target, sent) = (Target { ran_out, ..target }, runtime::now());
-                let attempt = store(&target, &shipment, durable_min, deadline).await;
+                let attempt = store(&target, &shipment, deadline).await;
                 (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT.min, class == StorageClass::DEFAULT);
                 ran_out += u32::from(has_waited);
-                if attempt.durable_count >= durable_min {
+                if target.is_met(&attempt, &[]) && self.accept(block, &target, &attempt.stored).await {
                     self.connection.uplink.carried(shipment.sent_len(), sent.elapsed(), runtime::now());
                     self.uploads.moved(len);
                     ids.keep(block.group);
@@ -239,7 +238,8 @@ impl Transfers {
         let (spare, servers): (Vec<_>, Vec<_>) =
             usable.map(|n| self.data.get(&map, n)).partition(|server| avoid.contains(&server.node));
         let lag = servers.iter().map(|server| server.lag(&self.connection)).max().unwrap_or_default();
-        Some(Target { group: choice.group.group, servers, spare, lag, ran_out: 0, may_chunk: is_first })
+        let (group, quorum) = (choice.group.group, Quorum::of(&map, demand.class, demand.durable_min(&map)));
+        Some(Target { map, quorum, group, servers, spare, lag, ran_out: 0, may_chunk: is_first })
     }
 }
 

@@ -54,8 +54,13 @@ impl Core {
         cred: &Cred,
         update: Update,
         instead: Option<Update>,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
+        if self.transfers.has_lone_blocks() {
+            self.transfers.spread_lone_blocks(session, &update, Some(deadline)).await?;
+            // Copying many blocks may have used up the time.
+            deadline = deadline.max(self.deadline());
+        }
         self.connection.check_open()?;
         session.require_live()?;
         crate::fencing::check()?;
@@ -107,6 +112,9 @@ impl Core {
         cred: &Cred,
         update: Update,
     ) -> Result<UpdateReply, ClientError> {
+        if self.transfers.has_lone_blocks() {
+            self.transfers.spread_lone_blocks(session, &update, None).await?;
+        }
         if self.delegations.is_on()
             && let Some(reply) = Box::pin(self.update_as_holder(session, cred, &update, None)).await?
         {

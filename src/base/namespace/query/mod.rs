@@ -265,7 +265,12 @@ pub fn room_for_files(mut nodes: Vec<DataNode>, layout: crate::types::Layout) ->
     // as many as the write rule asks.
     let (least, most) = (usize::from(layout.durable_min.max(1)), usize::from(layout.replica_count.max(1)));
     let replicas = nodes.len().max(least).min(most);
-    (room(&nodes, |n| n.capacity.total, replicas), room(&nodes, |n| n.capacity.free, replicas))
+    // A write quorum above 1 needs room in two domains.
+    let needs_two = least > 1 && nodes.iter().any(|node| node.domain != nodes[0].domain);
+    let fit = |of: fn(&DataNode) -> u64| {
+        room(&nodes, of, replicas).min(if needs_two { room(&nodes, of, 2) } else { u64::MAX })
+    };
+    (fit(|n| n.capacity.total), fit(|n| n.capacity.free))
 }
 
 /// How many bytes of files fit on the data servers `nodes`, if each byte is stored on `replicas` of them. The
@@ -377,6 +382,8 @@ mod tests {
         let layout = crate::types::Layout { replica_count: 3, durable_min: 2, block_len: 1 << 22 };
         let nodes = vec![node(1, "a", 900), node(2, "b", 900), failed];
         assert_eq!(room_for_files(nodes, layout), (1000, 900), "a failed disk does not fill the cluster");
+        let nodes = vec![node(1, "a", 900), node(2, "a", 900), node(3, "a", 900), node(4, "b", 10)];
+        assert_eq!(room_for_files(nodes, layout).1, 10, "each block needs a replica in the small domain");
     }
 
     #[test]

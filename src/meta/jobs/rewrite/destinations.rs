@@ -1,7 +1,8 @@
 //! Chooses the group for a rewritten block.
 //!
 //! Holds: a rewrite that frees more than it takes gets a group however full the servers are. Any other one
-//! leaves a margin to writers.
+//! leaves a margin to writers. While a failure domain is away, rewrites wait rather than gather blocks in the
+//! others.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
 use crate::namespace::rewrite::Rewrite;
-use crate::placement::{Demand, choose_in};
+use crate::placement::{Demand, choose_in, has_spread_groups, survives_a_domain};
 use crate::runtime;
 use crate::types::{BlockRef, ClusterMap, DataNode, Group, GroupId, NodeId, StorageClass};
 use crate::wire::compose::Destination;
@@ -60,7 +61,9 @@ impl Destinations {
             // The servers that lend the room should be those that get it back.
             None if may_borrow => source
                 .and_then(|source| map.groups.get(&source))
-                .filter(|source| source.group.class() == class && self.is_up(source))
+                .filter(|source| {
+                    source.group.class() == class && self.is_up(source) && self.is_spread(source)
+                })
                 .or_else(|| self.whole_group(class, &[]))?,
             None => return None,
         };
@@ -86,7 +89,12 @@ impl Destinations {
     fn whole_group(&self, class: StorageClass, avoid: &[NodeId]) -> Option<&Group> {
         let choice =
             choose_in(&self.map, Demand { class, write_rule: None }, 0, runtime::random_u64(), avoid)?;
-        choice.whole.then_some(choice.group)
+        (choice.whole && self.is_spread(choice.group)).then_some(choice.group)
+    }
+
+    fn is_spread(&self, group: &Group) -> bool {
+        let (map, class) = (&self.map, group.group.class());
+        survives_a_domain(map, class, map.stayers(group)) || !has_spread_groups(map, class)
     }
 
     fn is_up(&self, group: &Group) -> bool {
