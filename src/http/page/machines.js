@@ -8,6 +8,8 @@ const lastDisks = new Map();
 
 const hostOf = (server) => server.address.replace(/:\d+$/, "").replace(/^\[|\]$/g, "") || UNKNOWN;
 
+const diskWorks = ({ state }) => state.startsWith("ok") || state.startsWith("full");
+
 function noteDisks({ servers }) {
   for (const known of lastDisks.values()) known.isOld = true;
   for (const { node, disks } of servers) if (disks?.length) lastDisks.set(node, { disks, at: Date.now() });
@@ -16,7 +18,7 @@ function noteDisks({ servers }) {
 
 function diskRow({ path, state, total, free }) {
   const word = state.split(":")[0].replace("ok, ", "");
-  const works = state.startsWith("ok") || word === "full";
+  const works = diskWorks({ state });
   const isTight = total > 0 && 1 - free / total >= DISK_NEARLY_FULL;
   const row = el("div", isTight ? "disk tight" : "disk",
     el("span", "mono grow", path || "metadata"),
@@ -34,6 +36,12 @@ function serverBox({ node, name, state, tier, runs, total, free }) {
     ...disks.map(diskRow));
 }
 
+// A domain that is only the name of a server on the machine says nothing.
+function machineHeading(host, own) {
+  const domains = new Set(own.map((server) => server.domain).filter((domain) => domain && !own.some(({ name }) => name === domain)));
+  return el("h3", "", host, domains.size ? el("small", "", ` in ${[...domains].join(", ")}`) : "");
+}
+
 function showMachines({ meta, data }) {
   const servers = [
     ...meta.map((m) => ({ ...m, runs: m.reachable, state: m.reachable ? m.raft_state : "unreachable" })),
@@ -41,10 +49,10 @@ function showMachines({ meta, data }) {
   ].filter((server) => server.state !== "removed");
   const hosts = new Map(servers.map((server) => [hostOf(server), []]));
   for (const server of servers) hosts.get(hostOf(server)).push(server);
-  const isFaulty = ({ runs, node }) => !runs || lastDisks.get(node)?.disks.some((disk) => !disk.state.startsWith("ok"));
+  const isFaulty = ({ runs, node }) => !runs || lastDisks.get(node)?.disks.some((disk) => !diskWorks(disk));
   const machines = [...hosts].map(([host, own]) => ({ host, own, faulty: own.some(isFaulty) }));
   // In a large cluster, a machine with a fault must be on the first screen.
   machines.sort((a, b) => b.faulty - a.faulty || a.host.localeCompare(b.host, "en", { numeric: true }));
   update($("machines"), ...machines.map(({ host, own, faulty }) =>
-    el("div", faulty ? "card faulty" : "card", el("h3", "", host), el("div", "servers", ...own.map(serverBox)))));
+    el("div", faulty ? "card faulty" : "card", machineHeading(host, own), el("div", "servers", ...own.map(serverBox)))));
 }
