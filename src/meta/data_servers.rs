@@ -164,10 +164,12 @@ impl DataServers {
         Ok(holder.state == NodeState::Down && !maintained.contains_key(&holder.node))
     }
 
-    pub(super) fn heartbeat(&self, leader: &Leader, report: NodeReport) -> Result<MetaReply, RpcError> {
+    pub(super) fn heartbeat(&self, leader: &Leader, mut report: NodeReport) -> Result<MetaReply, RpcError> {
         let map = self.reader.map()?;
         let state = map.data.get(&report.node).map(|n| n.state);
-        if state.is_some() {
+        if let Some(state) = state {
+            // A server learns only from this answer that writers have gone on without it.
+            report.load.compared &= state.answers();
             leader.heartbeat(report, runtime::now());
         }
         let reclaimable =

@@ -26,24 +26,17 @@ pub(super) fn of_layout(configured: Layout, has: Layout) -> Option<String> {
     })
 }
 
-/// A note if one lost data server would stop more than the number of running ones, `up`, makes necessary.
+/// A note if the cluster keeps fewer replicas than its `up` running data servers could.
 pub(super) fn of_spares(has: Layout, up: usize) -> Option<String> {
-    let Layout { replica_count, durable_min, .. } = has;
+    let replica_count = has.replica_count;
     let possible = up.min(3);
     let advice =
         format!("`pohmelfs policy set --replicas {possible} --write-rule {}`", possible.saturating_sub(1));
-    if usize::from(replica_count) < possible {
+    (usize::from(replica_count) < possible).then(|| {
         let risk = if replica_count == 1 { "one lost disk loses" } else { "two lost disks lose" };
-        return Some(format!(
-            "{up} data servers run, but the cluster has replicas = {replica_count}, so {risk} files. {advice} changes that"
-        ));
-    }
-    (up > 1 && usize::from(durable_min) == up && replica_count == durable_min).then(|| {
         format!(
-            "the write rule asks for all {up} data servers, so writes stop with any of them: add a data server, or \
-             lower the rule with `pohmelfs policy set --write-rule {}`",
-            up - 1
-        )
+            "{up} data servers run, but the cluster has replicas = {replica_count}, so {risk} files. {advice} changes that"
+)
     })
 }
 
@@ -115,13 +108,12 @@ mod tests {
     }
 
     #[test]
-    fn a_layout_that_leaves_servers_unused_or_has_none_to_spare_is_named() {
+    fn a_layout_that_leaves_servers_unused_is_named() {
         let note = |replica_count, durable_min, up| {
             of_spares(Layout { replica_count, durable_min, block_len: 1 }, up)
         };
         assert!(note(1, 1, 3).unwrap().contains("--replicas 3 --write-rule 2"));
         assert!(note(1, 1, 2).unwrap().contains("--replicas 2 --write-rule 1"));
-        assert!(note(2, 2, 2).unwrap().contains("all 2 data servers"));
         assert_eq!([note(1, 1, 1), note(2, 1, 2), note(3, 2, 2), note(3, 2, 9)], [const { None }; 4]);
     }
 

@@ -59,7 +59,7 @@ impl SharedDisks {
     }
 
     /// The servers of each disk that several use.
-    fn sharers(&self) -> BTreeMap<String, Vec<NodeId>> {
+    pub(crate) fn sharers(&self) -> BTreeMap<String, Vec<NodeId>> {
         let mut users: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
         for (node, told) in self.0.lock().iter() {
             told.disks.keys().for_each(|disk| users.entry(disk.clone()).or_default().push(*node));

@@ -27,7 +27,8 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
 
     let maintenance = admin(&format!("cluster maintenance {}", at(old)));
     folder.refused(&format!("{maintenance} --for 31d"), 1, "30 days at most");
-    folder.done(&format!("{maintenance} --for 2h"));
+    let breaks = folder.done(&format!("{maintenance} --for 2h --json"));
+    assert!(["unreadable", "stop writes", "majority"].iter().all(|harm| breaks.contains(harm)), "{breaks}");
     let status = folder.done(&admin("status"));
     let (_, advice) =
         status.split_once("in maintenance for 2 hours, with meta-1, data-1, data-1-fast").unwrap();

@@ -18,6 +18,7 @@ mod delegations;
 mod disasters;
 mod disk_stories;
 mod distant;
+mod domain_stories;
 mod editors;
 mod faults;
 mod features;

@@ -164,6 +164,7 @@ fn golden_meta_messages() {
             vec![MetaRequest::MakeRoom],
             super::machines::requests(),
             vec![super::sessions::renewal()],
+            vec![MetaRequest::Page(crate::wire::PageTopic::Stop { nodes: vec![NodeId(300)] })],
         ]
         .concat(),
     );

@@ -83,7 +83,7 @@ pub use delegations::{DelegationFinder, checked_delegations, delegation_of, dele
 pub use holders::inode_lists::idle_generation;
 #[doc(hidden)]
 pub use holders::writers::writers;
-pub use inodes::policies::{policy_of, tiered_policy_of};
+pub use inodes::policies::{policies_in_use, policy_of, tiered_policy_of};
 pub use locks::{lock_place, still_waits_at, waiting_at};
 #[doc(hidden)]
 pub use objects::access_keys::access_keys;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::Cookie;
+use crate::types::{Cookie, NodeId};
 
 /// What a report is about. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,4 +39,6 @@ pub enum PageTopic {
     Clients,
     /// Answered by `status::clients::Locks`, for a file or for all files below a directory.
     Locks { path: Vec<u8> },
+    /// What stopping these servers would break. Answered by a list of texts such as "would stop writes".
+    Stop { nodes: Vec<NodeId> },
 }

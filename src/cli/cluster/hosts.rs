@@ -210,14 +210,37 @@ impl MaintenanceArgs {
         let Some(length) = self.length else {
             return tell(&ordered, &format!("{host} is not in maintenance"), json);
         };
-        if ordered == Ordered::Done && status.health != Health::Ok {
+        let (names, length) = (servers.names(), units::period_text(length));
+        let effect = format!("for {length}, no other server takes the place of {names}");
+        if ordered != Ordered::Done {
+            return tell(&ordered, &effect, json);
+        }
+        if status.health != Health::Ok {
             text::complain(&format!(
                 "the cluster is {}: read `pohmelfs status` before you stop {host}",
                 status.health
             ));
         }
-        let (names, length) = (servers.names(), units::period_text(length));
-        tell(&ordered, &format!("for {length}, no other server takes the place of {names}"), json)
+        let breaks = operator.effects_of_stop(servers.nodes()).await;
+        if let Err(error) = &breaks {
+            text::complain(&format!("cannot tell what stopping {host} would break: {error}"));
+        }
+        if json {
+            let told = serde_json::json!({ "outcome": "done", "breaks": breaks.ok() });
+            return text::end(text::print(&format!("{told}\n")), ExitCode::SUCCESS);
+        }
+        let stop = format!("stopping {host} now, with any other machine in maintenance,");
+        for harm in breaks.iter().flatten() {
+            text::complain(&format!("warning: {stop} {harm}"));
+        }
+        if breaks.is_ok_and(|harms| harms.is_empty()) {
+            return tell(
+                &ordered,
+                &format!("{effect}; all files stay readable without {host}, and writes go on"),
+                json,
+            );
+        }
+        tell(&ordered, &effect, json)
     }
 }
 

@@ -15,12 +15,12 @@ use crate::cli::{Global, progress};
 use crate::net::{Channel, Key};
 use crate::runtime::{self, Instant};
 use crate::types::{NodeAddress, NodeId, codec};
-use crate::wire::RpcError;
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::recovery::{Order, Ordered};
 use crate::wire::rights::Denial;
 use crate::wire::status::ClusterStatus;
+use crate::wire::{PageTopic, RpcError};
 
 /// Longest wait for the outcome of a change, elections included.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -175,6 +175,13 @@ impl Operator {
         let leader = status.meta.iter().find(|m| Some(m.node) == status.leader).map(|m| m.address.clone());
         self.channels.sort_by_key(|(address, _)| Some(&address.0) != leader.as_ref());
         Ok(status)
+    }
+
+    /// What stopping these servers would break now, as ends of sentences. Only the leader is asked, because
+    /// another server may be cut off.
+    pub(super) async fn effects_of_stop(&mut self, nodes: Vec<NodeId>) -> Result<Vec<String>, Failure> {
+        self.look().await?;
+        status::report(&self.channels[..1], MetaRequest::Page(PageTopic::Stop { nodes })).await
     }
 
     /// Gives an order for the background work on blocks.

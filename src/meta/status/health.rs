@@ -1,8 +1,7 @@
 //! Whether the cluster is healthy, and if not, why and what to do. For `status`, and for operators before
 //! they stop a server.
 //!
-//! Holds: while no reason is named here, any one server may be stopped. Not here: where the facts come from
-//! (`status/mod.rs`).
+//! Not here: where the facts come from (`status/mod.rs`), and what a further failure would break (`risks`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +9,7 @@ use super::word;
 use crate::full_disks::Disks;
 use crate::peer_health::seconds;
 use crate::placement;
-use crate::types::{ClusterMap, DataNode, NodeId, NodeState, Timestamp};
+use crate::types::{ClusterMap, DataNode, NodeAddress, NodeId, NodeState, Timestamp};
 use crate::wire::members::{PROMOTE_LAG_MAX, warning};
 use crate::wire::status::{
     DataNodeStatus, ElsewhereStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, ServerStatus,
@@ -63,7 +62,8 @@ pub(super) fn of_data(
     leader: Option<NodeId>,
     maintenance: &Maintenance,
 ) -> Vec<HealthReason> {
-    let mut reasons = of_data_servers(map, data, groups, maintenance);
+    let mut reasons = of_data_states(map, meta, maintenance);
+    reasons.extend(of_data_servers(map, data, groups, maintenance));
     // Only a leader hears data servers. Until it has heard one, nobody knows which blocks that server lacks.
     if meta.iter().any(|server| Some(server.node) == leader && server.reachable) {
         reasons.extend(data.iter().filter(|d| d.answers() && d.compared.is_none()).map(|server| {
@@ -281,9 +281,13 @@ pub(super) fn of_disks(meta: &[MetaNodeStatus], disks: &Disks, are_full: bool) -
 }
 
 /// Names the data servers that are neither up nor removed.
-fn of_data_states(map: &ClusterMap, maintenance: &Maintenance) -> Vec<HealthReason> {
+fn of_data_states(map: &ClusterMap, meta: &[MetaNodeStatus], maintenance: &Maintenance) -> Vec<HealthReason> {
     let members = map.grouped();
+    let running = Vec::from_iter(meta.iter().filter(|m| m.reachable).map(|m| NodeAddress(m.address.clone())));
+    let answering = map.data.values().filter(|n| n.state.answers()).map(|n| &n.address);
+    let live_hosts: BTreeSet<&str> = answering.chain(&running).map(NodeAddress::host).collect();
     let reason = |node: &DataNode| {
+        let host = node.address.host();
         let remove = format!("`pohmelfs cluster remove {}`", node.node);
         let is_draining = node.state == NodeState::Draining;
         let is_missed = !is_draining && (members.contains(&node.node) || members.is_empty());
@@ -291,6 +295,12 @@ fn of_data_states(map: &ClusterMap, maintenance: &Maintenance) -> Vec<HealthReas
             "the server is removed once it is empty: `pohmelfs workers` shows the progress".into()
         } else if maintenance.contains_key(&node.node) {
             PLANNED.into()
+        } else if let Some(seed) = running.first().filter(|_| !live_hosts.contains(host)) {
+            format!(
+                "start it again: no server on {host} answers. If that machine is gone for good, replace it with \
+                 `pohmelfs init --join {seed} --replace {host} --start` on a new one, or do without it: \
+                 `pohmelfs cluster retire {host}`"
+            )
         } else if is_missed {
             format!(
                 "start it again, or look at its log; its blocks are read from other replicas. If it stays away, other data \
@@ -312,13 +322,22 @@ fn are_absences_planned(map: &ClusterMap, maintenance: &Maintenance) -> bool {
     absent.peek().is_some() && absent.all(|n| maintenance.contains_key(&n.node))
 }
 
+/// True if some group takes blocks, at the latest when writers no longer wait for a silent failure domain.
+fn has_write_quorum(map: &ClusterMap) -> bool {
+    let mut later = map.clone();
+    for server in later.data.values_mut().filter(|server| server.state == NodeState::Suspect) {
+        server.state = NodeState::Down;
+    }
+    placement::choose(&later, 0, 0, &[]).is_some()
+}
+
 fn of_data_servers(
     map: &ClusterMap,
     data: &[DataNodeStatus],
     groups: GroupTotals,
     maintenance: &Maintenance,
 ) -> Vec<HealthReason> {
-    let mut reasons = of_data_states(map, maintenance);
+    let mut reasons = Vec::new();
     let mut add =
         |health, what: String, hint: &str| reasons.push(HealthReason { health, what, hint: hint.to_owned() });
     for server in data.iter().filter(|d| d.state == "up") {
@@ -349,7 +368,7 @@ fn of_data_servers(
             map.layout.replica_count
         );
         add(Health::Degraded, what, "start more data servers: until then only small files can be written");
-    } else if groups.whole == 0 && placement::choose(map, 0, 0, &[]).is_none() {
+    } else if groups.whole == 0 && !has_write_quorum(map) {
         let what =
             format!("no group has the {} data servers that the write rule asks for", map.layout.durable_min);
         add(Health::Down, what, "start data servers: until then only small files can be written");
@@ -422,7 +441,7 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{BLOCK_LEN_MAX, Capacity, DomainLabel, NodeAddress};
+    use crate::types::{BLOCK_LEN_MAX, Capacity, DomainLabel};
 
     fn of_meta(server: MetaNodeStatus) -> Vec<String> {
         of_metadata_servers(&[server], Some(NodeId(1)), &Maintenance::new())
@@ -539,6 +558,19 @@ mod tests {
         assert_eq!(starts(&[2], leader, 0), 3, "another machine is in maintenance");
         assert_eq!(starts(&[1, 7], leader, 1), 1, "blocks cannot be read");
         assert_eq!(starts(&[1, 7], None, 0), 2, "the majority is gone");
+    }
+
+    #[test]
+    fn a_silent_machine_is_retired_or_replaced_as_a_whole() {
+        let mut map = map_with([9; 4]);
+        let dead = map.data.get_mut(&NodeId(1)).unwrap();
+        (dead.state, dead.address) = (NodeState::Down, NodeAddress("one:2".into()));
+        let hint = |address: &str| {
+            let meta = [MetaNodeStatus { address: address.into(), reachable: true, ..Default::default() }];
+            of_data_states(&map, &meta, &Maintenance::new()).remove(0).hint
+        };
+        assert!(hint("two:1").contains("--join two:1 --replace one") && hint("two:1").contains("retire one"));
+        assert!(hint("one:1").contains("cluster remove 1"));
     }
 
     /// A full data server is named, together with what it means for new blocks.

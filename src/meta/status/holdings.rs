@@ -6,9 +6,9 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::time::Duration;
 
-use super::Observed;
 use super::lookup::{lookup, unavailable};
 use super::reports::{entry, json};
+use super::{MetaStatusSource, Observed};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::space::{ItemId, Quota, SpaceAnswer, SpaceQuery, Trashed};
@@ -51,8 +51,10 @@ impl Cache {
     }
 }
 
-pub(super) async fn report(parts: &Observed, cache: &Cache, topic: PageTopic) -> Result<String, StatusError> {
+pub(super) async fn report(source: &MetaStatusSource, topic: PageTopic) -> Result<String, StatusError> {
+    let (parts, cache) = (&source.parts, &source.holdings);
     match topic {
+        PageTopic::Stop { nodes } => json(&source.effects_of_stop(nodes).await?),
         PageTopic::Holdings => cache.get_or(holdings(parts)).await,
         PageTopic::Trash { path } => json(&trash(parts, path).await?),
         PageTopic::Snapshot { number, path, after } => json(&past_files(parts, number, &path, after).await?),

@@ -21,6 +21,7 @@ mod peer_observations;
 mod readiness;
 mod redundancy;
 mod reports;
+mod risks;
 mod survey;
 mod tiers;
 mod usage;
@@ -85,6 +86,7 @@ pub struct MetaStatusSource {
     lags: Mutex<lags::Lags>,
     packing: packing::Advisor,
     holdings: holdings::Cache,
+    policies: risks::PolicyCache,
 }
 
 /// Requests per second, measured between two looks that are at least a second apart.
@@ -116,6 +118,7 @@ impl MetaStatusSource {
             lags: Mutex::default(),
             packing: packing::Advisor::default(),
             holdings: holdings::Cache::default(),
+            policies: risks::PolicyCache::default(),
         }
     }
 
@@ -157,6 +160,7 @@ impl MetaStatusSource {
                 .map(|(node, (_, at))| (*node, millis(*at)))
                 .collect(),
             unfetched: recovery.as_ref().map(|recovery| recovery.unfetched()).unwrap_or_default(),
+            origins: recovery.as_ref().map(|recovery| recovery.origins()).unwrap_or_default(),
             unheard: recovery.map(|recovery| recovery.blocks_of_unheard()).unwrap_or_default(),
         }
     }
@@ -427,7 +431,6 @@ impl MetaStatusSource {
         ));
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(redundancy::reasons(&in_use, upkeep.as_ref()));
-        notes.extend(redundancy::of_domains(&map));
         notes.extend(self.packing.note(&parts.reader).unwrap_or_default());
         notes.extend(parts.state.read(dumps::note).unwrap_or_default());
         notes.extend(operator_notes::of_spares(
@@ -443,7 +446,6 @@ impl MetaStatusSource {
             what: come_so_far(&restoring),
             hint: "wait until `pohmelfs restore` has ended, or resume it with the same file".into(),
         }));
-        reasons.sort_by_key(|reason| std::cmp::Reverse(reason.health));
         let (level_possible, level_note) = levels_of(own_meta.level, &meta);
         let grace = if superblock.is_some_and(|s| s.restoring.is_none()) { self.grace(&data) } else { None };
         let mut status = ClusterStatus {
@@ -476,7 +478,7 @@ impl MetaStatusSource {
             notes,
             upkeep,
         };
-        tiers::add(&mut status, &map, &parts.state.read(namespace::tiers::fast_servers).unwrap_or_default());
+        self.judge_policies(&mut status, &map, &seen);
         hosts::add(&mut status, &maintenance, runtime::wall_clock());
         status
     }
@@ -527,7 +529,7 @@ impl StatusSource for MetaStatusSource {
     }
 
     fn page(&self, topic: crate::wire::PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
-        Box::pin(holdings::report(&self.parts, &self.holdings, topic))
+        Box::pin(holdings::report(self, topic))
     }
 
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {

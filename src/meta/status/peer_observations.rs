@@ -25,6 +25,9 @@ pub(super) struct Observations {
     /// On the leader: the data servers that have failed to fetch blocks, with the groups of these blocks.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) unfetched: Vec<(NodeId, Vec<GroupId>)>,
+    /// On the leader: the stayers that moving groups had before their moves.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) origins: Vec<(GroupId, Vec<NodeId>)>,
 }
 
 /// The status that a server sends to another one.

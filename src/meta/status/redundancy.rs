@@ -1,10 +1,10 @@
-//! What the status says about the places of blocks: replicas that are missing, work that waits, and replicas
-//! that share a failure domain.
+//! What the status says about the places of blocks: replicas that are missing, and work that waits.
+//!
+//! Not here: what a further failure would break (`risks`).
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::placement::{Exposure, domain_count, exposure};
 use crate::types::{ClusterMap, Group, GroupId, Job, NodeId, StorageClass};
 use crate::wire::status::{GroupTotals, Health, HealthReason, UpkeepStatus};
 
@@ -54,8 +54,8 @@ pub(super) fn count_lost(
     })
 }
 
-/// The reasons that recovery adds to the health: groups that lack servers, codes that do not survive the loss
-/// of a failure domain, unfinished repairs, and work that is paused or waits.
+/// The reasons that recovery adds to the health: groups that lack servers, unfinished repairs, and work that
+/// is paused or waits.
 pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<HealthReason> {
     let reason = |health, what| HealthReason { health, what, hint: "see `pohmelfs workers`".into() };
     let replica_count = map.layout.replica_count;
@@ -86,12 +86,6 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
                 .into(),
         });
     }
-    let exposed = map.classes().into_iter().filter_map(|class| exposure(map, class));
-    reasons.extend(exposed.map(|Exposure { what, hint }| HealthReason {
-        health: Health::Degraded,
-        what,
-        hint,
-    }));
     for work in upkeep.iter().flat_map(|upkeep| &upkeep.work) {
         let (name, left) = (&work.name, work.blocks_left);
         let repairs = name == Job::Repair.name() && (left > 0 || work.state == "running");
@@ -104,37 +98,6 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
         reasons.push(reason(if repairs { Health::Degraded } else { Health::Ok }, what));
     }
     reasons
-}
-
-/// Names the data servers that keep replicas of the same blocks in one failure domain, and the reason.
-pub(super) fn of_domains(map: &ClusterMap) -> Vec<String> {
-    map.classes().into_iter().flat_map(|class| domains_of_class(map, class)).collect()
-}
-
-fn domains_of_class(map: &ClusterMap, class: StorageClass) -> Vec<String> {
-    let copies = if class.code().is_some() { "shards" } else { "replicas" };
-    let mut sharing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for group in map.groups_of(class) {
-        let stayers = || map.stayers(group).iter().filter_map(|node| map.data.get(node));
-        for server in stayers().filter(|one| stayers().filter(|other| other.domain == one.domain).count() > 1)
-        {
-            sharing.entry(&server.domain.0).or_default().insert(&server.name);
-        }
-    }
-    let up = map.data.values().filter(|server| server.state.takes_blocks());
-    let (count, wanted) = (domain_count(map, up.map(|server| &server.node)), map.width(class));
-    let why = if count < wanted {
-        format!("{wanted} {copies} need {wanted} domains, and the servers that are up have {count}")
-    } else {
-        "the rebalance separates them where another domain has room".to_owned()
-    };
-    let note = |(domain, names): (&str, BTreeSet<&str>)| {
-        format!(
-            "{} keep {copies} of the same blocks in the failure domain {domain}: {why}",
-            Vec::from_iter(names).join(", ")
-        )
-    };
-    sharing.into_iter().map(note).collect()
 }
 
 #[cfg(test)]

@@ -3,11 +3,16 @@
 use std::collections::BTreeSet;
 
 use crate::placement::{Demand, choose_in};
-use crate::types::{ClusterMap, NodeId, NodeState, Tier};
+use crate::types::{ClusterMap, NodeId, NodeState, StorageClass, Tier};
 use crate::wire::status::{ClusterStatus, Health, HealthReason, TierStatus};
 
-/// Adds the tiers to a status that is otherwise complete.
-pub(super) fn add(status: &mut ClusterStatus, map: &ClusterMap, fast: &BTreeSet<NodeId>) {
+/// Adds the tiers to a status that has its servers. `wanted` has the classes that policies ask for.
+pub(super) fn add(
+    status: &mut ClusterStatus,
+    map: &ClusterMap,
+    fast: &BTreeSet<NodeId>,
+    wanted: &BTreeSet<StorageClass>,
+) {
     let tier_of = |node| Tier::fast_if(fast.contains(&node));
     status.data.iter_mut().for_each(|server| server.tier = tier_of(server.node));
     let sum = |tier| {
@@ -32,20 +37,18 @@ pub(super) fn add(status: &mut ClusterStatus, map: &ClusterMap, fast: &BTreeSet<
             what: format!("{wanted} replicas need {wanted} standard data servers, but there are {count}"),
             hint: "add data servers, or take `tier` out of the configuration of fast ones".into(),
         });
-        status.health = status.health.max(Health::Degraded);
     }
-    status.reasons.extend(spills(map, fast).map(|what| HealthReason {
+    status.reasons.extend(spills(map, fast, wanted).map(|what| HealthReason {
         health: Health::Ok,
         what,
         hint: "add or bring back fast disks, or let cold files leave them: `pohmelfs policy set DIR --tier fast \
                --cold-after 7d`"
             .into(),
     }));
-    status.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.health));
 }
 
-fn spills(map: &ClusterMap, fast: &BTreeSet<NodeId>) -> Option<String> {
-    let classes = || map.classes().into_iter().filter(|class| class.tier() == Tier::Fast);
+fn spills(map: &ClusterMap, fast: &BTreeSet<NodeId>, wanted: &BTreeSet<StorageClass>) -> Option<String> {
+    let classes = || wanted.iter().copied().filter(|class| class.tier() == Tier::Fast);
     let takes = |len| {
         classes()
             .all(|class| choose_in(map, Demand { class, write_rule: class.width() }, len, 0, &[]).is_some())

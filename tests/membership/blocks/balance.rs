@@ -163,7 +163,7 @@ async fn replicas_that_share_a_failure_domain_are_reported_and_then_separated() 
     cluster.nodes[moved].start();
     let noted = async |cluster: &Cluster, wanted| {
         let notes = cluster.cluster_status().await?.notes.concat();
-        if notes.contains("data-1, data-2 keep replicas of the same blocks") == wanted {
+        if notes.contains("the failure domain data-2 would stop writes") == wanted {
             Ok(())
         } else {
             Err(notes)

@@ -1,5 +1,5 @@
-//! A code that does not survive the loss of a failure domain gets a warning, and the cluster is not healthy
-//! while files depend on that domain.
+//! A code that does not survive the loss of a failure domain gets a warning, and a note in the status
+//! until there are enough domains.
 
 use pohmelfs::wire::status::Health;
 use pohmelfs_kit::{Cluster, Shape, until};
@@ -8,11 +8,12 @@ use super::{Files, join, run};
 
 const EXPOSED: &str = "do not survive the loss of the failure domain data-2";
 
-async fn health_becomes(cluster: &Cluster, health: Health, words: &str) {
-    until("the health", async || {
+async fn is_noted(cluster: &Cluster, wanted: bool) {
+    until("the note", async || {
         let status = cluster.cluster_status().await?;
-        let reasons = format!("{:?}", status.reasons);
-        if status.health == health && reasons.contains(words) { Ok(()) } else { Err(reasons) }
+        let has_note =
+            status.notes.concat().contains("data-2 would leave files with the code 2+1 unreadable");
+        if status.health == Health::Ok && has_note == wanted { Ok(()) } else { Err(format!("{status:?}")) }
     })
     .await;
 }
@@ -30,11 +31,9 @@ async fn a_code_that_depends_on_one_domain_is_reported_until_its_shards_are_spre
         let said = run(&cluster, line).unwrap();
         assert!(said.contains(EXPOSED), "{line}: {said}");
     }
-    // No file has the code yet.
-    health_becomes(&cluster, Health::Ok, "").await;
     Files(1, 200_000).write(&cluster).await;
-    health_becomes(&cluster, Health::Degraded, EXPOSED).await;
+    is_noted(&cluster, true).await;
     join(&mut cluster).await;
-    health_becomes(&cluster, Health::Ok, "").await;
+    is_noted(&cluster, false).await;
     assert!(!run(&cluster, "policy get").unwrap().contains("warning"));
 }

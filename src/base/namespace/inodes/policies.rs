@@ -48,6 +48,23 @@ pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf,
     Ok(StoragePolicyOf { own: own(view, id)?, inherited, is_uniform: policies.is_uniform })
 }
 
+/// The policies that apply in some directory, each once.
+#[doc(hidden)]
+pub fn policies_in_use(view: &dyn View) -> Result<Vec<StoragePolicy>, ViewError> {
+    let (mut policies, mut dirs) = (Policies::new(view)?, Vec::new());
+    scan(view, &keys::all_policies(), |key, _| {
+        dirs.extend(keys::first(key).map(InodeId));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    let mut all = vec![policies.root];
+    for dir in dirs {
+        if let Some(policy) = policies.of_dir(dir)?.filter(|policy| !all.contains(policy)) {
+            all.push(policy);
+        }
+    }
+    Ok(all)
+}
+
 pub(in crate::namespace) fn own(view: &dyn View, dir: InodeId) -> Result<StoragePolicy, ViewError> {
     Ok(StoragePolicy {
         policy: read(view, &keys::policy(dir))?.unwrap_or_default(),

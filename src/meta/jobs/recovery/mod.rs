@@ -263,6 +263,11 @@ impl Recovery {
         failed.map(|(node, compared)| (node, compared.incomplete.clone())).collect()
     }
 
+    /// The stayers that moving groups had before this leader began their moves.
+    pub(crate) fn origins(&self) -> Vec<(GroupId, Vec<NodeId>)> {
+        self.table.lock().origins()
+    }
+
     fn unheard(&self, map: &ClusterMap) -> Vec<NodeId> {
         let table = self.table.lock();
         let silent = map.data.values().filter(|s| matches!(s.state, NodeState::Suspect | NodeState::Down));
@@ -289,11 +294,10 @@ impl Recovery {
         *settled = None;
         let has_work = self.has_work(&map, &facts);
         // The status needs a census too: for retained blocks, for those of unheard servers, and to know
-        // whether files use an exposed code.
-        let is_exposed = |class| placement::exposure(&map, class).is_some();
+        // whether files use a class that is at risk.
         let counts = has_work
             || inputs.retains
-            || map.classes().into_iter().any(is_exposed)
+            || map.classes().into_iter().any(|class| is_exposed(&map, class))
             || !self.unheard(&map).is_empty();
         let is_wanted = self.wants_census.swap(false, Relaxed);
         let census = match self.census() {
@@ -314,7 +318,7 @@ impl Recovery {
         let (ended, drained) = {
             let mut table = self.table.lock();
             *self.moves.lock() = progress::of_moves(&map, &facts, &plan, &table);
-            table.expect(&plan.moves);
+            table.expect(&map, &plan.moves);
             (table.ended(&map), table.drained(&map, &facts))
         };
         // The groups of the default class are not formed here but in the module `leader`, because data
@@ -427,6 +431,12 @@ impl Recovery {
             }
         }
     }
+}
+
+/// True if `class` may be unused, and has a group that does not survive the loss of a failure domain.
+fn is_exposed(map: &ClusterMap, class: StorageClass) -> bool {
+    class != StorageClass::DEFAULT
+        && map.groups_of(class).any(|group| !placement::survives_a_domain(map, class, map.stayers(group)))
 }
 
 pub(crate) struct Rounds<'a> {

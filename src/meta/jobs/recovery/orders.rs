@@ -102,9 +102,17 @@ fn add_class(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Verdict {
     let Some(width) = class.width() else { return Ok(None) };
     let count = facts.fast_domain_count(map);
     if class.tier() == Tier::Fast && count < width.into() {
+        let domain_count = facts.width_max(map, Tier::Fast);
+        let advice = if (1..usize::from(width)).contains(&domain_count) {
+            format!(
+                "All running data servers are in {domain_count}: give each domain fast disks, and add `--replicas {domain_count}`"
+            )
+        } else {
+            "Add fast disks in more domains, or choose fewer replicas".into()
+        };
         return Err(format!(
             "{width} replicas on the fast tier need fast data servers that are up in {width} failure domains, but \
-             they are in {count}. Add fast disks on more machines, or choose fewer replicas"
+             they are in {count}. {advice}"
         ));
     }
     require_servers(map, facts, class, width)?;

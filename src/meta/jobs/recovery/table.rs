@@ -42,6 +42,8 @@ struct Move {
     members: Vec<NodeId>,
     stayer_count: usize,
     since: Epoch,
+    /// The stayers before the move, if this leader has begun it.
+    origin: Option<Vec<NodeId>>,
 }
 
 pub(super) struct Table {
@@ -142,10 +144,15 @@ impl Table {
 
     /// Notes that these groups are about to get a new member. The table cannot always learn this from the
     /// map, because the map shows a move only if some member leaves.
-    pub(super) fn expect(&mut self, groups: &[Group]) {
-        for group in groups {
-            self.moves.entry(group.group).or_default();
+    pub(super) fn expect(&mut self, map: &ClusterMap, groups: &[Group]) {
+        for Group { group, .. } in groups {
+            let origin = map.groups.get(group).map(|old| map.stayers(old).to_vec());
+            self.moves.entry(*group).or_insert(Move { origin, ..Move::default() });
         }
+    }
+
+    pub(super) fn origins(&self) -> Vec<(GroupId, Vec<NodeId>)> {
+        self.moves.iter().filter_map(|(group, known)| Some((*group, known.origin.clone()?))).collect()
     }
 
     /// Updates the table from `map`, and returns the [`Facts`] for planning. The sizes of the groups are not
@@ -222,8 +229,8 @@ impl Table {
                 continue;
             }
             if known.members != group.members || known.stayer_count != stayers.len() {
-                *known =
-                    Move { members: group.members.clone(), stayer_count: stayers.len(), since: map.epoch };
+                known.members.clone_from(&group.members);
+                (known.stayer_count, known.since) = (stayers.len(), map.epoch);
             }
             for node in stayers {
                 let at = self.compare_at.entry(*node).or_default();

@@ -1,4 +1,5 @@
 //! Health tells the truth: it is `ok` only if every block has its replicas, and `down` if no update succeeds.
+//! Unless a note names a chosen risk, each block must also survive the loss of any one failure domain.
 //!
 //! Health may lag behind the facts, so only an untruth that lasts counts. The judge lists blocks instead of
 //! verifying them, because a data server learns from a verification what it lacks.
@@ -11,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use pohmelfs_base::types::{
-    BlockId, Cred, KeyRole, NodeAddress, NodeId, NodeState, RequestId, SessionId, Update, codec,
+    BlockId, BlockRef, Cred, KeyRole, NodeAddress, NodeId, NodeState, RequestId, SessionId, Update, codec,
 };
 use pohmelfs_base::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, UpdateRequest, kind};
 use pohmelfs_base::wire::status::{ClusterStatus, Health};
@@ -86,7 +87,7 @@ async fn untruths(
     {
         return vec![(format!("the status says: {}", alarm.what), Duration::ZERO)];
     }
-    let mut told = told.into_iter().flatten();
+    let told = told.into_iter().flatten();
     if !has_updated.swap(false, Ordering::Relaxed) {
         let up = told.filter(|status| status.health != Health::Down);
         return up
@@ -95,18 +96,26 @@ async fn untruths(
             })
             .collect();
     }
-    if !told.any(|status| status.health == Health::Ok) {
+    let has_risk = |status: ClusterStatus| status.notes.iter().any(|note| note.starts_with("by choice"));
+    let Some(has_risk) = told.filter(|status| status.health == Health::Ok).map(has_risk).min() else {
         return Vec::new();
-    }
-    let short = runtime::timeout(PATIENCE * 2, short_blocks(client)).await.ok().flatten().unwrap_or_default();
+    };
+    let short = runtime::timeout(PATIENCE * 2, short_blocks(client, has_risk))
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     short
         .iter()
-        .map(|block| (format!("health is `ok`, but block {block} lacks a replica"), DEGRADED_WITHIN))
+        .map(|block| {
+            (format!("health is `ok`, but block {block} lacks a replica or a domain"), DEGRADED_WITHIN)
+        })
         .collect()
 }
 
-/// The blocks that too few data servers list. `None` if the metadata servers do not answer.
-async fn short_blocks(client: &Client) -> Option<Vec<BlockId>> {
+/// The blocks that too few data servers list, or too few domains unless the operator `has_risk` by choice.
+/// `None` if the metadata servers do not answer.
+async fn short_blocks(client: &Client, has_risk: bool) -> Option<Vec<BlockId>> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
         let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
@@ -120,15 +129,17 @@ async fn short_blocks(client: &Client) -> Option<Vec<BlockId>> {
         }
     }
     let map = client.refresh_map().await.ok()?;
-    let servers = map.data.values().filter(|server| server.state != NodeState::Removed);
-    let lists = join_all(servers.map(|server| stored(client, server.node))).await;
-    let count = |id| lists.iter().filter(|list| list.contains(&id)).count();
-    Some(
-        all.iter()
-            .filter(|block| count(block.id) < map.width(block.group.class()))
-            .map(|block| block.id)
-            .collect(),
-    )
+    let servers = Vec::from_iter(map.data.values().filter(|server| server.state != NodeState::Removed));
+    let lists = join_all(servers.iter().map(|server| stored(client, server.node))).await;
+    let is_short = |block: &&BlockRef| {
+        let holders = servers.iter().zip(&lists).filter(|(_, list)| list.contains(&block.id));
+        let (domains, class) =
+            (Vec::from_iter(holders.map(|(server, _)| &server.domain)), block.group.class());
+        let fewest_left =
+            domains.iter().map(|lost| domains.iter().filter(|other| *other != lost).count()).min();
+        domains.len() < map.width(class) || (!has_risk && fewest_left < Some(class.needed()))
+    };
+    Some(all.iter().filter(is_short).map(|block| block.id).collect())
 }
 
 /// The blocks of which a data server has a replica or a shard, as far as it answers.

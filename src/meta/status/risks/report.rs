@@ -1,0 +1,204 @@
+//! Judges the loss of each disk, machine and failure domain, and puts the results into words.
+//!
+//! Holds: each risk is told once, however many parts have it. Only the notes of this file begin with
+//! [`BY_CHOICE`].
+
+use std::collections::BTreeMap;
+
+use super::judge::{Cause, Harm, Judge, Nodes};
+use crate::placement::domain_count;
+use crate::types::{ClusterMap, NodeId, NodeState, StorageClass};
+use crate::wire::status::{Health, HealthReason};
+
+/// The first words of each note about a risk that an operator has chosen.
+const BY_CHOICE: &str = "by choice, the loss of";
+/// A sentence names at most this many parts of one kind.
+const NAMED_MAX: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Domain,
+    Machine,
+    Server,
+    SharedDisk,
+}
+
+/// Servers that one failure can take away. A disk of one server does no more harm than the whole server.
+struct Part {
+    kind: Kind,
+    name: String,
+    nodes: Nodes,
+}
+
+impl Part {
+    fn has_all_data(&self, map: &ClusterMap) -> bool {
+        map.data.values().all(|s| s.state == NodeState::Removed || self.nodes.contains(&s.node))
+    }
+}
+
+/// All domains, and the parts that lie in no larger one, whose loss would do at least as much harm. A part
+/// with all data servers says nothing about those within it, so these are kept.
+fn parts(map: &ClusterMap, shared_disks: Vec<Vec<NodeId>>) -> Vec<Part> {
+    let (mut domains, mut machines) = (BTreeMap::<&str, Nodes>::new(), BTreeMap::<&str, Nodes>::new());
+    for server in map.data.values().filter(|server| server.state != NodeState::Removed) {
+        domains.entry(&server.domain.0).or_default().insert(server.node);
+        machines.entry(server.address.host()).or_default().insert(server.node);
+    }
+    let domain_of = |nodes: &Nodes| {
+        let mut all = nodes.iter().filter_map(|node| map.data.get(node)).map(|s| s.domain.0.as_str());
+        all.next().filter(|first| all.all(|other| other == *first))
+    };
+    // A metadata server has the domain of the data servers on its machine.
+    for voter in map.meta.values() {
+        let machine = machines.entry(voter.address.host()).or_default();
+        machine.insert(voter.node);
+        if let Some(domain) = domain_of(machine) {
+            domains.entry(domain).or_default().insert(voter.node);
+        }
+    }
+    machines.retain(|_, nodes| domain_of(nodes).is_none() || domains.len() == 1);
+    let mut parts = Vec::new();
+    for (kind, all) in [(Kind::Domain, domains), (Kind::Machine, machines)] {
+        parts.extend(all.into_iter().map(|(name, nodes)| Part { kind, name: name.to_owned(), nodes }));
+    }
+    let servers = map.data.values().filter(|server| server.state != NodeState::Removed);
+    let disks = shared_disks.into_iter().map(|nodes| (Kind::SharedDisk, with_silent_neighbours(map, &nodes)));
+    for (kind, nodes) in servers.map(|server| (Kind::Server, Nodes::from([server.node]))).chain(disks) {
+        if !parts.iter().any(|part| nodes.is_subset(&part.nodes) && !part.has_all_data(map)) {
+            let names = nodes.iter().filter_map(|node| map.data.get(node)).map(|s| s.name.as_str());
+            let name = Vec::from_iter(names).join(" and ");
+            parts.push(Part { kind, name, nodes });
+        }
+    }
+    parts
+}
+
+/// A server that is down reports no disks, so it may share those of the other servers on its machine.
+fn with_silent_neighbours(map: &ClusterMap, sharers: &[NodeId]) -> Nodes {
+    let hosts =
+        Vec::from_iter(sharers.iter().filter_map(|node| map.data.get(node)).map(|s| s.address.host()));
+    let silent =
+        map.data.values().filter(|s| s.state == NodeState::Down && hosts.contains(&s.address.host()));
+    silent.map(|server| server.node).chain(sharers.iter().copied()).collect()
+}
+
+/// The risks that lower the health, and notes about the chosen ones.
+pub(super) fn of_any_loss(
+    judge: &Judge<'_>,
+    shared_disks: Vec<Vec<NodeId>>,
+) -> (Vec<HealthReason>, Vec<String>) {
+    let (map, broken) = (judge.map, judge.harms(&Nodes::new()));
+    let mut reasons = Vec::from_iter(broken.keys().filter_map(|harm| of_stopped_writes(map, *harm)));
+    let parts = parts(map, shared_disks);
+    let (mut risks, mut sole) = (BTreeMap::<(Harm, Cause), Vec<&Part>>::new(), Vec::new());
+    for part in &parts {
+        if part.has_all_data(map) {
+            sole.push(part);
+            continue;
+        }
+        for (harm, cause) in judge.harms(&part.nodes) {
+            // The warning about the voters covers those that are away, or too few.
+            let is_told = harm == Harm::Majority && (cause == Cause::Absence || map.meta.len() < 3);
+            if !is_told && !broken.contains_key(&harm) {
+                risks.entry((harm, cause)).or_default().push(part);
+            }
+        }
+    }
+    let mut notes = Vec::new();
+    // The last of these is the smallest.
+    if let Some(part) = sole.pop() {
+        notes.push(format!("{BY_CHOICE} {} would take all data servers with it", named(&[part])));
+    }
+    for ((harm, cause), parts) in risks {
+        let (what, hint) =
+            (format!("{} {}", named(&parts), effect(map, harm, cause)), advice(map, harm, cause, &parts));
+        if cause == Cause::Choice {
+            notes.push(format!("{BY_CHOICE} {what}: {hint}"));
+        } else {
+            reasons.push(HealthReason {
+                health: Health::Degraded,
+                what: format!("the loss of {what}"),
+                hint: hint.into(),
+            });
+        }
+    }
+    if judge.facts.rules.iter().any(|(class, rule)| *rule == 1 && map.width(*class) > 1) {
+        notes.push(format!(
+            "{BY_CHOICE} one data server may take the newest writes with it, because a policy has the write rule 1"
+        ));
+    }
+    (reasons, notes)
+}
+
+/// The reason for a policy whose writes fail already. Those of the cluster's policy have a reason of their
+/// own, which makes the health `down`.
+fn of_stopped_writes(map: &ClusterMap, harm: Harm) -> Option<HealthReason> {
+    let Harm::Writes(class, rule) = harm else { return None };
+    (rule > map.layout.durable_min).then(|| HealthReason {
+        health: Health::Degraded,
+        what: format!("{} fail: too few data servers are up and have room", writes(map, class, rule)),
+        hint: "bring back or add data servers, or lower the rule with `pohmelfs policy set DIR --write-rule`"
+            .into(),
+    })
+}
+
+fn named(parts: &[&Part]) -> String {
+    let of_kind = |same: &[&Part]| {
+        let mut names = Vec::from_iter(same.iter().take(NAMED_MAX).map(|part| part.name.clone()));
+        names.extend((same.len() > NAMED_MAX).then(|| format!("{} more", same.len() - NAMED_MAX)));
+        let kind = match same[0].kind {
+            Kind::Domain => "failure domain",
+            Kind::Machine => "machine",
+            Kind::Server => "data server",
+            Kind::SharedDisk => "disk of",
+        };
+        format!("the {kind} {}", names.join(" or "))
+    };
+    Vec::from_iter(parts.chunk_by(|one, next| one.kind == next.kind).map(of_kind)).join(", or of ")
+}
+
+fn copies(map: &ClusterMap, class: StorageClass) -> String {
+    match StorageClass::replicas(map.layout.replica_count) {
+        Some(same) if class == StorageClass::DEFAULT => format!("the cluster's {same}"),
+        _ if class.code().is_some() => format!("the code {class}"),
+        _ => class.to_string(),
+    }
+}
+
+fn writes(map: &ClusterMap, class: StorageClass, rule: u8) -> String {
+    format!("writes with {} and the write rule {rule}", copies(map, class))
+}
+
+/// What a loss does, as the end of a sentence.
+pub(super) fn effect(map: &ClusterMap, harm: Harm, cause: Cause) -> String {
+    // Nobody knows whether servers lack the same blocks, or how far a move has come.
+    let verb = if cause == Cause::Choice { "would" } else { "could" };
+    match harm {
+        Harm::Blocks(class) => format!("{verb} leave files with {} unreadable", copies(map, class)),
+        Harm::Writes(class, rule) => format!("would stop {}", writes(map, class, rule)),
+        Harm::Majority => "would leave the metadata servers without a majority".into(),
+    }
+}
+
+fn advice(map: &ClusterMap, harm: Harm, cause: Cause, parts: &[&Part]) -> &'static str {
+    match (cause, harm) {
+        (Cause::Absence, _) => {
+            "keep these servers running until the others are up, have room, and have caught up. Replace or \
+             remove those that are gone for good"
+        }
+        (Cause::Placement, _) => {
+            "keep these servers running until the rebalance has spread the blocks, for which another domain \
+             must be up and have room: see `pohmelfs workers`. Remove servers that are gone for good"
+        }
+        (Cause::Choice, Harm::Majority) => "run them in three places, with fewer than half of them in each",
+        (Cause::Choice, _) if parts.iter().all(|part| domain_count(map, &part.nodes) > 1) => {
+            "give data servers that fail together the same `domain`"
+        }
+        (Cause::Choice, Harm::Blocks(_)) => {
+            "choose more redundancy with `pohmelfs policy set`, or add data servers in other domains"
+        }
+        (Cause::Choice, Harm::Writes(..)) => {
+            "add data servers in other domains, or lower the rule with `pohmelfs policy set --write-rule`"
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Stories about two rooms: a write is in both while both are up, and the health knows when it is not.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use pohmelfs::client::{Client, OpenOptions};
+use pohmelfs::net::simulated::Line;
+use pohmelfs::types::{BLOCK_LEN_MAX, Job, NodeId};
+use pohmelfs::wire::PageTopic;
+use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs::wire::recovery::{Order, Ordered};
+use pohmelfs::wire::status::{ClusterStatus, Health, report_in};
+use pohmelfs_kit::content_of;
+
+use super::cluster::{META, meta_addresses, operator_at};
+use super::stage::{SHORT, STEP_MAX, Stage};
+
+struct Rooms {
+    stage: Stage,
+    client: Client,
+    /// The hosts of each room.
+    near: Range<usize>,
+    far: Range<usize>,
+    files: Vec<(String, usize)>,
+}
+
+impl Rooms {
+    fn new(each: usize) -> Self {
+        let mut stage = Stage::new(1, [SHORT; META]);
+        for number in 1..=2 * each {
+            stage.start_data(number, |config| {
+                config.domain = if number > each { "far" } else { "near" }.into()
+            });
+        }
+        stage.pass(3000);
+        let (client, border) = (stage.client(0), META + 1 + each);
+        let mut rooms =
+            Self { stage, client, near: META + 1..border, far: border..border + each, files: Vec::new() };
+        rooms.await_ok();
+        rooms
+    }
+
+    fn ask(&mut self, request: MetaRequest) -> MetaReply {
+        let client = self.client.clone();
+        self.stage.run(async move { client.request(&request, STEP_MAX).await }).unwrap()
+    }
+
+    fn order(&mut self, order: Order) {
+        let ordered = self.stage.run(async move { operator_at(&meta_addresses()).order(order).await });
+        assert_eq!(ordered.unwrap(), Ordered::Done);
+    }
+
+    fn status(&mut self) -> ClusterStatus {
+        let MetaReply::Status(json) = self.ask(MetaRequest::Status) else { panic!("no status") };
+        serde_json::from_str(&json).unwrap()
+    }
+
+    fn await_ok(&mut self) {
+        let deadline = self.stage.at + STEP_MAX;
+        loop {
+            let ClusterStatus { health, reasons, notes, .. } = self.status();
+            if health == Health::Ok {
+                assert!(!notes.concat().contains("domain"), "{notes:?}");
+                return;
+            }
+            assert!(self.stage.at < deadline, "{reasons:?}");
+            self.stage.pass(100);
+        }
+    }
+
+    fn cut_far_room(&self, is_cut: bool) {
+        for (far, other) in
+            self.far.clone().flat_map(|far| (0..self.far.start).map(move |other| (far, other)))
+        {
+            self.stage.network.cut(far, other, is_cut);
+            self.stage.network.cut(other, far, is_cut);
+        }
+    }
+
+    fn write(&mut self, lens: &[usize]) {
+        for &len in lens {
+            let (client, path) = (self.client.clone(), format!("/{}", self.files.len()));
+            self.files.push((path.clone(), len));
+            self.stage.run(async move { client.write(&path, content_of(&path, len)).await }).unwrap();
+        }
+    }
+
+    fn outlive_near_room(mut self) {
+        self.near.clone().for_each(|host| self.stage.hosts[host].power_off(1));
+        self.stage.pass(2000);
+        let (reader, files) = (self.stage.client(0), self.files);
+        self.stage.run(async move {
+            for (path, len) in files {
+                assert!(reader.read(&path).await.unwrap() == content_of(&path, len), "{path}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_write_waits_for_the_slow_room_with_whole_blocks_and_with_chunks() {
+    let mut rooms = Rooms::new(2);
+    rooms.order(Order::Policy { replica_count: Some(4), durable_min: None });
+    rooms.order(Order::Pause(Job::CatchUp));
+    rooms.stage.pass(2000);
+    let (latency, queue) = (Duration::from_millis(5), Duration::from_millis(5));
+    for host in rooms.far.clone() {
+        rooms.stage.network.set_line(host, Some(Line { bits_per_second: 4_000_000, latency, queue }));
+    }
+    rooms.write(&[500_000, 1_100_000, 9000]);
+    rooms.outlive_near_room();
+}
+
+#[test]
+fn writes_go_on_in_one_room_and_the_health_is_ok_only_when_the_other_has_them() {
+    let mut rooms = Rooms::new(3);
+    let stop = |rooms: &mut Rooms| {
+        let nodes = (101..=103).map(NodeId).collect();
+        report_in(rooms.ask(MetaRequest::Page(PageTopic::Stop { nodes }))).unwrap()
+    };
+    rooms.order(Order::Pause(Job::Rebalance));
+    rooms.cut_far_room(true);
+    rooms.write(&[9000; 5]);
+    rooms.cut_far_room(false);
+    rooms.stage.pass(6000);
+    let status = rooms.status();
+    assert_eq!(status.health, Health::Degraded);
+    assert!(status.reasons.iter().any(|reason| reason.what.contains("domain near")), "{:?}", status.reasons);
+    assert!(stop(&mut rooms).contains("unreadable"));
+    rooms.order(Order::Resume(Job::Rebalance));
+    rooms.await_ok();
+    assert_eq!(stop(&mut rooms), "[]");
+    rooms.outlive_near_room();
+}
+
+#[test]
+fn a_block_from_an_outage_reaches_the_returned_room_before_it_is_synced() {
+    let (mut rooms, len) = (Rooms::new(2), BLOCK_LEN_MAX as usize);
+    rooms.cut_far_room(true);
+    rooms.write(&[9000]);
+    let client = rooms.client.clone();
+    let file = rooms.stage.run(async move {
+        let file = client.open("/late", OpenOptions::writing()).await.unwrap();
+        file.write_at(0, content_of("/late", len).into()).await.unwrap();
+        file
+    });
+    rooms.stage.pass(500);
+    rooms.cut_far_room(false);
+    rooms.await_ok();
+    rooms.stage.run(async move { file.sync().await }).unwrap();
+    rooms.files.push(("/late".into(), len));
+    rooms.outlive_near_room();
+}
