@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::protocol::checksum::{Algorithm, Sums};
 use crate::protocol::error::{Code, Result};
@@ -37,16 +37,20 @@ pub(crate) const ACL: &str = "x-amz-acl";
 pub(crate) const PUBLIC: Note = Note::Cors;
 /// See [`Head::upload`].
 const SEEN: &str = "seen/";
+/// A stored note has a checksum that older gateways cannot decode under this header, so that they still serve
+/// the object. The value is the algorithm's name, and in a [`Head`] also a colon and the sum.
+const NEWER_CHECKSUM: &str = "x-pohmelfs-checksum";
 
 /// Headers or tags.
 pub(crate) type Pairs = BTreeMap<String, String>;
-/// [`Note::Parts`]: the length and the checksum of each part.
+/// [`Note::Parts`]: the length and the checksum of each part. The checksums may be empty.
 pub(crate) type Parts = Vec<(u64, Vec<u8>)>;
 /// An MD5, and the number of parts (big-endian), which is 0 for an object that came in one request.
 type Stamp = Option<([u8; 16], [u8; 2])>;
 
 /// [`Note::Head`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub(crate) struct Head {
     /// It comes first, and fills the bytes that a listing has.
     pub(crate) stamp: Stamp,
@@ -60,13 +64,56 @@ pub(crate) struct Head {
 }
 
 /// [`Note::Upload`].
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub(crate) struct Upload {
     pub(crate) key: String,
     pub(crate) algorithm: Option<Algorithm>,
     pub(crate) is_composite: bool,
     pub(crate) headers: Pairs,
     pub(crate) tags: Pairs,
+}
+
+impl Serialize for Head {
+    fn serialize<S: Serializer>(&self, to: S) -> std::result::Result<S::Ok, S::Error> {
+        let mut stored = self.clone();
+        if let Some((algorithm, sum)) = stored.checksum.take_if(|(one, _)| !one.is_known_to_all()) {
+            let text = format!("{}:{}", algorithm.name(), BASE64.encode(&sum));
+            stored.headers.insert(NEWER_CHECKSUM.into(), text);
+        }
+        Self::serialize(&stored, to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Head {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
+        let mut head = Self::deserialize(from)?;
+        let newer = head.headers.remove(NEWER_CHECKSUM).and_then(|text| {
+            let (name, sum) = text.split_once(':')?;
+            Some((Algorithm::named(name).ok()?, BASE64.decode(sum.as_bytes()).ok()?))
+        });
+        head.checksum = head.checksum.or(newer);
+        Ok(head)
+    }
+}
+
+impl Serialize for Upload {
+    fn serialize<S: Serializer>(&self, to: S) -> std::result::Result<S::Ok, S::Error> {
+        let mut stored = self.clone();
+        if let Some(algorithm) = stored.algorithm.take_if(|one| !one.is_known_to_all()) {
+            stored.headers.insert(NEWER_CHECKSUM.into(), algorithm.name().into());
+        }
+        Self::serialize(&stored, to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Upload {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
+        let mut upload = Self::deserialize(from)?;
+        let newer = upload.headers.remove(NEWER_CHECKSUM).and_then(|name| Algorithm::named(&name).ok());
+        upload.algorithm = upload.algorithm.or(newer);
+        Ok(upload)
+    }
 }
 
 /// [`Note::Cors`] is a list of these.
@@ -191,6 +238,17 @@ pub(crate) fn headers_of(request: &Request) -> Result<Pairs> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn newer_checksums_are_stored_as_headers() {
+        let head = Head { checksum: Some((Algorithm::Md5, vec![9])), ..Head::default() };
+        let bytes = encode(&head).unwrap();
+        assert_eq!(bytes, b"\x01\0\0\0\x01\x13x-pohmelfs-checksum\x08MD5:CQ==\0"[..]);
+        let read: Head = codec::decode(&bytes[1..]).unwrap();
+        assert_eq!((read.checksum, read.headers), (head.checksum, head.headers));
+        let bytes = encode(&Upload { algorithm: Some(Algorithm::Md5), ..Upload::default() }).unwrap();
+        assert_eq!(bytes, b"\x01\0\0\0\x01\x13x-pohmelfs-checksum\x03MD5\0"[..]);
+    }
 
     #[test]
     fn the_bytes_of_notes_are_frozen() {

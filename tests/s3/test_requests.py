@@ -1,5 +1,6 @@
 """Requests made by hand: each bad one gets the error of S3, and leaves nothing."""
 
+import base64
 import contextlib
 import hashlib
 import hmac
@@ -130,6 +131,27 @@ class Requests(Case):
         self.put("a", BODY, ChecksumCRC64NVME="rosUhgp5mIg=")
         with self.refused("InvalidArgument"):
             self.get("a", ResponseContentType="a\r\nb: c")
+
+    def test_hashes_are_checked_and_kept(self) -> None:
+        for name, value in [
+            ("SHA512", base64.b64encode(hashlib.sha512(BODY).digest()).decode()),
+            ("MD5", "JfnnlDI7RTiF9RgfG2JNCw=="),
+            ("XXHASH64", "jLhB20DmroM="),
+            ("XXHASH3", "ctyxi2ehff8="),
+            ("XXHASH128", "MxGUd+3l3NXpcWQnaB1YYA=="),
+        ]:
+            at, header = self.at(name), f"x-amz-checksum-{name.lower()}"
+            request = Signed("PUT", f"/{self.bucket}/{name}", {header: value})
+            self.assertEqual([code(request.send(body)) for body in [BODY[::-1], BODY]], ["BadDigest", "200"])
+            head = self.s3.head_object(**at, ChecksumMode="ENABLED")
+            self.assertEqual(head["ResponseMetadata"]["HTTPHeaders"][header], value)
+            begun = self.s3.create_multipart_upload(**at, ChecksumAlgorithm=name)
+            upload = at | {"UploadId": begun["UploadId"]}
+            etag = self.s3.upload_part_copy(**upload, PartNumber=1, CopySource=at)["CopyPartResult"]["ETag"]
+            parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
+            self.s3.complete_multipart_upload(**upload, MultipartUpload=parts)
+            head = self.s3.head_object(**at, ChecksumMode="ENABLED", PartNumber=1)
+            self.assertEqual(head["ResponseMetadata"]["HTTPHeaders"][header], value)
 
     def test_signed_chunks(self) -> None:
         for expected, length, checksum, old, new in [

@@ -23,6 +23,8 @@ use crate::types::objects::{Note, Source};
 use crate::types::space::Account;
 use crate::types::{Attr, Cred, FsError};
 
+/// Most bytes of its parts' checksums that fit into the notes of an object: 10,000 of SHA-256.
+const PART_SUMS_LEN_MAX: usize = 320_000;
 /// Least length of each part but the last, as in S3.
 const PART_LEN_MIN: u64 = 5 << 20;
 
@@ -181,6 +183,11 @@ fn describe(
     if let Some(((algorithm, stated), (own, text))) = stated.zip(head.checksum_text()) {
         let matches = algorithm == own && (text == stated || text.split('-').next() == Some(&stated));
         Code::BadDigest.unless(matches, "the checksum does not match the parts")?;
+    }
+    if parts.iter().map(|(_, sum)| sum.len()).sum::<usize>() > PART_SUMS_LEN_MAX {
+        for (_, sum) in &mut parts {
+            sum.clear();
+        }
     }
     Ok((head, parts))
 }

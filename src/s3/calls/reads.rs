@@ -116,6 +116,7 @@ fn choose(
         response = response.with_some("x-amz-mp-parts-count", Some(parts.len()).filter(|count| *count > 0));
         if let (true, Some((algorithm, _)), Some((_, sum))) =
             (with_checksum, &head.checksum, parts.get(number - 1))
+            && !sum.is_empty()
         {
             response = response.with(algorithm.header(), BASE64.encode(sum));
         }
@@ -195,7 +196,9 @@ pub(super) async fn attributes(call: &Call<'_>) -> Result<Response> {
         xml.add("NextPartNumberMarker", last).add("IsTruncated", last < parts.len());
         for (number, (len, sum)) in (1..=last).zip(&parts).skip(after) {
             xml.open("Part").add("PartNumber", number).add("Size", len);
-            if let Some((algorithm, _)) = &head.checksum {
+            if let Some((algorithm, _)) = &head.checksum
+                && !sum.is_empty()
+            {
                 xml.add(algorithm.element(), BASE64.encode(sum));
             }
             xml.close();

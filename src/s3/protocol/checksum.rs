@@ -2,8 +2,10 @@
 
 use crc_fast::CrcAlgorithm;
 use md5::{Digest, Md5};
-use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
+use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh64::Xxh64;
 
 use super::error::{Error, Result};
 
@@ -15,10 +17,31 @@ pub(crate) enum Algorithm {
     Crc64Nvme,
     Sha1,
     Sha256,
+    Sha512,
+    Md5,
+    Xxh64,
+    Xxh3,
+    Xxh128,
 }
 
 impl Algorithm {
-    pub(crate) const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
+    pub(crate) const ALL: [Self; 10] = [
+        Self::Crc32,
+        Self::Crc32c,
+        Self::Crc64Nvme,
+        Self::Sha1,
+        Self::Sha256,
+        Self::Sha512,
+        Self::Md5,
+        Self::Xxh64,
+        Self::Xxh3,
+        Self::Xxh128,
+    ];
+
+    /// False if the gateways of releases up to 0.5 cannot decode this variant.
+    pub(crate) const fn is_known_to_all(self) -> bool {
+        matches!(self, Self::Crc32 | Self::Crc32c | Self::Crc64Nvme | Self::Sha1 | Self::Sha256)
+    }
 
     /// The algorithm with this name or header.
     pub(crate) fn named(word: &str) -> Result<Self> {
@@ -34,6 +57,11 @@ impl Algorithm {
             Self::Crc64Nvme => ["CRC64NVME", "ChecksumCRC64NVME", "x-amz-checksum-crc64nvme"],
             Self::Sha1 => ["SHA1", "ChecksumSHA1", "x-amz-checksum-sha1"],
             Self::Sha256 => ["SHA256", "ChecksumSHA256", "x-amz-checksum-sha256"],
+            Self::Sha512 => ["SHA512", "ChecksumSHA512", "x-amz-checksum-sha512"],
+            Self::Md5 => ["MD5", "ChecksumMD5", "x-amz-checksum-md5"],
+            Self::Xxh64 => ["XXHASH64", "ChecksumXXHASH64", "x-amz-checksum-xxhash64"],
+            Self::Xxh3 => ["XXHASH3", "ChecksumXXHASH3", "x-amz-checksum-xxhash3"],
+            Self::Xxh128 => ["XXHASH128", "ChecksumXXHASH128", "x-amz-checksum-xxhash128"],
         }
     }
 
@@ -55,7 +83,7 @@ impl Algorithm {
             Self::Crc32 => Some((CrcAlgorithm::Crc32IsoHdlc, 4)),
             Self::Crc32c => Some((CrcAlgorithm::Crc32Iscsi, 4)),
             Self::Crc64Nvme => Some((CrcAlgorithm::Crc64Nvme, 8)),
-            Self::Sha1 | Self::Sha256 => None,
+            _ => None,
         }
     }
 
@@ -79,6 +107,11 @@ pub(crate) struct Sums {
 enum State {
     Crc(Box<crc_fast::Digest>, usize),
     Hash(Box<Context>),
+    /// The ETag needs that sum anyway.
+    Md5,
+    Xxh64(Box<Xxh64>),
+    Xxh3(Box<Xxh3>),
+    Xxh128(Box<Xxh3>),
 }
 
 /// Computes [`Sums`].
@@ -90,12 +123,16 @@ pub(crate) struct Summing {
 
 impl Summing {
     pub(crate) fn new(algorithm: Option<Algorithm>) -> Self {
-        let begin = |algorithm: Algorithm| match algorithm.crc() {
-            Some((crc, len)) => State::Crc(Box::new(crc_fast::Digest::new(crc)), len),
-            None if algorithm == Algorithm::Sha1 => {
-                State::Hash(Box::new(Context::new(&SHA1_FOR_LEGACY_USE_ONLY)))
-            }
-            None => State::Hash(Box::new(Context::new(&SHA256))),
+        let hash = |kind| State::Hash(Box::new(Context::new(kind)));
+        let begin = |algorithm: Algorithm| match (algorithm.crc(), algorithm) {
+            (Some((crc, len)), _) => State::Crc(Box::new(crc_fast::Digest::new(crc)), len),
+            (None, Algorithm::Md5) => State::Md5,
+            (None, Algorithm::Xxh64) => State::Xxh64(Box::new(Xxh64::new(0))),
+            (None, Algorithm::Xxh3) => State::Xxh3(Box::new(Xxh3::new())),
+            (None, Algorithm::Xxh128) => State::Xxh128(Box::new(Xxh3::new())),
+            (None, Algorithm::Sha1) => hash(&SHA1_FOR_LEGACY_USE_ONLY),
+            (None, Algorithm::Sha512) => hash(&SHA512),
+            (None, _) => hash(&SHA256),
         };
         Self { md5: Md5::new(), checksum: algorithm.zip(algorithm.map(begin)) }
     }
@@ -105,17 +142,24 @@ impl Summing {
         match &mut self.checksum {
             Some((_, State::Crc(crc, _))) => crc_fast::Digest::update(crc, bytes),
             Some((_, State::Hash(hash))) => hash.update(bytes),
-            None => {}
+            Some((_, State::Xxh64(hash))) => Xxh64::update(hash, bytes),
+            Some((_, State::Xxh3(hash) | State::Xxh128(hash))) => Xxh3::update(hash, bytes),
+            Some((_, State::Md5)) | None => {}
         }
     }
 
     pub(crate) fn finish(self) -> Sums {
+        let md5: [u8; 16] = self.md5.finalize().into();
         let checksum = self.checksum.map(|(algorithm, state)| match state {
             State::Crc(crc, len) => {
                 (algorithm, crc_fast::Digest::finalize(&crc).to_be_bytes()[8 - len..].to_vec())
             }
             State::Hash(hash) => (algorithm, hash.finish().as_ref().to_vec()),
+            State::Md5 => (algorithm, md5.to_vec()),
+            State::Xxh64(hash) => (algorithm, Xxh64::digest(&hash).to_be_bytes().to_vec()),
+            State::Xxh3(hash) => (algorithm, Xxh3::digest(&hash).to_be_bytes().to_vec()),
+            State::Xxh128(hash) => (algorithm, hash.digest128().to_be_bytes().to_vec()),
         });
-        Sums { md5: self.md5.finalize().into(), checksum }
+        Sums { md5, checksum }
     }
 }
