@@ -28,8 +28,8 @@ const QUIET_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-A lapsed client has been silent for longer than its session lasts. It keeps nobody waiting, and gets back what \
-no other client has asked for.
+A lapsed client has been silent for longer than its session lasts. Other clients may take its locks, and it \
+gets back what they have not taken.
 
 Examples:
   pohmelfs clients

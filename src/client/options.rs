@@ -31,9 +31,9 @@ pub struct ClientOptions {
     pub call_timeout: Duration,
     /// Longest time that [`super::Client::connect`] may take.
     pub connect_timeout: Duration,
-    /// How long the session lives without a keep-alive; the cluster clamps this value to its own limits. The
-    /// locks of a dead client are released after this time; an election starts the time anew. A client that
-    /// is suspended for this long loses its locks.
+    /// How long the session lives without a keep-alive; the cluster clamps this value to its own limits, and
+    /// an election starts the time anew. After this much silence, other clients may take this client's locks.
+    /// When it returns, it keeps those that nobody has asked for.
     pub session_ttl: Duration,
     /// How calls are distributed over the metadata servers.
     pub spread: Spread,

@@ -8,6 +8,7 @@ use pohmelfs::client::ClientError;
 use pohmelfs::runtime;
 use pohmelfs::types::{FsError, Lock, LockKind, LockOwner, LockRange, ROOT_INODE};
 use pohmelfs_kit::judges::Clock;
+use tokio::task::JoinHandle;
 
 use super::cluster::META;
 use super::host::Host;
@@ -66,6 +67,28 @@ impl Story {
         self.stage.run(call(self.bob.clone()));
         swap_machines(&mut self.stage);
         self.stage.hosts[META].set_asleep(false);
+    }
+
+    /// Cuts the machines of Ann and Bob off from all servers, or connects them again.
+    fn cut(&self, are_cut: [bool; 2]) {
+        let last = self.stage.hosts.len() - 1;
+        for (machine, is_cut) in [META, last].into_iter().zip(are_cut) {
+            for server in (0..last).filter(|host| *host != META) {
+                self.stage.network.cut(machine, server, is_cut);
+                self.stage.network.cut(server, machine, is_cut);
+            }
+        }
+    }
+
+    /// Starts a call of Bob that goes on beside the story.
+    fn bob_begins<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        call: impl FnOnce(Locker) -> F,
+    ) -> JoinHandle<()> {
+        swap_machines(&mut self.stage);
+        let machine = self.stage.run(async { tokio::runtime::Handle::current() });
+        swap_machines(&mut self.stage);
+        machine.spawn(Box::pin(call(self.bob.clone())))
     }
 
     fn judge(mut self) {
@@ -259,5 +282,61 @@ fn a_lost_holder_changes_no_other_file() {
             assert!(!ann.sync(&mut hold).await);
             assert_eq!(ann.client.stat("/counter").await.unwrap().size, 0, "{writes_first}");
         });
+    }
+}
+
+/// Returns when Bob has got past Ann's lock in the way that `act` names.
+async fn compete(bob: Locker, act: &str) {
+    let (inode, owner) =
+        (bob.client.stat("/locked").await.unwrap().inode, LockOwner { kind: LockKind::Posix, id: 0 });
+    let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: true, wait: act == "wait" };
+    if act == "write" {
+        // A live lock keeps no writer out, so this one comes after the lapse.
+        runtime::sleep(Duration::from_secs(14)).await;
+    }
+    while !match act {
+        "test" => matches!(bob.client.test_lock(lock).await, Ok(None)),
+        "write" => bob.client.write("/locked", "").await.is_ok(),
+        _ => bob.client.lock(lock).await.is_ok(),
+    } {
+        runtime::sleep(MOMENT).await;
+    }
+}
+
+/// Both are cut off, and Bob returns first: after his session has lapsed too, or just before.
+#[test]
+fn a_rival_that_was_cut_off_too_gives_the_holder_time_to_return() {
+    for (act, away_ms) in
+        [("wait", 14_000), ("wait", 6_000), ("try", 14_000), ("test", 14_000), ("write", 14_000)]
+    {
+        let mut story = Story::new(10);
+        let hold = story.ann(async |ann| exclusive(&ann).await);
+        let rival = story.bob_begins(|bob| compete(bob, act));
+        for (are_cut, millis) in
+            [([false; 2], 500), ([true; 2], away_ms), ([true, false], 6000), ([false; 2], 5000)]
+        {
+            story.cut(are_cut);
+            story.stage.pass(millis);
+        }
+        story.ann(async move |ann| {
+            ann.client.confirm_locks().await.unwrap();
+            assert!(!hold.locks.are_lost(), "{act} after {away_ms} ms");
+            ann.unlock(hold).await;
+        });
+        story.stage.until(|_| rival.is_finished().then_some(()));
+    }
+}
+
+#[test]
+fn a_holder_that_stays_away_loses_its_lock_one_session_time_after_its_rival_is_there() {
+    for (act, away_ms) in [("wait", 0), ("wait", 14_000), ("try", 14_000), ("write", 14_000)] {
+        let mut story = Story::new(11);
+        story.ann(async |ann| exclusive(&ann).await);
+        let rival = story.bob_begins(|bob| compete(bob, act));
+        for (are_cut, millis) in [([false; 2], 500), ([true; 2], away_ms), ([true, false], 14_000)] {
+            story.cut(are_cut);
+            story.stage.pass(millis);
+        }
+        assert!(rival.is_finished(), "{act} after {away_ms} ms");
     }
 }

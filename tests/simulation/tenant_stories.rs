@@ -150,6 +150,7 @@ fn stopped_tenant_for(stage: &mut Stage, dirs: Vec<InodeId>, users: KeyUsers) ->
     stage.hosts.insert(META, host);
     let ann = mount_for(stage, Some(HOME), users);
     let ann = stage.run(async move {
+        ann.lock(lock_of_home(&ann).await).await.unwrap();
         for number in 0..20 {
             if number == 15 {
                 ann.store_changes().await;
@@ -162,6 +163,12 @@ fn stopped_tenant_for(stage: &mut Stage, dirs: Vec<InodeId>, users: KeyUsers) ->
     });
     assert!(ann.write_back_use().unsent > 0);
     (ann, stage.hosts.remove(META))
+}
+
+/// The lock that a stopped tenant holds.
+async fn lock_of_home(client: &Client) -> Lock {
+    let (inode, owner) = (client.stat(HOME).await.unwrap().inode, LockOwner { kind: LockKind::Flock, id: 1 });
+    Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: true, wait: true }
 }
 
 /// Sends an update past the client's own rules.
@@ -260,11 +267,14 @@ fn a_log_that_a_quota_stops_waits_for_room_and_loses_nothing() {
         let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
         send(&admin, admin.session_id().unwrap(), 1, Update::Space(SpaceUpdate::PublishAccepted(publish)))
             .await;
+        send(&admin, admin.session_id().unwrap(), 2, Update::Lock(lock_of_home(&admin).await)).await;
         admin
     });
     stage.hosts.push(host);
     stage.pass(3000);
     stage.run(async move {
+        let held = admin.test_lock(lock_of_home(&admin).await).await.unwrap();
+        assert_eq!(held.map(|held| held.session), ann.session_id(), "her next session has her lock");
         assert_eq!(admin.stat("/home/ann/x/16").await.unwrap().size, 3);
         assert!(admin.stat("/home/ann/x/18").await.unwrap_err().is_not_found());
         admin.unlink_at(admin.stat("/home").await.unwrap().inode, name("large")).await.unwrap();

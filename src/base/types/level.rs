@@ -111,6 +111,10 @@ impl Level {
     /// into its next session. Operators may evict clients.
     #[doc(hidden)]
     pub const LAPSES: Self = Self(6);
+    /// From this level on, a lapse grants no lock and closes no file, and the state knows which bytes of an
+    /// ended session's claims are unchanged.
+    #[doc(hidden)]
+    pub const GRACE: Self = Self(7);
     /// From this level on, a change of very many extents takes several commands.
     #[doc(hidden)]
     pub const LONG_EDITS: Self = Self(6);

@@ -71,7 +71,7 @@ pub struct Resumed {
 pub enum SessionStep {
     /// A silent session ends, but keeps its locks, its replies and the open `files` for its client.
     Lapse { session: SessionId, files: Vec<InodeId> },
-    /// A client has tested this lock, so the lapsed locks in its way are taken away.
+    /// A client has tested or requested this lock, so the lapsed locks in its way are taken away.
     Tested(Lock),
     /// Lapsed sessions and evictions whose time is over.
     Forget(Vec<SessionId>),

@@ -222,6 +222,12 @@ impl Update {
         matches!(self.describe().reach.subject, Some((_, Use::Write)))
     }
 
+    /// The file whose contents the update changes or claims.
+    pub(crate) fn written_file(&self) -> Option<InodeId> {
+        let only_asks = matches!(self, Self::ClaimRanges(_, RangeClaim::Check { .. }));
+        self.subject().filter(|_| self.writes() && !only_asks)
+    }
+
     /// True if the update begins a claim on a file that exists.
     #[doc(hidden)]
     #[must_use]

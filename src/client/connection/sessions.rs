@@ -213,13 +213,15 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends a session as an outage would, and goes on in the next one.
+    /// Ends a session, and goes on in the next one, which gets all its locks.
     pub(crate) async fn give_up(&self, session: &Session) {
         session.set_gone();
-        if let Err(error) = self.session(self.deadline()).await {
-            logs::debug!(%error, "cannot open the next session yet");
+        match self.session(self.deadline()).await {
+            // A close would release the locks. A later call resumes the session.
+            Err(error) if error.is_outage() => logs::debug!(%error, "cannot open the next session yet"),
+            // The session is still open if the servers are too old to resume it, or if none may follow it.
+            _ => self.close(session).await,
         }
-        self.close(session).await;
     }
 
     /// Closes a session that is gone. If the cluster does not hear of it, the session expires.

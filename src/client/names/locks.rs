@@ -17,7 +17,7 @@ use crate::fencing::FileLocks;
 use crate::runtime;
 use crate::types::{
     CancelLock, Cred, FsError, HeldLock, InodeId, Lock, LockOwner, LockRange, Query, QueryReply, RequestId,
-    RetryClass, SessionId, Unlock, Update, UpdateReply,
+    RetryClass, Unlock, Update, UpdateReply,
 };
 use crate::wire::{Applied, RpcError};
 
@@ -394,7 +394,7 @@ impl Client {
             })
             .detach();
         }
-        // A lapsed lock keeps nobody out.
+        // A lapsed lock goes to whoever waits for it, so the caller need not wait for the next session.
         if self.core.connection.live_session().is_none() {
             return Ok(());
         }
@@ -417,7 +417,7 @@ impl Client {
     /// ESTALE when the file is gone.
     #[macros::boxed]
     pub async fn test_lock(&self, lock: Lock) -> Result<Option<HeldLock>, ClientError> {
-        let session = self.session_id().unwrap_or(SessionId(0));
+        let session = self.core.connection.session(self.core.deadline()).await?.id();
         match self.core.query(&self.cred, Query::TestLock { session, lock }).await? {
             QueryReply::Conflict(held) => Ok(held),
             other => Err(ClientError::Protocol(format!("{other:?} to TestLock"))),

@@ -77,6 +77,10 @@ impl LapsedTable {
         Ok((!over.is_empty()).then_some(SessionStep::Forget(over)))
     }
 
+    pub(super) fn has(&self, session: SessionId) -> bool {
+        self.lapsed.contains_key(&session)
+    }
+
     pub(super) fn kept_count(&self) -> usize {
         self.kept.len()
     }

@@ -13,6 +13,7 @@ mod lapsed;
 mod map;
 mod nodes;
 mod orphans;
+mod presence;
 mod reclaim;
 mod rounds;
 mod sessions;
@@ -25,9 +26,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::namespace::clients::{self, Holders};
 use crate::namespace::{self, BackupStep, Op, View, ViewError};
 use crate::runtime::{self, Instant};
-use crate::types::sessions::ClientInfo;
+use crate::types::sessions::{ClientInfo, SessionStep};
 use crate::types::{
     BlockId, ClusterMap, FsError, InodeId, Level, NodeId, NodeReport, NodeSpec, SessionId, Timestamp,
 };
@@ -153,6 +155,16 @@ impl Leader {
         Some(tables.orphans.exchange(session, handles, asking, session_count))
     }
 
+    /// Notes that the client of the session `earlier` goes on in `session`.
+    pub(crate) fn resumed(&self, session: SessionId, earlier: SessionId, now: Instant) {
+        self.tables.lock().sessions.resumed(session, earlier, now);
+    }
+
+    /// True if a request of `caller` may take locks from the lapsed `holders`: see `presence`.
+    pub(crate) fn is_grace_over(&self, holders: &Holders, caller: SessionId, now: Instant) -> bool {
+        self.tables.lock().sessions.yield_to_caller(holders, caller, now)
+    }
+
     /// Notes that a session has opened an orphan. False if a command may be freeing the orphan.
     pub(crate) fn reopen(&self, session: SessionId, orphan: InodeId) -> bool {
         self.tables.lock().orphans.reopen(session, orphan)
@@ -255,7 +267,12 @@ impl Leader {
                 ops.push(Op::Sessions(tables.lapsed.lapse(view, *session, orphans)?));
             }
         }
-        tables.is_busy = !expired.is_empty();
+        tables.sessions.keep_departed(|session| tables.lapsed.has(session));
+        let mut won = clients::contests(view, PAGE)?;
+        won.retain(|contest| tables.sessions.yield_to_waiter(&contest.holders, contest.waiter, now));
+        won.dedup_by_key(|contest| contest.lock.inode);
+        ops.extend(won.iter().map(|contest| Op::Sessions(SessionStep::Tested(contest.lock))));
+        tables.is_busy = !expired.is_empty() || !won.is_empty();
         if !expired.is_empty() && level < Level::LAPSES {
             ops.push(Op::ExpireSessions(expired));
         }

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::gone_since;
+use super::presence::Presence;
+use crate::namespace::clients::Holders;
 use crate::namespace::{self, View, ViewError};
 use crate::runtime::Instant;
 use crate::types::SessionId;
@@ -26,7 +28,11 @@ pub(super) struct SessionTable {
     due: BTreeMap<(Instant, SessionId), Duration>,
     /// The next page begins after this session.
     cursor: Option<SessionId>,
-    seen: BTreeMap<SessionId, Instant>,
+    seen: BTreeMap<SessionId, Presence>,
+    /// The sessions that have lapsed under this leader.
+    departed: BTreeMap<SessionId, Presence>,
+    /// The first tick. Sessions that have lapsed before it are silent from then on.
+    began: Option<Instant>,
     /// Sessions whose end is decided, and not applied yet.
     ending: BTreeSet<SessionId>,
 }
@@ -38,7 +44,7 @@ impl SessionTable {
 
     /// The last moment at which a session that has fallen silent may have reached the cluster.
     pub(super) fn active_until(&self, session: SessionId) -> Option<Instant> {
-        self.seen.get(&session).map(|seen| *seen + ACTIVE_FOR)
+        self.seen.get(&session).map(|seen| seen.heard + ACTIVE_FOR)
     }
 
     /// Notes a keep-alive. Returns false if the leader has already decided to end the session. The client
@@ -46,9 +52,43 @@ impl SessionTable {
     pub(super) fn seen(&mut self, session: SessionId, now: Instant) -> bool {
         let is_in_time = !self.ending.contains(&session);
         if is_in_time {
-            self.seen.insert(session, now);
+            self.seen.entry(session).or_insert(Presence::new(now)).hear(now);
         }
         is_in_time
+    }
+
+    fn presence(&self, session: SessionId, now: Instant) -> Presence {
+        let known = self.seen.get(&session).or_else(|| self.departed.get(&session));
+        known.copied().unwrap_or(Presence::away(self.began.unwrap_or(now)))
+    }
+
+    /// Notes that the client of the session `earlier` goes on in `session`.
+    pub(super) fn resumed(&mut self, session: SessionId, earlier: SessionId, now: Instant) {
+        let earlier = self.presence(earlier, now);
+        self.seen.entry(session).or_insert(Presence::new(now)).resume(earlier, now);
+    }
+
+    /// True if `holders` have had their time to return, for a client whose request waits in a queue.
+    pub(super) fn yield_to_waiter(&self, holders: &Holders, waiter: SessionId, now: Instant) -> bool {
+        self.yield_to(holders, &self.presence(waiter, now), now)
+    }
+
+    /// The same for a client whose request has just arrived.
+    pub(super) fn yield_to_caller(&self, holders: &Holders, caller: SessionId, now: Instant) -> bool {
+        let mut rival = self.seen.get(&caller).copied().unwrap_or(Presence::new(now));
+        rival.hear(now);
+        self.yield_to(holders, &rival, now)
+    }
+
+    fn yield_to(&self, holders: &Holders, rival: &Presence, now: Instant) -> bool {
+        holders.iter().all(|(holder, &ttl_ms)| {
+            rival.has_outlasted(self.presence(*holder, now).heard, Duration::from_millis(ttl_ms.into()), now)
+        })
+    }
+
+    /// Forgets the ended sessions that no client can resume.
+    pub(super) fn keep_departed(&mut self, is_lapsed: impl Fn(SessionId) -> bool) {
+        self.departed.retain(|session, _| is_lapsed(*session));
     }
 
     /// The sessions that were silent for longer than their ttl. The silence of a new session counts from now.
@@ -58,12 +98,13 @@ impl SessionTable {
         page_max: usize,
         now: Instant,
     ) -> Result<Vec<SessionId>, ViewError> {
+        self.began.get_or_insert(now);
         self.follow(view, page_max, now)?;
         while self.ending.len() < EXPIRED_MAX
             && let Some(first) = self.due.first_entry().filter(|first| first.key().0 < now)
         {
             let ((_, session), ttl) = first.remove_entry();
-            let Some(end) = self.seen.get(&session).map(|seen| *seen + ttl) else { continue };
+            let Some(end) = self.seen.get(&session).map(|seen| seen.heard + ttl) else { continue };
             if end >= now {
                 self.due.insert((end, session), ttl);
             } else if namespace::session_alive(view, session)? {
@@ -84,15 +125,16 @@ impl SessionTable {
         }
         for session in &gone {
             self.alive.remove(session);
-            self.seen.remove(session);
+            self.departed.extend(self.seen.remove_entry(session));
             self.ending.remove(session);
         }
         // A new session has a higher id than all before it.
         for info in namespace::sessions_after(view, self.alive.last().copied(), usize::MAX)? {
             let ttl = Duration::from_millis(info.ttl_ms.into());
-            let seen = *self.seen.entry(info.session).or_insert(now);
+            let seen = self.seen.entry(info.session).or_insert(Presence::new(now));
+            seen.set_ttl(ttl);
             self.alive.insert(info.session);
-            self.due.insert((seen + ttl, info.session), ttl);
+            self.due.insert((seen.heard + ttl, info.session), ttl);
         }
         Ok(())
     }

@@ -515,8 +515,8 @@ impl Service {
             MetaRequest::FlushBelow(dir, flush) => self.coherence.claims.answer_flush(flush, Some(dir)).await,
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
             MetaRequest::Renew(renewal) => self.renew(leader, &renewal).await,
-            MetaRequest::Query { query: Query::TestLock { lock, .. }, .. } => {
-                self.take_tested_locks(lock).await
+            MetaRequest::Query { query: Query::TestLock { session, lock }, .. } => {
+                self.take_tested_locks(leader, session, lock).await
             }
             MetaRequest::Register { spec, cluster } => {
                 self.data_servers.register(leader, spec, cluster, Tier::Standard).await

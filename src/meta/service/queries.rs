@@ -52,8 +52,8 @@ impl Service {
         let in_state = |at, view: &dyn namespace::View, now| {
             self.reader.answer_in((view, now), cred, query, epoch, with_claims, as_of(at))
         };
-        let mut reply = if let Query::TestLock { lock, .. } = query {
-            Box::pin(self.test_lock(*lock, in_state, deadline)).await?
+        let mut reply = if let Query::TestLock { session, lock } = query {
+            Box::pin(self.test_lock(*session, *lock, in_state, deadline)).await?
         } else {
             self.reader.read_async(in_state).await?
         };

@@ -1,4 +1,4 @@
-//! The leader's answers about sessions: keep-alives, bars after an eviction, and tests of lapsed locks.
+//! The leader's answers about sessions: keep-alives, bars after an eviction, and requests for lapsed locks.
 //!
 //! Not here: what a lapsed session keeps (`namespace/clients`), and when it lapses (`leader`).
 
@@ -9,10 +9,10 @@ use crate::leader::{Asking, Leader};
 use crate::namespace::{self, Op, View, ViewError, clients};
 use crate::runtime::{self, Instant};
 use crate::types::machines::Setting;
-use crate::types::sessions::SessionStep;
-use crate::types::{Cred, Epoch, InodeId, Lock, LogIndex, OpenSession, Query, SessionId};
+use crate::types::sessions::{SessionStep, SessionUpdate};
+use crate::types::{Cred, Epoch, InodeId, Level, Lock, LogIndex, OpenSession, Query, SessionId, Update};
 use crate::wire::RpcError;
-use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading};
+use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading, UpdateRequest};
 use crate::wire::renewal::{Renewal, Renewed, Survey};
 
 impl Service {
@@ -91,29 +91,83 @@ impl Service {
     }
 
     /// Answers a test of a lock. A program that finds a lock free may act on that, so lapsed locks in its way
-    /// are taken away first. `answer` gets a state without such locks.
+    /// are taken away first. Those whose holders still have time to return count as held.
     pub(super) async fn test_lock(
         self: &Arc<Self>,
+        session: SessionId,
         lock: Lock,
         answer: impl Fn(LogIndex, &dyn View, Epoch) -> Result<MetaReply, ViewError>,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
+        let mut is_decided = false;
         loop {
             let reply = self.reader.read_at(|at, view, now| {
-                (!clients::is_lapsed_lock_in_the_way(view, &lock)?).then(|| answer(at, view, now)).transpose()
+                (is_decided || !clients::is_lapsed_lock_in_the_way(view, &lock)?)
+                    .then(|| answer(at, view, now))
+                    .transpose()
             })?;
             if let Some(reply) = reply {
                 return Ok(reply);
             }
-            let (cred, query) = (Cred::root(), Query::TestLock { session: SessionId(0), lock });
+            let (cred, query) = (Cred::root(), Query::TestLock { session, lock });
             let request = MetaRequest::Query { cred, query, epoch: Epoch(0), reading: Reading::Exact };
             self.through_leader(encode(&request)?.into(), request, deadline).await?;
             self.linearize(deadline).await?;
+            is_decided = self.level()? >= Level::GRACE;
         }
     }
 
     /// The leader's part of [`Service::test_lock`].
-    pub(super) async fn take_tested_locks(&self, lock: Lock) -> Result<MetaReply, RpcError> {
-        self.proposer.commit(Op::Sessions(SessionStep::Tested(lock))).await.map(|()| MetaReply::Done)
+    pub(super) async fn take_tested_locks(
+        &self,
+        leader: &Leader,
+        session: SessionId,
+        lock: Lock,
+    ) -> Result<MetaReply, RpcError> {
+        // A client that has not noticed the end of its session has just returned. One without any names none.
+        let has_ended =
+            session != SessionId(0) && !self.read(|view, _| namespace::session_alive(view, session))?;
+        if self.level()? < Level::GRACE || (!has_ended && self.wins_lapsed_locks(leader, session, &lock)?) {
+            self.proposer.commit(Op::Sessions(SessionStep::Tested(lock))).await?;
+        }
+        Ok(MetaReply::Done)
+    }
+
+    fn wins_lapsed_locks(&self, leader: &Leader, session: SessionId, lock: &Lock) -> Result<bool, RpcError> {
+        let holders = self.read(|view, _| clients::holders_against_lock(view, session, lock))?;
+        Ok(!holders.is_empty() && leader.is_grace_over(&holders, session, runtime::now()))
+    }
+
+    /// Revokes the lapsed locks that a request for a lock may take. False for a write that must wait, because
+    /// it would revoke locks whose holders still have time to return.
+    pub(super) async fn pass_lapsed_locks(
+        &self,
+        leader: &Leader,
+        request: &UpdateRequest,
+    ) -> Result<bool, RpcError> {
+        let session = request.session;
+        match &request.update {
+            Update::Session(update) => {
+                if let SessionUpdate::Resume(resume) = &**update
+                    && let Some(earlier) = resume.earlier.first()
+                    && self.reader.would_run(request)?
+                {
+                    leader.resumed(session, *earlier, runtime::now());
+                }
+            }
+            Update::Lock(lock)
+                if self.wins_lapsed_locks(leader, session, lock)? && self.reader.would_run(request)? =>
+            {
+                Box::pin(self.proposer.commit(Op::Sessions(SessionStep::Tested(*lock)))).await?;
+            }
+            update if update.writes() => {
+                let holders = self.read(|view, _| clients::holders_against_write(view, update))?;
+                return Ok(holders.is_empty()
+                    || leader.is_grace_over(&holders, session, runtime::now())
+                    || !self.reader.would_run(request)?);
+            }
+            _ => {}
+        }
+        Ok(true)
     }
 }

@@ -10,6 +10,7 @@
 //! Not here: the order of updates (`proposer`), their meaning (`namespace`).
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::Service;
 use crate::coherence::Clearance;
@@ -17,10 +18,14 @@ use crate::coherence::leases::Own;
 use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
+use crate::runtime;
 use crate::types::{Cred, Epoch, FsError, Level, Query, Update, UpdateResult};
 use crate::updates::prepare::client_op;
 use crate::wire::RpcError;
 use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
+
+/// A write that must wait for the holder of a lapsed lock is sent back after this time.
+const GRACE_PAUSE: Duration = Duration::from_millis(200);
 
 impl Service {
     /// Runs an update. `own` names the client that sends the update, and the inodes whose records that client
@@ -37,6 +42,12 @@ impl Service {
         let Some(mut clearance) = self.coherence.recall_for_update(&mut request, own).await? else {
             return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
         };
+        // The recall may have waited for the lapse of a session, so this comes after it.
+        if !self.pass_lapsed_locks(leader, &request).await? {
+            drop(clearance);
+            runtime::sleep(GRACE_PAUSE).await;
+            return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
+        }
         let result = self.commit_update(request, &mut clearance).await?;
         Ok((result, self.map()?.epoch))
     }

@@ -6,7 +6,7 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::{Session, read};
 use crate::namespace::{Txn, View, ViewError, ops};
 use crate::types::sessions::ClientInfo;
-use crate::types::{InodeId, SessionId, Timestamp};
+use crate::types::{InodeId, Level, SessionId, Timestamp};
 
 /// A lapsed session is kept for this long: a laptop may sleep for a night, and its owner come late.
 pub const KEPT_MS: u64 = 24 * 3_600_000;
@@ -30,9 +30,14 @@ pub(super) fn lapse(
         let own = Vec::from_iter(table.holders().filter(|lock| lock.session == id).copied());
         held.extend((!own.is_empty()).then_some((file, own)));
     }
+    lapsed.locked.extend(held.iter().map(|(file, _)| *file));
+    let has_grace = ops::level::is_reached(txn, Level::GRACE)?;
+    if has_grace {
+        // Kept before the session ends, the locks go to no waiter.
+        held.drain(..).try_for_each(|(file, own)| lapsed_locks::keep(&txn.records, file, &own))?;
+    }
     ops::session::end_but_replies(txn, id)?;
     for (file, own) in held {
-        lapsed.locked.push(file);
         // A request that was waiting has its lock by now.
         let table = Table::load(&txn.records, file)?;
         if own.iter().all(|lock| table.conflict(lock).is_none()) {
@@ -57,7 +62,7 @@ pub(super) fn strip(txn: &Txn<'_>, id: SessionId, lapsed: Lapsed) -> Result<(), 
 
 fn revoke_locks(txn: &Txn<'_>, id: SessionId, lapsed: &Lapsed) -> Result<(), ViewError> {
     let revoke = |file: &InodeId| lapsed_locks::revoke(&txn.records, *file, |lock| lock.session == id);
-    lapsed.locked.iter().try_for_each(|file| revoke(file).map(drop))
+    lapsed.locked.iter().try_for_each(revoke)
 }
 
 /// Forgets the lapsed session that matters least, if there are too many: one without locks, and then the

@@ -10,11 +10,12 @@
 //!   └── eviction ───────┴────── a day, or too many lapsed sessions ────> forgotten
 //! ```
 //!
-//! Holds: a lapsed session keeps nobody waiting, and changes nothing. Its client gets a lock back only if no
-//! other client can have noticed that the lock was free.
+//! Holds: a lapsed session changes nothing. Its client gets a lock back only if no other client can have
+//! noticed that the lock was free.
 //!
-//! Reading order: `records`, `../locks/lapsed`, `lapse`, `resume`, `eviction`, `listing`.
+//! Reading order: `records`, `../locks/lapsed`, `lapse`, `resume`, `contests`, `eviction`, `listing`.
 
+mod contests;
 mod eviction;
 mod lapse;
 mod listing;
@@ -26,6 +27,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use super::locks::lapsed::is_lapsed_lock_in_the_way;
+pub use contests::{Contest, Holders, contests, holders_against_lock, holders_against_write};
 pub use eviction::{barred_until, ended_evictions};
 pub use lapse::{KEPT_MS, keeps_files, kept_files, lapsed_sessions};
 pub use listing::{ListedClient, ListedLock, LockState, list, locked_files, locks_on, path_of};

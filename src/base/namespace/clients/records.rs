@@ -5,11 +5,12 @@
 //! 3d 01 session:8    lapsed session
 //! 3d 02 inode:8      the locks that lapsed sessions have on a file
 //! 3d 03 session:8    eviction
+//! 3d 04 inode:8      file on which a request waits for lapsed locks
 //! ```
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use crate::namespace::store::keys::clients::{EVICTION, INFO, LAPSED, LOCKS, key};
+pub(super) use crate::namespace::store::keys::clients::{CONTESTED, EVICTION, INFO, LAPSED, LOCKS, key};
 use crate::namespace::store::keys::{self, CLIENTS, Range};
 use crate::namespace::store::records::{Record, Session, records};
 use crate::namespace::store::view::{corrupt, page};

@@ -91,13 +91,13 @@ fn own(txn: &Txn<'_>, caller: &Caller<'_>, sessions: &[SessionId]) -> Step<Vec<(
 }
 
 fn take_locks(txn: &Txn<'_>, file: InodeId, from: SessionId, to: SessionId) -> Result<(), ViewError> {
-    let kept = lapsed_locks::revoke(&txn.records, file, |lock| lock.session == from)?;
+    let kept = lapsed_locks::remove(&txn.records, file, |lock| lock.session == from)?;
     let mut table = Table::load(&txn.records, file)?;
     if table.len() + kept.len() <= LOCKS_MAX && table.has_room(&txn.records, to)? {
         kept.into_iter().for_each(|lock| table.hold(StoredLock { session: to, ..lock }));
-        table.store(&txn.records)?;
+        return table.store(&txn.records);
     }
-    Ok(())
+    lapsed_locks::serve_waiters(&txn.records, file)
 }
 
 /// Makes the leader ask the session `to` before it frees an orphan that one of `from` may have had open.

@@ -93,7 +93,7 @@ fn only_a_conflict_takes_lapsed_locks_and_only_on_its_file() {
 }
 
 #[test]
-fn a_waiter_gets_the_lock_when_its_holder_lapses() {
+fn at_level_6_a_waiter_gets_the_lock_when_its_holder_lapses() {
     let mut b = bench();
     let (file, silent) = (b.make_file("f"), b.session);
     lock(&mut b, file, 0, true).unwrap();
@@ -283,4 +283,57 @@ fn lapsed_sessions_are_bounded_and_those_with_locks_stay_longest() {
     b.command(Op::Sessions(SessionStep::Forget(all.clone()))).unwrap();
     assert_eq!(lapsed_sessions(&b.view).unwrap(), all, "their day is not over");
     assert_eq!(locked_files(&b.view, InodeId(0), 9).unwrap(), [file]);
+}
+
+/// A bench with a file that its first session has locked, and for which a second session waits.
+fn contested() -> (Bench, InodeId, [SessionId; 2]) {
+    let mut b = bench();
+    b.command(Op::RaiseLevel(Level::GRACE)).unwrap();
+    let (file, holder) = (b.make_file("f"), b.session);
+    lock(&mut b, file, 0, true).unwrap();
+    let waiter = open_as(&mut b, "waiter");
+    b.update(Update::Lock(Lock { wait: true, ..wanted(file, 0, true) })).unwrap();
+    (b, file, [holder, waiter])
+}
+
+fn states(bench: &Bench, file: InodeId) -> Vec<(SessionId, LockState)> {
+    locks_on(&bench.view, file).unwrap().iter().map(|(lock, state)| (lock.session, *state)).collect()
+}
+
+#[test]
+fn neither_a_change_of_session_nor_a_lapse_serves_a_waiter() {
+    for (lapses, attempts) in [(false, 1), (false, 2), (true, 1), (true, 2)] {
+        let (mut b, file, [holder, waiter]) = contested();
+        if lapses {
+            let_lapse(&mut b, holder, &[]);
+            assert_eq!(lock(&mut b, file, 5, false), Err(FsError::WouldBlock));
+        }
+        let mut earlier = vec![holder];
+        for _ in 0..attempts {
+            let next = open_as(&mut b, "next");
+            assert_eq!(resume(&mut b, &earlier, vec![]).unwrap().lost, []);
+            assert_eq!(states(&b, file), [(next, LockState::Held), (waiter, LockState::Waiting)]);
+            earlier.push(next);
+        }
+        assert!(records::numbers(&b.view, records::CONTESTED, 0, 9).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn a_waiter_is_served_however_a_lapsed_lock_ends() {
+    for end in ["revoked", "written", "evicted", "forgotten"] {
+        let (mut b, file, [holder, waiter]) = contested();
+        let_lapse(&mut b, holder, &[]);
+        let contest = contests(&b.view, 9).unwrap().remove(0);
+        assert!(contest.waiter == waiter && contest.holders.contains_key(&holder));
+        b.now = b.now.plus_millis(KEPT_MS);
+        match end {
+            "revoked" => drop(b.command(Op::Sessions(SessionStep::Tested(contest.lock))).unwrap()),
+            "written" => b.write(file, 0, b"x"),
+            "evicted" => drop(send(&mut b, SessionUpdate::Evict { session: holder, barred_ms: 0 }).unwrap()),
+            _ => drop(b.command(Op::Sessions(SessionStep::Forget(vec![holder]))).unwrap()),
+        }
+        assert_eq!(states(&b, file), [(waiter, LockState::Held)], "{end}");
+        assert!(records::numbers(&b.view, records::CONTESTED, 0, 9).unwrap().is_empty());
+    }
 }

@@ -1,16 +1,21 @@
-//! The locks of lapsed sessions. They are kept beside the table of a file, so they keep nobody out.
+//! The locks of lapsed sessions. They are kept beside the table of a file.
+//!
+//! From [`Level::GRACE`] on, they keep requests out until they are revoked: only the leader knows whether
+//! the client of a request was cut off too. Below that level, they give way to any request.
 //!
 //! Holds: no lapsed lock conflicts with a held one. A session keeps or loses all its locks on a file
 //! together.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LOCKS_MAX, StoredLock, wanted};
-use crate::namespace::store::keys::clients::{LOCKS, key};
+use super::{LOCKS_MAX, StoredLock, Table, wanted};
+use crate::namespace::store::keys::clients::{CONTESTED, LOCKS, key};
+use crate::namespace::store::level_record::level;
 use crate::namespace::store::records::{Record, read, records};
 use crate::namespace::txn::Overlay;
 use crate::namespace::{View, ViewError};
-use crate::types::{InodeId, Lock, RangeClaim, SessionId, Update};
+use crate::types::{InodeId, Level, Lock, SessionId, Update};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct LapsedLocks(pub(in crate::namespace) Vec<StoredLock>);
@@ -23,6 +28,26 @@ pub(in crate::namespace) fn on(view: &dyn View, file: InodeId) -> Result<Vec<Sto
     Ok(read::<LapsedLocks>(view, &key(LOCKS, file.0))?.unwrap_or_default().0)
 }
 
+/// The lapsed locks on a file that keep requests out.
+pub(in crate::namespace) fn in_force(view: &dyn View, file: InodeId) -> Result<Vec<StoredLock>, ViewError> {
+    let kept = on(view, file)?;
+    Ok(if kept.is_empty() || level(view)?.0 >= Level::GRACE { kept } else { Vec::new() })
+}
+
+/// Lists a file for the leader while a request waits there that only lapsed locks conflict with.
+pub(super) fn note_contest(
+    records: &Overlay<'_>,
+    file: InodeId,
+    is_contested: bool,
+) -> Result<(), ViewError> {
+    let key = key(CONTESTED, file.0);
+    match (records.get(&key)?.is_some(), is_contested) {
+        (false, true) => records.put_bytes(&key, Bytes::from_static(&[1])),
+        (true, false) => records.delete(&key),
+        _ => Ok(()),
+    }
+}
+
 /// Keeps the locks of one session, unless the file has too many lapsed ones.
 pub(in crate::namespace) fn keep(
     records: &Overlay<'_>,
@@ -33,8 +58,26 @@ pub(in crate::namespace) fn keep(
     if all.len() <= LOCKS_MAX { records.put(&key(LOCKS, file.0), &LapsedLocks(all)) } else { Ok(()) }
 }
 
-/// Takes all locks on a file from each session that has one which `gives_way`, and returns them.
+/// As [`remove`], and grants the requests that have waited for these locks.
 pub(in crate::namespace) fn revoke(
+    records: &Overlay<'_>,
+    file: InodeId,
+    gives_way: impl Fn(&StoredLock) -> bool,
+) -> Result<(), ViewError> {
+    if remove(records, file, gives_way)?.is_empty() { Ok(()) } else { serve_waiters(records, file) }
+}
+
+/// Call this after lapsed locks on a file were given up.
+pub(in crate::namespace) fn serve_waiters(records: &Overlay<'_>, file: InodeId) -> Result<(), ViewError> {
+    let mut table = Table::load(records, file)?;
+    if level(records)?.0 >= Level::GRACE {
+        table.grant();
+    }
+    table.store(records)
+}
+
+/// Takes all locks on a file from each session that has one which `gives_way`, and returns them.
+pub(in crate::namespace) fn remove(
     records: &Overlay<'_>,
     file: InodeId,
     gives_way: impl Fn(&StoredLock) -> bool,
@@ -53,11 +96,7 @@ pub(in crate::namespace) fn revoke(
 /// Call this after each successful update. A write conflicts with all lapsed locks on its file: the writer
 /// may know that their holder is away.
 pub(in crate::namespace) fn follow_update(records: &Overlay<'_>, update: &Update) -> Result<(), ViewError> {
-    let writes = update.writes() && !matches!(update, Update::ClaimRanges(_, RangeClaim::Check { .. }));
-    match update.subject().filter(|_| writes) {
-        Some(file) => revoke(records, file, |_| true).map(drop),
-        None => Ok(()),
-    }
+    update.written_file().map_or(Ok(()), |file| revoke(records, file, |_| true))
 }
 
 /// True if a test of `lock` must take lapsed locks away before it may be answered.

@@ -11,11 +11,12 @@
 //! Holds:
 //! - Locks held by different owners do not conflict.
 //! - The locks of one owner do not overlap. Two of them with the same mode do not touch either.
-//! - A request waits only if it conflicts with a held lock, or with an earlier request that waits.
-//! - Requests wait in the order of their commands, so none starves.
+//! - A request waits only if it conflicts with a held or lapsed lock, or with an earlier request that waits.
+//! - Requests wait in the order of their commands. A request loses its place when its session ends.
 //!
-//! The order has one exception: an owner that already held locks when it asked does not wait for earlier
-//! requests. An earlier request may itself wait for a lock of this owner, and then both would wait for ever.
+//! Two kinds of requests pass the queue, so a waiter can starve, as in Linux. One is a request that does not
+//! wait, which clients also try first for each shared lock. The other comes from an owner that holds locks
+//! already: an earlier request may wait for one of these, and then both would wait for ever.
 //!
 //! Not here: sessions; permissions (an open file is enough); how a waiting client learns that it has the
 //! lock.
@@ -120,6 +121,8 @@ pub(super) struct Table {
     inode: InodeId,
     before: BTreeMap<u64, StoredLock>,
     locks: BTreeMap<u64, StoredLock>,
+    /// The locks of lapsed sessions that keep requests out.
+    lapsed: Vec<StoredLock>,
 }
 
 impl Table {
@@ -130,7 +133,8 @@ impl Table {
             locks.insert(number, StoredLock::decode(value)?);
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(Self { inode, before: locks.clone(), locks })
+        let lapsed = lapsed::in_force(view, inode)?;
+        Ok(Self { inode, before: locks.clone(), locks, lapsed })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -156,9 +160,16 @@ impl Table {
         in_the_way.map(StoredLock::held).min_by_key(|held| (held.range, held.session, held.owner))
     }
 
+    /// The lapsed locks that conflict with `lock`, if no held one does.
+    pub(super) fn lapsed_conflicts(&self, lock: &StoredLock) -> Vec<HeldLock> {
+        let found =
+            Vec::from_iter(self.lapsed.iter().filter(|one| one.conflicts(lock)).map(StoredLock::held));
+        if found.is_empty() || self.conflict(lock).is_none() { found } else { Vec::new() }
+    }
+
     /// The owners for which the request `lock`, with sequence number `number`, has to wait.
     pub(super) fn in_the_way(&self, number: u64, lock: &StoredLock, heeds_waiters: bool) -> BTreeSet<Locker> {
-        let holders = self.holders().filter(|held| held.conflicts(lock));
+        let holders = self.holders().chain(&self.lapsed).filter(|held| held.conflicts(lock));
         let earlier = self
             .waiters()
             .filter(|(n, waiter)| heeds_waiters && *n < number && waiter.conflicts(lock))
@@ -265,7 +276,7 @@ impl Table {
     /// have a thousand waiting requests. That is still cheap: most requests conflict with the first waiting
     /// request, so most searches for a conflict end there.
     pub(super) fn next(&self) -> Option<u64> {
-        let holders: Vec<&StoredLock> = self.holders().collect();
+        let holders: Vec<&StoredLock> = self.holders().chain(&self.lapsed).collect();
         let mut earlier: Vec<&StoredLock> = Vec::new();
         for (number, waiter) in self.waiters() {
             let heeds_waiters = waiter.waiting.is_some_and(|w| w.heeds_waiters);
@@ -301,7 +312,11 @@ impl Table {
 
     /// Writes the records that changed. Lapsed locks give way to the held ones.
     pub(super) fn store(self, records: &Overlay<'_>) -> Result<(), ViewError> {
-        lapsed::revoke(records, self.inode, |lock| self.conflict(lock).is_some())?;
+        lapsed::remove(records, self.inode, |lock| self.conflict(lock).is_some())?;
+        if self.before.values().chain(self.locks.values()).any(|lock| lock.waiting.is_some()) {
+            let is_contested = self.waiters().any(|(_, waiter)| !self.lapsed_conflicts(waiter).is_empty());
+            lapsed::note_contest(records, self.inode, is_contested)?;
+        }
         for number in self.before.keys().filter(|number| !self.locks.contains_key(number)) {
             records.delete(&keys::lock(self.inode, *number))?;
         }

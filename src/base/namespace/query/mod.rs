@@ -104,7 +104,10 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
         Query::TestLock { session, lock } => {
             usable(view, lock.inode)?;
             let wanted = locks::wanted(*session, lock)?;
-            Ok(QueryReply::Conflict(Table::load(view, lock.inode)?.conflict(&wanted)))
+            let table = Table::load(view, lock.inode)?;
+            Ok(QueryReply::Conflict(
+                table.conflict(&wanted).or_else(|| table.lapsed_conflicts(&wanted).pop()),
+            ))
         }
         Query::LockWaits { inode, session, request } => {
             if view.get(&keys::session(*session))?.is_none() {
