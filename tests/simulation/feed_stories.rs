@@ -10,6 +10,7 @@ use pohmelfs::types::{Cred, FsError, KeyRole, RenameMode, SetAttr};
 use pohmelfs_kit::judges::keys;
 
 use super::cluster::META;
+use super::delegation_stories::name;
 use super::mirror;
 use super::stage::Stage;
 use super::tenant_stories::{request_count, with_dir};
@@ -190,4 +191,43 @@ fn a_close_costs_nothing_unless_its_file_is_watched() {
     println!("log entries and requests for ten files: {unwatched:?}, {beside:?}, {below:?}");
     assert_eq!([unwatched.0, beside.0, below.0], [20, 20, 30]);
     assert!(beside.1 <= unwatched.1 && beside.1 < below.1);
+}
+
+/// The writer's machine stands still for longer than its session lives.
+#[test]
+fn a_lapse_closes_no_file() {
+    for end in ["writes on", "closes", "is evicted"] {
+        let (mut stage, admin, dir) = with_dir("/w");
+        let (writer, watcher) = (stage.client_with(1, keys::bound_to(KeyRole::Client, None)), admin.clone());
+        let (client, session) = (writer.clone(), writer.session_id().unwrap());
+        let (mut watch, file) = stage.run(Box::pin(async move {
+            watcher.write("/w/f", "").await.unwrap();
+            let mut watch = watcher.watch("/w", None).await.unwrap();
+            let inode = client.create_at(dir, name("f"), 0o644, false).await.unwrap().0.inode;
+            let file = client.share(inode).await.unwrap();
+            file.append("one".into()).await.unwrap();
+            assert_eq!(heard(&mut watch).await, "modified f");
+            (watch, file)
+        }));
+        stage.hosts[META].is_paused = true;
+        stage.pass(13_000);
+        stage.hosts[META].is_paused = false;
+        stage.run(Box::pin(async move {
+            let open = (end != "closes").then_some(file);
+            runtime::sleep(Duration::from_secs(5)).await;
+            if let Some(file) = &open {
+                assert_eq!(heard(&mut watch).await, "", "{end}");
+                if end == "writes on" {
+                    file.append("two".into()).await.unwrap();
+                    assert_eq!(heard(&mut watch).await, "modified f");
+                    file.clone().close().await.unwrap();
+                } else {
+                    admin.evict(writer.session_id().unwrap(), Duration::ZERO).await.unwrap();
+                    runtime::sleep(Duration::from_secs(5)).await;
+                }
+            }
+            assert_eq!(heard(&mut watch).await, "written f", "{end}");
+            assert_ne!(writer.session_id(), Some(session));
+        }));
+    }
 }

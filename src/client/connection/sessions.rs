@@ -253,9 +253,11 @@ impl Connection {
     }
 
     /// True if the client has open files or locks, but no session. Other clients may take them meanwhile.
+    /// Watchers also hear of its closed files only in its next session.
     pub(crate) fn lacks_session(&self) -> bool {
-        let needs_next =
-            |last: &Arc<Session>| last.is_gone() && (last.is_holding() || !last.lockers().is_empty());
+        let needs_next = |last: &Arc<Session>| {
+            last.is_gone() && (last.is_holding() || self.closes.are_awaited() || !last.lockers().is_empty())
+        };
         !self.is_session_final.load(Ordering::Relaxed) && self.session.read().as_ref().is_some_and(needs_next)
     }
 }

@@ -1,6 +1,7 @@
 //! Lets a session lapse, and forgets it later.
 
 use super::records::{INFO, LAPSED, Lapsed, all, is_evicted, key, numbers};
+use crate::namespace::feed::closes;
 use crate::namespace::locks::{self, Table, lapsed as lapsed_locks};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Session, read};
@@ -44,9 +45,13 @@ pub(super) fn lapse(
             lapsed_locks::keep(&txn.records, file, &own)?;
         }
     }
+    let is_writing = has_grace && closes::are_owed(&txn.records, id)?;
+    if !is_writing {
+        closes::session_ended(txn, id)?;
+    }
     if is_evicted(&txn.records, id)? {
         strip(txn, id, lapsed)?;
-    } else if lapsed.client.is_none() && lapsed.locked.is_empty() {
+    } else if lapsed.client.is_none() && lapsed.locked.is_empty() && !is_writing {
         return txn.records.delete_range(&keys::replies(id), usize::MAX).map(drop);
     } else {
         txn.records.put(&key(LAPSED, id.0), &lapsed)?;
@@ -55,36 +60,40 @@ pub(super) fn lapse(
 }
 
 /// Stores a lapsed session as evicted: it keeps only its replies.
-pub(super) fn strip(txn: &Txn<'_>, id: SessionId, lapsed: Lapsed) -> Result<(), ViewError> {
-    revoke_locks(txn, id, &lapsed)?;
+pub(super) fn strip(txn: &mut Txn<'_>, id: SessionId, lapsed: Lapsed) -> Result<(), ViewError> {
+    revoke(txn, id, &lapsed)?;
     txn.records.put(&key(LAPSED, id.0), &Lapsed { files: Vec::new(), is_evicted: true, ..lapsed })
 }
 
-fn revoke_locks(txn: &Txn<'_>, id: SessionId, lapsed: &Lapsed) -> Result<(), ViewError> {
-    let revoke = |file: &InodeId| lapsed_locks::revoke(&txn.records, *file, |lock| lock.session == id);
-    lapsed.locked.iter().try_for_each(revoke)
-}
-
-/// Forgets the lapsed session that matters least, if there are too many: one without locks, and then the
-/// oldest.
-fn make_room(txn: &Txn<'_>) -> Result<(), ViewError> {
-    if numbers(&txn.records, LAPSED, 0, LAPSED_MAX + 1)?.len() > LAPSED_MAX
-        && let Some((id, lapsed)) = all::<Lapsed>(&txn.records, LAPSED)?
-            .into_iter()
-            .min_by_key(|(_, lapsed)| (!lapsed.locked.is_empty(), !lapsed.files.is_empty(), lapsed.at))
-    {
-        forget(txn, SessionId(id), &lapsed)?;
+/// Releases the locks of a lapsed session, and reports its unclosed files as written.
+fn revoke(txn: &mut Txn<'_>, id: SessionId, lapsed: &Lapsed) -> Result<(), ViewError> {
+    for file in &lapsed.locked {
+        lapsed_locks::revoke(&txn.records, *file, |lock| lock.session == id)?;
     }
-    Ok(())
+    closes::session_ended(txn, id)
 }
 
-pub(super) fn forget(txn: &Txn<'_>, id: SessionId, lapsed: &Lapsed) -> Result<(), ViewError> {
-    revoke_locks(txn, id, lapsed)?;
+/// Forgets the lapsed session that matters least, if there are too many: one without locks, then one without
+/// open files, and then the oldest.
+fn make_room(txn: &mut Txn<'_>) -> Result<(), ViewError> {
+    if numbers(&txn.records, LAPSED, 0, LAPSED_MAX + 1)?.len() <= LAPSED_MAX {
+        return Ok(());
+    }
+    let mut ranked = Vec::new();
+    for (id, lapsed) in all::<Lapsed>(&txn.records, LAPSED)? {
+        let has_files = !lapsed.files.is_empty() || closes::are_owed(&txn.records, SessionId(id))?;
+        ranked.push(((!lapsed.locked.is_empty(), has_files, lapsed.at), SessionId(id), lapsed));
+    }
+    ranked.iter().min_by_key(|(rank, ..)| *rank).map_or(Ok(()), |(_, id, lapsed)| forget(txn, *id, lapsed))
+}
+
+pub(super) fn forget(txn: &mut Txn<'_>, id: SessionId, lapsed: &Lapsed) -> Result<(), ViewError> {
+    revoke(txn, id, lapsed)?;
     txn.records.delete_range(&keys::replies(id), usize::MAX)?;
     txn.records.delete(&key(LAPSED, id.0))
 }
 
-pub(super) fn forget_if_over(txn: &Txn<'_>, now: Timestamp, id: SessionId) -> Result<(), ViewError> {
+pub(super) fn forget_if_over(txn: &mut Txn<'_>, now: Timestamp, id: SessionId) -> Result<(), ViewError> {
     match read::<Lapsed>(&txn.records, &key(LAPSED, id.0))? {
         Some(lapsed) if lapsed.at.plus_millis(KEPT_MS) <= now => forget(txn, id, &lapsed),
         _ => Ok(()),

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::records::{INFO, LAPSED, Lapsed, key};
 use super::{eviction, lapse};
 use crate::namespace::command::Caller;
+use crate::namespace::feed::closes;
 use crate::namespace::locks::{LOCKS_MAX, StoredLock, Table, lapsed as lapsed_locks};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Born, Orphan, read};
@@ -43,6 +44,7 @@ pub(super) fn resume(txn: &mut Txn<'_>, caller: &Caller<'_>, resume: &Resume) ->
     for (id, lapsed) in kept.iter().filter(|_| !is_evicted) {
         lapsed.locked.iter().try_for_each(|file| take_locks(txn, *file, *id, caller.session))?;
         lapsed.files.iter().try_for_each(|file| take_orphan(txn, *file, &ids, caller.session))?;
+        closes::pass_on(txn, *id, caller.session)?;
     }
     for file in BTreeSet::from_iter(kept.iter().flat_map(|(_, lapsed)| &lapsed.locked)) {
         resumed.lost.extend((!Table::load(&txn.records, *file)?.is_held_by(caller.session)).then_some(*file));

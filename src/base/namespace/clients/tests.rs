@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::namespace::ops::fixture::{Bench, name};
-use crate::namespace::{Op, Opener, check, orphans, remembered, session_alive};
+use crate::namespace::{Op, Opener, check, feed, orphans, remembered, session_alive};
+use crate::types::feed::FeedUpdate;
 use crate::types::sessions::{ClientInfo, Resume, Resumed};
 use crate::types::{
     FsError, KeySerial, Level, Link, Lock, LockKind, LockOwner, LockRange, MakeUnnamed, OpenSession,
@@ -335,5 +336,25 @@ fn a_waiter_is_served_however_a_lapsed_lock_ends() {
         }
         assert_eq!(states(&b, file), [(waiter, LockState::Held)], "{end}");
         assert!(records::numbers(&b.view, records::CONTESTED, 0, 9).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn an_unclosed_file_is_closed_when_its_session_cannot_be_resumed_any_more() {
+    for is_evicted in [false, true] {
+        let (mut b, file, [other, writer]) = contested();
+        b.update(Update::Feed(FeedUpdate::Mark(ROOT_INODE))).unwrap();
+        b.update(Update::Feed(FeedUpdate::Closed(vec![]))).unwrap();
+        b.write(file, 0, b"x");
+        let_lapse(&mut b, writer, &[]);
+        assert_eq!(feed::unclosed(&b.view, writer, None).unwrap(), Some(vec![file]));
+        if is_evicted {
+            b.session = other;
+            send(&mut b, SessionUpdate::Evict { session: writer, barred_ms: 0 }).unwrap();
+        } else {
+            b.now = b.now.plus_millis(KEPT_MS);
+            b.command(Op::Sessions(SessionStep::Forget(vec![writer]))).unwrap();
+        }
+        assert!(!feed::closes::are_owed(&b.view, writer).unwrap());
     }
 }

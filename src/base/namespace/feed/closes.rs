@@ -1,7 +1,7 @@
 //! The watched files that sessions have written and not closed.
 //!
 //! The leader names them with its replies, and only then does a client report a close.
-//! Holds: each such file becomes "written", at the latest when the session ends.
+//! Holds: each such file becomes "written", at the latest when its session can no longer be resumed.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,22 @@ pub(crate) fn session_ended(txn: &mut Txn<'_>, session: SessionId) -> Result<(),
     let files = files_of(&txn.records, session, count)?;
     close(txn, session, &files)?;
     txn.records.delete(&closer_key(session))
+}
+
+/// True if a session has written watched files and not closed them.
+pub(crate) fn are_owed(view: &dyn View, session: SessionId) -> Result<bool, ViewError> {
+    Ok(read::<Closer>(view, &closer_key(session))?.is_some_and(|closer| closer.0 > 0))
+}
+
+/// Passes the unclosed files of a lapsed session on to the session that resumes it.
+pub(crate) fn pass_on(txn: &mut Txn<'_>, from: SessionId, to: SessionId) -> Result<(), ViewError> {
+    let Some(Closer(count)) = read(&txn.records, &closer_key(from))? else { return Ok(()) };
+    for file in files_of(&txn.records, from, count)? {
+        if expect(txn, to, file)? {
+            txn.records.delete(&file_key(from, file))?;
+        }
+    }
+    session_ended(txn, from)
 }
 
 /// Notes that a session writes a watched file. False if no close will be reported.

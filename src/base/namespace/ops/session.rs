@@ -62,16 +62,16 @@ pub(crate) fn open(txn: &mut Txn<'_>, at: Timestamp, open: &OpenSession) -> Step
 pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
     if txn.records.get(&keys::session(session))?.is_some() {
         end_but_replies(txn, session)?;
+        crate::namespace::feed::closes::session_ended(txn, session)?;
         txn.records.delete_range(&keys::replies(session), usize::MAX)?;
     }
     Ok(UpdateReply::Done)
 }
 
-/// Ends an open session, and leaves its replies to the caller.
+/// Ends an open session, and leaves its replies and its unclosed files to the caller.
 pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(), ViewError> {
     super::lock::session_ended(txn, session)?;
     crate::namespace::space::session_ended(txn, session)?;
-    crate::namespace::feed::closes::session_ended(txn, session)?;
     txn.records.delete(&keys::clients::key(keys::clients::INFO, session.0))?;
     txn.records.delete(&keys::session(session))?;
     super::resend::keep_delegation(txn, session)?;

@@ -29,6 +29,8 @@ struct State {
     due: BTreeSet<InodeId>,
     /// True if the cluster does not know yet that this session reports closes.
     is_invited: bool,
+    /// True once a reply has named a file.
+    are_awaited: bool,
 }
 
 /// While this value exists, a file is open for writing.
@@ -61,10 +63,16 @@ impl Closes {
     pub(crate) fn owe(&self, files: &[InodeId]) {
         let state = &mut *self.state.lock();
         state.is_invited |= files.is_empty();
+        state.are_awaited |= !files.is_empty();
         for file in files {
             state.owed.entry(*file).or_insert(state.last_create);
         }
         self.work.notify_one();
+    }
+
+    /// True if this client has written watched files. Only the cluster knows whether it has all their closes.
+    pub(crate) fn are_awaited(&self) -> bool {
+        self.state.lock().are_awaited
     }
 
     /// Waits until files are due, and returns those for one update. `None`: look again later.
