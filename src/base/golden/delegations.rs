@@ -32,6 +32,7 @@ pub(super) fn range_claims(make: MakeNode) -> impl Iterator<Item = Update> {
         RangeClaim::Begin { number: 7, range: 5..300, or_whole: true },
         RangeClaim::Change { number: 7, ranges: vec![1..2, 5..300], ahead_to: 600 },
         RangeClaim::Check { session: SessionId(300), number: 7 },
+        RangeClaim::CheckRanges { session: SessionId(300), number: 7, ranges: vec![1..2, 5..300] },
     ];
     let batch = Box::new(OwnerUpdate::Batch { grant: 7, block: None, steps: vec![Logged::End] });
     let claims = steps.map(|step| Update::ClaimRanges(InodeId(3), step));

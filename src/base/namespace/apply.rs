@@ -166,6 +166,7 @@ fn single_update(
         space::accounted(txn, author, &mut |txn| client_update(txn, caller, update))
     })?;
     super::locks::lapsed::follow_update(&txn.records, update)?;
+    ops::lapsed_claims::follow_update(txn, caller.session, update)?;
     Ok(reply)
 }
 

@@ -324,7 +324,8 @@ fn machine_samples() -> [Sample; 3] {
     ]
 }
 
-fn client_samples() -> [Sample; 4] {
+fn client_samples() -> [Sample; 5] {
+    use super::ops::lapsed_claims::{LapsedClaim, LapsedClaims};
     use crate::types::{LockKind, LockOwner, LockRange};
     let (at, client) = (Timestamp(5), golden::sessions::client());
     let session = Session { ttl_ms: 300, label: "l".into(), opened: Timestamp(4), oldest: RequestId(2) };
@@ -336,6 +337,14 @@ fn client_samples() -> [Sample; 4] {
         of("", &clients::Lapsed { session, client: Some(client), at, locked, files, is_evicted: true }),
         of("", &super::locks::lapsed::LapsedLocks(vec![lock])),
         of("", &clients::Eviction { label: "l".into(), until: at }),
+        of(
+            "",
+            &LapsedClaims(vec![LapsedClaim {
+                claim: (SessionId(6), 7),
+                until: at,
+                unchanged: vec![1..2, 5..300],
+            }]),
+        ),
     ]
 }
 
@@ -506,6 +515,8 @@ fn golden_keys() {
         ("lapsed session", keys::clients::key(keys::clients::LAPSED, 6).to_vec()),
         ("lapsed locks", keys::clients::key(keys::clients::LOCKS, 14).to_vec()),
         ("eviction", keys::clients::key(keys::clients::EVICTION, 6).to_vec()),
+        ("contested file", keys::clients::key(keys::clients::CONTESTED, 14).to_vec()),
+        ("lapsed claims", keys::clients::key(keys::clients::CLAIMS, 14).to_vec()),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

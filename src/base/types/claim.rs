@@ -126,6 +126,9 @@ pub enum RangeClaim {
     },
     /// Succeeds if nobody has changed the ranges that this ended session had claimed. Else `NotFound`.
     Check { session: SessionId, number: u64 },
+    /// Succeeds if nobody has changed these `ranges` of an ended session's claim, which may be one on the
+    /// whole file. Else `Exists`, or `NotFound` if the cluster does not remember the claim.
+    CheckRanges { session: SessionId, number: u64, ranges: Vec<Range<u64>> },
 }
 
 impl RangeClaim {
@@ -134,6 +137,8 @@ impl RangeClaim {
     /// A write of this length is worth a command for a range of its own. Writers of shorter, scattered pieces
     /// are faster in turns.
     pub const WORTH_LEN_MIN: u64 = 128 << 10;
+    /// Maximum number of ranges in one check, each of which is compared with some hundred others.
+    pub const CHECKED_MAX: usize = 1024;
     /// All of a file.
     pub const WHOLE: Range<u64> = 0..u64::MAX;
 }

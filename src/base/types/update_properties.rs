@@ -153,7 +153,7 @@ impl Update {
             Self::MakeClaimed { make, .. } => {
                 (3, Grows, Write, Logged, makes(make), Plain(make.content.len()))
             }
-            Self::ClaimRanges(inode, step) => (5, Stays, Write, Sent, writes(*inode), of_claim(step)),
+            Self::ClaimRanges(inode, step) => return of_claim(*inode, step),
             Self::MakeOwned { batch, make, .. } => {
                 (5, Stays, WholeWrite, Sent, makes(make), Payload::Delegation(batch))
             }
@@ -224,7 +224,8 @@ impl Update {
 
     /// The file whose contents the update changes or claims.
     pub(crate) fn written_file(&self) -> Option<InodeId> {
-        let only_asks = matches!(self, Self::ClaimRanges(_, RangeClaim::Check { .. }));
+        let only_asks =
+            matches!(self, Self::ClaimRanges(_, RangeClaim::Check { .. } | RangeClaim::CheckRanges { .. }));
         self.subject().filter(|_| self.writes() && !only_asks)
     }
 
@@ -269,11 +270,22 @@ impl Update {
     }
 }
 
-const fn of_claim(step: &RangeClaim) -> Payload<'static> {
-    Payload::Plain(match step {
-        RangeClaim::Change { ranges, .. } => size_of_val(ranges.as_slice()),
+const fn of_claim(inode: InodeId, step: &RangeClaim) -> Description<'_> {
+    let level = if matches!(step, RangeClaim::CheckRanges { .. }) { Level::GRACE } else { Level::SHARING };
+    let payload = Payload::Plain(match step {
+        RangeClaim::Change { ranges, .. } | RangeClaim::CheckRanges { ranges, .. } => {
+            size_of_val(ranges.as_slice())
+        }
         RangeClaim::Begin { .. } | RangeClaim::Check { .. } => 0,
-    })
+    });
+    Description {
+        level,
+        space: Space::Stays,
+        need: Need::Write,
+        delivery: Delivery::Sent,
+        reach: writes(inode),
+        payload,
+    }
 }
 
 const fn of_session(update: &SessionUpdate) -> Description<'_> {

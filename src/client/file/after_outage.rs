@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! a lock on it or behind its writes is lost, or the client evicted ── yes ──> the writes are lost
-//! its contents or its claimed ranges are as before ── yes ──────────────────> they are stored again
+//! the file is as before where the writes belong ── yes ─────────────────────> they are stored again
 //! a publish has no answer ── yes ──> the file has its bytes ── yes ─────────> the rest is stored again
 //!                                                           └─ no ──────────> the writes are lost
 //! they would land on bytes of the other client, or behind its truncate ─────> the writes are lost
@@ -15,7 +15,6 @@
 //! asked, nothing changes, and the next call asks again. No read or `stat` shows them before that is decided.
 //! Not here: saving lost writes elsewhere (`conflict_copy`), and reporting them (`lost_writes`).
 
-use std::ops::Range;
 use std::time::Duration;
 
 use super::File;
@@ -178,8 +177,7 @@ impl File {
     /// True if the file has bytes, not holes, where an unpublished write belongs.
     async fn meets_data(&self, state: &State) -> Result<bool, ClientError> {
         let range = |piece: &Piece| piece.offset..piece.offset + piece.len;
-        let (end, own) = state.layers(0, u64::MAX);
-        let own: Vec<Range<u64>> = own.iter().map(range).collect();
+        let (end, own) = (state.end(), state.written_ranges());
         let mut next = own.iter().map(|own| own.start).min();
         while let Some(offset) = next {
             let page = self.core().plan_page(self.cred(), self.inode(), offset, end).await?;
@@ -310,6 +308,30 @@ mod tests {
         other.close().await.unwrap();
         file.flush_and_report(&file.told()).await.unwrap();
         assert!(client.read("/f").await.unwrap() == vec![7; LEN + 10]);
+    }
+
+    /// The writer was alone, so its claim covered the whole file. It flushes first, or writes on.
+    #[tokio::test]
+    async fn an_overwrite_is_lost_only_if_another_client_has_changed_the_same_bytes() {
+        for (offset, writes_on) in [(LEN, false), (LEN, true), (LEN - 1, false)] {
+            let fake = Fake::start(1, 3).await;
+            let client = fake.client().await;
+            client.write("/f", vec![1; LEN + 1]).await.unwrap();
+            let file = client.share(client.stat("/f").await.unwrap().inode).await.unwrap();
+            file.write_coherently(client.cred(), 0, vec![7; LEN].into()).await.unwrap();
+            end_sessions(&fake);
+            let other = fake.client().await.share(file.inode()).await.unwrap();
+            other.write_at(offset as u64, vec![8].into()).await.unwrap();
+            other.flush().await.unwrap();
+            client.create_at(ROOT_INODE, Name::new("g").unwrap(), 0o644, false).await.unwrap();
+            if writes_on {
+                file.write_coherently(client.cred(), 0, vec![7].into()).await.unwrap();
+            }
+            file.flush().await.unwrap();
+            let found = client.read("/f").await.unwrap();
+            let expected = if offset == LEN { (7, 8, 0) } else { (1, 8, 1) };
+            assert_eq!((found[LEN - 2], found[offset], client.lost_count()), expected);
+        }
     }
 
     #[tokio::test]

@@ -184,8 +184,10 @@ impl File {
             if state.claim.is_some() && self.has_other_writers() {
                 self.flush_locked(state).await?;
             }
-            state.claim = None;
+            // After an outage, the old claim shows whether the earlier writes are in conflict.
+            state.claim.take_if(|claim| claim.live_session().is_some());
             self.writable(state).await?;
+            state.claim = None;
             let Some(claim) = self.core().claims.begin() else { break };
             let may_claim_range = !takes_turns
                 && !range.is_empty()

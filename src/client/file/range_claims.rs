@@ -110,18 +110,34 @@ impl File {
         self.core().update_in(&self.session(), self.cred(), update, self.core().deadline()).await
     }
 
-    /// True if all unpublished writes lie in ranges that an ended session had claimed, and nobody has changed
-    /// these ranges since.
+    /// True if an ended session had claimed the bytes of all unpublished writes, and nobody has changed these
+    /// bytes since.
     pub(super) async fn are_ranges_untouched(&self, state: &State) -> Result<bool, ClientError> {
-        let claim = state.claim.as_ref().filter(|_| self.has_other_writers());
-        let Some((session, number)) = claim.and_then(|claim| Some((claim.session_id()?, claim.number)))
+        let Some((session, number)) =
+            state.claim.as_ref().and_then(|claim| Some((claim.session_id()?, claim.number)))
         else {
             return Ok(false);
         };
-        let check = Update::ClaimRanges(self.inode(), RangeClaim::Check { session, number });
-        match self.core().update(self.cred(), check).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.fs().is_some() || error.is_unknown_to_servers() => Ok(false),
+        for some in state.written_ranges().chunks(RangeClaim::CHECKED_MAX) {
+            match self.check_claim(RangeClaim::CheckRanges { session, number, ranges: some.to_vec() }).await?
+            {
+                Some(true) => {}
+                // Below format level 7, the cluster remembers only claims on ranges, and each as a whole.
+                None if self.has_other_writers() => {
+                    return Ok(self.check_claim(RangeClaim::Check { session, number }).await? == Some(true));
+                }
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether `check` succeeds. `None` if the cluster cannot tell.
+    async fn check_claim(&self, check: RangeClaim) -> Result<Option<bool>, ClientError> {
+        match self.core().update(self.cred(), Update::ClaimRanges(self.inode(), check)).await {
+            Ok(_) => Ok(Some(true)),
+            Err(ClientError::Fs(FsError::Exists)) => Ok(Some(false)),
+            Err(error) if error.fs().is_some() || error.is_unknown_to_servers() => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -5,6 +5,7 @@
 //! Not here: sending anything.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -216,6 +217,11 @@ impl State {
             pieces.push(Piece { offset: first, len: bytes.len() as u64, source: Source::Here(bytes) });
         }
         (self.end(), pieces)
+    }
+
+    /// Where the unpublished writes belong in the file.
+    pub(super) fn written_ranges(&self) -> Vec<Range<u64>> {
+        self.layers(0, u64::MAX).1.iter().map(|piece| piece.offset..piece.offset + piece.len).collect()
     }
 
     /// The extents for one publish, and how many of the oldest pending parts they cover. They end before the

@@ -6,6 +6,7 @@
 //! 3d 02 inode:8      the locks that lapsed sessions have on a file
 //! 3d 03 session:8    eviction
 //! 3d 04 inode:8      file on which a request waits for lapsed locks
+//! 3d 05 inode:8      the unchanged bytes of the claims that ended sessions had on a file
 //! ```
 
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@
 //! session has ended: the leader ends such a claim when another session needs the file.
 //! Not here: claims on ranges (`range_claim`); recalling a claim (`meta/coherence/claims`).
 
-use super::range_claim;
+use super::{lapsed_claims, range_claim};
 use crate::namespace::command::Caller;
 use crate::namespace::holders::inode_lists::{self, Right};
 use crate::namespace::store::keys;
@@ -114,6 +114,7 @@ pub(crate) fn make(
 /// Ends each claim in `claims` that has not ended yet.
 pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
     for Claim { session, number, inode } in claims {
+        lapsed_claims::keep(txn, *inode, (*session, *number))?;
         if txn.any_inode(*inode)?.is_some_and(|inode| inode.claim == Some((*session, *number))) {
             txn.with_inode(*inode, |inode| inode.claim = None)?;
         } else {

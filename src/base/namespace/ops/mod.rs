@@ -9,6 +9,7 @@ pub(super) mod clone;
 pub(super) mod delegation;
 pub(super) mod founding;
 pub(super) mod label;
+pub(super) mod lapsed_claims;
 pub(super) mod level;
 pub(super) mod link;
 pub(super) mod lock;

@@ -72,6 +72,7 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
         return Ok(());
     }
     super::lock::inode_freed(txn, id)?;
+    super::lapsed_claims::inode_freed(txn, id)?;
     // If the removal uses up the whole budget, it is unknown whether extents are left. The orphan then stays,
     // and the next command frees the rest, if there is any.
     let mut edit = Edit::new(&txn.records, id);

@@ -2,7 +2,8 @@
 //!
 //! Holds: the standing range claims of a file do not overlap. A range claim whose session has ended *lapses*:
 //! it keeps nobody out, and is forgotten at the first change of its ranges. (Decision 0057.)
-//! Not here: refusing updates, and showing claims to readers (`claim`).
+//! Not here: refusing updates, and showing claims to readers (`claim`); which of its bytes a change has
+//! left alone (`lapsed_claims`).
 
 use std::ops::Range;
 
@@ -48,7 +49,11 @@ fn concerns(update: &Update, held: &StoredRangeClaim) -> bool {
 
 /// The claims on `file` for which an update of `session` must wait.
 pub(super) fn in_the_way(file: &Inode, session: SessionId, update: &Update) -> Vec<(SessionId, u64)> {
-    if let Update::ClaimRanges(_, RangeClaim::Change { .. } | RangeClaim::Check { .. }) = update {
+    if let Update::ClaimRanges(
+        _,
+        RangeClaim::Change { .. } | RangeClaim::Check { .. } | RangeClaim::CheckRanges { .. },
+    ) = update
+    {
         // Two writers that both wait with a claim in hand could wait for each other.
         return Vec::new();
     }
@@ -76,6 +81,9 @@ pub(crate) fn update(
         RangeClaim::Check { session, number } => {
             let is_kept = file.range_claims.iter().any(|held| held.claim == (*session, *number));
             return if is_kept { Ok(UpdateReply::Done) } else { Err(FsError::NotFound.into()) };
+        }
+        RangeClaim::CheckRanges { session, number, ranges } => {
+            return super::lapsed_claims::check(txn, id, (*session, *number), ranges);
         }
         RangeClaim::Begin { number, or_whole: true, .. } if others(&file, session).next().is_none() => {
             claim_whole(txn, id, (session, *number))?;
