@@ -56,7 +56,7 @@ Examples:
     Evict {
         /// The ID that `pohmelfs clients` shows
         id: u64,
-        /// Give the client no new session for this long
+        /// Give the client no new session for this long: it can still read, but changes nothing
         #[arg(long = "for", value_name = "TIME", value_parser = text::period)]
         barred: Option<Duration>,
     },
@@ -142,6 +142,7 @@ async fn evict(global: &Global, id: u64, barred: Duration) -> Result<ExitCode, F
                 Failure::new(format!("the eviction is ordered, but its end is unknown: {failure}"))
             })?;
         let Some(open) = report.clients.iter().find(|one| one.id == id && one.state == "evicting") else {
+            note_namesakes(&report.clients, id);
             break;
         };
         if began.elapsed() > QUIET_FOR && !std::mem::replace(&mut has_told, true) {
@@ -153,6 +154,20 @@ async fn evict(global: &Global, id: u64, barred: Duration) -> Result<ExitCode, F
         runtime::sleep(LOOK_PAUSE).await;
     }
     text::end(text::print(&format!("client {id} is evicted\n")), ExitCode::SUCCESS)
+}
+
+/// Names the other clients that the ban of the client `id` applies to.
+fn note_namesakes(clients: &[SessionStatus], id: u64) {
+    let Some(barred) = clients.iter().find(|one| one.id == id && one.barred_until.is_some()) else { return };
+    let is_namesake = |one: &&SessionStatus| {
+        one.state == "active" && (&one.name, &one.key_serial) == (&barred.name, &barred.key_serial)
+    };
+    for other in clients.iter().filter(is_namesake).map(|one| one.id) {
+        text::note(&format!(
+            "client {other} has the same label and key, so it gets no new session either: give it a label \
+             of its own, or end the ban with `pohmelfs clients evict {id}`\n"
+        ));
+    }
 }
 
 pub(super) async fn locks(global: &Global, args: &LocksArgs) -> Result<ExitCode, Failure> {

@@ -159,7 +159,9 @@ impl ClientError {
             Self::Rpc { last, .. } if matches!(**last, RpcError::Refused { .. }) => EIO,
             Self::Rpc { last, .. } if matches!(**last, RpcError::LevelTooLow { .. }) => EOPNOTSUPP,
             Self::Rpc { last, .. } if last.denial() == Some(Denial::ReadOnly) => EROFS,
-            Self::Rpc { last, .. } if last.is_about_key() => rustix::io::Errno::ACCESS.raw_os_error(),
+            Self::Rpc { last, .. } if last.is_about_key() || last.is_barred() => {
+                rustix::io::Errno::ACCESS.raw_os_error()
+            }
             Self::Rpc { .. } | Self::Unsettled { .. } | Self::GivenUp { .. } => ETIMEDOUT,
             Self::Closed | Self::NoServers => ENOTCONN,
             Self::Io(e) if e.kind() == io::ErrorKind::InvalidInput => FsError::Invalid.errno(),

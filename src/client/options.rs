@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rustix::process;
 
+use crate::runtime;
 use crate::types::Cred;
 
 /// How calls are distributed over the metadata servers. Records for the cache come from all servers in
@@ -23,7 +24,8 @@ pub enum Spread {
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// A human-readable name of the client: program and host, at most 128 bytes. It labels the session and
-    /// the connections.
+    /// the connections. `pohmelfs clients evict --for` bans all clients with the same label and key, so the
+    /// default names the process and its host.
     pub label: String,
     /// The rights with which calls are made; [`super::Client::with_cred`] gives a clone with other rights.
     pub cred: Cred,
@@ -59,10 +61,17 @@ pub struct ClientOptions {
     pub blocks_in_flight: usize,
 }
 
+fn label_of(program: &str) -> String {
+    let system = rustix::system::uname();
+    let mut label = format!("{program} {} on {}", runtime::process_id(), system.nodename().to_string_lossy());
+    label.truncate(label.floor_char_boundary(crate::wire::HELLO_NAME_LEN_MAX));
+    label
+}
+
 impl Default for ClientOptions {
     fn default() -> Self {
         Self {
-            label: "pohmelfs client".into(),
+            label: label_of("pohmelfs client"),
             cred: Cred::root(),
             call_timeout: Duration::from_secs(30),
             connect_timeout: Duration::from_secs(10),
@@ -85,17 +94,13 @@ impl ClientOptions {
     pub fn of_process() -> Self {
         let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
         let program = program.file_name().unwrap_or_default().to_string_lossy();
-        let system = rustix::system::uname();
-        let mut label =
-            format!("{program} {} on {}", std::process::id(), system.nodename().to_string_lossy());
-        label.truncate(label.floor_char_boundary(crate::wire::HELLO_NAME_LEN_MAX));
         let groups = process::getgroups().unwrap_or_default();
         let cred = Cred {
             uid: process::geteuid().as_raw(),
             gid: process::getegid().as_raw(),
             groups: groups.into_iter().map(process::Gid::as_raw).take(Cred::GROUPS_MAX).collect(),
         };
-        Self { label, cred, ..Self::default() }
+        Self { label: label_of(&program), cred, ..Self::default() }
     }
 }
 

@@ -203,6 +203,8 @@ pub enum RpcError {
 const WRONG_SERVICE: u16 = 2013;
 /// The code of [`RpcError::bad_key`].
 const BAD_KEY: u16 = 2014;
+/// The code of [`RpcError::barred`].
+const BARRED: u16 = 2018;
 
 impl RpcError {
     /// The error for a call that reached the wrong kind of server at `peer`. `found` says what answers there.
@@ -218,6 +220,20 @@ impl RpcError {
     #[must_use]
     pub const fn is_wrong_service(&self) -> bool {
         self.code() == WRONG_SERVICE
+    }
+
+    /// The error for an evicted client that gets no new session yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn barred(text: String) -> Self {
+        Self::Other { code: BARRED, text, retry: RetryClass::SameNode, applied: Applied::No }
+    }
+
+    /// True for an error of [`RpcError::barred`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_barred(&self) -> bool {
+        self.code() == BARRED
     }
 
     /// The error for a connection on which one end has no key, or refuses the key of the other.
@@ -260,10 +276,10 @@ impl RpcError {
         }
     }
 
-    /// True if the server is merely overloaded. That is no reason to avoid it.
+    /// True if the server is merely overloaded, or puts this client off. That is no reason to avoid it.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
-        matches!(self, Self::Busy { .. } | Self::TooMany { .. })
+        matches!(self, Self::Busy { .. } | Self::TooMany { .. }) || self.is_barred()
     }
 
     /// True if a server belongs to another cluster, is the wrong kind of server, or has the wrong key. That

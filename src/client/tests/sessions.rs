@@ -296,3 +296,20 @@ async fn idle_clients_are_not_asked_about_each_removed_file() {
     assert_eq!(orphans()[0].inode, late.inode());
     assert!(fake.world.told.lock().iter().filter(|(_, is_held)| !is_held).count() < 10);
 }
+
+/// A ban goes by the label, so the default label must not be that of other processes.
+#[tokio::test]
+async fn a_barred_client_is_told_so_and_does_not_wait_for_its_deadline() {
+    assert!(ClientOptions::default().label.contains(&format!(" {} on ", std::process::id())));
+    let fake = Fake::start(1, 0).await;
+    let hour = Duration::from_secs(3600);
+    let options = ClientOptions { label: "hog".into(), call_timeout: hour, ..ClientOptions::default() };
+    let (hog, admin) = (fake.connect(options).await, fake.client().await);
+    let session = hog.session_id().unwrap();
+    admin.evict(session, hour).await.unwrap();
+    fake.expire_sessions();
+    let error = hog.mkdir("/d", 0o755).await.unwrap_err();
+    assert!(error.kind() == std::io::ErrorKind::PermissionDenied && error.is_outage(), "{error}");
+    admin.evict(session, Duration::ZERO).await.unwrap();
+    hog.mkdir("/d", 0o755).await.unwrap();
+}

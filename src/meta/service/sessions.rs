@@ -79,14 +79,16 @@ impl Service {
     pub(super) fn admit_session(&self, leader: &Leader, open: &OpenSession) -> Result<(), RpcError> {
         let now = runtime::wall_clock();
         let max = usize::try_from(self.settings()?[Setting::Sessions]).unwrap_or(usize::MAX);
-        let reason = match self.read(|view, _| clients::barred_until(view, &open.label, now))? {
-            Some((id, until)) => format!(
+        if let Some((id, until)) = self.read(|view, _| clients::barred_until(view, &open.label, now))? {
+            return Err(RpcError::barred(format!(
                 "an operator has evicted this client for another {} s; `pohmelfs clients evict {id}` lets it in again",
                 until.secs() - now.secs()
-            ),
-            None if leader.one_more_session(max) => return Ok(()),
-            None => format!("{max} sessions are open, and no more may be (limits.sessions)"),
-        };
+            )));
+        }
+        if leader.one_more_session(max) {
+            return Ok(());
+        }
+        let reason = format!("{max} sessions are open, and no more may be (limits.sessions)");
         Err(RpcError::TooMany { peer: self.own.address.clone(), reason })
     }
 

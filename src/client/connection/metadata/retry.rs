@@ -29,6 +29,8 @@ const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 const WAITING_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause after each round in which all servers were tried. An election takes about as long as the longest.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(400));
+/// An evicted client gives up after so many rounds. Their pauses slow down callers that try again at once.
+const BARRED_ROUNDS: u32 = 4;
 
 /// How long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +87,9 @@ fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32) -> S
         return Step::GiveUp;
     }
     let round = attempts / server_count.max(1);
+    if error.is_barred() && round >= BARRED_ROUNDS {
+        return Step::GiveUp;
+    }
     if round == 0 && !error.is_busy() {
         return Step::Again(Duration::ZERO);
     }
