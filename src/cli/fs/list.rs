@@ -87,6 +87,7 @@ pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, F
     let attr = client.stat(&args.path).await?;
     let bar = tree::bar_beside_output();
     let (mut dir_count, mut file_count) = (0u64, 0u64);
+    let mut failures = super::Failures::default();
     if args.json {
         out.json(&tree_json(&args.path, &attr, 0))?;
     } else {
@@ -105,7 +106,8 @@ pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, F
         if args.json {
             out.json(&tree_json(&entry.path, &entry.attr, depth))?;
             if entry.attr.kind == FileKind::Dir {
-                let below = tree::entries(client, &entry.path, &entry.attr, &bar).await?;
+                let below = tree::entries(client, &entry.path, &entry.attr, &bar).await;
+                let below = failures.unless_refused(below)?.unwrap_or_default();
                 push(&mut stack, depth + 1, "", below);
             }
             continue;
@@ -115,7 +117,8 @@ pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, F
         writeln!(out)?;
         if entry.attr.kind == FileKind::Dir {
             dir_count += 1;
-            let below = tree::entries(client, &entry.path, &entry.attr, &bar).await?;
+            let below = tree::entries(client, &entry.path, &entry.attr, &bar).await;
+            let below = failures.unless_refused(below)?.unwrap_or_default();
             push(&mut stack, depth + 1, &format!("{indent}{}", if last { "    " } else { "│   " }), below);
         } else {
             file_count += 1;
@@ -125,5 +128,5 @@ pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, F
         writeln!(out, "\n{dir_count} directories, {file_count} files")?;
     }
     out.end()?;
-    Ok(ExitCode::SUCCESS)
+    failures.end()
 }

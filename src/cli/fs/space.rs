@@ -162,6 +162,7 @@ async fn kept_sums(
                 return Ok(None);
             };
             if depth > 0 && dirs > 0 {
+                tree::require_listable(client, dir).await?;
                 let mut entries = client.readdir_at(dir, false);
                 while let Some(entry) = entries.next().await? {
                     let below = || (super::join(&path, entry.name.as_bytes()), entry.inode, depth - 1);

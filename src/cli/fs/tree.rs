@@ -10,7 +10,7 @@ use super::super::snapshot_path::SnapshotPath;
 use super::super::{progress, text};
 use super::join;
 use crate::client::{Client, ClientError};
-use crate::types::{Attr, FileKind};
+use crate::types::{Access, Attr, FileKind, InodeId};
 
 /// Directories listed at the same time.
 const DIRS_IN_FLIGHT: usize = 16;
@@ -37,6 +37,15 @@ pub(super) async fn reader(client: &Client, path: &Path) -> Result<Client, Clien
     }
 }
 
+/// Checks that the caller may read the names in `dir` and use their inodes. The servers leave that to the
+/// client, unless its key is bound to users.
+pub(super) async fn require_listable(client: &Client, dir: InodeId) -> Result<(), ClientError> {
+    if !client.cred().is_root() {
+        Box::pin(client.access(dir, Access::READ.and(Access::EXEC))).await?;
+    }
+    Ok(())
+}
+
 /// The entries of one directory, sorted by name, with attributes.
 pub(super) async fn entries(
     client: &Client,
@@ -44,6 +53,9 @@ pub(super) async fn entries(
     attr: &Attr,
     bar: &ProgressBar,
 ) -> Result<Vec<Entry>, ClientError> {
+    if attr.kind == FileKind::Dir {
+        require_listable(client, attr.inode).await.map_err(|e| e.at(dir))?;
+    }
     let mut stream = client.readdir_at(attr.inode, true);
     let mut entries = Vec::new();
     while let Some((name, attr)) = stream.next_with_attr().await.map_err(|e| e.at(dir))? {

@@ -69,3 +69,27 @@ async fn a_killed_get_has_shown_nothing_and_can_be_repeated() {
     assert_eq!(modes, (0o700, 0o700));
     sides.run("fs get -r /tree back; cmp {,back/}tree/sub/f");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closed_directory_is_neither_listed_nor_copied() {
+    if !is_root() {
+        return pohmelfs_kit::skip("needs root");
+    }
+    let sides = Sides::start().await;
+    sides.run(
+        "mkdir -p tree/{a,b,c}; touch tree/{a,b,c}/secret tree/z; chmod 700 tree/a; chmod 733 tree/b
+        chmod 744 tree/c; fs put -r tree /; $PROGRAM snapshot create /tree old",
+    );
+    sides.run_as_user(
+        r#"
+        for top in /tree /tree@old; do
+            for command in "ls -R $top" "tree $top" "du $top" "get -rT --list $top back"; do
+                refused fs $command >shown 2>said
+                is "$(grep -c '/[abc]: permission denied' said)" 3; refused grep secret shown
+            done
+        done
+        fs tree /tree | grep z; [ -e back/z ]
+        mkdir b; touch b/mine; fs put b/mine /tree/b
+        "#,
+    );
+}

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::super::attributes::{Attributes, DEFAULT_LIST, is_copied};
+use super::super::tree::require_listable;
 use super::flags::Flags;
 use super::local_tree::LocalTree;
 use super::same_bytes::SameBytes;
@@ -171,6 +172,10 @@ impl Side for ClusterTree<'_> {
     }
 
     async fn page(&self, route: &Route, dir: &Stat, cursor: &mut Self::Cursor) -> Result<Page, ClientError> {
+        // An earlier copy may have given a directory a mode that shuts out its owner, who can change that.
+        if cursor.is_none() && dir.basic.uid != self.client.cred().uid {
+            self.with_tokens(route, || require_listable(self.client, dir.id.inode)).await?;
+        }
         let after = cursor.unwrap_or(Cookie(0));
         let (listed, end) =
             self.with_tokens(route, || self.client.seen_page(dir.id.inode, after, PAGE.into())).await?;
