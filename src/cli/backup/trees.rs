@@ -135,6 +135,11 @@ pub(in super::super) async fn clone(client: &Client, args: &CloneArgs) -> Result
     let work = Box::pin(async {
         match SnapshotPath::parse(args.source.as_os_str()) {
             Ok(source) => client.clone_part(&source.find_part(client).await?, &args.target, &progress).await,
+            Err(_) if client.stat(&args.source).await?.kind != FileKind::Dir => {
+                let reason = "not a directory: clone a file from a snapshot, as FILE@NAME, or copy it with \
+                              cp on a mount, which shares its blocks too";
+                Err(ClientError::from(std::io::Error::other(reason)).at(&args.source))
+            }
             Err(_) => client.clone_tree(&args.source, &args.target, &progress).await,
         }
     });

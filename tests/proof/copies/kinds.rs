@@ -101,3 +101,22 @@ async fn holes_are_kept_both_ways() {
         "#,
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_that_may_be_a_mistake_is_refused_with_advice() {
+    Sides::start().await.run_as_user(
+        r#"
+        mkdir tree out; touch tree/f out/mine; ln -s tree link; ln -s unmounted dangling
+        for flags in '-rT --update' '-r --delete' '-rn --update --checksum'; do
+            for source in link dangling; do refused fs put $flags $source /copy 2>said; grep slash said; done
+        done
+        refused fs stat /copy; fs put -rT --update --delete link/ /copy; fs stat /copy/f
+        refused fs put -r --update link out /; fs put -r --update link tree /
+        refused fs get -rT --update /link back 2>said; grep slash said
+        fs get -rT --update /link/ back; diff -r tree back
+        fs get -r /link plain 2>said; grep 'only the symlink' said; [ -L plain ]
+        for top in / /tree/..; do refused fs get -r --delete $top out 2>said; grep 'add -T' said; done
+        [ -e out/mine ]; refused fs clone /tree/f /new 2>said; grep FILE@NAME said
+        "#,
+    );
+}

@@ -1,8 +1,12 @@
 //! The flags that `put` and `get` have in common.
 
+use std::path::Path;
+
 use clap::Args;
 
-use crate::cli::Failure;
+use super::super::name_conflicts::refusal;
+use crate::cli::{Failure, text};
+use crate::client::ClientError;
 use crate::types::Name;
 
 #[derive(Clone, Debug, Args)]
@@ -59,6 +63,19 @@ impl Flags {
     pub fn check_for_stream(&self) -> Result<(), Failure> {
         let reason = "a pipe or device takes none of --update, --delete, --dry-run, --list and --json";
         if self.has_summary() { Err(Failure::usage(reason)) } else { Ok(()) }
+    }
+
+    /// Handles a source on the command line that is a symlink in place of a tree. A plain copy takes the
+    /// link, as cp(1) does. A repeated one fails: to follow the link would let its owner choose what is
+    /// copied, and would write through the link that an earlier copy has made.
+    pub fn check_link_to_tree(&self, link: &Path) -> Result<(), ClientError> {
+        let advice = "to copy the directory behind it, end its path with a slash";
+        if self.update || self.delete {
+            let other = "to copy the link, leave out --update and --delete";
+            return Err(refusal(format!("not copied: it is a symlink; {advice}; {other}")).at(link));
+        }
+        text::complain(&format!("{}: only the symlink is copied; {advice}", link.display()));
+        Ok(())
     }
 
     /// What to tell a user whose directory is copied to a new name, and who seems to plan a second pass.

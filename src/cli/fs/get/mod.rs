@@ -74,10 +74,12 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     if attr.kind != FileKind::File && !flags.recursive {
         return Err(Failure::usage(format!("{} is a {}: use -r", args.source.display(), noun(attr.kind))));
     }
-    let named = match args.source.file_name() {
-        Some(name) if args.target.is_dir() && !flags.no_target_directory => args.target.join(name),
-        _ => args.target.clone(),
-    };
+    if attr.kind == FileKind::Symlink
+        && !client.stat(&args.source).await.is_ok_and(|behind| behind.kind != FileKind::Dir)
+    {
+        flags.check_link_to_tree(&args.source)?;
+    }
+    let named = named_target(args)?;
     let is_stream =
         is_descriptor(&named) || named.metadata().is_ok_and(|old| !old.is_file() && !old.is_dir());
     if is_stream && attr.kind == FileKind::File {
@@ -112,6 +114,20 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         }
     }
     report.end(&keeper)
+}
+
+/// The target itself, or the source's name inside it.
+fn named_target(GetArgs { flags, source, target }: &GetArgs) -> Result<PathBuf, Failure> {
+    let goes_inside = target.is_dir() && !flags.no_target_directory;
+    match source.file_name() {
+        Some(name) if goes_inside => Ok(target.join(name)),
+        None if goes_inside && flags.delete => Err(Failure::usage(format!(
+            "{} has no name, so --delete would remove everything else in {}: add -T if you mean that",
+            source.display(),
+            target.display()
+        ))),
+        _ => Ok(target.clone()),
+    }
 }
 
 /// Writes a file into a pipe or a device.

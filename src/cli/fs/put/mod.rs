@@ -5,6 +5,7 @@
 mod copier;
 mod sources;
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::Metadata;
@@ -162,6 +163,15 @@ async fn plan(
         require_dir(client, target).await?;
     }
     let (mut list, mut seen, mut targets) = (Vec::new(), HashSet::new(), HashSet::new());
+    let trees = LazyCell::new(|| {
+        let dirs = paths.iter().filter(|path| path.symlink_metadata().is_ok_and(|found| found.is_dir()));
+        dirs.filter_map(|dir| dir.canonicalize().ok()).collect::<HashSet<_>>()
+    });
+    let hides_tree = |link: &Path| match link.canonicalize() {
+        Ok(behind) => behind.is_dir() && !behind.ancestors().any(|dir| trees.contains(dir)),
+        // The tree's disk may not be mounted.
+        Err(_) => paths.len() == 1,
+    };
     for local in paths.iter().filter(|path| seen.insert(*path)) {
         let found =
             if is_followed(local, flags.recursive) { local.metadata() } else { local.symlink_metadata() };
@@ -171,6 +181,13 @@ async fn plan(
         };
         if metadata.is_dir() && !flags.recursive {
             return Err(Failure::usage(format!("{} is a directory: use -r", local.display())));
+        }
+        if metadata.is_symlink()
+            && hides_tree(local)
+            && let Err(error) = flags.check_link_to_tree(local)
+        {
+            report.fail(error);
+            continue;
         }
         // `.` and `..` get the name of the directory that they lead to.
         let name = local
