@@ -164,6 +164,12 @@ impl Keeper {
         Self { is_in_cluster: true, ..Self::local(preserves, caller) }
     }
 
+    /// A keeper for the same caller that preserves all it can, and has its own counts.
+    pub(super) fn preserving(&self) -> Self {
+        let caller = Cred { uid: self.uid, gid: self.gid, groups: self.groups.clone() };
+        Self { is_in_cluster: self.is_in_cluster, ..Self::local(true, caller) }
+    }
+
     /// True if the caller may set the mode of a file of this user.
     pub(super) const fn owns(&self, uid: u32) -> bool {
         self.uid == 0 || self.uid == uid

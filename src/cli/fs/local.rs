@@ -30,7 +30,7 @@ use crate::runtime::{self, Buffer};
 const BEGIN_MIN: usize = 256 << 10;
 
 /// A regular local file that is read or written from its start. It advances a progress bar.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct LocalFile {
     file: Arc<File>,
     at: u64,

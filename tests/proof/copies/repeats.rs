@@ -171,3 +171,34 @@ async fn a_long_list_is_sorted_on_disk_or_else_in_memory() {
         "#,
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whoever_has_a_file_open_keeps_its_old_contents() {
+    if !is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        return pohmelfs_kit::skip("needs root and FUSE");
+    }
+    let sides = Sides::start().await;
+    sides.run(
+        r#"
+        mkdir m app; echo old | tee app/{run,lib.so.1,a.jar}; chmod +x app/run; fs put -r app /
+        $PROGRAM mount m; trap '$PROGRAM umount m' EXIT
+        chown 7:8 m/app/run; setfattr -n user.tag -v kept m/app/a.jar
+        spares() { # NAME ARGUMENTS...
+            before=$(cat app/$1); echo more >>app/$1
+            { fs put "${@:2}"; cmp {m/,}app/$1; is "$(cat)" "$before"; } <m/app/$1
+        }
+        for name in run lib.so.1 a.jar; do spares $name -r --update app /; done
+        spares a.jar --update app/a.jar /app; spares run app/run /app; spares lib.so.1 app/lib.so.1 /app
+        is "$(stat -c %u:%g:%a m/app/run) $(getfattr --only-values -n user.tag m/app/a.jar)" '7:8:755 kept'
+        chmod a+w m/app/*; cp -a m/app m/team; chmod 777 m/team; chgrp 4321 m/team/run
+        "#,
+    );
+    sides.run_as_user(
+        r#"
+        echo new >new; fs put --update new /app/a.jar 2>said; grep 'in place' said
+        refused fs put new /app/run 2>said; grep running said; fs put - /app/run <new
+        fs put new /team/run; is "$(field mode /team/run)" 0777
+        is "$(echo $(fs cat /app/{a.jar,run} /team/run))" 'new new new'
+        "#,
+    );
+}

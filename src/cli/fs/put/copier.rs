@@ -1,8 +1,9 @@
 //! Gives one name in the cluster the contents and the attributes of its source.
 //!
-//! Holds: the name leads to the old file or to the whole new one. A regular file is replaced in place, as by
-//! cp(1), unless that would change another name or show the contents to more users. Everything else is made
-//! under a temporary name, and renamed.
+//! Holds: the name leads to the old file or to the whole new one. A copy is made under a temporary name, and
+//! renamed, so that whoever runs or maps the old file keeps its bytes. Only a plain copy of a file that is no
+//! program writes in place, as cp(1) does, unless that would change another name or show the contents to more
+//! users.
 
 use std::os::unix::ffi::OsStrExt;
 
@@ -17,8 +18,10 @@ use super::super::copy::job::{Copier, Pair, Stored, Twin};
 use super::super::copy::leftovers;
 use super::super::copy::local_tree::LocalTree;
 use super::super::copy::side::{FileId, Route, Side, Stat};
+use super::super::local::LocalFile;
 use super::super::name_conflicts::{check_named, overrides_protection};
 use super::sources::{self, Opened};
+use crate::cli::text;
 use crate::client::{Client, ClientError, PutOptions, Replaced};
 use crate::runtime;
 use crate::types::copies::ACCESS_LIST;
@@ -158,7 +161,7 @@ impl Putter<'_> {
         let stored =
             |inode, kept| Stored { linkable: is_as_listed.then_some(FileId { device: 0, inode }), kept };
         let old = if seems_free { None } else { client.child(dir.inode, &final_name).await? };
-        let mut name = final_name.clone();
+        let (mut name, mut replaced) = (final_name.clone(), None);
         if let Some(old) = &old {
             if twin == Some(old.inode) {
                 return Ok(stored(old.inode, Ok(())));
@@ -166,16 +169,19 @@ impl Putter<'_> {
             if listed.route.is_root() {
                 check_named(source.kind, old.kind)?;
             }
-            if let Some(file) = self.in_place(&source, dir, old).await?
-                && let Some(bytes) = bytes.take_if(|_| twin.is_none())
-            {
-                let new = client.put_over(bytes, &file).await?;
-                self.keeper.count(&source, new.uid, new.gid, new.mode);
-                self.keeper.compare(old.mode, new.mode);
-                return Ok(stored(new.inode, Ok(())));
-            }
-            self.keeper.compare(old.mode, source.mode);
+            replaced = self.to_overwrite(&source, dir, old).await?.filter(|_| twin.is_none());
             name = Name::new(leftovers::name_for(Self::TEMPORARY, &self.target.path(&listed.route)))?;
+        }
+        if let Some(file) = replaced
+            && let Some(bytes) = bytes.take()
+        {
+            let new = Box::pin(self.overwrite(&listed.route, &source, bytes, &file, name)).await?;
+            self.keeper.count(&source, new.uid, new.gid, new.mode);
+            self.keeper.compare(file.old.mode, new.mode);
+            return Ok(stored(new.inode, Ok(())));
+        }
+        if let Some(old) = &old {
+            self.keeper.compare(old.mode, source.mode);
             self.temporary.lock().push((dir.inode, name.clone()));
         }
         let (inode, kept) = match twin {
@@ -186,13 +192,98 @@ impl Putter<'_> {
             if old.kind == FileKind::Dir {
                 client.rmdir_at(dir.inode, final_name.clone()).await?;
             }
-            let (from_name, to_name, mode) = (name.clone(), final_name, RenameMode::Replace);
-            client
-                .rename_at(Rename { from_parent: dir.inode, from_name, to_parent: dir.inode, to_name, mode })
-                .await?;
-            self.temporary.lock().retain(|(_, other)| *other != name);
+            self.rename(dir.inode, &name, final_name).await?;
         }
         Ok(stored(inode, kept))
+    }
+
+    async fn rename(&self, dir: InodeId, temporary: &Name, to_name: Name) -> Result<(), ClientError> {
+        let (from_name, mode) = (temporary.clone(), RenameMode::Replace);
+        self.client.rename_at(Rename { from_parent: dir, from_name, to_parent: dir, to_name, mode }).await?;
+        self.temporary.lock().retain(|(_, other)| other != temporary);
+        Ok(())
+    }
+
+    /// Gives the name of `file` new contents, and leaves it its owner, group and extended attributes.
+    async fn overwrite(
+        &self,
+        route: &Route,
+        source: &Attributes,
+        bytes: LocalFile,
+        file: &Replaced,
+        temporary: Name,
+    ) -> Result<Attr, ClientError> {
+        let (dir, name) = self.spot(route).await?;
+        let is_program = is_program(&name, &file.old);
+        if !(is_program || self.flags.recursive || self.flags.update) {
+            return self.client.put_over(bytes, file).await;
+        }
+        self.temporary.lock().push((dir.inode, temporary.clone()));
+        let renamed = async {
+            let new = self.make_successor(source, bytes.clone(), file, dir, temporary.clone()).await?;
+            self.rename(dir.inode, &temporary, name).await.map(|()| new)
+        };
+        let error = match Box::pin(renamed).await {
+            Err(error)
+                if matches!(error.fs(), Some(FsError::Denied | FsError::NotOwner | FsError::Quota)) =>
+            {
+                error
+            }
+            done => return done,
+        };
+        if self.client.child(dir.inode, &temporary).await?.is_some() {
+            self.client.unlink_at(dir.inode, temporary.clone()).await?;
+        }
+        self.temporary.lock().retain(|(_, other)| *other != temporary);
+        if is_program {
+            let left = "a program is replaced by a new file, because it may be running; if it is not, \
+                        `put - TARGET <SOURCE` writes it in place";
+            return Err(ClientError::Partial { left: left.into(), source: Box::new(error) });
+        }
+        let new = self.client.put_over(bytes, file).await?;
+        let path = self.target.path(route);
+        text::complain(&format!(
+            "{}: written in place, because a new file was refused: {error}",
+            path.display()
+        ));
+        Ok(new)
+    }
+
+    /// Makes a new file that is what `file` would be after a write in place, as far as the caller may.
+    async fn make_successor(
+        &self,
+        source: &Attributes,
+        bytes: LocalFile,
+        file: &Replaced,
+        dir: Dir,
+        name: Name,
+    ) -> Result<Attr, ClientError> {
+        let (client, keeper, mut old) = (self.client, self.keeper, Attributes::from(&file.old));
+        for xattr in client.listxattr_at(file.old.inode).await? {
+            // Capabilities and signatures belong to the old contents.
+            if !matches!(&xattr[..], b"security.capability" | b"security.ima" | b"security.evm") {
+                old.xattrs.push((xattr.clone(), client.getxattr_at(file.old.inode, xattr).await?));
+            }
+        }
+        let is_born_alike = (old.uid, old.gid) == (keeper.uid, dir.gives_gid.unwrap_or(keeper.gid))
+            && old.xattrs.is_empty()
+            && !dir.gives_list;
+        if let Some(mode) = file.mode.filter(|mode| is_born_alike && mode & 0o6000 == 0) {
+            let options = PutOptions { mode, exclusive: true, mtime: file.mtime };
+            return client.put_new(bytes, dir.inode, name, options).await;
+        }
+        // The file is empty for as long as it has the old mode.
+        let empty = client.mknod_at(dir.inode, name, FileKind::File, 0o600, 0).await?;
+        let kept = keeper.preserving().apply(&old, &InCluster(client, empty.inode), &(&empty).into()).await?;
+        // A label that the caller may not set survives only a write in place.
+        kept.map_err(|why| ClientError::Partial {
+            left: why.to_string(),
+            source: Box::new(FsError::Denied.into()),
+        })?;
+        let empty = client.access(empty.inode, Access::WRITE).await?;
+        let takes_mode = file.mode.is_some() || empty.gid != old.gid;
+        let mode = takes_mode.then(|| keeper.mode(source, empty.uid, empty.gid));
+        client.put_over(bytes, &Replaced { dir: dir.inode, old: empty, mode, mtime: file.mtime }).await
     }
 
     async fn open(&self, listed: &Pair, bar: &ProgressBar) -> Result<Opened, ClientError> {
@@ -207,8 +298,8 @@ impl Putter<'_> {
         }
     }
 
-    /// How `old` gets the new contents; `None` if a new inode must take its place. Fails if `old` must stay.
-    async fn in_place(
+    /// How `old` gets the new contents; `None` if the copy may inherit nothing. Fails if `old` must stay.
+    async fn to_overwrite(
         &self,
         source: &Attributes,
         dir: Dir,
@@ -279,6 +370,11 @@ impl Putter<'_> {
         }
         Ok((new.inode, self.keeper.apply(source, &InCluster(client, new.inode), &(&new).into()).await?))
     }
+}
+
+/// True for an executable or a shared library, which needs no execute permission.
+fn is_program(name: &Name, file: &Attr) -> bool {
+    file.mode & 0o111 != 0 || name.as_bytes().split(|byte| *byte == b'.').skip(1).any(|part| part == b"so")
 }
 
 struct InCluster<'c>(&'c Client, InodeId);
