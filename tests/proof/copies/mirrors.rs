@@ -99,3 +99,35 @@ async fn the_mirror_of_root_leaves_nothing_for_rsync() {
     }
     mirror(Sides::run).await;
 }
+
+/// Root meets no missing permission, which a dry run would not foresee.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_foretells_changes_and_failures_under_any_exclusions() {
+    if !is_root() {
+        return pohmelfs_kit::skip("needs root");
+    }
+    let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
+    for _ in 0..rounds(crate::short_or_full(6, 30)) {
+        let changes: String = (0..20).map(|_| change(&mut dice) + " || true\n").collect();
+        let all =
+            [("-p", 0.5), ("--update", 0.7), ("--delete", 0.7), ("--exclude a", 0.3), ("--exclude b", 0.3)];
+        let flags = all.map(|(flag, chance)| if dice.random_bool(chance) { flag } else { "" }).join(" ");
+        let (kept, other) = (path(&mut dice), path(&mut dice));
+        sides.run(&format!(
+            r#"{FUNCTIONS}{changes}
+            told() {{
+                {{ fs "$@" -r {flags} --exclude kept 2>said && echo 0 || echo $?; }} | sed 's/^dry run: //'
+                grep -a stays said || true
+            }}
+            agree() {{
+                before=$(state); told "$@" --dry-run | sort >foretold; is "$(state)" "$before"
+                told "$@" --list | sort | diff -a foretold - >&2
+                is "$(state | grep -ac kept)" "$(grep -ac kept <<<"$before")"
+            }}
+            state() {{ fs tree --json /; find back -printf '%p %C@\n'; }}
+            touch tree/z; fs mkdir -p /{kept}/kept || true; mkdir -p back/{other}/kept || true
+            agree put tree /; agree get /tree back
+            "#
+        ));
+    }
+}

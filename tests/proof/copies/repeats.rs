@@ -202,3 +202,29 @@ async fn whoever_has_a_file_open_keeps_its_old_contents() {
         "#,
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_spares_reserved_names_and_tells_what_stays_or_ends() {
+    if !is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        return pohmelfs_kit::skip("needs root and FUSE");
+    }
+    Sides::start().await.run(
+        r#"
+        mkdir -p m tree/.s3-uploads; touch tree/f; fs put -r tree /source
+        kept=(/tree/{.s3-uploads,.pohmelfs-{receive,receive-in,moving,clone}-0123456789abcdef}/part)
+        fs mkdir -p "${kept[@]}" /tree/{gone/deep/cache,limited,.pohmelfs-notes}
+        $PROGRAM quota set /tree/limited --bytes 1G
+        $PROGRAM snapshot schedule /tree/limited --daily 2
+        for flags in -rn -r; do
+            refused fs put $flags --delete --exclude cache tree / 2>said
+            grep '/tree/gone: .* /tree/gone/deep/cache: --exclude' said
+            grep 'limited: .* quota' said; grep 'limited: .* schedule' said
+        done
+        refused fs stat /tree/.pohmelfs-notes
+        $PROGRAM mount m; trap '$PROGRAM umount m' EXIT
+        fs get -rT --delete /source m/tree; fs stat "${kept[@]}"
+        # Outside a cluster they are names like any other.
+        fs get -r /tree back; fs get -rT --delete /source back; diff -r tree back
+        "#,
+    );
+}

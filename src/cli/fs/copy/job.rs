@@ -55,8 +55,8 @@ pub trait Copier {
 
     fn source(&self) -> &impl Side;
     fn target(&self) -> &impl Side;
-    /// True for a directory that the target needs for itself, so that `--delete` leaves it.
-    fn is_reserved(route: &Route) -> bool;
+    /// True for a name that the target needs for itself, so that `--delete` leaves it.
+    fn is_reserved(&self, route: &Route, old: &Stat) -> bool;
     /// False also if one of the files cannot be read: the copy then mends or reports that.
     async fn has_same_bytes(&self, route: &Route, source: &Stat, old: &Stat) -> bool;
     async fn make_dir(&self, route: &Route, source: &Attributes) -> Result<Stat, ClientError>;
@@ -66,6 +66,11 @@ pub trait Copier {
     /// Gives a regular file or a directory the attributes of its source, durably.
     async fn mend(&self, route: &Route, source: &Attributes, copy: &Stat) -> Result<Kept, ClientError>;
     async fn remove(&self, route: &Route, old: &Stat) -> Result<(), ClientError>;
+
+    /// The settings of a directory that end with it, and that no copy brings back.
+    async fn settings(&self, _route: &Route, _dir: &Stat) -> Result<Vec<&'static str>, ClientError> {
+        Ok(Vec::new())
+    }
 
     /// True if a running copy is known to use this temporary file.
     async fn is_in_use(&self, _route: &Route) -> bool {

@@ -13,6 +13,7 @@ pub mod leftovers;
 pub mod local_tree;
 mod plan;
 pub mod report;
+pub mod reserved;
 mod same_bytes;
 pub mod side;
 mod spool;

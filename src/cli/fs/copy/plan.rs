@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
+use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,28 @@ pub enum FileKey {
     Linked(FileId),
 }
 
+/// Why a name that only the target has is not deleted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Spared {
+    Unasked,
+    Unproven,
+    Excluded,
+    Reserved,
+    Foreign,
+}
+
+impl Spared {
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::Unasked => "only --delete removes that",
+            Self::Unproven => "nothing is deleted until all names can be listed",
+            Self::Excluded => "--exclude protects that; remove it, or exclude the directory too",
+            Self::Reserved => "that name is reserved; remove it once no other command uses it",
+            Self::Foreign => "that is on another filesystem; unmount it",
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct Plan {
     /// All directories of the source.
@@ -46,11 +69,27 @@ pub struct Plan {
     pub in_the_way: Spool<BottomUp, Stat>,
     pub extraneous: Spool<BottomUp, Stat>,
     pub leftovers: Spool<BottomUp, Stat>,
+    /// The directories that cannot be emptied, each with one name that stays below it.
+    blocked: RefCell<HashMap<Route, (Spared, Route)>>,
     /// True if something could not be listed. Then nothing proves that the source lacks a name.
     pub has_gaps: Cell<bool>,
 }
 
 impl Plan {
+    /// Notes that `route` stays, so that the directories above it cannot go.
+    pub fn spare(&self, route: &Route, why: Spared) {
+        let (mut blocked, cause) = (self.blocked.borrow_mut(), (why, route.clone()));
+        for dir in std::iter::successors(route.parent(), Route::parent) {
+            if blocked.get(&dir).is_none_or(|known| cause < *known) {
+                blocked.insert(dir, cause.clone());
+            }
+        }
+    }
+
+    pub fn blocker_of(&self, dir: &Route) -> Option<(Spared, Route)> {
+        self.blocked.borrow().get(dir).cloned()
+    }
+
     /// Notes that a name is made, replaced or removed.
     pub async fn touch_parent(&self, route: &Route) -> Result<(), ClientError> {
         let Some(dir) = route.parent() else { return Ok(()) };

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::name_conflicts::{check_named, refusal};
 use super::job::{Copier, Job, Need, Pair};
-use super::plan::{Plan, bottom_up, top_down};
+use super::plan::{Plan, Spared, bottom_up, top_down};
 use super::side::{FileId, Route, Side, Stat};
 use super::spool::{Spool, each, failed, group};
 use super::{leftovers, up_to_date};
@@ -165,7 +165,11 @@ impl<C: Copier> Survey<'_, C> {
             };
             for entry in page.entries {
                 match entry {
-                    Ok((name, _)) if self.job.flags.exclude.contains(&name) => {}
+                    Ok((name, _)) if self.job.flags.exclude.contains(&name) => {
+                        if !dir.source.as_ref().is_some_and(Stat::is_dir) {
+                            self.plan.spare(&dir.route.child(name), Spared::Excluded);
+                        }
+                    }
                     Ok((name, stat)) => {
                         if role == Role::Source && name.as_bytes() != b"lost+found" {
                             self.is_filled[dir.route.root].set(true);
@@ -200,7 +204,9 @@ impl<C: Copier> Survey<'_, C> {
         }
         match &pair.old {
             Some(old) if old.is_dir() && self.job.flags.delete => self.empty(found, old).await?,
-            Some(old) if old.is_dir() || !self.job.flags.update => {}
+            // The directory gives way only if its listing is empty.
+            Some(old) if old.is_dir() => self.next_level.push(found.route.clone(), found).await?,
+            Some(_) if !self.job.flags.update => {}
             Some(old) if old.nlink > 1 => return self.by_copy.push(old.id, pair).await,
             _ => pair.need = up_to_date::need(self.job, &pair, true).await?,
         }
@@ -214,8 +220,12 @@ impl<C: Copier> Survey<'_, C> {
         let list = if !old.is_dir() && leftovers::is_temporary(C::TEMPORARY, name.as_bytes()) {
             &plan.leftovers
         } else if !flags.delete || plan.has_gaps.get() {
+            if found.is_in_the_way {
+                plan.spare(route, if flags.delete { Spared::Unproven } else { Spared::Unasked });
+            }
             return Ok(());
-        } else if old.is_dir() && C::is_reserved(route) {
+        } else if copier.is_reserved(route, &old) {
+            plan.spare(route, Spared::Reserved);
             text::complain(&format!(
                 "{}: not deleted: the name is reserved",
                 copier.target().path(route).display()
@@ -225,6 +235,7 @@ impl<C: Copier> Survey<'_, C> {
             let reason = "the source is empty, so nothing was changed: mount it, or add --allow-empty-source";
             return Err(refusal(reason).at(&copier.source().roots()[route.root]));
         } else if found.is_foreign {
+            plan.spare(route, Spared::Foreign);
             let reason = "not deleted: it is on another filesystem; unmount that, or use --exclude";
             report.fail(refusal(reason).at(copier.target().path(route)));
             return Ok(());

@@ -15,10 +15,10 @@ use super::super::attributes::Kept;
 use super::super::name_conflicts::{check_named, refusal};
 use super::job::{Copier, Job, Need, Pair, Stored, Twin};
 use super::leftovers;
-use super::plan::{BottomUp, Plan, bottom_up};
+use super::plan::{BottomUp, Plan, Spared, bottom_up};
 use super::report::Change;
 use super::side::{FileId, Route, Side, Stat};
-use super::spool::{Spool, each, group};
+use super::spool::{Spool, each, failed, group};
 use crate::cli::{progress, text};
 use crate::client::ClientError;
 use crate::runtime;
@@ -27,6 +27,7 @@ use crate::types::sorter::{Sorted, Storable};
 
 struct Work<'a, C> {
     job: &'a Job<'a, C>,
+    plan: &'a Plan,
     /// Nothing is changed below a directory that has failed: it may be open to more users than its source.
     failed_dirs: RefCell<HashSet<Route>>,
     /// True if a file could not be copied.
@@ -37,12 +38,17 @@ struct Work<'a, C> {
 
 pub async fn carry_out(job: &Job<'_, impl Copier>, plan: &Plan) -> Result<(), ClientError> {
     let (failed_dirs, lacks_file, begun) = Default::default();
-    let work = &Work { job, failed_dirs, lacks_file, begun };
-    work.begin_dirs(plan).await?;
-    if !plan.has_gaps.get() {
-        work.make_way(plan).await?;
+    let work = &Work { job, plan, failed_dirs, lacks_file, begun };
+    work.begin_dirs().await?;
+    if plan.has_gaps.get() {
+        let mut staying = plan.in_the_way.take().await?;
+        while let Some(((_, route), _)) = staying.pop().map_err(failed)? {
+            plan.spare(&route, Spared::Unproven);
+        }
+    } else {
+        work.make_way().await?;
     }
-    work.copy_files(plan).await?;
+    work.copy_files().await?;
     job.report.note(job.copier.clean_up().await);
     if plan.has_gaps.get() {
         if job.flags.delete {
@@ -62,9 +68,9 @@ pub async fn carry_out(job: &Job<'_, impl Copier>, plan: &Plan) -> Result<(), Cl
 
 impl<C: Copier> Work<'_, C> {
     fn is_barred(&self, route: &Route) -> bool {
-        let failed = self.failed_dirs.borrow();
-        !failed.is_empty()
-            && std::iter::successors(route.parent(), Route::parent).any(|dir| failed.contains(&dir))
+        let dirs = self.failed_dirs.borrow();
+        !dirs.is_empty()
+            && std::iter::successors(route.parent(), Route::parent).any(|dir| dirs.contains(&dir))
     }
 
     fn note(&self, route: &Route, result: Result<(), ClientError>) {
@@ -96,7 +102,8 @@ impl<C: Copier> Work<'_, C> {
         Ok(())
     }
 
-    async fn begin_dirs(&self, plan: &Plan) -> Result<(), ClientError> {
+    async fn begin_dirs(&self) -> Result<(), ClientError> {
+        let plan = self.plan;
         let (mut dirs, mut touched) = (plan.dirs.take().await?, plan.touched.take().await?);
         let bar = progress::things(None, "directories");
         while let Some(&(level, _)) = dirs.peek() {
@@ -174,7 +181,8 @@ impl<C: Copier> Work<'_, C> {
     }
 
     /// Removes what must go before the files are copied.
-    async fn make_way(&self, plan: &Plan) -> Result<(), ClientError> {
+    async fn make_way(&self) -> Result<(), ClientError> {
+        let plan = self.plan;
         let (copier, left) = (self.job.copier, plan.leftovers.take().await?);
         if !self.job.flags.dry_run {
             let open =
@@ -205,8 +213,31 @@ impl<C: Copier> Work<'_, C> {
         self.by_level(names.take().await?, "names deleted", delete).await
     }
 
+    /// Fails if `old` is a directory in which a name stays. Otherwise tells which settings go with it.
+    async fn before_removal(&self, route: &Route, old: &Stat) -> Result<(), ClientError> {
+        let target = self.job.copier.target();
+        if !old.is_dir() {
+            return Ok(());
+        }
+        if let Some((why, name)) = self.plan.blocker_of(route) {
+            let (name, reason) = (target.path(&name), why.reason());
+            return Err(refusal(format!(
+                "the directory stays, because it contains {}: {reason}",
+                name.display()
+            )));
+        }
+        for setting in Box::pin(self.job.copier.settings(route, old)).await? {
+            text::complain(&format!(
+                "{}: deleting the directory ends its {setting}",
+                target.path(route).display()
+            ));
+        }
+        Ok(())
+    }
+
     async fn delete(&self, route: &Route, old: &Stat, change: Change) -> Result<(), ClientError> {
         let copier = self.job.copier;
+        self.before_removal(route, old).await?;
         if !self.job.flags.dry_run {
             let Some(now) = copier.target().stat(route).await? else { return Ok(()) };
             // On a filesystem that ignores case, the name may even lead to a file that was just copied.
@@ -222,7 +253,8 @@ impl<C: Copier> Work<'_, C> {
         Ok(())
     }
 
-    async fn copy_files(&self, plan: &Plan) -> Result<(), ClientError> {
+    async fn copy_files(&self) -> Result<(), ClientError> {
+        let plan = self.plan;
         let bars = &CopyBars::of(plan.file_count.get(), plan.copied_len.get());
         let mut files = plan.files.take().await?;
         let one = |(_, names)| async move {
@@ -248,6 +280,9 @@ impl<C: Copier> Work<'_, C> {
                 {
                     (twin, kept_copy) = (Some(Twin { route: route.clone(), id }), Some(id));
                     return Ok(Ok(()));
+                }
+                if let Some(old) = &pair.old {
+                    self.before_removal(route, old).await?;
                 }
                 let stored = match self.job.flags.dry_run {
                     true => Stored { linkable: Some(pair.source.id), kept: Ok(()) },

@@ -17,6 +17,7 @@ use super::super::attributes::{Attributes, Keeper, Kept};
 use super::super::copy::cluster_tree::ClusterTree;
 use super::super::copy::job::{Copier, Pair, Stored, Twin};
 use super::super::copy::local_tree::{LocalTree, Place, existing};
+use super::super::copy::reserved;
 use super::super::copy::side::{FileId, Route, Side, Stat};
 use super::super::local::{LocalFile, sync};
 use super::target::{self, Temporary};
@@ -29,6 +30,7 @@ pub(super) struct Getter<'a> {
     pub(super) keeper: &'a Keeper,
     pub(super) source: ClusterTree<'a>,
     pub(super) target: LocalTree,
+    pub(super) cluster_devices: Vec<u64>,
 }
 
 impl Copier for Getter<'_> {
@@ -42,8 +44,9 @@ impl Copier for Getter<'_> {
         &self.target
     }
 
-    fn is_reserved(route: &Route) -> bool {
-        matches!(&route.names[..], [name] if name.as_bytes() == b"lost+found")
+    fn is_reserved(&self, route: &Route, old: &Stat) -> bool {
+        (old.is_dir() && matches!(&route.names[..], [name] if name.as_bytes() == b"lost+found"))
+            || (self.cluster_devices.contains(&old.id.device) && reserved::covers(route))
     }
 
     async fn has_same_bytes(&self, route: &Route, source: &Stat, _: &Stat) -> bool {

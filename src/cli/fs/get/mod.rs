@@ -3,6 +3,7 @@
 //! Holds: files and their names are durable when the command ends. Not here: the walk over a tree (`copy`).
 
 mod copier;
+mod filesystems;
 mod target;
 
 use std::io::{self, IsTerminal};
@@ -102,6 +103,7 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         keeper: &keeper,
         source: ClusterTree::new(client, vec![args.source.clone()], !flags.recursive, flags),
         target: LocalTree { roots, follows: false, finds_bare: flags.update },
+        cluster_devices: filesystems::cluster_devices(),
     };
     let report = Report::new(flags);
     let job = Job { copier, keeper: &keeper, flags, report: &report };

@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 use super::super::attributes::{Attributes, Keeper, Kept, Settable};
 use super::super::copy::cluster_tree::{ClusterTree, Dir};
@@ -17,6 +18,7 @@ use super::super::copy::flags::Flags;
 use super::super::copy::job::{Copier, Pair, Stored, Twin};
 use super::super::copy::leftovers;
 use super::super::copy::local_tree::LocalTree;
+use super::super::copy::reserved;
 use super::super::copy::side::{FileId, Route, Side, Stat};
 use super::super::local::LocalFile;
 use super::super::name_conflicts::{check_named, overrides_protection};
@@ -25,9 +27,11 @@ use crate::cli::text;
 use crate::client::{Client, ClientError, PutOptions, Replaced};
 use crate::runtime;
 use crate::types::copies::ACCESS_LIST;
-use crate::types::objects::UPLOADS;
+use crate::types::snapshots::Schedule;
+use crate::types::space::{Account, Limit};
 use crate::types::{
-    Access, Attr, FileKind, FsError, InodeId, Name, Rename, RenameMode, SetAttr, SetTime, XattrMode,
+    Access, Attr, FileKind, FsError, InodeId, Name, Rename, RenameMode, SetAttr, SetTime, StoragePolicy,
+    XattrMode,
 };
 
 /// How often a copy starts, if other clients make or remove its name meanwhile, or take its temporary name
@@ -44,6 +48,8 @@ pub(super) struct Putter<'a> {
     pub(super) is_single: bool,
     /// The temporary names that may exist.
     pub(super) temporary: Mutex<Vec<(InodeId, Name)>>,
+    /// Fetched before the first directory is deleted.
+    pub(super) schedules: OnceCell<Vec<Schedule>>,
 }
 
 impl Copier for Putter<'_> {
@@ -57,13 +63,29 @@ impl Copier for Putter<'_> {
         &self.target
     }
 
-    /// Unfinished uploads, receives and clones work in these directories.
-    fn is_reserved(route: &Route) -> bool {
-        route.names.last().map(Name::as_bytes).is_some_and(|name| {
-            name == UPLOADS.as_bytes()
-                || name == b".pohmelfs-receive"
-                || leftovers::is_temporary(".pohmelfs-clone-", name)
-        })
+    fn is_reserved(&self, route: &Route, _: &Stat) -> bool {
+        reserved::covers(route)
+    }
+
+    async fn settings(&self, route: &Route, dir: &Stat) -> Result<Vec<&'static str>, ClientError> {
+        let (client, dir) = (self.client, dir.id.inode);
+        let quota = self.target.with_tokens(route, || client.quota(Account::Dir(dir))).await;
+        let policy = client.tiered_policy(dir).await;
+        let schedules = self.schedules.get_or_try_init(|| client.snapshot_schedules()).await;
+        let mut found = Vec::new();
+        for (setting, is_set) in [
+            ("quota", quota.map(|quota| quota.limit != Limit::default())),
+            ("storage policy", policy.map(|policy| policy.own != StoragePolicy::default())),
+            ("snapshot schedule", schedules.map(|all| all.iter().any(|one| one.dir == dir))),
+        ] {
+            match is_set {
+                Ok(is_set) => found.extend(is_set.then_some(setting)),
+                Err(error) if error.is_outage() => return Err(error),
+                // The servers are too old for this setting, or the caller may not see it.
+                Err(error) => logs::debug!(%error, "cannot read a setting"),
+            }
+        }
+        Ok(found)
     }
 
     async fn has_same_bytes(&self, route: &Route, _: &Stat, old: &Stat) -> bool {

@@ -108,6 +108,7 @@ pub(super) async fn run(client: &Client, args: &PutArgs) -> Result<ExitCode, Fai
         target: ClusterTree::new(client, targets, false, flags),
         is_single: paths.len() == 1 && file.is_some(),
         temporary: parking_lot::Mutex::default(),
+        schedules: tokio::sync::OnceCell::new(),
     };
     let job = Job { copier, keeper, flags, report: &report };
     let stats = list.iter().map(|source| (&source.metadata).into()).collect();
