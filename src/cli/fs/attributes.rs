@@ -220,6 +220,11 @@ impl Keeper {
             .is_some_and(|mode| mode == copy.mode || copy.kind == FileKind::Symlink)
     }
 
+    /// Like [`Keeper::has_rights`], on a filesystem that stores no modes.
+    pub(super) fn has_rights_but_mode(&self, source: &Attributes, copy: &Attributes) -> bool {
+        !self.preserves || self.mode_if_alike(source, copy).is_some()
+    }
+
     /// Like [`Keeper::apply`], for a copy that others may be using. `now` includes its extended attributes.
     pub(super) async fn mend(
         &self,

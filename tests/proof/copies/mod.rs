@@ -1,5 +1,6 @@
 //! `fs put` and `fs get` are as safe as cp(1) and rsync(1).
 
+mod exfat;
 mod kinds;
 mod mirrors;
 mod repeats;

@@ -8,6 +8,7 @@ use super::flags::Flags;
 use super::report::Report;
 use super::side::{FileId, Route, Side, Stat};
 use crate::client::ClientError;
+use crate::types::Name;
 
 pub struct Job<'a, C> {
     pub copier: &'a C,
@@ -66,6 +67,16 @@ pub trait Copier {
     /// Gives a regular file or a directory the attributes of its source, durably.
     async fn mend(&self, route: &Route, source: &Attributes, copy: &Stat) -> Result<Kept, ClientError>;
     async fn remove(&self, route: &Route, old: &Stat) -> Result<(), ClientError>;
+
+    /// True if `old` lies on FAT or exFAT, which have no permissions, and coarse times.
+    fn is_on_fat(&self, _old: &Stat) -> bool {
+        false
+    }
+
+    /// What the target shows at `route`, if it takes that name for its entry `listed`.
+    async fn alias(&self, _route: &Route, _listed: &Name) -> Option<Stat> {
+        None
+    }
 
     /// The settings of a directory that end with it, and that no copy brings back.
     async fn settings(&self, _route: &Route, _dir: &Stat) -> Result<Vec<&'static str>, ClientError> {

@@ -4,9 +4,10 @@
 //! such file keeps at most one copy, so hard links end up as in the source.
 
 use std::cell::Cell;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
@@ -44,8 +45,16 @@ enum Role {
     Target,
 }
 
-/// The entries of a batch, by the index of their directory and their name.
-type Entries = Spool<(usize, Name), (Role, Stat)>;
+/// The entries of a batch, by the index of their directory and their name in upper case.
+type Entries = Spool<(usize, Bytes), Entry>;
+type Entry = (Name, Role, Stat);
+
+fn upper_case(name: &Name) -> Bytes {
+    match std::str::from_utf8(name.as_bytes()) {
+        Ok(text) => text.to_uppercase().into(),
+        Err(_) => name.as_bytes().to_ascii_uppercase().into(),
+    }
+}
 
 struct Survey<'a, C> {
     job: &'a Job<'a, C>,
@@ -131,14 +140,36 @@ impl<C: Copier> Survey<'_, C> {
             .try_for_each_concurrent(DIRS_IN_FLIGHT, list_both)
             .await?;
         let mut sorted = entries.take().await?;
-        let examine = |((index, name), stats): ((usize, Name), Vec<(Role, Stat)>)| {
-            let of = |wanted| stats.iter().find(|(role, _)| *role == wanted).map(|(_, stat)| stat.clone());
-            let (dir, source, old) = (&dirs[index], of(Role::Source), of(Role::Target));
+        let pair_up = |((index, _), alike): ((usize, Bytes), Vec<Entry>)| self.pair_up(&dirs[index], alike);
+        each(|| group(&mut sorted), pair_up).await
+    }
+
+    /// Examines entries of `dir` whose names differ at most in case. If the target ignores case, its entry is
+    /// the copy of one of the source's spellings.
+    async fn pair_up(&self, dir: &Found, alike: Vec<Entry>) -> Result<(), ClientError> {
+        let (mut sources, mut olds) = (BTreeMap::<Name, Stat>::new(), BTreeMap::<Name, Stat>::new());
+        for (name, role, stat) in alike {
+            let side = if role == Role::Source { &mut sources } else { &mut olds };
+            side.insert(name, stat);
+        }
+        if let (1, Some((listed, old)), Some(name)) =
+            (olds.len(), olds.first_key_value(), sources.keys().next())
+            && !sources.contains_key(listed)
+        {
+            let (route, is_mount_point) = (dir.route.child(name.clone()), old.is_mount_point);
+            let alias = Box::pin(self.job.copier.alias(&route, listed)).await;
+            if let Some(alias) = alias {
+                olds = BTreeMap::from([(name.clone(), Stat { is_mount_point, ..alias })]);
+            }
+        }
+        let is_in_the_way = dir.is_in_the_way || dir.source.as_ref().is_some_and(|new| !new.is_dir());
+        while let Some(name) = sources.keys().next().or(olds.keys().next()).cloned() {
+            let (source, old) = (sources.remove(&name), olds.remove(&name));
             let is_foreign = dir.is_foreign || old.as_ref().is_some_and(|old| old.is_mount_point);
-            let is_in_the_way = dir.is_in_the_way || dir.source.as_ref().is_some_and(|new| !new.is_dir());
             self.examine(Found { route: dir.route.child(name), source, old, is_foreign, is_in_the_way })
-        };
-        each(|| group(&mut sorted), examine).await
+                .await?;
+        }
+        Ok(())
     }
 
     async fn list<S: Side>(
@@ -175,7 +206,7 @@ impl<C: Copier> Survey<'_, C> {
                             self.is_filled[dir.route.root].set(true);
                             self.bar.inc(1);
                         }
-                        entries.push((index, name), (role, stat)).await?;
+                        entries.push((index, upper_case(&name)), (name, role, stat)).await?;
                     }
                     Err(error) => gap(error)?,
                 }

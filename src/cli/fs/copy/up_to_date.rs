@@ -13,6 +13,8 @@ use crate::types::{FileKind, Timestamp};
 
 /// The units in which filesystems store times, in nanoseconds.
 const TIME_UNITS: [i64; 5] = [100, 1000, 1_000_000, 10_000_000, Timestamp::NANOS];
+/// The times of FAT begin with 1980, in local time. This second is a day later.
+const FAT_EPOCH_MAX: i64 = 315_619_200;
 
 /// `may_change` is false if the copy has names that are not those of its source.
 pub async fn need(job: &Job<'_, impl Copier>, pair: &Pair, may_change: bool) -> Result<Need, ClientError> {
@@ -43,7 +45,10 @@ async fn compare(
     let (wanted, found) = (from.attributes(route, source).await?, to.attributes(route, old).await?);
     let is_younger = old.ctime >= source.settles_at();
     let has_time = found.mtime == wanted.mtime || (is_younger && is_rounded(found.mtime, wanted.mtime));
-    let is_alike = has_time && keeper.has_rights(&wanted, &found);
+    let is_alike = match copier.is_on_fat(old) {
+        true => is_same_on_fat(found.mtime, wanted.mtime) && keeper.has_rights_but_mode(&wanted, &found),
+        false => has_time && keeper.has_rights(&wanted, &found),
+    };
     let unless = |is_same, need| if is_same { Need::Nothing } else { need };
     let need = match wanted.kind {
         FileKind::Dir => unless(is_alike, Need::Attributes),
@@ -77,4 +82,10 @@ async fn compare(
 /// True if a filesystem with coarser times would store `exact` as `stored`.
 fn is_rounded(stored: Timestamp, exact: Timestamp) -> bool {
     TIME_UNITS.iter().any(|unit| exact.0.checked_sub(exact.0.rem_euclid(*unit)) == Some(stored.0))
+}
+
+/// True if FAT, which counts in steps of two seconds, may store `exact` as `stored`.
+fn is_same_on_fat(stored: Timestamp, exact: Timestamp) -> bool {
+    let step = |time: Timestamp| time.secs().max(FAT_EPOCH_MAX) / 2;
+    step(stored) == step(exact)
 }

@@ -240,7 +240,6 @@ impl<C: Copier> Work<'_, C> {
         self.before_removal(route, old).await?;
         if !self.job.flags.dry_run {
             let Some(now) = copier.target().stat(route).await? else { return Ok(()) };
-            // On a filesystem that ignores case, the name may even lead to a file that was just copied.
             if now.id != old.id {
                 return Err(refusal("not deleted: it was replaced during the copy"));
             }

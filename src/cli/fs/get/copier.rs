@@ -20,10 +20,11 @@ use super::super::copy::local_tree::{LocalTree, Place, existing};
 use super::super::copy::reserved;
 use super::super::copy::side::{FileId, Route, Side, Stat};
 use super::super::local::{LocalFile, sync};
+use super::aliases::{Guard, NewNames, look_alike};
 use super::target::{self, Temporary};
 use crate::client::{Client, ClientError};
 use crate::runtime;
-use crate::types::{FileKind, FsError};
+use crate::types::{FileKind, FsError, Name};
 
 pub(super) struct Getter<'a> {
     pub(super) client: &'a Client,
@@ -31,6 +32,8 @@ pub(super) struct Getter<'a> {
     pub(super) source: ClusterTree<'a>,
     pub(super) target: LocalTree,
     pub(super) cluster_devices: Vec<u64>,
+    pub(super) fat_device: Option<u64>,
+    pub(super) new_names: NewNames,
 }
 
 impl Copier for Getter<'_> {
@@ -49,13 +52,25 @@ impl Copier for Getter<'_> {
             || (self.cluster_devices.contains(&old.id.device) && reserved::covers(route))
     }
 
+    fn is_on_fat(&self, old: &Stat) -> bool {
+        self.fat_device == Some(old.id.device)
+    }
+
+    async fn alias(&self, route: &Route, listed: &Name) -> Option<Stat> {
+        let listed = OsStr::from_bytes(listed.as_bytes()).to_owned();
+        let compare = move |at: Place| Ok(look_alike(&at.path, &at.path.with_file_name(listed)));
+        // After an error the name counts as new, and its copy reports what is wrong.
+        if self.target.at(route, compare).await.ok()? { self.target.stat(route).await.ok()? } else { None }
+    }
+
     async fn has_same_bytes(&self, route: &Route, source: &Stat, _: &Stat) -> bool {
         self.source.has_bytes_of(route, source, &self.target).await
     }
 
     async fn make_dir(&self, route: &Route, _: &Attributes) -> Result<Stat, ClientError> {
-        let make = |place: Place| {
-            DirBuilder::new().mode(0o700).create(&place.path)?;
+        let guard = self.new_names.guard(route, true);
+        let make = move |place: Place| {
+            guard.make(&place.path, || DirBuilder::new().mode(0o700).create(&place.path))?;
             Ok(Stat::from(&place.path.symlink_metadata()?))
         };
         self.target.at(route, make).await
@@ -77,10 +92,11 @@ impl Copier for Getter<'_> {
         let (route, mut source, mut attempts) = (&pair.route, pair.source.clone(), 1);
         loop {
             let is_as_listed = source.id == pair.source.id;
+            let guard = self.new_names.guard(route, pair.old.is_none());
             let copied = match twin.filter(|_| is_as_listed) {
-                Some(twin) => self.link(route, twin).await.map(|()| (twin.id, Ok(()))),
-                None if source.is_file() => Box::pin(self.copy_file(route, &source, bar)).await,
-                None => Box::pin(self.copy_special(route, &source)).await,
+                Some(twin) => self.link(route, guard, twin).await.map(|()| (twin.id, Ok(()))),
+                None if source.is_file() => Box::pin(self.copy_file(route, guard, &source, bar)).await,
+                None => Box::pin(self.copy_special(route, guard, &source)).await,
             };
             match copied {
                 Err(error) if attempts < Client::GETS_MAX && may_pass(&error) => attempts += 1,
@@ -121,19 +137,20 @@ impl Copier for Getter<'_> {
 }
 
 impl Getter<'_> {
-    async fn link(&self, route: &Route, twin: &Twin) -> Result<(), ClientError> {
+    async fn link(&self, route: &Route, guard: Guard, twin: &Twin) -> Result<(), ClientError> {
         let twin = self.target.at(&twin.route, Ok).await?;
-        self.target.at(route, move |place| Temporary::beside(place).link(&twin)).await
+        self.target.at(route, move |place| Temporary::beside(place, guard).link(&twin)).await
     }
 
     async fn copy_file(
         &self,
         route: &Route,
+        guard: Guard,
         listed: &Stat,
         bar: &ProgressBar,
     ) -> Result<(FileId, Kept), ClientError> {
-        let create = |place: Place| {
-            let (old, temporary) = (existing(&place.path)?, Temporary::beside(place));
+        let create = move |place: Place| {
+            let (old, temporary) = (existing(&place.path)?, Temporary::beside(place, guard));
             Ok((old, Arc::new(temporary.create()?), temporary))
         };
         let (old, file, temporary) = self.target.at(route, create).await?;
@@ -154,9 +171,14 @@ impl Getter<'_> {
         Ok((new.id, kept))
     }
 
-    async fn copy_special(&self, route: &Route, listed: &Stat) -> Result<(FileId, Kept), ClientError> {
+    async fn copy_special(
+        &self,
+        route: &Route,
+        guard: Guard,
+        listed: &Stat,
+    ) -> Result<(FileId, Kept), ClientError> {
         let source = self.source.attributes(route, listed).await?;
-        let temporary = Temporary::beside(self.target.at(route, Ok).await?);
+        let temporary = Temporary::beside(self.target.at(route, Ok).await?, guard);
         if source.kind == FileKind::Symlink {
             let text = self.source.read_link(route, listed).await?;
             std::os::unix::fs::symlink(OsStr::from_bytes(&text), &temporary.path)?;

@@ -2,6 +2,7 @@
 //!
 //! Holds: files and their names are durable when the command ends. Not here: the walk over a tree (`copy`).
 
+mod aliases;
 mod copier;
 mod filesystems;
 mod target;
@@ -98,12 +99,18 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
     } else if let Some(advice) = flags.advice_for_new_target().filter(|_| !args.target.exists()) {
         text::complain(advice);
     }
+    let fat_device = filesystems::fat_device(if target.is_dir() { &target } else { dir });
+    if fat_device.is_some() {
+        text::complain("FAT and exFAT store no permissions: the mount options decide who may use the copies");
+    }
     let copier = &Getter {
         client,
         keeper: &keeper,
         source: ClusterTree::new(client, vec![args.source.clone()], !flags.recursive, flags),
         target: LocalTree { roots, follows: false, finds_bare: flags.update },
         cluster_devices: filesystems::cluster_devices(),
+        fat_device,
+        new_names: aliases::NewNames::default(),
     };
     let report = Report::new(flags);
     let job = Job { copier, keeper: &keeper, flags, report: &report };

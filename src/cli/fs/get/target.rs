@@ -13,6 +13,7 @@ use rustix::fs::{self, AtFlags, CWD, FlockOperation, Mode, OFlags, Timespec, Tim
 use super::super::attributes::{Attributes, Settable, local_names};
 use super::super::copy::leftovers;
 use super::super::copy::local_tree::{Place, existing, path_of};
+use super::aliases::Guard;
 use crate::client::ClientError;
 use crate::types::{FileKind, Timestamp};
 
@@ -26,11 +27,12 @@ pub(super) fn dir_of(path: &Path) -> &Path {
 pub(super) struct Temporary {
     pub(super) path: PathBuf,
     target: Place,
+    guard: Guard,
 }
 
 impl Temporary {
-    pub(super) fn beside(target: Place) -> Self {
-        Self { path: target.path.with_file_name(leftovers::name_for(TEMPORARY, &target.path)), target }
+    pub(super) fn beside(target: Place, guard: Guard) -> Self {
+        Self { path: target.path.with_file_name(leftovers::name_for(TEMPORARY, &target.path)), target, guard }
     }
 
     /// Makes an empty file. Where possible it has no name yet, so that a killed process leaves nothing.
@@ -65,11 +67,13 @@ impl Temporary {
     /// Replaces the target, unless that is a directory with entries.
     pub(super) fn rename(self) -> io::Result<()> {
         let target = &self.target.path;
-        match std::fs::rename(&self.path, target) {
-            Err(error) if error.kind() == io::ErrorKind::IsADirectory => std::fs::remove_dir(target)?,
-            renamed => return renamed,
-        }
-        std::fs::rename(&self.path, target)
+        self.guard.make(target, || {
+            match std::fs::rename(&self.path, target) {
+                Err(error) if error.kind() == io::ErrorKind::IsADirectory => std::fs::remove_dir(target)?,
+                renamed => return renamed,
+            }
+            std::fs::rename(&self.path, target)
+        })
     }
 }
 
