@@ -78,7 +78,9 @@ struct Folder {
 /// Reads up to `len` bytes of a file. Long reads go into recycled memory.
 fn read_bytes(file: &dyn DiskFile, offset: u64, len: usize, way: Way) -> io::Result<Bytes> {
     if len < BUFFER_KEPT_MIN {
-        return Ok(file.read_at(offset, len)?.into());
+        let read =
+            if way == Way::Direct { file.read_uncached_at(offset, len) } else { file.read_at(offset, len) };
+        return read.map(Bytes::from);
     }
     // Direct reads need whole pages, so round the length up. `freeze` cuts off the extra bytes.
     let mut room = Buffer::new(len.next_multiple_of(PAGE_LEN as usize), 0, 0);

@@ -45,7 +45,7 @@ impl BlockStore {
         if start == end {
             return Ok(Bytes::new());
         }
-        let way = if (start, end) == (0, block.len) { self.way(id) } else { Way::Cached };
+        let way = if (start, end) == (0, block.len) { self.way(id, end) } else { Way::Cached };
         let bytes =
             self.read_any(id, |copy, block| copy.read(block, start, end, way).map(|(_, bytes)| bytes))?;
         count(&self.counters.get_count, 1);
@@ -72,7 +72,7 @@ impl BlockStore {
         let bytes = if let Some(bytes) = self.hot.get(&part).filter(|_| entry.bad == 0) {
             bytes
         } else {
-            let way = if (start, end) == (0, entry.len) { self.way(id) } else { Way::Cached };
+            let way = if (start, end) == (0, entry.len) { self.way(id, end) } else { Way::Cached };
             let (_, bytes) = copy.begin_read(entry.block(id), start, end, way).await.ok()?.ok()?;
             self.hot.note(part, &bytes);
             bytes
@@ -87,17 +87,21 @@ impl BlockStore {
     /// # Errors
     /// As [`BlockStore::get`].
     pub fn get_all(&self, id: BlockId) -> Result<(StoredBlock, Bytes), StoreError> {
-        let way = self.way(id);
-        let (head, bytes) = self.read_any(id, |copy, block| copy.read(block, 0, block.len, way))?;
+        let (head, bytes) =
+            self.read_any(id, |copy, block| copy.read(block, 0, block.len, self.way(id, block.len)))?;
         count(&self.counters.get_count, 1);
         count(&self.counters.get_bytes, bytes.len() as u64);
         Ok((head.block, bytes))
     }
 
     /// Chooses how to read a whole block. The first read of a block bypasses the kernel's page cache, because
-    /// most whole blocks are read only once. Later reads use the page cache.
-    fn way(&self, id: BlockId) -> Way {
-        if self.lately.lock().note(id) { Way::Cached } else { Way::Direct }
+    /// most whole blocks are read only once. Later reads use the page cache, and so do those of short blocks.
+    fn way(&self, id: BlockId, len: u32) -> Way {
+        if (len as usize) < crate::runtime::BUFFER_KEPT_MIN || self.lately.lock().note(id) {
+            Way::Cached
+        } else {
+            Way::Direct
+        }
     }
 
     /// Reads every copy to its end, and repairs damaged copies. Adds copies if the block has fewer than the

@@ -29,6 +29,19 @@ fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
     assert_eq!(disk.direct_reads(), 3);
 }
 
+#[test]
+fn a_short_block_is_read_through_the_page_cache_and_verified_past_it() {
+    for len in [1, 9000, 200_000] {
+        let (disk, block) = (Arc::new(MemoryDisk::new()), id(1, 1));
+        let store = open(&disk, config(Spread::Spread, 1)).unwrap();
+        put(&store, block, &bytes_of(block, len)).unwrap();
+        store.get_all(block).unwrap();
+        assert_eq!(disk.direct_reads(), 0);
+        store.verify(block).unwrap();
+        assert_eq!(disk.direct_reads(), 1, "{len} bytes");
+    }
+}
+
 /// Readers of whole blocks take turns. But a reader waits only a moment for its turn, and then reads anyway.
 /// The reason is that a disk may hang in one read and still answer other reads.
 #[test]
