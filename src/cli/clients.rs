@@ -64,7 +64,8 @@ Examples:
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-PID is the process on the client's machine. Waiters are listed in their order.
+PID is the process on the client's machine. Waiters are listed in their order. A fenced lock is lost, \
+and its holders get EIO until they unlock or close the file, or end.
 
 Examples:
   pohmelfs locks
@@ -102,14 +103,24 @@ pub(super) async fn run(global: &Global, args: &ClientsArgs) -> Result<ExitCode,
         let header = ["id", "state", "host", "pid", "key", "version", "age", "locked files", "client"];
         let rows = report.clients.iter().map(|client| client_row(client, report.at));
         text::print(&status::table(&header, rows, &["version", "age", "pid"], status::terminal_width()))?;
+        for client in report.clients.iter().filter(|client| client.fence_count > 0) {
+            let (id, pids) = (client.id, listed(&client.fenced_pids));
+            let whom = if pids.is_empty() { "the holders".into() } else { format!("PID {pids}") };
+            text::print(&format!("client {id} has lost locks: end {whom} there; see `pohmelfs locks`\n"))?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn listed(pids: &[u32]) -> String {
+    Vec::from_iter(pids.iter().map(u32::to_string)).join(" ")
 }
 
 fn client_row(client: &SessionStatus, now: i64) -> Vec<Cell> {
     let state = match (client.barred_until, client.lapsed) {
         (Some(until), _) => format!("{} for {}", client.state, age(until.saturating_sub(now))),
         (None, Some(at)) => format!("{} {} ago", client.state, age(now.saturating_sub(at))),
+        (None, None) if client.fence_count > 0 => format!("{}, fenced", client.state),
         (None, None) => client.state.clone(),
     };
     vec![
@@ -181,6 +192,9 @@ pub(super) async fn locks(global: &Global, args: &LocksArgs) -> Result<ExitCode,
         let rows = report.locks.iter().map(lock_row);
         text::print(&status::table(&header, rows, &["key", "bytes"], status::terminal_width()))?;
     }
+    if !args.json && report.locks.iter().any(|lock| lock.state == "fenced") {
+        text::note("a fenced lock is lost: end its processes, or make them unlock or close the file\n");
+    }
     if !report.complete {
         text::note("there are more locks than these: give a path further down\n");
     }
@@ -203,7 +217,11 @@ fn lock_row(lock: &LockStatus) -> Vec<Cell> {
         Cell::new(bytes),
         known(Some(lock.client)),
         stated(&lock.host),
-        known(Some(lock.pid).filter(|pid| *pid != 0)),
+        match (listed(&lock.fenced_pids), lock.fenced_uid) {
+            (pids, Some(uid)) => Cell::new(format!("{pids} (user {uid})").trim_start()),
+            (pids, None) if pids.is_empty() => known(Some(lock.pid).filter(|pid| *pid != 0)),
+            (pids, None) => Cell::new(pids),
+        },
         stated(&lock.key),
         Cell::new(path.unwrap_or_else(|| format!("(inode {}, without a name)", lock.inode))),
     ]

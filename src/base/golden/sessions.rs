@@ -12,7 +12,12 @@ pub(crate) fn client() -> ClientInfo {
     ClientInfo { host: "h".into(), pid: 300, version: "v".into(), key_name: "k".into(), keeps_files: true }
 }
 
-pub(super) fn updates() -> [Update; 3] {
+pub(crate) fn fence() -> FencedLock {
+    let (kind, range) = (LockKind::Flock, LockRange { first: 1, last: 9 });
+    FencedLock { inode: InodeId(3), kind, exclusive: true, range, processes: vec![4, 5], uid: Some(7) }
+}
+
+pub(super) fn updates() -> [Update; 4] {
     let session = SessionId(300);
     [
         SessionUpdate::Resume(Resume {
@@ -23,6 +28,7 @@ pub(super) fn updates() -> [Update; 3] {
         }),
         SessionUpdate::Forget(vec![session]),
         SessionUpdate::Evict { session, barred_ms: 7 },
+        SessionUpdate::Fences(vec![fence()]),
     ]
     .map(|update| Update::Session(Box::new(update)))
 }

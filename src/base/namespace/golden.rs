@@ -324,7 +324,7 @@ fn machine_samples() -> [Sample; 3] {
     ]
 }
 
-fn client_samples() -> [Sample; 5] {
+fn client_samples() -> [Sample; 6] {
     use super::ops::lapsed_claims::{LapsedClaim, LapsedClaims};
     use crate::types::{LockKind, LockOwner, LockRange};
     let (at, client) = (Timestamp(5), golden::sessions::client());
@@ -345,6 +345,7 @@ fn client_samples() -> [Sample; 5] {
                 unchanged: vec![1..2, 5..300],
             }]),
         ),
+        of("", &clients::Fences(vec![golden::sessions::fence()])),
     ]
 }
 
@@ -517,6 +518,7 @@ fn golden_keys() {
         ("eviction", keys::clients::key(keys::clients::EVICTION, 6).to_vec()),
         ("contested file", keys::clients::key(keys::clients::CONTESTED, 14).to_vec()),
         ("lapsed claims", keys::clients::key(keys::clients::CLAIMS, 14).to_vec()),
+        ("fences", keys::clients::key(keys::clients::FENCES, 6).to_vec()),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

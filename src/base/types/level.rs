@@ -115,6 +115,9 @@ impl Level {
     /// ended session's claims are unchanged.
     #[doc(hidden)]
     pub const GRACE: Self = Self(7);
+    /// From this level on, mounts report their fences.
+    #[doc(hidden)]
+    pub const FENCES: Self = Self(7);
     /// From this level on, a change of very many extents takes several commands.
     #[doc(hidden)]
     pub const LONG_EDITS: Self = Self(6);

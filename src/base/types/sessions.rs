@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{InodeId, Lock, RequestId, SessionId};
+use super::{InodeId, Lock, LockKind, LockRange, RequestId, SessionId};
 
 /// An update that concerns sessions. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +14,44 @@ pub enum SessionUpdate {
     Forget(Vec<SessionId>),
     /// Ends a session for good. Its client gets no new one for `barred_ms`.
     Evict { session: SessionId, barred_ms: u64 },
+    /// Replaces the list of the fences that stand on the client. Only reports to operators use it.
+    Fences(Vec<FencedLock>),
+}
+
+/// A lost lock that programs on a mount have not given up yet. Nobody verifies it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FencedLock {
+    pub inode: InodeId,
+    pub kind: LockKind,
+    pub exclusive: bool,
+    /// Covers all lost ranges.
+    pub range: LockRange,
+    /// The holders. Those that keep the fence standing come first.
+    pub processes: Vec<u32>,
+    /// The user whose processes count as holders, if the mount cannot know them all.
+    pub uid: Option<u32>,
+}
+
+impl FencedLock {
+    /// Maximum number of fences that a client reports. They share one record.
+    pub const COUNT_MAX: usize = 64;
+    /// Maximum number of processes that a fence names.
+    pub const PROCESSES_MAX: usize = 32;
+
+    /// Names the holders for an operator.
+    #[must_use]
+    pub fn holders(&self) -> String {
+        let ids = Vec::from_iter(self.processes.iter().map(u32::to_string)).join(", ");
+        let known = match self.processes.len() {
+            0 => "the processes that have the file open".to_owned(),
+            1 => format!("process {ids}"),
+            _ => format!("processes {ids}"),
+        };
+        match self.uid {
+            Some(uid) => format!("{known} (until then, all processes of user {uid} count as holders)"),
+            None => known,
+        }
+    }
 }
 
 /// May be sent again, also in a later session: the answer is the same.
@@ -91,6 +129,10 @@ impl SessionUpdate {
             }
             Self::Forget(sessions) => sessions.len() <= Resume::EARLIER_MAX,
             Self::Evict { .. } => true,
+            Self::Fences(fences) => {
+                fences.len() <= FencedLock::COUNT_MAX
+                    && fences.iter().all(|fence| fence.processes.len() <= FencedLock::PROCESSES_MAX)
+            }
         }
     }
 }

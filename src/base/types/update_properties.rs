@@ -292,11 +292,12 @@ const fn of_session(update: &SessionUpdate) -> Description<'_> {
     let (need, reach) = match update {
         // The root makes the answer pass the guard, which adds the tokens for the replies in it.
         SessionUpdate::Resume(_) => (Need::Read, reads(ROOT_INODE, Use::Walk(&[]))),
-        SessionUpdate::Forget(_) => (Need::Read, NOTHING),
+        SessionUpdate::Forget(_) | SessionUpdate::Fences(_) => (Need::Read, NOTHING),
         SessionUpdate::Evict { .. } => (Need::Admin, NOTHING),
     };
     let payload = Payload::Sessions(update);
-    Description { level: Level::LAPSES, space: Space::Stays, need, delivery: Delivery::Sent, reach, payload }
+    let level = if matches!(update, SessionUpdate::Fences(_)) { Level::FENCES } else { Level::LAPSES };
+    Description { level, space: Space::Stays, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const fn of_space(update: &SpaceUpdate) -> Description<'_> {
@@ -435,6 +436,7 @@ impl<'u> Payload<'u> {
             Self::Sessions(SessionUpdate::Resume(resume)) => {
                 512 + size_of_val(resume.unanswered.as_slice()) + size_of_val(resume.open.as_slice())
             }
+            Self::Sessions(SessionUpdate::Fences(fences)) => 256 * fences.len(),
             Self::Sessions(SessionUpdate::Forget(_) | SessionUpdate::Evict { .. }) => 128,
         }
     }

@@ -1,13 +1,13 @@
 // Shows the answers of /clients and /locks: who has a session, and who holds what.
 
 const SESSION_HEALTH = { active: "ok", lapsed: "degraded", evicting: "down", evicted: "down" };
-const LOCK_HEALTH = { held: "ok", waiting: "degraded", lapsed: "unknown" };
+const LOCK_HEALTH = { held: "ok", waiting: "degraded", lapsed: "unknown", fenced: "down" };
 
 const sessionsView = ({ clients }) => [
   el("h2", "", "Sessions"),
   table(clients, "No client has a session.", [
     ["id", "n", (c) => String(c.id)],
-    ["state", "", (c) => pill(SESSION_HEALTH[c.state], c.state)],
+    ["state", "", (c) => (c.fence_count ? pill("degraded", `${c.state}, fenced`) : pill(SESSION_HEALTH[c.state], c.state))],
     ["client", "text", (c) => c.name],
     ["process", "n", (c) => String(c.pid ?? UNKNOWN)],
     ["key", "text", (c) => c.key || c.key_serial || UNKNOWN],
@@ -27,7 +27,7 @@ const locksView = ({ locks, complete }) => [
     ["bytes", "", (l) => (l.first === 0 && l.last === null ? "all" : `${l.first}–${l.last ?? ""}`)],
     ["session", "n", (l) => String(l.client)],
     ["host", "text", (l) => l.host || UNKNOWN],
-    ["process", "n", (l) => String(l.pid || UNKNOWN)],
+    ["process", "n", (l) => l.fenced_pids?.join(" ") || String(l.pid || UNKNOWN)],
   ]),
   ...(complete ? [] : [notice("ok", "There are more locks than these.", "`pohmelfs locks PATH` lists those below a path.")]),
 ];

@@ -2,7 +2,7 @@
 //!
 //! Holds: locks are read page by page, so no report keeps the log from being applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Observed;
@@ -10,6 +10,7 @@ use super::lookup::{lookup, unavailable};
 use crate::namespace::clients::{self, ListedClient, ListedLock, LockState};
 use crate::namespace::{Opener, View, ViewError};
 use crate::runtime;
+use crate::types::sessions::FencedLock;
 use crate::types::{InodeId, LockKind, ROOT_INODE, SessionId};
 use crate::wire::status::clients::{Clients, LockStatus, Locks, SessionStatus};
 use crate::wire::status::{StatusError, percent_encode};
@@ -22,6 +23,8 @@ const LOCKS_MAX: usize = 5_000;
 const PAGE: usize = 128;
 /// How many pages one report reads: about 100,000 files.
 const PAGES_MAX: usize = 800;
+/// The status names this many clients with fences.
+const NOTES_MAX: usize = 5;
 
 pub(super) async fn clients(parts: &Observed) -> Result<Clients, StatusError> {
     parts.linearizer.linearize(runtime::now() + PATIENCE).await.map_err(unavailable)?;
@@ -45,6 +48,7 @@ fn session_status((id, listed): (SessionId, ListedClient)) -> SessionStatus {
     // The labels of this program's clients end with their host.
     let host =
         if pid.is_some() { &client.host } else { name.rsplit_once(" on ").map_or("", |(_, host)| host) };
+    let fenced = BTreeSet::from_iter(listed.fences.iter().flat_map(|fence| fence.processes.iter().copied()));
     SessionStatus {
         id: id.0,
         state: state.into(),
@@ -60,13 +64,16 @@ fn session_status((id, listed): (SessionId, ListedClient)) -> SessionStatus {
         barred_until: listed.barred_until.filter(|until| runtime::wall_clock() < *until).map(|at| at.secs()),
         locked_count: listed.locked_count,
         removed_count: listed.orphan_count,
+        fence_count: listed.fences.len() as u64,
+        fenced_pids: fenced.into_iter().collect(),
     }
 }
 
 pub(super) async fn locks(parts: &Observed, path: Vec<u8>) -> Result<Locks, StatusError> {
     let found = lookup(parts, path).await?;
     let (top, is_dir) = (InodeId(found.attr.inode), found.kind == "dir");
-    let (mut locks, mut after, mut complete) = (Vec::new(), InodeId(0), false);
+    let mut locks = parts.reader.read(|view, _| fenced_locks(view, top)).map_err(unavailable)?;
+    let (mut after, mut complete) = (InodeId(0), false);
     for _ in 0..PAGES_MAX {
         let read = |view: &dyn View| {
             let files = if is_dir { clients::locked_files(view, after, PAGE)? } else { vec![top] };
@@ -106,6 +113,61 @@ pub(super) async fn locks(parts: &Observed, path: Vec<u8>) -> Result<Locks, Stat
     Ok(Locks { locks, complete })
 }
 
+/// The fences on the file `top`, or below that directory.
+fn fenced_locks(view: &dyn View, top: InodeId) -> Result<Vec<LockStatus>, ViewError> {
+    let (below, mut rows) = (clients::path_of(view, top)?.map(|dir| [&dir[..], b"/"].concat()), Vec::new());
+    for (client, fences) in clients::fences(view)? {
+        for FencedLock { inode, kind, exclusive, range, processes, uid } in fences {
+            let path = clients::path_of(view, inode)?;
+            let is_below = path.as_ref().zip(below.as_ref()).is_some_and(|(path, dir)| path.starts_with(dir));
+            if is_below || top == inode || top == ROOT_INODE {
+                rows.push(LockStatus {
+                    path: path.as_deref().map(percent_encode),
+                    inode: inode.0,
+                    state: "fenced".into(),
+                    kind: kind_name(kind),
+                    exclusive,
+                    first: range.first,
+                    last: Some(range.last).filter(|last| *last != u64::MAX),
+                    client: client.0,
+                    pid: processes.first().copied().unwrap_or_default(),
+                    fenced_pids: processes,
+                    fenced_uid: uid,
+                    ..LockStatus::default()
+                });
+            }
+        }
+        if rows.len() >= LOCKS_MAX {
+            break;
+        }
+    }
+    Ok(rows)
+}
+
+/// The notes of the status on standing fences. They leave the health alone: any client may report a fence,
+/// and none may keep operators from stopping a server. They name no file, because any key may read them.
+pub(super) fn fence_notes(view: &dyn View) -> Result<Vec<String>, ViewError> {
+    let (all, mut notes) = (clients::fences(view)?, Vec::new());
+    for (id, fences) in all.iter().take(NOTES_MAX) {
+        let Some((first, others)) = fences.split_first() else { continue };
+        let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+        notes.push(format!(
+            "client {} has lost a lock, and fences its holders: on that machine, end {}. `pohmelfs locks` shows \
+             the host and the lock{more}",
+            id.0,
+            first.holders()
+        ));
+    }
+    if all.len() > NOTES_MAX {
+        notes.push(format!("fences stand on {} clients in all: see `pohmelfs locks`", all.len()));
+    }
+    Ok(notes)
+}
+
+fn kind_name(kind: LockKind) -> String {
+    if kind == LockKind::Flock { "flock" } else { "fcntl" }.into()
+}
+
 fn row(file: InodeId, path: Option<String>, (lock, state): ListedLock) -> LockStatus {
     let state = match state {
         LockState::Held => "held",
@@ -116,7 +178,7 @@ fn row(file: InodeId, path: Option<String>, (lock, state): ListedLock) -> LockSt
         path,
         inode: file.0,
         state: state.into(),
-        kind: if lock.owner.kind == LockKind::Flock { "flock" } else { "fcntl" }.into(),
+        kind: kind_name(lock.owner.kind),
         exclusive: lock.write,
         first: lock.range.first,
         last: Some(lock.range.last).filter(|last| *last != u64::MAX),

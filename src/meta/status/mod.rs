@@ -396,6 +396,7 @@ impl MetaStatusSource {
         figures::count_missing(&mut data, &map, of_leader.map_or(&[][..], |seen| &seen.unheard));
         parts.reader.disks.learn(&map, &self.name, parts.peers.key()).await;
         notes.extend(parts.reader.disks.notes(&map));
+        notes.extend(parts.state.read(clients::fence_notes).unwrap_or_default());
         let totals = parts.state.read(|view| {
             let answer = namespace::query(view, &Cred::root(), &Query::StatFs);
             let Ok(Ok(QueryReply::Totals(mut totals))) = answer else { return None };

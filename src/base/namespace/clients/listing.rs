@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::records::{EVICTION, Eviction, INFO, LAPSED, LOCKS, Lapsed, all, key, numbers};
+use super::records::{EVICTION, Eviction, FENCES, Fences, INFO, LAPSED, LOCKS, Lapsed, all, key, numbers};
 use crate::namespace::confined_keys::DEPTH_MAX;
 use crate::namespace::inodes::backrefs;
 use crate::namespace::locks::{self, StoredLock, Table, lapsed as lapsed_locks};
@@ -10,7 +10,7 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, read};
 use crate::namespace::store::view::page;
 use crate::namespace::{View, ViewError, sessions};
-use crate::types::sessions::ClientInfo;
+use crate::types::sessions::{ClientInfo, FencedLock};
 use crate::types::{HeldLock, InodeId, ROOT_INODE, SessionId, Timestamp};
 
 /// An open, lapsed or evicted session.
@@ -28,6 +28,7 @@ pub struct ListedClient {
     pub locked_count: u64,
     /// The removed files that are kept for a lapsed session.
     pub orphan_count: u64,
+    pub fences: Vec<FencedLock>,
 }
 
 /// Whether a listed lock keeps others out.
@@ -82,7 +83,18 @@ pub fn list(view: &dyn View) -> Result<BTreeMap<SessionId, ListedClient>, ViewEr
         let client = listed.entry(SessionId(id)).or_insert(ListedClient { label, ..ListedClient::default() });
         (client.is_evicted, client.barred_until) = (true, Some(until));
     }
+    for (id, fences) in fences(view)? {
+        listed.entry(id).or_default().fences = fences;
+    }
     Ok(listed)
+}
+
+/// The clients on which fences stand.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn fences(view: &dyn View) -> Result<Vec<(SessionId, Vec<FencedLock>)>, ViewError> {
+    Ok(all::<Fences>(view, FENCES)?.into_iter().map(|(id, fences)| (SessionId(id), fences.0)).collect())
 }
 
 /// The first `limit` files after the inode `after` that have locks of any state.

@@ -30,10 +30,10 @@ pub use super::locks::lapsed::is_lapsed_lock_in_the_way;
 pub use contests::{Contest, Holders, contests, holders_against_lock, holders_against_write};
 pub use eviction::{barred_until, ended_evictions};
 pub use lapse::{KEPT_MS, keeps_files, kept_files, lapsed_sessions};
-pub use listing::{ListedClient, ListedLock, LockState, list, locked_files, locks_on, path_of};
+pub use listing::{ListedClient, ListedLock, LockState, fences, list, locked_files, locks_on, path_of};
 pub use records::is_evicted;
 
-use self::records::{INFO, LAPSED, LOCKS, Lapsed, all};
+use self::records::{FENCES, Fences, INFO, LAPSED, LOCKS, Lapsed, all};
 use super::command::Caller;
 use super::locks::lapsed::{self as lapsed_locks, LapsedLocks};
 use super::txn::Step;
@@ -45,6 +45,15 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SessionUpd
     match update {
         SessionUpdate::Resume(resume) => resume::resume(txn, caller, resume).map(UpdateReply::Resumed),
         SessionUpdate::Forget(sessions) => resume::forget(txn, caller, sessions).map(|()| UpdateReply::Done),
+        SessionUpdate::Fences(fences) => {
+            let key = records::key(FENCES, caller.session.0);
+            if fences.is_empty() {
+                txn.records.delete(&key)?;
+            } else {
+                txn.records.put(&key, &Fences(fences.clone()))?;
+            }
+            Ok(UpdateReply::Done)
+        }
         &SessionUpdate::Evict { session, barred_ms } => {
             eviction::evict(txn, caller.at, session, barred_ms).map(|()| UpdateReply::Done)
         }
@@ -84,7 +93,8 @@ pub(super) fn verify(view: &dyn View) -> Result<(BTreeMap<SessionId, RequestId>,
             bad.push(format!("session {session} has lapsed, but is open"));
         }
     }
-    for session in records::numbers(view, INFO, 0, usize::MAX)? {
+    let sessions_with = |kind| records::numbers(view, kind, 0, usize::MAX);
+    for session in [sessions_with(INFO)?, sessions_with(FENCES)?].concat() {
         if !session_alive(view, SessionId(session))? {
             bad.push(format!("session {session} has ended, but still describes its client"));
         }

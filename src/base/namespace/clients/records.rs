@@ -7,16 +7,19 @@
 //! 3d 03 session:8    eviction
 //! 3d 04 inode:8      file on which a request waits for lapsed locks
 //! 3d 05 inode:8      the unchanged bytes of the claims that ended sessions had on a file
+//! 3d 06 session:8    the fences that the client of an open session has reported
 //! ```
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use crate::namespace::store::keys::clients::{CONTESTED, EVICTION, INFO, LAPSED, LOCKS, key};
+pub(super) use crate::namespace::store::keys::clients::{
+    CONTESTED, EVICTION, FENCES, INFO, LAPSED, LOCKS, key,
+};
 use crate::namespace::store::keys::{self, CLIENTS, Range};
 use crate::namespace::store::records::{Record, Session, records};
 use crate::namespace::store::view::{corrupt, page};
 use crate::namespace::{View, ViewError};
-use crate::types::sessions::ClientInfo;
+use crate::types::sessions::{ClientInfo, FencedLock};
 use crate::types::{InodeId, SessionId, Timestamp};
 
 /// A session that has ended without its client. Its replies stay in their table.
@@ -40,7 +43,12 @@ pub(in crate::namespace) struct Eviction {
     pub(in crate::namespace) until: Timestamp,
 }
 
+/// Never empty.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::namespace) struct Fences(pub(in crate::namespace) Vec<FencedLock>);
+
 records! {
+    Fences = "fences";
     ClientInfo = "client";
     Lapsed = "lapsed session";
     Eviction = "eviction";

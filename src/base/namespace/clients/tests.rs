@@ -55,6 +55,20 @@ fn resume(bench: &mut Bench, earlier: &[SessionId], unanswered: Vec<RequestId>) 
 }
 
 #[test]
+fn reported_fences_stay_until_the_next_report_or_the_end_of_the_session() {
+    let mut b = bench();
+    b.command(Op::RaiseLevel(Level::FENCES)).unwrap();
+    let (own, fence) = (open_as(&mut b, "a"), crate::golden::sessions::fence());
+    for count in [2, 0, 1] {
+        send(&mut b, SessionUpdate::Fences(vec![fence.clone(); count])).unwrap();
+        assert_eq!(list(&b.view).unwrap()[&own].fences.len(), count);
+    }
+    let_lapse(&mut b, own, &[]);
+    assert!(fences(&b.view).unwrap().is_empty());
+    assert!(!SessionUpdate::Fences(vec![fence; 65]).is_bounded());
+}
+
+#[test]
 fn only_a_conflict_takes_lapsed_locks_and_only_on_its_file() {
     type Act = fn(&mut Bench, InodeId);
     let test: Act = |b, f| drop(b.command(Op::Sessions(SessionStep::Tested(wanted(f, 5, false)))).unwrap());

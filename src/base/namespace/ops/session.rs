@@ -73,6 +73,7 @@ pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(
     super::lock::session_ended(txn, session)?;
     crate::namespace::space::session_ended(txn, session)?;
     txn.records.delete(&keys::clients::key(keys::clients::INFO, session.0))?;
+    txn.records.delete(&keys::clients::key(keys::clients::FENCES, session.0))?;
     txn.records.delete(&keys::session(session))?;
     super::resend::keep_delegation(txn, session)?;
     crate::namespace::holders::reserved_ids::set_delegation(&txn.records, session, None)?;

@@ -417,6 +417,7 @@ pub(in crate::namespace) mod clients {
     pub(in crate::namespace) const EVICTION: u8 = 3;
     pub(in crate::namespace) const CONTESTED: u8 = 4;
     pub(in crate::namespace) const CLAIMS: u8 = 5;
+    pub(in crate::namespace) const FENCES: u8 = 6;
 
     pub(in crate::namespace) fn key(kind: u8, number: u64) -> [u8; 10] {
         let mut key = [super::CLIENTS; 10];

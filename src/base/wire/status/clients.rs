@@ -45,6 +45,10 @@ pub struct SessionStatus {
     pub locked_count: u64,
     /// The removed files that are kept for a lapsed client.
     pub removed_count: u64,
+    /// The lost locks whose holders it fences.
+    pub fence_count: u64,
+    /// The processes to end, so that these fences are lifted.
+    pub fenced_pids: Vec<u32>,
 }
 
 /// The locks at or below a path: `GET /locks?path=`, `pohmelfs locks`.
@@ -52,6 +56,7 @@ pub struct SessionStatus {
 #[serde(default)]
 pub struct Locks {
     /// By file; for each file the held locks, the waiting requests in their order, and the lapsed locks.
+    /// Fences come before all files.
     pub locks: Vec<LockStatus>,
     /// False if there are too many locks for one answer.
     pub complete: bool,
@@ -65,7 +70,7 @@ pub struct LockStatus {
     pub path: Option<String>,
     /// Its inode.
     pub inode: u64,
-    /// `held`, `waiting` or `lapsed`.
+    /// `held`, `waiting`, `lapsed`, or `fenced` for a lost lock that its holders have not given up.
     pub state: String,
     /// `flock` or `fcntl`.
     pub kind: String,
@@ -83,4 +88,8 @@ pub struct LockStatus {
     pub key: String,
     /// The process that has asked for the lock, on that machine.
     pub pid: u32,
+    /// The processes to end, so that the fence is lifted. `pid` is then the first of them.
+    pub fenced_pids: Vec<u32>,
+    /// The user whose processes all count as holders of a fenced lock, if the mount cannot know the holders.
+    pub fenced_uid: Option<u32>,
 }
