@@ -4,11 +4,16 @@
 //! A caller runs its calls [under](LockSet::over) a set of locks. A call then fails if one of them is lost,
 //! also if that happens while it waits. Changes that stay in the client's memory remember the set, and
 //! become conflict copies. (Decision 0065.)
-//! Holds: a lock is marked as lost before any call can use the next session.
+//!
+//! It may be costly to find out whether a caller holds a lock. The set then has that lock with an open
+//! [`Verdict`], which a [`Judge`] gives only if the session ends.
+//! Holds: a lock is marked as lost, and the judge is heard, before any call can use the next session.
 //! Not here: which locks a caller relies on (`mount/fs/locks/fence`).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use futures::future::BoxFuture;
 
 use crate::error::ClientError;
 use crate::runtime;
@@ -46,16 +51,42 @@ impl PartialEq for FileLocks {
     }
 }
 
+/// Whether the maker of some changes held a lock. The first answer stays.
+pub type Verdict = Arc<OnceLock<bool>>;
+
+/// Finds out who holds locks.
+pub trait Judge: Send + Sync {
+    /// Returns when each open [`Verdict`] about a holder is given. Must not call the cluster.
+    fn give_verdicts(&self) -> BoxFuture<'_, ()>;
+}
+
+/// Locks, and the verdict on which it depends whether a change relies on them.
+pub type Tie = (FileLocks, Option<Verdict>);
+
+fn identity((locks, verdict): &Tie) -> (usize, Option<usize>) {
+    (Arc::as_ptr(&locks.0).addr(), verdict.as_ref().map(|verdict| Arc::as_ptr(verdict).addr()))
+}
+
 /// The locks on which a change relies.
 #[derive(Clone, Debug, Default)]
-pub struct LockSet(Option<Arc<[FileLocks]>>);
+pub struct LockSet(Option<Arc<[Tie]>>);
+
+impl FromIterator<Tie> for LockSet {
+    fn from_iter<I: IntoIterator<Item = Tie>>(ties: I) -> Self {
+        let settled = |(locks, verdict): Tie| match verdict.as_deref().and_then(OnceLock::get).copied() {
+            Some(holds) => holds.then_some((locks, None)),
+            None => Some((locks, verdict)),
+        };
+        let mut ties = Vec::from_iter(ties.into_iter().filter_map(settled));
+        ties.sort_unstable_by_key(identity);
+        ties.dedup_by_key(|tie| identity(tie));
+        Self((!ties.is_empty()).then(|| ties.into()))
+    }
+}
 
 impl FromIterator<FileLocks> for LockSet {
     fn from_iter<I: IntoIterator<Item = FileLocks>>(locks: I) -> Self {
-        let mut locks = Vec::from_iter(locks);
-        locks.sort_unstable_by_key(|locks| Arc::as_ptr(&locks.0));
-        locks.dedup();
-        Self((!locks.is_empty()).then(|| locks.into()))
+        locks.into_iter().map(|locks| -> Tie { (locks, None) }).collect()
     }
 }
 
@@ -75,14 +106,19 @@ impl LockSet {
         RELIED_ON.try_with(Self::clone).unwrap_or_default()
     }
 
-    fn iter(&self) -> impl Iterator<Item = &FileLocks> {
-        self.0.iter().flat_map(|locks| locks.iter())
+    fn ties(&self) -> &[Tie] {
+        self.0.as_deref().unwrap_or_default()
     }
 
-    /// True if the set has no lock.
+    fn iter(&self) -> impl Iterator<Item = &FileLocks> {
+        let counts = |tie: &&Tie| tie.1.as_ref().is_none_or(|verdict| verdict.get() == Some(&true));
+        self.ties().iter().filter(counts).map(|(locks, _)| locks)
+    }
+
+    /// True if the change relies on no lock, by the verdicts so far.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.0.is_none()
+    pub fn is_empty(&self) -> bool {
+        self.iter().next().is_none()
     }
 
     /// True if any of them is lost.
@@ -93,10 +129,10 @@ impl LockSet {
 
     /// Adds the locks of another set.
     pub fn add(&mut self, more: Self) {
-        if self.is_empty() {
+        if self.0.is_none() {
             *self = more;
-        } else if !more.is_empty() && self.0 != more.0 {
-            *self = self.iter().chain(more.iter()).cloned().collect();
+        } else if more.0.is_some() && !self.ties().iter().map(identity).eq(more.ties().iter().map(identity)) {
+            *self = self.ties().iter().chain(more.ties()).cloned().collect();
         }
     }
 }
@@ -107,4 +143,24 @@ pub(crate) fn check() -> Result<(), ClientError> {
         return Err(std::io::Error::other("the caller has lost a lock, and must release it first").into());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_counts_once_any_of_its_verdicts_says_so() {
+        let (locks, verdicts) = (FileLocks::lost(), [Verdict::default(), Verdict::default()]);
+        let mut set = LockSet::default();
+        for verdict in &verdicts {
+            set.add(LockSet::from_iter([(locks.clone(), Some(verdict.clone()))]));
+        }
+        verdicts[0].set(false).unwrap();
+        assert!(set.is_empty() && !set.has_lost());
+        verdicts[1].set(true).unwrap();
+        assert!(!set.is_empty() && set.has_lost());
+        set.add(LockSet::from_iter([locks]));
+        assert_eq!(set.ties().len(), 1, "given verdicts take no room");
+    }
 }

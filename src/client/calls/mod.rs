@@ -1,6 +1,7 @@
 //! The calls of [`crate::Client`] besides those for `names` and for a `file`, with one file for each family.
 
 mod eviction;
+mod fences;
 pub(crate) mod quotas;
 pub(crate) mod rights;
 pub(crate) mod shortcuts;

@@ -81,6 +81,8 @@ pub(super) struct Connection {
     pub(super) keep_alive_wanted: Notify,
     /// See `Client::keep_files`.
     pub(super) keeps_files: AtomicBool,
+    /// See `Client::set_judge`.
+    pub(super) judge: Mutex<Option<std::sync::Weak<dyn crate::fencing::Judge>>>,
     closed: AtomicBool,
     /// True if the present session is the last one: see `Client::with_only_session`.
     pub(super) is_session_final: AtomicBool,
@@ -130,6 +132,7 @@ impl Connection {
             has_resumed: Notify::new(),
             keep_alive_wanted: Notify::new(),
             keeps_files: AtomicBool::new(false),
+            judge: Mutex::default(),
             closed: AtomicBool::new(false),
             is_session_final: AtomicBool::new(false),
             here_unknown: Mutex::default(),

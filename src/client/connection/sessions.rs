@@ -60,6 +60,10 @@ impl Connection {
             return Err(std::io::Error::other(text).into());
         }
         let last = self.session.read().clone();
+        let judge = self.judge.lock().as_ref().and_then(std::sync::Weak::upgrade);
+        if let Some(judge) = judge {
+            judge.give_verdicts().await;
+        }
         let session = loop {
             let session = self.open(last.as_ref(), deadline).await.inspect_err(|error| {
                 // A client whose key is refused cannot count on its locks.
