@@ -115,6 +115,12 @@ impl LockSet {
         self.ties().iter().filter(counts).map(|(locks, _)| locks)
     }
 
+    /// True if the change relies on no lock, whatever the verdicts will be.
+    #[must_use]
+    pub const fn is_unbound(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// True if the change relies on no lock, by the verdicts so far.
     #[must_use]
     pub fn is_empty(&self) -> bool {

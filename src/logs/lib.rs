@@ -60,6 +60,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_mount::fs::closing", "pohmelfs::mount::fs::opening"),
     ("pohmelfs_mount::fs::inotify", "pohmelfs::mount::fs::echoes"),
     ("pohmelfs_mount::fs::kernel::mapped_writes", "pohmelfs::mount::fs::mapped_writes"),
+    ("pohmelfs_mount::fs::locks::reporting", "pohmelfs::mount::fs::locks::fenced_calls"),
     ("pohmelfs_mount::fs::snapshots", "pohmelfs::mount::fs::past"),
     ("pohmelfs_mount::fs::syncfs", "pohmelfs::mount::fs::storing"),
     ("pohmelfs_mount::ipc", "pohmelfs::mount::link"),

@@ -582,7 +582,9 @@ impl Server {
             since: runtime::now(),
         };
         match StatusSocket::listen(&mounted) {
-            Ok(socket) => tasks.spawn("mount-status", socket.serve(move || status.now(), tasks.stopping())),
+            Ok(socket) => {
+                tasks.spawn("mount-status", socket.serve_reports(move || status.report(), tasks.stopping()))
+            }
             Err(error) => {
                 logs::warn!(%error, "cannot open the status socket: `pohmelfs stats` will not work")
             }

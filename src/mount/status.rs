@@ -15,6 +15,7 @@ use tokio::net::UnixStream;
 use super::fuse::mountinfo::MountEntry;
 use crate::net::{ROOT_SOCKETS, UnixSocket};
 use crate::runtime::{self, StopSignal};
+use crate::types::sessions::FencedLock;
 
 /// Longest time that an answer may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +39,18 @@ pub struct OpStatus {
     pub p50_us: u64,
     /// 99 % of the answers took at most this many microseconds.
     pub p99_us: u64,
+}
+
+/// The whole document that a mount sends.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MountReport {
+    #[serde(flatten)]
+    pub status: MountStatus,
+    /// The fences that stand. They have no paths, because any user may read them.
+    #[serde(default)]
+    pub fences: Vec<FencedLock>,
 }
 
 /// The status of a mount.
@@ -182,6 +195,10 @@ impl StatusSocket {
 
     /// Answers requests until the stop signal.
     pub async fn serve(self, status: impl Fn() -> MountStatus + Send, stop: StopSignal) {
+        self.serve_reports(move || MountReport { status: status(), fences: Vec::new() }, stop).await;
+    }
+
+    pub(crate) async fn serve_reports(self, status: impl Fn() -> MountReport + Send, stop: StopSignal) {
         loop {
             let mut stream = tokio::select! {
                 () = stop.stopped() => return,
@@ -218,6 +235,16 @@ pub async fn closed(stream: std::os::unix::net::UnixStream) -> std::io::Result<(
 /// A text that says what is wrong and what to do.
 #[macros::boxed]
 pub async fn ask(mounted: &MountEntry) -> Result<MountStatus, String> {
+    report(mounted).await.map(|report| report.status)
+}
+
+/// As [`ask`], for the whole document.
+///
+/// # Errors
+/// A text that says what is wrong and what to do.
+#[doc(hidden)]
+#[macros::boxed]
+pub async fn report(mounted: &MountEntry) -> Result<MountReport, String> {
     let dir = mounted.dir.display();
     let path = socket_of(mounted);
     let silent =

@@ -11,7 +11,7 @@ use super::super::Failure;
 use super::super::text;
 use crate::cli::status::terminal_width;
 use crate::cli::wrap::wrap;
-use crate::mount::status::{self, MountStatus};
+use crate::mount::status::{self, MountReport, MountStatus};
 use crate::mount::{caches, table};
 use crate::net::Exposition;
 
@@ -46,19 +46,35 @@ pub(crate) async fn run(args: &StatsArgs) -> Result<ExitCode, Failure> {
     };
     let mut before: Option<MountStatus> = None;
     loop {
-        let now = status::ask(&mounted).await.map_err(Failure::new)?;
+        let now = status::report(&mounted).await.map_err(Failure::new)?;
         let text = match args {
             StatsArgs { json: true, .. } => serde_json::to_string_pretty(&now).map_err(Failure::new)? + "\n",
-            StatsArgs { prometheus: true, .. } => prometheus(&now),
-            _ => people(&now, before.as_ref()),
+            StatsArgs { prometheus: true, .. } => prometheus(&now.status) + &fence_metric(&now),
+            _ => fence_lines(&now) + &people(&now.status, before.as_ref()),
         };
         text::print(&if args.watch { format!("\x1b[H\x1b[2J{text}") } else { text })?;
         if !args.watch {
             return Ok(ExitCode::SUCCESS);
         }
-        before = Some(now);
+        before = Some(now.status);
         text::pause(WATCH_PERIOD).await?;
     }
+}
+
+fn fence_lines(report: &MountReport) -> String {
+    let mut out = String::new();
+    for fence in &report.fences {
+        // Writing to a string does not fail.
+        let _ = writeln!(out, "fenced: a lock on inode {} is lost: end {}", fence.inode.0, fence.holders());
+    }
+    if out.is_empty() { out } else { wrap(&out, terminal_width()) }
+}
+
+fn fence_metric(report: &MountReport) -> String {
+    let mut out = Exposition::default();
+    out.family("pohmelfs_mount_fences", "gauge", "Lost locks whose holders are fenced.");
+    out.sample("", &[("dir", &report.status.dir)], report.fences.len());
+    out.into_text()
 }
 
 fn mib(bytes: u64) -> String {

@@ -26,11 +26,13 @@ impl MountFs {
         let mut next_look = runtime::now() + period;
         let mut freeing = Box::pin(self.shared.client.free_memory(|| self.shared.inodes.unpublished()));
         let mut sweeping = Box::pin(self.shared.lost_pages.sweep_lost_pages());
+        let mut reporting = Box::pin(self.shared.fence_reports.run());
         loop {
             tokio::select! {
                 () = stop.stopped() => break,
                 () = &mut freeing => break,
                 () = &mut sweeping => break,
+                () = &mut reporting => break,
                 Some(inode) = running.next() => {
                     busy.remove(&inode);
                 }
@@ -39,7 +41,6 @@ impl MountFs {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
                     self.shared.snapshots.rest_readers();
-                    self.shared.fenced_calls.report_lost_locks();
                     // Look for new due files only after all files from the previous check have begun their
                     // flush. Otherwise some files would never be flushed.
                     if due.is_empty() {
@@ -58,7 +59,7 @@ impl MountFs {
                 }
             }
         }
-        drop((running, freeing, sweeping));
+        drop((running, freeing, sweeping, reporting));
         let files = self.shared.inodes.unpublished();
         stream::iter(files).for_each_concurrent(AT_A_TIME, async |file| file.flush_behind().await).await;
     }

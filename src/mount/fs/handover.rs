@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dirs::HandedDir;
 use super::kernel::HandedNodes;
+use super::locks::Evidence;
 use super::locks::fence::HandedFence;
 use super::locks::owners::HandedOwners;
 use super::open_files::{HandedHandles, HandedInodes, OpenFile};
@@ -36,6 +37,9 @@ pub(crate) struct HandedFs {
     being_written: BTreeSet<InodeId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     fence: HandedFence,
+    /// Absent up to release 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    holders: Option<Evidence>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -96,7 +100,7 @@ impl MountFs {
             return None;
         }
         let writers = files.all().into_iter().filter(|open| open.writable && open.file.is_being_written());
-        let ((owners, fence), (past, past_opens)) = (locks.handed(), snapshots.handed());
+        let ((owners, fence, holders), (past, past_opens)) = (locks.handed(), snapshots.handed());
         Some(HandedFs {
             nodes: kernel.handed(),
             inodes: inodes.handed(self.client()),
@@ -104,6 +108,7 @@ impl MountFs {
             dirs: dirs.handed()?,
             owners,
             fence,
+            holders: Some(holders),
             past,
             past_opens,
             being_written: writers.map(|open| open.file.inode()).collect(),
@@ -115,14 +120,15 @@ impl MountFs {
         let Shared { client, kernel, inodes, files, dirs, locks, snapshots, .. } = &*self.shared;
         kernel.inherit(handed.nodes);
         snapshots.inherit(handed.past, handed.past_opens);
-        locks.inherit(handed.owners, handed.fence);
         inodes.inherit(client, handed.inodes).await.map_err(io::Error::other)?;
         for file in handed.being_written.into_iter().filter_map(|inode| inodes.get(inode)) {
             file.begin_writing();
         }
         dirs.inherit(handed.dirs)
             .and(files.inherit(handed.files, |file| self.inherit_file(file)))
-            .ok_or_else(|| io::Error::other("an open file has no open inode"))
+            .ok_or_else(|| io::Error::other("an open file has no open inode"))?;
+        locks.inherit(handed.owners, handed.fence, handed.holders);
+        Ok(())
     }
 
     fn inherit_file(&self, handed: HandedFile) -> Option<OpenFile> {
@@ -140,6 +146,7 @@ impl MountFs {
             reader,
             cred,
             opener: opener.unwrap_or_default(),
+            is_with_opener: false.into(),
             has_written: writable.into(),
             readable,
             writable,

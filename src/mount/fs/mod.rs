@@ -55,6 +55,7 @@ use futures::future::BoxFuture;
 
 use crate::client::Client;
 use crate::runtime::{Handle, StopSignal};
+use crate::types::sessions::FencedLock;
 use crate::types::{InodeId, KeyUsers, Name};
 
 use super::fuse::{Answer, Errno, Filesystem, Interrupt, Negotiated, Notifier, Op, Request};
@@ -74,7 +75,7 @@ use self::kernel::{
 use self::locks::fence::Fence;
 #[doc(hidden)]
 pub use self::locks::fence::FenceScope;
-use self::locks::{FencedCalls, Locks};
+use self::locks::{FenceReports, FencedCalls, Locks, Tracer};
 use self::open_files::writer::Writer;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::snapshots::Snapshots;
@@ -170,6 +171,7 @@ struct Shared {
     workarounds: Workarounds,
     locks: Arc<Locks>,
     fenced_calls: FencedCalls,
+    fence_reports: FenceReports,
     closer: Arc<Closer>,
     syncer: Arc<Syncer>,
     access_times: Arc<AccessTimes>,
@@ -187,7 +189,8 @@ struct Shared {
 impl Shared {
     /// Connects the parts. Each one knows only parts that are made before it, so there is no cycle.
     fn new(common: Common) -> Self {
-        let (fence, size_limits) = (Arc::default(), Arc::default());
+        let (fence, size_limits) = (Arc::<Fence>::default(), Arc::default());
+        let tracer = Tracer::new(&common, fence.evidence());
         let writer = Arc::new(Writer::new(&common, &size_limits));
         let mappings = Arc::new(Mappings::new(&common, &writer));
         let lost_pages = Arc::new(LostPages::new(&common, &fence, &mappings));
@@ -204,8 +207,9 @@ impl Shared {
             &owner_cache,
             &search_rights,
         );
-        let locks = Arc::new(Locks::new(&common, &fence, &mappings, &lost_pages));
-        let fenced_calls = FencedCalls::new(&common, &fence, &lost_pages);
+        let locks = Arc::new(Locks::new(&common, &fence, &tracer, &mappings, &lost_pages));
+        let fenced_calls = FencedCalls::new(&common, &fence, &tracer, &lost_pages);
+        let fence_reports = FenceReports::new(&common, &fence, &tracer);
         let closer = Arc::new(Closer::new(&common, &page_cache, &locks));
         let syncer = Arc::new(Syncer::new(&common, &mappings));
         let access_times = Arc::new(AccessTimes::new(&common, &page_cache));
@@ -239,6 +243,7 @@ impl Shared {
             workarounds,
             locks,
             fenced_calls,
+            fence_reports,
             closer,
             syncer,
             access_times,
@@ -280,6 +285,11 @@ impl MountFs {
     #[doc(hidden)]
     pub fn set_fence(&self, scope: FenceScope) {
         self.shared.fence.set_scope(scope);
+    }
+
+    /// The fences that stand.
+    pub(crate) fn fences(&self) -> Vec<FencedLock> {
+        self.shared.fence_reports.standing()
     }
 
     pub(crate) fn syncer(&self) -> &Syncer {
@@ -440,7 +450,7 @@ impl MountFs {
             }
             Op::Getlk(call) => Box::pin(locks.getlk(call)),
             // `answer` handles `SetlkWait` itself, without a deadline.
-            Op::Setlk(call) | Op::SetlkWait(call) => Box::pin(locks.setlk(call)),
+            Op::Setlk(call) | Op::SetlkWait(call) => Box::pin(locks.setlk(call, caller.pid)),
         }
     }
 

@@ -87,6 +87,15 @@ impl<T> Handles<T> {
             .map(|(handle, item)| (*handle, item.clone()))
     }
 
+    /// All items that are wanted, with their handles.
+    pub(super) fn select(&self, is_wanted: impl Fn(&T) -> bool) -> Vec<(u64, Arc<T>)> {
+        let open = self.open.lock();
+        open.iter()
+            .filter(|(_, item)| is_wanted(item))
+            .map(|(handle, item)| (*handle, item.clone()))
+            .collect()
+    }
+
     /// All open items.
     pub(super) fn all(&self) -> Vec<Arc<T>> {
         self.open.lock().values().cloned().collect()
@@ -111,6 +120,8 @@ pub(super) struct OpenFile {
     pub(super) cred: Cred,
     /// The thread that opened the file; 0 if the mount cannot see it.
     pub(super) opener: u32,
+    /// False once the process of that thread may have closed a descriptor of it.
+    pub(super) is_with_opener: std::sync::atomic::AtomicBool,
     /// A write was made through this opener.
     pub(super) has_written: std::sync::atomic::AtomicBool,
     /// Opened for reading.

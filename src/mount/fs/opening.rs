@@ -69,6 +69,7 @@ impl Opening<'_> {
             file,
             cred,
             opener,
+            is_with_opener: true.into(),
             has_written: false.into(),
             readable: is_readable(flags),
             writable: is_writable(flags),

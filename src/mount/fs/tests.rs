@@ -2,6 +2,7 @@
 //! that a test cannot make the kernel produce.
 
 mod full_disks;
+mod grants;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -71,6 +72,10 @@ async fn overwrite(fs: &MountFs, handle: u64, data: impl Into<bytes::Bytes>) -> 
 /// A call about record locks of the kernel's `owner` on the bytes from `start` to `end`.
 fn record(handle: u64, owner: u64, kind: KernelLockKind, (start, end): (u64, u64)) -> LockCall {
     LockCall { handle, owner, lock: KernelLock { start, end, kind, pid: 1 }, flock: false }
+}
+
+async fn setlk(fs: &MountFs, call: LockCall) -> Result<Answer, Errno> {
+    fs.shared.locks.setlk(call, 0).await
 }
 
 /// A lock of another client.
@@ -160,15 +165,12 @@ async fn a_lock_stays_until_the_bytes_written_under_it_are_stored() {
 
     // The first round gives the lock back by an unlock, the second by a close.
     for closes in [false, true] {
-        fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+        setlk(&fs, call(KernelLockKind::Exclusive)).await.unwrap();
         write().await.unwrap();
         fail(|| Fault::Refuses);
         let unlock = call(KernelLockKind::Unlock);
-        let given_back = if closes {
-            fs.shared.closer.flush(handle, 7).await
-        } else {
-            fs.shared.locks.setlk(unlock).await
-        };
+        let given_back =
+            if closes { fs.shared.closer.flush(handle, 7).await } else { setlk(&fs, unlock).await };
         assert!(given_back.is_err(), "{given_back:?}");
         assert!(is_locked().await);
         fail(|| Fault::None);
@@ -177,11 +179,11 @@ async fn a_lock_stays_until_the_bytes_written_under_it_are_stored() {
         other.release_owner(inode, owner).await.unwrap();
     }
     // An owner that locks again before the late unlock keeps the lock.
-    fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+    setlk(&fs, call(KernelLockKind::Exclusive)).await.unwrap();
     write().await.unwrap();
     fail(|| Fault::Refuses);
-    assert!(fs.shared.locks.setlk(call(KernelLockKind::Unlock)).await.is_err());
-    fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+    assert!(setlk(&fs, call(KernelLockKind::Unlock)).await.is_err());
+    setlk(&fs, call(KernelLockKind::Exclusive)).await.unwrap();
     fail(|| Fault::None);
     while fs.fsync(handle).await.is_err() {}
     runtime::sleep(TRY_AGAIN * 2).await;
@@ -198,10 +200,10 @@ async fn an_unlock_whose_request_is_given_up_still_happens() {
         fake.client().await,
     );
     let (inode, handle) = create(&fs, "a").await;
-    fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    setlk(&fs, record(handle, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     overwrite(&fs, handle, vec![7; 100_000]).await.unwrap();
     fake.data.values().for_each(|server| server.set(Fault::Silent));
-    let unlocked = fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Unlock, (0, 9)));
+    let unlocked = setlk(&fs, record(handle, 7, KernelLockKind::Unlock, (0, 9)));
     assert!(runtime::timeout(Duration::from_millis(50), unlocked).await.is_err());
     fake.data.values().for_each(|server| server.set(Fault::None));
     other.lock(Lock { wait: true, ..theirs(inode, 0, 9) }).await.unwrap();
@@ -216,9 +218,9 @@ async fn a_shared_lock_publishes_what_was_written_under_the_exclusive_one() {
     let (inode, handle) = create(&fs, "a").await;
     for (len, flock) in [(50_000, false), (100_000, true)] {
         let call = |kind| LockCall { flock, ..record(handle, 7, kind, (0, 9)) };
-        fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+        setlk(&fs, call(KernelLockKind::Exclusive)).await.unwrap();
         overwrite(&fs, handle, vec![7; len]).await.unwrap();
-        fs.shared.locks.setlk(call(KernelLockKind::Shared)).await.unwrap();
+        setlk(&fs, call(KernelLockKind::Shared)).await.unwrap();
         assert_eq!(other.getattr(inode).await.unwrap().size, len as u64);
     }
 }
@@ -235,7 +237,7 @@ async fn a_wait_for_a_lock_outlives_the_close_of_another_descriptor() {
     let (outlives, ends) = ((reads, Ok(Answer::Done)), (waits, Err(Errno::BADF)));
     for (round, (closed, told)) in [outlives.clone(), ends.clone(), outlives, ends].into_iter().enumerate() {
         if round == 2 {
-            fs.shared.locks.setlk(record(elsewhere, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+            setlk(&fs, record(elsewhere, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
         }
         other.lock(theirs).await.unwrap();
         let others = async {
@@ -268,14 +270,14 @@ async fn the_lock_of_a_killed_program_is_waited_for() {
     let fake = Fake::start(1, 0).await;
     let fs = mounted(&fake).await;
     let (inode, first) = create(&fs, "a").await;
-    fs.shared.locks.setlk(record(first, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    setlk(&fs, record(first, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     fake.meta[0].set(Fault::Waits(400));
     assert!(runtime::timeout(Duration::from_millis(50), fs.shared.closer.flush(first, 7)).await.is_err());
     fs.shared.closer.release(first, None).await.unwrap();
     runtime::sleep(Duration::from_millis(50)).await;
     fake.meta[0].set(Fault::None);
     let next = open(&fs, inode, READ_WRITE).await;
-    fs.shared.locks.setlk(record(next, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    setlk(&fs, record(next, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
 }
 
 /// The kernel may give a new open file the owner number of an old one before it reports the end of the old
@@ -287,7 +289,7 @@ async fn a_late_release_keeps_the_locks_of_the_next_open_file() {
     let (inode, first) = create(&fs, "a").await;
     let next = open(&fs, inode, READ_WRITE).await;
     for (handle, bytes) in [(first, (0, 99)), (next, (50, 59))] {
-        fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, bytes)).await.unwrap();
+        setlk(&fs, record(handle, 7, KernelLockKind::Exclusive, bytes)).await.unwrap();
     }
     fs.shared.closer.release(first, None).await.unwrap();
     for bytes in [theirs(inode, 0, 49), theirs(inode, 60, 99)] {
@@ -330,7 +332,7 @@ async fn the_process_id_of_a_lock_holder_on_another_machine_is_not_told() {
     let (fs, other) = (mounted(&fake).await, fake.client().await);
     let (inode, handle) = create(&fs, "a").await;
     other.lock(theirs(inode, 0, 9)).await.unwrap();
-    fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, (10, 19))).await.unwrap();
+    setlk(&fs, record(handle, 7, KernelLockKind::Exclusive, (10, 19))).await.unwrap();
     for (bytes, pid) in [((0, 9), 0), ((10, 19), 1)] {
         match fs.shared.locks.getlk(record(handle, 8, KernelLockKind::Exclusive, bytes)).await {
             Ok(Answer::Lock(held)) => assert_eq!((held.start, held.pid), (bytes.0, pid)),
@@ -349,9 +351,9 @@ async fn a_program_that_has_unlocked_writes_on_when_another_loses_its_lock() {
     let second = open(&fs, inode, READ_WRITE).await;
     let write = async |handle| overwrite(&fs, handle, "text").await;
     for kind in [KernelLockKind::Exclusive, KernelLockKind::Unlock] {
-        fs.shared.locks.setlk(record(first, 7, kind, (0, 9))).await.unwrap();
+        setlk(&fs, record(first, 7, kind, (0, 9))).await.unwrap();
     }
-    fs.shared.locks.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    setlk(&fs, record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     write(second).await.unwrap();
     fake.expire_sessions();
     assert!(fs.fsync(second).await.is_err());
@@ -359,10 +361,10 @@ async fn a_program_that_has_unlocked_writes_on_when_another_loses_its_lock() {
     write(first).await.unwrap();
     // A further lock does not make up for the lost one, unless it repeats it.
     for kind in [KernelLockKind::Exclusive, KernelLockKind::Shared] {
-        assert_eq!(fs.shared.locks.setlk(record(second, 8, kind, (10, 19))).await, Err(Errno::IO));
+        assert_eq!(setlk(&fs, record(second, 8, kind, (10, 19))).await, Err(Errno::IO));
     }
     assert_eq!(write(second).await, Err(Errno::IO));
-    fs.shared.locks.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    setlk(&fs, record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     write(second).await.unwrap();
 }
 
@@ -373,7 +375,7 @@ async fn a_lost_lock_cannot_grow_and_keeps_local_programs_out() {
     let fs = mounted(&fake).await;
     let (inode, first) = create(&fs, "a").await;
     let second = open(&fs, inode, READ_WRITE).await;
-    let lock = async |handle, kind, bytes| fs.shared.locks.setlk(record(handle, handle, kind, bytes)).await;
+    let lock = async |handle, kind, bytes| setlk(&fs, record(handle, handle, kind, bytes)).await;
     lock(first, Shared, (0, 9)).await.unwrap();
     overwrite(&fs, first, "text").await.unwrap();
     fake.expire_sessions();
@@ -594,7 +596,7 @@ async fn pages_are_dropped_after_a_lock_if_others_have_changed_the_file() {
             if kind == KernelLockKind::Shared {
                 fs.shared.locks.setlk_wait(call, 0, Arc::<Interrupts>::default().of(1)).await.unwrap();
             } else {
-                fs.shared.locks.setlk(call).await.unwrap();
+                setlk(&fs, call).await.unwrap();
             }
         }
         kernel.dropped()
@@ -631,35 +633,19 @@ async fn what_was_written_through_a_mapping_is_published_before_its_lock_is_give
     };
     for (text, flock, ends) in [("1", false, KernelLockKind::Unlock), ("2", true, KernelLockKind::Shared)] {
         let call = |kind| LockCall { flock, ..record(handle, 7, kind, (0, 9)) };
-        fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+        setlk(&fs, call(KernelLockKind::Exclusive)).await.unwrap();
         kernel.touch(&fs, inode, handle, Some(text)).await;
-        fs.shared.locks.setlk(call(ends)).await.unwrap();
+        setlk(&fs, call(ends)).await.unwrap();
         assert_eq!(seen().await, text);
-        fs.shared.locks.setlk(call(KernelLockKind::Unlock)).await.unwrap();
+        setlk(&fs, call(KernelLockKind::Unlock)).await.unwrap();
     }
     // The holder of a shared lock writes nothing, so the pages stay.
     kernel.dropped();
     kernel.touch(&fs, inode, handle, None).await;
     for kind in [KernelLockKind::Shared, KernelLockKind::Unlock] {
-        fs.shared.locks.setlk(record(handle, 8, kind, (0, 9))).await.unwrap();
+        setlk(&fs, record(handle, 8, kind, (0, 9))).await.unwrap();
     }
     assert_eq!(kernel.dropped(), 0);
-}
-
-/// The cluster has granted a lock, and the mount waits for the kernel to drop pages. If the request is given
-/// up during this wait, the mount gives the lock back.
-#[tokio::test]
-async fn a_lock_whose_request_was_given_up_is_given_back() {
-    let fake = Fake::start(1, 0).await;
-    let notifier = Notifier::default();
-    let fs = MountFs::new(fake.client().await, usual(), notifier.clone());
-    let other = fake.client().await;
-    let (inode, handle) = create(&fs, "a").await;
-    fs.shared.files.get(handle).unwrap().kernel.page_read();
-    publish(&other, "text").await;
-    let locked = fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, (0, 9)));
-    assert!(runtime::timeout(Duration::from_millis(200), locked).await.is_err());
-    other.lock(Lock { wait: true, ..theirs(inode, 0, 9) }).await.unwrap();
 }
 
 /// A file that is being written shows `st_blocks` above 0 in every answer with attributes. Otherwise the

@@ -72,3 +72,4 @@ pub(crate) use request_timeout::may_abort;
 pub use session::Mount;
 pub(crate) use session::handover::{HandedTransport, Inherited};
 pub use stats::{OpSnapshot, Stats, StatsSnapshot};
+pub(crate) use sys::{boot_ticks, compare_open_files};

@@ -94,3 +94,25 @@ pub fn interrupt(thread: Pid) -> io::Result<()> {
     };
     if is_sent { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
+
+/// The time since boot, in the ticks in which `/proc` gives the start of a process.
+pub(crate) fn boot_ticks() -> u64 {
+    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call writes only to `now`. It cannot fail, because all supported kernels have this clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut now) };
+    let per_second = rustix::param::clock_ticks_per_second();
+    now.tv_sec.unsigned_abs() * per_second + now.tv_nsec.unsigned_abs() * per_second / 1_000_000_000
+}
+
+/// Orders the open files of two descriptors, each given with its thread (`kcmp(2)`). May wait for an exec.
+pub(crate) fn compare_open_files(a: (u32, u32), b: (u32, u32)) -> Option<std::cmp::Ordering> {
+    const KCMP_FILE: libc::c_int = 0;
+    let fds = (libc::c_ulong::from(a.1), libc::c_ulong::from(b.1));
+    // SAFETY: with this type, all arguments are numbers, and the call changes nothing.
+    match unsafe { libc::syscall(libc::SYS_kcmp, a.0, b.0, KCMP_FILE, fds.0, fds.1) } {
+        0 => Some(std::cmp::Ordering::Equal),
+        1 => Some(std::cmp::Ordering::Less),
+        2 => Some(std::cmp::Ordering::Greater),
+        _ => None,
+    }
+}

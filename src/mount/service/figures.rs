@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::fs::MountFs;
 use crate::fuse::Stats;
 use crate::runtime::Instant;
-use crate::status::{MountStatus, OpStatus};
+use crate::status::{MountReport, MountStatus, OpStatus};
 use crate::{caches, fuse, runtime, shared_superblock, table};
 
 /// Collects the status of the mount.
@@ -25,7 +25,11 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) fn now(&self) -> MountStatus {
+    pub(super) fn report(&self) -> MountReport {
+        MountReport { status: self.now(), fences: self.fs.fences() }
+    }
+
+    fn now(&self) -> MountStatus {
         let stats = self.stats.snapshot();
         let client = self.fs.client();
         let (open_files, open_dirs) = self.fs.open_counts();

@@ -3,11 +3,11 @@
 //! While a mount is silent, the cluster may give its locks to other clients. POSIX has no way to tell a
 //! program of that, so the mount fails the program's calls with EIO, as the Linux NFS client does.
 //!
-//! 1. When a lock is granted, the [`Fence`] records a [`Holding`]: the ranges, the [`Holder`], and a token
+//! 1. When a lock is granted, the [`Fence`] records a [`Holding`]: the ranges, and a token
 //!    ([`FileLocks`]) that the client marks when the lock is lost.
 //! 2. For each request, the fence collects the tokens on which the request relies. A read or a write relies
-//!    on all locks of its file. By default, any change also relies on the exclusive locks of its process and
-//!    of that process's ancestors, because a lock file often protects other files ([`FenceScope`]).
+//!    on all locks of its file. By default, any change also relies on the exclusive locks that its process
+//!    holds (`holders`), because a lock file often protects other files ([`FenceScope`]).
 //! 3. `fenced_calls` fails the request if one of these tokens is marked.
 //!
 //! Holds: a fence stands until its lock is unlocked, closed or taken again. (Decision 0065.)
@@ -15,16 +15,20 @@
 
 use std::collections::HashMap;
 use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::held::HeldLocks;
-use super::lineage::Lineages;
+use super::holders::evidence::{Evidence, Origin};
+use super::holders::tracer::Named;
 use crate::client::Client;
 use crate::client::fencing::{FileLocks, LockSet};
 use crate::fuse::Errno;
-use crate::types::{InodeId, Lock, LockKind, LockOwner, Unlock};
+use crate::types::sessions::FencedLock;
+use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange, Unlock};
 
 /// Whose changes a lost exclusive lock stops, besides those of its own file.
 #[doc(hidden)]
@@ -33,7 +37,7 @@ use crate::types::{InodeId, Lock, LockKind, LockOwner, Unlock};
 pub enum FenceScope {
     /// No other file is fenced. This suits file servers, which hold the locks of all their clients.
     File,
-    /// The holder of the lock and its descendants can change no file.
+    /// The holders of the lock can change no file.
     #[default]
     Process,
     /// No process can change any file on the mount.
@@ -67,54 +71,28 @@ impl FromStr for FenceScope {
     }
 }
 
-/// The processes and the user that rely on a lock.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Holder {
-    /// The process that has asked for the lock, and for a `flock` also the one that has opened the file.
-    /// Empty if the mount cannot see them, or they have ended and left their descriptor to others.
-    pub(super) processes: Vec<u32>,
-    pub(super) uid: Option<u32>,
-}
-
-/// The process of a thread, if the mount can see it.
-fn process_of(thread: u32) -> Option<u32> {
-    crate::fs::caller::process_and_parent(thread).map(|(process, _)| process)
-}
-
-impl Holder {
-    /// The holder of a lock that is taken through a file which the thread `opener` has opened as `uid`.
-    pub(super) fn of(lock: Lock, opener: u32, uid: u32) -> Self {
-        // flock(1) locks a descriptor of the shell, and ends.
-        let is_passed_on = lock.owner.kind == LockKind::Flock && opener != lock.pid;
-        let opener = is_passed_on.then(|| process_of(opener)).flatten();
-        let processes = opener.into_iter().chain([lock.pid]).filter(|process| *process != 0).collect();
-        Self { processes, uid: Some(uid) }
-    }
-
-    /// True if the holder is root, and its processes are unknown: it may have started a service of any user.
-    fn may_be_anybody(&self) -> bool {
-        self.processes.is_empty() && self.uid == Some(0)
-    }
-
-    /// If the mount cannot tell a caller from the holder, their user decides.
-    fn includes(&self, lineage: &[u32], uid: u32) -> bool {
-        if self.processes.is_empty() || lineage.is_empty() {
-            return self.uid == Some(uid) || self.may_be_anybody();
-        }
-        self.processes.iter().any(|process| lineage.contains(process))
-    }
+/// Who has taken a lock. Release 0.5 knows nothing else of the holders, so a handover has this too.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Holder {
+    processes: Vec<u32>,
+    uid: Option<u32>,
 }
 
 /// Locks of one owner on one file, which are kept or lost together.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::fs) struct Holding {
-    owner: LockOwner,
+    pub(super) owner: LockOwner,
     held: HeldLocks,
     holder: Holder,
     /// True once the log has reported the loss.
     is_reported: bool,
     #[serde(skip)]
     locks: FileLocks,
+}
+
+/// Whether an owner has an exclusive lock; `None` if it has no lock.
+fn mode_of(holdings: &[Holding], owner: LockOwner) -> Option<bool> {
+    holdings.iter().filter(|one| one.owner == owner).map(|one| one.held.has_exclusive()).max()
 }
 
 /// The holdings on their way to the next program, each with its file and whether it is lost.
@@ -125,7 +103,9 @@ pub(in crate::fs) type HandedFence = Vec<(InodeId, Holding, bool)>;
 pub(in crate::fs) struct Fence {
     scope: Mutex<FenceScope>,
     files: RwLock<HashMap<InodeId, Vec<Holding>>>,
-    lineages: Lineages,
+    /// Locked after `files`.
+    evidence: Arc<Mutex<Evidence>>,
+    is_inherited: AtomicBool,
 }
 
 impl Fence {
@@ -133,8 +113,12 @@ impl Fence {
         *self.scope.lock() = scope;
     }
 
+    pub(in crate::fs) const fn evidence(&self) -> &Arc<Mutex<Evidence>> {
+        &self.evidence
+    }
+
     /// Notes a lock that is reported to its caller. It makes up for the same lock, if that was lost.
-    pub(super) fn hold(&self, lock: Lock, locks: FileLocks, holder: Holder) {
+    pub(super) fn hold(&self, lock: Lock, locks: FileLocks, origin: &Origin) {
         let (Lock { owner, range, write, .. }, files) = (lock, &mut *self.files.write());
         let holdings = files.entry(lock.inode).or_default();
         // The conversion of a record lock is atomic, so it carries a loss on.
@@ -148,14 +132,18 @@ impl Fence {
         holdings.iter_mut().filter(|old| old.owner == owner).for_each(|old| old.held.remove(range));
         if let Some(same) = holdings.iter_mut().find(|old| old.owner == owner && old.locks == locks) {
             same.held.add(range, write);
-            same.holder.processes.retain(|process| !holder.processes.contains(process));
-            same.holder.processes.extend(holder.processes);
         } else {
             let mut held = HeldLocks::default();
             held.add(range, write);
+            let processes =
+                origin.earlier.iter().copied().chain([origin.pid]).filter(|pid| *pid != 0).collect();
+            let holder = Holder { processes, uid: Some(origin.uid) };
             holdings.push(Holding { owner, held, holder, is_reported: false, locks });
         }
         holdings.retain(|holding| !holding.held.is_empty());
+        let mut evidence = self.evidence.lock();
+        evidence.note_grant(lock.inode, owner, origin);
+        evidence.note_mode(lock.inode, owner, mode_of(holdings, owner));
     }
 
     /// Notes that a program no longer relies on a lock, whatever becomes of it in the cluster.
@@ -164,6 +152,7 @@ impl Fence {
         let Some(holdings) = files.get_mut(&inode) else { return };
         holdings.iter_mut().filter(|old| old.owner == owner).for_each(|old| old.held.remove(range));
         holdings.retain(|holding| !holding.held.is_empty());
+        self.evidence.lock().note_mode(inode, owner, mode_of(holdings, owner));
         if holdings.is_empty() {
             files.remove(&inode);
         }
@@ -195,48 +184,57 @@ impl Fence {
         self.files.read().get(&file).into_iter().flatten().map(|holding| holding.locks.clone()).collect()
     }
 
-    /// The locks on which a change by a thread of the user `uid` relies. `file` is the one that it writes.
-    pub(in crate::fs) fn of_change(&self, (thread, uid): (u32, u32), file: Option<InodeId>) -> LockSet {
+    /// True if it depends on the caller which locks a change relies on.
+    pub(super) fn follows_holders(&self) -> bool {
         let scope = *self.scope.lock();
-        let has_exclusive = self.files.read().values().flatten().any(|holding| holding.held.has_exclusive());
-        let lineage =
-            if scope == FenceScope::Process && has_exclusive { self.lineages.of(thread) } else { Vec::new() };
-        let relies = |holding: &Holding| match scope {
-            FenceScope::File => false,
-            FenceScope::Process => holding.held.has_exclusive() && holding.holder.includes(&lineage, uid),
-            FenceScope::Mount => holding.held.has_exclusive(),
-        };
-        let files = self.files.read();
-        let all =
-            files.iter().flat_map(|(inode, holdings)| holdings.iter().map(move |holding| (*inode, holding)));
-        all.filter(|(inode, holding)| Some(*inode) == file || relies(holding))
-            .map(|(_, holding)| holding.locks.clone())
-            .collect()
+        scope == FenceScope::Process
+            && self.files.read().values().flatten().any(|one| one.held.has_exclusive())
     }
 
-    /// Call this about once a second. Forgets processes that have ended. Returns the files whose locks are
-    /// newly lost, each with its holder and with whose changes elsewhere stop.
-    pub(super) fn sweep(&self) -> Vec<(InodeId, Holder, FenceScope)> {
-        self.lineages.clear();
-        let (scope, mut lost) = (*self.scope.lock(), Vec::new());
-        let known = |holding: &Holding| holding.holder.processes.clone();
-        let mut ended = Vec::from_iter(self.files.read().values().flatten().flat_map(known));
-        ended.sort_unstable();
-        ended.dedup();
-        ended.retain(|process| process_of(*process).is_none());
-        for (inode, holdings) in self.files.write().iter_mut() {
-            for holding in holdings {
-                holding.holder.processes.retain(|process| ended.binary_search(process).is_err());
-                if holding.locks.are_lost() && !std::mem::replace(&mut holding.is_reported, true) {
-                    let scope = match scope {
-                        _ if !holding.held.has_exclusive() => FenceScope::File,
-                        FenceScope::Process if holding.holder.may_be_anybody() => FenceScope::Mount,
-                        scope => scope,
-                    };
-                    lost.push((*inode, holding.holder.clone(), scope));
+    /// True if any lock is lost.
+    pub(super) fn stands(&self) -> bool {
+        self.files.read().values().flatten().any(|holding| holding.locks.are_lost())
+    }
+
+    /// The locks on which a change by a thread and its user relies, some of them by an open verdict. `file`
+    /// is the one that it writes.
+    pub(in crate::fs) fn of_change(&self, caller: (u32, u32), file: Option<InodeId>) -> LockSet {
+        let scope = *self.scope.lock();
+        let (files, mut ties, mut exclusive) = (self.files.read(), Vec::new(), Vec::new());
+        for (inode, holdings) in files.iter() {
+            for Holding { owner, held, locks, .. } in holdings {
+                if Some(*inode) == file || (scope == FenceScope::Mount && held.has_exclusive()) {
+                    ties.push((locks.clone(), None));
+                } else if scope == FenceScope::Process && held.has_exclusive() {
+                    exclusive.push((*inode, *owner, locks.clone()));
                 }
             }
         }
+        if !exclusive.is_empty() {
+            ties.extend(self.evidence.lock().ties(caller, exclusive));
+        }
+        ties.into_iter().collect()
+    }
+
+    /// The lost locks whose holders are `named`. The first time, each comes with the scope of its fence.
+    pub(super) fn standing(&self, named: &Named) -> Vec<(FencedLock, Option<FenceScope>)> {
+        let (scope, mut lost) = (*self.scope.lock(), Vec::new());
+        for (inode, holdings) in self.files.write().iter_mut() {
+            for holding in holdings.iter_mut().filter(|holding| holding.locks.are_lost()) {
+                let Some((pids, uid)) = named.get(&(*inode, holding.owner)) else { continue };
+                let exclusive = holding.held.has_exclusive();
+                let lock = FencedLock {
+                    inode: *inode,
+                    kind: holding.owner.kind,
+                    exclusive,
+                    range: holding.held.span().unwrap_or(LockRange::WHOLE),
+                    processes: pids.iter().copied().take(FencedLock::PROCESSES_MAX).collect(),
+                    uid: uid.filter(|_| exclusive && scope == FenceScope::Process),
+                };
+                lost.push((lock, (!std::mem::replace(&mut holding.is_reported, true)).then_some(scope)));
+            }
+        }
+        lost.sort_by_key(|(lock, _)| (!lock.exclusive, lock.inode));
         lost
     }
 
@@ -247,13 +245,38 @@ impl Fence {
         self.files.read().iter().flat_map(of_file).collect()
     }
 
-    /// Takes the holdings of the last program. The client must have its session.
-    pub(super) fn inherit(&self, client: &Client, handed: HandedFence) {
+    /// Takes the holdings of the last program. The client must have its session. `origin_of` describes the
+    /// locks of which the evidence says nothing.
+    pub(super) fn inherit(
+        &self,
+        client: &Client,
+        (handed, mut evidence): (HandedFence, Evidence),
+        origin_of: impl Fn(InodeId, LockOwner) -> Origin,
+    ) {
+        let mut files = self.files.write();
         for (inode, holding, is_lost) in handed {
-            let locks =
-                client.file_locks(inode, holding.owner).filter(|_| !is_lost).unwrap_or_else(FileLocks::lost);
-            self.files.write().entry(inode).or_default().push(Holding { locks, ..holding });
+            let owner = holding.owner;
+            if !evidence.knows(inode, owner) {
+                let mut origin = origin_of(inode, owner);
+                origin.uid = holding.holder.uid.unwrap_or(origin.uid);
+                origin.earlier.extend(&holding.holder.processes);
+                evidence.note_grant(inode, owner, &origin);
+            }
+            let locks = client.file_locks(inode, owner).filter(|_| !is_lost).unwrap_or_else(FileLocks::lost);
+            files.entry(inode).or_default().push(Holding { locks, ..holding });
         }
+        for (inode, holdings) in files.iter() {
+            holdings
+                .iter()
+                .for_each(|one| evidence.note_mode(*inode, one.owner, mode_of(holdings, one.owner)));
+        }
+        *self.evidence.lock() = evidence;
+        self.is_inherited.store(true, Ordering::Relaxed);
+    }
+
+    /// True if another program has served the mount before.
+    pub(super) fn is_inherited(&self) -> bool {
+        self.is_inherited.load(Ordering::Relaxed)
     }
 
     /// True if a lock on the file is lost, or may turn out to be.
@@ -265,7 +288,7 @@ impl Fence {
 }
 
 impl Holding {
-    /// Record locks whose holder the last program has not noted.
+    /// Locks whose holder the last program has not noted.
     pub(super) fn of_unknown_holder(owner: LockOwner, held: HeldLocks) -> Self {
         Self { owner, held, holder: Holder::default(), is_reported: false, locks: FileLocks::default() }
     }
@@ -274,7 +297,6 @@ impl Holding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::LockRange;
 
     const FILE: InodeId = InodeId(5);
     const OWNER: LockOwner = LockOwner { kind: LockKind::Posix, id: 1 };
@@ -286,33 +308,28 @@ mod tests {
     #[test]
     fn a_lost_lock_stops_those_whom_its_mode_and_the_scope_name() {
         let (own, parent) = (std::process::id(), std::os::unix::process::parent_id());
-        // The holder, the caller with its user, and whether the caller counts as the holder.
+        // Root's process that locks, the caller with its user, and whether the caller counts as a holder.
         let callers = [
-            (vec![own], (own, 8), true),
-            (vec![parent], (own, 8), true),
-            (vec![own], (parent, 7), false),
-            (vec![own], (0, 7), true),
-            (vec![own], (0, 8), false),
-            (vec![], (own, 7), true),
-            (vec![], (own, 8), false),
+            (own, (own, 8), true),
+            (own, (parent, 0), false),
+            (own, (0, 0), true),
+            (own, (0, 8), false),
+            (0, (own, 0), true),
+            (0, (own, 8), false),
         ];
         for scope in FenceScope::ALL {
-            for ((processes, caller, is_holder), write) in
+            for ((pid, caller, is_holder), write) in
                 callers.iter().flat_map(|one| [(one, false), (one, true)])
             {
                 let fence = Fence::default();
                 fence.set_scope(scope);
-                fence.hold(
-                    lock(write),
-                    FileLocks::lost(),
-                    Holder { processes: processes.clone(), uid: Some(7) },
-                );
+                fence.hold(lock(write), FileLocks::lost(), &Origin { pid: *pid, ..Origin::default() });
                 let is_stopped =
                     write && (scope == FenceScope::Mount || (scope == FenceScope::Process && *is_holder));
                 assert_eq!(
                     fence.of_change(*caller, None).has_lost(),
                     is_stopped,
-                    "{scope:?} {processes:?} {caller:?}"
+                    "{scope:?} {pid} {caller:?}"
                 );
                 assert!(fence.of_file(FILE).has_lost() && fence.of_change(*caller, Some(FILE)).has_lost());
                 fence.release(Unlock { inode: FILE, owner: OWNER, range: LockRange::WHOLE });
@@ -322,27 +339,16 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_root_has_left_to_a_service_stops_all_users() {
-        let (own, parent) = (std::process::id(), std::os::unix::process::parent_id());
-        for (processes, scope) in [(vec![], FenceScope::Mount), (vec![own], FenceScope::Process)] {
-            let fence = Fence::default();
-            fence.hold(lock(true), FileLocks::lost(), Holder { processes, uid: Some(0) });
-            assert_eq!(fence.of_change((parent, 8), None).has_lost(), scope == FenceScope::Mount);
-            assert_eq!(fence.sweep()[0].2, scope);
-        }
-    }
-
-    #[test]
     fn only_the_same_lock_makes_up_for_a_lost_one() {
         for (again, stays) in [(true, false), (false, true)] {
             let fence = Fence::default();
-            fence.hold(lock(true), FileLocks::lost(), Holder::default());
+            fence.hold(lock(true), FileLocks::lost(), &Origin::default());
             assert_eq!(fence.admit(Lock { range: LockRange::WHOLE, ..lock(true) }), Err(Errno::IO));
             assert_eq!(
                 fence.admit(Lock { owner: LockOwner { id: 2, ..OWNER }, ..lock(false) }),
                 Err(Errno::AGAIN)
             );
-            fence.hold(lock(again), FileLocks::default(), Holder::default());
+            fence.hold(lock(again), FileLocks::default(), &Origin::default());
             assert_eq!(fence.of_file(FILE).has_lost(), stays);
         }
     }

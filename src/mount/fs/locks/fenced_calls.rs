@@ -1,16 +1,17 @@
-//! Leads the requests that read or change files past the fence, and reports lost locks.
+//! Leads the requests that read or change files past the fence.
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-use super::fence::{Fence, FenceScope, Holder};
+use super::fence::Fence;
+use super::holders::tracer::Tracer;
 use crate::client::Client;
-use crate::client::fencing::LockSet;
+use crate::client::fencing::{Judge, LockSet};
+use crate::fs::Common;
 use crate::fs::convert::{errno, flag};
 use crate::fs::kernel::{KernelCache, LostPages};
-use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
-use crate::fs::{Common, caller};
+use crate::fs::open_files::{Handles, OpenFile};
 use crate::fuse::{Answer, Errno, LockKind as KernelKind, Op, Request};
 use crate::types::InodeId;
 
@@ -23,6 +24,12 @@ pub(in crate::fs) struct Reliance {
     read: LockSet,
     /// The locks on which the request's change relies.
     change: LockSet,
+    /// The caller and the written file, if more locks may count, depending on who holds them.
+    changer: Option<((u32, u32), Option<InodeId>)>,
+    /// The handle and the thread of a close.
+    close: Option<(u64, u32)>,
+    /// True for an unlock, after which other processes may still have the open file.
+    is_unlock: bool,
     /// True if the request may release a lock that is lost, or may turn out to be.
     may_lift: bool,
 }
@@ -32,18 +39,23 @@ pub(in crate::fs) struct Reliance {
 pub(in crate::fs) struct FencedCalls {
     client: Client,
     kernel: Arc<KernelCache>,
-    inodes: Arc<OpenInodes>,
+    tracer: Arc<Tracer>,
     files: Arc<Handles<OpenFile>>,
     fence: Arc<Fence>,
     lost_pages: Arc<LostPages>,
 }
 
 impl FencedCalls {
-    pub(in crate::fs) fn new(common: &Common, fence: &Arc<Fence>, lost_pages: &Arc<LostPages>) -> Self {
+    pub(in crate::fs) fn new(
+        common: &Common,
+        fence: &Arc<Fence>,
+        tracer: &Arc<Tracer>,
+        lost_pages: &Arc<LostPages>,
+    ) -> Self {
         Self {
             client: common.client.clone(),
             kernel: common.kernel.clone(),
-            inodes: common.inodes.clone(),
+            tracer: tracer.clone(),
             files: common.files.clone(),
             fence: fence.clone(),
             lost_pages: lost_pages.clone(),
@@ -67,6 +79,12 @@ impl FencedCalls {
             }
             Op::Flush { .. } | Op::Release { .. } | Op::Setlk(_) | Op::SetlkWait(_) => {
                 return Reliance {
+                    close: if let Op::Flush { handle, .. } = request.op {
+                        Some((handle, caller.0))
+                    } else {
+                        None
+                    },
+                    is_unlock: matches!(request.op, Op::Setlk(_) | Op::SetlkWait(_)),
                     may_lift: fence.may_be_fenced(&self.client, inode),
                     ..Reliance::default()
                 };
@@ -74,9 +92,9 @@ impl FencedCalls {
             // The kernel does not know which process has changed a mapped page.
             Op::Write { handle, from_cache: true, .. } => {
                 let Some(open) = self.files.get(*handle) else { return Reliance::default() };
-                let mut change = fence.of_change((open.opener, open.cred.uid), Some(inode));
-                change.add(open.kernel.page_locks());
-                return Reliance { change, ..Reliance::default() };
+                let mut reliance = self.of_change((open.opener, open.cred.uid), Some(inode));
+                reliance.change.add(open.kernel.page_locks());
+                return reliance;
             }
             Op::Write { .. } | Op::Fallocate { .. } => Some(inode),
             Op::Open { flags, .. } if flags & flag::TRUNCATE != 0 => Some(inode),
@@ -98,25 +116,69 @@ impl FencedCalls {
             | Op::RemoveXattr { .. } => None,
             _ => return Reliance::default(),
         };
-        Reliance { read, change: fence.of_change(caller, written), may_lift: false }
+        Reliance { read, ..self.of_change(caller, written) }
+    }
+
+    fn of_change(&self, caller: (u32, u32), written: Option<InodeId>) -> Reliance {
+        if self.fence.follows_holders() {
+            let change = written.map(|file| self.fence.of_file(file)).unwrap_or_default();
+            return Reliance { change, changer: Some((caller, written)), ..Reliance::default() };
+        }
+        Reliance { change: self.fence.of_change(caller, written), ..Reliance::default() }
+    }
+
+    /// In this order: a loss is marked before the next session is confirmed.
+    fn is_alert(&self) -> bool {
+        !self.client.are_locks_confirmed() || self.fence.stands()
+    }
+
+    async fn locks_of(&self, caller: (u32, u32), written: Option<InodeId>) -> LockSet {
+        self.tracer.meet(caller.0, self.is_alert()).await;
+        // The verdicts are open before the check. So if the session ends after it, the client has them given.
+        let locks = self.fence.of_change(caller, written);
+        if self.is_alert() && !locks.has_lost() {
+            let is_final = self.client.session_id().is_none() || self.fence.stands();
+            Box::pin(self.tracer.judge_caller(caller.0, is_final)).await;
+        }
+        locks
     }
 
     /// Runs a request unless it relies on a lost lock. A read counts only if its locks have lasted until its
     /// end.
-    pub(in crate::fs) fn fenced<'a>(&'a self, reliance: Reliance, running: Running<'a>) -> Running<'a> {
-        let Reliance { read, change, may_lift } = reliance;
-        if read.is_empty() && change.is_empty() && !may_lift {
+    pub(in crate::fs) fn fenced<'a>(&'a self, reliance: Reliance, mut running: Running<'a>) -> Running<'a> {
+        let Reliance { read, mut change, changer, close, is_unlock, may_lift } = reliance;
+        if may_lift {
+            self.lost_pages.tie_pages_to_locks();
+        }
+        if let Some((handle, thread)) = close
+            && self.tracer.note_close(handle, thread)
+        {
+            running = Box::pin(async move {
+                // A close goes on when its request is given up, and an exit ignores the result.
+                tokio::select! {
+                    biased;
+                    answer = running => answer,
+                    () = self.tracer.until_exit_is_awaited(thread) => Err(Errno::INTR),
+                }
+            });
+        }
+        if read.is_unbound() && change.is_unbound() && changer.is_none() && !may_lift {
             return running;
         }
         Box::pin(async move {
-            if read.has_lost() || change.has_lost() {
-                return Err(Errno::IO);
-            }
             if may_lift {
-                self.lost_pages.tie_pages_to_locks();
+                if is_unlock {
+                    self.tracer.give_verdicts().await;
+                }
                 let answer = running.await;
                 self.lost_pages.try_drop_lost_pages().await;
                 return answer;
+            }
+            if let Some((caller, written)) = changer {
+                change.add(self.locks_of(caller, written).await);
+            }
+            if read.has_lost() || change.has_lost() {
+                return Err(Errno::IO);
             }
             let answer = change.over(running).await?;
             if !read.is_empty() {
@@ -124,33 +186,5 @@ impl FencedCalls {
             }
             if read.has_lost() { Err(Errno::IO) } else { Ok(answer) }
         })
-    }
-
-    /// Reports the locks that were lost since the last call.
-    pub(in crate::fs) fn report_lost_locks(&self) {
-        for (inode, Holder { processes, uid }, scope) in self.fence.sweep() {
-            let pid = processes.first().copied();
-            let program = pid
-                .and_then(caller::process)
-                .map(|(_, name)| String::from_utf8_lossy(&name).trim().to_owned());
-            let further = match (scope, pid) {
-                (FenceScope::File, _) => "",
-                (FenceScope::Process, Some(_)) => ", and this process and its children can change no file",
-                (FenceScope::Process, None) => ", and this user can change no file",
-                (FenceScope::Mount, _) => ", and no file can be changed",
-            };
-            logs::error!(
-                path = self.shown_path(inode),
-                pid,
-                program,
-                uid,
-                "a lock is lost: on this mount its file can be neither read nor written{further}. \
-                 End the process, or make it unlock or close the file"
-            );
-        }
-    }
-
-    fn shown_path(&self, inode: InodeId) -> Option<String> {
-        self.inodes.get(inode).map(|file| file.shown_path())
     }
 }

@@ -41,6 +41,11 @@ impl HeldLocks {
         self.0.is_empty()
     }
 
+    /// The shortest range that covers all.
+    pub(super) fn span(&self) -> Option<LockRange> {
+        self.0.iter().map(|piece| piece.range).reduce(around)
+    }
+
     pub(super) fn has_exclusive(&self) -> bool {
         self.0.iter().any(|piece| piece.write)
     }

@@ -20,25 +20,32 @@ mod closes;
 pub(super) mod fence;
 mod fenced_calls;
 pub(super) mod held;
+mod holders;
 pub(super) mod late_unlocks;
-mod lineage;
 pub(super) mod owners;
+mod reporting;
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::closes::CloseGuard;
 pub(super) use self::closes::PendingCloses;
-use self::fence::{Fence, HandedFence, Holder};
+use self::fence::{Fence, HandedFence, Holding};
 pub(super) use self::fenced_calls::FencedCalls;
+use self::held::HeldLocks;
+pub(super) use self::holders::evidence::Evidence;
+use self::holders::evidence::Origin;
+pub(super) use self::holders::tracer::Tracer;
 use self::late_unlocks::LateUnlocker;
 use self::owners::{HandedOwners, Owners};
+pub(super) use self::reporting::FenceReports;
 use super::caller::SystemCall;
 use super::convert::errno;
 use super::kernel::{LostPages, Mappings};
 use super::open_files::{Handles, OpenFile};
 use super::{Common, caller};
-use crate::client::fencing::FileLocks;
+use crate::client::fencing::{FileLocks, Judge};
 use crate::client::{Client, ClientError};
 use crate::fuse::{Answer, Errno, Interrupt, Lock as KernelLock, LockCall, LockKind as KernelKind};
 use crate::runtime::{self, Handle};
@@ -105,6 +112,7 @@ pub(super) struct Locks {
     home: Handle,
     files: Arc<Handles<OpenFile>>,
     fence: Arc<Fence>,
+    tracer: Arc<Tracer>,
     owners: Arc<Owners>,
     mappings: Arc<Mappings>,
     lost_pages: Arc<LostPages>,
@@ -115,6 +123,7 @@ impl Locks {
     pub(super) fn new(
         common: &Common,
         fence: &Arc<Fence>,
+        tracer: &Arc<Tracer>,
         mappings: &Arc<Mappings>,
         lost_pages: &Arc<LostPages>,
     ) -> Self {
@@ -125,6 +134,7 @@ impl Locks {
             home: common.home.clone(),
             files: common.files.clone(),
             fence: fence.clone(),
+            tracer: tracer.clone(),
             owners,
             mappings: mappings.clone(),
             lost_pages: lost_pages.clone(),
@@ -166,6 +176,7 @@ impl Locks {
     async fn refresh_for_holder(
         self: &Arc<Self>,
         open: &Arc<OpenFile>,
+        (call, thread): (&LockCall, u32),
         lock: Lock,
         had_before: bool,
     ) -> Result<(), Errno> {
@@ -175,8 +186,12 @@ impl Locks {
         }
         let unlock = (!had_before).then_some(Unlock { inode, owner, range });
         let mut granted = Granted { locks: self, open, unlock };
+        if !call.flock {
+            self.owners.learn_kind(call.owner, thread).await;
+        }
         if self.fence.of_file(inode).has_lost() {
             self.lost_pages.tie_pages_to_locks();
+            self.tracer.give_verdicts().await;
         }
         self.lost_pages.drop_lost_pages().await?;
         self.mappings.refresh_pages(&open.file, &open.kernel).await?;
@@ -224,7 +239,9 @@ impl Locks {
 
     /// Notes a lock for the fence, unless its owner has closed the file meanwhile.
     fn note_granted(&self, open: &OpenFile, call: &LockCall, lock: Lock, locks: FileLocks) {
-        self.fence.hold(lock, locks, Holder::of(lock, open.opener, open.cred.uid));
+        let handle = (call.flock || !self.owners.is_process(call.owner)).then_some(call.handle);
+        let earlier = Vec::from_iter(handle.map(|_| open.opener));
+        self.fence.hold(lock, locks, &Origin { pid: lock.pid, uid: open.cred.uid, handle, earlier });
         if self.owner_of(open, call) != Some(lock.owner) {
             self.fence.release(Unlock { inode: lock.inode, owner: lock.owner, range: lock.range });
         }
@@ -252,7 +269,7 @@ impl Locks {
         })))
     }
 
-    pub(super) async fn setlk(self: &Arc<Self>, call: LockCall) -> Result<Answer, Errno> {
+    pub(super) async fn setlk(self: &Arc<Self>, call: LockCall, thread: u32) -> Result<Answer, Errno> {
         let open = self.files.get(call.handle).ok_or(Errno::BADF)?;
         if call.lock.kind == KernelKind::Unlock {
             return self.unlock(open, &call).await;
@@ -278,7 +295,7 @@ impl Locks {
             };
             locked.map_err(|e| errno(&e))?;
             if let Some(locks) = self.confirm_lock(&open, &call, wanted, late_count).await? {
-                self.refresh_for_holder(&open, wanted, had_before).await?;
+                self.refresh_for_holder(&open, (&call, thread), wanted, had_before).await?;
                 self.note_granted(&open, &call, wanted, locks);
                 return Ok(Answer::Done);
             }
@@ -442,7 +459,7 @@ impl Locks {
                 };
                 tokio::select! {
                     biased;
-                    shown = self.refresh_for_holder(&open, wanted, had_before) => shown?,
+                    shown = self.refresh_for_holder(&open, (&call, pid), wanted, had_before) => shown?,
                     () = killed => return Err(Errno::INTR),
                     () = caller::dying_unheard(pid) => return Err(Errno::INTR),
                 }
@@ -552,13 +569,38 @@ impl Locks {
     }
 
     /// The state for the next program.
-    pub(super) fn handed(&self) -> (HandedOwners, HandedFence) {
-        (self.owners.handed(), self.fence.handed())
+    pub(super) fn handed(&self) -> (HandedOwners, HandedFence, Evidence) {
+        let fence = self.fence.handed();
+        (self.owners.handed(), fence, self.fence.evidence().lock().clone())
     }
 
-    /// Takes the state of the last program. The client must have its session.
-    pub(super) fn inherit(&self, owners: HandedOwners, fence: HandedFence) {
-        self.fence.inherit(&self.client, [self.owners.inherit(owners), fence].concat());
+    /// Takes the state of the last program. The client must have its session, and the files must be open.
+    ///
+    /// Older releases leave holders out, and even locks. Each lock is fenced all the same, by the user of its
+    /// open file, and as an exclusive one if its mode is unknown.
+    pub(super) fn inherit(&self, owners: HandedOwners, fence: HandedFence, evidence: Option<Evidence>) {
+        let mut fence = [self.owners.inherit(owners), fence].concat();
+        let listed: HashSet<_> = fence.iter().map(|(inode, holding, _)| (*inode, holding.owner)).collect();
+        let handles = self.files.select(|_| true).into_iter().map(|(handle, _)| handle);
+        let flocks = handles.map(|handle| (flock_owner(handle), handle, LockRange::WHOLE));
+        let mut origins = HashMap::new();
+        for (owner, handle, range) in flocks.chain(self.owners.requests()) {
+            let Some(open) = self.files.get(handle) else { continue };
+            let inode = open.file.inode();
+            let is_lost_flock = !open.keeps_locks() && open.lockers.lock().is_empty();
+            let is_left_out = !listed.contains(&(inode, owner)) && evidence.is_none();
+            if is_left_out && (is_lost_flock || self.client.has_locked(inode, owner)) {
+                let mut held = HeldLocks::default();
+                held.add(range, true);
+                fence.push((inode, Holding::of_unknown_holder(owner, held), false));
+            }
+            origins.insert(
+                (inode, owner),
+                Origin { uid: open.cred.uid, handle: Some(handle), ..Origin::default() },
+            );
+        }
+        let origin_of = |inode, owner| origins.get(&(inode, owner)).cloned().unwrap_or_default();
+        self.fence.inherit(&self.client, (fence, evidence.unwrap_or_default()), origin_of);
     }
 
     #[cfg(test)]

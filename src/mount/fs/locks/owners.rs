@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fence::{HandedFence, Holding};
 use super::held::{HeldLocks, around};
+use crate::fs::caller::SystemCall;
 use crate::types::{InodeId, LockKind, LockOwner, LockRange, Unlock};
 
 /// A lock owner to which the kernel has given a number.
@@ -33,6 +34,9 @@ struct OwnerLocks {
     /// The granted locks, as release 0.4 hands them over. The fence has them now.
     #[serde(default, skip_serializing)]
     held: HashMap<InodeId, HeldLocks>,
+    /// Whether the owner is known to be a process, and not an open file. `None` before its first lock.
+    #[serde(skip)]
+    is_process: Option<bool>,
 }
 
 fn leave(known: &mut HashMap<u64, OwnerLocks>, number: u64, inode: InodeId) -> Option<LockOwner> {
@@ -75,6 +79,33 @@ impl Owners {
         self.last.store(handed.last, Ordering::Relaxed);
         *self.known.lock() = handed.known;
         older
+    }
+
+    /// Learns the kind of an owner from the system call in which `thread` waits for a lock. FUSE omits it.
+    pub(super) async fn learn_kind(&self, number: u64, thread: u32) {
+        /// `F_SETLK`, `F_SETLKW`, and their variants for large files in 32-bit programs.
+        const OF_PROCESS: [u64; 4] = [6, 7, 13, 14];
+        if self.known.lock().get(&number).is_none_or(|owner| owner.is_process.is_some()) {
+            return;
+        }
+        let is_process = SystemCall::of(thread).await.is_some_and(|call| OF_PROCESS.contains(&call.args[1]));
+        if let Some(owner) = self.known.lock().get_mut(&number) {
+            owner.is_process = Some(is_process);
+        }
+    }
+
+    pub(super) fn is_process(&self, number: u64) -> bool {
+        self.known.lock().get(&number).is_some_and(|owner| owner.is_process == Some(true))
+    }
+
+    /// Each owner with each handle through which it has requested locks, and a range that covers them.
+    pub(super) fn requests(&self) -> Vec<(LockOwner, u64, LockRange)> {
+        let mut all = Vec::new();
+        for OwnerLocks { id, files, .. } in self.known.lock().values() {
+            let owner = LockOwner { kind: LockKind::Posix, id: *id };
+            all.extend(files.values().flatten().map(|(handle, range)| (owner, *handle, *range)));
+        }
+        all
     }
 
     fn new_id(&self) -> u64 {

@@ -1,0 +1,44 @@
+//! What becomes of granted locks when their caller leaves, or the mount's program is replaced.
+
+use super::*;
+
+/// The cluster has granted a lock, and the mount waits for the kernel to drop pages. If the request is given
+/// up during this wait, the mount gives the lock back.
+#[tokio::test]
+async fn a_lock_whose_request_was_given_up_is_given_back() {
+    let fake = Fake::start(1, 0).await;
+    let notifier = Notifier::default();
+    let fs = MountFs::new(fake.client().await, usual(), notifier.clone());
+    let other = fake.client().await;
+    let (inode, handle) = create(&fs, "a").await;
+    fs.shared.files.get(handle).unwrap().kernel.page_read();
+    publish(&other, "text").await;
+    let locked = setlk(&fs, record(handle, 7, KernelLockKind::Exclusive, (0, 9)));
+    assert!(runtime::timeout(Duration::from_millis(200), locked).await.is_err());
+    other.lock(Lock { wait: true, ..theirs(inode, 0, 9) }).await.unwrap();
+}
+
+/// Release 0.5 hands over no holders, and release 0.4 no fence.
+#[tokio::test]
+async fn an_inherited_lock_keeps_its_holders_or_else_fences_its_user() {
+    let fake = Fake::start(1, 0).await;
+    let (own, stranger) = (std::process::id(), std::os::unix::process::parent_id());
+    for (name, flock) in [("flock", true), ("fcntl", false)] {
+        let fs = mounted(&fake).await;
+        let (inode, _) = create(&fs, name).await;
+        let opened = fs.open(Caller { uid: 7, ..root() }, inode, READ_WRITE).await;
+        let Ok(Answer::Open(opened)) = opened else { panic!("{opened:?}") };
+        let mut call = record(opened.handle, 7, KernelLockKind::Exclusive, (0, 9));
+        (call.flock, call.lock.pid) = (flock, own);
+        setlk(&fs, call).await.unwrap();
+        for absent in [&[][..], &["holders"], &["holders", "fence"]] {
+            let mut state = serde_json::to_value(fs.handed().unwrap()).unwrap();
+            state.as_object_mut().unwrap().retain(|key, _| !absent.contains(&key.as_str()));
+            let next = MountFs::new(fs.client().clone(), usual(), Notifier::default());
+            next.inherit(serde_json::from_str(&state.to_string()).unwrap()).await.unwrap();
+            let relies = |caller| !next.shared.fence.of_change(caller, None).is_empty();
+            let found = [(own, 7), (stranger, 7), (stranger, 8)].map(relies);
+            assert_eq!(found, [true, !absent.is_empty(), false], "{name} without {absent:?}");
+        }
+    }
+}
