@@ -16,10 +16,10 @@ use pohmelfs_kit::{Cluster, Shape, until};
 use super::mappings::Mapping;
 
 /// A shell in a directory of a mount. It is no ancestor of the test, and runs one line at a time.
-struct Shell(Child, BufReader<ChildStdout>);
+pub(super) struct Shell(Child, BufReader<ChildStdout>);
 
 impl Shell {
-    fn in_dir(dir: &Path) -> Self {
+    pub(super) fn in_dir(dir: &Path) -> Self {
         let mut child = Command::new("bash")
             .current_dir(dir)
             .stdin(Stdio::piped())
@@ -30,14 +30,18 @@ impl Shell {
         Self(child, out)
     }
 
-    fn succeeds(&mut self, line: &str) -> bool {
+    pub(super) fn pid(&self) -> u32 {
+        self.0.id()
+    }
+
+    pub(super) fn succeeds(&mut self, line: &str) -> bool {
         writeln!(self.0.stdin.as_ref().unwrap(), "{{ {line}; }} >/dev/null; echo $?").unwrap();
         let mut status = String::new();
         self.1.read_line(&mut status).unwrap();
         status.trim().parse::<u8>().unwrap() == 0
     }
 
-    fn run(&mut self, line: &str) {
+    pub(super) fn run(&mut self, line: &str) {
         assert!(self.succeeds(line), "{line}");
     }
 }
@@ -48,7 +52,7 @@ impl Drop for Shell {
     }
 }
 
-fn report<T: serde::de::DeserializeOwned>(cluster: &Cluster, words: &[&str]) -> T {
+pub(super) fn report<T: serde::de::DeserializeOwned>(cluster: &Cluster, words: &[&str]) -> T {
     let told = cluster.command(&[words, &["--json"]].concat());
     serde_json::from_slice(&told.stdout).unwrap_or_else(|_| panic!("{told:?}"))
 }
@@ -67,7 +71,7 @@ pub(super) fn evict(cluster: &Cluster, mount: &Mount) {
     }
 }
 
-async fn until_state(cluster: &Cluster, mount: &Mount, state: &str) -> SessionStatus {
+pub(super) async fn until_state(cluster: &Cluster, mount: &Mount, state: &str) -> SessionStatus {
     until(&format!("the mount to be {state}"), async || match &sessions_of(cluster, mount)[..] {
         [only] if only.state == state => Ok(only.clone()),
         other => Err(format!("{other:?}")),
@@ -76,7 +80,7 @@ async fn until_state(cluster: &Cluster, mount: &Mount, state: &str) -> SessionSt
 }
 
 /// The mount lapses, and comes back after `meanwhile`.
-async fn outage(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce()) {
+pub(super) async fn outage(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce()) {
     mount.pause();
     until_state(cluster, mount, "lapsed").await;
     meanwhile();
@@ -92,7 +96,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-async fn cluster() -> Cluster {
+pub(super) async fn cluster() -> Cluster {
     let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
     cluster.at_newest_level().await;
     cluster

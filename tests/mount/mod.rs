@@ -18,6 +18,7 @@ mod crash;
 mod csi;
 mod dir_cookies;
 mod exact_data;
+mod fences;
 mod helper;
 mod hung;
 mod kernel_calls;
