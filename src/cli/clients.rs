@@ -56,7 +56,7 @@ Examples:
     Evict {
         /// The ID that `pohmelfs clients` shows
         id: u64,
-        /// Give the client no new session for this long: it can still read, but changes nothing
+        /// Give the client no new session for this long: its changes fail, but it can still list files
         #[arg(long = "for", value_name = "TIME", value_parser = text::period)]
         barred: Option<Duration>,
     },
