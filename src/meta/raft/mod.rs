@@ -60,7 +60,6 @@ use crate::wire::message::Trouble;
 
 use super::{Machine, Room, StoreError};
 use divergence::Comparisons;
-use election::leader_lease::LeaderLease;
 use election::restart_delay::RestartDelay;
 use log::{Log, Standing};
 use machine::StateMachine;
@@ -188,7 +187,6 @@ struct Shared {
     /// What this node has learnt about its own membership, in addition to what its log says.
     place: watch::Sender<OwnMembership>,
     heard: Heard,
-    leader_lease: LeaderLease,
     restart_delay: RestartDelay,
     state_hashes: StateHashes,
     comparisons: Comparisons,

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use super::commit_notices::with_next_entries;
 use super::config::{Peers, Timers};
 use super::election::check_quorum::CheckQuorum;
+use super::election::leader_lease::LeaderLease;
 use super::election::tolerance::Tolerance;
 use super::election::vote_sync::VoteSync;
 use super::links::Links;
@@ -83,6 +84,7 @@ pub(super) struct Network {
     /// Snapshots on their way to peers.
     pub(super) snapshot_sends: SnapshotSends,
     pub(super) check_quorum: CheckQuorum,
+    pub(super) leader_lease: LeaderLease,
     pub(super) links: Links,
     pub(super) vote_sync: VoteSync,
     pub(super) tolerance: Tolerance,
@@ -103,6 +105,7 @@ impl Network {
         Self {
             peers: Arc::new(peers),
             check_quorum: CheckQuorum::new(timers.election_max),
+            leader_lease: LeaderLease::default(),
             links: Links::default(),
             vote_sync: VoteSync::default(),
             tolerance: Tolerance::new(&timers),
@@ -200,6 +203,7 @@ impl Network {
             disk: self.disk.clone(),
             machine: self.machine.clone(),
             snapshot_sends: self.snapshot_sends.clone(),
+            leader_lease: self.leader_lease.clone(),
             vote_sync: self.vote_sync.clone(),
             tolerance: self.tolerance.clone(),
         }
@@ -242,6 +246,7 @@ pub(super) struct Client {
     disk: Arc<dyn Disk>,
     machine: Arc<dyn Machine>,
     snapshot_sends: SnapshotSends,
+    leader_lease: LeaderLease,
     vote_sync: VoteSync,
     tolerance: Tolerance,
 }
@@ -373,6 +378,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.leader_lease.before_campaign(request.vote.leader_id.term).await;
         // The peer syncs its vote before it answers. This wait delays no later election.
         self.ask(kind::VOTE, &Candidacy::of(request), self.timers.append).await
     }

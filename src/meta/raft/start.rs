@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::divergence::{self, Comparisons};
-use super::election::leader_lease::LeaderLease;
 use super::election::restart_delay::RestartDelay;
 use super::log::{self, Log, Standing, StoredVote, Verified};
 use super::machine::StateMachine;
@@ -117,7 +116,6 @@ impl Consensus {
             members: MembersCell::default(),
             place: watch::Sender::new(OwnMembership::Unknown),
             heard: Heard::default(),
-            leader_lease: LeaderLease::default(),
             restart_delay,
             state_hashes: StateHashes::default(),
             comparisons: Comparisons::default(),

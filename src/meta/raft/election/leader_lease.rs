@@ -3,16 +3,19 @@
 //!
 //! `coherence/leases` asks. After a follower has acknowledged its leader, it votes for no other node for
 //! [`Timers::election_max`]. So if a majority has just acknowledged this node, no other node is elected for
-//! that long. Three things could end the term sooner, so each of them waits:
+//! that long. Four things could end the term sooner, so each of them waits:
 //!
 //! - A transfer waits until the lease has ended. The lease is not extended in that term any more.
 //!   openraft's own transfer, by a leader that is no voter any more, waits for `election_max`.
 //! - A vote of this node for another one waits as well.
+//! - So does its own request for votes. A follower grants that to its leader at any time, and is then free
+//!   to elect any node.
 //! - A restarted voter neither votes nor campaigns at first (`restart_delay`).
 //!
 //! The timers of the nodes may differ. So each acknowledgement names the follower's `election_max`, and the
 //! shortest one counts.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -44,16 +47,16 @@ impl Timers {
     }
 }
 
-/// Until when clients may rely on this node being the leader.
-#[derive(Debug, Default)]
-pub(crate) struct LeaderLease(Mutex<State>);
+/// Until when clients may rely on this node being the leader. Clones share the lease.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LeaderLease(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     until: Option<Instant>,
     /// Number of [`Hold`]s. Each means that another node may lead soon, so the lease is not extended.
     holds: usize,
-    /// The last term in which this node began to hand over the lead, even if the hand-over failed.
+    /// The last term that this node has left by a campaign or a hand-over, even a failed one.
     given_up: u64,
 }
 
@@ -81,6 +84,15 @@ impl LeaderLease {
             runtime::sleep_until(until).await;
         }
         hold
+    }
+
+    /// Waits until this node may ask for votes in `term`: the lease of its earlier terms has ended for good.
+    pub(crate) async fn before_campaign(&self, term: u64) {
+        self.give_up(term.saturating_sub(1));
+        let until = self.0.lock().until;
+        if let Some(until) = until.filter(|until| runtime::now() < *until) {
+            runtime::sleep_until(until).await;
+        }
     }
 
     /// Notes that another node may begin to lead at any time, although this node still leads in `term`.
@@ -133,7 +145,7 @@ impl Consensus {
         let metrics = raft.metrics();
         let term = metrics.borrow_watched().current_term;
         // Extend first: then any transfer or vote either waits for `until`, or is seen below.
-        if !self.shared.leader_lease.extend(until, term) {
+        if !self.shared.network.leader_lease.extend(until, term) {
             return false;
         }
         let metrics = metrics.borrow_watched();
@@ -167,7 +179,7 @@ impl Consensus {
     /// Waits until this node may vote for another node. The lease is not extended while the [`Hold`] exists.
     pub(crate) async fn may_vote(&self) -> Hold<'_> {
         runtime::sleep_until(self.shared.restart_delay.until()).await;
-        self.shared.leader_lease.over().await
+        self.shared.network.leader_lease.over().await
     }
 }
 

@@ -22,9 +22,9 @@ impl Consensus {
     pub async fn transfer_leader_to(&self, to: NodeId) -> Result<bool, ConsensusError> {
         let me = self.shared.config.node;
         let raft = self.raft()?;
-        let _hand_over = self.shared.leader_lease.over().await;
+        let _hand_over = self.shared.network.leader_lease.over().await;
         let term = raft.metrics().borrow_watched().current_term;
-        self.shared.leader_lease.give_up(term);
+        self.shared.network.leader_lease.give_up(term);
         let mut leader = self.watch_leader();
         // Allow time for an immediate election, which takes a few fsyncs, and for another one after the
         // election timeout, in case `to` has just died. The other disks are probably as slow as this one.
