@@ -260,7 +260,7 @@ async fn open_directory(
         match runtime::blocking("open-state", move || State::open_with(state_config, needed)).await {
             Ok(state) => return Ok((log, state)),
             Err(OpenError::Lacks(lack)) if has_peers => {
-                wait_for_state(peers, log.committed().max(LogIndex(1)), &lack).await;
+                wait_for_state(peers, log.purged().max(LogIndex(1)), &lack).await;
                 needed = Needed::Nothing;
             }
             Err(OpenError::Lacks(error) | OpenError::Failed(error)) => return Err(error),

@@ -33,7 +33,7 @@ use crate::wire::message::Trouble;
 /// Pause between two rounds of comparisons.
 const PERIOD: Duration = Duration::from_millis(500);
 /// Longest wait for an answer in a round: longer than any round trip that timers can be set for.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// A server stops after this many rounds in a row in which it conflicts with a majority. Meanwhile the others
 /// find the conflict too, so that their status can say why the server is gone.
 const ROUNDS_TO_STOP: u32 = 3;
@@ -193,7 +193,7 @@ impl Consensus {
     }
 
     /// Asks `node`, and notes the result. Returns whether the answer shows a conflict, if there is an answer.
-    async fn compare_with(&self, node: NodeId, patience: Duration) -> Option<bool> {
+    pub(super) async fn compare_with(&self, node: NodeId, patience: Duration) -> Option<bool> {
         let began = runtime::now();
         let answer = match self.ask_history(node, patience).await {
             Ok(answer) => Some(answer.conflict.or_else(|| self.contradiction(&answer.history))),
@@ -218,8 +218,9 @@ impl Consensus {
 
     async fn ask_history(&self, node: NodeId, patience: Duration) -> Result<Compared, RpcError> {
         let applied = || self.members().addresses.get(&node).cloned();
+        let configured = || self.shared.network.configured().remove(&node);
         let unknown = || RpcError::NotReady { reason: "its address is not known yet".into() };
-        let address = self.address(node).or_else(applied).ok_or_else(unknown)?;
+        let address = self.address(node).or_else(configured).or_else(applied).ok_or_else(unknown)?;
         let channel = self.shared.network.control_channel(node, &address);
         unpack(&channel.call(kind::COMPARE, pack(&self.history())?, Bytes::new(), patience).await?.meta)
     }

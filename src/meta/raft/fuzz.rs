@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::messages::{
-    Appended, Candidacy, Compared, History, Probed, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotStep,
-    SnapshotTurn, pack, pack_append, unpack, unpack_append,
+    Appended, Candidacy, Compared, Fetch, Fetched, History, Probed, SnapshotBegin, SnapshotEnd, SnapshotPart,
+    SnapshotStep, SnapshotTurn, pack, pack_append, unpack, unpack_append,
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::Position;
@@ -50,6 +50,8 @@ pub fn message(input: &[u8]) {
     again::<SnapshotBegin>(meta);
     again::<SnapshotPart>(meta);
     again::<SnapshotStep>(meta);
+    again::<Fetch>(meta);
+    again::<Fetched>(meta);
     again::<SnapshotEnd>(meta);
     again::<SnapshotTurn>(meta);
     drop(read_position(&Position { index: LogIndex(1), raft: Bytes::copy_from_slice(meta) }));

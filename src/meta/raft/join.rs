@@ -283,7 +283,7 @@ impl Consensus {
         }
     }
 
-    async fn ask(&self, node: NodeId, address: &NodeAddress) -> Result<Probed, RpcError> {
+    pub(super) async fn ask(&self, node: NodeId, address: &NodeAddress) -> Result<Probed, RpcError> {
         let address = self.shared.network.address(node.0, Some(&address.0));
         let channel = self.shared.network.control_channel(node, &address);
         let reply = channel.call(kind::PROBE, pack(&())?, Bytes::new(), ANSWER_MAX).await?;

@@ -15,7 +15,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteReques
 use super::log::{EntryId, EntryKind, INDEX_MAX, Outline, StoredEntry};
 use super::store;
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
-use crate::types::{LogIndex, StateHash, codec};
+use crate::types::{LogIndex, NodeId, StateHash, codec};
 use crate::wire::RpcError;
 
 /// Kinds of frames, from the range of numbers that is reserved for consensus.
@@ -49,8 +49,11 @@ pub mod kind {
     /// Compares or brings ranges of a checkpoint, in place of `SNAPSHOT_BEGIN` and `SNAPSHOT_PART`.
     #[doc(hidden)]
     pub const SNAPSHOT_STEP: u16 = RAFT_FIRST + 11;
+    /// Asks for the next step of a checkpoint, for a server that has lost its state but not its log.
+    #[doc(hidden)]
+    pub const FETCH: u16 = RAFT_FIRST + 12;
 
-    const _: () = assert!(SNAPSHOT_STEP <= RAFT_LAST);
+    const _: () = assert!(FETCH <= RAFT_LAST);
 }
 
 /// Version of these layouts.
@@ -216,6 +219,24 @@ pub(super) struct SnapshotEnd {
     pub(super) vote: Vote,
     pub(super) id: String,
     pub(super) meta: SnapshotMeta,
+}
+
+/// The payload is the state's answer to the last [`Fetched`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Fetch {
+    /// The server that asks.
+    pub(super) node: NodeId,
+    /// The checkpoint must have this index, or a later one.
+    pub(super) reaches: LogIndex,
+    /// The checkpoint that is under way; `None` begins a transfer.
+    pub(super) id: Option<String>,
+}
+
+/// Unless the transfer is complete, the payload is as that of a [`SnapshotStep`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Fetched {
+    pub(super) id: String,
+    pub(super) is_complete: bool,
 }
 
 fn refused(reason: impl ToString) -> RpcError {
@@ -456,6 +477,8 @@ mod tests {
         frozen(all_ref, "COMPARE, answer", &Compared { conflict: Some(LogIndex(7)), history });
         frozen(all_ref, "SNAPSHOT_STEP", &SnapshotStep { vote, id: name() });
         frozen(all_ref, "SNAPSHOT_STEP, answer", &Some(vote));
+        frozen(all_ref, "FETCH", &Fetch { node: NodeId(2), reaches: LogIndex(7), id: Some(name()) });
+        frozen(all_ref, "FETCH, answer", &Fetched { id: name(), is_complete: true });
         check("consensus", all);
     }
 

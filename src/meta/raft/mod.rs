@@ -30,6 +30,7 @@ mod snapshot;
 mod snapshot_repair;
 mod snapshot_sends;
 mod start;
+mod state_fetch;
 mod state_hashes;
 mod status;
 mod store;
@@ -68,6 +69,7 @@ use network::Network;
 use read_index::ReadIndexes;
 use round_trips::RoundTrips;
 use snapshot::Receiver;
+use state_fetch::Fetches;
 use state_hashes::StateHashes;
 use types::{Commands, MembersCell, TypeConfig, log_index, log_index_of};
 
@@ -173,6 +175,7 @@ struct Shared {
     machine: Arc<dyn Machine>,
     network: Network,
     receiver: Receiver,
+    fetches: Fetches,
     tasks: Tasks,
     /// Whether this node may store and vote. The node never loses either right while the process runs.
     standing: Mutex<Standing>,

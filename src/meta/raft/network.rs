@@ -144,6 +144,11 @@ impl Network {
         self.channel(node.0, address, Lane::Beat)
     }
 
+    /// The channel for snapshots.
+    pub(super) fn bulk_channel(&self, node: NodeId, address: &NodeAddress) -> Channel {
+        self.channel(node.0, address, Lane::Bulk)
+    }
+
     fn channel(&self, node: u64, address: &NodeAddress, lane: Lane) -> Channel {
         let mut channels = self.channels.lock();
         let channel = channels.entry((node, lane)).or_insert_with(|| {

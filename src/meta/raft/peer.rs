@@ -109,6 +109,10 @@ impl Consensus {
                 self.shared.receiver.dispose(path).await;
                 reply(&installed.map_err(failed)?)
             }
+            kind::FETCH => {
+                let (fetched, payload) = self.answer_fetch(unpack(&meta)?, payload).await?;
+                Ok(Reply { payload, ..reply(&fetched)? })
+            }
             other => Err(RpcError::Refused { reason: format!("no consensus message has kind {other:#x}") }),
         }
     }

@@ -133,6 +133,7 @@ impl Consensus {
                 self.shared.log.verify_soon();
             }
             self.choose_log_mirrors();
+            self.shared.fetches.forget_idle(self.timers().snapshot);
             let machine = self.shared.machine.clone();
             if let Err(error) = runtime::blocking("tend state", move || machine.tend()).await
                 && let Some(failures) = failures.failed(&error)

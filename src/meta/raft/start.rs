@@ -18,6 +18,7 @@ use super::network::Network;
 use super::read_index::ReadIndexes;
 use super::round_trips::RoundTrips;
 use super::snapshot::Receiver;
+use super::state_fetch::Fetches;
 use super::state_hashes::StateHashes;
 use super::store::{self, LogStore};
 use super::types::{MembersCell, log_index, read_position};
@@ -55,11 +56,6 @@ impl Prepared {
     /// The index after which the log begins.
     pub(crate) fn purged(&self) -> LogIndex {
         self.log.hard().purged.map_or(LogIndex(0), |id| log_index(id.index))
-    }
-
-    /// The last index that the log knows to be committed.
-    pub(crate) fn committed(&self) -> LogIndex {
-        self.log.hard().committed.map_or(LogIndex(0), |id| log_index(id.index)).max(self.purged())
     }
 
     /// Opens the log for writing. Does blocking I/O.
@@ -107,6 +103,7 @@ impl Consensus {
         let shared = Shared {
             network: Network::new(peers, config.timers.clone(), machine.clone(), config.disk.clone()),
             receiver: Receiver::new(machine.clone(), config.disk.clone()),
+            fetches: Fetches::default(),
             tasks: tasks.clone(),
             standing: Mutex::default(),
             raft: OnceLock::new(),
@@ -159,7 +156,7 @@ impl Consensus {
         let position = machine.position();
         let applied = read_position(&position)?.0.map(store::entry_id);
         let last = log.hard().last;
-        if applied <= last {
+        if applied.is_none_or(|applied| log.leads_through(applied)) {
             return Ok(());
         }
         let cover = move || -> Result<(), StoreError> {
@@ -183,13 +180,11 @@ impl Consensus {
         log.update_durably(behind).await.map_err(|e| StoreError::new(format!("raft log {dir}"), e))
     }
 
-    /// Forgets the log if the state ends before the log begins.
+    /// Fetches the state from a peer if it ends before the log begins, as after damage to a table.
     ///
-    /// This happens when a power cut destroys the view, the newest snapshot is damaged, and the previous
-    /// snapshot does not cover all purged entries. The entries in the log are useless without those in the
-    /// gap. So this server gets a snapshot from the leader, like a server whose disk was replaced. Unlike
-    /// such a server, it still knows how it has voted.
-    async fn forget_log(&self, standing: Standing) -> Result<Standing, StoreError> {
+    /// Where the peers are too old for that, this server forgets its log, and gets a snapshot from the
+    /// leader like a server whose disk was replaced. Unlike such a server, it still knows how it has voted.
+    async fn close_gap(&self, standing: Standing) -> Result<Standing, StoreError> {
         let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
         let purged = log.hard().purged;
         let position = machine.position();
@@ -200,19 +195,21 @@ impl Consensus {
         // check whether that snapshot reaches the log.
         let snapshot = runtime::blocking("find snapshot", move || machine.current_snapshot()).await?;
         let position = snapshot.map_or(position, |snapshot| snapshot.position);
-        let (applied, membership) = read_position(&position)?;
-        let applied = applied.map(store::entry_id);
+        let applied = read_position(&position)?.0.map(store::entry_id);
         if applied >= purged {
             return Ok(standing);
         }
         let (me, dir) = (self.shared.config.node, self.shared.config.dir.display());
         let context = format!("raft log {dir}");
-        let others = membership.voter_ids().any(|node| node != me.0)
-            || self.shared.network.configured().keys().any(|node| *node != me);
-        if !others {
+        let mut peers = self.shared.network.configured();
+        peers.remove(&me);
+        if peers.is_empty() {
             let reason = "the newest snapshot is damaged, the log does not reach back to the previous one, and there is no other server: restore \
                           the newest dump into a new directory";
             return Err(StoreError::new(context, reason));
+        }
+        if self.fetch_state(&peers).await? {
+            return Ok(standing);
         }
         logs::error!(
             ?applied, log_begins = ?purged,
@@ -241,8 +238,8 @@ impl Consensus {
     /// Starts openraft. `standing` says whether this node may store entries and vote.
     pub(super) async fn take_part(&self, standing: Standing) -> Result<(), StoreError> {
         let shared = &self.shared;
+        let standing = self.close_gap(standing).await?;
         self.cover_state().await?;
-        let standing = self.forget_log(standing).await?;
         self.repair_snapshot(false).await;
         let mut config = (*shared.config.openraft()?).clone();
         // `end_restart_delay` allows elections.

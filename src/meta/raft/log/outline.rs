@@ -40,6 +40,12 @@ impl Log {
         Outline { term, committed: state.committed(applied), ends }
     }
 
+    /// True if the log has this committed entry, or has purged it.
+    pub(in super::super) fn leads_through(&self, id: EntryId) -> bool {
+        let state = self.shared().state.lock();
+        Some(id) <= state.hard.purged || state.has(id)
+    }
+
     /// The index of an entry at which `theirs` contradicts this log. `leads` is the term in which this
     /// process leads, if it does.
     pub(in super::super) fn contradiction(
