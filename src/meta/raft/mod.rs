@@ -459,7 +459,8 @@ impl Consensus {
         let distance = self
             .voters()
             .and_then(|voters| shared.round_trips.trouble(self.node(), &voters, &shared.config.timers));
-        let snapshot = shared.snapshot_trouble.lock().clone();
+        let snapshot =
+            shared.snapshot_trouble.lock().clone().into_iter().chain(shared.receiver.trouble(self.node()));
         let (disk, links) =
             (shared.network.vote_sync.trouble(self.node()), shared.network.links.troubles(self.node()));
         let histories = shared.comparisons.troubles(self.node()).into_iter();

@@ -36,8 +36,8 @@ use super::snapshot_sends::SnapshotSends;
 use super::types::{TypeConfig, Vote};
 use crate::Machine;
 use crate::net::{Channel, ChannelOptions};
-use crate::runtime;
 use crate::runtime::disk::Disk;
+use crate::runtime::{self, Failures};
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::{Class, Hello, RpcError};
 
@@ -266,6 +266,17 @@ fn failed(error: RpcError) -> RPCError<TypeConfig> {
     }
 }
 
+/// As [`failed`], and logs a failure of either disk. The status already names a peer that does not answer.
+fn snapshot_failed(node: u64, error: RpcError) -> RPCError<TypeConfig> {
+    static FAILURES: Failures = Failures::new();
+    if matches!(error, RpcError::StoreFailed { .. })
+        && let Some(failures) = FAILURES.failed(&error)
+    {
+        logs::warn!(node, %error, failures, "a follower stays behind, because the transfer of a snapshot fails");
+    }
+    failed(error)
+}
+
 /// The error for a request that this node does not send.
 fn silent(reason: &str) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(reason))
@@ -427,7 +438,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             // Dropping the transfer loses nothing: the next one continues where the receiver stopped.
             closed = cancel => Err(StreamingError::Closed(closed)),
             never = watching => never,
-            sent = sending => sent.map_err(|e| failed(e).into()),
+            sent = sending => sent.map_err(|e| snapshot_failed(self.append.node, e).into()),
         }
     }
 

@@ -86,6 +86,25 @@ impl Consensus {
                 reply(&api(raft.pre_vote(request).await)?)
             }
             kind::TRANSFER => reply(&raft.handle_transfer_leader(unpack(&meta)?).await.map_err(failed)?),
+            kind::FETCH => {
+                let (fetched, payload) = self.answer_fetch(unpack(&meta)?, payload).await?;
+                Ok(Reply { payload, ..reply(&fetched)? })
+            }
+            _ => {
+                let answer = self.receive_snapshot(raft, kind, meta, payload).await;
+                answer.inspect_err(|error| self.shared.receiver.failed(error))
+            }
+        }
+    }
+
+    async fn receive_snapshot(
+        &self,
+        raft: &RaftOf,
+        kind: u16,
+        meta: Bytes,
+        payload: Bytes,
+    ) -> Result<Reply, RpcError> {
+        match kind {
             kind::SNAPSHOT_BEGIN => {
                 let begin: SnapshotBegin = unpack(&meta)?;
                 self.admit(begin.vote).await?;
@@ -108,10 +127,6 @@ impl Consensus {
                 // An installed file has been renamed by now; this removes one that was refused.
                 self.shared.receiver.dispose(path).await;
                 reply(&installed.map_err(failed)?)
-            }
-            kind::FETCH => {
-                let (fetched, payload) = self.answer_fetch(unpack(&meta)?, payload).await?;
-                Ok(Reply { payload, ..reply(&fetched)? })
             }
             other => Err(RpcError::Refused { reason: format!("no consensus message has kind {other:#x}") }),
         }

@@ -19,15 +19,19 @@ use super::messages::{
 use super::types::{TypeConfig, Vote};
 use crate::machine::Difference;
 use crate::net::Channel;
-use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
+use crate::runtime::{self, Failures, Instant};
+use crate::types::NodeId;
 use crate::wire::RpcError;
+use crate::wire::message::Trouble;
 use crate::{Machine, StoreError};
 
 type Response = openraft::raft::SnapshotResponse<TypeConfig>;
 
 /// A follower loads a snapshot of one file without a sign of progress. It gets a second for so many bytes.
 const INSTALL_PACE: u64 = 1 << 20;
+/// A snapshot that cannot be stored is a trouble for this long. The leader tries again within a second.
+const TOLD_FOR: Duration = Duration::from_secs(10);
 
 fn store_failed(reason: impl ToString) -> RpcError {
     RpcError::StoreFailed { reason: reason.to_string() }
@@ -143,6 +147,9 @@ pub(super) struct Receiver {
     disk: Arc<dyn Disk>,
     /// Locked only on threads for blocking work, and only for one write at a time.
     incoming: Arc<Mutex<Option<Incoming>>>,
+    /// When and why a snapshot last could not be stored.
+    failure: Arc<Mutex<Option<(Instant, String)>>>,
+    failures: Arc<Failures>,
 }
 
 struct Incoming {
@@ -156,7 +163,24 @@ struct Incoming {
 
 impl Receiver {
     pub(super) fn new(machine: Arc<dyn Machine>, disk: Arc<dyn Disk>) -> Self {
-        Self { machine, disk, incoming: Arc::default() }
+        Self { machine, disk, incoming: Arc::default(), failure: Arc::default(), failures: Arc::default() }
+    }
+
+    /// Notes that a message of a transfer has failed.
+    pub(super) fn failed(&self, error: &RpcError) {
+        let RpcError::StoreFailed { reason } = error else { return };
+        if let Some(failures) = self.failures.failed(reason) {
+            logs::warn!(%reason, failures, "this server stays behind, because it cannot store the leader's snapshot");
+        }
+        *self.failure.lock() = Some((runtime::now(), reason.clone()));
+    }
+
+    pub(super) fn trouble(&self, own: NodeId) -> Option<Trouble> {
+        let (_, reason) = self.failure.lock().clone().filter(|(at, _)| at.elapsed() < TOLD_FOR)?;
+        Some(Trouble {
+            what: format!("metadata server {own} cannot store the leader's snapshot: {reason}"),
+            hint: "make room on its disk, or repair that disk: the server then catches up by itself".into(),
+        })
     }
 
     /// Tells the sender where to continue with the snapshot that `begin` names. If a different snapshot was
@@ -214,6 +238,7 @@ impl Receiver {
             Ok(SnapshotFileRef { id: whole.id, path: whole.path, len: whole.len })
         })
         .await
+        .inspect(|_| *self.failure.lock() = None)
     }
 
     /// Removes a file that [`Receiver::end`] returned and that was not installed.
