@@ -218,7 +218,7 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
     if !possible() {
         return;
     }
-    let cluster = cluster().await;
+    let mut cluster = cluster().await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     fs::create_dir(a.path("d")).unwrap();
     // The rival enters the directory later, because that recalls it.
@@ -226,15 +226,16 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
         [&a.path("d"), &a.path("d"), &b.dir].map(|dir| Shell::in_dir(dir));
     holder.run("exec 9>lock 8>guarded && flock 9");
     bystander.run("for n in 1 2 3 4 5 6; do echo $n >>log; done; echo old >saved; sync .");
-    // No batch leaves while the servers are stopped.
-    let mut cluster = cluster;
     cluster.nodes.iter_mut().for_each(|node| node.pause());
     bystander.run("echo new >saved");
     holder.run("echo late >&8; echo stale >journal");
     // No append may wait here, although the kernel places it by a size from an earlier open.
     bystander.run("echo 7 >>log; echo 8 >>log; echo 9 >>log");
     a.pause();
-    cluster.nodes.iter_mut().for_each(|node| node.resume());
+    // Servers that went on would find changes in their sockets, and might store them before the lock is lost.
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.ready().await;
     outage(&cluster, &a, || rival.run("cd d && flock lock true && echo rival >>log && chmod 600 saved"))
         .await;
     bystander.succeeds("sync .");
