@@ -33,9 +33,8 @@ on() { nsenter --mount --target "${holders[$1]}" bash -ec "${*:2}"; }
 plug() { on "$1" "mkdir -p /mnt/$2; mount -t tmpfs -o size=2g,mode=755 tmpfs /mnt/$2"; }
 boot() {
     unshare --mount bash -ec 'for top in /run /mnt /var/lib; do mount -t tmpfs -o mode=755 tmpfs $top; done
-        mkdir -p /run/{systemd/system,etc,work} /mnt/unmounted
+        mkdir -p /run/{systemd/system,etc,work}
         mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work overlay /etc
-        mount --bind -o ro /usr /mnt/unmounted
         rm -rf /etc/pohmelfs
         echo pohmelfs:x:4001:4001::/: >/etc/passwd; echo pohmelfs:x:4001: >/etc/group
         touch "booted-$0"; exec sleep 900' "$1" &
@@ -53,7 +52,6 @@ for disk in a b c ssd ssd2; do plug 2 "$disk"; done
 echo "== blocks go only to chosen disks"
 found="pohmelfs init --no-keys --hosts 127.0.0.1 --start"
 says "with --data-dirs" on 1 "$found --fast-dirs /mnt"
-[ "$(stat -c %d /usr)" != "$(stat -c %d /)" ] || says "mount its disk" on 1 "$found --data-dirs /mnt/unmounted"
 on 1 "test ! -e $file; $found"
 await pohmelfs health 127.0.0.1:7050
 says "with --data-dirs" join 2 --fast-dirs /mnt/ssd

@@ -137,7 +137,17 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         if let Some(data) = own.data.as_ref().filter(|_| args.names_only_fast_disks()) {
             disks::require_default_in_use(data, disks::ONLY_FAST)?;
         }
-        let states = systemd::start(&args.draft(Path::new(MACHINE_FILE), &own)?, key, args.shared).await?;
+        // Released command lines name directories on the root filesystem without --shared.
+        for disk in args.data_dirs.iter().chain(&args.fast_dirs).filter(|_| !args.shared) {
+            if disks::share_filesystem(disk, Path::new("/")) {
+                text::note(&format!(
+                    "{} is a part of the root filesystem. If that is not meant, mount a disk elsewhere, and \
+                     move to it with `pohmelfs disk replace`\n",
+                    disk.display()
+                ));
+            }
+        }
+        let states = systemd::start(&args.draft(Path::new(MACHINE_FILE), &own)?, key, true).await?;
         format!(
             "Wrote {MACHINE_FILE} and started the service pohmelfs.\n{states}\nOnce that is done on every host, as root:\n  pohmelfs status\n  pohmelfs mount /mnt\n"
         )
