@@ -53,6 +53,7 @@ pub(super) struct Judge<'a> {
     groups: BTreeMap<NodeId, Vec<&'a Group>>,
     /// The classes that the servers of the cluster can keep so that they survive the loss of any domain.
     spreadable: BTreeSet<StorageClass>,
+    has_several_domains: bool,
 }
 
 /// True unless an operator has taken the server out.
@@ -81,7 +82,8 @@ impl<'a> Judge<'a> {
             let width = map.width(*class);
             counts.into_values().map(|count| count.min(width - class.needed())).sum::<usize>() >= width
         });
-        Self { map, facts, groups, spreadable }
+        let has_several_domains = spans_domains(map.data.values().filter(|server| stays(server)));
+        Self { map, facts, groups, spreadable, has_several_domains }
     }
 
     /// What would be broken without the servers `gone`, each with its most urgent cause.
@@ -95,7 +97,10 @@ impl<'a> Judge<'a> {
                 let can_move = is_in_one_domain && self.spreadable.contains(&class);
                 if can_move { Cause::Placement } else { Cause::Choice }
             } else if self.is_readable(group, &|node| !gone.contains(&node) && self.has_its_blocks(node)) {
-                continue;
+                if !self.acknowledge_alone(group, gone) {
+                    continue;
+                }
+                Cause::Choice
             } else {
                 Cause::Absence
             };
@@ -116,6 +121,17 @@ impl<'a> Judge<'a> {
             harms.insert(Harm::Majority, cause(is_majority(left().count())));
         }
         harms
+    }
+
+    /// True if the members of `group` among `nodes` are a quorum, and so may have the only replicas of the
+    /// newest blocks. The write rule 1 has a note of its own.
+    fn acknowledge_alone(&self, group: &Group, nodes: &Nodes) -> bool {
+        let (map, class) = (self.map, group.group.class());
+        let lowest = self.facts.rules.iter().find(|(of, _)| *of == class);
+        let server_count = usize::from(lowest.map_or(map.layout.durable_min, |(_, rule)| *rule)).max(2);
+        let quorum = Quorum { server_count, spans_domains: self.has_several_domains };
+        class.code().is_none()
+            && quorum.is_met(map, group.members.iter().copied().filter(|node| nodes.contains(node)))
     }
 
     fn has_its_blocks(&self, node: NodeId) -> bool {
