@@ -162,7 +162,9 @@ impl Service {
             {
                 Box::pin(self.proposer.commit(Op::Sessions(SessionStep::Tested(*lock)))).await?;
             }
-            update if update.writes() => {
+            update
+                if update.writes() || update.of_holder().is_some() || matches!(update, Update::Resend(_)) =>
+            {
                 let holders = self.read(|view, _| clients::holders_against_write(view, update))?;
                 return Ok(holders.is_empty()
                     || leader.is_grace_over(&holders, session, runtime::now())

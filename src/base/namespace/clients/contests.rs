@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::records::{CONTESTED, LAPSED, Lapsed, key, numbers};
+use super::records::{CONTESTED, LAPSED, LOCKS, Lapsed, key, numbers};
 use crate::namespace::locks::{self, StoredLock, Table, lapsed as lapsed_locks};
 use crate::namespace::store::records::read;
 use crate::namespace::{View, ViewError};
-use crate::types::{InodeId, Lock, SessionId, Update};
+use crate::types::{InodeId, Lock, Logged, OwnerUpdate, SessionId, Update, codec};
 
 /// Lapsed sessions, each with its ttl in milliseconds.
 pub type Holders = BTreeMap<SessionId, u32>;
@@ -54,13 +54,33 @@ pub fn holders_against_lock(view: &dyn View, session: SessionId, lock: &Lock) ->
     }
 }
 
-/// The lapsed sessions that lose their locks on a file if `update` writes to it.
+/// The lapsed sessions that lose their locks on a file if `update` writes to it, also within a batch or a
+/// resend. A resend does not wait for the session whose changes it carries.
 ///
 /// # Errors
 /// When the view cannot be read.
 pub fn holders_against_write(view: &dyn View, update: &Update) -> Result<Holders, ViewError> {
-    let Some(file) = update.written_file() else { return Ok(Holders::new()) };
-    with_ttls(view, lapsed_locks::in_force(view, file)?.iter().map(|lock| lock.session))
+    let (mut files, mut own) = (BTreeSet::from_iter(update.written_file()), None);
+    if let Update::Resend(resend) = update {
+        own = Some(resend.session);
+        files.extend(resend.changes.iter().filter_map(|resent| resent.update()?.written_file()));
+    } else if let Some(OwnerUpdate::Batch { steps, .. }) = update.of_holder()
+        // Batches are frequent, so they are decoded only while there are lapsed locks.
+        && !numbers(view, LOCKS, 0, 1)?.is_empty()
+    {
+        files.extend(steps.iter().filter_map(file_written_by));
+    }
+    let mut sessions = Vec::new();
+    for file in files {
+        sessions.extend(lapsed_locks::in_force(view, file)?.iter().map(|lock| lock.session));
+    }
+    with_ttls(view, sessions.into_iter().filter(|session| Some(*session) != own))
+}
+
+fn file_written_by(step: &Logged) -> Option<InodeId> {
+    let Logged::Change { update, .. } = step else { return None };
+    let update: Update = codec::decode(update).ok()?;
+    update.written_file()
 }
 
 fn with_ttls(view: &dyn View, sessions: impl Iterator<Item = SessionId>) -> Result<Holders, ViewError> {

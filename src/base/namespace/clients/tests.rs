@@ -335,6 +335,27 @@ fn neither_a_change_of_session_nor_a_lapse_serves_a_waiter() {
 }
 
 #[test]
+fn writes_in_batches_and_resends_meet_the_lapsed_locks_of_other_clients() {
+    use crate::types::{Cred, Expected, Logged, OwnerUpdate, Resend, Resent, SetAttr, SetAttrs, codec};
+
+    let (mut b, inode, [holder, other]) = contested();
+    let_lapse(&mut b, holder, &[]);
+    let (at, set) = (b.now, SetAttr { size: Some(0), ..SetAttr::default() });
+    let truncate = Update::SetAttrs(SetAttrs { inode, set, by_handle: true });
+    let encoded = || bytes::Bytes::from(codec::encode(&truncate).unwrap());
+    let again = |session| {
+        let changes =
+            vec![Resent { at, cred: Cred::root(), update: encoded(), expected: Expected::default() }];
+        Update::Resend(Resend { session, delegation: 1, changes })
+    };
+    let steps = vec![Logged::Change { at, cred: Cred::root(), update: encoded() }];
+    let batch = Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps });
+    for (update, waits) in [(batch, true), (again(other), true), (again(holder), false)] {
+        assert_eq!(holders_against_write(&b.view, &update).unwrap().contains_key(&holder), waits);
+    }
+}
+
+#[test]
 fn a_waiter_is_served_however_a_lapsed_lock_ends() {
     for end in ["revoked", "written", "evicted", "forgotten"] {
         let (mut b, file, [holder, waiter]) = contested();

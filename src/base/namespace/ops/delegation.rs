@@ -13,7 +13,7 @@ use crate::namespace::inodes::access;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Delegation, Inode, read};
 use crate::namespace::txn::{Step, Stop};
-use crate::namespace::{Txn, ViewError, delegations, edits};
+use crate::namespace::{Txn, ViewError, delegations, edits, locks};
 use crate::types::{
     BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Level, Logged, MakeNode, OwnerOutcome,
     OwnerUpdate, ROOT_INODE, SessionId, Update, UpdateReply, codec,
@@ -155,6 +155,8 @@ fn take(
             && txn.any_inode(*id)?.is_some_and(can_be_delegated)
             && standing(txn, *id)?.is_none()
             && !edits::is_locked(&txn.records, *id)?
+            // A write may have to wait for the holder of a lapsed lock, and would hold up its whole batch.
+            && locks::lapsed::in_force(&txn.records, *id)?.is_empty()
         {
             delegate(txn, *id, (session, delegation.number))?;
         }
