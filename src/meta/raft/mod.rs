@@ -464,7 +464,13 @@ impl Consensus {
         let (disk, links) =
             (shared.network.vote_sync.trouble(self.node()), shared.network.links.troubles(self.node()));
         let histories = shared.comparisons.troubles(self.node()).into_iter();
-        histories.chain(distance).chain(snapshot).chain(disk).chain(links).collect()
+        histories
+            .chain(distance)
+            .chain(snapshot)
+            .chain(disk)
+            .chain(links)
+            .chain(self.log_mirror_trouble())
+            .collect()
     }
 
     /// From now on, this node connects only to peers of this cluster.

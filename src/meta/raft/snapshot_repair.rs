@@ -82,6 +82,23 @@ impl Consensus {
         self.choose_log_mirrors();
     }
 
+    fn has_room_for_log_mirrors(&self) -> bool {
+        self.room().is_none_or(|room| room.free >= room.reserve.saturating_add(self.shared.log.len()))
+    }
+
+    /// Reports a log that needs mirrors, and has none for lack of space.
+    pub(super) fn log_mirror_trouble(&self) -> Option<Trouble> {
+        let is_single = self.shared.may_mirror_log.load(Ordering::Relaxed)
+            && needs_mirrors(self.members().voters.len())
+            && !self.shared.log.is_mirrored();
+        (is_single && !self.has_room_for_log_mirrors()).then(|| Trouble {
+            what: format!("metadata server {} has no room for a second copy of its raft log", self.node()),
+            hint: "free some space on its disk, or run three voters: until then, one damaged log file stops \
+                   the cluster"
+                .into(),
+        })
+    }
+
     fn choose_log_mirrors(&self) {
         static FAILURES: Failures = Failures::new();
         let (log, voter_count) = (&self.shared.log, self.members().voters.len());
@@ -89,7 +106,7 @@ impl Consensus {
         if !self.shared.may_mirror_log.load(Ordering::Relaxed) || is_needed == log.is_mirrored() {
             return;
         }
-        if !is_needed || self.room().is_none_or(|room| room.free >= room.reserve.saturating_add(log.len())) {
+        if !is_needed || self.has_room_for_log_mirrors() {
             log.set_mirrored(is_needed);
         } else if FAILURES.failed("no room").is_some() {
             logs::warn!(
