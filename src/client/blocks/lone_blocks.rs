@@ -61,10 +61,35 @@ impl Transfers {
         update: &'a Update,
         deadline: Option<Instant>,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
+        let blocks = update.describe().payload.extents().iter().filter_map(|extent| match extent.source {
+            ExtentSource::Block { block, .. } => Some(block),
+            ExtentSource::Inline(_) | ExtentSource::Zero => None,
+        });
+        self.spread_all(session, blocks.collect(), deadline)
+    }
+
+    /// The same for a block that a batch or a resend is about to publish. After an error, the block must not
+    /// be published.
+    pub(crate) async fn spread_packed_block(
+        &self,
+        session: &Session,
+        block: BlockRef,
+        patience: Duration,
+    ) -> Result<BlockRef, ClientError> {
+        let spread = self.spread_all(session, vec![block], Some(runtime::now() + patience)).await;
+        self.lone.lock().remove(&block.id);
+        spread.map(|()| block)
+    }
+
+    fn spread_all<'a>(
+        &'a self,
+        session: &'a Session,
+        blocks: Vec<BlockRef>,
+        deadline: Option<Instant>,
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let mut is_map_new = false;
-            for extent in update.describe().payload.extents() {
-                let ExtentSource::Block { block, .. } = extent.source else { continue };
+            for block in blocks {
                 let Some(domain) = self.lone.lock().get(&block.id).cloned() else { continue };
                 let (mut failed_count, read_until) = (0, self.connection.deadline());
                 while let Err(error) = self.spread(session, block, &domain, is_map_new, failed_count).await {

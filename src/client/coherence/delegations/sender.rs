@@ -252,7 +252,12 @@ impl Sender {
                 self.with_delegation(|delegation| delegation.packed_files.bytes(&packed)).concat(),
             );
             let deadline = runtime::now() + UPLOAD_PATIENCE;
-            match self.transfers.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
+            let mut stored =
+                self.transfers.upload(session, bytes.clone(), &BlockIds::default(), deadline).await;
+            if let Ok(block) = stored {
+                stored = self.transfers.spread_packed_block(session, block, UPLOAD_PATIENCE).await;
+            }
+            match stored {
                 Ok(block) => {
                     // Cache the block, because programs often read the small files that they have just
                     // written.

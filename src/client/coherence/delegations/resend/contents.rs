@@ -86,7 +86,8 @@ async fn pack(
         &ids,
         runtime::now() + UPLOAD_PATIENCE,
     );
-    packed_files.stored(&all, Box::pin(upload).await?);
+    let block = Box::pin(upload).await?;
+    packed_files.stored(&all, transfers.spread_packed_block(session, block, UPLOAD_PATIENCE).await?);
     packed_files.resolve(&mut extents);
     Ok((position, extents))
 }
