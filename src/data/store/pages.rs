@@ -25,7 +25,9 @@ const ROW_LEN: usize = 4 * SECTOR_PAGES;
 /// release 0.1 wrote has zeros or nothing in place of the table. That does not count as damage.
 pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &Head) -> bool {
     let len = page_table_len(head.block.len as usize);
-    let Ok(table) = file.read_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else { return true };
+    let Ok(table) = file.read_uncached_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else {
+        return true;
+    };
     table.iter().any(|byte| *byte != 0) && verified(&table, &head.sectors[..len / ROW_LEN]).is_none()
 }
 

@@ -26,7 +26,7 @@ fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
     assert_eq!(disk.direct_reads(), 2, "each block counts by itself");
     // A verification always bypasses the page cache, even for a block that has been read before.
     store.verify(block).unwrap();
-    assert_eq!(disk.direct_reads(), 3);
+    assert_eq!(disk.direct_reads(), 4, "the data and the page table");
 }
 
 #[test]
