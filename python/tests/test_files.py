@@ -203,7 +203,8 @@ def test_an_outage_is_not_taken_for_a_missing_file(home):
         directory = os.environ["TEST_CLUSTER_DIR"]
         subprocess.run([ROOT / "scripts/cluster", "--dir", directory, action, "meta-1"], check=True)
 
-    fs = fsspec.filesystem("pohmelfs", timeout=2)
+    # The timeout also bounds the connection, which waits for a commit on a disk that may be busy.
+    fs = fsspec.filesystem("pohmelfs", timeout=5)
     cluster("pause")
     try:
         with pytest.raises(TimeoutError):
