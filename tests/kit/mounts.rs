@@ -81,7 +81,7 @@ impl Mount {
 
     /// Stops the process (SIGSTOP): calls on the mount wait.
     pub fn pause(&self) {
-        rustix::process::kill_process(Pid::from_child(&self.child), Signal::STOP).unwrap();
+        crate::wait::pause(Pid::from_child(&self.child));
     }
 
     /// Continues the process (SIGCONT).

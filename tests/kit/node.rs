@@ -200,7 +200,7 @@ impl Node {
 
     /// Stops the process with SIGSTOP: it does not answer, but its connections stay.
     pub fn pause(&mut self) {
-        rustix::process::kill_process(self.pid(), Signal::STOP).unwrap();
+        crate::wait::pause(self.pid());
         self.paused = true;
     }
 

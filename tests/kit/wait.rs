@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 /// The default limit for a wait. Even on a slow and busy machine, a step takes this long only if something is
 /// broken.
 pub const LONG: Duration = Duration::from_secs(90);
@@ -27,5 +29,17 @@ pub async fn until_within<T>(
             Err(why) if began.elapsed() > limit => panic!("waited {limit:?} for {what}: {why}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
+    }
+}
+
+/// Stops a process. SIGSTOP goes to one thread, and the others go on until that thread has run. The wait is
+/// bounded, because that thread may be blocked in the kernel.
+pub(crate) fn pause(pid: Pid) {
+    kill_process(pid, Signal::STOP).unwrap();
+    let (began, path) = (Instant::now(), format!("/proc/{}/status", pid.as_raw_nonzero()));
+    while began.elapsed() < Duration::from_secs(1)
+        && std::fs::read_to_string(&path).is_ok_and(|status| !status.contains("State:\tT"))
+    {
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
