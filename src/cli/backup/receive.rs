@@ -164,6 +164,10 @@ async fn unpack(files: &[PathBuf], target: &Path, args: &ReceiveArgs) -> Result<
 
 async fn open(file: &Path) -> Result<File, Failure> {
     if file != Path::new("-") {
+        if file.is_dir() {
+            let advice = "is a directory: name the streams of one chain in it, such as 0001-*.stream";
+            return Err(about(file, advice));
+        }
         File::open(file).await.map_err(|e| about(file, e))
     } else if io::stdin().is_terminal() {
         Err(Failure::usage("no stream: pipe `pohmelfs send` into this command, or name a file"))

@@ -229,7 +229,7 @@ impl MaintenanceArgs {
             let told = serde_json::json!({ "outcome": "done", "breaks": breaks.ok() });
             return text::end(text::print(&format!("{told}\n")), ExitCode::SUCCESS);
         }
-        let stop = format!("stopping {host} now, with any other machine in maintenance,");
+        let stop = format!("stopping {host} now (and other machines in maintenance, if there are any)");
         for harm in breaks.iter().flatten() {
             text::complain(&format!("warning: {stop} {harm}"));
         }

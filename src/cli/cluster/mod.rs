@@ -433,6 +433,12 @@ impl Printer {
                 print(&(value.to_string() + "\n"))?;
             }
             (true, Err(_)) => print(&(json!({ "outcome": word }).to_string() + "\n"))?,
+            (false, Ok(status))
+                if matches!((outcome, wanted), (Ok(MembersOutcome::Already), MembersRequest::RaiseLevel)) =>
+            {
+                let list = render(&status, terminal_width());
+                print(&format!("the cluster stays at format level {}\n\n{list}", status.level))?;
+            }
             (false, Ok(status)) => print(&format!("{word}\n\n{}", render(&status, terminal_width())))?,
             (false, Err(_)) => print(&format!("{word}\n"))?,
         }

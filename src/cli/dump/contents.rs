@@ -143,6 +143,9 @@ impl Contents {
 /// Opens a dump, with a progress bar that shows how much of it was read.
 pub(crate) fn open(path: &Path) -> Result<(DumpReader<impl std::io::Read + use<>>, ProgressBar), Failure> {
     let at = |e: &dyn std::fmt::Display| Failure::new(format!("{}: {e}", path.display()));
+    if path.is_dir() {
+        return Err(at(&"is a directory: name one dump file in it"));
+    }
     let file = File::open(path).map_err(|e| at(&e))?;
     let len = file.metadata().map_err(|e| at(&e))?.len();
     let bar = crate::cli::progress::bytes(Some(len));

@@ -318,6 +318,11 @@ impl Keeper {
             match set {
                 Ok(()) if name == ACCESS_LIST => mode = with_list.unwrap_or(mode),
                 Ok(()) => {}
+                Err(error) if !self.is_in_cluster && error.errno() == Errno::NOSPC.raw_os_error() => {
+                    let cause = "the file's extended attributes are too large for the target filesystem \
+                                 (ext4 holds about 4 KiB), or that filesystem is full";
+                    kept = Err(refusal(format!("cannot keep {}: {cause}", text::shown(name))));
+                }
                 Err(error) => kept = Err(refusal(format!("cannot keep {}: {error}", text::shown(name)))),
             }
         }
