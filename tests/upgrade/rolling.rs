@@ -45,7 +45,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     restart_as(&mut cluster, 2, None).await;
     load.progress(10).await;
     let status = cluster.cluster_status().await.unwrap();
-    assert_eq!((status.level, status.level_possible), (1, Some(6)), "an operator says when");
+    assert_eq!((status.level, status.level_possible), (1, Some(7)), "an operator says when");
     // Until the level is raised, a server may go back to the older program.
     restart_as(&mut cluster, 1, Some(OLDER)).await;
     load.progress(10).await;
@@ -58,7 +58,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     })
     .await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
-    cluster.at_level(6).await;
+    cluster.at_level(7).await;
     label(&cluster, "farm").unwrap();
     until("the label to be known", async || match cluster.cluster_status().await?.label {
         label if label == "farm" => Ok(()),

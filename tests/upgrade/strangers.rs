@@ -9,7 +9,7 @@ use super::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut cluster = cluster_of(Shape::keyless().meta_only(), NEWER).await;
     // A new cluster begins at the newest level that all its founders know.
-    cluster.at_level(7).await;
+    cluster.at_level(8).await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
     let load = Load::creators(&cluster, "/load", 2).await;
     load.progress(10).await;
@@ -40,7 +40,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
 #[ignore = "variant of an_older_program_can_neither_start_in_nor_join_a_newer_cluster"]
 async fn an_older_program_is_not_added_to_a_newer_cluster() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
-    cluster.at_level(6).await;
+    cluster.at_level(7).await;
     let fourth = cluster.prepare_stranger(4);
     // Give the new server only a peer that does not exist. Otherwise its peers would tell it that its program
     // is too old.
@@ -78,7 +78,7 @@ async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
     // Pick a follower, but not server 0, because the test asks server 0 for the status.
     let odd = if cluster.leader().await == 2 { 1 } else { 2 };
     cluster.nodes[odd].kill();
-    cluster.nodes[odd].pretend = Some("9.9.9,1-6,7-9".into());
+    cluster.nodes[odd].pretend = Some("9.9.9,1-7,7-9".into());
     cluster.nodes[odd].start();
     let name = cluster.nodes[odd].name.clone();
     let reason = until("a word about it", async || {
@@ -113,7 +113,7 @@ async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
         node.pretend = None;
     }
     cluster.start_all();
-    cluster.at_level(6).await;
+    cluster.at_level(7).await;
 }
 
 /// A new cluster gets the newest format level when its last founder is back, even if the cluster is already
@@ -136,5 +136,5 @@ async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_bac
     assert_eq!(cluster.meta_status(0).await.unwrap().1.level, 1, "a silent founder may be older");
     cluster.nodes[2].pretend = None;
     cluster.nodes[2].start();
-    cluster.at_level(6).await;
+    cluster.at_level(7).await;
 }
