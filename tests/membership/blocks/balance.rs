@@ -172,6 +172,9 @@ async fn replicas_that_share_a_failure_domain_are_reported_and_then_separated() 
     until("a note", async || noted(&cluster, true).await).await;
     let new = join(&mut cluster).await;
     until("no note", async || noted(&cluster, false).await).await;
+    // The note ends as soon as writes could go on, which may be before the rebalance has begun.
+    let has_blocks = || !block_files(&cluster.nodes[new].dir).is_empty();
+    until("the move", async || has_blocks().then_some(()).ok_or("no block has arrived".into())).await;
     work(&cluster, "rebalance", |work| work.state == "idle").await;
     stored(&cluster, whole(&cluster, 3).await).await;
     assert_eq!(block_files(&cluster.nodes[new].dir).len(), 3);
