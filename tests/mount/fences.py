@@ -184,6 +184,10 @@ class World:
                 break
             if each.is_heir and each.parent.has_exited and not each.is_linked:
                 return None
+            has_closed_and_gone = each.has_exited and each.has_had and not each.fd_count
+            is_age_known = self.locker is not None and each in self.locker.lineage()
+            if not one.is_heir and has_closed_and_gone and not is_age_known:
+                return None
             if not one.is_heir and each.is_young and each.has_received and each.parent.has_had:
                 return False if self.kind == "lockf" else None
         return one.is_heir

@@ -17,7 +17,8 @@ async fn random_processes_are_fenced_exactly_if_they_hold_the_lost_lock() {
     let mut cluster = cluster().await;
     let patient = ["--timeout", "300"];
     let (a, b) = (Mount::start(&cluster, "a", &patient).await, Mount::start(&cluster, "b", &patient).await);
-    let first = seed();
+    // With this seed, a locker exits before it has changed a file. Long runs draw fresh seeds.
+    let first = if crate::short_or_full(true, false) { 14_341_276_791_818_841_471 } else { seed() };
     for round in 0..crate::short_or_full(1, 4) {
         let (seed, mut model) = (first.wrapping_add(round).to_string(), Command::new("python3"));
         model.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mount/fences.py"));

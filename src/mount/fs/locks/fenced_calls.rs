@@ -155,11 +155,13 @@ impl FencedCalls {
         {
             running = Box::pin(async move {
                 // A close goes on when its request is given up, and an exit ignores the result.
-                tokio::select! {
+                let answer = tokio::select! {
                     biased;
                     answer = running => answer,
                     () = self.tracer.until_exit_is_awaited(thread) => Err(Errno::INTR),
-                }
+                };
+                Box::pin(self.tracer.meet_closer(handle, thread)).await;
+                answer
             });
         }
         if read.is_unbound() && change.is_unbound() && changer.is_none() && !may_lift {

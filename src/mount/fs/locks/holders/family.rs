@@ -37,7 +37,7 @@ impl Process {
     pub(super) fn is_younger_than(&self, moment: Moment) -> Option<bool> {
         match self.born {
             Some(born) => moment.precedes(self.pid, born),
-            None => (self.seen < moment).then_some(false),
+            None => self.seen.is_surely_by(moment).then_some(false),
         }
     }
 }

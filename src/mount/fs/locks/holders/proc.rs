@@ -33,6 +33,11 @@ impl Moment {
         Self { last_pid: last.and_then(|text| text.trim().parse().ok()), ticks: boot_ticks() }
     }
 
+    /// True if each process that existed at this moment has started by the `other` one.
+    pub(super) fn is_surely_by(self, other: Self) -> bool {
+        self < other || (self == other && self.last_pid.is_some())
+    }
+
     /// Whether the process `pid`, which started at the tick `born`, is younger. `None` if that is unknown.
     pub(super) fn precedes(self, pid: u32, born: u64) -> Option<bool> {
         if born != self.ticks {

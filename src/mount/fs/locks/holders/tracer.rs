@@ -37,6 +37,9 @@ const ROUNDS_MAX: usize = 4;
 type Sights = BTreeMap<ProcessId, Sight>;
 /// The processes that may have each open file, by its handle.
 type Assigned = BTreeMap<u64, Processes>;
+/// How long a close waits for the birth of its process, which cannot be read during an exec.
+const CLOSE_DELAY_MAX: Duration = Duration::from_millis(3);
+
 /// For each lock, the pids of its holders, and the user to whom it is widened.
 pub(in crate::fs) type Named = HashMap<(InodeId, LockOwner), (Vec<u32>, Option<u32>)>;
 
@@ -124,6 +127,22 @@ impl Tracer {
             self.learn_birth(id).await;
         }
         self.learn_births(&Processes::from_iter(self.identify(thread))).await;
+    }
+
+    /// Learns when a process started that closes a locked file. If it ended without that, it would count as
+    /// younger than the lock, and its children as holders.
+    pub(in crate::fs) async fn meet_closer(&self, handle: u64, thread: u32) {
+        let Some(inode) = self.files.get(handle).map(|open| open.file.inode()) else { return };
+        if !self.evidence.lock().files.contains_key(&inode) {
+            return;
+        }
+        let closer = Processes::from_iter(self.identify(thread));
+        if !self.without_birth(&closer).is_empty() {
+            // Like a thread of the kernel, an exiting process has no memory any more.
+            let patience = if crate::fs::caller::may_be_kernel(thread) { LOOK_MAX } else { CLOSE_DELAY_MAX };
+            // An unknown birth only widens the fence.
+            runtime::timeout(patience, self.learn_births(&closer)).await.unwrap_or_default();
+        }
     }
 
     async fn learn_birth(&self, id: ProcessId) {
