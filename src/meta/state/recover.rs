@@ -166,7 +166,13 @@ fn save_bases(config: &StateConfig, snapshots: &Snapshots, tables: &Arc<Tables>)
     for (path, stamp) in bases(&*config.disk, &config.dir)? {
         let as_new = snapshots.after(LogIndex(stamp.position.index.0.saturating_sub(1)))?;
         let mut faults = Vec::new();
-        if any_is_whole(config, tables, &as_new, &mut faults)? {
+        let read = |file: &PathBuf| config.disk.read_uncached(file);
+        // An equal file names the same tables, so the usual start need not open them here.
+        let is_equal = |other: &PathBuf| {
+            matches!(Listing::read(&*config.disk, other), Ok(Some(_)))
+                && matches!([&path, other].map(read), [Ok(a), Ok(b)] if a == b)
+        };
+        if as_new.iter().any(is_equal) || any_is_whole(config, tables, &as_new, &mut faults)? {
             continue;
         }
         match checkpoint_in(config, tables, &path) {
