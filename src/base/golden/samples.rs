@@ -122,7 +122,7 @@ pub(super) fn updates() -> Vec<Update> {
         [XattrMode::Any, XattrMode::Create, XattrMode::Replace].map(|m| Update::SetXattr(set_xattr(m))),
     );
     all.push(Update::RemoveXattr(RemoveXattr { inode: InodeId(3), name: Bytes::from_static(b"user.a") }));
-    all.push(Update::Publish(publish));
+    all.extend([Update::Publish(publish.clone()), Update::PublishInline(publish)]);
     use FallocateMode::*;
     all.extend(
         [Allocate, AllocateKeepSize, Punch, Zero, ZeroKeepSize, Collapse, Insert]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::clients::records as clients;
 use super::contents::routes::Route;
-use super::contents::{dump_history, dump_retention, pending};
+use super::contents::{dump_history, dump_retention, pending, staged};
 use super::dentry::HashRule;
 use super::edits::records as edits;
 use super::holders::{inode_lists, reserved_ids, writers};
@@ -116,6 +116,7 @@ fn samples() -> Vec<Sample> {
         of("", &dumps),
         of("", &pending::Packing { is_chosen: true, after_ms: Some(300), unqueued: Some(2) }),
         of("", &pending::Pack(300)),
+        of("", &staged::Weight(300)),
         of("", &pending::Thinned { near: InodeId(300), at: Timestamp(9) }),
         of("", &pending::Crawls { has_new_policy: true, is_thinned: false, schedule: CrawlSchedule::OWED }),
         of("", &Dirty { due: Timestamp(1), visited: Timestamp(2), fresh: 3, older: 1 << 100 }),
@@ -487,6 +488,7 @@ fn golden_keys() {
         ("policy", keys::policy(InodeId(20)).to_vec()),
         ("fast servers", keys::FAST_SERVERS.to_vec()),
         ("pack", pending::pack_key(&keys::block(id))),
+        ("staged extent", staged::key(InodeId(20), 8192)),
         ("crawls", pending::CRAWLS_KEY.to_vec()),
         ("retained block", keys::retained(Timestamp(21), id)),
         ("route", keys::route(GroupId(18)).to_vec()),

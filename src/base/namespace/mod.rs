@@ -77,7 +77,7 @@ pub use contents::dump_history::{Backups, Completed};
 #[doc(hidden)]
 pub use contents::dump_retention::{is_only_retained, releasable};
 #[doc(hidden)]
-pub use contents::pending;
+pub use contents::{pending, staged};
 pub use delegations::{DelegationFinder, checked_delegations, delegation_of, delegation_on, needed_by};
 #[doc(hidden)]
 pub use holders::inode_lists::idle_generation;

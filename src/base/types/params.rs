@@ -170,6 +170,10 @@ pub struct Publish {
 }
 
 impl Publish {
+    /// The most inline bytes of an `Update::PublishInline`: a quarter of a log entry.
+    #[doc(hidden)]
+    pub const INLINE_MAX: usize = 128 << 10;
+
     /// Marks `at` as the time of the last write, which is no time that a program has set. From format level 4
     /// on, it becomes the ctime too. The mark is a `grow_to` of 0, which means nothing to older servers.
     #[doc(hidden)]

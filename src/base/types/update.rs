@@ -109,6 +109,10 @@ pub enum Update {
     /// Resume a lapsed session, or evict a client.
     #[doc(hidden)]
     Session(Box<super::sessions::SessionUpdate>),
+    /// Like `Publish`, with up to [`Publish::INLINE_MAX`] inline bytes. EBUSY tells the writer to store them
+    /// in a block instead.
+    #[doc(hidden)]
+    PublishInline(Publish),
 }
 
 impl Update {
@@ -116,6 +120,18 @@ impl Update {
     pub const UNLINKS_MAX: usize = 256;
     /// Maximum number of inodes in [`Update::Accessed`].
     pub const ACCESSED_MAX: usize = 256;
+
+    /// The parameters of any kind of publish.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn publish(&self) -> Option<&Publish> {
+        match self {
+            Self::Publish(publish)
+            | Self::PublishInline(publish)
+            | Self::Space(super::space::SpaceUpdate::PublishAccepted(publish)) => Some(publish),
+            _ => None,
+        }
+    }
 }
 
 impl super::Resend {

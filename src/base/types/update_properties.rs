@@ -125,6 +125,9 @@ impl Update {
                 let space = if publish.extents.is_empty() { Stays } else { Grows };
                 (1, space, Write, Logged, writes(publish.inode), Extents(publish.extents.as_slice()))
             }
+            Self::PublishInline(new) => {
+                (7, Grows, Write, Sent, writes(new.inode), Extents(new.extents.as_slice()))
+            }
             Self::Range(range) => {
                 let frees = matches!(range.mode, FallocateMode::Punch | FallocateMode::Collapse);
                 (1, if frees { Stays } else { Grows }, Write, Logged, writes(range.inode), Plain(0))

@@ -83,6 +83,7 @@ fn verify(check: &Checker<'_>) -> Result<u64, ViewError> {
         verified => verified?,
     }
     super::contents::pending::verify(check)?;
+    super::contents::staged::verify(check)?;
     Ok(block_count)
 }
 

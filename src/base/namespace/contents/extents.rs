@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use super::staged;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, Reclaim, Record, Session, StoredExtent, read};
 use crate::namespace::store::view::{corrupt, scan};
@@ -106,6 +107,8 @@ pub(in crate::namespace) struct Edit<'r, 'v> {
     used: Used,
     /// The references that each block gained and lost.
     blocks: BTreeMap<BlockId, (BlockRef, u64, u64)>,
+    /// The new weight for each end at which a staged extent has come or gone.
+    staged: BTreeMap<u64, u64>,
 }
 
 /// The change in the number of bytes that extents cover. During an edit, this change can exceed the largest
@@ -129,7 +132,7 @@ impl Used {
 
 impl<'r, 'v> Edit<'r, 'v> {
     pub(in crate::namespace) fn new(records: &'r Overlay<'v>, inode: InodeId) -> Self {
-        Self { records, inode, used: Used::default(), blocks: BTreeMap::new() }
+        Self { records, inode, used: Used::default(), blocks: BTreeMap::new(), staged: BTreeMap::new() }
     }
 
     fn refer(&mut self, extent: &Extent) {
@@ -156,7 +159,7 @@ impl<'r, 'v> Edit<'r, 'v> {
     pub(in crate::namespace) fn put_over(&mut self, extent: &Extent) -> Result<(), ViewError> {
         let key = keys::extent(self.inode, extent.end());
         if let Some(old) = self.records.get(&key)? {
-            self.unrefer(&from_record(&key, &old)?);
+            self.delete(&from_record(&key, &old)?)?;
         }
         self.put(extent)
     }
@@ -164,12 +167,18 @@ impl<'r, 'v> Edit<'r, 'v> {
     /// Stores an extent in a hole.
     pub(in crate::namespace) fn put(&mut self, extent: &Extent) -> Result<(), ViewError> {
         self.refer(extent);
+        if let weight @ 1.. = staged::weight(&extent.source, extent.end()) {
+            self.staged.insert(extent.end(), weight);
+        }
         let record = StoredExtent { len: extent.len, source: extent.source.clone() };
         self.records.put(&keys::extent(self.inode, extent.end()), &record)
     }
 
     pub(in crate::namespace) fn delete(&mut self, extent: &Extent) -> Result<(), ViewError> {
         self.unrefer(extent);
+        if staged::weight(&extent.source, extent.end()) > 0 {
+            self.staged.insert(extent.end(), 0);
+        }
         self.records.delete(&keys::extent(self.inode, extent.end()))
     }
 
@@ -193,7 +202,12 @@ impl<'r, 'v> Edit<'r, 'v> {
         self.cut(extent.offset, extent.end())?;
         // Extents in blocks are not joined with their neighbours here: each keeps its own reference to its
         // block.
-        if !matches!(extent.source, ExtentSource::Block { .. }) {
+        let may_join = match &extent.source {
+            ExtentSource::Block { .. } => false,
+            ExtentSource::Inline(bytes) => bytes.len() < INLINE_LEN_MAX,
+            ExtentSource::Zero => true,
+        };
+        if may_join {
             // One scan finds both neighbours: the extent that ends where this one begins, and the one that
             // begins where this one ends.
             let from = extent.offset.saturating_sub(1);
@@ -293,6 +307,7 @@ impl<'r, 'v> Edit<'r, 'v> {
         if !self.records.is_authoritative {
             return Ok(self.used);
         }
+        staged::follow(self.records, self.inode, &self.staged)?;
         for (id, (block, gained, lost)) in self.blocks {
             let key = keys::block(id);
             let old = read::<Block>(self.records, &key)?;

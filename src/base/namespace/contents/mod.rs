@@ -2,7 +2,7 @@
 //!
 //! `extents` maps the ranges of a file to blocks, and counts the references to each block. `routes` finds the
 //! group of a block. `dump_retention` keeps replaced blocks for dumps, until `dump_history` says that these
-//! have expired. `pending` queues work for the rewriter.
+//! have expired. `pending` queues work for the rewriter, and `staged` the inline bytes of larger files.
 
 pub(super) mod dump_history;
 pub(super) mod dump_retention;
@@ -10,3 +10,5 @@ pub(super) mod extents;
 #[doc(hidden)]
 pub mod pending;
 pub(super) mod routes;
+#[doc(hidden)]
+pub mod staged;

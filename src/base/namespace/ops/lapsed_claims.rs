@@ -118,7 +118,9 @@ fn changed_by(update: &Update, size: u64) -> Vec<Range<u64>> {
     let range = match update {
         Update::Claim { .. } | Update::ClaimRanges(..) => return Vec::new(),
         // A later publish would undo a time that a program has set.
-        Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish))
+        Update::Publish(publish)
+        | Update::PublishInline(publish)
+        | Update::Space(SpaceUpdate::PublishAccepted(publish))
             if publish.mtime == publish.written_at() =>
         {
             let written = publish.extents.iter().map(|new| new.offset..new.offset.saturating_add(new.len));

@@ -38,7 +38,9 @@ fn concerns(update: &Update, held: &StoredRangeClaim) -> bool {
     match update {
         Update::ClaimRanges(_, RangeClaim::Begin { range, .. }) => meets(held, range),
         // An append needs the size, and a later publish would undo a time that a program has set.
-        Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish))
+        Update::Publish(publish)
+        | Update::PublishInline(publish)
+        | Update::Space(SpaceUpdate::PublishAccepted(publish))
             if !publish.append && publish.mtime == publish.written_at() =>
         {
             publish.extents.iter().any(|new| meets(held, &(new.offset..new.offset.saturating_add(new.len))))

@@ -171,7 +171,7 @@ fn is_charged(
     update: &Update,
     account: Account,
 ) -> Result<bool, ViewError> {
-    let (Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish))) = update else {
+    let Some(publish) = update.publish() else {
         return Ok(false);
     };
     Ok(publish.mtime.is_some() && has_reservation(view, caller.session, account)?)

@@ -50,7 +50,7 @@
 //! 47                                data servers of the fast tier
 //! 4a                                long edits (`edits/records`)
 //! 4b                                inodes that a session has claimed or taken (`holders/inode_lists`)
-//! 4e, 4f                            packs, and the rewriter's pending work (`pending`)
+//! 4e, 4f                            packs, and the rewriter's pending work (`pending`, `staged`)
 //! 55 end:8                          session that has reserved inode ids (`reserved_ids`)
 //! ```
 //!
