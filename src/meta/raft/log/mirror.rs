@@ -6,13 +6,18 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::record::{self, SEGMENT_HEADER_LEN};
 use crate::runtime::disk::{self, Disk, DiskFile, Way};
 
 pub(super) const SUFFIX_MIRROR: &str = "mirror";
+/// The thread of a mirror ends after this time without work, so that full segments keep none.
+const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// The paths of both copies of the segment at `path`.
 pub(super) fn copies(path: &Path) -> [PathBuf; 2] {
@@ -103,44 +108,98 @@ impl Repair {
 
 /// Opens the segment at `path` as one file, with a call of `open` for each copy.
 pub(super) fn open(
+    disk: &dyn Disk,
     path: &Path,
     is_mirrored: bool,
     open: impl Fn(&Path) -> io::Result<Box<dyn DiskFile>>,
 ) -> io::Result<Box<dyn DiskFile>> {
     let [first, second] = copies(path);
-    if is_mirrored { Ok(Box::new(Mirrored([open(&first)?, open(&second)?]))) } else { open(&first) }
+    if !is_mirrored {
+        return open(&first);
+    }
+    let files = [Arc::from(open(&first)?), Arc::from(open(&second)?)];
+    Ok(Box::new(Mirrored { files, has_threads: disk.has_threads(), thread: Mutex::default() }))
 }
+
+type Job = Box<dyn FnOnce() + Send>;
 
 /// Writes to both copies, and reads the first.
 #[derive(Debug)]
-struct Mirrored([Box<dyn DiskFile>; 2]);
+struct Mirrored {
+    files: [Arc<dyn DiskFile>; 2],
+    has_threads: bool,
+    /// Leads to the thread that syncs the second copy. It has no buffer, so an ending thread drops no job.
+    thread: Mutex<Option<mpsc::SyncSender<Job>>>,
+}
+
+impl Mirrored {
+    /// Runs `call` for both copies at the same time, so that a commit waits for the disk only once.
+    fn on_both(
+        &self,
+        call: impl Fn(&dyn DiskFile) -> io::Result<()> + Clone + Send + 'static,
+    ) -> io::Result<()> {
+        let (done, outcome) = mpsc::sync_channel(1);
+        let (second, same) = (self.files[1].clone(), call.clone());
+        if !self.has_threads || !self.begin(Box::new(move || drop(done.send(same(&*second))))) {
+            return self.files.iter().try_for_each(|file| call(&**file));
+        }
+        let of_first = call(&*self.files[0]);
+        match outcome.recv().map_err(io::Error::other)? {
+            // The writer tries again on a full disk, which must not hide another error.
+            Err(error) if !disk::is_full(&error) => Err(error),
+            of_second => of_first.and(of_second),
+        }
+    }
+
+    /// Hands `job` to the thread. False if no thread can be started.
+    fn begin(&self, mut job: Job) -> bool {
+        let mut thread = self.thread.lock();
+        if let Some(jobs) = &*thread {
+            let Err(mpsc::SendError(unsent)) = jobs.send(job) else { return true };
+            job = unsent;
+        }
+        let (jobs, queue) = mpsc::sync_channel::<Job>(0);
+        *thread = Some(jobs);
+        let started = std::thread::Builder::new().name("raft-log-mirror".into()).spawn(move || {
+            job();
+            while let Ok(next) = queue.recv_timeout(IDLE_MAX) {
+                next();
+            }
+        });
+        if let Err(error) = &started {
+            logs::debug!(%error, "cannot start the thread for the mirror of the raft log");
+        }
+        started.is_ok()
+    }
+}
 
 impl DiskFile for Mirrored {
     fn write(&mut self, parts: &[&[u8]]) -> io::Result<()> {
-        self.0.iter_mut().try_for_each(|file| file.write(parts))
+        self.write_at(&parts.concat(), 0)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.iter().try_for_each(|file| file.sync())
+        self.on_both(|file| file.sync())
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.iter().try_for_each(|file| file.write_at(bytes, offset))
+        self.files.iter().try_for_each(|file| file.write_at(bytes, offset))
     }
 
     fn write_through(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.iter().try_for_each(|file| file.write_through(bytes, offset))
+        let bytes = Bytes::copy_from_slice(bytes);
+        self.on_both(move |file| file.write_through(&bytes, offset))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.iter().try_for_each(|file| file.set_len(len))
+        self.files.iter().try_for_each(|file| file.set_len(len))
     }
 
     fn length(&self) -> io::Result<u64> {
-        self.0[0].length()
+        self.files[0].length()
     }
 
     fn read_into(&self, room: &mut [u8], offset: u64, way: Way) -> io::Result<usize> {
-        self.0[0].read_into(room, offset, way)
+        self.files[0].read_into(room, offset, way)
     }
 }

@@ -175,7 +175,7 @@ pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &Found) -> Result<(), Sto
         repair.run(disk, &temporary).map_err(io_error("writing", &repair.path))?;
     }
     for segment in &found.segments {
-        let file = mirror::open(&segment.path, segment.is_mirrored, |path| disk.open_to_write(path));
+        let file = mirror::open(disk, &segment.path, segment.is_mirrored, |path| disk.open_to_write(path));
         let file = file.map_err(io_error("opening", &segment.path))?;
         segment.file.get_or_init(|| file);
     }

@@ -231,7 +231,7 @@ pub(super) fn write(to: &SegmentFolder<'_>, chunk: &Chunk, before: Before) -> io
         return write_behind(to, segment.file()?, chunk, offset, before);
     }
     let making = segment.path.with_extension(SUFFIX_NEW);
-    let file = mirror::open(&segment.path, segment.is_mirrored, |path| {
+    let file = mirror::open(to.disk, &segment.path, segment.is_mirrored, |path| {
         let file = to.disk.create(&making)?;
         file.write_at(&chunk.bytes, 0)?;
         // This file has no zeros yet, whatever the other copy has.

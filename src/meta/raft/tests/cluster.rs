@@ -75,6 +75,15 @@ impl Cluster {
         cluster
     }
 
+    /// Node 1 as the only voter.
+    pub(super) async fn single() -> Self {
+        let mut cluster = Self::new(|_| ());
+        cluster.addresses.retain(|node, _| *node == NodeId(1));
+        cluster.start(1).await;
+        cluster.leader().await;
+        cluster
+    }
+
     pub(super) fn dir(&self, id: u64) -> std::path::PathBuf {
         self.dir.path().join(id.to_string())
     }

@@ -64,3 +64,18 @@ async fn a_log_that_is_too_long_is_cut() {
     cluster.until_purged(LogIndex(150)).await;
     until("short logs", || cluster.statuses().iter().all(|s| s.log_bytes <= 100 << 10).then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_voter_reports_its_log_until_there_is_room_for_a_mirror() {
+    let cluster = Cluster::single().await;
+    let consensus = cluster.consensus(1);
+    let room = |free| Room { total: 1 << 40, free, reserve: 2 << 30, ..Room::default() };
+    let is_told = || consensus.troubles().iter().any(|trouble| trouble.what.contains("second copy"));
+    until_room(&cluster, room(1 << 30)).await;
+    assert!(!is_told(), "the format level allows no mirror yet");
+    consensus.allow_log_mirrors();
+    until("the report", || is_told().then_some(())).await;
+    until_room(&cluster, room(8 << 30)).await;
+    until("the mirror", || consensus.shared.log.is_mirrored().then_some(())).await;
+    assert!(!is_told());
+}

@@ -1,5 +1,7 @@
 //! A log with mirrors loses no acknowledged entry with any one file.
 
+use rustix::io::Errno;
+
 use super::*;
 use crate::runtime::disk::CrashKeeps;
 
@@ -91,4 +93,48 @@ async fn mirrors_go_with_their_segments() {
     log.purge(EntryId { term: 1, index: 19 }).unwrap();
     append(&log, entries(20..21)).await;
     assert_eq!(files(&disk, "mirror").first(), None);
+}
+
+#[tokio::test]
+async fn a_failed_write_of_either_copy_is_repeated_on_a_full_disk_and_else_reported() {
+    for (call, error) in
+        [(0, Errno::NOSPC), (2, Errno::NOSPC), (0, Errno::IO), (2, Errno::IO), (3, Errno::IO)]
+    {
+        let ((disk, log), (tx, rx)) = (mirrored().await, tokio::sync::oneshot::channel());
+        disk.fail_call(call, error);
+        log.append(entries(20..21), Box::new(|result| tx.send(result).unwrap())).unwrap();
+        let is_acknowledged = rx.await.unwrap().is_ok();
+        disk.crash(CrashKeeps::Nothing);
+        if is_acknowledged {
+            files(&disk, "raftlog").iter().for_each(|path| disk.cut(path, 0));
+        }
+        let kept = all(&reopen(&disk, CrashKeeps::Nothing)).await;
+        assert!(kept.starts_with(&entries(0..20 + u64::from(is_acknowledged))), "{error} at call {call}");
+        assert!(call > 0 || is_acknowledged == (error == Errno::NOSPC));
+    }
+}
+
+#[test]
+fn each_copy_is_synced_while_the_other_hangs_and_the_caller_waits_for_both() {
+    let (disk, path) = (MemoryDisk::new(), Path::new("/1.raftlog"));
+    let file = mirror::open(&disk, path, true, |path| disk.create(path)).unwrap();
+    for copy in mirror::copies(path) {
+        let before = disk.syncs();
+        disk.hang_below(&copy, true);
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| file.write_through(b"entry", 0));
+            let is_other_synced = (0..60_000).any(|_| {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+                disk.syncs() > before
+            });
+            let has_returned = writer.is_finished();
+            disk.hang_below(&copy, false);
+            assert!(is_other_synced && !has_returned);
+            writer.join().unwrap().unwrap();
+        });
+        assert_eq!(disk.syncs(), before + 2);
+        disk.fail_below(&copy, Some(Errno::IO));
+        assert!(file.sync().is_err());
+        disk.fail_below(&copy, None);
+    }
 }
