@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use futures::FutureExt;
 use pohmelfs::client::{Client, OpenOptions};
 use pohmelfs::net::simulated::Line;
 use pohmelfs::types::{BLOCK_LEN_MAX, Job, NodeId};
@@ -13,6 +14,7 @@ use pohmelfs::wire::status::{ClusterStatus, Health, report_in};
 use pohmelfs_kit::content_of;
 
 use super::cluster::{META, meta_addresses, operator_at};
+use super::delegation_stories::name;
 use super::stage::{SHORT, STEP_MAX, Stage};
 
 struct Rooms {
@@ -50,9 +52,12 @@ impl Rooms {
         assert_eq!(ordered.unwrap(), Ordered::Done);
     }
 
+    /// Asks on the host of a server, because the client may be cut off.
     fn status(&mut self) -> ClusterStatus {
-        let MetaReply::Status(json) = self.ask(MetaRequest::Status) else { panic!("no status") };
-        serde_json::from_str(&json).unwrap()
+        let source = self.stage.servers[&0].lock().source.clone().unwrap();
+        let runtime = self.stage.hosts[0].ask(async { tokio::runtime::Handle::current() }).unwrap();
+        let mut survey = runtime.spawn(async move { source.cluster().await });
+        self.stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap()
     }
 
     fn await_ok(&mut self) {
@@ -83,6 +88,19 @@ impl Rooms {
             self.files.push((path.clone(), len));
             self.stage.run(async move { client.write(&path, content_of(&path, len)).await }).unwrap();
         }
+    }
+
+    /// Holds up what `sync` asks of the metadata servers after `millis`, until the far room is back.
+    fn return_far_room_during(&mut self, millis: u64, sync: impl Future<Output = ()> + Send + 'static) {
+        let runtime = self.stage.run(async { tokio::runtime::Handle::current() });
+        let mut task = runtime.spawn(Box::pin(sync));
+        self.stage.pass(millis);
+        (0..META).for_each(|server| self.stage.network.cut(META, server, true));
+        self.cut_far_room(false);
+        self.await_ok();
+        assert!(!task.is_finished(), "the cut after {millis} ms came too late");
+        (0..META).for_each(|server| self.stage.network.cut(META, server, false));
+        self.stage.until(|_| (&mut task).now_or_never()).unwrap();
     }
 
     fn outlive_near_room(mut self) {
@@ -133,21 +151,51 @@ fn writes_go_on_in_one_room_and_the_health_is_ok_only_when_the_other_has_them() 
     rooms.outlive_near_room();
 }
 
+/// The room returns before the client has looked at the map, or one round trip later, during the commit.
 #[test]
 fn a_block_from_an_outage_reaches_the_returned_room_before_it_is_synced() {
-    let (mut rooms, len) = (Rooms::new(2), BLOCK_LEN_MAX as usize);
-    rooms.cut_far_room(true);
-    rooms.write(&[9000]);
-    let client = rooms.client.clone();
-    let file = rooms.stage.run(async move {
-        let file = client.open("/late", OpenOptions::writing()).await.unwrap();
-        file.write_at(0, content_of("/late", len).into()).await.unwrap();
-        file
-    });
-    rooms.stage.pass(500);
-    rooms.cut_far_room(false);
-    rooms.await_ok();
-    rooms.stage.run(async move { file.sync().await }).unwrap();
-    rooms.files.push(("/late".into(), len));
-    rooms.outlive_near_room();
+    for millis in [0, 15] {
+        let (mut rooms, len) = (Rooms::new(2), BLOCK_LEN_MAX as usize);
+        rooms.cut_far_room(true);
+        rooms.write(&[9000]);
+        let client = rooms.client.clone();
+        let file = rooms.stage.run(async move {
+            let file = client.open("/late", OpenOptions::writing()).await.unwrap();
+            file.write_at(0, content_of("/late", len).into()).await.unwrap();
+            file
+        });
+        rooms.stage.pass(500);
+        rooms.stage.set_round_trip(20);
+        rooms.return_far_room_during(millis, async move { assert!(file.sync().await.is_ok()) });
+        rooms.files.push(("/late".into(), len));
+        rooms.outlive_near_room();
+    }
+}
+
+/// The upload and two looks at the map take a round trip each. The room returns before or after the last.
+#[test]
+fn a_packed_block_from_an_outage_reaches_the_returned_room_before_its_batch_counts() {
+    for millis in [38, 58] {
+        let mut rooms = Rooms::new(2);
+        rooms.cut_far_room(true);
+        rooms.write(&[9000]);
+        // A change of the map would end the delegation.
+        rooms.stage.pass(2000);
+        rooms.stage.set_round_trip(20);
+        let client = rooms.client.clone();
+        let client = rooms.stage.run(async move {
+            client.start_write_back();
+            let dir = client.mkdir("/dir", 0o755).await.unwrap().inode;
+            for text in ["1", "2", "3", "4", "5", "late"] {
+                client.store_changes().await;
+                let made = client.create_open_at(dir, name(text), OpenOptions::writing()).await.unwrap();
+                made.file.append(content_of("/dir/late", 9000).into()).await.unwrap();
+            }
+            assert!(client.write_back_use().unsent_len >= 9000, "the bytes are not in the log");
+            client
+        });
+        rooms.return_far_room_during(millis, async move { client.store_changes().await });
+        rooms.files.push(("/dir/late".into(), 9000));
+        rooms.outlive_near_room();
+    }
 }

@@ -2,8 +2,9 @@
 //!
 //! A long write publishes its blocks late. A domain that has returned meanwhile knows nothing of them, so the
 //! cluster is healthy, and the writer is about to be told that its bytes are durable.
+//! So the client looks at the domains before and after the commit. A domain that returns even later compares
+//! its blocks, and finds these.
 //! Holds: an update costs nothing more unless this client has such unpublished blocks.
-//! Not here: published blocks, which the data servers fetch themselves.
 
 use std::time::Duration;
 
@@ -15,10 +16,13 @@ use crate::connection::metadata::session::Session;
 use crate::error::ClientError;
 use crate::placement::{Quorum, spans_domains};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, DomainLabel, ExtentSource, NodeId, NodeState, Update};
+use crate::types::{BlockRef, DomainLabel, Extent, ExtentSource, NodeId, NodeState};
 
 /// The pause after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long the reply to a commit waits for copies. Data servers ask for new blocks every second, so by then
+/// the health reports those that they lack.
+const SETTLE_MAX: Duration = Duration::from_secs(3);
 
 impl Transfers {
     /// How long an upload waits for the newest map. Uploads go on while the metadata servers are away.
@@ -49,23 +53,24 @@ impl Transfers {
         true
     }
 
-    pub(crate) fn has_lone_blocks(&self) -> bool {
-        !self.lone.lock().is_empty()
+    /// The lone blocks that `extents` refer to.
+    pub(crate) fn lone_blocks_in(&self, extents: &[Extent]) -> Vec<BlockRef> {
+        let blocks = extents.iter().filter_map(|extent| match extent.source {
+            ExtentSource::Block { block, .. } => Some(block),
+            ExtentSource::Inline(_) | ExtentSource::Zero => None,
+        });
+        blocks.filter(|block| self.lone.lock().contains_key(&block.id)).collect()
     }
 
-    /// Copies the lone blocks that `update` publishes into another domain, if one is up now. Without a
+    /// Copies lone blocks that are about to be published into another domain, if one is up now. Without a
     /// `deadline`, it fails only if the session ends or a block is lost.
     pub(crate) fn spread_lone_blocks<'a>(
         &'a self,
         session: &'a Session,
-        update: &'a Update,
+        blocks: &'a [BlockRef],
         deadline: Option<Instant>,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
-        let blocks = update.describe().payload.extents().iter().filter_map(|extent| match extent.source {
-            ExtentSource::Block { block, .. } => Some(block),
-            ExtentSource::Inline(_) | ExtentSource::Zero => None,
-        });
-        self.spread_all(session, blocks.collect(), deadline)
+        self.spread_all(session, blocks, false, deadline)
     }
 
     /// The same for a block that a batch or a resend is about to publish. After an error, the block must not
@@ -76,20 +81,42 @@ impl Transfers {
         block: BlockRef,
         patience: Duration,
     ) -> Result<BlockRef, ClientError> {
-        let spread = self.spread_all(session, vec![block], Some(runtime::now() + patience)).await;
-        self.lone.lock().remove(&block.id);
+        let spread = self.spread_lone_blocks(session, &[block], Some(runtime::now() + patience)).await;
+        if spread.is_err() {
+            self.lone.lock().remove(&block.id);
+        }
         spread.map(|()| block)
+    }
+
+    /// Call this between the commit that publishes `blocks` and its acknowledgement. It copies the lone ones
+    /// into a domain that has returned while the commit was on its way.
+    pub(crate) async fn settle_lone_blocks(&self, session: &Session, blocks: &[BlockRef]) {
+        if !blocks.iter().any(|block| self.lone.lock().contains_key(&block.id)) {
+            return;
+        }
+        // The reply has shown the epoch of the commit.
+        let is_map_new = self.connection.map().epoch >= self.connection.newest_epoch();
+        let spread = runtime::timeout(SETTLE_MAX, self.spread_all(session, blocks, is_map_new, None)).await;
+        if !matches!(spread, Ok(Ok(()))) {
+            logs::warn!(
+                ?spread,
+                "new blocks stay in one failure domain until the data servers have copied them"
+            );
+        }
+        for block in blocks {
+            self.lone.lock().remove(&block.id);
+        }
     }
 
     fn spread_all<'a>(
         &'a self,
         session: &'a Session,
-        blocks: Vec<BlockRef>,
+        blocks: &'a [BlockRef],
+        mut is_map_new: bool,
         deadline: Option<Instant>,
     ) -> BoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
-            let mut is_map_new = false;
-            for block in blocks {
+            for &block in blocks {
                 let Some(domain) = self.lone.lock().get(&block.id).cloned() else { continue };
                 let (mut failed_count, read_until) = (0, self.connection.deadline());
                 while let Err(error) = self.spread(session, block, &domain, is_map_new, failed_count).await {
@@ -103,14 +130,13 @@ impl Transfers {
                     runtime::sleep(PAUSE).await;
                 }
                 is_map_new = true;
-                self.lone.lock().remove(&block.id);
             }
             Ok(())
         })
     }
 
-    /// One attempt to store `block` outside the domain `home`. It succeeds without a copy if no other domain
-    /// is up and has room: the write was accepted already, and the health reports the missing replicas.
+    /// One attempt to store `block` outside the domain `home`. If no other domain is up and has room, it
+    /// succeeds and the block stays lone: the write was accepted already, and the health is not `ok`.
     async fn spread(
         &self,
         session: &Session,
@@ -145,8 +171,10 @@ impl Transfers {
         };
         let shipment = Shipment::new(&target, block, bytes, &self.flows).await?;
         let attempt = store(&target, &shipment, deadline).await;
-        attempt
-            .last_error
-            .map_or(Ok(()), |last| Err(ClientError::NotDurable { after: began.elapsed(), last }))
+        if let Some(last) = attempt.last_error {
+            return Err(ClientError::NotDurable { after: began.elapsed(), last });
+        }
+        self.lone.lock().remove(&block.id);
+        Ok(())
     }
 }

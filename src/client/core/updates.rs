@@ -56,8 +56,9 @@ impl Core {
         instead: Option<Update>,
         mut deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
-        if self.transfers.has_lone_blocks() {
-            self.transfers.spread_lone_blocks(session, &update, Some(deadline)).await?;
+        let lone = self.transfers.lone_blocks_in(update.describe().payload.extents());
+        if !lone.is_empty() {
+            self.transfers.spread_lone_blocks(session, &lone, Some(deadline)).await?;
             // Copying many blocks may have used up the time.
             deadline = deadline.max(self.deadline());
         }
@@ -69,7 +70,9 @@ impl Core {
         {
             return Ok(result?);
         }
-        self.send_in(session, cred, update, instead, deadline).await
+        let reply = self.send_in(session, cred, update, instead, deadline).await?;
+        self.transfers.settle_lone_blocks(session, &lone).await;
+        Ok(reply)
     }
 
     /// The part of [`Core::update_in`] that may have to wait.
@@ -112,15 +115,18 @@ impl Core {
         cred: &Cred,
         update: Update,
     ) -> Result<UpdateReply, ClientError> {
-        if self.transfers.has_lone_blocks() {
-            self.transfers.spread_lone_blocks(session, &update, None).await?;
+        let lone = self.transfers.lone_blocks_in(update.describe().payload.extents());
+        if !lone.is_empty() {
+            self.transfers.spread_lone_blocks(session, &lone, None).await?;
         }
         if self.delegations.is_on()
             && let Some(reply) = Box::pin(self.update_as_holder(session, cred, &update, None)).await?
         {
             return Ok(reply);
         }
-        self.send_within_quotas(session, cred, update, None).await
+        let reply = self.send_within_quotas(session, cred, update, None).await?;
+        self.transfers.settle_lone_blocks(session, &lone).await;
+        Ok(reply)
     }
 
     /// Does an update as a holder, if possible. Otherwise waits until all earlier steps are durable, and

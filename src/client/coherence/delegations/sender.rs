@@ -189,6 +189,7 @@ impl Sender {
         }
         let reply = sent?;
         self.connection.uplink.carried(len, began.elapsed(), runtime::now());
+        self.transfers.settle_lone_blocks(&session, block.as_slice()).await;
         let state = &mut *self.delegations.state.write();
         state.log.remove(entries.len());
         state.counts.batches += 1;

@@ -68,6 +68,17 @@ impl Resender<'_> {
         }
         Ok(())
     }
+
+    /// Settles the lone blocks of the first `count` changes, which are committed.
+    pub(super) async fn settle_contents(&self, count: usize) {
+        let mut lone = Vec::new();
+        for change in self.changes.range(..count) {
+            if let Some(extents) = self.contents.packed.get(&change.position) {
+                lone.extend(self.transfers.lone_blocks_in(extents));
+            }
+        }
+        self.transfers.settle_lone_blocks(&self.session, &lone).await;
+    }
 }
 
 /// Stores the inline bytes of `extents` as one block.

@@ -173,6 +173,7 @@ impl<'c> Resender<'c> {
             self.in_doubt = Some(InDoubt { count, is_whole: false });
         }
         let Some(done) = sent? else { return Ok(()) };
+        self.settle_contents(done.min(count)).await;
         let fenced = self.changes.range(..done.min(count)).filter(|change| self.is_fenced(change));
         let made = Vec::from_iter(fenced.filter_map(|change| change.basis.expected.made));
         self.redirects.diverted.extend(made);
