@@ -15,6 +15,8 @@ pub(super) type Nodes = BTreeSet<NodeId>;
 pub(super) enum Harm {
     /// Blocks of this class cannot be read.
     Blocks(StorageClass),
+    /// Only blocks of this class that have just been acknowledged may lack another replica.
+    NewestBlocks(StorageClass),
     /// No block can be stored in this class under this write rule.
     Writes(StorageClass, u8),
     /// The metadata servers have no majority.
@@ -97,13 +99,14 @@ impl<'a> Judge<'a> {
                 let can_move = is_in_one_domain && self.spreadable.contains(&class);
                 if can_move { Cause::Placement } else { Cause::Choice }
             } else if self.is_readable(group, &|node| !gone.contains(&node) && self.has_its_blocks(node)) {
-                if !self.acknowledge_alone(group, gone) {
-                    continue;
+                if self.acknowledge_alone(group, gone) && !harms.contains_key(&Harm::Blocks(class)) {
+                    harms.insert(Harm::NewestBlocks(class), Cause::Choice);
                 }
-                Cause::Choice
+                continue;
             } else {
                 Cause::Absence
             };
+            harms.remove(&Harm::NewestBlocks(class));
             let worst = harms.entry(Harm::Blocks(class)).or_insert(cause);
             *worst = cause.max(*worst);
         }

@@ -175,6 +175,9 @@ pub(super) fn effect(map: &ClusterMap, harm: Harm, cause: Cause) -> String {
     let verb = if cause == Cause::Choice { "would" } else { "could" };
     match harm {
         Harm::Blocks(class) => format!("{verb} leave files with {} unreadable", copies(map, class)),
+        Harm::NewestBlocks(class) => {
+            format!("could leave the newest writes with {} unreadable", copies(map, class))
+        }
         Harm::Writes(class, rule) => format!("would stop {}", writes(map, class, rule)),
         Harm::Majority => "would leave the metadata servers without a majority".into(),
     }
@@ -194,7 +197,7 @@ fn advice(map: &ClusterMap, harm: Harm, cause: Cause, parts: &[&Part]) -> &'stat
         (Cause::Choice, _) if parts.iter().all(|part| domain_count(map, &part.nodes) > 1) => {
             "give data servers that fail together the same `domain`"
         }
-        (Cause::Choice, Harm::Blocks(_)) => {
+        (Cause::Choice, Harm::Blocks(_) | Harm::NewestBlocks(_)) => {
             "choose more redundancy with `pohmelfs policy set`, or add data servers in other domains"
         }
         (Cause::Choice, Harm::Writes(..)) => {

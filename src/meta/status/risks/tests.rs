@@ -122,9 +122,12 @@ fn servers_that_are_away_behind_or_full_do_not_count() {
 fn domains_that_share_a_machine_or_a_disk_fail_together() {
     let mut layout = Layout::new("a b c", "default", 2);
     layout.shared_disks.push(nodes(&[101, 102]));
-    layout.says(&[], &["data-102 would leave files", "the disk of data-101 and data-102 would stop writes"]);
+    layout.says(
+        &[],
+        &["data-102 could leave the newest", "the disk of data-101 and data-102 would stop writes"],
+    );
     layout.map.data.get_mut(&NodeId(102)).unwrap().address = NodeAddress("host101:2".into());
-    layout.says(&[], &["host101 would leave files", "of the machine host101 would stop writes"]);
+    layout.says(&[], &["host101 could leave the newest", "of the machine host101 would stop writes"]);
 }
 
 #[test]
