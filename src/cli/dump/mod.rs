@@ -64,7 +64,7 @@ data servers. `pohmelfs restore` makes a new metadata cluster from a dump. Exit 
 2 wrong arguments.")]
 pub(super) struct DumpArgs {
     /// The file to write, or `-` for standard output. An existing file is replaced once the new one is
-    /// complete, unless it is the dump of another cluster
+    /// complete. The dump of another cluster is kept as FILE.cluster-ID
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Ask only this metadata server, HOST:PORT
@@ -135,7 +135,7 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         None => global.servers()?,
     };
     let mut target =
-        if args.rotate.is_some() { Target::rotating(&args.file)? } else { Target::new(&args.file)? };
+        if args.rotate.is_some() { Target::rotating(&args.file).await? } else { Target::new(&args.file)? };
     let channels = channels(&servers, global.key()?.as_ref());
     let mut last = String::new();
     for (address, channel) in channels.iter().cycle().take(ROUNDS * channels.len()) {
@@ -235,8 +235,8 @@ impl Target {
         })
     }
 
-    fn rotating(dir: &Path) -> Result<Self, Failure> {
-        let mut target = Self::new(&rotation::next_in(dir)?)?;
+    async fn rotating(dir: &Path) -> Result<Self, Failure> {
+        let mut target = Self::new(&rotation::next_in(dir).await?)?;
         target.rotates = true;
         Ok(target)
     }
@@ -246,7 +246,7 @@ impl Target {
         if self.rotates {
             self.file = rotation::destination(&self.file, contents)?;
         }
-        if self.temporary.is_some() { rotation::check_replacement(&self.file, contents) } else { Ok(()) }
+        if self.temporary.is_some() { rotation::make_way(&self.file, contents) } else { Ok(()) }
     }
 
     fn is_untouched(&self) -> bool {

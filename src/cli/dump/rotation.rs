@@ -7,6 +7,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use chrono::DateTime;
 
@@ -19,13 +20,17 @@ use crate::types::{ClusterId, DumpStamp, LogIndex};
 
 const NAME_START: &str = "hourly-";
 const NAME_END: &str = "Z.dump";
+const SECOND_NS: i64 = 1_000_000_000;
 
-/// The path for a dump that begins now.
-pub(super) fn next_in(dir: &Path) -> Result<PathBuf, Failure> {
+/// The path for a new dump. Waits for the next second, so that no earlier run has had the same name.
+pub(super) async fn next_in(dir: &Path) -> Result<PathBuf, Failure> {
     if !dir.is_dir() {
         return Err(Failure::usage(format!("--rotate needs a directory, but {} is none", dir.display())));
     }
-    let time = DateTime::from_timestamp_nanos(runtime::wall_clock().0).format("%Y-%m-%dT%H%M%S");
+    let now = runtime::wall_clock().0;
+    let rest = SECOND_NS - now.rem_euclid(SECOND_NS);
+    runtime::sleep(Duration::from_nanos(rest.unsigned_abs())).await;
+    let time = DateTime::from_timestamp_nanos(now + rest).format("%Y-%m-%dT%H%M%S");
     Ok(dir.join(format!("{NAME_START}{time}{NAME_END}")))
 }
 
@@ -63,19 +68,25 @@ fn beside(file: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths.filter(|path| path.is_file()).collect())
 }
 
-/// Fails if `file` is the dump of another cluster, unless `new` descends from it.
-pub(super) fn check_replacement(file: &Path, new: &Contents) -> Result<(), Failure> {
-    match stamp_of(file) {
-        Ok(old) if old.cluster != new.header.stamp.cluster && place(&old, new).is_none() => {
-            Err(Failure::new(format!(
-                "{} is a dump of the cluster {}, whose state this cluster does not have; nothing was written. \
-                 Name another file, or remove that one if you will never restore it",
-                file.display(),
-                old.cluster
-            )))
-        }
-        _ => Ok(()),
+/// Moves `file` aside if it is the dump of another cluster, unless `new` descends from it. Fails instead if
+/// `new` has no files, or if the other name holds anything but an earlier dump of that cluster.
+pub(super) fn make_way(file: &Path, new: &Contents) -> Result<(), Failure> {
+    let is_foreign = |old: &DumpStamp| old.cluster != new.header.stamp.cluster && place(old, new).is_none();
+    let Some(old) = stamp_of(file).ok().filter(is_foreign) else { return Ok(()) };
+    let mut aside = file.to_owned();
+    aside.as_mut_os_string().push(format!(".cluster-{}", old.cluster));
+    let is_free = !aside.exists()
+        || stamp_of(&aside).is_ok_and(|kept| kept.cluster == old.cluster && kept.index <= old.index);
+    let what = format!("a dump of the cluster {}, whose state this cluster does not have", old.cluster);
+    if new.inode_count <= 1 || !is_free {
+        return Err(Failure::new(format!(
+            "{} is {what}; nothing was written. Name another file, or remove that one if you will never restore it",
+            file.display()
+        )));
     }
+    fs::rename(file, &aside).map_err(|e| failed(&aside, &e))?;
+    text::complain(&format!("warning: {} was {what}; it is kept as {}", file.display(), aside.display()));
+    Ok(())
 }
 
 /// Where a rotated dump goes: to `file`, or into a subdirectory if the dumps beside `file` are of another
@@ -168,7 +179,20 @@ mod tests {
         let restored = Contents { lineage: vec![from], ..state(3, 5) };
         assert_eq!(rotate(dir, 7, &restored), [0, 1, 2, 7]);
         assert_eq!(rotate(dir, 8, &restored), [0, 2, 7, 8], "a newer dump than the restored one stays");
-        let may = [state(1, 40), state(2, 99), restored].map(|new| check_replacement(&newest, &new).is_ok());
-        assert_eq!(may, [true, false, false]);
+        let aside = dir.join(format!("hourly-2Z.dump.cluster-{cluster}"));
+        make_way(&newest, &state(1, 40)).unwrap();
+        assert!(make_way(&newest, &Contents { inode_count: 1, ..state(2, 99) }).is_err() && newest.exists());
+        make_way(&newest, &restored).unwrap();
+        fs::copy(dir.join("hourly-7Z.dump"), &newest).unwrap();
+        make_way(&newest, &state(2, 99)).unwrap();
+        DumpWriter::new(File::create(&newest).unwrap(), &state(1, 29).header).unwrap();
+        assert!(make_way(&newest, &state(2, 99)).is_err(), "a later dump is aside already");
+        assert!(stamp_of(&aside).is_ok_and(|kept| kept.index == LogIndex(30)));
+    }
+
+    #[tokio::test]
+    async fn two_runs_in_a_row_get_names_in_their_order() {
+        let dir = Path::new(".");
+        assert!(next_in(dir).await.unwrap() < next_in(dir).await.unwrap());
     }
 }
