@@ -242,4 +242,6 @@ async fn a_verification_says_which_dumps_have_lost_blocks() {
     assert!(run(&cluster, &["dump", file]).unwrap_err().contains("Name another file"));
     assert!(run(&cluster, &["dump", "--rotate=1", dir]).unwrap_err().contains("has no files"));
     restore(&cluster, &newest);
+    cluster.start_all();
+    verify_counts(&cluster, &old, [0, 1, 0]).await;
 }

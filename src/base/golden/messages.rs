@@ -165,6 +165,7 @@ fn golden_meta_messages() {
             super::machines::requests(),
             vec![super::sessions::renewal()],
             vec![MetaRequest::Page(crate::wire::PageTopic::Stop { nodes: vec![NodeId(300)] })],
+            vec![MetaRequest::Page(crate::wire::PageTopic::Lineage)],
         ]
         .concat(),
     );

@@ -41,4 +41,6 @@ pub enum PageTopic {
     Locks { path: Vec<u8> },
     /// What stopping these servers would break. Answered by a list of texts such as "would stop writes".
     Stop { nodes: Vec<NodeId> },
+    /// Answered by a list of texts: the ids of the clusters from whose dumps this one descends.
+    Lineage,
 }

@@ -1,7 +1,8 @@
 //! `pohmelfs dump --verify`: checks the file, and asks the data servers whether they still have its blocks.
 //!
-//! Holds: a block counts as lost only if every data server of the dump's own cluster has denied it. A cluster
-//! that awaits a restore gets no session, which would stand in the way of the restore.
+//! Holds: a block counts as lost only if every data server has denied it, in the dump's own cluster or in one
+//! that was restored from that cluster. A cluster that awaits a restore gets no session, which would stand in
+//! the way of the restore.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -16,7 +17,8 @@ use crate::cli::{Failure, Global, check, status, text};
 use crate::client::{Client, ClientOptions};
 use crate::namespace::{dumped_block, dumped_retention};
 use crate::types::{BlockId, BlockRef, NodeId, NodeState};
-use crate::wire::message::{BLOCKS_MAX, ReplicaState};
+use crate::wire::PageTopic;
+use crate::wire::message::{BLOCKS_MAX, MetaRequest, ReplicaState};
 
 /// What the data servers have said about the blocks of a dump's files.
 #[derive(Debug, Default)]
@@ -24,7 +26,8 @@ struct Census {
     found: u64,
     absent: u64,
     silent: BTreeSet<NodeId>,
-    is_other_cluster: bool,
+    /// Why this cluster cannot speak for the dumped one.
+    unrelated: Option<String>,
 }
 
 pub(super) async fn run(global: &Global, file: &Path, as_json: bool) -> Result<(), Failure> {
@@ -54,7 +57,8 @@ pub(super) async fn run(global: &Global, file: &Path, as_json: bool) -> Result<(
 }
 
 async fn ask_cluster(global: &Global, file: &Path, contents: &Contents) -> Result<Census, Failure> {
-    let cluster = status::ask(&status::channels(&global.servers()?, global.key()?.as_ref())).await?;
+    let channels = status::channels(&global.servers()?, global.key()?.as_ref());
+    let cluster = status::ask(&channels).await?;
     if cluster.leader.is_none() {
         return Err(Failure::new("the cluster has no leader"));
     }
@@ -63,8 +67,19 @@ async fn ask_cluster(global: &Global, file: &Path, contents: &Contents) -> Resul
     }
     let retained = retained_in(file)?;
     let client = connect(global, ClientOptions::default()).await?;
-    let is_other_cluster = client.map().cluster != contents.header.stamp.cluster;
-    let mut census = Census { is_other_cluster, ..Census::default() };
+    let (map, dumped, mut census) = (client.map(), contents.header.stamp.cluster, Census::default());
+    if map.cluster != dumped {
+        let lineage = status::report::<Vec<String>>(&channels, MetaRequest::Page(PageTopic::Lineage)).await;
+        census.unrelated = match lineage {
+            Ok(lineage) if lineage.contains(&dumped.to_string()) => None,
+            Ok(_) => Some("was not restored from it".into()),
+            Err(why) => Some(format!("cannot tell whether it was restored from it: {}", why.message)),
+        };
+        // The restored dump may be older than some data servers of this one.
+        census
+            .silent
+            .extend(contents.members().map(|one| one.node).filter(|node| !map.data.contains_key(node)));
+    }
     let counted = census.count_file(&client, file, &retained).await;
     client.close().await;
     counted.map(|()| census)
@@ -148,8 +163,8 @@ impl Census {
 
     /// Why the absent blocks may still exist.
     fn doubt(&self) -> Option<String> {
-        if self.is_other_cluster {
-            return Some("this cluster is not the one that was dumped".into());
+        if let Some(why) = &self.unrelated {
+            return Some(format!("this cluster is not the one that was dumped, and {why}"));
         }
         let silent = Vec::from_iter(self.silent.iter().map(|node| format!("node {node}")));
         (!silent.is_empty()).then(|| format!("no answer from {}", silent.join(", ")))

@@ -55,6 +55,10 @@ pub(super) async fn report(source: &MetaStatusSource, topic: PageTopic) -> Resul
     let (parts, cache) = (&source.parts, &source.holdings);
     match topic {
         PageTopic::Stop { nodes } => json(&source.effects_of_stop(nodes).await?),
+        PageTopic::Lineage => {
+            let lineage = parts.reader.read(|view, _| namespace::lineage(view)).map_err(unavailable)?;
+            json(&Vec::from_iter(lineage.iter().map(|restored| restored.cluster.to_string())))
+        }
         PageTopic::Holdings => cache.get_or(holdings(parts)).await,
         PageTopic::Trash { path } => json(&trash(parts, path).await?),
         PageTopic::Snapshot { number, path, after } => json(&past_files(parts, number, &path, after).await?),
