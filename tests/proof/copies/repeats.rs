@@ -190,14 +190,16 @@ async fn whoever_has_a_file_open_keeps_its_old_contents() {
         for name in run lib.so.1 a.jar; do spares $name -r --update app /; done
         spares a.jar --update app/a.jar /app; spares run app/run /app; spares lib.so.1 app/lib.so.1 /app
         is "$(stat -c %u:%g:%a m/app/run) $(getfattr --only-values -n user.tag m/app/a.jar)" '7:8:755 kept'
+        ln m/app/a.jar m/link; echo linked >app/a.jar; fs put --update app/a.jar /app; cmp app/a.jar m/link; rm m/link
         chmod a+w m/app/*; cp -a m/app m/team; chmod 777 m/team; chgrp 4321 m/team/run
         "#,
     );
     sides.run_as_user(
         r#"
         echo new >new; fs put --update new /app/a.jar 2>said; grep 'in place' said
-        refused fs put new /app/run 2>said; grep running said; fs put - /app/run <new
-        fs put new /team/run; is "$(field mode /team/run)" 0777
+        refused fs put --update new /app/run 2>said; grep running said; fs put new /app/run
+        fs put --update new /team/a.jar; is "$(field uid /team/a.jar)" 0
+        fs put --update new /team/run; is "$(field mode /team/run)" 0777
         is "$(echo $(fs cat /app/{a.jar,run} /team/run))" 'new new new'
         "#,
     );

@@ -1,9 +1,9 @@
 //! Gives one name in the cluster the contents and the attributes of its source.
 //!
 //! Holds: the name leads to the old file or to the whole new one. A copy is made under a temporary name, and
-//! renamed, so that whoever runs or maps the old file keeps its bytes. Only a plain copy of a file that is no
-//! program writes in place, as cp(1) does, unless that would change another name or show the contents to more
-//! users.
+//! renamed, so that whoever runs or maps the old file keeps its bytes. Two kinds of copies write in place, as
+//! cp(1) does: a plain copy of a file that is no program, and one for which no new inode can stand in. A
+//! repeated copy never writes into a program.
 
 use std::os::unix::ffi::OsStrExt;
 
@@ -236,9 +236,13 @@ impl Putter<'_> {
         temporary: Name,
     ) -> Result<Attr, ClientError> {
         let (dir, name) = self.spot(route).await?;
-        let is_program = is_program(&name, &file.old);
-        if !(is_program || self.flags.recursive || self.flags.update) {
+        let (is_program, repeats) = (is_program(&name, &file.old), self.flags.recursive || self.flags.update);
+        if !(is_program || repeats) {
             return self.client.put_over(bytes, file).await;
+        }
+        let must_rename = is_program && repeats;
+        if !must_rename && let Some(what) = self.bound_to_inode(&file.old).await? {
+            return self.fall_back(route, bytes, file, format!("would lack its {what}")).await;
         }
         self.temporary.lock().push((dir.inode, temporary.clone()));
         let renamed = async {
@@ -257,17 +261,40 @@ impl Putter<'_> {
             self.client.unlink_at(dir.inode, temporary.clone()).await?;
         }
         self.temporary.lock().retain(|(_, other)| *other != temporary);
-        if is_program {
+        if must_rename {
             let left = "a program is replaced by a new file, because it may be running; if it is not, \
                         `put - TARGET <SOURCE` writes it in place";
             return Err(ClientError::Partial { left: left.into(), source: Box::new(error) });
         }
+        self.fall_back(route, bytes, file, format!("was refused: {error}")).await
+    }
+
+    /// What `file` has that a new inode would not get.
+    async fn bound_to_inode(&self, file: &Attr) -> Result<Option<&'static str>, ClientError> {
+        if file.nlink > 1 {
+            return Ok(Some("hard links"));
+        }
+        if !self.keeper.owns(file.uid) {
+            return Ok(Some("owner"));
+        }
+        match self.client.tiered_policy(file.inode).await {
+            Ok(policy) => Ok((policy.own != StoragePolicy::default()).then_some("storage policy")),
+            Err(error) if error.is_unknown_to_servers() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes in place, and warns. `why` is what speaks against a new file.
+    async fn fall_back(
+        &self,
+        route: &Route,
+        bytes: LocalFile,
+        file: &Replaced,
+        why: String,
+    ) -> Result<Attr, ClientError> {
         let new = self.client.put_over(bytes, file).await?;
         let path = self.target.path(route);
-        text::complain(&format!(
-            "{}: written in place, because a new file was refused: {error}",
-            path.display()
-        ));
+        text::complain(&format!("{}: written in place, because a new file {why}", path.display()));
         Ok(new)
     }
 
