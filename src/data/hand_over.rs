@@ -37,7 +37,7 @@ use super::worker::{Woken, Worker};
 use super::{reclaim, search};
 use crate::placement::{Quorum, domain_count};
 use crate::runtime::{self, StopSignal};
-use crate::types::{BlockId, BlockRef, ClusterId, DataNode, GroupId, NodeId, StorageClass};
+use crate::types::{BlockId, BlockRef, ClusterId, ClusterMap, DataNode, GroupId, NodeId, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 use crate::wire::recovery::Home;
@@ -157,7 +157,7 @@ impl Pass<'_> {
                 }
                 Home::Elsewhere { block, stayers } => {
                     self.found += 1;
-                    if !is_second_domain(core, block, &stayers) {
+                    if !is_second_domain(&core.map(), core.node, block, &stayers) {
                         by_stayers.entry(stayers).or_default().push(block);
                     }
                 }
@@ -312,22 +312,38 @@ async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
     Ok(holders)
 }
 
-/// True if all stayers lie in one failure domain, and this server in another. It then keeps its replica until
+/// True if all stayers lie in one failure domain, and `node` in another. It then keeps its replica until
 /// the rebalance has spread the group, unless it is being emptied or the rebalance needs its room.
-fn is_second_domain(core: &Core, block: BlockRef, stayers: &[NodeId]) -> bool {
-    let map = core.map();
+fn is_second_domain(map: &ClusterMap, node: NodeId, block: BlockRef, stayers: &[NodeId]) -> bool {
     let has_room = |own: &DataNode| own.state.takes_blocks() && own.capacity.free >= u64::from(block.len);
-    domain_count(&map, stayers) == 1
-        && domain_count(&map, stayers.iter().chain([&core.node])) > 1
-        && map.data.get(&core.node).is_some_and(has_room)
-        && Quorum::of(&map, block.group.class(), stayers.len()).spans_domains
+    domain_count(map, stayers) == 1
+        && domain_count(map, stayers.iter().chain([&node])) > 1
+        && map.data.get(&node).is_some_and(has_room)
+        && Quorum::of(map, block.group.class(), stayers.len()).spans_domains
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::DataServer;
+    use crate::placement::form_groups;
+    use crate::placement::testing::{map_of, set_state};
     use crate::testing::{Caller, Fake, block, config};
+    use crate::types::NodeState;
+
+    #[test]
+    fn the_only_replica_in_a_second_domain_stays_unless_its_server_must_get_rid_of_it() {
+        let mut map = map_of(&["a", "a", "a", "a", "b", "b", "b"]);
+        map.groups = form_groups(&map).into_iter().map(|group| (group.group, group)).collect();
+        let keeps = |map: &ClusterMap, node, third| {
+            is_second_domain(map, NodeId(node), block(1, 1000).0, &[101, 102, third].map(NodeId))
+        };
+        assert!(keeps(&map, 105, 103) && keeps(&map, 106, 103));
+        assert!(!keeps(&map, 104, 103) && !keeps(&map, 105, 106));
+        set_state(&mut map, NodeId(105), NodeState::Draining);
+        map.data.get_mut(&NodeId(106)).unwrap().capacity.free = 0;
+        assert!(!keeps(&map, 105, 103) && !keeps(&map, 106, 103));
+    }
 
     /// Two servers each believe that the block belongs on the other one. That can happen after a group has
     /// moved to another server and back.

@@ -102,3 +102,27 @@ impl Destinations {
         stayers.filter(|server| server.state.takes_blocks()).count() == self.map.width(group.group.class())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::form_groups;
+    use crate::placement::testing::{map_of, set_state};
+    use crate::types::NodeState::{Down, Up};
+
+    #[test]
+    fn a_rewrite_waits_for_a_second_domain_if_the_cluster_has_one() {
+        for last in ["a", "b"] {
+            let mut map = map_of(&["a", "a", "a", last]);
+            for state in [Up, Down, Up] {
+                set_state(&mut map, NodeId(104), state);
+                let new = form_groups(&map);
+                map.groups.extend(new.into_iter().map(|group| (group.group, group)));
+                let destinations = Destinations::new(map.clone());
+                let group = destinations.whole_group(StorageClass::DEFAULT, &[]);
+                assert_eq!(group.is_some(), last == "a" || state == Up);
+                assert!(last == "a" || group.is_none_or(|group| group.members.contains(&NodeId(104))));
+            }
+        }
+    }
+}
