@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use pohmelfs::client::ClientError;
+use pohmelfs::client::{ClientError, OpenOptions};
 use pohmelfs::runtime;
 use pohmelfs::types::{FsError, Lock, LockKind, LockOwner, LockRange, ROOT_INODE};
 use pohmelfs_kit::judges::Clock;
@@ -338,5 +338,36 @@ fn a_holder_that_stays_away_loses_its_lock_one_session_time_after_its_rival_is_t
             story.stage.pass(millis);
         }
         assert!(rival.is_finished(), "{act} after {away_ms} ms");
+    }
+}
+
+/// Bob appends under a delegation. His writes arrive in batches after a short outage, and else in a resend.
+#[test]
+fn logged_writes_give_the_holder_of_a_lapsed_lock_time_to_return() {
+    for away_ms in [6_000, 14_000] {
+        let mut story = Story::new(12);
+        let hold = story.ann(async |ann| exclusive(&ann).await);
+        let mut writer = story.bob_begins(async |bob| {
+            bob.client.start_write_back();
+            let file = bob.client.open("/locked", OpenOptions::writing()).await.unwrap();
+            for count in 0..80 {
+                file.append("line".into()).await.unwrap();
+                assert!(count != 8 || bob.client.is_delegated(file.inode()));
+                runtime::sleep(MOMENT).await;
+            }
+            bob.client.store_changes().await;
+            assert_eq!(bob.client.write_back_use().lost, 0);
+        });
+        for (are_cut, millis) in
+            [([false; 2], 2500), ([true; 2], away_ms), ([true, false], 6000), ([false; 2], 5000)]
+        {
+            story.cut(are_cut);
+            story.stage.pass(millis);
+        }
+        story.ann(async move |ann| {
+            ann.client.confirm_locks().await.unwrap();
+            assert!(!hold.locks.are_lost(), "after {away_ms} ms");
+        });
+        story.stage.until(|_| futures::FutureExt::now_or_never(&mut writer)).unwrap();
     }
 }
