@@ -101,3 +101,9 @@ says "belongs to data server 10102" join 2 --fast-dirs /mnt/ssd2
 join 2
 on 2 umount /mnt/ssd2
 lacks 2 '\[fast'
+
+echo "== a machine that had no disk flags needs none after a reinstallation"
+on 3 "rm -r $file /var/lib/pohmelfs/*"
+await join 3
+on 3 "systemctl stop; rm -r $file /var/lib/pohmelfs/*"
+await join 3

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::Failure;
 use crate::config::{DataConfig, STATE_DIRECTORY};
-use crate::data::store::{directory_owner, has_first_name};
+use crate::data::store::{Disk, RealDisk, directory_owner, has_first_name, size_on};
 
 /// The directory that `server` has on `disk`: the path itself, or a directory in it.
 pub(in crate::cli) fn existing(disk: &Path, server: &DataConfig) -> Option<PathBuf> {
@@ -37,9 +37,21 @@ pub(in crate::cli) fn share_filesystem(one: &Path, other: &Path) -> bool {
     matches!([one, other].map(Path::metadata), [Ok(one), Ok(other)] if one.dev() == other.dev())
 }
 
-/// Fails unless `server` is in the default directory already. `doubt` says why the operator may not want it.
-pub(super) fn require_default_in_use(server: &DataConfig, doubt: &str) -> Result<(), Failure> {
-    existing(Path::new(STATE_DIRECTORY), server).map(drop).ok_or_else(|| {
+/// Fails unless the operator has chosen the default directory for `server`. `doubt` says why that is in
+/// question. A server that has run before gives its `former_size`, and may return to a filesystem of just
+/// that size. A new server may use a disk that is mounted on the directory.
+pub(super) fn require_default_chosen(
+    server: &DataConfig,
+    former_size: Option<u64>,
+    doubt: &str,
+) -> Result<(), Failure> {
+    let default = Path::new(STATE_DIRECTORY);
+    let nearest = default.ancestors().find(|path| path.exists()).unwrap_or(default);
+    let fits = match former_size {
+        Some(size) => RealDisk.space(nearest).is_ok_and(|space| size_on(space, server.reserve_bytes) == size),
+        None => default.exists() && default.parent().is_some_and(|parent| !share_filesystem(default, parent)),
+    };
+    (fits || existing(default, server).is_some()).then_some(()).ok_or_else(|| {
         Failure::usage(format!(
             "{doubt}: name the disks of {} with --data-dirs, or accept its blocks in {STATE_DIRECTORY} with \
              --shared",

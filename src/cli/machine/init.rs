@@ -135,7 +135,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         let key = (!args.no_keys).then(|| systemd::read_key(global.key_file.as_deref())).transpose()?;
         let own = own.clone().with_key(Path::new(if key.is_some() { systemd::KEY_FILE } else { "" }));
         if let Some(data) = own.data.as_ref().filter(|_| args.names_only_fast_disks()) {
-            disks::require_default_in_use(data, disks::ONLY_FAST)?;
+            disks::require_default_chosen(data, None, disks::ONLY_FAST)?;
         }
         // Released command lines name directories on the root filesystem without --shared.
         for disk in args.data_dirs.iter().chain(&args.fast_dirs).filter(|_| !args.shared) {

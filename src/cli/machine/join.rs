@@ -173,7 +173,9 @@ impl Join<'_> {
         let shared = old.and_then(|old| old.data.first()).filter(|data| data.domain != data.name);
         let data = cluster.data(self.args.domain.as_ref().or(shared.map(|data| &data.domain)), tier).await?;
         if let Some(doubt) = roles.doubt(!cluster.own().data.is_empty()).filter(|_| !self.may_share) {
-            disks::require_default_in_use(&data, doubt)?;
+            let former_size =
+                cluster.own().data.iter().find(|own| own.node == data.node_id()).map(|own| own.total);
+            disks::require_default_chosen(&data, former_size, doubt)?;
         }
         let chosen =
             if roles.data_disks.is_empty() { &self.plan.data_directories[..] } else { roles.data_disks };

@@ -82,6 +82,8 @@ pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub(crate) use open::Survey;
 pub use read::Verified;
+#[doc(hidden)]
+pub use space::size_on;
 pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
 
 use crate::config::resources;

@@ -79,6 +79,12 @@ fn room(filesystems: impl Iterator<Item = (u64, u64)>, copies: u64) -> u64 {
     fitting(&places, copies).saturating_mul(BLOCK_LEN_MAX.into())
 }
 
+/// The size that a store reports if it keeps one copy of each block on a filesystem with this `space`.
+#[must_use]
+pub fn size_on(space: DiskSpace, reserve_bytes: u64) -> u64 {
+    room(std::iter::once((space.total.saturating_sub(reserve(reserve_bytes, space)), 1)), 1)
+}
+
 impl BlockStore {
     /// The total and the free space of the store, in bytes. Both count only room for whole blocks with all
     /// their copies. A directory that takes no writes counts in neither, because no removal gives it room.
