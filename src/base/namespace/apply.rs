@@ -195,7 +195,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish)) => {
             ops::publish::publish(txn, caller, publish)
         }
-        Update::PublishInline(publish) => ops::publish_inline::publish(txn, caller, publish),
+        Update::PublishInline(publish) => super::inline_writes::publish(txn, caller, publish),
         Update::Range(range) => ops::range::range(txn, caller, range),
         Update::Lock(lock) => ops::lock::lock(txn, caller, lock),
         Update::Unlock(unlock) => ops::lock::unlock(txn, caller, unlock),

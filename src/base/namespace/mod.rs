@@ -10,7 +10,7 @@
 //! | the filesystem | `dentry`, `inodes`, `contents`, `edits`, `locks`; `ops` changes them |
 //! | sessions and cache coherence | `clients`, `touched`, `holders`, `delegations`, `client_cache` |
 //! | what a confined key may do | `confined_keys`, `tenancy` |
-//! | features | `snapshots`, `space` (quotas and trash), `feed`, `objects` (S3) |
+//! | features | `snapshots`, `space` (quotas and trash), `feed`, `objects` (S3), `inline_writes` |
 //! | administration | `servers`, `background`, `rewrite`, `restore`, `check`, `bounded_check` |
 //!
 //! Not here: leadership, durability, and clients that wait.
@@ -34,6 +34,7 @@ pub mod feed;
 #[cfg(test)]
 mod golden;
 mod holders;
+mod inline_writes;
 mod inodes;
 mod locks;
 mod objects;

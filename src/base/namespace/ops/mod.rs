@@ -18,7 +18,6 @@ pub(super) mod nodes;
 pub(super) mod orphans;
 mod parent;
 pub(super) mod publish;
-pub(super) mod publish_inline;
 pub(super) mod range;
 pub(super) mod range_claim;
 pub(super) mod recovery;

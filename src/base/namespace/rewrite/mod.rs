@@ -12,8 +12,9 @@
 //! Reading order: `tier_and_class` (how a file should be stored), `rules` (what is worth a rewrite), `plan`
 //! (one new block), `file` (the blocks of one file), `shared` (blocks of several files), `search` (which
 //! files to look at), `gain` (what a rewrite frees), `follow` (what commands leave to do), `packs` (small
-//! files), `sample` (whether packing would pay).
+//! files), `sample` (whether packing would pay), `destage` (inline writes).
 
+mod destage;
 mod file;
 mod follow;
 mod gain;
@@ -28,6 +29,8 @@ mod shared;
 mod tests;
 mod tier_and_class;
 
+#[doc(hidden)]
+pub use self::destage::{Destaging, StagedScan};
 pub use self::file::{FileScan, Looked, Window};
 pub(super) use self::follow::following;
 #[doc(hidden)]

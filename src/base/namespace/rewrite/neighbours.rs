@@ -18,7 +18,7 @@ pub(super) const SHORT_MAX: u64 = 512 << 10;
 /// The inodes on each side that one call reads.
 const STRIDE: u64 = 32;
 /// A batch makes fewer files than this.
-const DISTANCE_MAX: u64 = OwnerUpdate::STEPS_MAX as u64;
+pub(super) const DISTANCE_MAX: u64 = OwnerUpdate::STEPS_MAX as u64;
 /// The extents that are read at a time, and the number of such pages for one stride.
 const PAGE: usize = 64;
 const PAGES_MAX: u64 = STRIDE;

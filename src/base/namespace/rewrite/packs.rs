@@ -195,8 +195,7 @@ struct NewPack {
 
 impl NewPack {
     fn new(reason: Reason, class: StorageClass) -> Self {
-        let parts = Vec::new();
-        let plan = Rewrite { reason, class, len: 0, parts, shared: None, is_pack: true, adds_safety: false };
+        let plan = Rewrite { is_pack: true, ..Rewrite::empty(reason, class) };
         Self { plan, offsets: BTreeMap::new() }
     }
 

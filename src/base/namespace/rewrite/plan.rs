@@ -41,6 +41,10 @@ pub struct Rewrite {
 }
 
 impl Rewrite {
+    pub(super) const fn empty(reason: Reason, class: StorageClass) -> Self {
+        Self { reason, class, len: 0, parts: Vec::new(), shared: None, is_pack: false, adds_safety: false }
+    }
+
     /// Updates the plan with the groups that hold the source blocks now. Call this once, right before the
     /// copy. Returns `None` if a clone has made the plan useless. A plan for a shared block also gives `None`
     /// if the planned bytes have changed.

@@ -17,14 +17,14 @@ use super::coordinator::Coordinator;
 use super::destinations::Destinations;
 use super::exposed::Exposed;
 use super::pacer::Pacer;
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, ClientOptions};
 use crate::data_servers::DataServers;
 use crate::namespace;
 use crate::namespace::rewrite::Rewrite;
 use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::state::State;
-use crate::types::{BlockRef, Claim, DataNode, FsError, GroupId, Job, NodeId, StorageClass};
+use crate::types::{BlockRef, Claim, DataNode, FsError, GroupId, Job, MetaNode, NodeId, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::compose::Destination;
 use crate::work_division::RewriteRequest;
@@ -49,6 +49,33 @@ pub(crate) struct Tools {
     pub(crate) data_servers: Arc<DataServers>,
     pub(crate) coordinator: Coordinator,
     pub(crate) exposed: Arc<Exposed>,
+}
+
+impl Tools {
+    /// A client of the server `own`, whose session keeps new blocks until they are swapped in.
+    pub(super) async fn connect(&self, own: &MetaNode) -> Result<Client, RpcError> {
+        let label = format!("rewriter of {}", own.node);
+        let options = ClientOptions { label, ..ClientOptions::default() };
+        let (servers, key) = (std::slice::from_ref(&own.address), self.coordinator.peers.key().cloned());
+        let connected = Box::pin(Client::connect_with_key(servers, options, key)).await;
+        connected
+            .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
+    }
+
+    /// Commits the steps that put `block` into the files.
+    pub(super) async fn swap(&self, rewrite: &Rewrite, block: BlockRef) -> Result<Outcome, RpcError> {
+        for step in rewrite.swaps(block) {
+            match self.coordinator.commit(step).await? {
+                Ok(_) => {}
+                // Earlier steps swapped the new block in, but no file uses the block any more, so it is being
+                // deleted.
+                Err(FsError::BadExtent) => return Ok(Outcome::Outdated),
+                Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
+            }
+        }
+        logs::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
+        Ok(Outcome::Done)
+    }
 }
 
 /// How a rewrite has ended.
@@ -118,7 +145,13 @@ impl Copier<'_> {
         };
         drop((ticket, turn));
         match copied {
-            Ok(block) => self.swap(&rewrite, block, frees).await,
+            Ok(block) => {
+                let outcome = self.tools.swap(&rewrite, block).await?;
+                if frees && matches!(outcome, Outcome::Done) {
+                    self.tools.coordinator.shortage.lock().freed_at = Some(runtime::now());
+                }
+                Ok(outcome)
+            }
             Err(ClientError::BlockLost { .. }) if !reader.read(|view, _| rewrite.is_current(view))? => {
                 Ok(Outcome::Outdated)
             }
@@ -129,24 +162,6 @@ impl Copier<'_> {
                 Ok(Outcome::Failed(error.to_string()))
             }
         }
-    }
-
-    async fn swap(&self, rewrite: &Rewrite, block: BlockRef, frees: bool) -> Result<Outcome, RpcError> {
-        let coordinator = &self.tools.coordinator;
-        for step in rewrite.swaps(block) {
-            match coordinator.commit(step).await? {
-                Ok(_) => {}
-                // Earlier steps swapped the new block in, but no file uses the block any more, so it is being
-                // deleted.
-                Err(FsError::BadExtent) => return Ok(Outcome::Outdated),
-                Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
-            }
-        }
-        if frees {
-            coordinator.shortage.lock().freed_at = Some(runtime::now());
-        }
-        logs::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
-        Ok(Outcome::Done)
     }
 
     /// True if `rewrite` replaces a block that a newer dump than the restored one may need.

@@ -5,11 +5,12 @@
 //! when files are scanned, `finder` scans them, `packer` finds the small files to pack, and `copier` has data
 //! servers write the new blocks, each at the pace of its `pacer`. During a `space_shortage`, blocks are
 //! shrunk first (decision 0068). Holds: the rewriter may be dropped at any moment; blocks that it has not
-//! swapped in are reclaimed after its session ends.
+//! swapped in are reclaimed after its session ends. The `destager` runs on the same server.
 
 mod assignment;
 mod coordinator;
 mod copier;
+mod destager;
 mod destinations;
 mod dirty_cursor;
 mod exposed;
@@ -24,7 +25,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
@@ -33,6 +34,7 @@ use self::assignment::SILENCE_MAX;
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::copier::Tools;
 use self::copier::{Copier, Outcome};
+use self::destager::Destager;
 use self::destinations::Destinations;
 pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
@@ -41,7 +43,7 @@ use self::packer::Packer;
 pub(crate) use self::space_shortage::Shortage;
 use super::runner::{self, Next, Worker};
 use super::status_board::{Board, Line};
-use crate::client::{Client, ClientOptions};
+use crate::client::Client;
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite, Waste};
 use crate::runtime::{self, Instant, StopSignal, Task};
@@ -109,7 +111,10 @@ pub(crate) async fn offer(tools: Tools, board: Arc<Board>, own: MetaNode, delay:
             logs::info!("this server now rewrites files");
             *tools.state.changed() = Some(Changed::default());
             let (rewriter, board) = (Rewriter::new(tools.clone(), own.clone(), delay), board.clone());
-            running = Some(runtime::spawn("rewriter", async move { runner::run(rewriter, &board).await }));
+            let destager = Destager::new(tools.clone(), own.clone());
+            running = Some(runtime::spawn("rewriter", async move {
+                join(runner::run(rewriter, &board), runner::run(destager, &board)).await;
+            }));
         } else if let Some(mut rewriter) = running.take_if(|_| !has_job) {
             rewriter.cancel().await;
             *tools.state.changed() = None;
@@ -330,23 +335,13 @@ impl Rewriter {
         }
     }
 
-    async fn connect(&self) -> Result<Client, RpcError> {
-        let label = format!("rewriter of {}", self.own.node);
-        let options = ClientOptions { label, ..ClientOptions::default() };
-        let (servers, key) =
-            (std::slice::from_ref(&self.own.address), self.tools.coordinator.peers.key().cloned());
-        let connected = Box::pin(Client::connect_with_key(servers, options, key)).await;
-        connected
-            .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
-    }
-
     async fn copy(&mut self, work: Work, rate_max: u64, line: &Line) -> Result<(), RpcError> {
         let (writes_packs, is_space_short) = (matches!(work, Work::Packs(_)), self.is_space_short);
         let (Work::Shrinks(first) | Work::Packs(first)) = work;
         let mut left = first.iter().map(Amount::of).fold(self.left(), Amount::plus);
         let client = match self.client.take() {
             Some(client) => client,
-            None => self.connect().await?,
+            None => self.tools.connect(&self.own).await?,
         };
         let Self { tools, finder, packer, backlog, pacers, own_pacer, refusing, progress, .. } = self;
         let (tools, client) = (&*tools, &*self.client.insert(client));

@@ -3,21 +3,21 @@
 //! Holds: such publishes never raise the staged extents (`contents/staged`) above [`STAGED_MAX`]. A refusal
 //! is EBUSY, and is remembered like any reply, so the writer may safely send the same bytes in a block.
 
-use super::{nodes, publish};
 use crate::namespace::command::Caller;
 use crate::namespace::contents::staged;
+use crate::namespace::ops::{nodes, publish};
 use crate::namespace::servers::tiers;
-use crate::namespace::store::keys;
-use crate::namespace::store::records::Healthy;
 use crate::namespace::txn::Step;
-use crate::namespace::{Txn, View, ViewError, room_for_files};
+use crate::namespace::{Txn, ViewError, room_for_files};
 use crate::types::{ExtentSource, FsError, INLINE_LEN_MAX, Job, Publish, UpdateReply};
 
 /// The bound on the weight of all staged extents: as much as the log holds between two checkpoints.
 const STAGED_MAX: u64 = if cfg!(test) { 2 << 20 } else { 64 << 20 };
-/// The room of the data servers costs a read for each, so it is checked only when the weight passes a
-/// multiple of this. A refused publish does not pass it, so the next one is checked again.
+/// The room of the data servers costs a read for each, so it is checked only while the weight is below
+/// that of a few writes, and when it passes a multiple of this step. A refused publish does not pass it, so
+/// the next one is checked again.
 const ROOM_CHECK_STEP: u64 = 1 << 20;
+const ALWAYS_CHECKED: u64 = 64 << 10;
 /// Data servers report their room late, so they must have a sixteenth of their space to spare, or this much.
 const SPARE_MAX: u64 = 1 << 30;
 
@@ -46,11 +46,10 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Publish) -
 
 /// True if the rewriter can move the staged bytes into blocks after their weight has grown to `new`.
 fn can_destage(txn: &mut Txn<'_>, old: u64, new: u64) -> Result<bool, ViewError> {
-    let Some(groups) = txn.records.get(keys::HEALTHY)? else { return Ok(false) };
-    if Healthy::pick(&groups, 0)?.is_none() || nodes::orders(&txn.records)?.paused.contains(&Job::Rewrite) {
+    if nodes::orders(&txn.records)?.paused.contains(&Job::Rewrite) {
         return Ok(false);
     }
-    if old.div_ceil(ROOM_CHECK_STEP) == new.div_ceil(ROOM_CHECK_STEP) {
+    if old >= ALWAYS_CHECKED && old.div_ceil(ROOM_CHECK_STEP) == new.div_ceil(ROOM_CHECK_STEP) {
         return Ok(true);
     }
     let (total, free) = room_for_files(tiers::standard_nodes(&txn.records)?, txn.founded()?.layout);

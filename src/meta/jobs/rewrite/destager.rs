@@ -1,0 +1,189 @@
+//! Moves the bytes of inline writes out of the metadata, into blocks (decision 0087).
+//!
+//! It runs beside the rewriter, so that no scan or compaction delays it. It finishes the work of writers, so
+//! no rate limit applies, and it may use all the room that they may. Holds: the namespace lists an extent
+//! until it is replaced, so the job may be dropped at any moment. A block is swapped in only when all servers
+//! of its group have it.
+//! Not here: the plans (`namespace/rewrite/destage`), and the bound for writers (`namespace/inline_writes`).
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+
+use super::copier::{Outcome, Tools};
+use super::destinations::Destinations;
+use crate::client::Client;
+use crate::jobs::runner::{Next, Worker};
+use crate::jobs::status_board::{ANOTHER_ATTEMPT, Line};
+use crate::namespace::rewrite::{Destaging, Rewrite, StagedScan};
+use crate::namespace::{self, staged};
+use crate::runtime::{self, Instant};
+use crate::types::{Claim, Job, MetaNode, StorageClass};
+use crate::wire::RpcError;
+use crate::wire::status::WorkStatus;
+use crate::work_division::RewriteRequest;
+
+/// A file with this many staged bytes gets a block at once, mostly before they have left the memtable.
+const PROMPT_LEN: u64 = 2 << 20;
+/// After each of these times, the files with at least so many staged bytes get one. A single page waits
+/// longest, because the next write of a log probably replaces it.
+const SWEEPS: [(Duration, u64); 2] = [(Duration::from_secs(5), 5 << 10), (Duration::from_secs(60), 0)];
+/// From a quarter of the bound for writers on, no file waits.
+const PRESSED_LEN: u64 = 16 << 20;
+/// Blocks that are written at a time.
+const IN_FLIGHT: usize = 8;
+/// The client stays for this long after its last block.
+const LINGER: Duration = Duration::from_secs(2);
+/// The rest after a pass in which no block could be stored.
+const SETBACK_REST: Duration = Duration::from_secs(2);
+
+/// Since when each of the [`SWEEPS`] has had bytes waiting.
+#[derive(Default)]
+struct Sweeps([Option<Instant>; SWEEPS.len()]);
+
+impl Sweeps {
+    /// The least bytes for which a file gets a block now, or `None` if no file can have as many.
+    fn due(&mut self, total: u64, now: Instant) -> Option<u64> {
+        let mut least = if total >= PRESSED_LEN { 0 } else { PROMPT_LEN };
+        for (since, (period, len)) in self.0.iter_mut().zip(SWEEPS) {
+            *since = since.or(Some(now)).filter(|_| total > len);
+            if since.take_if(|at| now >= *at + period).is_some() {
+                least = least.min(len);
+            }
+        }
+        (total > least).then_some(least)
+    }
+}
+
+pub(super) struct Destager {
+    tools: Tools,
+    own: MetaNode,
+    sweeps: Sweeps,
+    /// The threshold of a pass that has recalled delegations. The next pass takes these files.
+    recalled: Option<u64>,
+    /// The client, and when it was last used.
+    client: Option<(Client, Instant)>,
+    waits_for: String,
+}
+
+impl Worker for Destager {
+    const NAME: &'static str = "destage";
+    const PAUSE: Duration = Duration::from_millis(250);
+
+    async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+        if let Some((client, _)) = self.client.take_if(|(_, used)| used.elapsed() >= LINGER) {
+            client.close().await;
+        }
+        let total = self.tools.reader.read(|view, _| staged::total(view))?;
+        let is_repeat = self.recalled.is_some();
+        let least = self.sweeps.due(total, runtime::now()).into_iter().chain(self.recalled.take()).min();
+        if total == 0 || least.is_some() {
+            self.waits_for.clear();
+        }
+        let moved_len = match least {
+            Some(least) => self.pass(least, line).await?,
+            None => 0,
+        };
+        // A silent holder must not make every pass a sweep.
+        self.recalled = self.recalled.filter(|_| !is_repeat);
+        line.show(WorkStatus { waits_for: self.waits_for.clone(), ..WorkStatus::default() });
+        let is_stuck = moved_len == 0 && !self.waits_for.is_empty();
+        Ok(if is_stuck { Next::IDLE.after(SETBACK_REST) } else { Next::new(moved_len >= PROMPT_LEN) })
+    }
+
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "inline writes were not moved into a block, and are tried again later");
+    }
+}
+
+impl Destager {
+    pub(super) fn new(tools: Tools, own: MetaNode) -> Self {
+        Self { tools, own, sweeps: Sweeps::default(), recalled: None, client: None, waits_for: String::new() }
+    }
+
+    /// Destages the files with at least `least` staged bytes. Returns the length of the new blocks.
+    async fn pass(&mut self, least: u64, line: &Line) -> Result<u64, RpcError> {
+        let (reader, mut scan, mut moved_len) = (self.tools.reader.clone(), StagedScan::new(least), 0);
+        while !reader.read(|view, _| namespace::orders(view))?.paused.contains(&Job::Rewrite) {
+            let work = reader.read(|view, _| scan.step(view, runtime::wall_clock()))?;
+            let Some(Destaging { plans, delegations }) = work else { break };
+            for delegations in delegations.chunks(Claim::BATCH_MAX) {
+                self.tools.coordinator.ask(RewriteRequest::Recall(delegations.to_vec())).await?;
+                self.recalled = Some(least);
+            }
+            let is_wanted = !plans.is_empty();
+            let plans = if is_wanted { self.placeable(plans)? } else { plans };
+            if !plans.is_empty() {
+                moved_len += self.write(plans, line).await?;
+            } else if is_wanted {
+                break;
+            }
+            runtime::yield_now().await;
+        }
+        Ok(moved_len)
+    }
+
+    /// The plans for which a group is ready. If the class of a policy has none, a block gets the class of the
+    /// cluster until the rewriter converts it, so that one directory does not use up the bound of all.
+    fn placeable(&mut self, mut plans: Vec<Rewrite>) -> Result<Vec<Rewrite>, RpcError> {
+        let destinations = Destinations::new(self.tools.reader.read(|view, _| namespace::map(view))?);
+        let count = plans.len();
+        plans.retain_mut(|plan| {
+            let classes = [plan.class, StorageClass::DEFAULT];
+            let ready = classes.into_iter().find(|class| destinations.has_room(*class, plan.len.into()));
+            plan.class = ready.unwrap_or(plan.class);
+            ready.is_some()
+        });
+        if plans.len() < count {
+            self.waits_for = "a group of data servers that are all up and have room".into();
+        }
+        Ok(plans)
+    }
+
+    async fn write(&mut self, plans: Vec<Rewrite>, line: &Line) -> Result<u64, RpcError> {
+        let connected = match self.client.take() {
+            Some((client, _)) => client,
+            None => self.tools.connect(&self.own).await?,
+        };
+        let (client, used) = self.client.insert((connected, runtime::now()));
+        let (tools, client) = (&self.tools, &*client);
+        let carry_out = |plan: Rewrite| async move {
+            let outcome = match client.copy_block(&plan).await {
+                Ok(block) => tools.swap(&plan, block).await,
+                Err(error) => Ok(Outcome::Failed(error.to_string())),
+            };
+            (plan.len, outcome)
+        };
+        let mut outcomes = stream::iter(plans).map(carry_out).buffer_unordered(IN_FLIGHT);
+        let mut moved_len = 0;
+        line.running();
+        while let Some((len, outcome)) = outcomes.next().await {
+            *used = runtime::now();
+            match outcome? {
+                Outcome::Done => moved_len += u64::from(len),
+                Outcome::Outdated => {}
+                Outcome::Failed(error) | Outcome::Waits(error) => {
+                    Self::item_failed(line, &error);
+                    self.waits_for = ANOTHER_ATTEMPT.into();
+                }
+            }
+        }
+        Ok(moved_len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_more_bytes_are_staged_the_sooner_they_move() {
+        let first_pass = |total| {
+            let (mut sweeps, start) = (Sweeps::default(), runtime::now());
+            (0..99).find_map(|second| Some((second, sweeps.due(total, start + Duration::from_secs(second))?)))
+        };
+        let passes = [0, 4224, 8448, 3 << 20, PRESSED_LEN].map(first_pass);
+        assert_eq!(passes, [None, Some((60, 0)), Some((5, 5 << 10)), Some((0, PROMPT_LEN)), Some((0, 0))]);
+    }
+}
