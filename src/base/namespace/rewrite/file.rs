@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::time::Duration;
 
 use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
@@ -29,6 +30,9 @@ const PAGE: usize = 256;
 /// Maximum number of extents that are judged together in one window. This is twice the number of 4 KiB writes
 /// that fill a window of 4 MiB. A window with more extents is judged in parts.
 const WINDOW_EXTENTS_MAX: usize = 2048;
+/// The survivors of dead blocks in a window share a new block with those of other windows, unless they fill
+/// this part of one.
+const GATHERED_PARTS: u32 = 8;
 
 /// The start and the end of an extent in its block, and its offset in the file.
 type Used = (u32, u32, u64);
@@ -42,6 +46,16 @@ struct Uses {
     ranges: Vec<Used>,
     /// All references come from this file, and no two of them name the same bytes.
     is_private: bool,
+}
+
+impl Uses {
+    /// Notes that all references are found, and returns them.
+    fn complete(&mut self) -> Vec<Used> {
+        let mut ranges = std::mem::take(&mut self.ranges);
+        ranges.sort_unstable();
+        self.is_private = ranges.is_sorted_by(|a, b| a.1 <= b.0);
+        ranges
+    }
 }
 
 /// The result of the first look at an inode.
@@ -77,6 +91,9 @@ pub struct FileScan {
     /// The offset at which counting continues; none after the first pass.
     counted: Option<u64>,
     waste: Option<Waste>,
+    /// The time between the last change of the file and the start of the scan.
+    idle: Duration,
+    is_busy: bool,
     /// Where the next window begins.
     pub offset: u64,
     /// The file has several names, which may have different policies.
@@ -107,6 +124,8 @@ impl FileScan {
             blocks: BTreeMap::new(),
             counted: Some(0),
             waste: None,
+            idle: Duration::from_nanos(now.0.abs_diff(file.ctime.0)),
+            is_busy: false,
             offset: 0,
             is_linked: file.nlink > 1 && !policies.is_uniform,
         }))
@@ -116,6 +135,47 @@ impl FileScan {
     #[must_use]
     pub fn cold_at(&self) -> Option<Timestamp> {
         self.target.cold_at
+    }
+
+    /// Makes the scan fold less if the file has changed within `delay`. True if so: the file then needs
+    /// another scan later.
+    #[doc(hidden)]
+    pub fn spare_if_busy(&mut self, delay: Duration) -> bool {
+        self.is_busy = self.idle < delay;
+        self.is_busy
+    }
+
+    /// Takes over the first pass of an `earlier` scan of this file, unless the file was cloned since.
+    #[doc(hidden)]
+    pub fn resume(&mut self, earlier: Self) {
+        if earlier.clone_count == self.clone_count {
+            (self.blocks, self.counted) = (earlier.blocks, earlier.counted);
+        }
+    }
+
+    /// Adds `next` to the `plans` of this scan. A dead block of scattered pages leaves a few in each of many
+    /// windows, and these go into one block again.
+    #[doc(hidden)]
+    pub fn gather(&self, plans: &mut Vec<Rewrite>, next: Rewrite) {
+        let block_len = self.target.block_len;
+        let is_sparse = |plan: &Rewrite| {
+            let window = |part: &Part| part.extent.offset / u64::from(block_len);
+            let is_gathered = plan.parts.first().map(window) != plan.parts.last().map(window);
+            plan.reason == Reason::Dead && (is_gathered || plan.len < block_len / GATHERED_PARTS)
+        };
+        let open = plans.iter_mut().rev().find(|plan| is_sparse(plan)).filter(|open| {
+            open.len + next.len <= block_len && open.parts.len() + next.parts.len() <= WINDOW_EXTENTS_MAX
+        });
+        match open {
+            Some(open) if is_sparse(&next) => {
+                let start = open.len;
+                let moved = |part: Part| Part { block_offset: start + part.block_offset, ..part };
+                open.parts.extend(next.parts.into_iter().map(moved));
+                open.len += next.len;
+                open.adds_safety |= next.adds_safety;
+            }
+            _ => plans.push(next),
+        }
     }
 
     /// Does the next part of the scan. Returns `None` at the end of the file.
@@ -193,15 +253,36 @@ impl FileScan {
             uses.live += extent.len;
             uses.ranges.push(used);
             if uses.ranges.len() as u64 == uses.refs {
-                let mut ranges = std::mem::take(&mut uses.ranges);
-                ranges.sort_unstable();
-                uses.is_private = ranges.is_sorted_by(|a, b| a.1 <= b.0);
+                let ranges = uses.complete();
                 let waste = Waste::of(&block, uses.live).filter(|_| uses.is_private);
                 wasteful.extend(waste.map(|waste| (waste, block, ranges)));
             }
         }
         self.waste = self.waste.max(wasteful.iter().map(|(waste, ..)| *waste).max());
         Ok(wasteful)
+    }
+
+    /// Corrects what the first pass has learnt of the block of `extent`, because a writer goes on meanwhile.
+    fn recount(&mut self, view: &dyn View, extent: &Extent) -> Result<(), ViewError> {
+        let Some(block) = block_of(extent) else { return Ok(()) };
+        match self.blocks.get_mut(&block.id) {
+            Some(uses) if uses.is_private || uses.ranges.is_empty() => {}
+            // The missing references may have been overwritten before the pass came to them.
+            Some(uses) => {
+                if uses.ranges.len() as u64 >= dump_retention::extent_count(view, block.id)? {
+                    uses.complete();
+                }
+            }
+            None if extent.len == u64::from(block.len) || is_packed(view, extent)? => {}
+            // The block is new, or its only extent was split. The next scan finds its waste.
+            None => {
+                if let refs @ 2.. = dump_retention::extent_count(view, block.id)? {
+                    let uses = Uses { refs, live: block.len.into(), ranges: Vec::new(), is_private: true };
+                    self.blocks.insert(block.id, uses);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn window(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
@@ -219,6 +300,7 @@ impl FileScan {
         self.offset = there.last().filter(|_| more).map_or(end, |last| last.end());
         let (mut private, mut shared) = (Vec::new(), Vec::new());
         for extent in there.into_iter().filter(|extent| extent.source != ExtentSource::Zero) {
+            self.recount(view, &extent)?;
             match block_of(&extent).and_then(|block| Some((*block, self.blocks.get(&block.id)?))) {
                 // This shared extent begins in an earlier window, which has reported it already.
                 Some((_, uses)) if !uses.is_private && extent.offset < start => {}
@@ -233,7 +315,8 @@ impl FileScan {
                 }
             }
         }
-        let rewrite = choose(private, &target).map(|(reason, chosen)| self.plan(reason, chosen));
+        let rewrite =
+            choose(private, &target, self.is_busy).map(|(reason, chosen)| self.plan(reason, chosen));
         Ok(Some(Window { rewrite, shared }))
     }
 

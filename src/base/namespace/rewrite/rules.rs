@@ -1,7 +1,7 @@
 //! The rules that decide which bytes are worth a rewrite.
 //!
-//! A file is judged in *windows*: aligned ranges of one block length. Holds: a rewritten block lies within
-//! one window, and no rule asks to rewrite it again. So rewriting terminates.
+//! A file is judged in *windows*: aligned ranges of one block length. Holds: a rewritten block has no
+//! flaw, and each folding lowers the number of extents. So rewriting terminates.
 
 use super::tier_and_class::Target;
 use crate::namespace::inodes::policies::losses_max;
@@ -12,6 +12,9 @@ const SAVED_MIN: u64 = 8;
 /// Folding may copy at most this many bytes for each extent that it saves. Extents that are longer than this
 /// need no folding, because they are read nearly as fast as whole blocks.
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
+/// The same for a busy file, whose writer would soon undo the folding. An overwritten page adds two extents,
+/// so folding copies at most 64 KiB for it.
+const BUSY_COPIED_PER_SAVED_MAX: u64 = 32 << 10;
 /// If a window has at least this many inline bytes, they move into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
 /// The longest file that is packed.
@@ -57,7 +60,11 @@ pub(super) fn is_wasteful(block_len: u32, live: u64) -> bool {
 /// Chooses the extents of one window that go into a new block. Each extent comes with a number: how many
 /// bytes of its block are in use. Inline and packed extents have none, and join any new block. The caller
 /// must leave out reserved zeros and extents in other shared blocks.
-pub(super) fn choose(extents: Vec<(Extent, Option<u64>)>, target: &Target) -> Option<(Reason, Vec<Extent>)> {
+pub(super) fn choose(
+    extents: Vec<(Extent, Option<u64>)>,
+    target: &Target,
+    is_busy: bool,
+) -> Option<(Reason, Vec<Extent>)> {
     let flaw = |(extent, live): &(Extent, Option<u64>)| {
         let (block, live) = block_of(extent).zip(*live)?;
         target.flaw(block, live).or((block.len > target.block_len).then_some(Reason::Length))
@@ -67,7 +74,10 @@ pub(super) fn choose(extents: Vec<(Extent, Option<u64>)>, target: &Target) -> Op
     let inline_len: u64 = all().filter(|extent| block_of(extent).is_none()).map(|extent| extent.len).sum();
     let saved = all().zip(all().skip(1)).filter(|(a, b)| a.end() == b.offset).count() as u64;
     let is_whole_block = |extent: &Extent| block_of(extent).is_some_and(|b| u64::from(b.len) == extent.len);
-    let of_all = if saved >= SAVED_MIN && len <= saved * COPIED_PER_SAVED_MAX {
+    // Flawed extents are copied anyway.
+    let sound_len: u64 = extents.iter().filter(|item| flaw(item).is_none()).map(|item| item.0.len).sum();
+    let can_wait = is_busy && sound_len > saved * BUSY_COPIED_PER_SAVED_MAX;
+    let of_all = if saved >= SAVED_MIN && len <= saved * COPIED_PER_SAVED_MAX && !can_wait {
         Some(Reason::Fragments)
     } else {
         let is_full = len == u64::from(target.block_len);

@@ -34,6 +34,8 @@ const BATCH_BLOCKS: usize = 256;
 /// Maximum number of file ranges in one batch of rewrites. If all these ranges are inline, they hold up to 64
 /// MiB.
 const BATCH_PARTS: usize = 16_384;
+/// The scans that are kept between batches, so that each batch does not count a large file anew.
+const CUT_OFF_MAX: usize = 8;
 /// The number of pages that a crawl reads between two batches of rewrites.
 const CRAWL_PAGES: usize = 64;
 /// Unless a writer waits, a search for blocks to shrink is followed by a rest of this many times its reading.
@@ -108,6 +110,7 @@ pub(super) struct Finder {
     doubtful: Option<BTreeSet<InodeId>>,
     /// Files with work: the offset at which the work goes on, and how much is left.
     files: BTreeMap<InodeId, (u64, Amount)>,
+    cut_off: BTreeMap<InodeId, FileScan>,
     /// Files take turns: the next batch begins with this one.
     turn: InodeId,
     shared: VecDeque<Rewrite>,
@@ -148,6 +151,7 @@ impl Finder {
             has_unadopted: false,
             doubtful: None,
             files: BTreeMap::new(),
+            cut_off: BTreeMap::new(),
             turn: InodeId(0),
             shared: VecDeque::new(),
             suspects: BTreeMap::new(),
@@ -516,7 +520,7 @@ impl Finder {
     /// Scans a file, and queues it if it has work.
     async fn examine(&mut self, file: InodeId, mut crawl: Option<&mut Crawl>) -> Result<(), RpcError> {
         let Some(mut scan) = self.begin_scan(file).await? else { return Ok(()) };
-        let mut amount = Amount::default();
+        let (mut amount, busy) = (Amount::default(), self.busy);
         while let Some(window) = self.read(|view| scan.step(view)).await? {
             amount = window.rewrite.iter().map(Amount::of).fold(amount, Amount::plus);
             for found in window.shared {
@@ -535,6 +539,7 @@ impl Finder {
                 }
             }
         }
+        self.scan_queue.scanned(file, self.busy - busy, runtime::now());
         self.note_waste(file, scan.waste());
         if let Some(is_exposed) = scan.misplaced() {
             *self.misplaced.entry(Queue::Packs.range_of(file)).or_default() |= is_exposed;
@@ -559,7 +564,11 @@ impl Finder {
         let is_adopting = self.crawl.as_ref().is_some_and(|crawl| crawl.after_dentry.is_some());
         let is_doubtful = is_adopting || self.doubtful.as_ref().is_none_or(|files| files.contains(&file));
         match looked {
-            Looked::File(scan) if !(scan.is_linked && is_doubtful) => {
+            Looked::File(mut scan) if !(scan.is_linked && is_doubtful) => {
+                // Half of the delay leaves room for the skew between the clocks.
+                if scan.spare_if_busy(self.scan_queue.delay / 2) && !self.scan_queue.is_changing(file) {
+                    self.scan_queue.note_change(file, runtime::now());
+                }
                 if let Some(cold_at) = scan.cold_at() {
                     let wait = Duration::from_nanos(cold_at.0.abs_diff(clock.0));
                     self.scan_queue.want_crawl(runtime::now() + wait);
@@ -593,18 +602,25 @@ impl Finder {
         {
             self.files.remove(&file);
             self.turn = file.next();
+            let (earlier, mut plans) = (self.cut_off.remove(&file), Vec::new());
             let Some(mut scan) = self.begin_scan(file).await? else { continue };
+            earlier.into_iter().for_each(|earlier| scan.resume(earlier));
             scan.offset = offset;
             while let Some(window) = self.read(|view| scan.step(view)).await? {
                 let Some(rewrite) = window.rewrite else { continue };
                 left = left.minus(Amount::of(&rewrite));
                 part_count += rewrite.parts.len();
-                batch.push(rewrite);
-                if batch.len() >= blocks_max || part_count >= BATCH_PARTS {
+                scan.gather(&mut plans, rewrite);
+                if batch.len() + plans.len() >= blocks_max || part_count >= BATCH_PARTS {
                     self.files.insert(file, (scan.offset, left));
+                    if self.cut_off.len() < CUT_OFF_MAX {
+                        self.cut_off.insert(file, scan);
+                    }
+                    batch.append(&mut plans);
                     return Ok(batch);
                 }
             }
+            batch.append(&mut plans);
         }
         Ok(batch)
     }

@@ -15,6 +15,8 @@ use crate::types::InodeId;
 const CHANGED_MAX: usize = 200_000;
 /// A file that keeps changing is due anyway once `delay` times this factor has passed since its first change.
 const RESTLESS: u32 = 10;
+/// It is due sooner if its scan is cheap: after this time, or `delay`, or the same pause as a crawl.
+const RESTLESS_MIN: Duration = Duration::from_secs(60);
 /// The pause after a crawl is the time that the crawl spent reading the state, multiplied by this factor.
 const CRAWL_REST: u32 = 100;
 /// While space is short, a crawl waits no longer than this after the last one, apart from its rest.
@@ -27,6 +29,8 @@ pub(super) struct ScanQueue {
     pub(super) is_backed: bool,
     /// The first and the last change of each file since it was looked at.
     changed: BTreeMap<InodeId, (Instant, Instant)>,
+    /// The end of the pause for files whose scan was long.
+    resting: BTreeMap<InodeId, Instant>,
     crawl_at: Option<Instant>,
     rests_until: Instant,
     crawled_at: Option<Instant>,
@@ -38,6 +42,7 @@ impl ScanQueue {
             delay,
             is_backed: false,
             changed: BTreeMap::new(),
+            resting: BTreeMap::new(),
             crawl_at: Some(now + delay),
             rests_until: now,
             crawled_at: None,
@@ -71,10 +76,20 @@ impl ScanQueue {
     /// Takes out at most `limit` files that are due.
     pub(super) fn due_files(&mut self, limit: usize, now: Instant) -> Vec<InodeId> {
         let delay = self.delay;
-        let due = self
-            .changed
-            .extract_if(.., |_, (first, last)| now >= (*last + delay).min(*first + delay * RESTLESS));
+        self.resting.retain(|_, until| now < *until);
+        let resting = &self.resting;
+        let due = self.changed.extract_if(.., |file, (first, last)| {
+            now >= (*last + delay).min(*first + delay * RESTLESS)
+                || (now >= *first + delay.max(RESTLESS_MIN) && !resting.contains_key(file))
+        });
         due.take(limit).map(|(file, _)| file).collect()
+    }
+
+    /// Notes that the scan of `file` has read the state for the time `busy`.
+    pub(super) fn scanned(&mut self, file: InodeId, busy: Duration, now: Instant) {
+        if busy * CRAWL_REST > RESTLESS_MIN {
+            self.resting.insert(file, now + busy * CRAWL_REST);
+        }
     }
 
     /// Schedules a crawl because of an event that happened at `at`. The crawl is due `delay` after the event.
@@ -128,6 +143,20 @@ mod tests {
             due.extend(scan_queue.due_files(9, start + second * SECOND).iter().map(|file| (second, file.0)));
         }
         assert_eq!(due, [(2, 1), (20, 2)]);
+    }
+
+    #[test]
+    fn a_busy_file_is_due_each_minute_unless_its_scan_is_long() {
+        let start = crate::runtime::now();
+        let mut scan_queue = ScanQueue::begin(60 * SECOND, start);
+        scan_queue.scanned(InodeId(2), SECOND, start);
+        let mut due = Vec::new();
+        for second in 0..130 {
+            let now = start + second * SECOND;
+            (1..=2).for_each(|file| scan_queue.note_change(InodeId(file), now));
+            due.extend(scan_queue.due_files(9, now).iter().map(|file| (second, file.0)));
+        }
+        assert_eq!(due, [(60, 1), (100, 2), (121, 1)]);
     }
 
     #[test]
