@@ -16,9 +16,10 @@ use super::memtable::Memtable;
 use super::record::Stamp;
 use crate::namespace::{Change, Key, View, ViewError};
 
-/// Entries that the applier copies from the memtable at a time during a scan. Limits how long it
-/// holds the lock.
-const SCAN_CHUNK: usize = 256;
+/// Entries that the applier copies from the memtable at a time during a scan. Most scans want one or two, so
+/// the chunks begin short and double. The maximum limits how long it holds the lock.
+const SCAN_CHUNK_MIN: usize = 4;
+const SCAN_CHUNK_MAX: usize = 256;
 
 /// The part of the state that readers lock.
 pub(super) struct Memory {
@@ -143,17 +144,18 @@ impl View for ApplyView<'_> {
         each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
         let (mut from, to) = (Key::from(from), Key::from(to));
+        let mut chunk_len = SCAN_CHUNK_MIN;
         while from < to {
             // Read the memtable first, then sled. A record that moves into sled between the two reads is then
             // seen twice, and never missed.
             let (mut chunk, engine): (Vec<(Key, Option<Bytes>)>, _) = {
                 let memory = self.core.memory.read();
                 let range = memory.memtable.range(from.clone()..to.clone());
-                let chunk = range.take(SCAN_CHUNK).map(|(key, value)| (key.clone(), value.clone()));
+                let chunk = range.take(chunk_len).map(|(key, value)| (key.clone(), value.clone()));
                 (chunk.collect(), memory.engine()?.clone())
             };
             // The last key of a full chunk begins the next chunk.
-            let next = if chunk.len() == SCAN_CHUNK { chunk.pop() } else { None };
+            let next = if chunk.len() == chunk_len { chunk.pop() } else { None };
             let end = next.map_or_else(|| to.clone(), |(key, _)| key);
             let entries = chunk.iter().map(|(key, value)| (key, value));
             let flow = merge_scan(entries, &engine, (&from[..], &end[..]), each)
@@ -162,6 +164,7 @@ impl View for ApplyView<'_> {
                 break;
             }
             from = end;
+            chunk_len = SCAN_CHUNK_MAX.min(2 * chunk_len);
         }
         Ok(())
     }

@@ -21,6 +21,9 @@ const IN_FLIGHT_MAX: usize = 4;
 /// A fraction, as (numerator, denominator). If N operations were recently in flight at the same time, the
 /// next entry waits until this fraction of N is queued.
 const COMPANY: (usize, usize) = (7, 8);
+/// No entry waits unless so many operations were in flight together. Two are usually a lone caller and a
+/// background job, which does not come back.
+const COMPANY_MIN: usize = 3;
 /// Longest time that an entry waits for more operations. The timer of the runtime may fire up to a
 /// millisecond late.
 const PATIENCE: Duration = Duration::from_millis(1);
@@ -65,7 +68,7 @@ impl Pace {
         }
         let (part, whole) = COMPANY;
         let is_most = queued >= ENTRY_OPS_MAX || queued * whole >= self.around * part;
-        if is_most || self.round < ROUND_MIN {
+        if is_most || self.around < COMPANY_MIN || self.round < ROUND_MIN {
             return Next::Leaves;
         }
         let until = *self.since.get_or_insert(now) + PATIENCE;
@@ -135,6 +138,14 @@ mod tests {
         pace.left(14);
         pace.done(14, Duration::from_micros(300));
         assert_eq!(pace.next(1, now), Next::Leaves, "a fast round is not worth a wait");
+    }
+
+    #[test]
+    fn a_lone_caller_does_not_wait_for_a_background_job() {
+        let mut pace = Pace::default();
+        pace.left(2);
+        pace.done(2, SLOW);
+        assert_eq!(pace.next(1, runtime::now()), Next::Leaves);
     }
 
     /// Callers that went away cost the others only one useless wait.

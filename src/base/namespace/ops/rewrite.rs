@@ -145,10 +145,14 @@ pub(crate) fn copied(extent: &Extent) -> Option<Copied> {
 
 /// True if `b` follows `a` both in the file and in the same block.
 fn continues(a: &Extent, b: &Extent) -> bool {
-    let (Some(Copied::Block(x, from)), Some(Copied::Block(y, to))) = (copied(a), copied(b)) else {
+    let (
+        ExtentSource::Block { block: x, block_offset: from },
+        ExtentSource::Block { block: y, block_offset: to },
+    ) = (&a.source, &b.source)
+    else {
         return false;
     };
-    x == y && a.end() == b.offset && u64::from(from) + a.len == u64::from(to)
+    x.id == y.id && a.end() == b.offset && u64::from(*from) + a.len == u64::from(*to)
 }
 
 pub(crate) fn clone_count(view: &dyn View, file: InodeId) -> Result<u64, ViewError> {
