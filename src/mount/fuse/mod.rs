@@ -17,6 +17,7 @@ mod abi;
 mod answer;
 mod attach;
 mod attr_refresh;
+mod burst;
 mod connection;
 mod device;
 mod dir_page;

@@ -24,6 +24,11 @@ use super::ring_memory::{Layout, Region, Slot};
 /// The size of the submission queue. When the queue is full, its entries are submitted before more are added.
 const SUBMISSIONS: u32 = 128;
 
+/// The period of the timer that ends a wait in the ring: the resolution of the runtime's timers.
+static TICK: types::Timespec = types::Timespec::new().nsec(1_000_000);
+/// The number of that timer's completion. No entry has it.
+const TIMER: u64 = u64::MAX - 1;
+
 const _: () = assert!(size_of::<Entry128>() == 128);
 
 /// A ring and the memory of its entries.
@@ -37,6 +42,8 @@ pub struct Ring {
     /// An eventfd that becomes readable when there are completions. The ring never reads the eventfd to reset
     /// it: each signal from the kernel wakes the runtime, even if the eventfd was readable already.
     signal: Option<AsyncFd<OwnedFd>>,
+    /// True from the start of the timer until its completion is taken.
+    has_timer: bool,
 }
 
 /// A region, and for each of its entries: true while it belongs to the kernel.
@@ -60,6 +67,8 @@ pub enum Completion {
     Request(Slot),
     /// The kernel has dropped an entry.
     Failed(Errno),
+    /// The timer of [`Ring::submit_and_wait`] has run out.
+    Tick,
 }
 
 impl Ring {
@@ -74,7 +83,7 @@ impl Ring {
             .setup_taskrun_flag()
             .setup_cqsize(completions.max(2 * SUBMISSIONS))
             .build(SUBMISSIONS)?;
-        Ok(Self { ring, parts: vec![Part::of(region)], queue, signal: None })
+        Ok(Self { ring, parts: vec![Part::of(region)], queue, signal: None, has_timer: false })
     }
 
     /// Where the entries lie.
@@ -197,10 +206,24 @@ impl Ring {
         if idle { Ok(()) } else { self.ring.submit().map(drop) }
     }
 
+    /// As [`Ring::submit`], but blocks until there is a completion, at the latest a [`Completion::Tick`].
+    /// Many waits share one timer, because setting a timer is slow in a virtual machine.
+    pub fn submit_and_wait(&mut self) -> io::Result<()> {
+        if !self.has_timer {
+            self.push(&opcode::Timeout::new(&raw const TICK).build().user_data(TIMER).into())?;
+            self.has_timer = true;
+        }
+        self.ring.submit_and_wait(1).map(drop)
+    }
+
     /// The next available completion.
     pub fn completed(&mut self) -> Option<Completion> {
         let completion = self.ring.completion().next()?;
         let (number, result) = (completion.user_data(), completion.result());
+        if number == TIMER {
+            self.has_timer = false;
+            return Some(Completion::Tick);
+        }
         if result < 0 {
             return Some(Completion::Failed(Errno::from_raw_os_error(-result)));
         }
@@ -215,9 +238,8 @@ impl Ring {
 
     fn push(&mut self, entry: &Entry128) -> io::Result<()> {
         loop {
-            // SAFETY: a submission holds only two kinds of addresses. The addresses of the vectors are read
-            // while the kernel accepts the submission. The other addresses point into the region, which
-            // outlives the ring.
+            // SAFETY: the addresses of the vectors and of the static `TICK` are read while the kernel accepts
+            // the submission. All other addresses point into the region, which outlives the ring.
             if unsafe { self.ring.submission().push(entry) }.is_ok() {
                 return Ok(());
             }

@@ -8,7 +8,8 @@
 //!
 //! The thread of a queue has its own runtime. In that runtime, the queue is one task, and brief handlers
 //! ([`Filesystem::is_brief`]) are other tasks. So a request with a brief handler is answered without waking
-//! another thread, even if the handler asks a server.
+//! another thread, even if the handler asks a server. While all requests are answered at once, the thread
+//! waits in the ring itself (`burst`). The runtime still gets its turn within two milliseconds.
 //!
 //! A request occupies its entry until it is answered. Requests that wait for locks may occupy all but
 //! [`Options::RING_RESERVE`] entries of a queue, so that an unlock always finds one. Until its payload is
@@ -30,6 +31,7 @@ use tokio::sync::oneshot;
 use zerocopy::FromBytes;
 
 use super::abi::{self, opcode};
+use super::burst::Burst;
 use super::connection::Connection;
 use super::device::Device;
 use super::encode::Encoded;
@@ -260,6 +262,7 @@ impl Rings {
                 device: device.clone(),
                 server: server.clone(),
                 in_use: 0,
+                burst: Burst::default(),
                 settling: Vec::new(),
                 idle_len_max: self.idle_len_max,
                 connection,
@@ -310,6 +313,7 @@ struct QueueThread<F> {
     server: Arc<Server<F>>,
     /// How many entries hold a request or an answer.
     in_use: usize,
+    burst: Burst,
     /// Who waits until there is nothing left to do.
     settling: Vec<oneshot::Sender<Vec<Layout>>>,
     idle_len_max: usize,
@@ -404,6 +408,7 @@ impl<F: Filesystem> QueueThread<F> {
     fn take_orders(&mut self) {
         let orders = std::mem::take(&mut *self.queue.orders.lock());
         for order in orders {
+            self.burst.end();
             match order {
                 Order::Settle(tell) => self.settling.push(tell),
                 Order::Adopt(region, index, request) => {
@@ -419,20 +424,30 @@ impl<F: Filesystem> QueueThread<F> {
     /// Gives answered entries back to the kernel, and fetches new requests. False if there were none of
     /// either.
     fn turn(&mut self) -> std::io::Result<bool> {
-        self.ring.submit()?;
+        if self.burst.is_on() {
+            self.ring.submit_and_wait()?;
+        } else {
+            self.ring.submit()?;
+        }
         let mut any = false;
         while let Some(completion) = self.ring.completed() {
             any = true;
             self.complete(completion);
         }
         self.ring.trim(self.idle_len_max);
-        Ok(self.commit()? || any)
+        let committed = self.commit();
+        // A handler that waits needs the runtime. A replacement and a stop need a turn without work.
+        if self.in_use > 0 || !self.settling.is_empty() || self.queue.stopped.load(Ordering::SeqCst) {
+            self.burst.end();
+        }
+        Ok(committed? || any)
     }
 
     fn complete(&mut self, completion: Completion) {
         match completion {
             Completion::Request(mut slot) => {
                 self.in_use += 1;
+                self.burst.note_request();
                 let Some((header, args, payload)) = slot.request() else {
                     logs::error!(queue = self.queue.number, ?slot, "malformed request, answered with EIO");
                     // The answer is sent within this turn.
@@ -458,6 +473,7 @@ impl<F: Filesystem> QueueThread<F> {
                     self.server.serve(&header, body, sink);
                 }
             }
+            Completion::Tick => self.burst.tick(),
             // The mount is gone.
             Completion::Failed(Errno::NOTCONN | Errno::CONNABORTED | Errno::NODEV | Errno::CANCELED) => {}
             Completion::Failed(errno) => {
