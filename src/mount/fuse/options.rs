@@ -19,6 +19,9 @@ pub enum Transport {
 }
 
 impl Transport {
+    /// The transport that `Auto` tries first (decision 0014).
+    pub(super) const PREFERRED: Self = Self::Uring;
+
     /// The name in options and in the status.
     #[must_use]
     pub const fn name(self) -> &'static str {

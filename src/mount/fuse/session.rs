@@ -77,8 +77,9 @@ impl Mount {
         // new `Mount` is dropped.
         runtime::blocking("mount", move || {
             let start = |transport| start(&filesystem, &notifier, &dir, &options, transport, &handle);
-            match start(options.transport) {
-                Err(MountError::Uring(reason)) if options.transport == Transport::Auto => {
+            let is_auto = options.transport == Transport::Auto;
+            match start(if is_auto { Transport::PREFERRED } else { options.transport }) {
+                Err(MountError::Uring(reason)) if is_auto => {
                     logs::info!(reason, "mounting over /dev/fuse, because io_uring cannot be used");
                     start(Transport::Dev)
                 }
