@@ -49,7 +49,6 @@ pub(super) struct IoPool {
 struct Shared {
     size: usize,
     state: Mutex<State>,
-    work: Condvar,
 }
 
 struct State {
@@ -57,7 +56,9 @@ struct State {
     running: Vec<Running>,
     next: u64,
     thread_count: usize,
-    idle_count: usize,
+    /// Wakes each idle thread. The last one gets the next call (LIFO): its stack and heap are still in the
+    /// processor's cache, and surplus threads can end.
+    idle: Vec<Arc<Condvar>>,
     time: SeenTime,
     is_silent: bool,
     is_closed: bool,
@@ -209,12 +210,12 @@ impl IoPool {
             running: Vec::new(),
             next: 0,
             thread_count: 0,
-            idle_count: 0,
+            idle: Vec::new(),
             time: SeenTime::begin(),
             is_silent: false,
             is_closed: false,
         };
-        let shared = Shared { size, state: Mutex::new(state), work: Condvar::new() };
+        let shared = Shared { size, state: Mutex::new(state) };
         Self { shared: (size > 0).then(|| Arc::new(shared)), watchdog: Mutex::new(watchdog.map(Arc::new)) }
     }
 
@@ -322,8 +323,10 @@ impl IoPool {
             state.is_silent = true;
             let mut given_up: Vec<_> = state.running.iter().map(|running| running.job.clone()).collect();
             given_up.extend(state.waiting.drain(..));
+            for idle in state.idle.drain(..) {
+                idle.notify_one();
+            }
             drop(state);
-            shared.work.notify_all();
             for job in given_up {
                 job.give_up();
             }
@@ -346,8 +349,12 @@ impl Shared {
             return job.give_up();
         }
         state.waiting.push_back(job);
-        if state.waiting.len() <= state.idle_count || state.thread_count >= self.size {
-            self.work.notify_one();
+        if let Some(idle) = state.idle.pop() {
+            drop(state);
+            idle.notify_one();
+            return;
+        }
+        if state.thread_count >= self.size {
             return;
         }
         state.thread_count += 1;
@@ -368,15 +375,16 @@ impl Shared {
 
     /// The loop of one thread.
     fn serve(&self) {
+        let wake = Arc::new(Condvar::new());
         let mut state = self.state.lock();
         loop {
             let Some(job) = state.waiting.pop_front() else {
                 if state.is_closed {
                     break;
                 }
-                state.idle_count += 1;
-                let waited = self.work.wait_for(&mut state, IDLE_MAX);
-                state.idle_count -= 1;
+                state.idle.push(wake.clone());
+                let waited = wake.wait_for(&mut state, IDLE_MAX);
+                state.idle.retain(|idle| !Arc::ptr_eq(idle, &wake));
                 if waited.timed_out() && state.waiting.is_empty() {
                     break;
                 }
