@@ -229,6 +229,18 @@ impl Directory {
         }
     }
 
+    /// Closes the files that short reads have left open. Later reads may leave files open only in a healthy
+    /// directory on a local filesystem: elsewhere a close may hang, and the server could then not end.
+    pub(super) fn close_blocks(&self) {
+        self.files.open_blocks.allow(self.takes_writes() && self.files.suits_journal.load(Relaxed));
+        if !self.files.open_blocks.is_empty() {
+            let files = self.files.clone();
+            if self.io_pool.run(BLOCK_PATIENCE, move || files.open_blocks.close_all()).is_err() {
+                self.fall_silent();
+            }
+        }
+    }
+
     fn take_held_lock(&self) -> Option<Box<dyn DiskLock>> {
         self.lock.lock().take()
     }
@@ -256,6 +268,7 @@ impl Directory {
         self.condition.lock().state = DirectoryState::Missing;
         self.is_locked.store(false, Relaxed);
         *self.quarantine.lock() = Quarantine::default();
+        self.close_blocks();
         // Even a close may hang. The directory is out of use already, so its silence changes nothing.
         let _ = self.with_files(BLOCK_PATIENCE, |files| {
             let journal = files.journal.lock().take();

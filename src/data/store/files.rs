@@ -35,6 +35,8 @@ use super::index_file::Listing;
 use super::journal::{Journal, SYNC_JOURNAL};
 use super::journal_format::Record;
 use super::listings::Listings;
+use super::open_blocks::OpenBlocks;
+use super::pages::PagedFile;
 use super::read_turns::ReadTurns;
 use super::shared_sync::SharedSync;
 use super::status::count;
@@ -61,6 +63,7 @@ pub(super) struct Files {
     /// Files whose unlink has failed and is to be repeated, each with its block.
     pub leftovers: Mutex<BTreeMap<PathBuf, StoredBlock>>,
     pub(super) turns: ReadTurns,
+    pub(super) open_blocks: OpenBlocks,
     /// True if a checkpoint can make the files of this directory durable.
     pub suits_journal: AtomicBool,
     pub journal: Mutex<Option<Arc<Journal>>>,
@@ -100,6 +103,7 @@ impl Files {
             sync_count: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
             turns: ReadTurns::default(),
+            open_blocks: OpenBlocks::default(),
             leftovers: Mutex::default(),
             suits_journal: AtomicBool::new(false),
             journal: Mutex::default(),
@@ -186,7 +190,9 @@ impl Files {
     }
 
     fn rename(&self, id: BlockId, from: &Path, to: &Path) -> io::Result<()> {
-        self.listings.change(fanout(id), [Some(from), Some(to)], || self.disk.rename(from, to))
+        self.listings.change(fanout(id), [Some(from), Some(to)], || self.disk.rename(from, to))?;
+        self.open_blocks.close(id);
+        Ok(())
     }
 
     fn remove(&self, folder: usize, path: &Path) -> io::Result<()> {
@@ -219,6 +225,7 @@ impl Files {
 
     /// Removes a file of `block`, if it is there. After an error the file is one of the `leftovers`.
     pub(super) fn unlink(&self, path: &Path, block: StoredBlock) -> io::Result<()> {
+        self.open_blocks.close(block.id);
         let forgotten = if path == self.block_path(&block) { self.forget(&block) } else { Ok(()) };
         match forgotten.and_then(|()| self.remove(fanout(block.id), path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -297,6 +304,12 @@ impl Files {
         end: u32,
         way: Way,
     ) -> Result<(Head, Bytes), CopyFault> {
+        let open = || PagedFile::load(self.disk.open(&self.block_path(block)).ok()?, block, start, end);
+        if pages::suits(block, start, end)
+            && let Some(read) = self.open_blocks.read(block, start, end, open)
+        {
+            return Ok(read);
+        }
         let path = self.block_path(block);
         let fault = |error: io::Error| {
             if error.kind() == io::ErrorKind::NotFound {
@@ -306,9 +319,6 @@ impl Files {
             CopyFault::Io
         };
         let file = self.disk.open(&path).map_err(fault)?;
-        if let Some(read) = pages::read(&*file, block, start, end) {
-            return Ok(read);
-        }
         let first = start / SECTOR_LEN;
         let (from, to) = (first * SECTOR_LEN, end.next_multiple_of(SECTOR_LEN).min(block.len));
         let len = (to - from) as usize;

@@ -44,6 +44,7 @@ mod journal_format;
 mod listings;
 mod mirrors;
 mod open;
+mod open_blocks;
 mod pages;
 mod positions;
 mod probe;

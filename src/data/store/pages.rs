@@ -4,8 +4,10 @@
 //! this module uses the page table, which follows the data in the file and has a checksum for each page.
 //! Holds: bytes are returned only if they match the page table, and the table matches the header's checksums.
 //!
-//! The table is optional: if it is missing or damaged, the caller (`directory`) reads whole sectors instead.
+//! The table is optional: if it is missing or damaged, the caller (`files`) reads whole sectors instead.
 //! That is why files with and without a table have the same format version.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -39,28 +41,60 @@ fn verified(rows: &[u8], sectors: &[u32]) -> Option<Vec<u32>> {
     add_up.then_some(sums)
 }
 
-/// Bytes `start..end` of a block. Returns `None` if they cannot be read by pages. The caller then reads whole
-/// sectors, and that read finds and reports any fault of the file.
-pub(super) fn read(file: &dyn DiskFile, block: &StoredBlock, start: u32, end: u32) -> Option<(Head, Bytes)> {
-    let sectors = (start / SECTOR_LEN) as usize..end.div_ceil(SECTOR_LEN) as usize;
-    if end - start > READ_LEN_MAX || sectors.end * ROW_LEN > page_table_len(block.len as usize) {
-        return None;
-    }
+/// True if bytes `start..end` of a block are best read by pages.
+pub(super) fn suits(block: &StoredBlock, start: u32, end: u32) -> bool {
+    end - start <= READ_LEN_MAX && sectors_of(start, end).end * ROW_LEN <= page_table_len(block.len as usize)
+}
+
+fn sectors_of(start: u32, end: u32) -> Range<usize> {
+    (start / SECTOR_LEN) as usize..end.div_ceil(SECTOR_LEN) as usize
+}
+
+/// The offset in the file, and the length, of the pages that cover bytes `start..end` of its block.
+fn place_of(start: u32, end: u32) -> (usize, usize) {
     let from = start - start % PAGE_LEN;
-    let places = [
-        (0, HEAD_LEN),
-        (HEAD_LEN + block.len as usize + sectors.start * ROW_LEN, sectors.len() * ROW_LEN),
-        (HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize),
-    ];
-    // The disk works on all three at the same time.
-    for (at, len) in places {
-        file.prefetch(at as u64, len);
+    (HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize)
+}
+
+fn read_place(file: &dyn DiskFile, (at, len): (usize, usize)) -> Option<Vec<u8>> {
+    file.read_at(at as u64, len).ok().filter(|bytes| bytes.len() == len)
+}
+
+/// The open file of a large block, with its header and its page table.
+///
+/// After a `None` from any method, the caller reads whole sectors. That read finds and reports the fault.
+#[derive(Debug)]
+pub(super) struct PagedFile {
+    file: Box<dyn DiskFile>,
+    head: Head,
+    /// Each read verifies the rows that it uses.
+    table: Vec<u8>,
+}
+
+impl PagedFile {
+    /// Reads header and table. Bytes `start..end` will be read first.
+    pub(super) fn load(file: Box<dyn DiskFile>, block: &StoredBlock, start: u32, end: u32) -> Option<Self> {
+        let table = (HEAD_LEN + block.len as usize, page_table_len(block.len as usize));
+        file.expect_random_reads();
+        // The disk works on these two while it reads the header.
+        for (at, len) in [table, place_of(start, end)] {
+            file.prefetch(at as u64, len);
+        }
+        let head = Head::decode(&read_place(&*file, (0, HEAD_LEN))?, block).ok()?;
+        let table = read_place(&*file, table)?;
+        Some(Self { file, head, table })
     }
-    let [head, rows, pages] =
-        places.map(|(at, len)| file.read_at(at as u64, len).ok().filter(|bytes| bytes.len() == len));
-    let (head, pages) = (Head::decode(&head?, block).ok()?, pages?);
-    let sums = verified(&rows?, &head.sectors[sectors])?;
-    let wanted = &sums[(from % SECTOR_LEN / PAGE_LEN) as usize..];
-    let are_good = pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| checksums::of(page) == *sum);
-    are_good.then(|| (head, Bytes::from(pages).slice((start - from) as usize..(end - from) as usize)))
+
+    /// Bytes `start..end` of the block, with one call to the disk.
+    pub(super) fn read(&self, start: u32, end: u32) -> Option<(Head, Bytes)> {
+        let sectors = sectors_of(start, end);
+        let rows = self.table.get(sectors.start * ROW_LEN..sectors.end * ROW_LEN)?;
+        let sums = verified(rows, &self.head.sectors[sectors])?;
+        let wanted = &sums[(start % SECTOR_LEN / PAGE_LEN) as usize..];
+        let pages = read_place(&*self.file, place_of(start, end))?;
+        let are_good =
+            pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| checksums::of(page) == *sum);
+        let (skip, len) = ((start % PAGE_LEN) as usize, (end - start) as usize);
+        are_good.then(|| (self.head.clone(), Bytes::from(pages).slice(skip..skip + len)))
+    }
 }

@@ -35,6 +35,7 @@ impl BlockStore {
         if directory.is_removed() {
             return false;
         }
+        directory.close_blocks();
         if directory.takes_writes() {
             // If the directory does not answer, `space` takes it out of use.
             if let Ok((_, room)) = directory.space() {
@@ -74,7 +75,9 @@ impl BlockStore {
         if !directory.resume(self.config.watchdog.as_deref()) {
             return Err(NO_ANSWER.into());
         }
-        // The lock of a directory that was silent may lie on a filesystem that is no longer mounted there.
+        // The open files of a directory that was silent may lie on a filesystem that is no longer mounted
+        // there.
+        directory.close_blocks();
         directory.let_go(self.config.watchdog.as_deref());
         let told = |error: StoreError| match error {
             StoreError::Directory { problem, .. } => problem,

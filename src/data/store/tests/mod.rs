@@ -11,6 +11,7 @@ mod index_file;
 mod journal;
 mod mirrors;
 mod model;
+mod open_blocks;
 mod opening;
 mod silence;
 mod speed;

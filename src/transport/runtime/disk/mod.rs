@@ -135,6 +135,10 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     #[doc(hidden)]
     fn prefetch(&self, _offset: u64, _len: usize) {}
 
+    /// Turns read-ahead off for this handle.
+    #[doc(hidden)]
+    fn expect_random_reads(&self) {}
+
     /// As [`DiskFile::read_at`], but may fail with `WouldBlock` instead of waiting for the disk. The disk has
     /// then been asked for the bytes.
     #[doc(hidden)]

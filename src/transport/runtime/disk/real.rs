@@ -117,6 +117,12 @@ impl DiskFile for RealFile {
         }
     }
 
+    fn expect_random_reads(&self) {
+        if let Err(error) = fadvise(&self.file, 0, None, Advice::Random) {
+            logs::debug!(%error, "cannot turn read-ahead off");
+        }
+    }
+
     fn prefetch(&self, offset: u64, len: usize) {
         // `fadvise` is only advice, so a failure does no harm.
         if let Err(error) = fadvise(&self.file, offset, NonZeroU64::new(len as u64), Advice::WillNeed) {
