@@ -26,7 +26,7 @@ use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
 use super::read_rate::{self, ReadRate};
-use super::short_reads::ShortReads;
+use super::short_reads::{QUICK_MAX, ShortReads};
 use crate::connection::tokens::Tokens;
 use crate::connection::{Connection, Observer};
 
@@ -182,8 +182,9 @@ impl DataServer {
             let channel = self.chunks.pick(payload.len() as u64);
             return channel.call(kind::DATA, meta, payload, timeout).await.inspect(|_| channel.succeeded());
         }
-        if self.channel().is_local()
-            && let Some(channel) = self.short_reads.channel_for(request, &self.address)
+        let is_local = self.channel().is_local();
+        if (is_local || self.usual(Work::Get).is_some_and(|usual| usual <= QUICK_MAX))
+            && let Some(channel) = self.short_reads.channel_for(request, &self.address, is_local)
         {
             let answer = Box::pin(channel.call(kind::DATA, meta.clone(), Bytes::new(), timeout)).await;
             // If the server did not accept this extra connection, go on below and use the main connection.
@@ -262,7 +263,10 @@ impl DataServer {
     }
 
     fn is_receiving(&self) -> bool {
-        self.bulk.any(|c| c.is_receiving(self.gap())) || self.passing.is_receiving(self.gap())
+        let gap = self.gap();
+        self.bulk.any(|c| c.is_receiving(gap))
+            || self.passing.is_receiving(gap)
+            || self.short_reads.is_receiving(gap)
     }
 
     /// True if bytes that the socket has taken are still on their way, and advance.

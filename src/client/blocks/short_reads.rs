@@ -1,13 +1,18 @@
 //! Further connections to a data server, for short reads: one for each async runtime that sends such reads.
 //!
 //! The thread that waits for the bytes also reads the socket, so no other thread of the client is woken
-//! (decision 0014). `data_servers` uses these connections only for servers on this machine. So only local
-//! clients add connections to a server, and no such connection crosses a slow link.
+//! (decision 0014).
+//! Holds: a connection over TCP exists only while it carries many reads, and no read waits for its handshake.
+//! So the rate of a server bounds the further connections of all its clients.
 
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::FutureExt;
 use parking_lot::Mutex;
 
 use crate::net::{Channel, ChannelOptions};
-use crate::runtime::{RuntimeId, current_runtime};
+use crate::runtime::{self, RuntimeId, Task, current_runtime};
 use crate::types::{NodeAddress, SECTOR_LEN};
 use crate::wire::message::DataRequest;
 use crate::wire::{Class, Hello};
@@ -16,6 +21,13 @@ use crate::wire::{Class, Hello};
 /// is reached, further runtimes use the main connection.
 const CHANNELS_MAX: usize = 16;
 
+/// A runtime gets a connection over TCP with this many reads in one [`PERIOD`], and loses it after a period
+/// with fewer. They save about as much time as a handshake takes.
+const READS_MIN: u32 = 32;
+const PERIOD: Duration = Duration::from_millis(500);
+/// If the reads from a server usually take longer than this, a change of threads does not matter.
+pub(super) const QUICK_MAX: Duration = Duration::from_millis(5);
+
 /// The connections for short reads from one data server.
 #[derive(Debug)]
 pub(super) struct ShortReads {
@@ -23,32 +35,80 @@ pub(super) struct ShortReads {
     options: ChannelOptions,
     /// The runtime of the client, which has the main connection.
     home: RuntimeId,
-    channels: Mutex<Vec<(RuntimeId, Channel)>>,
+    lanes: Arc<Mutex<Vec<Lane>>>,
+}
+
+/// The short reads of one runtime.
+#[derive(Debug)]
+struct Lane {
+    runtime: RuntimeId,
+    /// The reads of this period.
+    read_count: u32,
+    channel: Option<Channel>,
+    /// Runs [`close_when_quiet`], and ends with the runtime.
+    closer: Task<()>,
 }
 
 impl ShortReads {
     /// Starts without connections. Call this in the runtime of the client.
     pub(super) fn new(hello: Hello, options: ChannelOptions) -> Self {
-        Self { hello, options, home: current_runtime(), channels: Mutex::default() }
+        Self { hello, options, home: current_runtime(), lanes: Arc::default() }
     }
 
-    /// The connection of the caller's runtime, if the request is a short read.
-    pub(super) fn channel_for(&self, request: &DataRequest, address: &NodeAddress) -> Option<Channel> {
-        let runtime = current_runtime();
-        if runtime == self.home || !matches!(request, DataRequest::Get { len: ..=SECTOR_LEN, .. }) {
+    /// The connection of the caller's runtime, if the request is a short read. `is_local` says that the
+    /// server is reached through a Unix socket, where a connect costs little.
+    pub(super) fn channel_for(
+        &self,
+        request: &DataRequest,
+        address: &NodeAddress,
+        is_local: bool,
+    ) -> Option<Channel> {
+        let here = current_runtime();
+        if here == self.home || !matches!(request, DataRequest::Get { len: ..=SECTOR_LEN, .. }) {
             return None;
         }
-        let mut channels = self.channels.lock();
-        channels.retain(|(_, channel)| channel.is_kept());
-        if let Some((_, channel)) = channels.iter().find(|(of, _)| *of == runtime) {
-            return Some(channel.clone());
+        let mut lanes = self.lanes.lock();
+        lanes.retain(|lane| !lane.closer.is_finished());
+        if lanes.len() < CHANNELS_MAX && lanes.iter().all(|lane| lane.runtime != here) {
+            let closer = runtime::spawn("client-short-reads", close_when_quiet(Arc::downgrade(&self.lanes)));
+            lanes.push(Lane { runtime: here, read_count: 0, channel: None, closer });
         }
-        if channels.len() >= CHANNELS_MAX {
-            return None;
+        let lane = lanes.iter_mut().find(|lane| lane.runtime == here)?;
+        lane.read_count = lane.read_count.saturating_add(1);
+        if lane.channel.is_none() && (is_local || lane.read_count >= READS_MIN) {
+            let channel =
+                Channel::new(address.clone(), self.hello.clone(), Class::Bulk, self.options.clone());
+            if !is_local {
+                // Only begin to connect.
+                channel.settle().now_or_never();
+            }
+            lane.channel = Some(channel);
         }
-        let channel = Channel::new(address.clone(), self.hello.clone(), Class::Bulk, self.options.clone());
-        channels.push((runtime, channel.clone()));
-        Some(channel)
+        lane.channel.clone().filter(|channel| is_local || channel.is_connected())
+    }
+
+    /// True if [`Channel::is_receiving`] holds for any connection.
+    pub(super) fn is_receiving(&self, moment: Duration) -> bool {
+        self.lanes.lock().iter().filter_map(|lane| lane.channel.as_ref()).any(|c| c.is_receiving(moment))
+    }
+}
+
+/// Removes the lane of this runtime after a period with few reads, or without a connection.
+async fn close_when_quiet(lanes: Weak<Mutex<Vec<Lane>>>) {
+    loop {
+        runtime::sleep(PERIOD).await;
+        let Some(lanes) = lanes.upgrade() else { return };
+        let mut lanes = lanes.lock();
+        let Some(index) = lanes.iter().position(|lane| lane.runtime == current_runtime()) else { return };
+        let read_count = std::mem::take(&mut lanes[index].read_count);
+        let is_used = |channel: &Channel| {
+            let wanted = if channel.is_local() { 1 } else { READS_MIN };
+            channel.is_connected() && (read_count >= wanted || channel.in_flight() > 0)
+        };
+        if !lanes[index].channel.as_ref().is_some_and(is_used) {
+            lanes.swap_remove(index).closer.detach();
+            return;
+        }
     }
 }
 
@@ -56,6 +116,7 @@ impl ShortReads {
 mod tests {
     use super::*;
     use crate::runtime::Local;
+    use crate::testing::Fake;
     use crate::types::{BlockId, BlockRef, Checksum, GroupId, SessionId};
     use crate::wire::Role;
 
@@ -69,7 +130,7 @@ mod tests {
         let address = NodeAddress("127.0.0.1:1".into());
         let has_channel = |runtime: &Local, len| {
             let request = DataRequest::Get { block, offset: 0, len };
-            runtime.run(async { reads.channel_for(&request, &address).is_some() })
+            runtime.run(async { reads.channel_for(&request, &address, true).is_some() })
         };
         assert!(!has_channel(&home, 1));
         let mut others: Vec<_> = (0..CHANNELS_MAX).map(|_| Local::new().unwrap()).collect();
@@ -79,5 +140,30 @@ mod tests {
         assert!(!has_channel(&late, 1));
         others.pop();
         assert!(has_channel(&late, 1), "the connection of an ended runtime is dropped");
+    }
+
+    #[test]
+    fn a_connection_over_tcp_comes_with_many_reads_and_goes_without_them() {
+        let id = BlockId { session: SessionId(1), index: 1 };
+        let block = BlockRef { id, group: GroupId(1), len: 1 << 20, checksum: Checksum(0) };
+        let request = DataRequest::Get { block, offset: 0, len: 1 };
+        let (home, hello) = (Local::new().unwrap(), Hello::new(Role::Client, "test"));
+        let reads = home.run(async { ShortReads::new(hello, ChannelOptions::default()) });
+        let story = Box::pin(async {
+            let fake = Fake::start(1, 3).await;
+            let address = fake.client().await.map().data.values().next().unwrap().address.clone();
+            let has_channel = || reads.channel_for(&request, &address, false).is_some();
+            for count in 1..=READS_MIN {
+                assert!(!has_channel(), "no read waits for the handshake");
+                assert_eq!(reads.lanes.lock()[0].channel.is_some(), count == READS_MIN);
+            }
+            while !(0..READS_MIN).any(|_| has_channel()) {
+                runtime::sleep(PERIOD / 50).await;
+            }
+            while !reads.lanes.lock().is_empty() {
+                runtime::sleep(PERIOD / 50).await;
+            }
+        });
+        Local::new().unwrap().run(runtime::timeout(Duration::from_secs(60), story)).unwrap();
     }
 }
