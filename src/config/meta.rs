@@ -127,7 +127,7 @@ pub struct MetaTimers {
     pub down_ms: u64,
     /// Silence after which a `Down` data server's blocks are re-replicated.
     pub repair_ms: u64,
-    /// Idle time before a file is compacted or converted. A file that keeps changing waits ten times as long.
+    /// Idle time before a file is compacted or converted. A busy file waits up to ten times as long.
     pub rewrite_ms: u64,
     /// Timeout of a request that finds no leader, unless its deadline is earlier.
     pub request_ms: u64,

@@ -9,6 +9,7 @@
 //! the servers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod busy_file_stories;
 mod cache_stories;
 mod cluster;
 mod consensus_stories;

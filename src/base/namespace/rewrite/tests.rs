@@ -1,5 +1,7 @@
 //! Packs, and the queues of pending work. The tests visit only queued ranges, as the rewriter does.
 
+mod busy_files;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

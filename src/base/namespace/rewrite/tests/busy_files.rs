@@ -1,0 +1,144 @@
+//! Inline writes, their destaging, and the compaction of files that are being written.
+
+use std::time::Duration;
+
+use super::{World, noise};
+use crate::namespace::ops::fixture::node_spec;
+use crate::namespace::rewrite::{FileScan, Looked, Rewrite, StagedScan};
+use crate::namespace::{Op, check, staged};
+use crate::types::*;
+
+const PAGE: u64 = 4096;
+const GIB: u64 = 1 << 30;
+
+impl World {
+    fn set_free(&mut self, free: u64) {
+        for node in [11, 12, 13] {
+            let capacity = Capacity { total: GIB, free, block_count: 0 };
+            self.bench.command(Op::RegisterData(NodeSpec { capacity, ..node_spec(node) })).unwrap();
+        }
+    }
+
+    fn sync(&mut self, inode: InodeId, pages: std::ops::Range<u64>) -> Result<(), FsError> {
+        let page =
+            |at: u64| Extent { offset: at * PAGE, len: PAGE, source: ExtentSource::Inline(noise(at, PAGE)) };
+        let publish =
+            Publish { inode, extents: pages.map(page).collect(), grow_to: None, append: false, mtime: None };
+        self.bench.update(Update::PublishInline(publish)).map(drop)
+    }
+
+    fn staged(&self) -> u64 {
+        assert_eq!(check(&self.bench.view).unwrap(), [""; 0]);
+        staged::total(&self.bench.view).unwrap()
+    }
+
+    fn destaging(&self, weight_min: u64) -> Vec<Rewrite> {
+        let mut scan = StagedScan::new(weight_min);
+        let pages = std::iter::from_fn(|| scan.step(&self.bench.view, self.bench.now).unwrap());
+        pages.flat_map(|work| work.plans).collect()
+    }
+
+    /// Returns the lengths of the new blocks.
+    fn destage(&mut self) -> Vec<u32> {
+        let plans = self.destaging(0);
+        self.carry_out(&plans);
+        lengths(&plans)
+    }
+
+    fn begin_scan(&self, file: InodeId) -> FileScan {
+        let Looked::File(scan) = FileScan::begin(&self.bench.view, file, self.bench.now).unwrap() else {
+            panic!()
+        };
+        scan
+    }
+
+    fn compaction(&self, mut scan: FileScan) -> Vec<Rewrite> {
+        let mut plans = Vec::new();
+        while let Some(window) = scan.step(&self.bench.view).unwrap() {
+            assert!(window.shared.is_empty());
+            window.rewrite.into_iter().for_each(|plan| scan.gather(&mut plans, plan));
+        }
+        plans
+    }
+}
+
+fn lengths(plans: &[Rewrite]) -> Vec<u32> {
+    plans.iter().map(|plan| plan.len).collect()
+}
+
+#[test]
+fn inline_writes_are_refused_without_room_during_a_pause_and_at_the_bound() {
+    let mut world = World::new();
+    let file = world.bench.make_file("table");
+    assert_eq!(world.sync(file, 1..3), Err(FsError::Busy), "the servers have 900 bytes free");
+    assert_eq!(world.sync(file, 1..2), Ok(()));
+    world.set_free(GIB);
+    assert_eq!(world.sync(file, 0..33), Err(FsError::Invalid));
+    for (paused, result) in [(Some(Job::Rewrite), Err(FsError::Busy)), (None, Ok(()))] {
+        let orders = Orders { paused: paused.into_iter().collect(), ..Orders::default() };
+        world.bench.command(Op::Upkeep(RecoveryStep::Order(orders))).unwrap();
+        assert_eq!(world.sync(file, 1..3), result);
+    }
+    let refused = (3..999_u64).find(|page| world.sync(file, *page..page + 1) == Err(FsError::Busy));
+    assert_eq!((refused, world.staged()), (Some(497), 496 * (PAGE + 128)));
+    assert_eq!(world.sync(file, 0..1), Ok(()), "the start of a file is not staged");
+    assert_eq!((world.destage(), world.staged()), (vec![497 * 4096], 0));
+    assert_eq!(world.sync(file, 1..33), Ok(()));
+}
+
+#[test]
+fn scattered_writes_share_a_block_and_so_do_its_survivors() {
+    let mut world = World::new();
+    let file = world.bench.make_file("image");
+    (1..=1100).for_each(|at| world.write(file, at * GIB, 100));
+    assert_eq!((world.destage(), world.staged()), (vec![102_400, 7600], 0));
+    (1..=500).for_each(|at| world.write(file, at * GIB, 100));
+    // The writer takes a reference away between two pages of the count.
+    let mut scan = world.begin_scan(file);
+    (0..3).for_each(|_| drop(scan.step(&world.bench.view).unwrap()));
+    world.write(file, 1000 * GIB, 100);
+    let plans = world.compaction(scan);
+    assert_eq!(lengths(&plans), [52_300]);
+    world.carry_out(&plans);
+    assert!(world.blocks[2] == [&world.blocks[0][50_000..99_900], &world.blocks[0][100_000..]].concat());
+    assert_eq!(world.compaction(world.begin_scan(file)), []);
+}
+
+#[test]
+fn short_files_share_a_block_and_keep_their_snapshots_and_later_writes() {
+    let mut world = World::new();
+    let files = ["0", "1", "2"].map(|name| world.file(ROOT_INODE, name, PAGE));
+    files.into_iter().for_each(|file| world.write(file, PAGE, PAGE));
+    let (snapshot, old) = (world.snapshot(), world.read(None, files[0]).1);
+    assert_eq!(world.destaging(2 * PAGE), []);
+    let plans = world.destaging(0);
+    assert_eq!(lengths(&plans), [6 * 4096]);
+    world.write(files[0], PAGE + 7, 9);
+    let before = files.map(|file| world.read(None, file));
+    world.carry_out(&plans);
+    assert!(files.map(|file| world.read(None, file)) == before);
+    assert!(world.read(Some(snapshot), files[0]).1 == old);
+    assert_eq!(world.staged(), PAGE + 128, "the overwritten page waits for the next pass");
+    world.share(files[0], files[1], 0);
+    assert_eq!(world.staged(), 2 * (PAGE + 128));
+    world.remove(0..2);
+    assert_eq!(world.staged(), 0);
+}
+
+#[test]
+fn a_busy_file_is_folded_only_where_many_pages_have_changed() {
+    let mut world = World::new();
+    let file = world.bench.make_file("table");
+    (0..256).for_each(|page| world.write(file, page * PAGE, PAGE));
+    world.destage();
+    for (pages, folded) in [(1..9_u64, [1, 0]), (9..17, [1, 1])] {
+        pages.for_each(|page: u64| world.write(file, 3 * page * PAGE, PAGE));
+        world.destage();
+        let counts = [Duration::ZERO, Duration::from_secs(60)].map(|delay| {
+            let mut scan = world.begin_scan(file);
+            scan.spare_if_busy(delay);
+            world.compaction(scan).len()
+        });
+        assert_eq!(counts, folded);
+    }
+}
