@@ -12,7 +12,9 @@ use crate::namespace::{Txn, ViewError, room_for_files};
 use crate::types::{ExtentSource, FsError, INLINE_LEN_MAX, Job, Publish, UpdateReply};
 
 /// The bound on the weight of all staged extents: as much as the log holds between two checkpoints.
-const STAGED_MAX: u64 = if cfg!(test) { 2 << 20 } else { 64 << 20 };
+const STAGED_MAX: u64 = 64 << 20;
+/// Unit tests reach the bound with fewer writes.
+const BOUND: u64 = if cfg!(test) { 2 << 20 } else { STAGED_MAX };
 /// The room of the data servers costs a read for each, so it is checked only while the weight is below
 /// that of a few writes, and when it passes a multiple of this step. A refused publish does not pass it, so
 /// the next one is checked again.
@@ -37,7 +39,7 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Publish) -
     if added > 0 {
         let old = staged::total(&txn.records)?;
         let new = old.saturating_add(added);
-        if new > STAGED_MAX || (inline_len > INLINE_LEN_MAX && !can_destage(txn, old, new)?) {
+        if new > BOUND || (inline_len > INLINE_LEN_MAX && !can_destage(txn, old, new)?) {
             return Err(FsError::Busy.into());
         }
     }
