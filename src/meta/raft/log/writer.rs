@@ -12,7 +12,7 @@
 //! The writer treats a full disk like a disk that hangs: callers wait for their result until there is room.
 //! Records that were already reported as written stay durable.
 //!
-//! A preallocated file grows by [`PAD_LEN`] bytes of zeros at a time, and later batches overwrite the zeros.
+//! A preallocated file grows by at least [`PAD_LEN`] zeros at a time, and later batches overwrite the zeros.
 //! This makes syncs cheaper: syncing overwritten bytes costs one disk write, but syncing a file that has
 //! grown costs two more, for the filesystem's journal.
 
@@ -33,6 +33,10 @@ use crate::runtime::disk::{self, Disk, DiskFile};
 /// Bytes by which a segment file grows: enough for about a thousand of the small entries that a single caller
 /// produces.
 const PAD_LEN: u32 = 256 << 10;
+/// After a longer batch, such as an inline write, the file grows by room for so many more of them. The
+/// maximum keeps the wait of that one batch short.
+const PAD_BATCHES: usize = 64;
+const PAD_LEN_MAX: u32 = 1 << 20;
 /// The length of a disk block, in bytes. The same value is assumed on every machine.
 const BLOCK_LEN: u32 = 4096;
 /// Pause between two attempts to write to a full disk.
@@ -281,8 +285,10 @@ fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
     if chunk.segment.behind == Behind::End || chunk.end <= room.load(Ordering::Relaxed) {
         return;
     }
+    let wanted = u32::try_from(chunk.bytes.len().saturating_mul(PAD_BATCHES)).unwrap_or(PAD_LEN_MAX);
+    let pad_len = wanted.clamp(PAD_LEN, PAD_LEN_MAX);
     // Pad to a whole block of the disk, so that a direct write does not make the file longer.
-    let until = chunk.end.saturating_add(PAD_LEN).min(to.segment_len.max(chunk.end));
+    let until = chunk.end.saturating_add(pad_len).min(to.segment_len.max(chunk.end));
     let until = until.checked_next_multiple_of(BLOCK_LEN).unwrap_or(until);
     let zeros = vec![0; (until - chunk.end) as usize];
     // Only log an error here. A disk without room for the zeros may still have room for entries, and if it
