@@ -115,7 +115,12 @@ impl Destager {
             let is_wanted = !plans.is_empty();
             let plans = if is_wanted { self.placeable(plans)? } else { plans };
             if !plans.is_empty() {
-                moved_len += self.write(plans, line).await?;
+                let written = self.write(plans, line).await;
+                // Blocks that were not swapped in are reclaimed only after their session has ended.
+                if let Some((client, _)) = self.client.take_if(|_| written.is_err()) {
+                    client.close().await;
+                }
+                moved_len += written?;
             } else if is_wanted {
                 break;
             }
