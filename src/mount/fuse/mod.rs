@@ -32,6 +32,7 @@ mod mount_check;
 pub mod mountinfo;
 mod mountpoint;
 mod notify;
+mod notify_threads;
 mod op;
 mod options;
 mod parse;

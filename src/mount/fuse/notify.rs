@@ -1,10 +1,10 @@
 //! Tells the kernel to drop what it has cached.
 //!
-//! Any code may call a [`Notifier`], including handlers, because it only adds to a queue. A separate thread
+//! Any code may call a [`Notifier`], including handlers, because it only adds to a queue. `notify_threads`
 //! writes the notifications, because a notification may need a kernel lock, and the call that holds this lock
 //! may be waiting for a handler.
 //! Holds: the queue is bounded. Only the drops of cached pages wait for the kernel. The kernel may have to
-//! wait for answers to other requests before it can finish such a drop, so each drop gets its own thread.
+//! wait for answers to other requests before it can finish such a drop, so each drop occupies a thread.
 //! `barrier` and `drop_name` bypass the queue: the calling thread writes them.
 
 use std::sync::Arc;

@@ -271,29 +271,19 @@ fn run<F: Filesystem>(
     Ok(Mount { mountpoint, device, intake, notifier: notifier.clone(), stats, negotiated, phases: watching })
 }
 
-fn start_notifier(notifications: Notifier, told: Device, shared: Arc<Shared>) -> Result<(), MountError> {
-    spawn("fuse-notify".to_owned(), move || {
-        while let Some(next) = notifications.next() {
-            shared.stats.notified();
-            match next {
-                Next::Tell(notification) => tell(&told, &notification),
-                Next::DropPages(pages) => {
-                    let (device, shared) = (told.clone(), shared.clone());
-                    let dropping = spawn("fuse-pages".to_owned(), move || {
-                        // The mount must not count as ended before this thread has finished.
-                        let _shared = shared;
-                        if let Some(byte) = pages.last_byte
-                            && let Err(error) = device.store(pages.inode, pages.range.0, byte)
-                        {
-                            logs::debug!(inode = pages.inode, %error, "the kernel refused a new size");
-                        }
-                        tell(&device, &Notification::Inode { inode: pages.inode, pages: Some(pages.range) });
-                        pages.done();
-                    });
-                    if let Err(error) = dropping {
-                        logs::warn!(%error, "cannot start a thread to drop the pages of a mapped file");
-                    }
+fn start_notifier(notifier: Notifier, device: Device, shared: Arc<Shared>) -> Result<(), MountError> {
+    // The threads own `shared`, so the mount does not count as ended before they have finished.
+    super::notify_threads::start(notifier, move |next| {
+        shared.stats.notified();
+        match next {
+            Next::Tell(notification) => tell(&device, notification),
+            Next::DropPages(pages) => {
+                if let Some(byte) = pages.last_byte
+                    && let Err(error) = device.store(pages.inode, pages.range.0, byte)
+                {
+                    logs::debug!(inode = pages.inode, %error, "the kernel refused a new size");
                 }
+                tell(&device, &Notification::Inode { inode: pages.inode, pages: Some(pages.range) });
             }
         }
     })
