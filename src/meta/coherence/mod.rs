@@ -170,7 +170,7 @@ impl Coherence {
 
     /// Recalls the leases on what a command of a background job touches (step 2 alone).
     pub(crate) async fn recall_for_job(&self, touched: Touched) -> Result<Option<Turn>, RpcError> {
-        self.leases.recall_touched(touched, None).await
+        Ok(self.leases.recall_touched(touched, None).await?.inspect(Turn::skip_cooling))
     }
 
     /// Asks holders to release delegations, and does not wait. The job that needs them looks again later.

@@ -79,6 +79,12 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
+    /// Lets clients lease the records again as soon as the turn ends. No program waits for a background job,
+    /// so its next recall costs less than readers without a cache would.
+    pub(super) fn skip_cooling(&self) {
+        self.leases.table.lock().skip_cooling(&self.marks.inodes);
+    }
+
     /// True if the leases on all these inodes were recalled.
     pub(crate) fn covers(&self, inodes: &[InodeId]) -> bool {
         inodes.iter().all(|inode| self.marks.inodes.contains(inode))

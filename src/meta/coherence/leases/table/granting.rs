@@ -52,6 +52,12 @@ impl Table {
         refused
     }
 
+    pub(in crate::coherence::leases) fn skip_cooling(&mut self, inodes: &[InodeId]) {
+        for inode in inodes {
+            self.cooling.remove(inode);
+        }
+    }
+
     fn is_cooling(&self, inode: InodeId, client: u64, now: Instant) -> bool {
         let lasts = |until: &Instant| *until > now;
         self.cooling.get(&inode).is_some_and(lasts)
