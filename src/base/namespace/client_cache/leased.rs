@@ -14,6 +14,7 @@
 //! Not here: for how long a record stays true (`client/coherence/leases`).
 
 mod eviction;
+mod extents;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ use crate::namespace::store::records::{Inode, Record, Slot};
 use crate::namespace::{DelegatedRecords, Key, View, ViewError, dentry};
 use crate::types::{
     Attr, Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
-    SessionId,
+    SessionId, Version,
 };
 
 /// A record, or the knowledge that there is none.
@@ -196,6 +197,18 @@ impl Partial {
         )
     }
 
+    /// The files in `records` that come with a name: the directory and the name, the file, and its version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn named_files(records: &Records) -> Vec<((InodeId, Name), InodeId, Version)> {
+        let part = Self::for_one_answer(records.clone(), &Self::default());
+        let files = part.names().filter_map(|(id, place)| {
+            let inode = inode_of(&part.reader(), id).ok()??;
+            (!inode.is_dir()).then_some((place, id, inode.version))
+        });
+        files.collect()
+    }
+
     fn reader(&self) -> Reader<'_> {
         Reader {
             part: self,
@@ -248,7 +261,8 @@ impl Partial {
     }
 
     /// Adds `records`, which were read at the log index `as_of`. A record is skipped if a newer copy of it is
-    /// here already. `cacheable` says how much may be kept for each inode.
+    /// here already; extents replace those that they overlap. `cacheable` says how much may be kept for each
+    /// inode.
     pub fn learn(&mut self, records: Records, as_of: LogIndex, cacheable: impl Fn(InodeId) -> Cacheable) {
         for (key, value) in records.single {
             let Some(inode) = subject(&key) else {
@@ -302,6 +316,7 @@ impl Partial {
         if from >= to {
             return;
         }
+        let first = self.clear_for(inode, &range).filter(|first| *first < from);
         let old = self
             .records
             .extract_if((Included(from.clone()), Excluded(to.clone())), |_, known| known.as_of <= as_of);
@@ -309,6 +324,11 @@ impl Partial {
         for (key, value) in range.records {
             self.put(Key::from(&key[..]), Some(value), as_of);
         }
+        self.know(inode, first.unwrap_or(from), to);
+    }
+
+    /// Notes that all records in a range of keys are here.
+    fn know(&mut self, inode: InodeId, from: Key, to: Key) {
         let whole = self.whole.entry(inode).or_default();
         // The new range is joined with all ranges that touch it.
         let first = whole.partition_point(|(_, end)| *end < from);

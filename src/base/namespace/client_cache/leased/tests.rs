@@ -7,8 +7,8 @@ use super::*;
 use crate::namespace::ops::fixture::{Bench, name};
 use crate::namespace::{Recorder, Touched, query};
 use crate::types::{
-    FallocateMode, FileKind, Link, MakeNode, Publish, ROOT_INODE, RangeChange, Rename, RenameMode, SetAttr,
-    SetAttrs, SetXattr, Unlink, Update, XattrMode,
+    Extent, ExtentSource, FallocateMode, FileKind, Link, MakeNode, Publish, ROOT_INODE, RangeChange, Rename,
+    RenameMode, SetAttr, SetAttrs, SetXattr, Unlink, Update, XattrMode,
 };
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -79,8 +79,8 @@ fn an_update(bench: &Bench, dice: &mut Dice) -> Update {
             Update::SetXattr(SetXattr { inode, name, value, mode: XattrMode::Any })
         }
         8 => {
-            let source = crate::types::ExtentSource::Inline(Bytes::from_static(b"some"));
-            let extents = vec![crate::types::Extent { offset: dice.below(9), len: 4, source }];
+            let source = ExtentSource::Inline(Bytes::from_static(b"some"));
+            let extents = vec![Extent { offset: dice.below(9), len: 4, source }];
             Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None })
         }
         _ => Update::Range(RangeChange { inode, offset: 1, len: 3, mode: FallocateMode::Punch }),
@@ -185,4 +185,56 @@ fn an_older_record_does_not_replace_a_newer_one() {
     part.forget(file);
     assert!(part.len() < len && part.is_empty());
     assert_eq!(part.answer(&Cred::root(), &question).unwrap_err(), Lacking::Inode);
+}
+
+/// The byte at each offset of `range`; 0 in a hole.
+fn bytes_in(reply: FsResult<QueryReply>, range: std::ops::Range<u64>) -> Vec<u8> {
+    let Ok(QueryReply::Extents { extents, .. }) = reply else { panic!("{reply:?}") };
+    assert!(extents.is_sorted_by(|a, b| a.end() <= b.offset), "{extents:?}");
+    let byte = |at: u64| match extents.iter().find(|extent| (extent.offset..extent.end()).contains(&at)) {
+        Some(Extent { offset, source: ExtentSource::Inline(bytes), .. }) => {
+            bytes[usize::try_from(at - offset).unwrap()]
+        }
+        _ => 0,
+    };
+    range.map(byte).collect()
+}
+
+/// The server joins short extents, and the cache does not.
+#[test]
+fn own_writes_and_fetched_pages_of_extents_show_the_stored_bytes() {
+    let (root, mut answered) = (Cred::root(), 0);
+    for seed in 0..40 {
+        let mut dice = Dice(StdRng::seed_from_u64(seed));
+        let (mut bench, mut part) = (Bench::new(), Partial::default());
+        let inode = bench.make_file("a");
+        for step in 1..=u8::MAX {
+            let (offset, len, at) = (dice.below(300), 1 + dice.below(9), LogIndex(step.into()));
+            let (range, question) = (offset..offset + len, Query::Extents { inode, offset, len, limit: 99 });
+            if dice.below(3) == 0 {
+                let source = ExtentSource::Inline(range.clone().map(|_| step).collect());
+                let extents = vec![Extent { offset, len, source }];
+                if dice.below(4) == 0 {
+                    part.forget_extents(inode, &range);
+                } else {
+                    part.write_extent(inode, &extents[0], at);
+                }
+                let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
+                bench.update(Update::Publish(publish)).unwrap();
+            } else if let Ok((answer, _)) = part.answer(&root, &question) {
+                assert_eq!(
+                    bytes_in(answer, range.clone()),
+                    bytes_in(bench.ask(&question), range),
+                    "seed {seed}"
+                );
+                answered += 1;
+            } else {
+                let page = part.page_around(&question, usize::MAX).filter(|_| seed % 2 == 0);
+                part.learn(read(&bench, &root, page.as_ref().unwrap_or(&question)), at, |_| Cacheable::All);
+                assert!(part.answer(&root, &question).is_ok(), "seed {seed}");
+                part.evict(if seed % 3 == 0 { 3000 } else { usize::MAX }, |_, _| 0);
+            }
+        }
+    }
+    assert!(answered > 1000, "{answered}");
 }
