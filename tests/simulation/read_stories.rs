@@ -10,7 +10,7 @@ use pohmelfs::client::{Client, OpenOptions, Reader};
 use pohmelfs::net::simulated::Line;
 use pohmelfs::net::{Channel, ChannelOptions};
 use pohmelfs::runtime;
-use pohmelfs::types::{NodeAddress, codec};
+use pohmelfs::types::{Cred, NodeAddress, codec};
 use pohmelfs::wire::message::{DataReply, DataRequest, kind};
 use pohmelfs::wire::status::{DataStatus, ServerStatus};
 use pohmelfs::wire::{Class, Hello, Role};
@@ -221,4 +221,105 @@ fn a_repair_gives_way_to_a_reader_and_goes_on() {
     println!("blocks after every 5 s: {beside:?}");
     assert!((2..=12).contains(&(beside[3] - beside[0])), "the line carries 44 blocks in that time");
     assert_eq!(fetched_after(25_000), 17 + 33, "without clients, the repair takes the whole line");
+}
+
+/// Writes the ranges with one flush, so that they share their blocks.
+async fn write_together(client: &Client, ranges: Vec<Range<u64>>) {
+    let file = client.open("/f", OpenOptions::writing()).await.unwrap();
+    for range in ranges {
+        file.write_at(range.start, contents(range)).await.unwrap();
+    }
+    file.close().await.unwrap();
+}
+
+#[test]
+fn a_scan_of_a_half_overwritten_file_takes_few_requests() {
+    const LEN: u64 = 16 * MIB;
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let writer = stage.client(0);
+    stage.run(async move {
+        write_together(&writer, every(MIB, MIB, 0..LEN)).await;
+        for round in 0..8 {
+            write_together(&writer, every(64 * KIB, 4 * KIB, round * 8 * KIB..LEN)).await;
+        }
+    });
+    let (lens, requests) = stage.served(async |client| read(&client, every(MIB, MIB, 0..LEN)).await);
+    assert!(lens.iter().sum::<u64>() <= LEN * 8 / 5 && requests <= 80, "{lens:?} in {requests} requests");
+}
+
+#[test]
+fn a_reader_of_interleaved_records_fetches_pages_of_extents_and_runs_of_bytes() {
+    const RECORD: u64 = 47_008;
+    fn records(rank: u64) -> Vec<Range<u64>> {
+        every(3 * RECORD, RECORD, rank * RECORD..300 * RECORD)
+    }
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let writer = stage.client(0);
+    stage.run(async move {
+        for rank in 0..3 {
+            write_together(&writer, records(rank)).await;
+        }
+    });
+    stage.pass(600);
+    let (lens, requests) = stage.served(async |client| {
+        read(&client, records(1)).await;
+        assert!(client.record_use().asked <= 15, "{:?}", client.record_use());
+    });
+    assert!(lens.iter().sum::<u64>() <= 110 * RECORD && requests <= 20, "{lens:?} in {requests} requests");
+}
+
+#[test]
+fn reads_beside_and_after_own_flushes_see_each_write_and_cost_no_query() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    stage.set_round_trip(2);
+    let (client, other) = (stage.client(0), stage.client(0));
+    client.set_cache_max(16 * MIB);
+    let file = stage.run(async move {
+        write_together(&client, every(MIB, MIB, 0..MIB)).await;
+        client.share(client.stat("/f").await.unwrap().inode).await.unwrap()
+    });
+    stage.pass(600);
+    let before = stage.request_count("query");
+    let (file, expected) = stage.run(async move {
+        let (reader, mut expected) = (Reader::new(file.clone()), contents(0..MIB).to_vec());
+        for round in 0..60_u8 {
+            let len = [100, 4096, 9000, 200_000][usize::from(round % 4)];
+            let at = if round % 5 == 0 { expected.len() } else { usize::from(round) * 7919 % 50_000 };
+            expected.resize(expected.len().max(at + len), 0);
+            expected[at..at + len].fill(round);
+            file.write_coherently(&Cred::root(), at as u64, vec![round; len].into()).await.unwrap();
+            let check = |after_ms: u64| {
+                let (reader, file, expected, from) = (&reader, &file, &expected, at - at % 8192);
+                async move {
+                    runtime::sleep(Duration::from_millis(after_ms)).await;
+                    let bytes = reader.read(from as u64, (at + len - from) as u64).await.unwrap().concat();
+                    assert!(bytes == expected[from..at + len], "round {round}");
+                    assert_eq!(file.attr().await.unwrap().size, expected.len() as u64);
+                }
+            };
+            futures::future::join(file.flush(), check(1)).await.0.unwrap();
+            check(0).await;
+        }
+        (file, expected)
+    });
+    let queries = stage.request_count("query") - before;
+    assert!(queries <= 25, "{queries} queries: only the first use of a range or a group may ask");
+    stage.run(async move {
+        assert!(other.read("/f").await.unwrap() == expected);
+        // These bytes lie in a long extent, which the reader remembers.
+        let (reader, theirs) = (Reader::new(file.clone()), other.share(file.inode()).await.unwrap());
+        for (writer, at, text) in [(&theirs, 600 * KIB, "theirs"), (&file, 800 * KIB, "my own")] {
+            runtime::sleep(Duration::from_millis(600)).await;
+            for _ in 0..3 {
+                assert_eq!(reader.read(at, 6).await.unwrap().concat(), contents(at..at + 6));
+            }
+            writer.write_coherently(&Cred::root(), at, text.into()).await.unwrap();
+            assert_eq!(reader.read(at, 6).await.unwrap().concat(), text.as_bytes());
+            writer.flush().await.unwrap();
+            assert_eq!(reader.read(at, 6).await.unwrap().concat(), text.as_bytes());
+        }
+    });
 }

@@ -114,7 +114,12 @@ impl Sharers {
             0 | 1 => self.read(number, dice.random_range(0..=WRITERS)).await,
             // These calls may fail in an outage, and change no byte.
             2 => drop(file.set_attr(SetAttr { mode: Some(0o600), ..SetAttr::default() }).await),
-            3 => drop(file.flush().await),
+            3 => {
+                // The first read caches the extents that the flush replaces.
+                self.read(number, number).await;
+                drop(file.flush().await);
+                self.read(number, number).await;
+            }
             4 | 5 => {
                 for (client, ..) in self.writers[1..].iter().cycle().take(12) {
                     let text = dice.random::<u64>().to_string();

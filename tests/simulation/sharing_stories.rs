@@ -273,3 +273,47 @@ fn a_file_in_a_shared_directory_costs_one_query_and_one_update() {
         assert!(counts.iter().all(|count| *count < FILE_COUNT * 3 / 2));
     }
 }
+
+#[test]
+fn numbered_removals_in_a_shared_directory_cost_few_queries_and_miss_no_rename() {
+    let mut stage = Stage::new(5, [SHORT; META]);
+    let (clients, other) = ([(); 3].map(|()| stage.client(0)), stage.client(0));
+    let maker = other.clone();
+    let dir = stage.run(async move {
+        let dir = mkdir(&maker, ROOT_INODE, "d").await.unwrap();
+        for number in 0..FILE_COUNT {
+            maker.create_at(dir, name(&format!("{}.{}", number % 3, number / 3)), 0o644, true).await.unwrap();
+        }
+        dir
+    });
+    stage.set_round_trip(2);
+    stage.pass(600);
+    let before = stage.request_count("query");
+    stage.run(async move {
+        let empty = async |rank: u64, client: Client| {
+            for number in 0..FILE_COUNT / 3 {
+                let text = format!("{rank}.{number}");
+                client.permissions_of(dir).await.unwrap();
+                client.child_with_ttl(dir, name(&text)).await.unwrap();
+                if number == 30 {
+                    other
+                        .rename(
+                            format!("/d/{text}"),
+                            format!("/d/moved-{rank}"),
+                            pohmelfs::types::RenameMode::Replace,
+                        )
+                        .await
+                        .unwrap();
+                    client.child_with_ttl(dir, name(&format!("moved-{rank}"))).await.unwrap();
+                    assert!(client.child_with_ttl(dir, name(&text)).await.unwrap_err().is_not_found());
+                } else {
+                    client.unlink_at(dir, name(&text)).await.unwrap();
+                }
+            }
+            assert!(client.record_use().recalled < FILE_COUNT / 6, "{:?}", client.record_use());
+        };
+        join_all((0..).zip(clients).map(|(rank, client)| empty(rank, client))).await;
+    });
+    let queries = stage.request_count("query") - before;
+    assert!(queries < FILE_COUNT / 3, "{queries} queries for {FILE_COUNT} removals");
+}

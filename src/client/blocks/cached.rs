@@ -26,6 +26,12 @@ use crate::types::{BlockRef, PAGE_LEN, SECTOR_LEN};
 
 /// Parts of a block come in one request only if at most this many bytes lie between them.
 const GAP_MAX: u32 = 2 * SECTOR_LEN;
+/// A caller that lacks this many bytes at once is scanning: requests cost it more than dead bytes do.
+const SCAN_LEN_MIN: u64 = 256 << 10;
+/// Read-ahead that wants this many parts of a block in one request has met a fragmented file.
+const FRAGMENTS_MIN: usize = 8;
+/// Such a request becomes this many times as long.
+const STRETCH: u32 = 4;
 /// Requests for small files that run at a time: a quarter of what one connection takes.
 const AT_A_TIME: usize = 16;
 /// Longest wait of a reader for the contents of other files.
@@ -37,7 +43,7 @@ pub(crate) type Part = (BlockRef, Range<u32>);
 /// How missing bytes are fetched.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Manner {
-    /// Bytes that a cache will keep are fetched in whole units of this length: pages or sectors.
+    /// Bytes that a cache will keep are fetched in whole units of this length, a power of two.
     pub(crate) unit: u32,
     pub(crate) keep: Keep,
     pub(crate) urgency: Urgency,
@@ -60,11 +66,20 @@ enum Slice {
 pub(crate) struct Gathered(Vec<Slice>);
 
 impl Gathered {
+    /// The bytes, if they are here in one piece.
+    pub(crate) fn ready(&self) -> Option<Bytes> {
+        match self.0.as_slice() {
+            [Slice::Cached(bytes)] => Some(bytes.clone()),
+            [Slice::Coming(fetch, range)] => {
+                let skip = (range.start - fetch.range.start) as usize;
+                Some(fetch.bytes.peek()?.as_ref().ok()?.slice(skip..skip + range.len()))
+            }
+            _ => None,
+        }
+    }
+
     /// Waits for the bytes, and returns them in order.
     pub(crate) async fn bytes(self) -> Result<Vec<Bytes>, Unread> {
-        if let [Slice::Cached(bytes)] = self.0.as_slice() {
-            return Ok(vec![bytes.clone()]);
-        }
         let slices = self.0.into_iter().map(|slice| async move {
             match slice {
                 Slice::Cached(bytes) => Ok(bytes),
@@ -87,6 +102,18 @@ impl Gathered {
 }
 
 impl Transfers {
+    /// The bytes of a part within one page, if [`Transfers::gather`] would take them from the cache.
+    pub(crate) fn cached(&self, (block, range): Part, manner: Manner) -> Option<Bytes> {
+        if range.start / PAGE_LEN != range.end.saturating_sub(1) / PAGE_LEN {
+            return None;
+        }
+        let next = self.fetches.lock().next(&block, range.start);
+        if next.is_some_and(|fetch| fetch.range.start < range.end) {
+            return None;
+        }
+        self.sectors.first(&block, range, Some(manner.unit)).0
+    }
+
     /// Finds the bytes of each part. What is missing is requested when the caller waits for it, in the
     /// caller's thread (decision 0014).
     pub(crate) fn gather(self: &Arc<Self>, parts: &[Part], manner: Manner) -> Vec<Gathered> {
@@ -144,8 +171,7 @@ impl Transfers {
             return found;
         }
         let mut started = Vec::new();
-        // A request may have a quarter more bytes than are wanted.
-        'spans: for (block, span) in joined(&self.connection.tokens, missing, |wanted| wanted / 4) {
+        'spans: for (block, span) in self.requests(missing, manner) {
             for gap in self.find(&fetches, (block, span), None).missing() {
                 let Some(fetch) = start((block, gap)) else { break 'spans };
                 started.push(fetches.add(&block, fetch));
@@ -160,6 +186,28 @@ impl Transfers {
             }
         }
         found
+    }
+
+    /// The ranges to request for the `missing` parts. Reading through dead bytes is known as data sieving.
+    fn requests(&self, missing: Vec<Part>, manner: Manner) -> Vec<Part> {
+        let tokens = &self.connection.tokens;
+        let len: u64 = missing.iter().map(|(_, range)| range.len() as u64).sum();
+        let is_scan = len >= SCAN_LEN_MIN;
+        // A block that is half dead comes in one request, even where its dead bytes happen to be dense.
+        let waste_max: fn(u32) -> u32 =
+            if is_scan { |wanted| wanted + wanted / 2 + SECTOR_LEN / 2 } else { |wanted| wanted / 4 };
+        let has_room = manner.keep == Keep::Always && 2 * u64::from(STRETCH) * len <= self.sectors.capacity();
+        let may_stretch = is_scan && has_room && manner.urgency == Urgency::Ahead;
+        // A block has its fragments in the order of the file, so the scan will want the next ones too.
+        let request = |((block, span), part_count): (Part, usize)| {
+            let start = if span.start < SECTOR_LEN { 0 } else { span.start };
+            let end = span.start + STRETCH * (span.end - span.start);
+            let long = start..end.next_multiple_of(SECTOR_LEN).min(block.len);
+            let stretches =
+                may_stretch && part_count >= FRAGMENTS_MIN && tokens.readable(&block, &long).is_some();
+            (block, if stretches { long } else { span })
+        };
+        joined(tokens, missing, waste_max).into_iter().map(request).collect()
     }
 
     /// Fetches go before the cache, so that the first use of read-ahead does not count as a second one.
@@ -186,7 +234,7 @@ impl Transfers {
     fn widened(&self, block: &BlockRef, range: Range<u32>, manner: Manner) -> Range<u32> {
         let unit = match manner.keep {
             Keep::Never => return range,
-            _ if self.local.get().is_some() => SECTOR_LEN,
+            _ if self.local.get().is_some() => manner.unit.max(SECTOR_LEN),
             _ if self.sectors.capacity() == 0 => return range,
             _ => manner.unit,
         };
@@ -225,8 +273,9 @@ impl Transfers {
         let parts = parts.into_iter().map(|(block, from, len)| (block, from..from + len)).collect();
         let manner = Manner { unit: SECTOR_LEN, keep: Keep::Always, urgency: Urgency::Now };
         // The bytes between small files are other files of their directory.
+        let spans = joined(&self.connection.tokens, parts, |_| u32::MAX);
         let fetches = self.fetch_ahead(
-            &joined(&self.connection.tokens, parts, |_| u32::MAX),
+            &Vec::from_iter(spans.into_iter().map(|(span, _)| span)),
             manner,
             &Semaphore::new(AT_A_TIME).into(),
         );
@@ -247,20 +296,22 @@ impl Transfers {
 }
 
 /// Joins the parts that lie near each other in a block, in the order of their first use. `waste_max` says
-/// how many other bytes may come with a number of wanted ones.
-fn joined(tokens: &Tokens, parts: Vec<Part>, waste_max: fn(u32) -> u32) -> Vec<Part> {
-    let mut spans = Vec::from_iter(parts.into_iter().enumerate().map(|(place, part)| (part, place, 0)));
+/// how many other bytes may come with a number of wanted ones. Each span comes with the count of its parts.
+fn joined(tokens: &Tokens, parts: Vec<Part>, waste_max: fn(u32) -> u32) -> Vec<(Part, usize)> {
+    let mut spans =
+        Vec::from_iter(parts.into_iter().enumerate().map(|(place, part)| (part, place, 0, 1_usize)));
     spans.sort_unstable_by_key(|((block, range), ..)| (block.id, range.start));
-    spans.dedup_by(|((block, range), place, _), ((earlier, span), first, waste)| {
+    spans.dedup_by(|((block, range), place, ..), ((earlier, span), first, waste, count)| {
         let (gap, end) = (range.start.saturating_sub(span.end), range.end.max(span.end));
         let is_near =
             block == earlier && gap <= GAP_MAX && *waste + gap <= waste_max(end - span.start - *waste - gap);
         let is_near = is_near && tokens.readable(block, &(span.start..end)).is_some();
         if is_near {
             (span.end, *first, *waste) = (end, *place.min(first), *waste + gap);
+            *count += 1;
         }
         is_near
     });
-    spans.sort_unstable_by_key(|(_, place, _)| *place);
-    spans.into_iter().map(|(part, ..)| part).collect()
+    spans.sort_unstable_by_key(|(_, place, ..)| *place);
+    spans.into_iter().map(|(part, _, _, count)| (part, count)).collect()
 }

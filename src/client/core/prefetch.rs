@@ -14,8 +14,8 @@ use crate::namespace::Touched;
 use crate::prefetch::{INODES_MAX, Miss, Page, Prefetcher, Window};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Attr, BlockRef, Cookie, Cred, ExtentSource, FileKind, FsResult, InodeId, OwnerUpdate, Query, QueryReply,
-    ROOT_INODE, Update,
+    Attr, BlockRef, Cookie, Cred, ExtentSource, FileKind, FsResult, InodeId, Name, OwnerUpdate, Query,
+    QueryReply, ROOT_INODE, Update,
 };
 
 /// The contents of files up to this length are fetched ahead.
@@ -49,6 +49,17 @@ impl Core {
         if self.guess(lookup).is_none() {
             self.prefetch_names(dir).await;
         }
+    }
+
+    /// Fetches the files that a run of removals in a shared directory will reach, from `name` on. True if
+    /// they have arrived.
+    pub(crate) async fn prefetch_for_removals(&self, dir: InodeId, name: &Name) -> bool {
+        let names = self.records.next_removals(dir, name);
+        let pages: Vec<Page> = self.records.read_unleased(|part| {
+            let slots = names.iter().filter_map(|name| part.slot(dir, name));
+            slots.map(|(dir, slot)| (dir, Cookie(slot.0.saturating_sub(1)), 1)).collect()
+        });
+        !pages.is_empty() && self.prefetch_records(pages, Vec::new()).await
     }
 
     /// Call this before a program gets a page of a directory.

@@ -216,6 +216,9 @@ impl Core {
         piece: Piece,
         coming: Option<Gathered>,
     ) -> Result<Content, ClientError> {
+        if let Some(bytes) = coming.as_ref().and_then(Gathered::ready) {
+            return Ok(Content::Bytes(vec![bytes]));
+        }
         let mut deadline = self.deadline();
         let failed = match coming {
             None if piece.source == Source::Zeros => return Ok(Content::Zeros(piece.len)),
@@ -238,6 +241,27 @@ impl Core {
 
     /// The bytes of all `pieces`, or a block that is no longer part of the file.
     pub(super) async fn read_bytes(
+        &self,
+        cred: &Cred,
+        inode: InodeId,
+        pieces: Vec<Piece>,
+        manner: Manner,
+    ) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
+        // Most reads are one cached piece. They need no stream, no deadline, and only a small future.
+        let cached = match pieces.as_slice() {
+            [Piece { len, source: Source::Here(bytes), .. }] if bytes.len() as u64 == *len => {
+                Some(bytes.clone())
+            }
+            [only] => only.part().and_then(|part| self.transfers.cached(part, manner)),
+            _ => None,
+        };
+        match cached {
+            Some(bytes) => Ok(Ok(vec![bytes])),
+            None => Box::pin(self.collect_bytes(cred, inode, pieces, manner)).await,
+        }
+    }
+
+    async fn collect_bytes(
         &self,
         cred: &Cred,
         inode: InodeId,
@@ -320,6 +344,7 @@ impl Core {
                 deadline = deadline.max(self.deadline());
             }
             let late = runtime::now() + AGAIN_PAUSE >= deadline;
+            self.records.doubt_overwritten(inode);
             let page = self.plan_page(cred, inode, piece.offset, end).await?;
             let changed = page.pieces.as_slice() != std::slice::from_ref(&piece);
             if late || !(changed || unread.transient) {

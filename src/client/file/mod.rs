@@ -19,6 +19,7 @@
 
 mod after_outage;
 mod append;
+mod block_runs;
 mod blocks;
 pub(super) mod by_inode;
 mod changes;
@@ -44,6 +45,7 @@ mod quota_charge;
 mod range_claims;
 pub(super) mod read_ahead;
 pub(super) mod reader;
+mod recent_extents;
 pub(super) mod replace;
 mod sequential_runs;
 mod set_mtime;
@@ -613,13 +615,15 @@ impl File {
         let cred = state.writer.clone().unwrap_or_else(|| self.0.client.cred().clone());
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
         let (inode, version, locks) = (self.inode(), state.version, state.locks_of(pending_count > 0));
+        let is_buffered = pending_count > 0 && (state.has_live_claim() || core.records.has_kernel());
         let task = {
             // Spawn the task in the client's runtime: the task may outlive this call, and even the caller's
             // runtime.
             let home = core.connection.home.clone();
             let _home = home.enter();
             runtime::spawn("client-publish", async move {
-                locks.over(core.update_file(&session, &cred, update, inode, version)).await
+                let sending = locks.over(core.update_file(&session, &cred, update, inode, version));
+                crate::coherence::leases::buffered(is_buffered, sending).await
             })
         };
         state.outstanding = Some(Outstanding { pending_count, task });

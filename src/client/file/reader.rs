@@ -19,8 +19,10 @@ use parking_lot::Mutex;
 use crate::runtime;
 use crate::types::{Attr, Cred, PAGE_LEN, SECTOR_LEN};
 
+use super::block_runs::BlockRun;
 use super::extents::{Piece, Source};
 use super::read_ahead::{ReadAhead, SCAN_AFTER};
+use super::recent_extents::RecentExtents;
 use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
 use crate::blocks::cached::Manner;
 use crate::blocks::data_servers::Urgency;
@@ -29,13 +31,17 @@ use crate::{ClientError, File};
 
 /// In a file up to this length, random reads fetch whole sectors: a thousand reads bring all of it.
 const BY_SECTORS_MAX: u64 = 64 << 20;
-/// Maximum number of extents that one query asks for when a read is planned.
-const EXTENTS_MAX: u32 = 64;
+/// The cache has room for the fetches of at least this many runs through blocks.
+const RUNS_MIN: u64 = 64;
+/// Maximum number of extents that one query asks for when a read is planned: a MiB in pages.
+const EXTENTS_MAX: u32 = 256;
 
 /// One reader of an open file.
 pub struct Reader {
     file: File,
     ahead: ReadAhead,
+    recent: Mutex<RecentExtents>,
+    block_run: Mutex<BlockRun>,
     found: Mutex<Option<Attr>>,
 }
 
@@ -53,7 +59,13 @@ impl Reader {
     /// Makes a reader that has read nothing yet.
     #[must_use]
     pub fn new(file: File) -> Self {
-        Self { file, ahead: ReadAhead::new(Keep::Always), found: Mutex::default() }
+        Self {
+            file,
+            ahead: ReadAhead::new(Keep::Always),
+            recent: Mutex::default(),
+            block_run: Mutex::default(),
+            found: Mutex::default(),
+        }
     }
 
     /// The published attributes of the file, as the last read found them.
@@ -109,10 +121,13 @@ impl Reader {
                 // truncate can have freed the block. A failed read therefore means that the block is lost.
                 Source::Block(block, block_offset) => {
                     let core = self.file.core();
-                    let read = core
-                        .transfers
-                        .read_block(&block, block_offset, part(piece.len), core.deadline())
-                        .await;
+                    let read = Box::pin(core.transfers.read_block(
+                        &block,
+                        block_offset,
+                        part(piece.len),
+                        core.deadline(),
+                    ))
+                    .await;
                     read.map_err(|u| ClientError::BlockLost { block: block.id, tried: u.tried })?
                 }
                 Source::Zeros => continue,
@@ -127,19 +142,25 @@ impl Reader {
     /// page by page. All bytes from one page of extents show the file at the same moment.
     async fn published(&self, offset: u64, end: u64) -> Result<(u64, Vec<Bytes>), ClientError> {
         let (core, cred) = (self.file.core(), Cred::root());
-        let deadline = core.deadline();
+        let mut deadline = None;
         loop {
-            let (size, pieces) = self.planned(offset, end).await?;
+            let leased = self.recent.lock().plan(core, self.file.inode(), offset..end, EXTENTS_MAX);
+            let (size, pieces) = match leased {
+                Some((attr, pieces)) => (self.found.lock().insert(attr).size, pieces),
+                None => Box::pin(self.planned(offset, end)).await?,
+            };
             // Whole sectors pay off if the cache will soon have the whole file.
-            let fits = size <= BY_SECTORS_MAX && size <= core.transfers.sectors.capacity();
-            let unit = if fits { SECTOR_LEN } else { PAGE_LEN };
+            let capacity = core.transfers.sectors.capacity();
+            let unit = if size <= BY_SECTORS_MAX.min(capacity) { SECTOR_LEN } else { PAGE_LEN };
+            let unit =
+                self.block_run.lock().note(&pieces, capacity / RUNS_MIN).map_or(unit, |run| run.max(unit));
             let manner = Manner { unit, keep: Keep::Always, urgency: Urgency::Now };
             let reading = pin!(core.read_bytes(&cred, self.file.inode(), pieces, manner));
             let plan = |Range { start, end }| core.plan_page(&cred, self.file.inode(), start, end);
             match self.ahead.beside(core, reading, offset..end, size, plan).await? {
                 Ok(bytes) => return Ok((size, bytes)),
                 // The range was overwritten meanwhile: read all of it again.
-                Err(_) if runtime::now() < deadline => {}
+                Err(_) if runtime::now() < *deadline.get_or_insert_with(|| core.deadline()) => {}
                 Err(block) => return Err(ClientError::BlockLost { block, tried: Vec::new() }),
             }
         }

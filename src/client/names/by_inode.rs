@@ -523,10 +523,15 @@ impl Client {
     /// Those of [`Client::lookup`].
     #[doc(hidden)]
     pub async fn child_with_ttl(&self, parent: InodeId, name: Name) -> Result<(Attr, Duration), ClientError> {
-        let query = Query::Steps { start: parent, names: vec![name] };
+        let query = Query::Steps { start: parent, names: vec![name.clone()] };
         let deadline = self.core.deadline();
         let mut shown = self.core.answer_kernel_locally(&self.cred, &query);
         if shown.is_none() {
+            if self.core.records.is_shared(Some(parent))
+                && let Some(attr) = Box::pin(self.shared_child(parent, &name)).await
+            {
+                return Ok((attr, Duration::ZERO));
+            }
             Box::pin(self.core.prefetch_for_lookup(parent, &query)).await;
             shown = self.core.answer_kernel_by_records(&self.cred, &query).await;
         }

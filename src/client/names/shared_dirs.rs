@@ -4,7 +4,7 @@
 //! `None` always means that the caller must ask in the ordinary way, which also reports errors.
 
 use crate::Client;
-use crate::types::{Attr, InodeId, Level, Name, Query};
+use crate::types::{Attr, InodeId, Level, Name, Query, QueryReply};
 
 impl Client {
     /// True if this client and others change names in `dir`, so that its attributes would take a request.
@@ -23,6 +23,32 @@ impl Client {
         let query = Query::Permissions { start: dir, name: None };
         self.core.connection.may_ask(&query).ok()?;
         self.core.answer_by_records(&self.cred, &query).await?.ok()?.attrs().pop().cloned()
+    }
+
+    /// The file with this name in a shared directory, if it is cached or worth fetching with the next ones.
+    /// All its attributes are exact.
+    pub(super) async fn shared_child(&self, dir: InodeId, name: &Name) -> Option<Attr> {
+        if self.core.connection.tokens.is_confined() {
+            return None;
+        }
+        match self.cached_shared_child(dir, name) {
+            None if self.core.prefetch_for_removals(dir, name).await => self.cached_shared_child(dir, name),
+            cached => cached,
+        }
+    }
+
+    fn cached_shared_child(&self, dir: InodeId, name: &Name) -> Option<Attr> {
+        let seen = |query: Query| match self.core.answer_from_here(&self.cred, &query)? {
+            Ok(QueryReply::Steps(mut steps)) => steps.pop(),
+            _ => None,
+        };
+        let (file, version) = self.core.records.shared_file(dir, name)?;
+        let parent = seen(Query::Permissions { start: dir, name: None })?;
+        let cred = self.core.connection.tokens.mapped(&self.cred);
+        let may_search =
+            cred.is_root() || cred.is_vouched() || (parent.bare && parent.attr.mode & 0o111 == 0o111);
+        let attr = seen(Query::Here { start: file, names: Vec::new() })?.attr;
+        (may_search && attr.version == version).then_some(attr)
     }
 
     /// The shared directory with this name, if its name and its permissions are cached.

@@ -61,7 +61,10 @@ impl RecordCache {
     ) -> Option<RecordsReply> {
         self.misses.fetch_add(1, Ordering::Relaxed);
         let (holder, epoch) = (asked.holder, asked.epoch);
-        let request = RecordsRequest { holder, cred: cred.clone(), query: query.clone(), epoch };
+        // A confined key would get a signed token for each extent of the page.
+        let page = if connection.tokens.is_confined() { None } else { self.page_around(asked, query) };
+        let query = page.unwrap_or_else(|| query.clone());
+        let request = RecordsRequest { holder, cred: cred.clone(), query, epoch };
         self.request(connection, asked, request)
             .await
             .inspect_err(|error| {
@@ -70,6 +73,13 @@ impl RecordCache {
                 }
             })
             .ok()
+    }
+
+    /// A wider query, if the records of its answer will probably stay in the cache.
+    fn page_around(&self, asked: &Asked, query: &Query) -> Option<Query> {
+        let state = self.state.read();
+        let stays = asked.is_leased && !state.own.touch(query.subject()?);
+        stays.then(|| state.part.page_around(query, state.len_max / 2))?
     }
 
     pub(super) async fn request(

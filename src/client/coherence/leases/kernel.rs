@@ -43,6 +43,11 @@ impl RecordCache {
         self.state.write().kernel = Some(kernel);
     }
 
+    /// True for the client of a mount, which uses each open file through one `File`.
+    pub(crate) fn has_kernel(&self) -> bool {
+        self.state.read().kernel.is_some()
+    }
+
     /// True if the leases hold for the next `span`.
     pub(crate) fn are_leased_for(&self, span: Duration) -> bool {
         self.state.read().until.is_some_and(|until| runtime::now() + span < until)

@@ -9,6 +9,7 @@
 //!                        └── no ──> fetch records and a lease from a server ──> cache them
 //!   another client's update ──> the leader recalls the lease first ──> forget the records, confirm
 //!   own update ──> queries about the touched records go to the cluster, until the reply brings new records
+//!   own publish of buffered writes ──> the records stay in use, and the reply enters the new extents
 //! ```
 //!
 //! Holds: a lease ends at the client before it ends at the leader. The client starts counting the lease's
@@ -22,10 +23,13 @@ mod ask;
 pub(crate) mod kernel;
 pub(crate) mod kernel_ttl;
 mod last_uses;
+mod own_publishes;
 mod own_updates;
 mod prefetch;
 mod renewal;
 mod shared_dirs;
+mod shared_names;
+mod stamps;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -45,9 +49,12 @@ use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateReq
 pub(crate) use self::ask::watch;
 use self::kernel_ttl::KernelAnswers;
 use self::last_uses::LastUses;
+use self::own_publishes::OwnPublishes;
+pub(crate) use self::own_publishes::buffered;
 use self::own_updates::{OwnUpdates, Touching};
 use self::renewal::Renewal;
 use self::shared_dirs::SharedDirs;
+pub(crate) use self::stamps::Stamp;
 use crate::connection::Observer;
 use crate::connection::metadata::sources::Sources;
 
@@ -115,6 +122,7 @@ struct State {
     /// The last event in which records were evicted.
     evicted: u64,
     own: OwnUpdates,
+    publishes: OwnPublishes,
     /// See [`DROPPED_MAX`].
     dropped: usize,
     /// The answers that kernels may still cache.
@@ -166,7 +174,7 @@ pub(crate) enum Local {
 impl State {
     fn forget_all(&mut self) {
         self.give_up(None);
-        (self.part, self.uses, self.shared.permissions) = Default::default();
+        (self.part, self.uses, self.shared.permissions, self.shared.names) = Default::default();
         (self.epoch, self.until) = (Epoch(0), None);
         self.clock += 1;
         self.all_changed = self.clock;
@@ -191,10 +199,15 @@ impl State {
 
     fn note(&mut self, inode: InodeId, only_names: bool) {
         self.clock += 1;
+        self.note_at(inode, only_names, self.clock);
+    }
+
+    fn note_at(&mut self, inode: InodeId, only_names: bool, event: u64) {
         let changes = if only_names { &mut self.renamed } else { &mut self.changed };
-        changes.insert(inode, self.clock);
+        let last = changes.entry(inode).or_default();
+        *last = event.max(*last);
         if self.changed.len() + self.renamed.len() > CHANGES_MAX {
-            self.all_changed = self.clock - CHANGES_MAX as u64 / 2;
+            self.all_changed = self.all_changed.max(self.clock - CHANGES_MAX as u64 / 2);
             self.changed.retain(|_, at| *at > self.all_changed);
             self.renamed.retain(|_, at| *at > self.all_changed);
         }
@@ -242,16 +255,19 @@ impl State {
         true
     }
 
+    /// True if an inode was recalled or forgotten after a request was sent.
+    fn has_changed(&self, inode: InodeId, asked: &Asked) -> bool {
+        asked.clock < self.all_changed || self.changed.get(&inode).is_some_and(|at| *at > asked.clock)
+    }
+
     /// For each inode in a reply: which of its records may be cached.
     fn cacheable(&self, asked: &Asked, brought: &RecordsReply) -> HashMap<InodeId, Cacheable> {
-        let since = |changes: &HashMap<InodeId, u64>, inode: &InodeId| {
-            changes.get(inode).is_some_and(|at| *at > asked.clock)
-        };
+        let is_renamed = |dir: &InodeId| self.renamed.get(dir).is_some_and(|at| *at > asked.clock);
         let of = |inode: &InodeId| {
-            let is_changed = asked.clock < self.all_changed || since(&self.changed, inode);
+            let is_changed = self.has_changed(*inode, asked);
             if is_changed || self.own.touch(*inode) || brought.refused.contains(inode) {
                 Cacheable::Nothing
-            } else if since(&self.renamed, inode) || self.own.touch_names(*inode) {
+            } else if is_renamed(inode) || self.own.touch_names(*inode) {
                 // Only a newer copy of a record keeps an outdated one out, and that copy may be evicted.
                 if asked.clock < self.evicted { Cacheable::Nothing } else { Cacheable::Single }
             } else {
@@ -261,6 +277,13 @@ impl State {
         namespace::subjects(&brought.records).map(|inode| (inode, of(&inode))).collect()
     }
 
+    fn end_own(&mut self, touching: &Touching) {
+        match &touching.written {
+            Some(written) => self.publishes.end(written),
+            None => self.own.end(touching),
+        }
+    }
+
     fn follow_map(&mut self, epoch: Epoch) {
         if epoch > self.epoch {
             self.part.forget_groups();
@@ -268,10 +291,14 @@ impl State {
         }
     }
 
-    fn learn(&mut self, brought: RecordsReply, cacheable: &HashMap<InodeId, Cacheable>) {
+    fn learn(&mut self, asked: &Asked, brought: RecordsReply, cacheable: &HashMap<InodeId, Cacheable>) {
         self.follow_map(brought.epoch);
-        let cacheable = |inode| cacheable.get(&inode).copied().unwrap_or(Cacheable::Nothing);
-        self.part.learn(brought.records, brought.as_of, cacheable);
+        if cacheable.keys().any(|inode| self.shared.has(Some(*inode))) {
+            for (place, file, version) in Partial::named_files(&brought.records) {
+                self.shared.names.learn(place, file, version);
+            }
+        }
+        self.learn_beside_publishes(asked, brought, cacheable);
         // The leases stay, so the kernel hears of changes of evicted inodes too.
         let evicted_count = self.uses.evict(&mut self.part, self.len_max);
         if evicted_count > 0 {
@@ -320,6 +347,7 @@ impl RecordCache {
                 Ok((reply, footprint)) if state.own.are_in_the_way(query, &footprint, &reply) => {
                     return Local::Other;
                 }
+                Ok(_) if state.publishes.are_in_the_way(query) => return Local::Other,
                 Ok((reply, footprint)) => {
                     state.uses.note(&state.part, &footprint);
                     // Read the clock again: if this process was suspended meanwhile, its leases may have
@@ -367,7 +395,7 @@ impl RecordCache {
             if matches!(query, Query::Permissions { .. }) {
                 state.shared.learn(&brought, &std::mem::take(&mut cacheable));
             }
-            state.learn(brought, &cacheable);
+            state.learn(asked, brought, &cacheable);
         }
         let session = state.session;
         state.lacks_groups = false;
@@ -416,16 +444,27 @@ impl RecordCache {
     /// Call this before an update of this client is sent. Until the update has ended, the cache answers no
     /// query about the records that the update touches. Returns `None` if there are no leases, or if the
     /// cache cannot tell which records the update touches. In that case the update is sent as a plain
-    /// request, as if this client had no cache.
+    /// request, as if this client had no cache. A [`buffered`] publish leaves the records in use.
     pub(crate) fn updating(self: &Arc<Self>, update: &Update) -> Option<Updating> {
         let mut state = self.state.write();
         state.give_up_released(update);
         let is_leased = state.until.is_some_and(|until| runtime::now() < until);
-        if !is_leased {
+        // After a pause, a plain request would have the leader recall the extents, which are still right.
+        let has_extents = |file: InodeId| state.part.knows_extents(file, &(0..u64::MAX));
+        if !is_leased && !update.subject().is_some_and(has_extents) {
             return None;
         }
-        let touching = Touching::by(update, &state.part)?;
-        state.own.begin(&touching);
+        let touching = Touching::by(update, &state.part, &state.shared.names)?;
+        match &touching.written {
+            Some(written) => state.publishes.begin(written),
+            None if is_leased || touching.only_attrs => state.own.begin(&touching),
+            None => return None,
+        }
+        if let Update::Unlink(unlink) | Update::UnlinkBy(unlink, _) = update
+            && state.shared.has(Some(unlink.parent))
+        {
+            state.shared.names.remove(unlink.parent, &unlink.name);
+        }
         let asked = state.asked();
         drop(state);
         Some(Updating { cache: self.clone(), asked, touching, is_over: false })
@@ -517,7 +556,7 @@ impl Updating {
     /// Notes that the cluster refused the update: nothing has changed.
     pub(crate) fn refused(mut self) {
         self.is_over = true;
-        self.cache.state.write().own.end(&self.touching);
+        self.cache.state.write().end_own(&self.touching);
     }
 
     /// Notes that the update took effect. `brought` has the new records from its reply.
@@ -528,7 +567,7 @@ impl Updating {
     fn end(&mut self, brought: Option<RecordsReply>) {
         self.is_over = true;
         let mut state = self.cache.state.write();
-        state.own.end(&self.touching);
+        state.end_own(&self.touching);
         let span = brought.as_ref().map(|brought| Duration::from_millis(brought.terms.span_ms.into()));
         state.awaited_until = state.awaited_until.max(span.map(|span| runtime::now() + span));
         // First decide which of the new records may be cached. The order matters: the code below notes this
@@ -539,9 +578,13 @@ impl Updating {
                 (brought, cacheable)
             });
         let forget = if self.touching.only_attrs { Partial::forget_attrs } else { Partial::forget_but_names };
-        for inode in &self.touching.inodes {
-            forget(&mut state.part, *inode);
-            state.note(*inode, false);
+        if let (Some(written), Some((brought, _))) = (&self.touching.written, &cacheable) {
+            state.published(written, &self.asked, brought);
+        } else {
+            for inode in &self.touching.inodes {
+                forget(&mut state.part, *inode);
+                state.note(*inode, false);
+            }
         }
         for (dir, _) in &self.touching.slots {
             let is_brought = cacheable
@@ -559,7 +602,7 @@ impl Updating {
             state.dropped += self.touching.inodes.len();
         }
         if let Some((brought, cacheable)) = cacheable {
-            state.learn(brought, &cacheable);
+            state.learn(&self.asked, brought, &cacheable);
             // The reply may have renewed leases that had ended. Wake `watch`, so that it keeps them alive.
             self.cache.wanted.notify_one();
         }

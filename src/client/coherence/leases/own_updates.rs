@@ -1,7 +1,10 @@
 //! This client's updates in flight, and which cached answers they may invalidate.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use super::own_publishes::Written;
+use super::shared_names::SharedNames;
 use crate::namespace::{Footprint, Partial, Touched};
 use crate::types::{Cookie, FsResult, InodeId, Payload, Query, QueryReply, Update};
 
@@ -17,6 +20,8 @@ pub(super) struct Touching {
     pub(super) then: Vec<Query>,
     /// True if only the attributes of `inodes` change, so that their extents stay valid.
     pub(super) only_attrs: bool,
+    /// Set for a buffered publish, which follows the rules of `own_publishes`.
+    pub(super) written: Option<Arc<Written>>,
 }
 
 impl Touching {
@@ -25,12 +30,17 @@ impl Touching {
     /// - The update touches no record.
     /// - This client does not know the slot of a name in the update.
     /// - The update may have too many names for a reply to contain their records (`UnlinkMany`, `Resend`).
-    pub(super) fn by(update: &Update, part: &Partial) -> Option<Self> {
+    pub(super) fn by(update: &Update, part: &Partial, shared: &SharedNames) -> Option<Self> {
         let touched = Touched::by(update);
         if touched == Touched::default() {
             return None;
         }
-        let mut touching = Self { inodes: touched.inodes.clone(), ..Self::default() };
+        let mut touching = Self {
+            inodes: touched.inodes.clone(),
+            only_attrs: matches!(update, Update::Claim { .. } | Update::ClaimRanges(..)),
+            written: Written::by(update, part),
+            ..Self::default()
+        };
         match update.describe().payload {
             Payload::Unlinks(_) | Payload::Resend(_) => return None,
             // The reply to this update contains the new attributes anyway, so `then` needs no query.
@@ -46,7 +56,9 @@ impl Touching {
         for (dir, name) in touched.names {
             touching.slots.push(part.slot(dir, &name)?);
             if touched.targets {
-                touching.inodes.extend(part.target(dir, &name).flatten());
+                // If the name leads to another inode by now, the leader recalls that one.
+                let last_seen = || shared.file(dir, &name).map(|(file, _)| file);
+                touching.inodes.extend(part.target(dir, &name).unwrap_or_else(last_seen));
             }
             touching.then.push(Query::Here { start: dir, names: vec![name] });
         }

@@ -39,7 +39,7 @@ impl RecordCache {
         let mut state = self.state.write();
         if state.take_terms(&asked, &brought.terms) {
             let cacheable = state.cacheable(&asked, &brought);
-            state.learn(brought, &cacheable);
+            state.learn(&asked, brought, &cacheable);
         }
         self.wanted.notify_one();
         Ok(true)

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use super::shared_names::SharedNames;
 use crate::namespace::{Cacheable, Partial};
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Query};
@@ -21,6 +22,7 @@ const LEN_MAX: usize = 256 * DIRS_MAX;
 #[derive(Debug, Default)]
 pub(super) struct SharedDirs {
     pub(super) permissions: Partial,
+    pub(super) names: SharedNames,
     until: BTreeMap<InodeId, Instant>,
     /// The latest moment in `until`.
     last: Option<Instant>,
