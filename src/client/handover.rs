@@ -48,7 +48,7 @@ impl Frozen {
     pub fn handed(&self) -> Option<HandedClient> {
         let core = &self.client.core;
         Some(HandedClient {
-            session: self.session.handed()?,
+            session: self.session.handed().filter(|_| !core.lock_claims.is_any_held())?,
             last_claim: core.claims.last_number(),
             last_delegation: core.delegations.last_ended_delegation()?,
             reservations: core.reservations.handed(),
@@ -87,11 +87,12 @@ pub struct Inherited {
 
 #[doc(hidden)]
 impl Client {
-    /// Gives delegated inodes back, and waits until all updates are answered.
+    /// Gives delegated inodes and claimed locks back, and waits until all updates are answered.
     #[macros::boxed]
     pub async fn freeze(&self) -> Result<Frozen, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         self.core.delegations.end_write_back(self.core.deadline()).await;
+        self.core.lock_claims.end_where(|_, _| true).await;
         session.freeze().await;
         Ok(Frozen { client: self.clone(), session })
     }

@@ -39,6 +39,10 @@ use crate::runtime::{self, Tasks};
 use crate::types::snapshots::Flush;
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
+/// A mount claims the locks of a file after this many quick ones. Most programs take fewer, and a claim would
+/// only cost them its two commits.
+const LOCK_STREAK: u32 = 8;
+
 /// Written bytes are published at the latest when they are this old.
 const FLUSH_AGE: Duration = Duration::from_secs(5);
 /// Takes the place of `FLUSH_AGE` in the write-back mode, where nothing stays unsent for more than a second.
@@ -161,6 +165,7 @@ impl Service {
             logs::warn!(%error, "an option of the mount has no effect");
         }
         client.keep_files().await;
+        client.claim_locks_after(LOCK_STREAK);
         let mut started = match extras.predecessor {
             Predecessor::None => {
                 let notify = notify::paths(&options.subdir, &extras.notify);

@@ -222,6 +222,7 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Claimed(attr(), 5..300),
         UpdateReply::MadeOwned { attr: attr(), record: "r".into(), dir_version: crate::types::Version(2) },
         super::sessions::reply(),
+        UpdateReply::LocksClaimed(super::sessions::held()),
     ]
 }
 

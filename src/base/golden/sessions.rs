@@ -2,7 +2,7 @@
 
 use crate::types::sessions::*;
 use crate::types::{
-    Epoch, InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId, Update, UpdateReply,
+    Epoch, HeldLock, InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId, Update, UpdateReply,
 };
 use crate::wire::PageTopic;
 use crate::wire::message::{KeepAlive, MetaReply, MetaRequest};
@@ -17,7 +17,12 @@ pub(crate) fn fence() -> FencedLock {
     FencedLock { inode: InodeId(3), kind, exclusive: true, range, processes: vec![4, 5], uid: Some(7) }
 }
 
-pub(super) fn updates() -> [Update; 4] {
+pub(crate) fn held() -> Vec<HeldLock> {
+    let (owner, range) = (LockOwner { kind: LockKind::Posix, id: 2 }, LockRange { first: 1, last: 9 });
+    vec![HeldLock { session: SessionId(6), owner, pid: 4, range, write: true }]
+}
+
+pub(super) fn updates() -> [Update; 6] {
     let session = SessionId(300);
     [
         SessionUpdate::Resume(Resume {
@@ -29,6 +34,8 @@ pub(super) fn updates() -> [Update; 4] {
         SessionUpdate::Forget(vec![session]),
         SessionUpdate::Evict { session, barred_ms: 7 },
         SessionUpdate::Fences(vec![fence()]),
+        SessionUpdate::ClaimLocks(InodeId(3)),
+        SessionUpdate::ReturnLocks { file: InodeId(3), held: Some(held()) },
     ]
     .map(|update| Update::Session(Box::new(update)))
 }

@@ -13,6 +13,7 @@ use super::contents::{dump_history, dump_retention, pending, staged};
 use super::dentry::HashRule;
 use super::edits::records as edits;
 use super::holders::{inode_lists, reserved_ids, writers};
+use super::locks::claims::{LockClaim, LockClaims};
 use super::locks::{LockCount, StoredLock, Waiting};
 use super::ops::fixture::Bench;
 use super::restore::{Lineage, Restored};
@@ -347,6 +348,14 @@ fn client_samples() -> [Sample; 6] {
             }]),
         ),
         of("", &clients::Fences(vec![golden::sessions::fence()])),
+        of(
+            "",
+            &LockClaims(vec![LockClaim {
+                session: SessionId(6),
+                request: RequestId(5),
+                before: golden::sessions::held(),
+            }]),
+        ),
     ]
 }
 
@@ -521,6 +530,7 @@ fn golden_keys() {
         ("contested file", keys::clients::key(keys::clients::CONTESTED, 14).to_vec()),
         ("lapsed claims", keys::clients::key(keys::clients::CLAIMS, 14).to_vec()),
         ("fences", keys::clients::key(keys::clients::FENCES, 6).to_vec()),
+        ("lock claims", keys::clients::key(keys::clients::LOCK_CLAIMS, 14).to_vec()),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

@@ -85,6 +85,8 @@ pub use holders::inode_lists::idle_generation;
 #[doc(hidden)]
 pub use holders::writers::writers;
 pub use inodes::policies::{policies_in_use, policy_of, tiered_policy_of};
+#[doc(hidden)]
+pub use locks::claims as lock_claims;
 pub use locks::{lock_place, still_waits_at, waiting_at};
 #[doc(hidden)]
 pub use objects::access_keys::access_keys;

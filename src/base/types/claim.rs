@@ -33,6 +33,7 @@ impl Claim {
     pub(crate) const JOINT: SessionId = SessionId(u64::MAX);
     const PEEK: u64 = 1 << 62;
     const FLUSH: u64 = 1 << 61;
+    const LOCKS: u64 = 1 << 60;
     const FLUSHED: InodeId = InodeId(u64::MAX);
 
     /// The claim that represents a session's delegation on one inode.
@@ -57,6 +58,7 @@ impl Claim {
             Self::GRANT.. => ClaimKind::Delegation { number: self.number - Self::GRANT },
             Self::PEEK.. => ClaimKind::Peek,
             Self::FLUSH.. => ClaimKind::Flush { is_done: self.inode.0 == Self::FLUSHED.0 },
+            Self::LOCKS.. => ClaimKind::Locks,
             _ => ClaimKind::Writes,
         }
     }
@@ -72,6 +74,11 @@ impl Claim {
     #[must_use]
     pub const fn of_flush(session: SessionId, round: u64) -> Self {
         Self { session, number: (round % Self::FLUSH) | Self::FLUSH, inode: Self::ALL_INODES }
+    }
+
+    /// A claim on the locks of a file. `request` tells it from the session's earlier ones.
+    pub(crate) const fn of_locks(session: SessionId, request: u64, inode: InodeId) -> Self {
+        Self { session, number: (request % Self::LOCKS) | Self::LOCKS, inode }
     }
 
     /// The answer to this flush once it is done.
@@ -102,6 +109,8 @@ pub enum ClaimKind {
     Peek,
     /// A request to store all changes and keep claims. A client that fails, or is too old, ends it undone.
     Flush { is_done: bool },
+    /// The locks of a file, which the session grants by itself (decision 0087).
+    Locks,
 }
 
 /// A step in the life of a claim on ranges of a file (decision 0057). New variants go to the end.
@@ -157,9 +166,10 @@ mod tests {
     #[test]
     fn the_highest_bit_of_the_number_tells_the_kind() {
         let (session, inode) = (SessionId(3), InodeId(9));
-        let (writes, flush) = (Claim { session, number: (1 << 61) - 1, inode }, Claim::of_flush(session, !0));
+        let (writes, flush) = (Claim { session, number: (1 << 60) - 1, inode }, Claim::of_flush(session, !0));
         for (claim, number, inode, kind) in [
-            (writes, (1 << 61) - 1, 9, ClaimKind::Writes),
+            (writes, (1 << 60) - 1, 9, ClaimKind::Writes),
+            (Claim::of_locks(session, !0, inode), (1 << 61) - 1, 9, ClaimKind::Locks),
             (flush, (1 << 62) - 1, 0, ClaimKind::Flush { is_done: false }),
             (flush.flushed(), (1 << 62) - 1, u64::MAX, ClaimKind::Flush { is_done: true }),
             (writes.peek(0), 1 << 62, 9, ClaimKind::Peek),

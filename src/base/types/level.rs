@@ -121,6 +121,9 @@ impl Level {
     /// From this level on, mounts report their fences.
     #[doc(hidden)]
     pub const FENCES: Self = Self(7);
+    /// From this level on, a session may claim the locks of a file.
+    #[doc(hidden)]
+    pub const LOCK_CLAIMS: Self = Self(7);
     /// From this level on, a change of very many extents takes several commands.
     #[doc(hidden)]
     pub const LONG_EDITS: Self = Self(6);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{InodeId, Lock, LockKind, LockRange, RequestId, SessionId};
+use super::{HeldLock, InodeId, Lock, LockKind, LockRange, RequestId, SessionId};
 
 /// An update that concerns sessions. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +16,10 @@ pub enum SessionUpdate {
     Evict { session: SessionId, barred_ms: u64 },
     /// Replaces the list of the fences that stand on the client. Only reports to operators use it.
     Fences(Vec<FencedLock>),
+    /// Claims the locks of a file on which the session holds some. Fails if others are in the way.
+    ClaimLocks(InodeId),
+    /// Ends that claim, and enters the locks that are `held` now. `None`: those from its beginning.
+    ReturnLocks { file: InodeId, held: Option<Vec<HeldLock>> },
 }
 
 /// A lost lock that programs on a mount have not given up yet. Nobody verifies it.
@@ -116,6 +120,9 @@ pub enum SessionStep {
 }
 
 impl SessionUpdate {
+    /// Maximum number of locks under one claim: enough for some dozen connections to an SQLite database.
+    pub const CLAIMED_LOCKS_MAX: usize = 128;
+
     /// True if no list and no text is too long.
     #[must_use]
     pub fn is_bounded(&self) -> bool {
@@ -128,7 +135,10 @@ impl SessionUpdate {
                     && open.len() <= ClientInfo::FILES_MAX
             }
             Self::Forget(sessions) => sessions.len() <= Resume::EARLIER_MAX,
-            Self::Evict { .. } => true,
+            Self::Evict { .. } | Self::ClaimLocks(_) => true,
+            Self::ReturnLocks { held, .. } => {
+                held.as_ref().is_none_or(|held| held.len() <= Self::CLAIMED_LOCKS_MAX)
+            }
             Self::Fences(fences) => {
                 fences.len() <= FencedLock::COUNT_MAX
                     && fences.iter().all(|fence| fence.processes.len() <= FencedLock::PROCESSES_MAX)

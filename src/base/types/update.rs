@@ -227,6 +227,9 @@ pub enum UpdateReply {
     /// Answer to a resume. `None` if the cluster has kept nothing of the earlier session.
     #[doc(hidden)]
     Resumed(Option<super::sessions::Resumed>),
+    /// Answer to a claim on the locks of a file: those that the session holds there.
+    #[doc(hidden)]
+    LocksClaimed(Vec<super::HeldLock>),
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.

@@ -239,6 +239,14 @@ impl Update {
         matches!(self, Self::Claim { .. } | Self::ClaimRanges(_, RangeClaim::Begin { .. }))
     }
 
+    /// True if the update may end a claim or a part of one, for which other requests wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn releases_claim(&self) -> bool {
+        matches!(self, Self::ClaimRanges(_, RangeClaim::Change { .. }))
+            || matches!(self.describe().payload, Payload::Sessions(SessionUpdate::ReturnLocks { .. }))
+    }
+
     /// The take or the batch in the update.
     #[doc(hidden)]
     #[must_use]
@@ -295,11 +303,19 @@ const fn of_session(update: &SessionUpdate) -> Description<'_> {
     let (need, reach) = match update {
         // The root makes the answer pass the guard, which adds the tokens for the replies in it.
         SessionUpdate::Resume(_) => (Need::Read, reads(ROOT_INODE, Use::Walk(&[]))),
-        SessionUpdate::Forget(_) | SessionUpdate::Fences(_) => (Need::Read, NOTHING),
+        SessionUpdate::Forget(_) | SessionUpdate::Fences(_) | SessionUpdate::ReturnLocks { .. } => {
+            (Need::Read, NOTHING)
+        }
+        // A claim is no stronger than the locks that the key was allowed to take.
+        SessionUpdate::ClaimLocks(file) => (Need::Read, Reach { locked: Some(*file), ..NOTHING }),
         SessionUpdate::Evict { .. } => (Need::Admin, NOTHING),
     };
     let payload = Payload::Sessions(update);
-    let level = if matches!(update, SessionUpdate::Fences(_)) { Level::FENCES } else { Level::LAPSES };
+    let level = match update {
+        SessionUpdate::Resume(_) | SessionUpdate::Forget(_) | SessionUpdate::Evict { .. } => Level::LAPSES,
+        SessionUpdate::Fences(_) => Level::FENCES,
+        SessionUpdate::ClaimLocks(_) | SessionUpdate::ReturnLocks { .. } => Level::LOCK_CLAIMS,
+    };
     Description { level, space: Space::Stays, need, delivery: Delivery::Sent, reach, payload }
 }
 
@@ -440,7 +456,10 @@ impl<'u> Payload<'u> {
                 512 + size_of_val(resume.unanswered.as_slice()) + size_of_val(resume.open.as_slice())
             }
             Self::Sessions(SessionUpdate::Fences(fences)) => 256 * fences.len(),
-            Self::Sessions(SessionUpdate::Forget(_) | SessionUpdate::Evict { .. }) => 128,
+            Self::Sessions(
+                SessionUpdate::Forget(_) | SessionUpdate::Evict { .. } | SessionUpdate::ClaimLocks(_),
+            ) => 128,
+            Self::Sessions(SessionUpdate::ReturnLocks { held, .. }) => 64 * held.as_ref().map_or(0, Vec::len),
         }
     }
 

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use super::blocks::data_servers::DataServers;
 use super::blocks::transfers::Transfers;
 use super::coherence::claims::Claims;
+use super::coherence::claims::locks::LockClaims;
 use super::coherence::delegations::Delegations;
 use super::coherence::delegations::sender::Sender;
 use super::coherence::leases::RecordCache;
@@ -40,6 +41,7 @@ pub(super) struct Core {
     pub(super) reservations: Reservations,
     pub(super) delegations: Arc<Delegations>,
     pub(super) claims: Arc<Claims>,
+    pub(super) lock_claims: Arc<LockClaims>,
     pub(super) updates: Arc<Updates>,
     pub(super) records: Arc<RecordCache>,
     pub(super) transfers: Arc<Transfers>,
@@ -65,6 +67,7 @@ impl Core {
             losses: delegations.losses.clone(),
             delegations,
             claims: Arc::default(),
+            lock_claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),
             records,
             transfers: Arc::new(Transfers::new(connection.clone(), data)),

@@ -60,6 +60,7 @@ async fn give_back(core: &Core, claim: Claim) -> Claim {
             let is_done = has_limits && has_files && has_log && core.connection.is_own(claim.session);
             exchange::end(&core.connection, vec![if is_done { claim.flushed() } else { claim }]).await;
         }
+        ClaimKind::Locks => core.lock_claims.recall(claim.inode),
         ClaimKind::Writes => {
             if core.claims.give_back(claim.number).await {
                 exchange::end(&core.connection, vec![claim]).await;

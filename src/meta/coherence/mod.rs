@@ -1,7 +1,7 @@
 //! Cache coherence by callbacks: the leader recalls what clients hold before a conflicting update takes
 //! effect. `client/coherence` has the other side of each part.
 //!
-//! `leases` cover records that many clients read. `claims` cover files with unpublished writes. `delegations`
+//! `leases` cover records that many clients read. `claims` cover unpublished writes and locks. `delegations`
 //! cover inodes that one client changes without asking. `tenants` knows which holders are bound to a
 //! directory. [`Coherence`] owns all four, and recalls for an update in this order:
 //!
@@ -40,7 +40,7 @@ use crate::raft::Consensus;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime;
-use crate::types::{Claim, FsError, InodeId, RangeClaim, Update, UpdateResult};
+use crate::types::{Claim, FsError, InodeId, Update, UpdateResult};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
@@ -63,7 +63,7 @@ pub(crate) struct Clearance {
     pub(crate) turn: Option<Turn>,
     /// The tenants that lose a directory if the update succeeds.
     losers: Vec<Bound>,
-    /// True if the update may release delegated inodes or claimed ranges, for which other requests wait.
+    /// True if the update may release delegated inodes or claims, for which other requests wait.
     may_release: bool,
     /// Keeps other sessions from claiming the file.
     _turn_at_file: Option<OwnedMutexGuard<()>>,
@@ -106,8 +106,7 @@ impl Coherence {
         own: Own<'_>,
     ) -> Result<Option<Clearance>, RpcError> {
         let is_holder = request.update.of_holder().is_some();
-        let may_release =
-            is_holder || matches!(request.update, Update::ClaimRanges(_, RangeClaim::Change { .. }));
+        let may_release = is_holder || request.update.releases_claim();
         let turn_at_file = match self.contested_file(request)? {
             Some(inode) => match self.claims.take_turn(inode, request.session, &mut request.update).await? {
                 None => return Ok(None),
@@ -143,7 +142,8 @@ impl Coherence {
     /// The file for which this update must wait its turn, if any. An update must wait if it claims the file,
     /// or if the claim of another session is in its way.
     fn contested_file(&self, request: &UpdateRequest) -> Result<Option<InodeId>, RpcError> {
-        let Some(inode) = request.update.subject() else { return Ok(None) };
+        let locked = if let Update::Lock(lock) = &request.update { Some(lock.inode) } else { None };
+        let Some(inode) = request.update.subject().or(locked) else { return Ok(None) };
         let is_contested = request.update.begins_claim()
             || !self.claims.in_the_way(request.session, &request.update)?.is_empty();
         Ok((is_contested && self.reader.would_run(request)?).then_some(inode))

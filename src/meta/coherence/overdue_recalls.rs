@@ -1,4 +1,4 @@
-//! For how long others have waited for checked delegations.
+//! For how long others have waited for checked delegations, and for claims on locks.
 //!
 //! `claims` notes each look at a recalled delegation. The leader confirms no keep-alive of a holder that is
 //! overdue, so its session expires as if it were cut off. Holds: no tenant blocks a directory for good.
@@ -27,8 +27,10 @@ impl OverdueRecalls {
             now < *seen + if *seen < *began + PATIENCE { PAUSE_MAX } else { KEPT_FOR }
         });
         let earlier = BTreeMap::from_iter(wanted.iter().filter_map(|claim| self.0.remove_entry(claim)));
-        let is_checked =
-            |kind| matches!(kind, ClaimKind::Delegation { number } if OwnerUpdate::is_checked(number));
+        let is_checked = |kind| match kind {
+            ClaimKind::Delegation { number } => OwnerUpdate::is_checked(number),
+            other => other == ClaimKind::Locks,
+        };
         for delegation in standing.iter().filter(|claim| is_checked(claim.kind())) {
             self.0.insert(*delegation, (earlier.get(delegation).map_or(now, |(began, _)| *began), now));
         }

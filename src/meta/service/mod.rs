@@ -211,6 +211,7 @@ impl Service {
             peers: self.peers.clone(),
             peer_health: self.peer_health.clone(),
             data_servers: self.data_servers.clone(),
+            claims: self.coherence.claims.clone(),
             leases: self.coherence.leases.clone(),
             counts: self.counts.clone(),
             board: self.board.clone(),

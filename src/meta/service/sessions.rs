@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use super::{Service, encode};
 use crate::leader::{Asking, Leader};
-use crate::namespace::{self, Op, View, ViewError, clients};
+use crate::namespace::{self, Op, View, ViewError, clients, lock_claims};
 use crate::runtime::{self, Instant};
 use crate::types::machines::Setting;
 use crate::types::sessions::{SessionStep, SessionUpdate};
 use crate::types::{Cred, Epoch, InodeId, Level, Lock, LogIndex, OpenSession, Query, SessionId, Update};
 use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading, UpdateRequest};
 use crate::wire::renewal::{Renewal, Renewed, Survey};
 
@@ -94,6 +95,7 @@ impl Service {
 
     /// Answers a test of a lock. A program that finds a lock free may act on that, so lapsed locks in its way
     /// are taken away first. Those whose holders still have time to return count as held.
+    /// Claims in its way are recalled, because only their clients know the real locks.
     pub(super) async fn test_lock(
         self: &Arc<Self>,
         session: SessionId,
@@ -101,21 +103,27 @@ impl Service {
         answer: impl Fn(LogIndex, &dyn View, Epoch) -> Result<MetaReply, ViewError>,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
-        let mut is_decided = false;
+        let (mut is_decided, until) = (false, runtime::now() + ClaimsRequest::WAIT_MAX);
         loop {
-            let reply = self.reader.read_at(|at, view, now| {
-                (is_decided || !clients::is_lapsed_lock_in_the_way(view, &lock)?)
-                    .then(|| answer(at, view, now))
-                    .transpose()
+            let (reply, claims) = self.reader.read_at(|at, view, now| {
+                let claims = lock_claims::against_lock(view, session, &lock)?;
+                let is_clear =
+                    claims.is_empty() && (is_decided || !clients::is_lapsed_lock_in_the_way(view, &lock)?);
+                Ok((is_clear.then(|| answer(at, view, now)).transpose()?, claims))
             })?;
             if let Some(reply) = reply {
                 return Ok(reply);
             }
             let (cred, query) = (Cred::root(), Query::TestLock { session, lock });
-            let request = MetaRequest::Query { cred, query, epoch: Epoch(0), reading: Reading::Exact };
+            let is_claimed = !claims.is_empty();
+            let request = if is_claimed {
+                MetaRequest::Claims(self.coherence.delegations.recall_before(until, claims)?)
+            } else {
+                MetaRequest::Query { cred, query, epoch: Epoch(0), reading: Reading::Exact }
+            };
             self.through_leader(encode(&request)?.into(), request, deadline).await?;
             self.linearize(deadline).await?;
-            is_decided = self.level()? >= Level::GRACE;
+            is_decided = !is_claimed && self.level()? >= Level::GRACE;
         }
     }
 

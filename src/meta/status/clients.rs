@@ -8,10 +8,13 @@ use std::time::Duration;
 use super::Observed;
 use super::lookup::{lookup, unavailable};
 use crate::namespace::clients::{self, ListedClient, ListedLock, LockState};
-use crate::namespace::{Opener, View, ViewError};
+use crate::namespace::{Opener, View, ViewError, lock_claims};
 use crate::runtime;
 use crate::types::sessions::FencedLock;
-use crate::types::{InodeId, LockKind, ROOT_INODE, SessionId};
+use crate::types::{Claim, InodeId, LockKind, ROOT_INODE, SessionId, codec};
+use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
+use crate::wire::message::MetaRequest;
 use crate::wire::status::clients::{Clients, LockStatus, Locks, SessionStatus};
 use crate::wire::status::{StatusError, percent_encode};
 
@@ -72,6 +75,7 @@ fn session_status((id, listed): (SessionId, ListedClient)) -> SessionStatus {
 pub(super) async fn locks(parts: &Observed, path: Vec<u8>) -> Result<Locks, StatusError> {
     let found = lookup(parts, path).await?;
     let (top, is_dir) = (InodeId(found.attr.inode), found.kind == "dir");
+    let recalled = Box::pin(recall_claims(parts, top)).await.map_err(unavailable)?;
     let mut locks = parts.reader.read(|view, _| fenced_locks(view, top)).map_err(unavailable)?;
     let (mut after, mut complete) = (InodeId(0), false);
     for _ in 0..PAGES_MAX {
@@ -88,7 +92,7 @@ pub(super) async fn locks(parts: &Observed, path: Vec<u8>) -> Result<Locks, Stat
                 if is_below || top == *file || top == ROOT_INODE {
                     let path = path.as_deref().map(percent_encode);
                     locks.extend(
-                        clients::locks_on(view, *file)?
+                        real_locks(view, *file, &recalled)?
                             .into_iter()
                             .map(|lock| row(*file, path.clone(), lock)),
                     );
@@ -113,14 +117,63 @@ pub(super) async fn locks(parts: &Observed, path: Vec<u8>) -> Result<Locks, Stat
     Ok(Locks { locks, complete })
 }
 
+/// Recalls the claims on the locks of the file `top`, or below that directory, and waits a moment for their
+/// ends. Returns these claims.
+async fn recall_claims(parts: &Observed, top: InodeId) -> Result<BTreeSet<Claim>, RpcError> {
+    let all = parts.reader.read(|view, _| clients::claims_on_locks(view, PAGE * PAGES_MAX))?;
+    let mut claims = Vec::new();
+    for claim in all {
+        if parts.reader.read(|view, _| is_within(view, claim.inode, top))? {
+            claims.push(claim);
+        }
+    }
+    for some in claims.chunks(Claim::BATCH_MAX) {
+        let request = ClaimsRequest::Recall(some.to_vec());
+        let leader = parts.consensus.leader().ok_or(RpcError::NoLeader)?.node;
+        if leader == parts.node {
+            parts.claims.answer(request).await?;
+        } else {
+            let bytes = codec::encode(&MetaRequest::Claims(request))
+                .map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+            parts.peers.forward(leader, bytes.into(), PATIENCE, true).await?;
+        }
+        parts.linearizer.linearize(runtime::now() + PATIENCE).await?;
+    }
+    Ok(claims.into_iter().collect())
+}
+
+fn is_within(view: &dyn View, file: InodeId, top: InodeId) -> Result<bool, ViewError> {
+    if top == file || top == ROOT_INODE {
+        return Ok(true);
+    }
+    let paths = clients::path_of(view, file)?.zip(clients::path_of(view, top)?);
+    Ok(paths.is_some_and(|(path, dir)| path.starts_with(&[&dir[..], b"/"].concat())))
+}
+
+/// The locks of a file. A claim that was not `recalled` has begun during the report, so the locks from its
+/// beginning are recent enough. A silent client shows with its stand-ins, which keep the others out.
+fn real_locks(
+    view: &dyn View,
+    file: InodeId,
+    recalled: &BTreeSet<Claim>,
+) -> Result<Vec<ListedLock>, ViewError> {
+    let mut listed = clients::locks_on(view, file)?;
+    for (claim, before) in lock_claims::standing(view, file)? {
+        if !recalled.contains(&claim) {
+            let others = listed.into_iter().filter(|(lock, _)| lock.session != claim.session);
+            listed = before.into_iter().map(|lock| (lock, LockState::Held)).chain(others).collect();
+        }
+    }
+    Ok(listed)
+}
+
 /// The fences on the file `top`, or below that directory.
 fn fenced_locks(view: &dyn View, top: InodeId) -> Result<Vec<LockStatus>, ViewError> {
-    let (below, mut rows) = (clients::path_of(view, top)?.map(|dir| [&dir[..], b"/"].concat()), Vec::new());
+    let mut rows = Vec::new();
     for (client, fences) in clients::fences(view)? {
         for FencedLock { inode, kind, exclusive, range, processes, uid } in fences {
-            let path = clients::path_of(view, inode)?;
-            let is_below = path.as_ref().zip(below.as_ref()).is_some_and(|(path, dir)| path.starts_with(dir));
-            if is_below || top == inode || top == ROOT_INODE {
+            if is_within(view, inode, top)? {
+                let path = clients::path_of(view, inode)?;
                 rows.push(LockStatus {
                     path: path.as_deref().map(percent_encode),
                     inode: inode.0,

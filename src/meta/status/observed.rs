@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use crate::coherence::claims::Claims;
 use crate::coherence::leases::LeaseManager;
 use crate::data_servers::DataServers;
 use crate::jobs::recovery::Recovery;
@@ -34,6 +35,8 @@ pub(crate) struct Observed {
     pub peers: Arc<Peers>,
     pub peer_health: Arc<PeerHealth>,
     pub data_servers: Arc<DataServers>,
+    /// A report on locks recalls the claims on them.
+    pub claims: Arc<Claims>,
     pub leases: Arc<LeaseManager>,
     pub counts: Arc<Counts>,
     /// The tables of the leader, while this server leads.

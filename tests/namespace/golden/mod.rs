@@ -129,6 +129,7 @@ impl Script {
             UpdateReply::Locked => "locked".into(),
             UpdateReply::Owner(outcome) => format!("{outcome:?}"),
             UpdateReply::Resumed(resumed) => format!("{resumed:?}"),
+            UpdateReply::LocksClaimed(held) => format!("{held:?}"),
             UpdateReply::RoomIsLent => "room is lent".into(),
             UpdateReply::Lent(amount) => format!("{amount:?}"),
             UpdateReply::Snapshot(snapshot) => format!("snapshot {}", snapshot.number),

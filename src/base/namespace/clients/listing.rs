@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::records::{EVICTION, Eviction, FENCES, Fences, INFO, LAPSED, LOCKS, Lapsed, all, key, numbers};
+use super::records::{
+    EVICTION, Eviction, FENCES, Fences, INFO, LAPSED, LOCK_CLAIMS, LOCKS, Lapsed, all, key, numbers,
+};
 use crate::namespace::confined_keys::DEPTH_MAX;
 use crate::namespace::inodes::backrefs;
 use crate::namespace::locks::{self, StoredLock, Table, lapsed as lapsed_locks};
@@ -11,7 +13,7 @@ use crate::namespace::store::records::{Inode, read};
 use crate::namespace::store::view::page;
 use crate::namespace::{View, ViewError, sessions};
 use crate::types::sessions::{ClientInfo, FencedLock};
-use crate::types::{HeldLock, InodeId, ROOT_INODE, SessionId, Timestamp};
+use crate::types::{Claim, HeldLock, InodeId, ROOT_INODE, SessionId, Timestamp};
 
 /// An open, lapsed or evicted session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -111,6 +113,18 @@ pub fn locked_files(view: &dyn View, after: InodeId, limit: usize) -> Result<Vec
         last = InodeId(file);
     }
     Ok(files.into_iter().take(limit).map(InodeId).collect())
+}
+
+/// The claims of open sessions on the first `limit` files whose locks are claimed.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn claims_on_locks(view: &dyn View, limit: usize) -> Result<Vec<Claim>, ViewError> {
+    let mut found = Vec::new();
+    for file in numbers(view, LOCK_CLAIMS, 0, limit)? {
+        found.extend(locks::claims::standing(view, InodeId(file))?.into_keys());
+    }
+    Ok(found)
 }
 
 /// The locks of a file: the held ones, the waiting ones in their order, and the lapsed ones.

@@ -30,11 +30,14 @@ pub use super::locks::lapsed::is_lapsed_lock_in_the_way;
 pub use contests::{Contest, Holders, contests, holders_against_lock, holders_against_write};
 pub use eviction::{barred_until, ended_evictions};
 pub use lapse::{KEPT_MS, keeps_files, kept_files, lapsed_sessions};
-pub use listing::{ListedClient, ListedLock, LockState, fences, list, locked_files, locks_on, path_of};
+pub use listing::{
+    ListedClient, ListedLock, LockState, claims_on_locks, fences, list, locked_files, locks_on, path_of,
+};
 pub use records::is_evicted;
 
-use self::records::{FENCES, Fences, INFO, LAPSED, LOCKS, Lapsed, all};
+use self::records::{FENCES, Fences, INFO, LAPSED, LOCK_CLAIMS, LOCKS, Lapsed, all};
 use super::command::Caller;
+use super::locks::claims::{self, LockClaims};
 use super::locks::lapsed::{self as lapsed_locks, LapsedLocks};
 use super::txn::Step;
 use super::{Txn, View, ViewError, locks, ops, session_alive};
@@ -54,6 +57,8 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SessionUpd
             }
             Ok(UpdateReply::Done)
         }
+        SessionUpdate::ClaimLocks(file) => claims::begin(txn, caller, *file),
+        SessionUpdate::ReturnLocks { file, held } => claims::end(txn, caller.session, *file, held.as_deref()),
         &SessionUpdate::Evict { session, barred_ms } => {
             eviction::evict(txn, caller.at, session, barred_ms).map(|()| UpdateReply::Done)
         }
@@ -106,6 +111,14 @@ pub(super) fn verify(view: &dyn View) -> Result<(BTreeMap<SessionId, RequestId>,
             if !is_owned || table.conflict(&lock).is_some() {
                 bad.push(format!("a lapsed lock on inode {file} should be gone: {lock:?}"));
             }
+        }
+    }
+    for (file, LockClaims(claims)) in all(view, LOCK_CLAIMS)? {
+        let listed = locks_on(view, InodeId(file))?;
+        for claim in
+            claims.iter().filter(|claim| listed.iter().all(|(lock, _)| lock.session != claim.session))
+        {
+            bad.push(format!("session {} claims the locks of inode {file}, but has none", claim.session));
         }
     }
     Ok((lapsed.into_iter().map(|(id, lapsed)| (SessionId(id), lapsed.session.oldest)).collect(), bad))

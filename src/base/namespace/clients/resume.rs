@@ -9,7 +9,7 @@ use super::records::{INFO, LAPSED, Lapsed, key};
 use super::{eviction, lapse};
 use crate::namespace::command::Caller;
 use crate::namespace::feed::closes;
-use crate::namespace::locks::{LOCKS_MAX, StoredLock, Table, lapsed as lapsed_locks};
+use crate::namespace::locks::{LOCKS_MAX, StoredLock, Table, claims, lapsed as lapsed_locks};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Born, Orphan, read};
 use crate::namespace::store::view::corrupt;
@@ -97,6 +97,7 @@ fn take_locks(txn: &Txn<'_>, file: InodeId, from: SessionId, to: SessionId) -> R
     let mut table = Table::load(&txn.records, file)?;
     if table.len() + kept.len() <= LOCKS_MAX && table.has_room(&txn.records, to)? {
         kept.into_iter().for_each(|lock| table.hold(StoredLock { session: to, ..lock }));
+        claims::pass_on(&txn.records, file, from, to)?;
         return table.store(&txn.records);
     }
     lapsed_locks::serve_waiters(&txn.records, file)

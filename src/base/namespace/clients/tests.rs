@@ -1,5 +1,7 @@
 //! A lapsed session gets back exactly what no other client has asked for.
 
+mod lock_claims;
+
 use super::*;
 use crate::namespace::ops::fixture::{Bench, name};
 use crate::namespace::{Op, Opener, check, feed, orphans, remembered, session_alive};

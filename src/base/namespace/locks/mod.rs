@@ -21,6 +21,7 @@
 //! Not here: sessions; permissions (an open file is enough); how a waiting client learns that it has the
 //! lock.
 
+pub mod claims;
 pub(super) mod lapsed;
 
 use std::collections::btree_map::Entry;
@@ -337,7 +338,7 @@ impl Table {
                 files.saturating_add(u64::from(old.is_none())).saturating_sub(u64::from(new.is_none()));
             put_count(records, *session, InodeId(0), files)?;
         }
-        Ok(())
+        claims::follow(records, &self)
     }
 }
 
@@ -365,6 +366,18 @@ pub(super) fn files_of(view: &dyn View, session: SessionId, limit: usize) -> Res
         }
         Ok(if files.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
+    Ok(files)
+}
+
+/// As [`files_of`], without the files whose locks the session has claimed. It waits on none of these, and a
+/// client ends the claims on an owner's locks before that owner waits.
+fn unclaimed_files_of(view: &dyn View, session: SessionId, limit: usize) -> Result<Vec<InodeId>, ViewError> {
+    let mut files = Vec::new();
+    for file in files_of(view, session, limit + claims::CLAIMED_FILES_MAX)? {
+        if files.len() < limit && !claims::is_claimed_by(view, file, session)? {
+            files.push(file);
+        }
+    }
     Ok(files)
 }
 
@@ -421,7 +434,7 @@ fn is_request(lock: &StoredLock, session: SessionId, request: RequestId) -> bool
 /// True if `locker` is known to hold no lock. If its session has locks on more than [`SEARCHED_FILES`] files,
 /// they are not searched, and the answer is false.
 pub(super) fn holds_nothing(view: &dyn View, locker: Locker) -> Result<bool, ViewError> {
-    let files = files_of(view, locker.0, SEARCHED_FILES + 1)?;
+    let files = unclaimed_files_of(view, locker.0, SEARCHED_FILES + 1)?;
     if files.len() > SEARCHED_FILES {
         return Ok(false);
     }
@@ -458,7 +471,7 @@ pub(super) fn deadlocks(
         if seen.len() > DEADLOCK_STEPS {
             return Ok(false);
         }
-        for inode in files_of(view, other.0, SEARCHED_FILES)? {
+        for inode in unclaimed_files_of(view, other.0, SEARCHED_FILES)? {
             // Owners that wait for each other mostly wait for the same files, so each table is loaded only
             // once.
             let table = match tables.entry(inode) {

@@ -2,7 +2,7 @@
 //!
 //! Holds: a byte has at most one claim; a claim changes no attribute. A claim stays in the record after its
 //! session has ended: the leader ends such a claim when another session needs the file.
-//! Not here: claims on ranges (`range_claim`); recalling a claim (`meta/coherence/claims`).
+//! Not here: claims on ranges (`range_claim`) and locks (`locks/claims`); recalls (`meta/coherence/claims`).
 
 use super::{lapsed_claims, range_claim};
 use crate::namespace::command::Caller;
@@ -12,8 +12,10 @@ use crate::namespace::store::records::{
     Inode, Record, StoredInodeClaimed, StoredInodeDelegated, StoredInodeRangeClaimed,
 };
 use crate::namespace::txn::Step;
-use crate::namespace::{Txn, View, ViewError};
-use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
+use crate::namespace::{Txn, View, ViewError, lock_claims};
+use crate::types::{
+    Claim, ClaimKind, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply,
+};
 
 /// The claim on a file, if it has one. Several claims count as one: see [`Claim::is_joint`].
 ///
@@ -28,6 +30,9 @@ pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewEr
 /// # Errors
 /// When the view cannot be read.
 pub fn claims_behind(view: &dyn View, claim: Claim) -> Result<Vec<Claim>, ViewError> {
+    if claim.kind() == ClaimKind::Locks && lock_claims::standing(view, claim.inode)?.contains_key(&claim) {
+        return Ok(vec![claim]);
+    }
     let Some(file) = claimed(view, claim.inode)? else { return Ok(Vec::new()) };
     let of_file = |(session, number)| Claim { session, number, ..claim };
     Ok(if claim.is_joint() {
@@ -47,7 +52,7 @@ pub fn claims_in_the_way(
     session: SessionId,
     update: &Update,
 ) -> Result<Vec<Claim>, ViewError> {
-    let Some(inode) = update.subject() else { return Ok(Vec::new()) };
+    let Some(inode) = update.subject() else { return lock_claims::in_the_way(view, session, update) };
     let all =
         claimed(view, inode)?.into_iter().flat_map(|file| range_claim::in_the_way(&file, session, update));
     Ok(all.map(|(session, number)| Claim { session, number, inode }).collect())
@@ -79,6 +84,9 @@ pub fn claims_in(view: &dyn View, reply: &QueryReply) -> Result<Vec<Claim>, View
 /// Refuses an update of a file that another session has claimed. The refusal must not be stored as the reply
 /// to the request, because the same request will be tried again.
 pub(crate) fn admit(txn: &mut Txn<'_>, session: SessionId, update: &Update) -> Step<()> {
+    if !lock_claims::in_the_way(&txn.records, session, update)?.is_empty() {
+        return Err(FsError::TooManyInFlight.into());
+    }
     let Some(inode) = update.subject() else { return Ok(()) };
     match txn.any_inode(inode)? {
         Some(file) if !range_claim::in_the_way(file, session, update).is_empty() => {

@@ -418,6 +418,7 @@ pub(in crate::namespace) mod clients {
     pub(in crate::namespace) const CONTESTED: u8 = 4;
     pub(in crate::namespace) const CLAIMS: u8 = 5;
     pub(in crate::namespace) const FENCES: u8 = 6;
+    pub(in crate::namespace) const LOCK_CLAIMS: u8 = 7;
 
     pub(in crate::namespace) fn key(kind: u8, number: u64) -> [u8; 10] {
         let mut key = [super::CLIENTS; 10];

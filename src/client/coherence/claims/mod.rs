@@ -7,10 +7,12 @@
 //! An open file keeps a [`HeldClaim`]; dropping it ends the claim. `exchange` talks to the leader.
 //! Holds: a claim is in the table from before its update is sent until its writes are published. So a
 //! recalled claim that is not in the table can be ended at once. (Decision 0028.)
-//! Not here: when a file is claimed and published (`file/claimed`).
+//! Not here: when a file is claimed and published (`file/claimed`); claims on locks (`locks`).
 
 pub(crate) mod delegation_recalls;
 pub(crate) mod exchange;
+mod lock_history;
+pub(crate) mod locks;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

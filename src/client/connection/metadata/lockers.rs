@@ -247,6 +247,11 @@ impl Asked {
         }
     }
 
+    /// True if the owner holds a lock on some of the requested bytes.
+    pub(crate) fn is_conversion(&self) -> bool {
+        self.locker(|locker| locker.held.0.iter().any(|held| held.overlaps(self.range)))
+    }
+
     /// Notes that the caller no longer waits for the answer.
     pub(crate) fn left(&self) {
         self.locker(|locker| locker.requests.insert(self.number, None));
