@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -38,6 +38,8 @@ pub(in crate::fs) struct KernelInode {
     pub(super) since: Mutex<Option<Version>>,
     /// Lock owners that have locked the file for writing. Some may have unlocked it since.
     writers: Mutex<BTreeSet<LockOwner>>,
+    /// How many locks for writing were granted. It changes under the mutex of `writers`.
+    write_lock_count: AtomicU64,
     /// Held while pages are dropped. A second caller waits, and then needs no second drop.
     pub(super) turn: tokio::sync::Mutex<()>,
     pub(super) mapped_writes: MappedWrites,
@@ -182,6 +184,19 @@ impl KernelInode {
         let mut writers = self.writers.lock();
         writers.retain(|other| holds(*other));
         writers.insert(owner);
+        self.write_lock_count.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(in crate::fs) fn write_lock_count(&self) -> u64 {
+        self.write_lock_count.load(Ordering::SeqCst)
+    }
+
+    /// `owner` had no write lock at this [`Self::write_lock_count`], and its pages were fetched since.
+    pub(in crate::fs) fn writes_fetched(&self, owner: LockOwner, count: u64) {
+        let mut writers = self.writers.lock();
+        if self.write_lock_count() == count {
+            writers.remove(&owner);
+        }
     }
 
     pub(in crate::fs) fn has_pages(&self) -> bool {

@@ -179,6 +179,11 @@ impl Fence {
         }
     }
 
+    /// True if an owner believes that it has an exclusive lock on the file.
+    pub(super) fn has_exclusive(&self, file: InodeId, owner: LockOwner) -> bool {
+        self.files.read().get(&file).is_some_and(|holdings| mode_of(holdings, owner) == Some(true))
+    }
+
     /// The locks on which a read of a file relies.
     pub(in crate::fs) fn of_file(&self, file: InodeId) -> LockSet {
         self.files.read().get(&file).into_iter().flatten().map(|holding| holding.locks.clone()).collect()

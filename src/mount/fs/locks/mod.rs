@@ -4,7 +4,7 @@
 //! grants a lock in four steps:
 //!
 //! 1. It translates the kernel's number of the owner into an id for the cluster (`owners`).
-//! 2. It asks the cluster, unless a lost lock is in the way (`fence`).
+//! 2. It asks the client, unless a lost lock is in the way (`fence`). Under a claim, that needs no server.
 //! 3. It checks that no close and no late unlock has released the lock meanwhile (`closes`, `late_unlocks`).
 //!    If one may have, it asks again.
 //! 4. It refreshes the mappings of the file, and records the holder in the fence.
@@ -145,7 +145,14 @@ impl Locks {
     /// Publishes the writes to the file, including those that `owner` made through mappings under its lock.
     async fn publish(&self, open: &OpenFile, owner: LockOwner) -> Result<(), Errno> {
         if open.kernel.may_be_written_by(owner) {
+            // In this order: a grant enters the fence before it is counted.
+            let count = open.kernel.write_lock_count();
+            let may_write_on = self.fence.has_exclusive(open.file.inode(), owner);
             self.mappings.fetch_mapped_writes(open).await?;
+            if !may_write_on {
+                // Its shared locks drop no more pages. SQLite keeps one on the index of a WAL for good.
+                open.kernel.writes_fetched(owner, count);
+            }
         }
         match open.file.flush().await {
             // An expired session is no error here. The session's locks are lost, and writes that were made
@@ -180,10 +187,7 @@ impl Locks {
         lock: Lock,
         had_before: bool,
     ) -> Result<(), Errno> {
-        let Lock { inode, owner, range, write, .. } = lock;
-        if write {
-            open.kernel.locked_by(owner, |other| self.client.has_locked(inode, other));
-        }
+        let Lock { inode, owner, range, .. } = lock;
         let unlock = (!had_before).then_some(Unlock { inode, owner, range });
         let mut granted = Granted { locks: self, open, unlock };
         if !call.flock {
@@ -242,6 +246,9 @@ impl Locks {
         let handle = (call.flock || !self.owners.is_process(call.owner)).then_some(call.handle);
         let earlier = Vec::from_iter(handle.map(|_| open.opener));
         self.fence.hold(lock, locks, &Origin { pid: lock.pid, uid: open.cred.uid, handle, earlier });
+        if lock.write {
+            open.kernel.locked_by(lock.owner, |other| self.client.has_locked(lock.inode, other));
+        }
         if self.owner_of(open, call) != Some(lock.owner) {
             self.fence.release(Unlock { inode: lock.inode, owner: lock.owner, range: lock.range });
         }

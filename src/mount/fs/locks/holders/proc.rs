@@ -7,8 +7,10 @@
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
+use std::fs::File;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
@@ -29,8 +31,7 @@ pub(super) struct Moment {
 
 impl Moment {
     pub(super) fn now() -> Self {
-        let last = std::fs::read_to_string("/proc/sys/kernel/ns_last_pid").ok();
-        Self { last_pid: last.and_then(|text| text.trim().parse().ok()), ticks: boot_ticks() }
+        Self { last_pid: last_pid(), ticks: boot_ticks() }
     }
 
     /// True if each process that existed at this moment has started by the `other` one.
@@ -45,6 +46,18 @@ impl Moment {
         }
         self.last_pid.filter(|last| last.abs_diff(pid) < PIDS_PER_TICK_MAX).map(|last| pid > last)
     }
+}
+
+/// The newest process id. Most grants of a lock need it, so its file stays open.
+fn last_pid() -> Option<u32> {
+    static FILE: OnceLock<File> = OnceLock::new();
+    let file = FILE.get().or_else(|| {
+        let opened = File::open("/proc/sys/kernel/ns_last_pid").ok()?;
+        Some(FILE.get_or_init(|| opened))
+    })?;
+    let mut text = [0; 16];
+    let len = file.read_at(&mut text, 0).ok()?;
+    std::str::from_utf8(&text[..len]).ok()?.trim().parse().ok()
 }
 
 fn numbers_in(dir: &str) -> io::Result<Vec<u32>> {
