@@ -1,7 +1,7 @@
 //! The files whose locks this client grants by itself, under a claim (decision 0087).
 //!
 //! ```text
-//! unclaimed ── quick grants ──> beginning ──> in use ── recalled, idle, no help ──> ending ──> unclaimed
+//! unclaimed -- quick grants --> beginning --> in use -- recalled, idle, no help --> ending --> unclaimed
 //! ```
 //!
 //! `names/locks` leads each call through [`LockClaims::route`]. One task takes a claim through all stages.
