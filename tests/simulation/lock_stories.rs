@@ -1,5 +1,7 @@
 //! Stories about file locks. The judge of `lockers` checks each of them too.
 
+mod claims;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -110,6 +110,10 @@ pub async fn run(seed: u64, machine: usize, work: Work, history: History, until:
         }
         let locker = Locker::open(client, history.clone(), work.clock.clone()).await;
         let number = 2 * machine as u64 + u64::from(writes_back);
+        // One locker claims no locks, like a client of release 0.5.
+        if number != (seed >> 2) % 4 {
+            locker.client.claim_locks_after(1);
+        }
         let dice = StdRng::seed_from_u64(seed ^ STREAM ^ ((number + 1) << 56));
         // Locks of `flock` do not conflict with the others, so a run has either kind.
         let kinds = [[LockKind::Flock; 2], [LockKind::Posix, LockKind::Ofd]][usize::from(seed & 3 != 0)];
@@ -152,7 +156,14 @@ impl Program {
         };
         // The lock may be busy, or the cluster away.
         if let Ok(hold) = self.locker.lock(self.kind, records, self.dice.random_bool(0.7), wait_max).await {
+            let (records, write) = (hold.records.clone(), hold.lock.write);
             self.work(hold).await;
+            // A claim from the first lock may grant this one.
+            if self.dice.random_bool(0.3)
+                && let Ok(again) = self.locker.lock(self.kind, records, write, Some(Duration::ZERO)).await
+            {
+                Box::pin(self.work(again)).await;
+            }
         }
         self.pause().await;
     }

@@ -247,3 +247,21 @@ async fn locks_end_with_the_session() {
     two.close().await;
     one.close().await;
 }
+
+#[tokio::test]
+async fn an_unlock_under_a_claim_makes_logged_changes_durable() {
+    let fake = Fake::start(1, 0).await;
+    let client = fake.client().await;
+    assert!(client.start_write_back());
+    client.claim_locks_after(1);
+    let inode = file(&client).await;
+    let parent = client.mkdir_at(ROOT_INODE, Name::new("dir").unwrap(), 0o755).await.unwrap().inode;
+    for name in ["a", "b", "c"].map(|text| Name::new(text).unwrap()) {
+        client.lock(write(inode, false)).await.unwrap();
+        client.mkdir_at(parent, name.clone(), 0o755).await.unwrap();
+        client.release_owner(inode, BOB).await.unwrap();
+        let found =
+            crate::namespace::query(&fake.world.view(), &Cred::root(), &Query::Lookup { parent, name });
+        assert!(matches!(found, Ok(Ok(_))), "{found:?}");
+    }
+}

@@ -42,3 +42,24 @@ async fn an_inherited_lock_keeps_its_holders_or_else_fences_its_user() {
         }
     }
 }
+
+/// Each round has the calls of an SQLite query. Without a claim, it costs four commits.
+#[tokio::test]
+async fn queries_on_a_file_that_nobody_else_locks_cost_no_commits() {
+    use KernelLockKind::{Shared, Unlock};
+    let fake = Fake::start(1, 0).await;
+    let fs = mounted(&fake).await;
+    fs.client().claim_locks_after(1);
+    let (_, handle) = create(&fs, "db").await;
+    let before = fake.world.update_count.load(Ordering::Relaxed);
+    for _ in 0..100 {
+        for (kind, bytes) in [(Shared, (0, 0)), (Shared, (2, 511)), (Unlock, (0, 0))] {
+            setlk(&fs, record(handle, 7, kind, bytes)).await.unwrap();
+        }
+        fs.read(handle, 24, 16, READ_ONLY).await.unwrap();
+        setlk(&fs, record(handle, 7, Unlock, (0, KernelLock::END))).await.unwrap();
+    }
+    // The first lock costs one. A few more follow if a stall of this test lets the claim become idle.
+    let count = fake.world.update_count.load(Ordering::Relaxed) - before;
+    assert!(count <= 10, "{count}");
+}
