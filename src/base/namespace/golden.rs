@@ -326,7 +326,7 @@ fn machine_samples() -> [Sample; 3] {
     ]
 }
 
-fn client_samples() -> [Sample; 6] {
+fn client_samples() -> [Sample; 7] {
     use super::ops::lapsed_claims::{LapsedClaim, LapsedClaims};
     use crate::types::{LockKind, LockOwner, LockRange};
     let (at, client) = (Timestamp(5), golden::sessions::client());
@@ -511,6 +511,7 @@ fn golden_keys() {
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");
     assert_eq!(tags, tables(), "each table has a frozen key");
+    let task = edits::Task { after: 1, last: 2, work: edits::Work::Delete };
     let more = [
         ("dumps", keys::DUMPS.to_vec()),
         ("tier", keys::tier(InodeId(20))),
@@ -518,10 +519,7 @@ fn golden_keys() {
         ("time of a retained block", keys::retained_at(id)),
         ("kind of the rate limit", keys::RATE_IS_AUTO.to_vec()),
         ("backups", keys::BACKUPS.to_vec()),
-        (
-            "task of a long edit",
-            edits::task_key(InodeId(4), &edits::Task { after: 1, last: 2, work: edits::Work::Delete }),
-        ),
+        ("task of a long edit", edits::task_key(InodeId(4), &task)),
         ("maintenance", machines::key(machines::MAINTENANCE, NodeId(10))),
         ("reserved id", machines::key(machines::RESERVATION, NodeId(10))),
         ("lapsed session", keys::clients::key(keys::clients::LAPSED, 6).to_vec()),

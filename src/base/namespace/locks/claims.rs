@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{FILES_MAX, StoredLock, Table, file_count, lapsed, range_of, wanted};
 use crate::namespace::command::Caller;
+use crate::namespace::store::keys;
 use crate::namespace::store::keys::clients::{LOCK_CLAIMS, key};
 use crate::namespace::store::records::{Record, read, records};
 use crate::namespace::txn::{Overlay, Step};
-use crate::namespace::{Txn, View, ViewError, session_alive};
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::sessions::SessionUpdate;
 use crate::types::{
     Claim, FileKind, FsError, HeldLock, InodeId, Lock, LockKind, LockRange, RequestId, SessionId, Unlock,
@@ -174,7 +175,7 @@ pub(super) fn is_claimed_by(view: &dyn View, file: InodeId, session: SessionId) 
 pub fn standing(view: &dyn View, file: InodeId) -> Result<BTreeMap<Claim, Vec<HeldLock>>, ViewError> {
     let mut found = BTreeMap::new();
     for LockClaim { session, request, before } in on(view, file)? {
-        if session_alive(view, session)? {
+        if view.get(&keys::session(session))?.is_some() {
             found.insert(Claim::of_locks(session, request.0, file), before);
         }
     }
