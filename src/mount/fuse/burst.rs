@@ -2,7 +2,8 @@
 //!
 //! During a burst, the thread of a queue (`uring`) waits in its ring and not in its runtime. One system call
 //! then sends an answer and fetches the next request, instead of four (decision 0014).
-//! Holds: a burst ends as soon as a handler has to wait, and at the second tick without requests.
+//! Holds: a burst ends as soon as a handler has to wait or leaves a task behind, and at the second tick
+//! without requests.
 
 /// A burst begins with this many requests, and needs as many for each tick. Fewer would not repay the timer.
 const REQUESTS_MIN: usize = 8;
@@ -11,6 +12,7 @@ const REQUESTS_MIN: usize = 8;
 #[derive(Debug, Default)]
 pub struct Burst {
     request_count: usize,
+    task_count: usize,
 }
 
 impl Burst {
@@ -20,6 +22,15 @@ impl Burst {
 
     pub const fn note_request(&mut self) {
         self.request_count = self.request_count.saturating_add(1);
+    }
+
+    /// Notes how many tasks the thread's runtime has. A change ends the burst: a release or a read-ahead goes
+    /// on after its answer, and a caller on another processor may wait for it.
+    pub const fn note_tasks(&mut self, task_count: usize) {
+        if task_count != self.task_count {
+            self.task_count = task_count;
+            self.end();
+        }
     }
 
     /// Notes that the timer of the ring has run out.
@@ -46,5 +57,16 @@ mod tests {
             burst.is_on()
         });
         assert_eq!(is_on_after_tick, [true, true, false, true, false]);
+    }
+
+    #[test]
+    fn a_new_task_ends_a_burst_but_a_lasting_one_prevents_none() {
+        let mut burst = Burst::default();
+        let is_on = [0, 1, 1, 2].map(|task_count| {
+            (0..REQUESTS_MIN).for_each(|_| burst.note_request());
+            burst.note_tasks(task_count);
+            burst.is_on()
+        });
+        assert_eq!(is_on, [true, false, true, false]);
     }
 }

@@ -43,7 +43,7 @@ use super::options::Options;
 use super::ring::{Completion, Ring};
 use super::ring_memory::{Layout, Region, Slot};
 use super::serve::{Server, Sink};
-use crate::runtime::{self, Local};
+use crate::runtime::{self, Handle, Local};
 
 /// Even in a small queue, requests that wait for locks may occupy this many entries.
 const WAITS_MIN: usize = 32;
@@ -383,6 +383,7 @@ impl<F: Filesystem> QueueThread<F> {
         self.queue.task.register(cx.waker());
         self.ring.wake_on_signal(cx)?;
         self.take_orders();
+        self.note_tasks();
         for _ in 0..TURNS_MAX {
             match self.turn() {
                 Ok(true) => {}
@@ -403,6 +404,10 @@ impl<F: Filesystem> QueueThread<F> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    fn note_tasks(&mut self) {
+        self.burst.note_tasks(Handle::current().metrics().num_alive_tasks());
     }
 
     fn take_orders(&mut self) {
@@ -436,6 +441,7 @@ impl<F: Filesystem> QueueThread<F> {
         }
         self.ring.trim(self.idle_len_max);
         let committed = self.commit();
+        self.note_tasks();
         // A handler that waits needs the runtime. A replacement and a stop need a turn without work.
         if self.in_use > 0 || !self.settling.is_empty() || self.queue.stopped.load(Ordering::SeqCst) {
             self.burst.end();
