@@ -70,7 +70,8 @@ impl ShortReads {
         let mut lanes = self.lanes.lock();
         lanes.retain(|lane| !lane.closer.is_finished());
         if lanes.len() < CHANNELS_MAX && lanes.iter().all(|lane| lane.runtime != here) {
-            let closer = runtime::spawn("client-short-reads", close_when_quiet(Arc::downgrade(&self.lanes)));
+            let closing = close_when_quiet(Arc::downgrade(&self.lanes), is_local);
+            let closer = runtime::spawn("client-short-reads", closing);
             lanes.push(Lane { runtime: here, read_count: 0, channel: None, closer });
         }
         let lane = lanes.iter_mut().find(|lane| lane.runtime == here)?;
@@ -93,8 +94,12 @@ impl ShortReads {
     }
 }
 
-/// Removes the lane of this runtime after a period with few reads, or without a connection.
-async fn close_when_quiet(lanes: Weak<Mutex<Vec<Lane>>>) {
+/// Removes the lane of this runtime after a period with few reads, or without a connection. A local lane
+/// stays, because the first read after each pause would wait for a handshake.
+async fn close_when_quiet(lanes: Weak<Mutex<Vec<Lane>>>, is_local: bool) {
+    if is_local {
+        std::future::pending::<()>().await;
+    }
     loop {
         runtime::sleep(PERIOD).await;
         let Some(lanes) = lanes.upgrade() else { return };
@@ -102,8 +107,7 @@ async fn close_when_quiet(lanes: Weak<Mutex<Vec<Lane>>>) {
         let Some(index) = lanes.iter().position(|lane| lane.runtime == current_runtime()) else { return };
         let read_count = std::mem::take(&mut lanes[index].read_count);
         let is_used = |channel: &Channel| {
-            let wanted = if channel.is_local() { 1 } else { READS_MIN };
-            channel.is_connected() && (read_count >= wanted || channel.in_flight() > 0)
+            channel.is_connected() && (read_count >= READS_MIN || channel.in_flight() > 0)
         };
         if !lanes[index].channel.as_ref().is_some_and(is_used) {
             lanes.swap_remove(index).closer.detach();
