@@ -109,7 +109,7 @@ struct Loss {
 impl Loss {
     const fn advice(self) -> &'static str {
         if self.lost {
-            ". It may have last copies: keep it until `pohmelfs check` finds no lost block"
+            ". It may have last copies: keep it until `pohmelfs check` finds no problem"
         } else {
             ""
         }

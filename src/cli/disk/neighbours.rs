@@ -77,9 +77,12 @@ pub(super) fn renew_metadata(
     made.and_then(|()| lchown(directory, Some(user), Some(group)))
         .and_then(|()| File::open(disk)?.sync_all())
         .map_err(cannot("make", directory))?;
+    // `peers` does not tell how many voters the cluster has now.
     text::note(&format!(
-        "{name} was on the old disk too, and has got an empty {}: the service starts it within 30 s, and it \
-         copies the metadata from the others\n",
+        "{name} was on the old disk too, and has got an empty {}: the service starts it within 30 s. With \
+         three or more voters, it copies the metadata once all others run. If it was one of two voters, the \
+         cluster stays down: save the other one with `pohmelfs dump --from ADDRESS --as-it-is FILE`, and \
+         see `pohmelfs restore --help`\n",
         directory.display()
     ));
     Ok(())
