@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Holds: parts count towards the quota of their bucket. Only a directory with that note is ever emptied.
-//! Whoever may write a key may use its uploads. Parts and object belong to the user who began the upload.
+//! Whoever may write a key may use its uploads. Parts and object belong to the user who began the upload,
+//! except that root acts as itself: it owns the parts that it adds, and a new object that it completes.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
