@@ -55,6 +55,10 @@ impl Snapshot {
     pub const NAME_LEN_MAX: usize = 200;
     /// Most bytes of [`Snapshot::path`].
     pub const PATH_LEN_MAX: usize = 1024;
+    /// The mark on a directory that was restored from its own backup: the number of the restored snapshot, as
+    /// four big-endian bytes. Nothing else tells such a source from a target whose streams have stopped.
+    #[doc(hidden)]
+    pub const RESTORED_MARK: &str = "user.pohmelfs.mark.restored";
     /// The running time of a received snapshot: this cluster has not taken it.
     pub(crate) const ELSEWHERE: u64 = u64::MAX;
     /// The lower half of the id of a copy that lacks files.
@@ -74,9 +78,17 @@ impl Snapshot {
         self.ran_ms == Self::ELSEWHERE
     }
 
+    /// True if it was received no later than the restore in its directory's [`Snapshot::RESTORED_MARK`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_restored(&self, mark: &[u8]) -> bool {
+        let restored = <[u8; 4]>::try_from(mark).map(u32::from_be_bytes);
+        self.is_received() && restored.is_ok_and(|restored| self.number <= restored)
+    }
+
     /// The time of each directory's last backup, from snapshots with the newest first. Where streams arrive,
     /// only they count: a copy that is sent on must not hide that they have stopped. Incomplete copies do
-    /// not count; a directory that has no others has the time 0.
+    /// not count; a directory that has no others has the time 0. The caller leaves restored snapshots out.
     #[doc(hidden)]
     #[must_use]
     pub fn last_backups(newest_first: &[Self]) -> BTreeMap<InodeId, Timestamp> {

@@ -3,6 +3,7 @@
 //! Holds: the state is read page by page, so no report keeps the log from being applied.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -99,8 +100,9 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
     }
     let snapshots = snapshots(parts, Which::All).await?;
     let schedule_late = schedule_late(parts).await?;
+    let backups = backups(parts, &snapshots).await?;
     Ok(Holdings {
-        backups: Snapshot::last_backups(&snapshots).iter().map(|(dir, at)| (dir.0, at.secs())).collect(),
+        backups: Snapshot::last_backups(&backups).iter().map(|(dir, at)| (dir.0, at.secs())).collect(),
         quota_count,
         quotas: fullest,
         trash_inodes: trash.inodes,
@@ -111,6 +113,23 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
         snapshots: snapshots.iter().take(ROWS_MAX.into()).map(snapshot_status).collect(),
         schedule_late,
     })
+}
+
+/// The snapshots that were sent or received, except those that a restore has brought.
+async fn backups(parts: &Observed, all: &[Snapshot]) -> Result<Vec<Snapshot>, StatusError> {
+    let dirs = BTreeSet::from_iter(all.iter().filter(|one| one.is_received()).map(|one| one.dir));
+    let mut marks = BTreeMap::new();
+    for inode in dirs {
+        runtime::yield_now().await;
+        let query = Query::GetXattr { inode, name: Snapshot::RESTORED_MARK.into() };
+        let answer = parts.reader.read(|view, _| namespace::query(view, &Cred::root(), &query));
+        // Any other answer means that the directory has no mark, or is gone.
+        if let Ok(QueryReply::Xattr(mark)) = answer.map_err(unavailable)? {
+            marks.insert(inode, mark);
+        }
+    }
+    let is_restored = |one: &Snapshot| marks.get(&one.dir).is_some_and(|mark| one.is_restored(mark));
+    Ok(all.iter().filter(|one| one.is_backup && !is_restored(one)).cloned().collect())
 }
 
 fn quota_status(quota: &Quota) -> QuotaStatus {

@@ -313,6 +313,15 @@ fn a_copy_that_is_sent_on_does_not_hide_that_no_stream_arrives() {
     assert_eq!(Snapshot::last_backups(&all), [(far, Timestamp(5)), (near, all[0].taken)].into());
 }
 
+#[test]
+fn a_restore_covers_only_the_snapshots_that_were_received_until_then() {
+    let received = |number| Snapshot { number, ran_ms: Snapshot::ELSEWHERE, ..Snapshot::default() };
+    let mark = [0, 0, 0, 2];
+    assert_eq!([1, 2, 3].map(|number| received(number).is_restored(&mark)), [true, true, false]);
+    assert!(!Snapshot { ran_ms: 0, ..received(1) }.is_restored(&mark), "it was taken here");
+    assert!(!received(1).is_restored(b"any text"), "users can write the mark");
+}
+
 const BLOCK_LEN: u32 = 1 << 20;
 
 fn block(bench: &Bench, index: u64, group: GroupId) -> BlockRef {

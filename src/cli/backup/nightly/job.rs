@@ -220,6 +220,7 @@ impl<'a> Job<'a> {
         // The alert about late backups counts only complete nights.
         if !copy.is_incomplete() && !lacks_attributes {
             self.client.mark_snapshot_sent(night, base.as_ref()).await?;
+            Box::pin(self.mark_if_restored()).await?;
         }
         self.survey().await?;
         let complete = self.nights().into_iter().rfind(|one| !one.is_incomplete()).map(|one| one.id);
@@ -230,6 +231,23 @@ impl<'a> Job<'a> {
             self.client.remove_snapshot(old).await.map_err(|error| error.at(&old.name))?;
         }
         Ok(Saved { copy, base: base.map(|base| base.name), progress, lacks_attributes })
+    }
+
+    /// If the target has the last snapshot that the source has received, the source was restored from it. The
+    /// alert about late backups must then expect no further stream to arrive.
+    async fn mark_if_restored(&self) -> Result<(), Fault> {
+        let received = self.ours.iter().rfind(|one| one.is_received());
+        let restored = received.filter(|one| self.theirs.nights.iter().any(|copy| copy.origin.id == one.id));
+        let Some(restored) = restored else { return Ok(()) };
+        let is_marked = match self.client.getxattr_at(self.dir, Snapshot::RESTORED_MARK).await {
+            Err(error) if error.fs().is_some() => false,
+            mark => restored.is_restored(&mark?),
+        };
+        if !is_marked {
+            let mark = restored.number.to_be_bytes().to_vec();
+            self.client.set_mark(self.dir, Snapshot::RESTORED_MARK, mark.into()).await?;
+        }
+        Ok(())
     }
 
     async fn give_up(&mut self, night: &Snapshot) -> Result<(), Fault> {
