@@ -49,6 +49,22 @@ fn write_for_a_second(stage: &mut Stage, client: &Client, table: &mut [u8], seco
 }
 
 #[test]
+fn destaging_goes_on_while_a_data_server_is_down() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let (client, mut table) = (stage.client(0), vec![0xff_u8; PAGES * PAGE]);
+    let (writer, bytes) = (client.clone(), table.clone());
+    stage.run(async move { writer.write("/table", bytes).await.map(drop).unwrap() });
+    stage.hosts[META].power_off(1);
+    for second in 0..9 {
+        let now = write_for_a_second(&mut stage, &client, &mut table, second);
+        assert!(now.inline <= 80, "{now:?}");
+    }
+    let reader = stage.client(0);
+    assert!(stage.run(async move { reader.read("/table").await }).unwrap() == table);
+}
+
+#[test]
 fn the_footprint_of_a_file_that_is_overwritten_without_rest_levels_off() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();

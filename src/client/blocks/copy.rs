@@ -1,6 +1,7 @@
 //! Copies ranges of files into one new block, for the rewriter: through a data server, or this client.
 //!
 //! Holds: the block is returned only when all its replicas or shards are stored, and is given up otherwise.
+//! Only a block of inline writes follows a write rule.
 //! Not here: swapping the new block into the files.
 
 use std::ops::Range;
@@ -68,6 +69,28 @@ impl Transfers {
                 }
             }
         }
+    }
+
+    /// Writes the block that `rewrite` describes, whose bytes must all be inline.
+    pub(crate) async fn destage(&self, rewrite: &Rewrite, write_rule: u8) -> Result<BlockRef, ClientError> {
+        let ((_, bytes), deadline) = (inline(rewrite), self.connection.deadline());
+        if bytes.len() != rewrite.len as usize {
+            return Err(FsError::Invalid.into());
+        }
+        let (session, ids) = (self.connection.session(deadline).await?, BlockIds::default());
+        self.upload_in(&session, bytes, &ids, rewrite.class, Some(write_rule), deadline).await
+    }
+
+    /// Call this after the swap of a destaged block: a failure domain may have returned meanwhile.
+    pub(crate) async fn settle_destaged(&self, block: BlockRef) -> Result<(), ClientError> {
+        if !self.lone.lock().contains_key(&block.id) {
+            return Ok(());
+        }
+        // The swap did not pass through this client, so no reply has shown it the epoch.
+        self.connection.refresh_map(self.connection.deadline()).await?;
+        let session = self.connection.session(self.connection.deadline()).await?;
+        self.settle_lone_blocks(&session, &[block]).await;
+        Ok(())
     }
 
     /// Reads and writes the block that `rewrite` describes.

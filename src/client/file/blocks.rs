@@ -180,6 +180,20 @@ impl Client {
         self.core.transfers.compose_block(rewrite, server, destination).await
     }
 
+    /// Writes a block of inline bytes. [`Client::settle_destaged`] must follow its swap.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn destage(&self, rewrite: &Rewrite, write_rule: u8) -> Result<BlockRef, ClientError> {
+        self.core.transfers.destage(rewrite, write_rule).await
+    }
+
+    /// Copies `block` into a second failure domain, if it lacks one and one has returned.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn settle_destaged(&self, block: BlockRef) -> Result<(), ClientError> {
+        self.core.transfers.settle_destaged(block).await
+    }
+
     /// Writes the block that `rewrite` describes.
     #[doc(hidden)]
     #[macros::boxed]

@@ -27,8 +27,8 @@ const HEAD_EXTENTS_MAX: usize = 16;
 /// The work for one page of the index.
 #[derive(Debug, Default)]
 pub struct Destaging {
-    /// The blocks to write.
-    pub plans: Vec<Rewrite>,
+    /// The blocks to write, each with the write rule of its files.
+    pub plans: Vec<(Rewrite, u8)>,
     /// The files that their holders must release first.
     pub delegations: Vec<Claim>,
 }
@@ -88,14 +88,15 @@ fn plan(view: &dyn View, files: &[&[Staged]], now: Timestamp) -> Result<Destagin
             inode.0 / DISTANCE_MAX,
         ));
         let mut joins = std::mem::replace(&mut last_kin, kin) == kin && kin.is_some();
+        let write_rule = policy.policy.layout(policies.cluster).durable_min;
         let clone_count = clone_count(view, inode)?;
         for extent in inline_extents(view, inode, entries)? {
             let len = short_len(&extent);
-            let last = work.plans.pop_if(|last| joins && last.len + len <= block_len);
-            let mut block = last.unwrap_or_else(|| Rewrite::empty(Reason::Fragments, class));
+            let last = work.plans.pop_if(|(last, _)| joins && last.len + len <= block_len);
+            let mut block = last.map_or_else(|| Rewrite::empty(Reason::Fragments, class), |last| last.0);
             block.parts.push(Part { inode, extent, block_offset: block.len, clone_count });
             block.len += len;
-            work.plans.push(block);
+            work.plans.push((block, write_rule));
             joins = true;
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! It runs beside the rewriter, so that no scan or compaction delays it. It finishes the work of writers, so
 //! no rate limit applies, and it may use all the room that they may. Holds: the namespace lists an extent
-//! until it is replaced, so the job may be dropped at any moment. A block is swapped in only when all servers
-//! of its group have it.
+//! until it is replaced, so the job may be dropped at any moment. A block is swapped in only when it meets the
+//! write quorum, like a writer's.
 //! Not here: the plans (`namespace/rewrite/destage`), and the bound for writers (`namespace/inline_writes`).
 
 use std::fmt::Display;
@@ -12,14 +12,14 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 
 use super::copier::{Outcome, Tools};
-use super::destinations::Destinations;
 use crate::client::Client;
 use crate::jobs::runner::{Next, Worker};
 use crate::jobs::status_board::{ANOTHER_ATTEMPT, Line};
 use crate::namespace::rewrite::{Destaging, Rewrite, StagedScan};
 use crate::namespace::{self, staged};
+use crate::placement::{Demand, choose_in};
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, Job, MetaNode, StorageClass};
+use crate::types::{Claim, ClusterMap, Job, MetaNode, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
 use crate::work_division::RewriteRequest;
@@ -33,6 +33,8 @@ const SWEEPS: [(Duration, u64); 2] = [(Duration::from_secs(5), 5 << 10), (Durati
 const PRESSED_LEN: u64 = 16 << 20;
 /// Blocks that are written at a time.
 const IN_FLIGHT: usize = 8;
+/// The bytes were acknowledged long ago, so they never move to a single server of a wider group.
+const WRITE_RULE_MIN: u8 = 2;
 /// The client stays for this long after its last block.
 const LINGER: Duration = Duration::from_secs(2);
 /// The rest after a pass in which no block could be stored.
@@ -112,8 +114,7 @@ impl Destager {
                 self.tools.coordinator.ask(RewriteRequest::Recall(delegations.to_vec())).await?;
                 self.recalled = Some(least);
             }
-            let is_wanted = !plans.is_empty();
-            let plans = if is_wanted { self.placeable(plans)? } else { plans };
+            let plans = if plans.is_empty() { plans } else { self.placeable(plans)? };
             if !plans.is_empty() {
                 let written = self.write(plans, line).await;
                 // Blocks that were not swapped in are reclaimed only after their session has ended.
@@ -121,43 +122,31 @@ impl Destager {
                     client.close().await;
                 }
                 moved_len += written?;
-            } else if is_wanted {
-                break;
             }
             runtime::yield_now().await;
         }
         Ok(moved_len)
     }
 
-    /// The plans for which a group is ready. If the class of a policy has none, a block gets the class of the
-    /// cluster until the rewriter converts it, so that one directory does not use up the bound of all.
-    fn placeable(&mut self, mut plans: Vec<Rewrite>) -> Result<Vec<Rewrite>, RpcError> {
-        let destinations = Destinations::new(self.tools.reader.read(|view, _| namespace::map(view))?);
-        let count = plans.len();
-        plans.retain_mut(|plan| {
-            let classes = [plan.class, StorageClass::DEFAULT];
-            let ready = classes.into_iter().find(|class| destinations.has_room(*class, plan.len.into()));
-            plan.class = ready.unwrap_or(plan.class);
-            ready.is_some()
-        });
-        if plans.len() < count {
-            self.waits_for = "a group of data servers that are all up and have room".into();
+    /// The plans for which a group is ready.
+    fn placeable(&mut self, plans: Vec<(Rewrite, u8)>) -> Result<Vec<(Rewrite, u8)>, RpcError> {
+        let (map, count) = (self.tools.reader.read(|view, _| namespace::map(view))?, plans.len());
+        let ready = Vec::from_iter(plans.into_iter().filter_map(|(plan, rule)| place(&map, plan, rule)));
+        if ready.len() < count {
+            self.waits_for = "a write quorum of data servers that have room".into();
         }
-        Ok(plans)
+        Ok(ready)
     }
 
-    async fn write(&mut self, plans: Vec<Rewrite>, line: &Line) -> Result<u64, RpcError> {
+    async fn write(&mut self, plans: Vec<(Rewrite, u8)>, line: &Line) -> Result<u64, RpcError> {
         let connected = match self.client.take() {
             Some((client, _)) => client,
             None => self.tools.connect(&self.own).await?,
         };
         let (client, used) = self.client.insert((connected, runtime::now()));
         let (tools, client) = (&self.tools, &*client);
-        let carry_out = |plan: Rewrite| async move {
-            let outcome = match client.copy_block(&plan).await {
-                Ok(block) => tools.swap(&plan, block).await,
-                Err(error) => Ok(Outcome::Failed(error.to_string())),
-            };
+        let carry_out = |(plan, write_rule): (Rewrite, u8)| async move {
+            let outcome = destage(tools, client, &plan, write_rule).await;
             (plan.len, outcome)
         };
         let mut outcomes = stream::iter(plans).map(carry_out).buffer_unordered(IN_FLIGHT);
@@ -175,6 +164,32 @@ impl Destager {
             }
         }
         Ok(moved_len)
+    }
+}
+
+/// Chooses the class and the write rule. If no group of the policy's class is ready, the block gets the class
+/// of the cluster until the rewriter converts it, so that one directory does not use up the bound of all.
+fn place(map: &ClusterMap, mut plan: Rewrite, write_rule: u8) -> Option<(Rewrite, u8)> {
+    let (class, rule) = [plan.class, StorageClass::DEFAULT].into_iter().find_map(|class| {
+        // The fast tier takes only blocks that get all their replicas.
+        let all = class.width().filter(|_| class.tier() != StorageClass::DEFAULT.tier());
+        let rule = all.unwrap_or(write_rule).max(WRITE_RULE_MIN);
+        choose_in(map, Demand { class, write_rule: Some(rule) }, plan.len.into(), 0, &[])
+            .map(|_| (class, rule))
+    })?;
+    plan.class = class;
+    Some((plan, rule))
+}
+
+async fn destage(tools: &Tools, client: &Client, plan: &Rewrite, rule: u8) -> Result<Outcome, RpcError> {
+    let block = match client.destage(plan, rule).await {
+        Ok(block) => block,
+        Err(error) => return Ok(Outcome::Failed(error.to_string())),
+    };
+    let swapped = tools.swap(plan, block).await;
+    match client.settle_destaged(block).await {
+        Ok(()) => swapped,
+        Err(error) => swapped.map(|_| Outcome::Failed(error.to_string())),
     }
 }
 

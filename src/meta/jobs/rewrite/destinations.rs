@@ -86,12 +86,6 @@ impl Destinations {
         turns
     }
 
-    /// True if all servers of some group of `class` are up, and have room for `len` bytes of a writer.
-    pub(super) fn has_room(&self, class: StorageClass, len: u64) -> bool {
-        let full = self.map.data.values().filter(|server| server.capacity.free < len);
-        self.whole_group(class, &Vec::from_iter(full.map(|server| server.node))).is_some()
-    }
-
     fn whole_group(&self, class: StorageClass, avoid: &[NodeId]) -> Option<&Group> {
         let choice =
             choose_in(&self.map, Demand { class, write_rule: None }, 0, runtime::random_u64(), avoid)?;

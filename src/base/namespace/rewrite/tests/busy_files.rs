@@ -35,7 +35,7 @@ impl World {
     fn destaging(&self, weight_min: u64) -> Vec<Rewrite> {
         let mut scan = StagedScan::new(weight_min);
         let pages = std::iter::from_fn(|| scan.step(&self.bench.view, self.bench.now).unwrap());
-        pages.flat_map(|work| work.plans).collect()
+        pages.flat_map(|work| work.plans).map(|(plan, _)| plan).collect()
     }
 
     /// Returns the lengths of the new blocks.
