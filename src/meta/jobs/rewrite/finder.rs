@@ -519,6 +519,8 @@ impl Finder {
 
     /// Scans a file, and queues it if it has work.
     async fn examine(&mut self, file: InodeId, mut crawl: Option<&mut Crawl>) -> Result<(), RpcError> {
+        // Older counts would hide the work that this scan finds.
+        self.cut_off.remove(&file);
         let Some(mut scan) = self.begin_scan(file).await? else { return Ok(()) };
         let (mut amount, busy) = (Amount::default(), self.busy);
         while let Some(window) = self.read(|view| scan.step(view)).await? {
