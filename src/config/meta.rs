@@ -181,7 +181,7 @@ pub struct MetaLimits {
     pub keep_entries: u64,
     /// Size at which the Raft log is compacted, with a new snapshot if necessary; at most an eighth of the
     /// disk. Entries have up to 512 KiB, under load mostly 5 to 50. From format level 6 on, the log is also
-    /// cut to about 64 MiB, and less when idle.
+    /// cut to between 64 and 256 MiB, and less when idle.
     pub log_bytes: u64,
 }
 

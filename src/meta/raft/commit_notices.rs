@@ -22,22 +22,26 @@ use crate::runtime::{self, Instant};
 /// How long a notice waits for entries. The runtime's timer may fire a millisecond late. A caller that
 /// creates one file after another sends its next update within this time.
 const PATIENCE: Duration = Duration::from_millis(1);
+/// The wait after entries have replaced the last notice. That shows a steady caller that does not wait for
+/// notices, such as a database that computes between its commits.
+const STEADY_PATIENCE: Duration = Duration::from_millis(4);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-/// Passes `appends` on, but drops a notice if another append arrives within [`PATIENCE`] after it.
+/// Passes `appends` on, but drops a notice if another append arrives soon after it.
 pub(super) fn with_next_entries<S>(appends: S) -> impl Stream<Item = Append>
 where
     S: Stream<Item = Append> + Unpin,
 {
-    stream::unfold(appends.fuse(), |mut appends| async move {
+    stream::unfold((appends.fuse(), PATIENCE), |(mut appends, patience)| async move {
         let first = appends.next().await?;
         if !first.entries.is_empty() {
-            return Some((first, appends));
+            return Some((first, (appends, patience)));
         }
-        let until = runtime::now() + PATIENCE;
+        let until = runtime::now() + patience;
         let newest = overtaken(first, until, &mut appends).await;
-        Some((newest, appends))
+        let patience = if newest.entries.is_empty() { PATIENCE } else { STEADY_PATIENCE };
+        Some((newest, (appends, patience)))
     })
 }
 
@@ -99,6 +103,12 @@ mod tests {
             assert_eq!((next.prev_log_id.unwrap().index, next.entries.len()), (prev, 1));
         }
         assert_eq!(runtime::now(), began, "nothing waited");
+        for is_steady in [true, false] {
+            let began = runtime::now();
+            stream.unbounded_send(append(4, false, 4)).unwrap();
+            assert!(sent.next().await.unwrap().entries.is_empty());
+            assert_eq!(runtime::now() - began >= STEADY_PATIENCE, is_steady);
+        }
     }
 
     #[tokio::test(start_paused = true)]

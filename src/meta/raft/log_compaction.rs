@@ -14,6 +14,7 @@
 //! snapshot covers any entry of that log, a snapshot is built. Checkpoints are cheap, so with them the log is
 //! kept much shorter: a start reads all of it.
 
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -44,6 +45,10 @@ const LEN_USEFUL_MIN: u64 = 256 << 20;
 /// With checkpoints: after how many bytes of log one is built, and how many bytes stay for followers.
 const CHECKPOINT_LEN: u64 = 64 << 20;
 const KEPT_LEN: u64 = 64 << 20;
+/// Inline writes fill `KEPT_LEN` sooner than a follower restarts, so the entries of this time stay too, up to
+/// this many bytes.
+const KEPT_TIME: Duration = Duration::from_secs(10);
+const KEPT_LEN_MAX: u64 = 256 << 20;
 /// The two lengths at rest, which is when the log has grown by less than `REST_LEN` in the last `REST`.
 const CHECKPOINT_LEN_AT_REST: u64 = 256 << 10;
 const KEPT_LEN_AT_REST: u64 = 12 << 20;
@@ -56,6 +61,8 @@ struct Looks {
     asked: Instant,
     /// When the log had last grown by `REST_LEN`, and up to which entry.
     grown: (Instant, u64),
+    /// The applied entry at each check of the last `KEPT_TIME`.
+    recent: VecDeque<(Instant, u64)>,
 }
 
 /// The length of log segments on a disk of `total` bytes.
@@ -130,7 +137,7 @@ impl Consensus {
     /// Calls `look_at_room` again and again, as long as this node takes part in consensus.
     pub(super) async fn watch_room(self) {
         let stopping = self.shared.tasks.stopping();
-        let mut looks = Looks { asked: runtime::now(), grown: (runtime::now(), 0) };
+        let mut looks = Looks { asked: runtime::now(), grown: (runtime::now(), 0), recent: VecDeque::new() };
         loop {
             tokio::select! {
                 () = self.look_at_room(&mut looks) => {}
@@ -149,8 +156,11 @@ impl Consensus {
         if log.len_after(looks.grown.1) >= REST_LEN {
             looks.grown = (runtime::now(), applied);
         }
+        looks.recent.retain(|(at, _)| at.elapsed() <= KEPT_TIME);
+        let recent_len = looks.recent.front().map_or(0, |(_, index)| log.len_after(*index));
+        looks.recent.push_back((runtime::now(), applied));
         let (every, kept) = if looks.grown.0.elapsed() < REST {
-            (CHECKPOINT_LEN, KEPT_LEN)
+            (CHECKPOINT_LEN, recent_len.clamp(KEPT_LEN, KEPT_LEN_MAX))
         } else {
             (CHECKPOINT_LEN_AT_REST, KEPT_LEN_AT_REST)
         };

@@ -12,7 +12,7 @@
 //! The writer treats a full disk like a disk that hangs: callers wait for their result until there is room.
 //! Records that were already reported as written stay durable.
 //!
-//! A preallocated file grows by at least [`PAD_LEN`] zeros at a time, and later batches overwrite the zeros.
+//! After a short batch, a file grows by at least [`PAD_LEN`] zeros, and later batches overwrite the zeros.
 //! This makes syncs cheaper: syncing overwritten bytes costs one disk write, but syncing a file that has
 //! grown costs two more, for the filesystem's journal.
 
@@ -37,6 +37,8 @@ const PAD_LEN: u32 = 256 << 10;
 /// maximum keeps the wait of that one batch short.
 const PAD_BATCHES: usize = 64;
 const PAD_LEN_MAX: u32 = 1 << 20;
+/// No zeros follow a batch of this length: writing its bytes twice would cost more than growing the file.
+const UNPADDED_MIN: usize = 128 << 10;
 /// The length of a disk block, in bytes. The same value is assumed on every machine.
 const BLOCK_LEN: u32 = 4096;
 /// Pause between two attempts to write to a full disk.
@@ -286,7 +288,7 @@ fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
         return;
     }
     let wanted = u32::try_from(chunk.bytes.len().saturating_mul(PAD_BATCHES)).unwrap_or(PAD_LEN_MAX);
-    let pad_len = wanted.clamp(PAD_LEN, PAD_LEN_MAX);
+    let pad_len = if chunk.bytes.len() < UNPADDED_MIN { wanted.clamp(PAD_LEN, PAD_LEN_MAX) } else { 0 };
     // Pad to a whole block of the disk, so that a direct write does not make the file longer.
     let until = chunk.end.saturating_add(pad_len).min(to.segment_len.max(chunk.end));
     let until = until.checked_next_multiple_of(BLOCK_LEN).unwrap_or(until);
