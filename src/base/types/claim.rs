@@ -109,7 +109,7 @@ pub enum ClaimKind {
     Peek,
     /// A request to store all changes and keep claims. A client that fails, or is too old, ends it undone.
     Flush { is_done: bool },
-    /// The locks of a file, which the session grants by itself (decision 0087).
+    /// The locks of a file, which the session grants by itself (decision 0089).
     Locks,
 }
 

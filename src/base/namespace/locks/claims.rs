@@ -7,7 +7,7 @@
 //! Holds: stand-ins are ordinary locks, so they lapse, are resumed and are revoked like any other, and the
 //! claim goes with them. No request is decided by the stand-in of an open session: it waits for the recall.
 //! Not here: recalls (`meta/coherence/claims`); when a claim pays (`client/coherence/claims/locks`).
-//! (Decision 0087.)
+//! (Decision 0089.)
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The files whose locks this client grants by itself, under a claim (decision 0087).
+//! The files whose locks this client grants by itself, under a claim (decision 0089).
 //!
 //! ```text
 //! unclaimed -- quick grants --> beginning --> in use -- recalled, idle, no help --> ending --> unclaimed
