@@ -55,7 +55,7 @@ fn destaging_goes_on_while_a_data_server_is_down() {
     let (client, mut table) = (stage.client(0), vec![0xff_u8; PAGES * PAGE]);
     let (writer, bytes) = (client.clone(), table.clone());
     stage.run(async move { writer.write("/table", bytes).await.map(drop).unwrap() });
-    stage.hosts[META].power_off(1);
+    stage.hosts[META + 1].power_off(1);
     for second in 0..9 {
         let now = write_for_a_second(&mut stage, &client, &mut table, second);
         assert!(now.inline <= 80, "{now:?}");

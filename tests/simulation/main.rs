@@ -16,6 +16,7 @@ mod consensus_stories;
 mod delegation_outage;
 mod delegation_stories;
 mod delegations;
+mod destaging;
 mod disasters;
 mod disk_stories;
 mod distant;

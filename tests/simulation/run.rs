@@ -457,6 +457,8 @@ impl Running {
             let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
             begin_if!(true, "cut-off holder", move || delegation_outage::run(network.clone(), host));
         }
+        let (destages, paged) = (plan.seed >= FULL_FROM && !plan.has(OlderServer), work.clone());
+        begin_if!(destages, "destaging", move || super::destaging::run(paged.clone(), FAULTS_UNTIL));
         let (work, small) = (work.clone(), work.clone());
         begin_if!(plan.has(Packs), "packs", move || super::packs::run(small.clone(), FAULTS_UNTIL));
         let [of_editors, of_crowd] = [work.clone(), work.clone()];
