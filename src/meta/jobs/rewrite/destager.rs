@@ -2,8 +2,8 @@
 //!
 //! It runs beside the rewriter, so that no scan or compaction delays it. It finishes the work of writers, so
 //! no rate limit applies, and it may use all the room that they may. Holds: the namespace lists an extent
-//! until it is replaced, so the job may be dropped at any moment. A block is swapped in only when it meets the
-//! write quorum, like a writer's.
+//! until it is replaced, so the job may be dropped at any moment. A block is swapped in only when it meets
+//! the write quorum, like a writer's.
 //! Not here: the plans (`namespace/rewrite/destage`), and the bound for writers (`namespace/inline_writes`).
 
 use std::fmt::Display;
