@@ -61,7 +61,8 @@ impl LockHistory {
         let streak = if write { past.streak } else { past.shared_streak };
         let is_due = streak >= streak_min && now >= past.paused_until;
         if is_due {
-            (past.streak, past.shared_streak) = (0, 0);
+            // The streak outlasts a shared claim, so the exclusive lock that ends it begins a stronger one.
+            (past.streak, past.shared_streak) = (if write { 0 } else { past.streak }, 0);
         }
         is_due
     }
@@ -80,7 +81,7 @@ impl LockHistory {
             Some(lasted) if use_count >= PAID_USES && lasted >= PAID_TIME => PAUSE_MIN,
             _ => (past.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
         };
-        past.paused_until = now + past.pause;
+        (past.last, past.paused_until) = (now, now + past.pause);
     }
 }
 
@@ -88,6 +89,16 @@ impl LockHistory {
 mod tests {
     use super::*;
     use crate::runtime;
+
+    /// Otherwise a database that is mostly read would lose its claim at each write.
+    #[tokio::test]
+    async fn a_write_turns_a_shared_claim_into_an_exclusive_one() {
+        let (mut history, file, began) = (LockHistory::new(2), InodeId(5), runtime::now());
+        assert!(!history.granted(file, false, began));
+        assert!(history.granted(file, false, began));
+        history.claim_ended(file, 100, None, began + PAID_TIME);
+        assert!(history.granted(file, true, began + PAID_TIME));
+    }
 
     #[tokio::test]
     async fn only_quick_locks_are_claimed_and_recalls_make_claims_rare() {
