@@ -31,9 +31,14 @@ pub fn bound_to(role: KeyRole, path: Option<&str>) -> Option<Key> {
 
 /// The same, also bound to `users`.
 pub fn for_users(role: KeyRole, path: Option<&str>, users: KeyUsers) -> Option<Key> {
+    restricted(role, |info| KeyInfo { path: path.map(str::to_owned), users, ..info })
+}
+
+/// A new key of this role with the bounds that `restrict` sets, if the cluster has keys.
+pub fn restricted(role: KeyRole, restrict: impl FnOnce(KeyInfo) -> KeyInfo) -> Option<Key> {
     AUTHORITY.with(|authority| {
         let authority = authority.get()?;
         let info = KeyInfo::new(KeySerial(random_u64()), role.to_string(), role);
-        Some(authority.key(&KeyInfo { path: path.map(str::to_owned), users, ..info }).unwrap())
+        Some(authority.key(&restrict(info)).unwrap())
     })
 }

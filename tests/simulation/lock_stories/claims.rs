@@ -1,8 +1,14 @@
 //! Stories about locks that Ann grants by herself. Bob knows no claims, like a client of release 0.5.
 
+use pohmelfs::client::{Client, File};
+use pohmelfs::types::{InodeId, KeyInfo, KeyRole, KeyUsers};
 use pohmelfs::wire::PageTopic;
 use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_kit::judges::keys;
 
+use super::super::delegation_stories::name;
+use super::super::tenant_stories::{request_count, with_dir};
+use super::super::walk_stories::write;
 use super::*;
 
 const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
@@ -155,4 +161,89 @@ fn claimed_locks_outlast_a_lapse_and_the_leader() {
         );
     });
     assert!(!hold.locks.are_lost());
+}
+
+#[test]
+fn the_next_program_of_a_mount_holds_the_claimed_locks() {
+    let mut story = claimed(27);
+    let (next, rival) = (story.stage.client(0), story.stage.client(0));
+    story.ann(async move |ann| {
+        let lock = byte(&ann, 7, false).await;
+        ann.client.lock(lock).await.unwrap();
+        next.close_session().await.unwrap();
+        let frozen = ann.client.freeze().await.unwrap();
+        let inherited = next.inherit(frozen.handed().unwrap()).await.unwrap();
+        frozen.leave().await;
+        next.resume(&inherited).await;
+        assert_eq!(rival.test_lock(lock).await.unwrap().unwrap().range, lock.range);
+        next.release_owner(lock.inode, lock.owner).await.unwrap();
+        rival.lock(lock).await.unwrap();
+    });
+}
+
+#[test]
+fn the_claim_on_an_unlinked_file_is_recalled() {
+    let mut story = claimed(28);
+    let lock = story.ann(async |ann| {
+        let lock = byte(&ann, 7, false).await;
+        ann.client.unlink_at(ROOT_INODE, name("locked")).await.unwrap();
+        ann.client.lock(lock).await.unwrap();
+        lock
+    });
+    beside_ann(&mut story, async move |bob| {
+        assert_eq!(bob.client.test_lock(lock).await.unwrap().unwrap().range, lock.range);
+    });
+}
+
+/// What a mount asks of its client for SQLite's queries on the file `db` in `dir`. Returns their lock.
+async fn queries(client: &Client, dir: InodeId, file: &File) -> Lock {
+    let (inode, owner) = (file.inode(), LockOwner { kind: LockKind::Posix, id: 1 });
+    let lock =
+        Lock { inode, owner, pid: 1, range: LockRange { first: 2, last: 511 }, write: false, wait: false };
+    for _ in 0..20 {
+        client.lock(lock).await.unwrap();
+        client.getattr(inode).await.unwrap();
+        for missing in ["db-journal", "db-wal"] {
+            let found = client.child_with_ttl(dir, name(missing)).await;
+            assert_eq!(found.unwrap_err().fs(), Some(FsError::NotFound));
+        }
+        assert_eq!(file.read_at(24, 16).await.unwrap().len(), 16);
+        file.attr_or_peek().await.unwrap();
+        client.release_owner(inode, owner).await.unwrap();
+    }
+    lock
+}
+
+#[test]
+fn a_query_costs_no_request_with_any_key() {
+    let (mut stage, admin, dir) = with_dir("/home");
+    let maker = admin.clone();
+    stage.run(async move {
+        write(&maker, dir, "db", &[7; 100]).await;
+    });
+    for (path, users, read_only) in [
+        (None, KeyUsers::Any, false),
+        (None, KeyUsers::Any, true),
+        (Some("/home".to_owned()), KeyUsers::Only { uid: 1000, gid: 1000 }, false),
+    ] {
+        let key = keys::restricted(KeyRole::Client, |info| KeyInfo { path, users, read_only, ..info });
+        let (client, admin) = (stage.client_with(0, key), admin.clone());
+        client.claim_locks_after(8);
+        stage.pass(3000);
+        let (client, file) = stage.run(async move {
+            let file = client.open("/home/db", OpenOptions::reading()).await.unwrap();
+            Box::pin(queries(&client, dir, &file)).await;
+            (client, file)
+        });
+        let (before, reader, open) = (request_count(&stage), client.clone(), file.clone());
+        let lock = stage.run(async move { Box::pin(queries(&reader, dir, &open)).await });
+        assert_eq!(request_count(&stage), before, "{users:?}, read-only: {read_only}");
+        stage.run(async move {
+            client.lock(lock).await.unwrap();
+            let held = admin.test_lock(Lock { write: true, ..lock }).await.unwrap();
+            assert_eq!(held.unwrap().range, lock.range);
+            file.close().await.unwrap();
+            client.close().await;
+        });
+    }
 }

@@ -265,3 +265,17 @@ async fn an_unlock_under_a_claim_makes_logged_changes_durable() {
         assert!(matches!(found, Ok(Ok(_))), "{found:?}");
     }
 }
+
+#[tokio::test]
+async fn locks_stay_with_a_cluster_whose_level_has_no_claims() {
+    let fake = Fake::at_level(crate::types::Level::LAPSES, 1, 0).await;
+    let (one, two) = (fake.client().await, fake.client().await);
+    one.claim_locks_after(1);
+    let inode = file(&one).await;
+    for _ in 0..2 {
+        one.lock(write(inode, false)).await.unwrap();
+        assert!(two.test_lock(write(inode, false)).await.unwrap().is_some());
+        one.release_owner(inode, BOB).await.unwrap();
+        assert_eq!(two.test_lock(write(inode, false)).await.unwrap(), None);
+    }
+}

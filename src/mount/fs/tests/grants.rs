@@ -43,7 +43,7 @@ async fn an_inherited_lock_keeps_its_holders_or_else_fences_its_user() {
     }
 }
 
-/// Each round has the calls of an SQLite query. Without a claim, it costs four commits.
+/// Each round has the lock calls of an SQLite query. Without a claim, it costs four commits.
 #[tokio::test]
 async fn queries_on_a_file_that_nobody_else_locks_cost_no_commits() {
     use KernelLockKind::{Shared, Unlock};
@@ -62,4 +62,29 @@ async fn queries_on_a_file_that_nobody_else_locks_cost_no_commits() {
     // The first lock costs one. A few more follow if a stall of this test lets the claim become idle.
     let count = fake.world.update_count.load(Ordering::Relaxed) - before;
     assert!(count <= 10, "{count}");
+}
+
+/// Writers on other mounts need no lock, so a claim says nothing about the contents.
+#[tokio::test]
+async fn claimed_locks_keep_mappings_coherent() {
+    use KernelLockKind::{Exclusive, Shared, Unlock};
+    let fake = Fake::start(1, 0).await;
+    let ((kernel, fs), other) = (Kernel::start(&fake).await, fake.client().await);
+    fs.client().claim_locks_after(1);
+    let (inode, handle) = create(&fs, "a").await;
+    overwrite(&fs, handle, "0").await.unwrap();
+    let drops = async |kind, byte: u64| {
+        setlk(&fs, record(handle, 7, kind, (byte, byte))).await.unwrap();
+        kernel.dropped()
+    };
+    for text in ["1", "2"] {
+        drops(Exclusive, 0).await;
+        // The owner never gives this lock up, as SQLite does on the index of a WAL.
+        drops(Shared, 9).await;
+        kernel.touch(&fs, inode, handle, Some(text)).await;
+        assert_eq!(drops(Unlock, 0).await, 1);
+        assert_eq!(other.read("/a").await.unwrap(), text.as_bytes());
+        publish(&other, "x").await;
+        assert_eq!([drops(Shared, 5).await, drops(Unlock, 5).await, drops(Shared, 5).await], [1, 0, 0]);
+    }
 }

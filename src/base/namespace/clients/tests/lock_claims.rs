@@ -83,3 +83,13 @@ fn idle_claims_change_neither_the_queue_nor_the_search_for_deadlocks() {
     b.session = other;
     assert_eq!(b.update(waits(0)), Err(FsError::Deadlock));
 }
+
+#[test]
+fn an_eviction_ends_a_claim_only_with_its_session() {
+    let (mut b, file, held) = claimed(true);
+    open_as(&mut b, "other");
+    send(&mut b, SessionUpdate::Evict { session: held.session, barred_ms: 0 }).unwrap();
+    assert_eq!(lock(&mut b, file, 50, true), Err(FsError::TooManyInFlight));
+    let_lapse(&mut b, held.session, &[]);
+    assert_eq!(lock(&mut b, file, 0, true), Ok(UpdateReply::Locked));
+}
