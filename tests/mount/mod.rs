@@ -43,6 +43,7 @@ mod record_lock;
 mod replace;
 mod seen;
 mod self_service;
+mod small_syncs;
 mod snapshots;
 mod space;
 mod starved;

@@ -20,22 +20,24 @@ fn stage() -> Stage {
 }
 
 #[test]
-fn a_synced_write_of_16_kib_costs_each_of_the_six_servers_one_sync() {
+fn a_write_of_16_kib_costs_three_syncs_in_the_log_and_six_in_a_block() {
     let mut stage = stage();
-    let client = stage.client(0);
     let syncs = |stage: &Stage| stage.hosts.iter().map(|host| host.disk.syncs()).sum::<u64>();
-    let before = syncs(&stage);
-    stage.run(async move {
-        let file = client.open("/table", OpenOptions::writing()).await.unwrap();
-        for write in 0..200 {
-            file.write_at(write * 7 % 50 * PAGE as u64, vec![7; PAGE].into()).await.unwrap();
-            file.sync().await.unwrap();
-        }
-    });
-    // Checkpoints, high-water marks and the deletion of overwritten blocks count too.
-    stage.pass(5000);
-    let each = (syncs(&stage) - before) as f64 / 200.0;
-    assert!((4.0..7.0).contains(&each), "{each} syncs for each write");
+    for (is_synced, expected) in [(true, 2.0..4.0), (false, 4.0..7.0)] {
+        let (client, before) = (stage.client(0), syncs(&stage));
+        stage.run(async move {
+            let file = client.open(format!("/{is_synced}"), OpenOptions::writing()).await.unwrap();
+            for write in 0..200 {
+                file.write_at(write * 7 % 50 * PAGE as u64, vec![7; PAGE].into()).await.unwrap();
+                let stored = if is_synced { file.sync().await } else { file.flush().await };
+                stored.unwrap();
+            }
+        });
+        // Checkpoints, high-water marks and the deletion of overwritten blocks count too.
+        stage.pass(5000);
+        let each = (syncs(&stage) - before) as f64 / 200.0;
+        assert!(expected.contains(&each), "{each} syncs for each write, synced: {is_synced}");
+    }
 }
 
 #[test]

@@ -56,6 +56,7 @@ mod space_stories;
 mod stage;
 mod sublease_stories;
 mod sublessees;
+mod sync_stories;
 mod tenant_stories;
 mod tiers;
 mod timer_stories;

@@ -60,6 +60,12 @@ pub async fn create_with(
     Ok(file.inode())
 }
 
+/// Writes as a mount does for `O_DIRECT`.
+async fn write_directly(file: &File, offset: u64, bytes: Bytes) {
+    until_done(|| file.write_at(offset, bytes.clone())).await;
+    until_done(|| file.flush_promptly()).await;
+}
+
 struct Sharers {
     dir: InodeId,
     /// Each client with its first session.
@@ -117,7 +123,7 @@ impl Sharers {
             3 => {
                 // The first read caches the extents that the flush replaces.
                 self.read(number, number).await;
-                drop(file.flush().await);
+                drop(file.flush_promptly().await);
                 self.read(number, number).await;
             }
             4 | 5 => {
@@ -142,8 +148,9 @@ impl Sharers {
                 *accepted = [&accepted[..at], &bytes, accepted.get(at + len..).unwrap_or_default()].concat();
                 let offset = (segment * SEGMENT_LEN + at) as u64;
                 if dice.random_bool(0.1) {
-                    until_done(|| file.write_at(offset, bytes.clone())).await;
-                    until_done(|| file.flush()).await;
+                    let halves =
+                        [(offset, bytes.slice(..len / 2)), (offset + len as u64 / 2, bytes.slice(len / 2..))];
+                    join_all(halves.map(|(offset, half)| write_directly(file, offset, half))).await;
                 } else {
                     until_done(|| file.write_coherently(client.cred(), offset, bytes.clone())).await;
                 }

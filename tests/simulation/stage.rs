@@ -80,21 +80,25 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
 impl Stage {
     /// A cluster that server 0 leads.
     pub fn new(seed: u64, timers: [u64; META]) -> Self {
-        Self::start(seed, timers, false)
+        Self::start(seed, timers, false, |_| ())
     }
 
     pub fn with_keys(seed: u64) -> Self {
-        Self::start(seed, [SHORT; META], true)
+        Self::start(seed, [SHORT; META], true, |_| ())
     }
 
-    fn start(seed: u64, timers: [u64; META], has_keys: bool) -> Self {
+    /// A cluster that is founded with another configuration.
+    pub fn with_config(seed: u64, edit: fn(&mut MetaConfig)) -> Self {
+        Self::start(seed, [SHORT; META], false, edit)
+    }
+
+    fn start(seed: u64, timers: [u64; META], has_keys: bool, edit: fn(&mut MetaConfig)) -> Self {
         super::seeded::hold(seed);
         pohmelfs::runtime::simulated::simulate(seed);
         has_keys.then(keys::begin);
         let network = Network::install();
-        let servers = timers.map(|election_ms_max| {
-            Arc::new(Mutex::new(Server { election_ms_max, edit: |_| (), source: None }))
-        });
+        let servers = timers
+            .map(|election_ms_max| Arc::new(Mutex::new(Server { election_ms_max, edit, source: None })));
         let host = |i: usize| Host::new(&network, &format!("meta-{}", i + 1), program(i, servers[i].clone()));
         let mut hosts: Vec<Host> = (0..META).map(host).collect();
         hosts.push(Host::new(&network, "clients", Box::new(|_disk| Box::pin(std::future::pending()))));

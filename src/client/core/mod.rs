@@ -6,6 +6,7 @@
 //! allocate and copy their large futures.
 //! Not here: what the calls mean (`names`, `file`).
 
+pub(super) mod inline_writes;
 mod prefetch;
 mod queries;
 pub(super) mod quotas;
@@ -38,6 +39,7 @@ use crate::types::{InodeId, StoragePolicy};
 /// The parts that all clones of a client share. Each uses only parts that come after it.
 pub(super) struct Core {
     pub(super) prefetchers: prefetch::Prefetchers,
+    pub(super) inline_writes: inline_writes::InlineWrites,
     pub(super) reservations: Reservations,
     pub(super) delegations: Arc<Delegations>,
     pub(super) claims: Arc<Claims>,
@@ -63,6 +65,7 @@ impl Core {
         let delegations = Arc::<Delegations>::default();
         Self {
             prefetchers: prefetch::Prefetchers::default(),
+            inline_writes: inline_writes::InlineWrites::default(),
             reservations: Reservations::default(),
             losses: delegations.losses.clone(),
             delegations,

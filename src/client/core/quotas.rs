@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Core;
 use crate::ClientError;
+use crate::coherence::delegations::Packing;
 use crate::connection::metadata::session::Session;
 use crate::connection::unexpected;
 use crate::reservations::{Balance, Charge, Charged, Lack};
@@ -41,11 +42,17 @@ impl Core {
     }
 
     /// Charges an update and logs it, if both is possible without waiting for the cluster.
-    pub(crate) fn log_now(&self, session: &Session, cred: &Cred, update: &Update) -> Option<UpdateResult> {
+    pub(crate) fn log_now(
+        &self,
+        session: &Session,
+        cred: &Cred,
+        update: &Update,
+        packing: Packing,
+    ) -> Option<UpdateResult> {
         is_loggable(update).then_some(())?;
         let cred = &*self.connection.tokens.mapped(cred);
         let _reservation = self.charge_now(session, Charge::Logged(cred, update), true).ok()?;
-        let result = self.delegations.log_now(&self.connection, session, cred, update)?;
+        let result = self.delegations.log_now(&self.connection, session, cred, update, packing)?;
         Some(result.inspect(|reply| self.follow_payer(update, reply)))
     }
 

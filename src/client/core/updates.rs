@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::Core;
 use crate::ClientError;
+use crate::coherence::delegations::Packing;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime::{self, Instant};
@@ -66,7 +67,7 @@ impl Core {
         session.require_live()?;
         crate::fencing::check()?;
         if !self.losses.read().has_incomplete()
-            && let Some(result) = self.log_now(session, cred, &update)
+            && let Some(result) = self.log_now(session, cred, &update, Packing::SharedBlock)
         {
             return Ok(result?);
         }
@@ -144,7 +145,7 @@ impl Core {
             if self.lacks_reservation(session, cred, update).await? {
                 break;
             }
-            if let Some(result) = self.log_now(session, cred, update) {
+            if let Some(result) = self.log_now(session, cred, update, Packing::SharedBlock) {
                 return Ok(Some(result?));
             }
             if !may_take || !self.take_for(cred, update).await {

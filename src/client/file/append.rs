@@ -7,12 +7,13 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::File;
-use super::unpublished::State;
+use super::unpublished::{State, inline_extents};
 use crate::ClientError;
 use crate::blocks::budget;
 use crate::blocks::upload::BlockIds;
+use crate::core::inline_writes::Route;
 use crate::runtime::Task;
-use crate::types::{Attr, Cred, Extent, ExtentSource, INLINE_LEN_MAX};
+use crate::types::{Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, Update};
 
 impl File {
     /// Writes `data` at the end of the file, wherever the end is when the write takes effect: simultaneous
@@ -39,6 +40,7 @@ impl File {
             self.end_range_claim(&mut state);
             return Ok(self.0.client.getattr(self.inode()).await?.size);
         }
+        state.appends.note_append();
         Ok(self.write_through(&mut state, cred, None, data).await?.size.saturating_sub(len))
     }
 
@@ -63,8 +65,27 @@ impl File {
         Ok(attr)
     }
 
+    /// Publishes bytes that bypass the write buffer.
+    async fn publish(&self, state: &mut State, update: Update) -> Result<Attr, ClientError> {
+        let published = self.update(state, update, 0).await;
+        published.inspect_err(|error| self.note_if_freed(state, error))
+    }
+
     /// Writes in the current session, which owns the new blocks.
     async fn write_once(&self, state: &mut State, at: Option<u64>, data: Bytes) -> Result<Attr, ClientError> {
+        let mut route = Route::Usual;
+        if at.is_none() && state.appends.expects_sync() {
+            let streak = self.core().inline_writes.note_sync(self.inode());
+            route = self.core().route(self.inode(), streak, data.len()).await?;
+            if route == Route::Inline {
+                let publish = self.stamped(state, inline_extents(0, data.clone()).collect(), true);
+                match self.publish(state, Update::PublishInline(publish)).await {
+                    Err(ClientError::Fs(FsError::Busy)) => {}
+                    other => return other,
+                }
+                route = self.core().route(self.inode(), streak, data.len()).await?;
+            }
+        }
         if at.is_none()
             && let Some(attr) = self.pack_appended(state, &data).await
         {
@@ -73,7 +94,7 @@ impl File {
         let mut offset = at.unwrap_or(0);
         let len = data.len() as u64;
         let mut extents = Vec::new();
-        if data.len() <= INLINE_LEN_MAX {
+        if data.len() <= INLINE_LEN_MAX && route != Route::Blocks {
             extents.push(Extent { offset, len, source: ExtentSource::Inline(data) });
         } else {
             self.follow_policy(0, data.len()).await;
@@ -83,7 +104,7 @@ impl File {
                 if !rest.is_empty() && running.len() < self.core().transfers.upload_depth() {
                     let part = rest.split_to(rest.len().min(self.full_len()));
                     let permit = budget::take(&self.core().transfers.budget, part.len()).await;
-                    running.push_back(self.upload_task(part, BlockIds::default(), permit));
+                    running.push_back(self.upload_task(part, BlockIds::default(), permit).task);
                 } else if let Some(task) = running.pop_front() {
                     let block = task.await.unwrap_or(Err(ClientError::Closed))?;
                     let len = u64::from(block.len);
@@ -96,7 +117,8 @@ impl File {
                 }
             }
         }
-        let published = self.publish(state, extents.clone(), at.is_none(), 0).await;
+        let publish = self.stamped(state, extents.clone(), at.is_none());
+        let published = self.publish(state, Update::Publish(publish)).await;
         published.inspect_err(|error| self.core().transfers.abandon_refused(error, &extents))
     }
 }

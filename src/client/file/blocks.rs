@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 
 use crate::namespace::rewrite::Rewrite;
-use crate::runtime::{self, Task};
 use crate::types::{BlockRef, DataNode, InodeId, Layout, Policy, PolicyOf, StoragePolicyOf};
 use crate::wire::compose::{Composed, Destination};
 
 use super::File;
+use super::job::{End, Job};
 use super::unpublished::{Pending, PendingState, State};
 use crate::blocks::budget::{self, Counted, Permit};
 use crate::blocks::upload::BlockIds;
@@ -51,7 +51,14 @@ impl File {
             let task = self.upload_task(block.bytes.clone(), ids.clone(), permit);
             let copy = self.0.shared.then(|| Counted::new(block.bytes.clone(), &self.core().transfers.kept));
             let uploading = PendingState::Uploading(block.bytes, task);
-            state.pending.push_back(Pending { parts: block.parts, state: uploading, ids, copy });
+            state.pending.push_back(Pending {
+                parts: block.parts,
+                state: uploading,
+                ids,
+                copy,
+                first_write: state.first_dirty_write,
+                is_of_flush: false,
+            });
         }
         self.count(state);
     }
@@ -61,7 +68,7 @@ impl File {
         bytes: Bytes,
         ids: BlockIds,
         permit: Permit,
-    ) -> Task<Result<BlockRef, ClientError>> {
+    ) -> Job<Result<BlockRef, ClientError>> {
         let core = self.core().clone();
         let (session, inode) = (self.session(), self.inode());
         // Keep a short block in the cache, because programs often read the files that they have just written.
@@ -70,7 +77,7 @@ impl File {
         // Run the upload in the client's runtime, not in the caller's. The upload may outlive the caller's
         // thread, and would also delay the other calls that this thread answers.
         let _home = self.core().connection.home.enter();
-        runtime::spawn("client-upload", async move {
+        Job::spawn("client-upload", async move {
             let _permit = permit;
             let block = core
                 .transfers
@@ -113,19 +120,27 @@ impl File {
         state.pending[index].finish(&self.core().transfers.failed).await
     }
 
-    /// Waits for all uploads. Failed uploads are all restarted first, so that they run in parallel. Speed
-    /// matters here, because readers of the file are blocked until this call ends.
-    pub(super) async fn finish_uploads(&self, state: &mut State) -> Result<(), ClientError> {
-        for index in 0..state.pending.len() {
+    /// Returns a running upload of the writes up to the number `last`, or else the outcome of all of them.
+    /// Those that have failed before are all restarted first, so that they run in parallel.
+    pub(super) async fn advance_uploads(
+        &self,
+        state: &mut State,
+        last: u64,
+    ) -> Result<Option<End>, ClientError> {
+        let count = state.pending.partition_point(|pending| pending.first_write <= last);
+        for index in 0..count {
             self.begin_again(state, index).await;
         }
+        if let Some(end) = state.pending.range(..count).rev().find_map(Pending::running_upload) {
+            return Ok(Some(end));
+        }
         let mut first_error = None;
-        for index in 0..state.pending.len() {
+        for index in 0..count {
             if let Err(e) = state.pending[index].finish(&self.core().transfers.failed).await {
                 first_error = first_error.or(Some(e));
             }
         }
-        first_error.map_or(Ok(()), Err)
+        first_error.map_or(Ok(None), Err)
     }
 }
 

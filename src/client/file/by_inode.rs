@@ -203,6 +203,9 @@ impl Client {
                     let mut handle = session.hold(attr.inode);
                     handle.writing = created.then(|| closes.writing(attr.inode));
                     drop(making);
+                    if created && let Update::Make(node) | Update::MakeClaimed { make: node, .. } = &make {
+                        self.core.inline_writes.note_created(node.parent, &node.name, attr.inode);
+                    }
                     return Ok((attr, created, handle));
                 }
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to a create"))),

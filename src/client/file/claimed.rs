@@ -94,7 +94,7 @@ impl File {
         let mut state = self.0.state.lock().await;
         let is_small =
             (1..=INLINE_LEN_MAX).contains(&data.len()) && offset <= SIZE_MAX - INLINE_LEN_MAX as u64;
-        let is_idle = state.claim.is_none() && state.is_published() && state.outstanding.is_none();
+        let is_idle = state.claim.is_none() && state.is_published() && state.outstanding.is_empty();
         if is_small && is_idle && state.unclaimed_writes > 0 {
             return Box::pin(self.write_unclaimed(&mut state, cred, offset, data)).await;
         }
@@ -303,9 +303,8 @@ impl Claimant for Inner {
     fn store(self: Arc<Self>) -> BoxFuture<'static, bool> {
         let file = File(self, None, None);
         Box::pin(async move {
-            let mut state = file.0.state.lock().await;
             let last_loss = file.last_loss();
-            file.flush_locked(&mut state).await.is_ok() && file.last_loss() == last_loss
+            file.flush().await.is_ok() && file.last_loss() == last_loss
         })
     }
 

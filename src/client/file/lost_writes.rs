@@ -213,7 +213,7 @@ impl File {
     #[macros::boxed]
     pub async fn flush_and_report(&self, told: &Told) -> Result<(), ClientError> {
         // If the flush itself fails, an earlier loss stays unreported, and a later call reports it.
-        self.flush().await.inspect_err(|_| self.0.overlay.lock().was_told())?;
+        self.flush_promptly().await.inspect_err(|_| self.0.overlay.lock().was_told())?;
         self.0.client.sync_changes(self.inode(), &told.mark).await
     }
 
@@ -263,11 +263,11 @@ impl File {
                 return;
             }
             let blocks = state.unpublished_blocks();
-            if let Some(mut outstanding) = state.outstanding.take() {
+            while let Some(mut outstanding) = state.outstanding.pop_front() {
                 // The update in flight must end before anything else is sent. Otherwise that update could
                 // overwrite what the next opener writes.
-                if let Some(Ok(_)) = outstanding.task.cancel().await {
-                    state.pending.drain(..outstanding.pending_count);
+                if let Some(Ok(_)) = outstanding.job.task.cancel().await {
+                    state.remove_published(outstanding.parts);
                 }
             }
             let is_reported = !self.overlay().is_untold();

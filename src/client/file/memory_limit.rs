@@ -27,8 +27,8 @@ impl File {
     /// Begins to publish the stored blocks once they exceed [`STORED_MAX`]. Waits for no server, so that a
     /// long stream keeps its pace. The next flush repeats whatever fails here, and reports the error.
     pub(super) async fn publish_early(&self, state: &mut State) {
-        if let Some(outstanding) = &state.outstanding
-            && (!outstanding.task.is_finished() || self.settle_earlier(state).await.is_err())
+        if state.outstanding.iter().any(|sent| !sent.job.has_ended())
+            || self.settle_earlier(state).await.is_err()
         {
             return;
         }
@@ -83,14 +83,11 @@ impl File {
         self.writable(state).await
     }
 
-    /// Flushes, unless the file keeps no block or is in use. A running write or flush frees the memory
-    /// itself.
+    /// Flushes, unless the file keeps no block or is in use. A running write frees the memory itself.
     #[macros::boxed]
     async fn flush_if_idle(self) {
-        if let Ok(mut state) = self.0.state.try_lock()
-            && !state.pending.is_empty()
-            && let Err(error) = self.flush_locked(&mut state).await
-        {
+        let is_idle = self.0.state.try_lock().is_ok_and(|state| !state.pending.is_empty());
+        if is_idle && let Err(error) = self.flush().await {
             logs::debug!(inode = self.inode().0, %error, "cannot free the memory of a file yet");
         }
     }

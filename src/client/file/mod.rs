@@ -8,12 +8,12 @@
 //! ```
 //!
 //! Holds: a flush publishes bytes only after all their blocks are durable. After a failed flush the file is
-//! unchanged, and the bytes are kept for the next flush as long as the file exists. Publishes keep the order
-//! of the writes, and none takes effect twice.
+//! unchanged, and the bytes are kept for the next flush as long as the file exists. Overlapping writes are
+//! published in their order, and no publish takes effect twice.
 //! Not here: writes that other clients see before a flush (`claimed`, `claimed_ranges`, `range_claims`).
 //!
-//! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `memory_limit`,
-//! `after_outage`, `changes`;
+//! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `job`, `blocks`, `sending`,
+//! `flush`, `memory_limit`, `after_outage`, `changes`;
 //! `by_inode` (open files by inode), `sequential_runs`, `read_ahead`, `reader`;
 //! `contents`, `replace`, `put`, `get` (whole files).
 
@@ -32,7 +32,9 @@ pub(super) mod cursor;
 mod dirty_run;
 mod discard_blocks;
 pub(super) mod extents;
+mod flush;
 mod get;
+mod job;
 pub(super) mod lost_writes;
 mod mapped_pages;
 mod memory_limit;
@@ -47,8 +49,10 @@ pub(super) mod read_ahead;
 pub(super) mod reader;
 mod recent_extents;
 pub(super) mod replace;
+mod sending;
 mod sequential_runs;
 mod set_mtime;
+mod synced_appends;
 pub(super) mod truncate_in_steps;
 mod unknown_outcome;
 mod unpublished;
@@ -65,11 +69,7 @@ use parking_lot::Mutex as Lock;
 use tokio::sync::Mutex;
 
 use crate::fencing::LockSet;
-use crate::runtime::{self, Failures};
-use crate::types::{
-    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Policy, RangeClaim, Update, UpdateReply, Version,
-};
-use crate::wire::Applied;
+use crate::types::{Attr, Cred, FsError, InodeId, Policy, RangeClaim, UpdateReply, Version};
 
 use self::extents::{Piece, Source};
 use super::blocks::upload::BlockIds;
@@ -83,7 +83,7 @@ use self::claimed_ranges::ClaimedRanges;
 pub use self::lost_writes::Told;
 use self::overlay::Overlay;
 use self::own_changes::OwnChanges;
-use self::unpublished::{Outstanding, Pending, PendingState, State};
+use self::unpublished::State;
 
 /// Largest size of a file.
 const SIZE_MAX: u64 = i64::MAX as u64;
@@ -310,6 +310,10 @@ impl File {
     /// if the number of sent updates is still the same. If a truncate or a later write was sent meanwhile,
     /// the result could show contents that the file never had.
     pub(super) async fn layers(&self, from: u64, to: u64) -> Result<(u64, u64, Vec<Piece>), ClientError> {
+        // Without unpublished writes, a read waits for no call that holds the state, such as an append.
+        if self.0.overlay.lock().is_empty() {
+            return Ok((self.sent_count(), 0, Vec::new()));
+        }
         self.recover_writes().await?;
         let state = self.0.state.lock().await;
         let (end, pieces) = state.layers(from, to);
@@ -428,7 +432,7 @@ impl File {
             let room = self.full_len().saturating_sub(state.dirty.len()).max(1);
             let part = rest.split_to(room.min(rest.len()));
             state.wrote_as(cred);
-            state.locks.add(LockSet::of_caller());
+            state.count_write(LockSet::of_caller());
             let held = state.dirty.len();
             state.dirty.write_for_block(at, &part, self.full_len(), &self.core().transfers.filling);
             at += part.len() as u64;
@@ -447,233 +451,12 @@ impl File {
         Ok(())
     }
 
-    /// Makes everything that was written durable and publishes it: from then on other clients see it, and no
-    /// failure loses it.
-    ///
-    /// # Errors
-    /// When blocks cannot be made durable (the file is then unchanged), or when no server confirms the
-    /// publish in time. The bytes are kept, and the next flush tries again.
-    #[macros::boxed]
-    pub async fn flush(&self) -> Result<(), ClientError> {
-        let mut state = self.0.state.lock().await;
-        self.flush_locked(&mut state).await
-    }
-
-    /// Like [`File::flush`], in the background: an error is only logged, and the next flush tries again.
-    #[doc(hidden)]
-    #[macros::boxed]
-    pub async fn flush_behind(&self) {
-        // `FAILURES` keeps repeated failures from flooding the log. All files share it, because their flushes
-        // fail for the same reason, and each file is flushed again and again.
-        static FAILURES: Failures = Failures::new();
-        if let Err(error) = self.flush().await
-            && let Some(failures) = FAILURES.failed(&error)
-        {
-            logs::warn!(inode = self.inode().0, %error, failures, "background flush failed");
-        }
-    }
-
-    async fn flush_locked(&self, state: &mut State) -> Result<(), ClientError> {
-        match self.flush_once(state).await {
-            // Flush again in a new session, which gets the blocks anew.
-            Err(ClientError::SessionExpired { .. }) if self.0.shared => self.flush_once(state).await,
-            other => other,
-        }
-    }
-
-    async fn flush_once(&self, state: &mut State) -> Result<(), ClientError> {
-        self.settle_earlier(state).await?;
-        if state.is_published() {
-            // An earlier flush may have published everything after its caller stopped waiting.
-            self.published(state);
-            return Ok(());
-        }
-        self.writable(state).await?;
-        if state.end_without_pages.is_some() {
-            Box::pin(self.cut_pages(state)).await?;
-        }
-        self.pack_dirty(state).await;
-        // The last few bytes travel inside the publish; the rest becomes blocks.
-        while state.dirty.len() > INLINE_LEN_MAX {
-            self.wait_for_oldest_blocks(state).await?;
-            self.start_upload(state).await;
-        }
-        self.finish_uploads(state).await?;
-        // Turn the remaining bytes into inline parts only after the uploads have succeeded. Otherwise each
-        // failed flush would add another small pending part.
-        while let Some(small) = state.dirty.take_block(INLINE_LEN_MAX) {
-            let (inline, ids) = (PendingState::Inline(small.bytes), BlockIds::default());
-            state.pending.push_back(Pending { parts: small.parts, state: inline, ids, copy: None });
-            self.count(state);
-        }
-        // Publish the oldest parts first: published parts leave the front of the queue, and the rest stays in
-        // order.
-        while !state.pending.is_empty() {
-            let (extents, pending_count) = state.next_publish();
-            if let Err(error) = self.publish(state, extents, false, pending_count).await {
-                Box::pin(self.publish_accepted(state, error)).await?;
-            }
-        }
-        self.published(state);
-        Ok(())
-    }
-
-    /// Records that all writes are published, so that the attributes come from the cluster alone again.
-    fn published(&self, state: &mut State) {
-        (state.writer, state.locks, state.end_without_pages) = (None, LockSet::default(), None);
-        state.reservations.clear();
-        *self.0.overlay.lock() = Overlay::default();
-        self.finish_closing();
-    }
-
-    /// Waits for the answer to an earlier update. A failure of that update is not returned: the update's own
-    /// caller has already got an error, and the bytes are either still pending or lost.
-    async fn settle_earlier(&self, state: &mut State) -> Result<(), ClientError> {
-        match self.settle(state).await {
-            Ok(_) => Ok(()),
-            // The answer is still missing.
-            Err(e @ (ClientError::Unsettled { .. } | ClientError::GivenUp { .. })) => Err(e),
-            Err(earlier) => {
-                logs::debug!(inode = self.inode().0, error = %earlier, "an earlier update failed");
-                Ok(())
-            }
-        }
-    }
-
-    async fn publish(
-        &self,
-        state: &mut State,
-        extents: Vec<Extent>,
-        append: bool,
-        pending_count: usize,
-    ) -> Result<Attr, ClientError> {
-        let publish = self.stamped(state, extents, append);
-        let published = self.update(state, Update::Publish(publish), pending_count).await;
-        if matches!(&published, Err(e) if e.fs() == Some(FsError::Stale)) {
-            // The file no longer exists, so drop the bytes. If they were kept, every flush would store them
-            // again, together with later writes.
-            state.is_freed = true;
-            self.lose(state, self.session().id(), "the file no longer exists");
-        }
-        published
-    }
-
-    /// Sends an update of this file. Later updates wait for its answer.
-    async fn update(
-        &self,
-        state: &mut State,
-        update: Update,
-        pending_count: usize,
-    ) -> Result<Attr, ClientError> {
-        attr_of(self.send(state, update, pending_count).await?)
-    }
-
-    /// Makes sure that the session is live, then sends an update that publishes no pending writes. The answer
-    /// may still show that the session has ended. In that case the update is sent again in a new session, if
-    /// [`File::may_begin_anew`] allows it.
-    async fn send_alive(&self, state: &mut State, update: Update) -> Result<UpdateReply, ClientError> {
-        if update.writes() {
-            self.begin_writing();
-        }
-        self.alive(state).await?;
-        match self.send(state, update.clone(), 0).await {
-            Err(e) if self.may_begin_anew(&e) => {
-                self.alive(state).await?;
-                self.send(state, update, 0).await
-            }
-            other => other,
-        }
-    }
-
-    /// True if the update that failed with `error` may be sent again in a new session. That requires a file
-    /// with several openers (`shared`), and an update that had no effect because its session had ended.
-    fn may_begin_anew(&self, error: &ClientError) -> bool {
-        self.0.shared && matches!(error, ClientError::SessionExpired { applied: Applied::No, .. })
-    }
-
-    async fn send(
-        &self,
-        state: &mut State,
-        update: Update,
-        pending_count: usize,
-    ) -> Result<UpdateReply, ClientError> {
-        if pending_count == 0 {
-            self.end_range_claim(state);
-        }
-        if let Some(result) = self.log(state, &update, pending_count > 0) {
-            return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);
-        }
-        self.begin_update(state, update, pending_count);
-        self.settle(state).await?.ok_or(ClientError::Closed)
-    }
-
-    /// Sends an update without waiting for its answer. No other update may be in flight.
-    fn begin_update(&self, state: &mut State, update: Update, pending_count: usize) {
-        let core = self.core().clone();
-        // Use the file's session, which owns the blocks: they are reclaimed when that session ends.
-        let session = self.session();
-        let cred = state.writer.clone().unwrap_or_else(|| self.0.client.cred().clone());
-        self.0.sent_count.fetch_add(1, Ordering::Relaxed);
-        let (inode, version, locks) = (self.inode(), state.version, state.locks_of(pending_count > 0));
-        let is_buffered = pending_count > 0 && (state.has_live_claim() || core.records.has_kernel());
-        let task = {
-            // Spawn the task in the client's runtime: the task may outlive this call, and even the caller's
-            // runtime.
-            let home = core.connection.home.clone();
-            let _home = home.enter();
-            runtime::spawn("client-publish", async move {
-                let sending = locks.over(core.update_file(&session, &cred, update, inode, version));
-                crate::coherence::leases::buffered(is_buffered, sending).await
-            })
-        };
-        state.outstanding = Some(Outstanding { pending_count, task });
-    }
-
-    /// Waits for the answer to the update in flight, if there is one.
-    async fn settle(&self, state: &mut State) -> Result<Option<UpdateReply>, ClientError> {
-        let Some(outstanding) = &mut state.outstanding else { return Ok(None) };
-        let began = runtime::now();
-        let answer = self.core().delegations.in_time(self.core().deadline(), &mut outstanding.task).await;
-        let pending_count = outstanding.pending_count;
-        let answer = match answer {
-            Some(answer) => answer,
-            None if pending_count > 0 => {
-                return Err(ClientError::Unsettled { after: began.elapsed() });
-            }
-            // The deadline has passed. This update is not a publish of pending writes, but for example an
-            // append or a truncate. The caller gets an error, so the update must not take effect after later
-            // updates. Cancelling the task drops the `PendingUpdate` of the update, and the session settles
-            // it before it sends the next update.
-            None => match outstanding.task.cancel().await {
-                None => {
-                    state.outstanding = None;
-                    return Err(ClientError::GivenUp { after: began.elapsed() });
-                }
-                late => late,
-            },
-        };
-        state.outstanding = None;
-        // `None`: the runtime of the task is shutting down.
-        let answer = answer.unwrap_or(Err(ClientError::Closed));
-        if matches!(answer, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. })) {
-            state.in_doubt = pending_count;
-        }
-        let reply = answer?;
-        if let UpdateReply::Attr(attr) | UpdateReply::Cloned { attr, .. } = &reply {
-            state.builds_on(attr);
-            let note = if pending_count > 0 { OwnChanges::published } else { OwnChanges::saw };
-            note(&mut self.0.own_changes.lock(), attr.version);
-        }
-        state.pending.drain(..pending_count);
-        Ok(Some(reply))
-    }
-
     /// Like [`File::flush`]. In the write-back mode, also makes all earlier changes durable.
     ///
     /// # Errors
     /// Those of [`File::flush`].
     pub async fn sync(&self) -> Result<(), ClientError> {
-        self.flush().await?;
+        self.flush_promptly().await?;
         self.0.client.sync_changes(self.inode(), &self.0.sync_mark).await
     }
 

@@ -92,6 +92,12 @@ impl Overlay {
         (self.end, self.len) = (end, len);
     }
 
+    /// Records that only the writes from `since` on are unpublished: `len` bytes, which end at `end`.
+    pub(super) const fn keep_later(&mut self, since: Instant, end: u64, len: u64) {
+        self.since = Some(since);
+        (self.end, self.len) = (end, len);
+    }
+
     /// True if there are no unpublished writes.
     #[must_use]
     pub const fn is_empty(&self) -> bool {

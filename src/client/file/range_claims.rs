@@ -36,7 +36,7 @@ impl File {
     /// True if the file has no claim, or one that covers `range` until the file is next published.
     pub(super) fn reserve(&self, state: &State, range: &Range<u64>) -> bool {
         let mut claimed = self.0.claimed_ranges.lock();
-        if state.is_published() && state.outstanding.is_none() {
+        if state.is_published() && state.outstanding.is_empty() {
             claimed.forget_used();
         }
         state.claim.is_none() || claimed.reserve(range)

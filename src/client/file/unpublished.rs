@@ -10,12 +10,14 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::fencing::LockSet;
-use crate::runtime::{self, Instant, Task};
+use crate::runtime::{self, Instant};
 use crate::types::{
-    Attr, BlockRef, Cred, Extent, ExtentSource, INLINE_LEN_MAX, Timestamp, UpdateReply, Version,
+    Attr, BlockRef, Cred, Extent, ExtentSource, INLINE_LEN_MAX, Publish, Timestamp, UpdateReply, Version,
 };
 
 use super::extents::{Piece, Source};
+use super::job::{End, Job};
+use super::synced_appends::SyncedAppends;
 use super::write_buffer::Dirty;
 use crate::ClientError;
 use crate::blocks::budget::{Counted, Tally};
@@ -25,6 +27,9 @@ use crate::blocks::upload::BlockIds;
 pub(super) const PUBLISH_EXTENTS_MAX: usize = 1000;
 /// Maximum number of inline bytes in one publish: half of the maximum length of a request.
 const PUBLISH_LEN_MAX: usize = 512 << 10;
+/// Maximum number of publishes of a file in flight. Each further one would save less waiting, and leave fewer
+/// writes to share a commit.
+const OUTSTANDING_MAX: usize = 2;
 
 /// Bytes that are being uploaded, or are durable but not published yet.
 #[derive(Debug)]
@@ -37,24 +42,44 @@ pub(super) struct Pending {
     /// The bytes of the block, if the file outlives its session. A block that is not published ends with its
     /// session, and is then stored again from here.
     pub(super) copy: Option<Counted>,
+    /// None of these bytes comes from a write with a lower number.
+    pub(super) first_write: u64,
+    /// True if a flush has begun the upload, before the block was full.
+    pub(super) is_of_flush: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum PendingState {
     /// A few bytes, which travel inside the publish.
     Inline(Bytes),
-    Uploading(Bytes, Task<Result<BlockRef, ClientError>>),
+    Uploading(Bytes, Job<Result<BlockRef, ClientError>>),
     Failed(Counted),
     Durable(BlockRef),
 }
 
-/// An update of this file that has no answer yet. The next update waits for that answer: if the older update
-/// were applied last, it would overwrite the newer one.
+/// An update of this file that has no answer yet. An update of the same bytes waits for that answer: if the
+/// older update were applied last, it would overwrite the newer one.
 #[derive(Debug)]
 pub(super) struct Outstanding {
-    /// How many of the oldest pending parts this update publishes.
-    pub(super) pending_count: usize,
-    pub(super) task: Task<Result<UpdateReply, ClientError>>,
+    /// The indexes of the pending parts that this update publishes.
+    pub(super) parts: Range<usize>,
+    /// True for an `Update::PublishInline`.
+    pub(super) is_inline: bool,
+    /// True if it was sent while another one was in flight.
+    pub(super) is_beside: bool,
+    pub(super) job: Job<Result<UpdateReply, ClientError>>,
+}
+
+/// The writes that have come since some flush began. A busy file always has unpublished writes, and would
+/// otherwise keep the locks and reservations of the earlier ones for ever.
+#[derive(Debug)]
+pub(super) struct LaterWrites {
+    /// The number of the last write before them.
+    after: u64,
+    since: Instant,
+    locks: LockSet,
+    /// How many of the oldest reservations cover none of them.
+    earlier_reservation_count: usize,
 }
 
 /// What tells whether the contents of a file have changed. The version also grows with its names and rights.
@@ -77,7 +102,18 @@ pub(crate) struct State {
     pub(super) mtime: Option<Timestamp>,
     /// The pending parts, the oldest first.
     pub(super) pending: VecDeque<Pending>,
-    pub(super) outstanding: Option<Outstanding>,
+    /// The updates in flight, the oldest first.
+    pub(super) outstanding: VecDeque<Outstanding>,
+    /// The number of the last write.
+    pub(super) write_count: u64,
+    /// No dirty byte comes from a write with a lower number.
+    pub(super) first_dirty_write: u64,
+    pub(super) later: Option<LaterWrites>,
+    pub(super) appends: SyncedAppends,
+    /// The number of the last flush that has begun.
+    pub(super) flush_count: u64,
+    /// The number of the last flush that could not store the bytes, and the reason.
+    pub(super) failure: Option<(u64, ClientError)>,
     /// How many of the oldest pending parts were in a publish whose session ended before its answer.
     pub(super) in_doubt: usize,
     /// The version of the file on which the unpublished writes build.
@@ -110,6 +146,40 @@ impl State {
         }
     }
 
+    /// Numbers a write that relies on `locks`. Call this before its bytes become dirty.
+    pub(super) fn count_write(&mut self, locks: LockSet) {
+        self.write_count += 1;
+        if self.dirty.len() == 0 {
+            self.first_dirty_write = self.write_count;
+        }
+        if let Some(later) = &mut self.later {
+            later.locks.add(locks.clone());
+        }
+        self.locks.add(locks);
+    }
+
+    /// Call this before a flush lets further writes in.
+    pub(super) fn expect_later_writes(&mut self) {
+        // The next write may be charged to the last reservation too.
+        let (after, earlier_reservation_count) =
+            (self.write_count, self.reservations.len().saturating_sub(1));
+        self.later.get_or_insert_with(|| LaterWrites {
+            after,
+            since: runtime::now(),
+            locks: LockSet::default(),
+            earlier_reservation_count,
+        });
+    }
+
+    /// If only [`LaterWrites`] are left, drops what the others needed, and returns when the later ones began.
+    pub(super) fn forget_earlier_writes(&mut self) -> Option<Instant> {
+        let is_due = self.has_published(self.later.as_ref()?.after);
+        let later = self.later.take_if(|_| is_due)?;
+        self.locks = later.locks;
+        self.reservations.drain(..later.earlier_reservation_count);
+        Some(later.since)
+    }
+
     /// The locks on which an update relies: one that `publishes` earlier writes, or else one of the caller.
     pub(super) fn locks_of(&self, publishes: bool) -> LockSet {
         if publishes { self.locks.clone() } else { LockSet::of_caller() }
@@ -136,6 +206,80 @@ impl State {
         self.dirty.len() == 0 && self.pending.is_empty()
     }
 
+    /// True if no write up to the number `last` is waiting to be published.
+    pub(super) fn has_published(&self, last: u64) -> bool {
+        !self.is_dirty_up_to(last) && self.pending.front().is_none_or(|oldest| oldest.first_write > last)
+    }
+
+    /// True if a write up to the number `last` may have dirty bytes.
+    pub(super) const fn is_dirty_up_to(&self, last: u64) -> bool {
+        self.dirty.len() > 0 && self.first_dirty_write <= last
+    }
+
+    /// True if the newest block is that of a flush, and has not failed.
+    pub(super) fn is_behind_flush(&self) -> bool {
+        self.pending.back().is_some_and(|newest| {
+            newest.is_of_flush
+                && matches!(newest.state, PendingState::Uploading(..) | PendingState::Durable(_))
+        })
+    }
+
+    /// True if the oldest update in flight has its answer, or is another change than a publish of pending
+    /// parts. The caller of such a change was dropped, and every flush must settle it.
+    pub(super) fn has_answer_due(&self) -> bool {
+        self.outstanding.front().is_some_and(|oldest| oldest.parts.is_empty() || oldest.job.has_ended())
+    }
+
+    /// The index of the first pending part behind those in flight.
+    pub(super) fn first_unsent(&self) -> usize {
+        self.outstanding.back().map_or(0, |newest| newest.parts.end)
+    }
+
+    /// How many bytes wait behind those in flight. `None` if some of them are in a block.
+    pub(super) fn unsent_len_without_blocks(&self) -> Option<usize> {
+        self.pending.range(self.first_unsent()..).try_fold(self.dirty.len(), |len, pending| {
+            if let PendingState::Inline(bytes) = &pending.state { Some(len + bytes.len()) } else { None }
+        })
+    }
+
+    /// True if a flush of the writes up to `last` may publish the dirty bytes while all pending parts are in
+    /// flight. The cluster may apply the publishes in any order, or refuse the earlier one. So the dirty
+    /// bytes must overlap none in flight, and must not extend the file, which could leave a gap of zeros.
+    pub(super) fn may_send_beside(&self, last: u64) -> bool {
+        let overlaps =
+            |&(offset, _, len): &(u64, u32, u32)| self.dirty.overlaps(offset, offset + u64::from(len));
+        self.is_dirty_up_to(last)
+            && self.outstanding.len() < OUTSTANDING_MAX
+            && self.outstanding.iter().all(|sent| sent.is_inline)
+            && self.outstanding.iter().map(|sent| sent.parts.len()).sum::<usize>() == self.pending.len()
+            && self.end_without_pages.is_none()
+            && self.seen.is_some_and(|seen| self.dirty.end() <= seen.size)
+            && !self.pending.iter().flat_map(|pending| &pending.parts).any(overlaps)
+    }
+
+    /// Turns the dirty bytes into parts that travel inside their publish.
+    pub(super) fn take_inline(&mut self) {
+        // No part may look like a full block, or the next write would get the buffer of a stream.
+        while let Some(small) = self.dirty.take_block(Publish::INLINE_MAX + 1) {
+            self.pending.push_back(Pending {
+                parts: small.parts,
+                state: PendingState::Inline(small.bytes),
+                ids: BlockIds::default(),
+                copy: None,
+                first_write: self.first_dirty_write,
+                is_of_flush: false,
+            });
+        }
+    }
+
+    /// Removes the `parts` of an update that has just left the front of [`State::outstanding`].
+    pub(super) fn remove_published(&mut self, parts: Range<usize>) {
+        for later in &mut self.outstanding {
+            later.parts = later.parts.start - parts.len()..later.parts.end - parts.len();
+        }
+        self.pending.drain(parts);
+    }
+
     /// Drops the unpublished bytes from the offset `size` on. Returns the stored blocks that now hold no part
     /// of the file.
     pub(super) fn cut(&mut self, size: u64) -> Vec<BlockRef> {
@@ -156,7 +300,7 @@ impl State {
     /// The blocks that are stored but not published. Empty while an update is in flight, which may be
     /// publishing them.
     pub(super) fn unpublished_blocks(&self) -> Vec<BlockRef> {
-        match self.outstanding {
+        match self.outstanding.front() {
             Some(_) => Vec::new(),
             None => self.pending.iter().filter_map(Pending::block).collect(),
         }
@@ -165,7 +309,7 @@ impl State {
     /// Marks all blocks for another upload, because those that were stored are gone with their session. No
     /// update may be in flight.
     pub(super) fn leave_session(&mut self, failed: &Tally) {
-        assert!(self.outstanding.is_none(), "an update in flight may have published these bytes already");
+        assert!(self.outstanding.is_empty(), "an update in flight may have published these bytes already");
         for pending in &mut self.pending {
             if let Some(copy) = &pending.copy {
                 pending.state = PendingState::Failed(Counted::new(copy.bytes().clone(), failed));
@@ -185,7 +329,7 @@ impl State {
 
     /// Drops everything that was written but not published, and returns how many bytes that was.
     pub(super) fn forget(&mut self) -> u64 {
-        (self.outstanding, self.in_doubt) = (None, 0);
+        (self.outstanding, self.in_doubt) = (VecDeque::new(), 0);
         let lost = self.written_len();
         self.pending.clear();
         self.dirty.cut(0);
@@ -224,12 +368,14 @@ impl State {
         self.layers(0, u64::MAX).1.iter().map(|piece| piece.offset..piece.offset + piece.len).collect()
     }
 
-    /// The extents for one publish, and how many of the oldest pending parts they cover. They end before the
-    /// first part that is not stored.
+    /// The extents for one publish, and how many pending parts they cover. They begin behind the parts in
+    /// flight, and end before the first part that is not stored.
     pub(super) fn next_publish(&self) -> (Vec<Extent>, usize) {
         let mut extents = Vec::new();
         let (mut count, mut len) = (0, 0);
-        for pending in self.pending.iter().take_while(|pending| !pending.is_to_be_stored()) {
+        for pending in
+            self.pending.range(self.first_unsent()..).take_while(|pending| !pending.is_to_be_stored())
+        {
             let more = pending.extents();
             if let PendingState::Inline(bytes) = &pending.state {
                 len += bytes.len();
@@ -271,6 +417,17 @@ impl Pending {
         (self.state, self.copy) = (PendingState::Inline(left.into()), None);
     }
 
+    /// Marks more than `inline_max` inline bytes for an upload. With `kept`, they outlive their session.
+    pub(super) fn block_if_longer(&mut self, inline_max: usize, failed: &Tally, kept: Option<&Tally>) {
+        if let PendingState::Inline(bytes) = &self.state
+            && self.written_len() > inline_max as u64
+        {
+            let bytes = bytes.clone();
+            self.copy = kept.map(|kept| Counted::new(bytes.clone(), kept));
+            self.state = PendingState::Failed(Counted::new(bytes, failed));
+        }
+    }
+
     /// The block, if it is durable.
     const fn block(&self) -> Option<BlockRef> {
         match self.state {
@@ -295,14 +452,21 @@ impl Pending {
 
     /// True if [`Pending::finish`] would not wait.
     pub(super) fn has_ended(&self) -> bool {
-        !matches!(&self.state, PendingState::Uploading(_, task) if !task.is_finished())
+        self.running_upload().is_none()
+    }
+
+    pub(super) fn running_upload(&self) -> Option<End> {
+        match &self.state {
+            PendingState::Uploading(_, job) if !job.has_ended() => Some(job.end()),
+            _ => None,
+        }
     }
 
     /// Waits until the upload has succeeded or failed.
     pub(super) async fn finish(&mut self, failed: &Tally) -> Result<(), ClientError> {
-        let PendingState::Uploading(bytes, task) = &mut self.state else { return Ok(()) };
+        let PendingState::Uploading(bytes, job) = &mut self.state else { return Ok(()) };
         // `None`: the runtime of the task is shutting down.
-        let result = task.await.unwrap_or(Err(ClientError::Closed));
+        let result = (&mut job.task).await.unwrap_or(Err(ClientError::Closed));
         let bytes = std::mem::take(bytes);
         match result {
             Ok(block) => {
@@ -317,17 +481,32 @@ impl Pending {
     }
 
     pub(super) fn extents(&self) -> Vec<Extent> {
-        let source = |from: u32, len: u32| match &self.state {
-            PendingState::Durable(block) => Some(ExtentSource::Block { block: *block, block_offset: from }),
-            PendingState::Inline(bytes) => {
-                Some(ExtentSource::Inline(bytes.slice(from as usize..(from + len) as usize)))
+        let mut extents = Vec::new();
+        for &(offset, from, len) in &self.parts {
+            match &self.state {
+                PendingState::Durable(block) => {
+                    let source = ExtentSource::Block { block: *block, block_offset: from };
+                    extents.push(Extent { offset, len: u64::from(len), source });
+                }
+                PendingState::Inline(bytes) => {
+                    extents.extend(inline_extents(offset, bytes.slice(from as usize..(from + len) as usize)));
+                }
+                // These bytes are not durable, so `next_publish` stops before them.
+                PendingState::Uploading(..) | PendingState::Failed(_) => {}
             }
-            // These bytes are not durable, so they cannot be published. `next_publish` stops before them.
-            PendingState::Uploading(..) | PendingState::Failed(_) => None,
-        };
-        let extent = |&(offset, from, len): &(u64, u32, u32)| {
-            Some(Extent { offset, len: u64::from(len), source: source(from, len)? })
-        };
-        self.parts.iter().filter_map(extent).collect()
+        }
+        extents
     }
+}
+
+/// Bytes at `offset` as inline extents. If they need several, they are cut between the pages of the file, so
+/// that an overwrite of a page replaces one record.
+pub(super) fn inline_extents(mut offset: u64, mut rest: Bytes) -> impl Iterator<Item = Extent> {
+    std::iter::from_fn(move || {
+        let in_page = usize::try_from(offset % INLINE_LEN_MAX as u64).expect("less than a page");
+        let len = if rest.len() <= INLINE_LEN_MAX { rest.len() } else { INLINE_LEN_MAX - in_page };
+        let extent = Extent { offset, len: len as u64, source: ExtentSource::Inline(rest.split_to(len)) };
+        offset = extent.end();
+        (len > 0).then_some(extent)
+    })
 }

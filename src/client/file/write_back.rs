@@ -10,19 +10,27 @@ use bytes::Bytes;
 use super::File;
 use super::own_changes::OwnChanges;
 use super::unpublished::State;
+use crate::coherence::delegations::Packing;
 use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Update, UpdateReply, UpdateResult};
 
 impl File {
     /// Puts an update into the holder's log; `None` if the log does not take it. `publishes` is true if the
     /// update publishes earlier writes of this file.
-    pub(super) fn log(&self, state: &mut State, update: &Update, publishes: bool) -> Option<UpdateResult> {
+    pub(super) fn log(
+        &self,
+        state: &mut State,
+        update: &Update,
+        publishes: bool,
+        packing: Packing,
+    ) -> Option<UpdateResult> {
         if !self.core().delegations.is_on() {
             return None;
         }
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
         let cred = state.writer.as_ref().unwrap_or_else(|| self.cred());
-        let result =
-            state.locks_of(publishes).during(|| self.core().log_now(&self.session(), cred, update))?;
+        let result = state
+            .locks_of(publishes)
+            .during(|| self.core().log_now(&self.session(), cred, update, packing))?;
         if let Ok(UpdateReply::Attr(attr)) = &result {
             state.builds_on(attr);
             let note = if publishes { OwnChanges::published } else { OwnChanges::saw };
@@ -65,7 +73,7 @@ impl File {
         };
         let extents = pieces.into_iter().map(extent).collect();
         let publish = self.stamped(state, extents, append);
-        match self.log(state, &Update::Publish(publish), !append)? {
+        match self.log(state, &Update::Publish(publish), !append, Packing::SharedBlock)? {
             Ok(UpdateReply::Attr(attr)) => Some(attr),
             // The log has refused the update. The caller now sends the update as usual, and gets the same
             // error from the cluster.

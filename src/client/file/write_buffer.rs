@@ -62,6 +62,11 @@ impl Dirty {
         self.runs.last_key_value().map_or(0, |(offset, run)| offset + run.len() as u64)
     }
 
+    /// True if some byte within `from..to` is dirty.
+    pub(super) fn overlaps(&self, from: u64, to: u64) -> bool {
+        self.runs.range(..to).next_back().is_some_and(|(offset, run)| offset + run.len() as u64 > from)
+    }
+
     /// Writes `data` at `offset`.
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) {
         self.write_with(offset, data, |_, _| {});

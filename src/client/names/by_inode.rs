@@ -293,7 +293,11 @@ impl Client {
     /// [`ClientError::Fs`] with the errors of `unlink(2)`.
     #[macros::boxed]
     pub async fn unlink_at(&self, parent: InodeId, name: Name) -> Result<Option<Attr>, ClientError> {
-        self.removed(Update::Unlink(Unlink { parent, name, dir: false })).await
+        let removed = self.removed(Update::Unlink(Unlink { parent, name: name.clone(), dir: false })).await?;
+        if let Some(attr) = &removed {
+            self.core.inline_writes.note_unlinked(parent, name, attr);
+        }
+        Ok(removed)
     }
 
     /// Removes an empty directory.

@@ -523,6 +523,8 @@ impl Filesystem for MountFs {
             | Op::ListXattr { .. }
             | Op::RemoveXattr { .. }
             | Op::Access { .. }
+            // An fsync only waits: uploads run as tasks in the client's runtime.
+            | Op::Fsync { .. }
             // A release is brief, because a separate task stores the file's bytes and gives its locks back.
             | Op::Release { .. } => true,
             // Most closes have nothing to store.

@@ -23,6 +23,7 @@ use crate::types::space::{
 };
 use crate::types::{
     FileKind, FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, Timestamp, Unlink, Update,
+    UpdateReply,
 };
 use crate::{Client, ClientError};
 
@@ -230,7 +231,11 @@ impl Client {
                 Ok(false) | Err(_) => {}
             }
         }
-        self.core.update(&self.cred, Update::UnlinkBy(unlink, remover)).await.map(drop)
+        let reply = self.core.update(&self.cred, Update::UnlinkBy(unlink.clone(), remover)).await?;
+        if let UpdateReply::Removed(Some(attr)) = &reply {
+            self.core.inline_writes.note_unlinked(unlink.parent, unlink.name, attr);
+        }
+        Ok(())
     }
 
     /// True if a process of this client has an exclusive record lock on a file.

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::heuristics::Heuristics;
 use super::log::{BATCH_LEN_MAX, Log};
-use super::{Delegations, State};
+use super::{Delegations, Packing, State};
 use crate::ClientError;
 use crate::connection::link_speed::Uplink;
 use crate::connection::metadata::session::Session;
@@ -48,6 +48,7 @@ impl Delegations {
         session: &Session,
         cred: &Cred,
         update: &Update,
+        packing: Packing,
     ) -> Option<UpdateResult> {
         if !self.is_on() || !update.can_be_logged() {
             return None;
@@ -62,7 +63,10 @@ impl Delegations {
             return None;
         }
         let is_first = !state.log.ends_with_change();
-        let result = delegation.change(cred, update, packed_max, &mut state.log)?;
+        let result = match packing {
+            Packing::SharedBlock => delegation.change(cred, update, packed_max, &mut state.log)?,
+            Packing::Inline => delegation.change_unpacked(cred, update, &mut state.log)?,
+        };
         state.counts.changes += u64::from(result.is_ok());
         if let Some(entry) = state.log.newest().filter(|_| result.is_ok()) {
             let changed = || entry.basis.versions().map(|(inode, _)| inode);

@@ -190,6 +190,16 @@ impl Delegation {
         }
     }
 
+    /// As [`Delegation::change`], but the bytes of a publish stay in its step.
+    pub(super) fn change_unpacked(
+        &mut self,
+        cred: &Cred,
+        update: &Update,
+        log: &mut Log,
+    ) -> Option<UpdateResult> {
+        self.run(cred, update, (self.packed_files.count(), 0), log)
+    }
+
     fn run(
         &mut self,
         cred: &Cred,

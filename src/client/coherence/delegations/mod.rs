@@ -37,6 +37,7 @@ use tokio::sync::{Notify, oneshot};
 use self::delegation::Delegation;
 use self::heuristics::Heuristics;
 use self::log::Log;
+pub(crate) use self::packed_files::Packing;
 pub use self::unstored::Unstored;
 use crate::losses::{Loss, LossRecord};
 use crate::prefetch::Prefetcher;

@@ -17,6 +17,15 @@ const PLACEHOLDER: SessionId = SessionId(0);
 /// waiting for the batch.
 pub(super) const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 
+/// Where the bytes of a logged publish go if they exceed a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Packing {
+    /// Into the block of their batch.
+    SharedBlock,
+    /// Into the batch itself, which saves a round. The publish must refer to no block.
+    Inline,
+}
+
 /// Where the bytes of each placeholder are, in memory or in a stored block, by the `index` of its block id.
 #[derive(Debug, Default)]
 pub(super) struct PackedFiles(Vec<ExtentSource>);

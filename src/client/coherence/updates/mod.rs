@@ -111,6 +111,14 @@ impl Updates {
             if reply.as_ref().is_err_and(|e| e.is_denial()) && pending.is_refused_in_doubt(FsError::Denied) {
                 continue;
             }
+            let reply = reply.map_err(ClientError::from);
+            // No further attempt could settle an earlier one that has no answer.
+            if reply.as_ref().is_err_and(ClientError::is_unknown_to_servers)
+                && pending.is_inline_publish()
+                && pending.is_refused_in_doubt(FsError::Busy)
+            {
+                continue;
+            }
             let (result, epoch, then) = match reply? {
                 MetaReply::Updated { result, epoch } => (result, epoch, None),
                 MetaReply::Changed { result, epoch, then } => (result, epoch, then),

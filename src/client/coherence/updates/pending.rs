@@ -162,6 +162,13 @@ impl PendingUpdate {
         matches!(&self.request, Some(MetaRequest::Update(request)) if request.update.begins_claim())
     }
 
+    pub(crate) fn is_inline_publish(&self) -> bool {
+        matches!(
+            &self.request,
+            Some(MetaRequest::Update(UpdateRequest { update: Update::PublishInline(_), .. }))
+        )
+    }
+
     /// True if a caller needs the outcome. One that closes the session must not open the next.
     pub(crate) fn is_awaited(&self) -> bool {
         let closes = matches!(&self.request, Some(MetaRequest::Update(request)) if request.update == Update::CloseSession);

@@ -154,7 +154,7 @@ impl Locks {
                 open.kernel.writes_fetched(owner, count);
             }
         }
-        match open.file.flush().await {
+        match open.file.flush_promptly().await {
             // An expired session is no error here. The session's locks are lost, and writes that were made
             // under a lost lock must not be stored.
             Ok(()) | Err(ClientError::SessionExpired { .. }) => Ok(()),

@@ -1,0 +1,241 @@
+//! Decides which synced writes travel inside their publish, so that the raft log is their journal.
+//!
+//! That is the technique of deferred writes in BlueStore, and of immediate writes in ZFS's intent log. It
+//! saves a round, but the cluster must later move the bytes into blocks. So it serves only files that are
+//! synced again and again, and rollback journals. A copy that syncs each file once stores blocks.
+//! Holds: more than a page goes inline only if as many servers keep it as would keep its block. Apart from
+//! that, only speed depends on this file. (Decision 0088.)
+//! Not here: the flush (`file/flush`).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::Core;
+use crate::ClientError;
+use crate::blocks::budget::{Counted, Tally};
+use crate::runtime::{self, Instant, cache};
+use crate::types::{
+    Attr, Erasure, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, Layout, Level, Name, Policy, Publish,
+};
+
+/// Two syncs of a file belong to one streak if the second follows within this time.
+const GAP_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of files whose syncs are counted.
+const FILES_MAX: usize = 4096;
+/// Maximum number of remembered names of journals. Each create searches them.
+const JOURNALS_MAX: usize = 32;
+/// A file leaves its delegation after this many syncs. The cluster cannot refuse a logged step, so it could
+/// not bound the inline bytes of a file that stayed. A journal is removed earlier.
+const DELEGATED_SYNCS_MAX: u32 = 8;
+/// After the cluster has had no room for inline bytes, the client stores blocks for this long.
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// The same after a refusal because of the format level.
+const LEVEL_PAUSE: Duration = Duration::from_secs(5);
+
+/// The way of written bytes to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// In blocks, however few they are.
+    Blocks,
+    /// In blocks, except for up to a page.
+    Usual,
+    /// Inside a step of the holder's log.
+    Logged,
+    /// Inside a publish that the cluster may refuse with [`FsError::Busy`].
+    Inline,
+}
+
+impl Route {
+    /// How many bytes need no block.
+    pub(crate) const fn inline_max(self) -> usize {
+        match self {
+            Self::Blocks => 0,
+            Self::Usual => INLINE_LEN_MAX,
+            Self::Logged | Self::Inline => Publish::INLINE_MAX,
+        }
+    }
+}
+
+/// The latest syncs of a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Streak {
+    count: u32,
+    last: Instant,
+    /// The directory of a journal: a file whose predecessor under the same name was synced and removed.
+    journal_dir: Option<InodeId>,
+}
+
+/// What a client has learnt about its programs, and from the refusals of the cluster.
+#[derive(Debug, Default)]
+pub(crate) struct InlineWrites {
+    history: Mutex<History>,
+    in_flight: Tally,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    streaks: BTreeMap<InodeId, Streak>,
+    removed_journals: VecDeque<(InodeId, Name)>,
+    level_low_until: Option<Instant>,
+    busy_until: Option<Instant>,
+    /// Single pages have a pause of their own, because the cluster takes them even without data servers.
+    busy_for_pages_until: Option<Instant>,
+}
+
+impl History {
+    fn begin_streak(&mut self, inode: InodeId, streak: Streak) {
+        cache::evict_half(&mut self.streaks, FILES_MAX, |streak| streak.last);
+        self.streaks.insert(inode, streak);
+    }
+}
+
+impl InlineWrites {
+    /// Counts a sync that has bytes to store.
+    pub(crate) fn note_sync(&self, inode: InodeId) -> Streak {
+        let (mut history, now) = (self.history.lock(), runtime::now());
+        if let Some(streak) = history.streaks.get_mut(&inode).filter(|streak| now < streak.last + GAP_MAX) {
+            (streak.count, streak.last) = (streak.count.saturating_add(1), now);
+            return *streak;
+        }
+        let streak = Streak { count: 1, last: now, journal_dir: None };
+        history.begin_streak(inode, streak);
+        streak
+    }
+
+    pub(crate) fn note_unlinked(&self, dir: InodeId, name: Name, attr: &Attr) {
+        let mut history = self.history.lock();
+        if attr.nlink == 0 && history.streaks.remove(&attr.inode).is_some() {
+            history.removed_journals.truncate(JOURNALS_MAX - 1);
+            history.removed_journals.push_front((dir, name));
+        }
+    }
+
+    pub(crate) fn note_created(&self, dir: InodeId, name: &Name, inode: InodeId) {
+        let mut history = self.history.lock();
+        if let Some(index) = history.removed_journals.iter().position(|old| old.0 == dir && old.1 == *name) {
+            history.removed_journals.remove(index);
+            history.begin_streak(inode, Streak { count: 0, last: runtime::now(), journal_dir: Some(dir) });
+        }
+    }
+
+    /// The inline bytes of a publish, which count as in flight until the result is dropped.
+    pub(crate) fn begin(&self, publish: &Publish) -> Vec<Counted> {
+        let counted = publish.extents.iter().filter_map(|extent| match &extent.source {
+            ExtentSource::Inline(bytes) => Some(Counted::new(bytes.clone(), &self.in_flight)),
+            _ => None,
+        });
+        counted.collect()
+    }
+
+    /// Learns from the failure of an inline publish. Returns [`FsError::Busy`] if another route may work.
+    pub(crate) fn failed(&self, sent: &[Counted], error: ClientError) -> ClientError {
+        let (mut history, now) = (self.history.lock(), runtime::now());
+        if error.is_unknown_to_servers() {
+            history.level_low_until = Some(now + LEVEL_PAUSE);
+            return FsError::Busy.into();
+        }
+        if error.fs() == Some(FsError::Busy) {
+            history.busy_until = Some(now + BUSY_PAUSE);
+            if sent.iter().map(|part| part.bytes().len()).sum::<usize>() <= INLINE_LEN_MAX {
+                history.busy_for_pages_until = history.busy_until;
+            }
+        }
+        error
+    }
+
+    /// The route that a recent refusal prescribes for `len` bytes.
+    fn fallback(&self, len: usize) -> Option<Route> {
+        let history = self.history.lock();
+        let lasts = |until: Option<Instant>| until.is_some_and(|until| runtime::now() < until);
+        if lasts(history.level_low_until) {
+            Some(Route::Usual)
+        } else if len <= INLINE_LEN_MAX {
+            lasts(history.busy_for_pages_until).then_some(Route::Blocks)
+        } else {
+            lasts(history.busy_until).then_some(Route::Usual)
+        }
+    }
+}
+
+impl Core {
+    /// The route of `len` bytes for which a program waits.
+    ///
+    /// # Errors
+    /// If the file's policy is unknown, and no server answers.
+    pub(crate) async fn route(
+        &self,
+        inode: InodeId,
+        streak: Streak,
+        len: usize,
+    ) -> Result<Route, ClientError> {
+        let stays_delegated = streak.count <= DELEGATED_SYNCS_MAX && self.delegations.has(inode);
+        let pays = streak.journal_dir.is_some() || (streak.count > 1 && !stays_delegated);
+        if !pays || len > Publish::INLINE_MAX || self.connection.servers.any_lacks(Level::INLINE_WRITES) {
+            return Ok(Route::Usual);
+        }
+        if let Some(route) = self.inline_writes.fallback(len) {
+            return Ok(route);
+        }
+        if len > INLINE_LEN_MAX {
+            // All journals of a directory share one request for the policy.
+            let policy = self.policy_of(streak.journal_dir.unwrap_or(inode)).await?.policy;
+            // Keep-alives wait behind these bytes.
+            let fits_link =
+                self.inline_writes.in_flight.len() + len <= self.connection.uplink.allowance(runtime::now());
+            let map = self.connection.map();
+            if !fits_link || !is_as_redundant(map.meta.len(), map.layout, policy, len) {
+                return Ok(Route::Usual);
+            }
+        }
+        Ok(if stays_delegated { Route::Logged } else { Route::Inline })
+    }
+}
+
+/// True if the voters give `len` bytes the replicas and the write quorum of their policy. Failure domains add
+/// no condition: a failure that takes the committed bytes would also take the extent that names their block.
+fn is_as_redundant(voter_count: usize, cluster: Layout, policy: Policy, len: usize) -> bool {
+    let (layout, majority) = (policy.layout(cluster), voter_count / 2 + 1);
+    let is_coded = policy.code_on_write().is_some() && len as u64 >= Erasure::LEN_MIN;
+    !is_coded
+        && voter_count >= usize::from(layout.replica_count)
+        && majority >= usize::from(layout.durable_min)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_voters_must_match_the_replicas_and_the_write_rule() {
+        let cluster = Layout { replica_count: 3, durable_min: 2, block_len: 4 << 20 };
+        for (voter_count, replica_count, durable_min, expected) in [
+            (3, None, None, true),
+            (1, None, None, false),
+            (1, Some(1), None, true),
+            (3, None, Some(3), false),
+            (5, None, Some(3), true),
+            (3, Some(4), None, false),
+        ] {
+            let policy = Policy { replica_count, durable_min, ..Policy::default() };
+            assert_eq!(
+                is_as_redundant(voter_count, cluster, policy, 8192),
+                expected,
+                "{voter_count}: {policy:?}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_pauses_single_pages_only_if_it_has_hit_one() {
+        let writes = InlineWrites::default();
+        for (len, of_page) in [(8192, None), (4096, Some(Route::Blocks))] {
+            let sent = [Counted::new(vec![7; len].into(), &writes.in_flight)];
+            assert_eq!(writes.failed(&sent, FsError::Busy.into()).fs(), Some(FsError::Busy));
+            assert_eq!([writes.fallback(4096), writes.fallback(8192)], [of_page, Some(Route::Usual)]);
+            runtime::sleep(BUSY_PAUSE).await;
+            assert_eq!([writes.fallback(4096), writes.fallback(8192)], [None, None]);
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Flushes a file: stores the writes that came before the flush, and publishes them.
+//!
+//! A flush advances in steps. It holds the mutex of the file's state for each step, but not while it waits
+//! for an upload or an answer, so reads and writes go on. Any flush may take the next step for all of them,
+//! and the writes that have gathered meanwhile share one publish (group commit).
+//!
+//! Holds: a flush returns `Ok` only when each earlier write is published, or recorded as lost. It may be
+//! dropped at any await, because all its work is in the state. Publishes are in flight together only if their
+//! order cannot change the file ([`State::may_send_beside`]).
+//! Not here: which bytes need a block (`core/inline_writes`); sending (`sending`).
+
+use std::pin::pin;
+
+use super::File;
+use super::job::End;
+use super::overlay::Overlay;
+use super::unpublished::State;
+use crate::ClientError;
+use crate::coherence::delegations::Packing;
+use crate::core::inline_writes::{Route, Streak};
+use crate::fencing::{self, LockSet};
+use crate::runtime::{self, Failures};
+use crate::types::{FsError, INLINE_LEN_MAX, Update};
+
+/// The progress of one caller.
+#[derive(Default)]
+struct Flush {
+    number: u64,
+    /// The number of the last write that must be published.
+    goal: u64,
+    /// Set if a program has asked for durability.
+    streak: Option<Streak>,
+    /// True once this flush has relied on the file's session.
+    has_begun: bool,
+    /// Until then, a publish that fails is that of another caller, and this one makes its own attempt.
+    has_sent: bool,
+    has_changed_session: bool,
+}
+
+impl Flush {
+    fn begin(state: &mut State) -> Self {
+        state.flush_count += 1;
+        Self { number: state.flush_count, goal: state.write_count, ..Self::default() }
+    }
+
+    /// The error of a later flush, which has taken the outcome that this one was waiting for. Another attempt
+    /// would make the caller wait twice, and end with a timeout instead of the reason.
+    fn taken_failure(&self, state: &State) -> Option<ClientError> {
+        let (number, error) = state.failure.as_ref()?;
+        copy_of_refusal(error).filter(|_| *number > self.number)
+    }
+}
+
+/// A copy of an error that says why bytes cannot be stored.
+fn copy_of_refusal(error: &ClientError) -> Option<ClientError> {
+    match error {
+        ClientError::NotDurable { after, last } => {
+            Some(ClientError::NotDurable { after: *after, last: last.clone() })
+        }
+        other => other.fs().map(ClientError::Fs),
+    }
+}
+
+/// What a flush waits for before its next step.
+enum Wait {
+    Upload(End),
+    Answer(End),
+}
+
+impl File {
+    /// Makes everything that was written durable and publishes it: from then on other clients see it, and no
+    /// failure loses it.
+    ///
+    /// # Errors
+    /// When blocks cannot be made durable (the file is then unchanged), or when no server confirms the
+    /// publish in time. The bytes are kept, and the next flush tries again.
+    #[macros::boxed]
+    pub async fn flush(&self) -> Result<(), ClientError> {
+        self.flush_unlocked(false).await
+    }
+
+    /// Like [`File::flush`], for a sync or an unlock. If these follow each other, a small amount takes one
+    /// round instead of two.
+    ///
+    /// # Errors
+    /// Those of [`File::flush`].
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn flush_promptly(&self) -> Result<(), ClientError> {
+        self.flush_unlocked(true).await
+    }
+
+    /// Like [`File::flush`], in the background: an error is only logged, and the next flush tries again.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn flush_behind(&self) {
+        // `FAILURES` keeps repeated failures from flooding the log. All files share it, because their flushes
+        // fail for the same reason, and each file is flushed again and again.
+        static FAILURES: Failures = Failures::new();
+        if let Err(error) = self.flush().await
+            && let Some(failures) = FAILURES.failed(&error)
+        {
+            logs::warn!(inode = self.inode().0, %error, failures, "background flush failed");
+        }
+    }
+
+    async fn flush_unlocked(&self, is_sync: bool) -> Result<(), ClientError> {
+        let mut state = self.0.state.lock().await;
+        let mut flush = Flush::begin(&mut state);
+        if is_sync {
+            state.appends.note_sync();
+            flush.streak = (!state.is_published()).then(|| self.core().inline_writes.note_sync(self.inode()));
+        }
+        while let Some(wait) = self.advance(&mut state, &mut flush).await? {
+            state.expect_later_writes();
+            drop(state);
+            self.wait_for(wait).await?;
+            state = self.0.state.lock().await;
+        }
+        Ok(())
+    }
+
+    /// A flush that lets no write in, so that nothing is unpublished or in flight afterwards.
+    pub(super) async fn flush_locked(&self, state: &mut State) -> Result<(), ClientError> {
+        let mut flush = Flush::begin(state);
+        while let Some(wait) = self.advance(state, &mut flush).await? {
+            self.wait_for(wait).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for(&self, wait: Wait) -> Result<(), ClientError> {
+        match wait {
+            // An upload has its own deadline.
+            Wait::Upload(end) => {
+                end.reached().await;
+                Ok(())
+            }
+            Wait::Answer(end) => {
+                let (core, began) = (self.core(), runtime::now());
+                let reached = pin!(end.reached());
+                let answered = core.delegations.in_time(core.deadline(), reached).await;
+                answered.ok_or_else(|| ClientError::Unsettled { after: began.elapsed() })
+            }
+        }
+    }
+
+    /// Takes steps until the flush must wait. `None` if it is complete.
+    async fn advance(&self, state: &mut State, flush: &mut Flush) -> Result<Option<Wait>, ClientError> {
+        while !state.has_published(flush.goal) || state.has_answer_due() {
+            match self.step(state, flush).await {
+                Ok(None) => {}
+                // Go on in a new session, which gets the blocks anew.
+                Err(ClientError::SessionExpired { .. }) if self.0.shared && !flush.has_changed_session => {
+                    (flush.has_changed_session, flush.has_begun, flush.has_sent) = (true, false, false);
+                }
+                Err(error) => {
+                    if let Some(copy) = copy_of_refusal(&error) {
+                        state.failure = Some((flush.number, copy));
+                    }
+                    return Err(error);
+                }
+                waiting => return waiting,
+            }
+        }
+        if state.is_published() {
+            self.published(state);
+        } else if let Some(since) = state.forget_earlier_writes() {
+            self.0.overlay.lock().keep_later(since, state.end(), state.written_len());
+        }
+        Ok(None)
+    }
+
+    async fn step(&self, state: &mut State, flush: &mut Flush) -> Result<Option<Wait>, ClientError> {
+        if state.has_answer_due() {
+            return self.take_answer(state, flush).await.map(|()| None);
+        }
+        if let Some(end) = state.outstanding.front().map(|oldest| oldest.job.end()) {
+            if state.may_send_beside(flush.goal) && self.route(state, flush).await? == Route::Inline {
+                fencing::check()?;
+                self.check_losses()?;
+                self.take_inline(state);
+                self.begin_publish(state, flush, Route::Inline)?;
+            }
+            return Ok(Some(Wait::Answer(end)));
+        }
+        if let Some(error) = flush.taken_failure(state) {
+            return Err(error);
+        }
+        if flush.has_begun {
+            self.session().require_live()?;
+        }
+        flush.has_begun = true;
+        self.writable(state).await?;
+        if state.end_without_pages.is_some() {
+            Box::pin(self.cut_pages(state)).await?;
+        }
+        let route = self.route(state, flush).await?;
+        if let Some(end) = self.store_writes(state, flush.goal, route).await? {
+            return Ok(Some(Wait::Upload(end)));
+        }
+        if !state.has_published(flush.goal)
+            && let Err(error) = self.begin_publish(state, flush, route)
+        {
+            Box::pin(self.after_failure(state, error)).await?;
+        }
+        Ok(None)
+    }
+
+    /// The route of the writes that no publish in flight carries.
+    async fn route(&self, state: &State, flush: &Flush) -> Result<Route, ClientError> {
+        // The first page of a file stays in the metadata anyway.
+        let streak = flush.streak.filter(|_| state.end() > INLINE_LEN_MAX as u64);
+        let Some((streak, len)) = streak.zip(state.unsent_len_without_blocks()) else {
+            return Ok(Route::Usual);
+        };
+        let route = self.core().route(self.inode(), streak, len).await?;
+        Ok(if route == Route::Logged && !self.has_reservation(len).await { Route::Usual } else { route })
+    }
+
+    /// Makes the writes up to `goal` ready for a publish, or returns the upload that must end first. No
+    /// update may be in flight.
+    async fn store_writes(
+        &self,
+        state: &mut State,
+        goal: u64,
+        route: Route,
+    ) -> Result<Option<End>, ClientError> {
+        let (transfers, inline_max) = (&self.core().transfers, route.inline_max());
+        for pending in &mut state.pending {
+            pending.block_if_longer(inline_max, &transfers.failed, self.0.shared.then_some(&transfers.kept));
+        }
+        // Writes gather behind the block of an earlier flush. Otherwise each would get a block of its own.
+        if state.is_dirty_up_to(goal) && !state.is_behind_flush() {
+            if route == Route::Usual {
+                self.pack_dirty(state).await;
+            }
+            while state.dirty.len() > inline_max {
+                self.wait_for_oldest_blocks(state).await?;
+                self.start_upload(state).await;
+                if let Some(newest) = state.pending.back_mut() {
+                    newest.is_of_flush = true;
+                }
+            }
+        }
+        let running = self.advance_uploads(state, goal).await?;
+        // Take the remaining bytes only after the uploads have succeeded. Otherwise each failed flush would
+        // add another small pending part.
+        if running.is_none() && state.is_dirty_up_to(goal) && state.dirty.len() <= inline_max {
+            self.take_inline(state);
+        }
+        Ok(running)
+    }
+
+    fn take_inline(&self, state: &mut State) {
+        state.take_inline();
+        self.count(state);
+    }
+
+    /// Logs or sends a publish of the oldest parts that are not in flight.
+    fn begin_publish(&self, state: &mut State, flush: &mut Flush, route: Route) -> Result<(), ClientError> {
+        flush.has_sent = true;
+        let (extents, pending_count) = state.next_publish();
+        let publish = self.stamped(state, extents, false);
+        if route != Route::Inline {
+            let packing = if route == Route::Logged { Packing::Inline } else { Packing::SharedBlock };
+            if let Some(logged) = self.log(state, &Update::Publish(publish.clone()), true, packing) {
+                logged?;
+                state.pending.drain(..pending_count);
+                return Ok(());
+            }
+        }
+        let update = match route {
+            Route::Blocks | Route::Usual => Update::Publish(publish),
+            Route::Logged | Route::Inline => Update::PublishInline(publish),
+        };
+        self.begin_update(state, update, pending_count);
+        Ok(())
+    }
+
+    /// Takes the answer to the oldest update in flight.
+    async fn take_answer(&self, state: &mut State, flush: &Flush) -> Result<(), ClientError> {
+        let is_inline = state.outstanding.front().is_some_and(|oldest| oldest.is_inline);
+        let Err(error) = self.settle(state).await else { return Ok(()) };
+        if is_inline && error.fs() == Some(FsError::Busy) {
+            // The next step takes another route.
+            Ok(())
+        } else if flush.has_sent && !state.has_published(flush.goal) {
+            Box::pin(self.after_failure(state, error)).await
+        } else {
+            self.pass_over(error)
+        }
+    }
+
+    /// Returns the `error` of a publish, unless the writes may pass a quota that has refused them.
+    async fn after_failure(&self, state: &mut State, error: ClientError) -> Result<(), ClientError> {
+        self.settle_earlier(state).await?;
+        self.note_if_freed(state, &error);
+        self.publish_accepted(state, error).await
+    }
+
+    /// Records that all writes are published, so that the attributes come from the cluster alone again.
+    pub(super) fn published(&self, state: &mut State) {
+        (state.writer, state.locks, state.end_without_pages) = (None, LockSet::default(), None);
+        state.reservations.clear();
+        state.later = None;
+        *self.0.overlay.lock() = Overlay::default();
+        self.finish_closing();
+    }
+}
+
+#[cfg(test)]
+mod tests;

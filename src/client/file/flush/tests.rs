@@ -1,0 +1,137 @@
+//! What a sync costs, and what goes on beside it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use crate::namespace::Op;
+use crate::testing::{Fake, Fault};
+use crate::types::{FsError, Job, Level, Name, Orders, RecoveryStep};
+use crate::{Client, File, OpenOptions, Place};
+
+const PAGE: usize = 8192;
+
+async fn put(file: &File, page: u8, byte: u8) {
+    file.write_at(u64::from(page) * PAGE as u64, vec![byte; PAGE].into()).await.unwrap();
+}
+
+async fn put_synced(file: &File, page: u8, byte: u8) {
+    put(file, page, byte).await;
+    file.sync().await.unwrap();
+}
+
+/// A file of sixteen pages that has had one sync.
+async fn table(fake: &Fake) -> (Client, File) {
+    let client = fake.client().await;
+    let file = client.open("/f", OpenOptions::writing()).await.unwrap();
+    put_synced(&file, 15, 0).await;
+    (client, file)
+}
+
+async fn is_inline(client: &Client, file: &File, page: u8) -> bool {
+    let (_, ranges) = client.locate(file.inode()).await.unwrap();
+    ranges.iter().rfind(|range| range.offset <= u64::from(page) * PAGE as u64).unwrap().place == Place::Inline
+}
+
+fn updates(fake: &Fake) -> u64 {
+    fake.world.update_count.load(Ordering::Relaxed)
+}
+
+#[tokio::test]
+async fn only_repeated_syncs_carry_their_bytes_and_each_is_one_update() {
+    let fake = Fake::start(1, 1).await;
+    let (client, file) = table(&fake).await;
+    let before = updates(&fake);
+    put_synced(&file, 1, 1).await;
+    assert_eq!(updates(&fake) - before, 1);
+    put(&file, 2, 2).await;
+    file.flush().await.unwrap();
+    for _ in 16..22 {
+        file.append(vec![3; PAGE].into()).await.unwrap();
+        file.sync().await.unwrap();
+    }
+    for (page, expected) in [(15, false), (1, true), (2, false), (16, false), (21, true)] {
+        assert_eq!(is_inline(&client, &file, page).await, expected, "page {page}");
+    }
+}
+
+#[tokio::test]
+async fn a_sync_stores_a_block_if_the_cluster_refuses_its_bytes_or_has_too_few_voters() {
+    for (level, data_count, paused) in
+        [(Level::NEWEST, 1, Some(Job::Rewrite)), (Level::LAPSES, 1, None), (Level::NEWEST, 3, None)]
+    {
+        let fake = Fake::at_level(level, 1, data_count).await;
+        if let Some(job) = paused {
+            let orders = Orders { paused: [job].into_iter().collect(), ..Orders::default() };
+            fake.world.apply(Op::Upkeep(RecoveryStep::Order(orders))).unwrap();
+        }
+        let (client, file) = table(&fake).await;
+        join_all((1..4).map(|page| put_synced(&file, page, 7))).await;
+        assert!(!is_inline(&client, &file, 1).await && !is_inline(&client, &file, 3).await);
+        assert!(client.read("/f").await.unwrap()[PAGE..4 * PAGE] == [7; 3 * PAGE]);
+    }
+}
+
+#[tokio::test]
+async fn a_journal_needs_no_block_from_its_second_life_on() {
+    for writes_back in [false, true] {
+        let fake = Fake::start(1, 1).await;
+        let (client, name) = (fake.client().await, Name::new("journal").unwrap());
+        assert!(!writes_back || client.start_write_back());
+        let dir = client.mkdir("/d", 0o755).await.unwrap().inode;
+        for life in 0..3 {
+            let file = client.create_open_at(dir, name.clone(), OpenOptions::writing()).await.unwrap().file;
+            put_synced(&file, 0, 7).await;
+            assert_eq!(client.is_delegated(file.inode()), writes_back);
+            assert_eq!(is_inline(&client, &file, 0).await, life > 0);
+            client.unlink_at(dir, name.clone()).await.unwrap();
+        }
+    }
+}
+
+/// No publish gets an answer until the end. Only a write that neither overlaps nor extends is sent beside it.
+#[tokio::test]
+async fn reads_and_writes_go_on_beside_a_publish_and_later_syncs_share_one() {
+    for (second_page, in_flight) in [(2, 2), (1, 1), (16, 1)] {
+        let fake = Fake::start(1, 1).await;
+        let (client, file) = table(&fake).await;
+        let before = updates(&fake);
+        *fake.world.dice.lock() = Some(Box::new(|| Fault::Refuses));
+        let writes = [(1, 1), (second_page, 2), (5, 3), (6, 4), (7, 5)];
+        let syncs = join_all(writes.map(|(page, byte)| put_synced(&file, page, byte)));
+        futures::join!(syncs, async {
+            assert_eq!(file.read_at(7 * PAGE as u64, 1).await.unwrap()[0], 5);
+            assert_eq!(file.0.state.lock().await.outstanding.len(), in_flight);
+            *fake.world.dice.lock() = None;
+        });
+        assert_eq!(updates(&fake) - before, in_flight as u64 + 1);
+        let found = client.read("/f").await.unwrap();
+        assert!(writes[1..].iter().all(|(page, byte)| found[usize::from(*page) * PAGE] == *byte));
+        assert!(file.overlay().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_flush_leaves_later_writes_alone_and_forgets_the_earlier_ones() {
+    let fake = Fake::start(1, 1).await;
+    let (_client, file) = table(&fake).await;
+    futures::join!(put_synced(&file, 9, 1), put(&file, 1, 2));
+    let left = file.overlay().written().unwrap();
+    assert_eq!((left.end, left.len), (2 * PAGE as u64, PAGE as u64));
+}
+
+/// A background flush often joins an fsync that waits for long, and may be the first to see the failure.
+#[tokio::test]
+async fn a_flush_reports_the_failure_that_a_later_one_has_taken() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client_within(Duration::from_secs(1)).await;
+    let file = client.open("/f", OpenOptions::writing()).await.unwrap();
+    fake.data.values().for_each(|server| server.set(Fault::Full));
+    put(&file, 0, 1).await;
+    let mut first = Box::pin(file.flush());
+    assert!(futures::poll!(&mut first).is_pending());
+    file.flush().await.unwrap_err();
+    fake.data.values().for_each(|server| server.set(Fault::None));
+    assert_eq!(first.await.unwrap_err().fs(), Some(FsError::NoSpace));
+}

@@ -1,0 +1,124 @@
+//! Stories about small synced writes, whose bytes travel in the raft log (decision 0088).
+
+use futures::future::join_all;
+use pohmelfs::client::backup::SnapshotReader;
+use pohmelfs::client::{File, OpenOptions, Place};
+use pohmelfs::types::Level;
+use pohmelfs::wire::dump::{DumpReply, DumpRequest};
+use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_kit::content_of;
+use pohmelfs_kit::judges::invariants::true_health::{ask, channel};
+
+use super::cluster::{DATA, META, meta_addresses};
+use super::stage::{SHORT, Stage};
+
+const PAGE: usize = 8192;
+const PAGES: usize = 8;
+const WRITER: usize = META;
+
+fn page(round: usize, number: usize) -> Vec<u8> {
+    content_of(&format!("page {number} of round {round}"), PAGE)
+}
+
+fn table(round: usize) -> Vec<u8> {
+    (0..PAGES).flat_map(|number| page(round, number)).collect()
+}
+
+/// Overwrites all pages at the same time, each with a sync, as a virtual machine does. The file is not
+/// closed, so only the syncs store its bytes.
+async fn overwrite(file: &File, round: usize) {
+    join_all((0..PAGES).map(|number| async move {
+        file.write_at((number * PAGE) as u64, page(round, number).into()).await.unwrap();
+        file.sync().await.unwrap();
+    }))
+    .await;
+}
+
+/// Lets a new client write the table. Returns how many of its bytes are inline.
+fn write(stage: &mut Stage, round: usize) -> u64 {
+    let client = stage.client(0);
+    stage.run(async move {
+        let file = client.open("/table", OpenOptions::writing()).await.unwrap();
+        file.write_at(0, vec![0; PAGES * PAGE].into()).await.unwrap();
+        file.sync().await.unwrap();
+        overwrite(&file, round).await;
+        let (_, ranges) = client.locate(file.inode()).await.unwrap();
+        ranges.iter().filter(|range| range.place == Place::Inline).map(|range| range.len).sum::<u64>()
+    })
+}
+
+fn read(stage: &mut Stage) -> Vec<u8> {
+    let reader = stage.client(0);
+    stage.run(async move { reader.read("/table").await }).unwrap()
+}
+
+async fn dump() -> Vec<u8> {
+    let (server, mut bytes) = (channel(&meta_addresses()[0]), Vec::new());
+    let begun = ask(&server, &MetaRequest::Dump(DumpRequest::Begin)).await;
+    let Some(MetaReply::Dump(DumpReply::Begun { dump, block_count, .. })) = begun else {
+        panic!("{begun:?}")
+    };
+    for number in 0..block_count {
+        match ask(&server, &MetaRequest::Dump(DumpRequest::Block { dump, number })).await {
+            Some(MetaReply::Dump(DumpReply::Block(block))) => bytes.extend_from_slice(&block),
+            other => panic!("{other:?}"),
+        }
+    }
+    bytes
+}
+
+#[test]
+fn synced_writes_survive_their_writer_together_with_a_server_or_a_power_cut() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let all = Vec::from_iter((0..=META + DATA).filter(|host| *host != WRITER));
+    for (round, victims) in [vec![0], vec![META + 1], all].into_iter().enumerate() {
+        assert!(write(&mut stage, round) > 0, "no byte has travelled in the log");
+        for host in victims.iter().chain(&[WRITER]) {
+            stage.hosts[*host].power_off(round as u64);
+        }
+        // The first victim stays away.
+        victims[1..].iter().chain(&[WRITER]).for_each(|host| stage.hosts[*host].start());
+        assert!(read(&mut stage) == table(round), "synced bytes are lost with {victims:?}");
+        stage.hosts[victims[0]].start();
+        stage.pass(3000);
+    }
+}
+
+#[test]
+fn the_next_dump_and_snapshot_have_the_synced_writes_of_a_dead_writer() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    assert_eq!(write(&mut stage, 1), (PAGES * PAGE) as u64);
+    stage.hosts[WRITER].power_off(1);
+    stage.hosts[WRITER].start();
+    let dumped = stage.run(dump());
+    assert!(table(1).chunks(4096).all(|part| dumped.windows(part.len()).any(|found| found == part)));
+
+    let client = stage.client(0);
+    let admin = client.clone();
+    let number = stage.run(async move { admin.create_snapshot("/", "now").await }).unwrap().number;
+    write(&mut stage, 2);
+    let kept = stage.run(async move {
+        let reader = SnapshotReader::new(client.view_of(number), client.stat("/table").await.unwrap().inode);
+        reader.read(0, 1 << 20).await.unwrap().concat()
+    });
+    assert!(kept == table(1));
+}
+
+#[test]
+fn synced_writes_use_blocks_while_a_cluster_is_upgraded() {
+    let mut stage = Stage::with_config(1, |config| config.program.levels.last = Level::LAPSES);
+    stage.start_data_servers();
+    for server in 0..META {
+        assert_eq!(write(&mut stage, server), 0, "with {server} new servers");
+        stage.hosts[server].power_off(1);
+        stage.servers[&server].lock().edit = |_| ();
+        stage.hosts[server].start();
+        stage.pass(2000);
+        assert!(read(&mut stage) == table(server));
+    }
+    // No program is old any more, so only a refusal can tell the client that the level still is.
+    write(&mut stage, META);
+    assert!(read(&mut stage) == table(META));
+}
