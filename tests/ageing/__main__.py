@@ -10,7 +10,7 @@ from pathlib import Path
 
 from . import plot, verdict
 from .admin import Admin
-from .cluster import Cluster
+from .cluster import AGEING, Cluster
 from .faults import Faults
 from .gauges import Gauges
 from .load import STEPS_PER_SECOND, User
@@ -24,7 +24,7 @@ class Run:
     def __init__(self, minutes: int, seed: int, out: Path) -> None:
         self.minutes, self.out = minutes, out
         self.timeline = Timeline()
-        self.cluster = Cluster(out)
+        self.cluster = Cluster(out, AGEING)
         self.users = [User(self.cluster, mount, self.timeline, seed) for mount in self.cluster.mounts]
         self.admin = Admin(self.cluster, self.users, self.timeline)
         self.faults = Faults(self.cluster, self.timeline, seed)
@@ -63,10 +63,7 @@ class Run:
         self.cluster.run("check")
 
     def stop(self) -> None:
-        for process in reversed(self.cluster.processes()):
-            process.stop(signal.SIGTERM)
-            if b"panicked" in process.log.read_bytes():
-                raise Failure(f"{process.name} has panicked: see {process.log}")
+        self.cluster.stop()
         used = sum(
             sum(resource.getrusage(who)[:2]) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)
         )

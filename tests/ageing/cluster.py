@@ -1,9 +1,10 @@
-"""The cluster under test: four machines from `pohmelfs init`, and two clients with a mount each."""
+"""The cluster under test: machines from `pohmelfs init`, and two clients with a mount each."""
 
 import json
 import os
 import signal
 import threading
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -11,8 +12,6 @@ from .machines import Machine, Process, make_network, run
 from .timeline import DAY, PATIENCE, Failure, eventually
 
 SETTINGS = {
-    # A Unix socket would bypass the cuts.
-    "unix_socket": "false",
     "meta.timers.down_ms": "6s",
     "meta.timers.repair_ms": f"{2 * DAY}s",
     "meta.timers.rewrite_ms": "5s",
@@ -33,14 +32,26 @@ VETERANS = ("meta-1", "data-1", "fast-1", "mount-1")
 """These processes never restart, because a restart would hide a leak."""
 
 
+@dataclass(frozen=True)
+class Shape:
+    hosts: int
+    disks: tuple[str, ...]
+    fast_disk: str | None
+    settings: dict[str, str]
+    mount_options: str
+
+
+AGEING = Shape(4, ("disk1", "disk2"), "nvme", SETTINGS, f"transport=dev,memory=32M,timeout={PATIENCE}")
+
+
 class Mount:
-    def __init__(self, number: int, state: Path, logs: Path) -> None:
+    def __init__(self, number: int, state: Path, logs: Path, options: str) -> None:
         self.name = f"mount-{number}"
         self.path = state / self.name
         self.machine = Machine(10 + number)
         self.in_use = threading.RLock()
         self.path.mkdir()
-        options = f"separate,nosupervisor,transport=dev,memory=32M,timeout={PATIENCE},connect_timeout=120"
+        options = f"separate,nosupervisor,connect_timeout=120,{options}"
         command = (state / "pohmelfs", "mount", "--foreground", "-o", options, self.path)
         self.machine.processes.append(Process(logs / f"{self.name}.log", *self.machine.enter, *command))
 
@@ -58,14 +69,15 @@ class Mount:
 
 
 class Cluster:
-    def __init__(self, out: Path) -> None:
+    def __init__(self, out: Path, shape: Shape) -> None:
+        self.shape = shape
         self.state, self.logs = out / "state", out / "logs"
         self.program = self.state / "pohmelfs"
         self.logs.mkdir()
         make_network()
-        self.hosts = [Machine(number) for number in (1, 2, 3, 4)]
-        self.mounts = [Mount(number, self.state, self.logs) for number in (1, 2)]
-        self.disks = [self.state / name for name in ("disk1", "disk2", "nvme")]
+        self.hosts = [Machine(number) for number in range(1, shape.hosts + 1)]
+        self.mounts = [Mount(number, self.state, self.logs, shape.mount_options) for number in (1, 2)]
+        self.disks = [self.state / name for name in (*shape.disks, shape.fast_disk) if name]
 
     def start(self) -> None:
         # The caller's variables may name a real cluster.
@@ -76,7 +88,8 @@ class Cluster:
         self.run(
             f"init --hosts {','.join(host.address for host in self.hosts)}",
             *("--out", self.state, "--meta-dir", self.state),
-            *("--data-dirs", f"{self.disks[0]},{self.disks[1]}", "--fast-dirs", self.disks[2]),
+            *("--data-dirs", ",".join(str(self.state / name) for name in self.shape.disks)),
+            *(("--fast-dirs", self.disks[-1]) if self.shape.fast_disk else ()),
         )
         os.environ.update(
             POHMELFS_CLUSTER=",".join(f"{host.address}:7000" for host in self.hosts[:3]),
@@ -85,16 +98,26 @@ class Cluster:
         )
         for host in self.hosts:
             roles = ("meta", "data", "fast") if host.number <= 3 else ("data",)
-            host.processes += [self._server(host, role) for role in roles]
+            host.processes += [
+                self._server(host, role) for role in roles if role != "fast" or self.shape.fast_disk
+            ]
             host.start()
         eventually(self.expect_health)
         for mount in self.mounts:
             mount.start()
 
+    def stop(self) -> None:
+        for process in reversed(self.processes()):
+            process.stop(signal.SIGTERM)
+            if b"panicked" in process.log.read_bytes():
+                raise Failure(f"{process.name} has panicked: see {process.log}")
+
     def _server(self, host: Machine, role: str) -> Process:
         words = ["data", "--fast"] if role == "fast" else [role]
         other = "data." if role == "meta" else "meta."
-        words += [f"--set={key}={value}" for key, value in SETTINGS.items() if not key.startswith(other)]
+        # A Unix socket would bypass the cuts.
+        settings = {"unix_socket": "false", **self.shape.settings}
+        words += [f"--set={key}={value}" for key, value in settings.items() if not key.startswith(other)]
         log = self.logs / f"{role}-{host.number}.log"
         return Process(log, *host.enter, self.program, *words, "--config", self.config(host))
 

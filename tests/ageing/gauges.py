@@ -1,6 +1,5 @@
 """Measures the cluster from outside: in /proc, on its disks, and in a dump of its metadata."""
 
-import contextlib
 import json
 import os
 import statistics
@@ -13,10 +12,10 @@ import lz4.block  # type: ignore[import-untyped]
 
 from .cluster import VETERANS, Cluster
 from .load import User
+from .machines import sizes_below
 from .timeline import DAY, Timeline
 from .verdict import PACE, Sample
 
-MIB = 1 << 20
 # Prefixes of keys, from src/base/namespace/store/keys.rs.
 REPLY, ENDED_DELEGATION, LAPSED = b"\x09", b"\x22", b"\x3d\x01"
 
@@ -33,16 +32,6 @@ def keys_in(dump: Path) -> Iterator[bytes]:
                 key_size, value_size = struct.unpack_from("<II", records, at)
                 yield records[at + 8 : at + 8 + key_size]
                 at += 8 + key_size + value_size
-
-
-def sizes_below(root: Path) -> Iterator[tuple[str, float]]:
-    """The path below `root` and the allocated MiB of each file."""
-    for parent, _, names in os.walk(root):
-        for name in names:
-            path = f"{parent}/{name}"
-            # The server may have deleted the file since the listing.
-            with contextlib.suppress(FileNotFoundError):
-                yield path.removeprefix(str(root)), os.stat(path).st_blocks * 512 / MIB
 
 
 class Gauges:

@@ -1,11 +1,15 @@
 """Machines as network namespaces on one bridge, and the processes that run on them."""
 
+import contextlib
+import os
 import signal
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 from .timeline import PATIENCE, Failure
 
+MIB = 1 << 20
 SUBNET = "10.77.0"
 
 
@@ -15,6 +19,16 @@ def run(*command: str | Path) -> str:
     if done.returncode != 0:
         raise Failure(f"{' '.join(map(str, command))}: {done.stdout}{done.stderr}".strip())
     return done.stdout
+
+
+def sizes_below(root: Path) -> Iterator[tuple[str, float]]:
+    """The path below `root` and the allocated MiB of each file."""
+    for parent, _, names in os.walk(root):
+        for name in names:
+            path = f"{parent}/{name}"
+            # The server may have deleted the file since the listing.
+            with contextlib.suppress(FileNotFoundError):
+                yield path.removeprefix(str(root)), os.stat(path).st_blocks * 512 / MIB
 
 
 def ip(arguments: str) -> None:
@@ -59,7 +73,7 @@ class Machine:
 
 
 class Process:
-    """A server or mount. No supervisor restarts it, so the test notices every crash."""
+    """A server, mount or load. No supervisor restarts it, so the test notices every crash."""
 
     def __init__(self, log: Path, *command: str | Path) -> None:
         self.name = log.stem
@@ -79,7 +93,12 @@ class Process:
         return child.pid if child else None
 
     def stop(self, how: signal.Signals) -> None:
-        if self.pid() and (child := self._child):
+        if self.pid():
+            self.discard(how)
+
+    def discard(self, how: signal.Signals) -> None:
+        """Like `stop`, but the process may have ended by itself."""
+        if child := self._child:
             self._child = None
             child.send_signal(how)
             child.wait(PATIENCE)
