@@ -75,14 +75,18 @@ pub(super) struct Wait {
 }
 
 /// The updates on their way that touch an inode.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Marked {
-    count: u32,
     /// The number of these updates that may change more of the inode than its names.
     whole_count: u32,
-    /// The client that makes all these updates and invalidates its own copy of the inode; `None` if there is
-    /// no such client.
-    by: Option<u64>,
+    /// For each update, its client, if that client takes care of its own copy of the inode.
+    by: Vec<Option<u64>>,
+}
+
+impl Marked {
+    fn is_only_by(&self, client: u64) -> bool {
+        self.by.iter().all(|by| *by == Some(client))
+    }
 }
 
 /// The client that makes an update, and the inodes whose records that client invalidates itself. The client
@@ -93,6 +97,8 @@ pub(crate) type Own<'o> = Option<(u64, &'o [InodeId])>;
 #[derive(Debug, Default)]
 pub(super) struct Marks {
     pub(super) inodes: Vec<InodeId>,
+    /// For each of `inodes`, the entry in [`Marked::by`].
+    by: Vec<Option<u64>>,
     /// So many of the first `inodes` are marked only as the directories of `names`.
     parent_count: usize,
     names: Vec<u64>,
@@ -245,7 +251,7 @@ impl Table {
             return None;
         }
         self.names.extend(&names);
-        let mut marks = Marks { names, parent_count: touched.names.len(), inodes: Vec::new() };
+        let mut marks = Marks { names, parent_count: touched.names.len(), ..Marks::default() };
         let parents = touched.names.iter().map(|(parent, _)| *parent);
         self.mark_more(&mut marks, parents.chain(touched.inodes.iter().copied()), own);
         Some(marks)
@@ -260,23 +266,23 @@ impl Table {
     ) {
         for inode in inodes {
             let by = own.filter(|(_, cares)| cares.contains(&inode)).map(|(client, _)| client);
-            let marked = self.marked.entry(inode).or_insert(Marked { count: 0, whole_count: 0, by });
-            marked.count += 1;
+            let marked = self.marked.entry(inode).or_default();
             marked.whole_count += u32::from(marks.inodes.len() >= marks.parent_count);
-            if marked.by != by {
-                marked.by = None;
-            }
+            marked.by.push(by);
+            marks.by.push(by);
             marks.inodes.push(inode);
         }
     }
 
     /// Removes the marks of an update that has ended. True if another update may be waiting for its names.
     pub(super) fn unmark(&mut self, marks: &mut Marks) -> bool {
-        for (at, inode) in marks.inodes.drain(..).enumerate() {
+        for (at, (inode, by)) in marks.inodes.drain(..).zip(marks.by.drain(..)).enumerate() {
             if let Some(marked) = self.marked.get_mut(&inode) {
-                marked.count -= 1;
+                if let Some(entry) = marked.by.iter().position(|other| *other == by) {
+                    marked.by.swap_remove(entry);
+                }
                 marked.whole_count -= u32::from(at >= marks.parent_count);
-                if marked.count == 0 {
+                if marked.by.is_empty() {
                     self.marked.remove(&inode);
                 }
             }

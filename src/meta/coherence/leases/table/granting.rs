@@ -26,7 +26,7 @@ impl Table {
         });
         for inode in inodes {
             let is_cooling = self.is_cooling(inode, client, now);
-            let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
+            let is_changing = self.marked.get(&inode).is_some_and(|marked| !marked.is_only_by(client));
             // A client keeps a lease that it has. If another client had updated the inode, the lease would
             // have been recalled.
             if may_grow && !is_cooling && !is_changing {

@@ -64,6 +64,20 @@ fn an_update_waits_until_every_other_client_has_forgotten_or_its_leases_are_over
 }
 
 #[test]
+fn a_writer_whose_updates_overlap_gets_its_lease_back_after_a_rewrite() {
+    let now = crate::runtime::now();
+    let mut table = shared(now);
+    table.mark(&chmod(FILE), Some((A, &[FILE][..]))).unwrap();
+    let mut rewrite = table.mark(&chmod(FILE), None).unwrap();
+    table.recall(&rewrite, None, now);
+    table.skip_cooling(&[FILE]);
+    assert_eq!(table.grant(A, [FILE], now), [FILE]);
+    table.unmark(&mut rewrite);
+    assert_eq!(table.grant(A, [FILE], now), []);
+    assert_eq!(table.grant(B, [FILE], now), [FILE]);
+}
+
+#[test]
 fn a_second_update_waits_for_the_recalls_of_the_first() {
     let now = crate::runtime::now();
     let mut table = shared(now);
