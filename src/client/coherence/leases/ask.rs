@@ -61,9 +61,7 @@ impl RecordCache {
     ) -> Option<RecordsReply> {
         self.misses.fetch_add(1, Ordering::Relaxed);
         let (holder, epoch) = (asked.holder, asked.epoch);
-        // A confined key would get a signed token for each extent of the page.
-        let page = if connection.tokens.is_confined() { None } else { self.page_around(asked, query) };
-        let query = page.unwrap_or_else(|| query.clone());
+        let query = self.page_around(asked, query).unwrap_or_else(|| query.clone());
         let request = RecordsRequest { holder, cred: cred.clone(), query, epoch };
         self.request(connection, asked, request)
             .await
