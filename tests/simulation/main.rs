@@ -17,6 +17,7 @@ mod delegation_outage;
 mod delegation_stories;
 mod delegations;
 mod destaging;
+mod direct_writes;
 mod disasters;
 mod disk_stories;
 mod distant;

@@ -317,6 +317,21 @@ impl File {
         self.recover_writes().await?;
         let state = self.0.state.lock().await;
         let (end, pieces) = state.layers(from, to);
+        let is_flushing = !state.outstanding.is_empty() || state.is_behind_flush();
+        let is_unclaimed = self.0.shared && is_flushing && !pieces.is_empty() && !state.has_live_claim();
+        if !is_unclaimed || !self.core().records.has_kernel() {
+            return Ok((self.sent_count(), end, pieces));
+        }
+        // Without a claim, other mounts may not see these bytes yet, or may have overwritten them already.
+        drop(state);
+        let unfenced = Self(self.0.clone(), None, None);
+        if Box::pin(LockSet::default().over(unfenced.flush_promptly())).await.is_ok() {
+            return Ok((self.sent_count(), 0, Vec::new()));
+        }
+        // The writer's own flush reports the failure. Bytes that are kept stay readable.
+        self.recover_writes().await?;
+        let state = self.0.state.lock().await;
+        let (end, pieces) = state.layers(from, to);
         Ok((self.sent_count(), end, pieces))
     }
 
