@@ -6,6 +6,7 @@
 //! ```text
 //! a lock on it or behind its writes is lost, or the client evicted ── yes ──> the writes are lost
 //! the file is as before where the writes belong ── yes ─────────────────────> they are stored again
+//! its only change is one of two publishes that were in flight ── yes ───────> they are stored again
 //! a publish has no answer ── yes ──> the file has its bytes ── yes ─────────> the rest is stored again
 //!                                                           └─ no ──────────> the writes are lost
 //! they would land on bytes of the other client, or behind its truncate ─────> the writes are lost
@@ -136,10 +137,11 @@ impl File {
             || self.are_ranges_untouched(state).await?;
         if !is_as_before && state.in_doubt > 0 {
             // The publish may have happened, and repeating it could undo what others have written since.
-            if !self.has_bytes_in_doubt(state).await? {
+            if self.has_bytes_in_doubt(state).await? {
+                state.pending.drain(..state.in_doubt);
+            } else if !state.is_one_publish_behind(&attr) {
                 return Ok(true);
             }
-            state.pending.drain(..state.in_doubt);
         } else if !is_as_before
             && let Some(seen) = state.seen
             // Writes that have only been buffered in an open file count as if they were made now, unless a

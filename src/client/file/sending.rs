@@ -84,6 +84,8 @@ impl File {
             Update::PublishInline(publish) => Some(core.inline_writes.begin(publish)),
             _ => None,
         };
+        state.sent_mtimes.rotate_right(1);
+        state.sent_mtimes[0] = update.publish().and_then(|publish| publish.mtime);
         let is_inline = inline.is_some();
         let is_buffered = pending_count > 0 && (state.has_live_claim() || core.records.has_kernel());
         // The task may outlive the caller's runtime, so it runs in that of the client. But a small sync on a

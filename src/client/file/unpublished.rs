@@ -116,6 +116,8 @@ pub(crate) struct State {
     pub(super) failure: Option<(u64, ClientError)>,
     /// How many of the oldest pending parts were in a publish whose session ended before its answer.
     pub(super) in_doubt: usize,
+    /// The mtimes that the latest updates set.
+    pub(super) sent_mtimes: [Option<Timestamp>; OUTSTANDING_MAX],
     /// The version of the file on which the unpublished writes build.
     pub(super) version: Option<Version>,
     /// The contents at that version.
@@ -194,6 +196,12 @@ impl State {
     pub(super) fn builds_on(&mut self, attr: &Attr) {
         self.version = Some(attr.version);
         self.seen = Some(ContentStamp { size: attr.size, mtime: attr.mtime, at: runtime::now() });
+    }
+
+    /// True if the file has had one change since [`State::version`], and that was a publish from here.
+    pub(super) fn is_one_publish_behind(&self, attr: &Attr) -> bool {
+        self.version.is_some_and(|known| known.0.checked_add(1) == Some(attr.version.0))
+            && self.sent_mtimes.contains(&Some(attr.mtime))
     }
 
     /// True if the file has a claim whose session is not known to be gone.

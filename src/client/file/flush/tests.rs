@@ -135,3 +135,34 @@ async fn a_flush_reports_the_failure_that_a_later_one_has_taken() {
     fake.data.values().for_each(|server| server.set(Fault::None));
     assert_eq!(first.await.unwrap_err().fs(), Some(FsError::NoSpace));
 }
+
+#[tokio::test]
+async fn an_outage_between_two_publishes_is_a_conflict_only_if_another_client_writes() {
+    for has_rival in [false, true] {
+        let fake = Fake::start(1, 1).await;
+        let ((other, theirs), client) =
+            (table(&fake).await, fake.client_within(Duration::from_secs(2)).await);
+        let file = client.share(theirs.inode()).await.unwrap();
+        other.close().await;
+        put_synced(&file, 0, 0).await;
+        let mut first = Some(Fault::Forgetful);
+        *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
+        let unanswered = async |page| {
+            put(&file, page, 7).await;
+            file.sync().await.unwrap_err();
+        };
+        futures::join!(unanswered(1), unanswered(2));
+        assert_eq!(file.0.state.lock().await.outstanding.len(), 2);
+        fake.expire_sessions();
+        *fake.world.dice.lock() = None;
+        if has_rival {
+            let rival = fake.client().await.open("/f", OpenOptions::writing()).await.unwrap();
+            put(&rival, 1, 9).await;
+            put_synced(&rival, 2, 9).await;
+        }
+        while file.flush().await.is_err() {}
+        assert_eq!(client.lost_count() > 0, has_rival);
+        let expected = vec![if has_rival { 9 } else { 7 }; 2 * PAGE];
+        assert!(client.read("/f").await.unwrap()[PAGE..3 * PAGE] == expected[..]);
+    }
+}
