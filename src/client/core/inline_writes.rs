@@ -20,6 +20,9 @@ use crate::types::{
     Attr, Erasure, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, Layout, Level, Name, Policy, Publish,
 };
 
+/// A sequential writer stores blocks if it syncs this many bytes at a time. It overwrites nothing, so the
+/// cluster would have to store each inline byte twice.
+pub(crate) const STREAM_BLOCK_MIN: usize = 32 << 10;
 /// Two syncs of a file belong to one streak if the second follows within this time.
 const GAP_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of files whose syncs are counted.

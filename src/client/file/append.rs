@@ -11,7 +11,7 @@ use super::unpublished::{State, inline_extents};
 use crate::ClientError;
 use crate::blocks::budget;
 use crate::blocks::upload::BlockIds;
-use crate::core::inline_writes::Route;
+use crate::core::inline_writes::{Route, STREAM_BLOCK_MIN};
 use crate::runtime::Task;
 use crate::types::{Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, Update};
 
@@ -74,7 +74,7 @@ impl File {
     /// Writes in the current session, which owns the new blocks.
     async fn write_once(&self, state: &mut State, at: Option<u64>, data: Bytes) -> Result<Attr, ClientError> {
         let mut route = Route::Usual;
-        if at.is_none() && state.appends.expects_sync() {
+        if at.is_none() && state.appends.expects_sync() && data.len() < STREAM_BLOCK_MIN {
             let streak = self.core().inline_writes.note_sync(self.inode());
             route = self.core().route(self.inode(), streak, data.len()).await?;
             if route == Route::Inline {

@@ -17,7 +17,7 @@ use super::overlay::Overlay;
 use super::unpublished::State;
 use crate::ClientError;
 use crate::coherence::delegations::Packing;
-use crate::core::inline_writes::{Route, Streak};
+use crate::core::inline_writes::{Route, STREAM_BLOCK_MIN, Streak};
 use crate::fencing::{self, LockSet};
 use crate::runtime::{self, Failures};
 use crate::types::{FsError, INLINE_LEN_MAX, Update};
@@ -211,7 +211,9 @@ impl File {
     async fn route(&self, state: &State, flush: &Flush) -> Result<Route, ClientError> {
         // The first page of a file stays in the metadata anyway.
         let streak = flush.streak.filter(|_| state.end() > INLINE_LEN_MAX as u64);
-        let Some((streak, len)) = streak.zip(state.unsent_len_without_blocks()) else {
+        let len =
+            state.unsent_len_without_blocks().filter(|len| *len < STREAM_BLOCK_MIN || !state.is_stream());
+        let Some((streak, len)) = streak.zip(len) else {
             return Ok(Route::Usual);
         };
         let route = self.core().route(self.inode(), streak, len).await?;

@@ -72,7 +72,6 @@ use crate::fencing::LockSet;
 use crate::types::{Attr, Cred, FsError, InodeId, Policy, RangeClaim, UpdateReply, Version};
 
 use self::extents::{Piece, Source};
-use super::blocks::upload::BlockIds;
 use super::connection::metadata::session::{Handle, Session};
 use super::core::Core;
 use super::error::At;
@@ -440,6 +439,7 @@ impl File {
             return Box::pin(self.write_uncharged(state, cred, offset, data)).await;
         }
         self.follow_policy(state.dirty.len(), data.len()).await;
+        state.note_range(offset, data.len());
         // Write in parts, so that at most one block is dirty, however long `data` is.
         let (mut at, mut rest) = (offset, data);
         while !rest.is_empty() {

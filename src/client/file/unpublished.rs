@@ -30,6 +30,9 @@ const PUBLISH_LEN_MAX: usize = 512 << 10;
 /// Maximum number of publishes of a file in flight. Each further one would save less waiting, and leave fewer
 /// writes to share a commit.
 const OUTSTANDING_MAX: usize = 2;
+/// Writes are a stream once they have followed each other for this many bytes. The log of a database is
+/// none if it writes its last page again.
+const STREAM_MIN: u64 = 256 << 10;
 
 /// Bytes that are being uploaded, or are durable but not published yet.
 #[derive(Debug)]
@@ -108,6 +111,8 @@ pub(crate) struct State {
     pub(super) write_count: u64,
     /// No dirty byte comes from a write with a lower number.
     pub(super) first_dirty_write: u64,
+    /// The range of the latest writes, each of which began at the end of the one before.
+    pub(super) sequential: Range<u64>,
     pub(super) later: Option<LaterWrites>,
     pub(super) appends: SyncedAppends,
     /// The number of the last flush that has begun.
@@ -158,6 +163,18 @@ impl State {
             later.locks.add(locks.clone());
         }
         self.locks.add(locks);
+    }
+
+    /// Notes where a write goes.
+    pub(super) const fn note_range(&mut self, offset: u64, len: usize) {
+        if offset != self.sequential.end {
+            self.sequential.start = offset;
+        }
+        self.sequential.end = offset + len as u64;
+    }
+
+    pub(super) const fn is_stream(&self) -> bool {
+        self.sequential.end - self.sequential.start >= STREAM_MIN
     }
 
     /// Call this before a flush lets further writes in.

@@ -166,3 +166,17 @@ async fn an_outage_between_two_publishes_is_a_conflict_only_if_another_client_wr
         assert!(client.read("/f").await.unwrap()[PAGE..3 * PAGE] == expected[..]);
     }
 }
+
+#[tokio::test]
+async fn a_stream_of_long_synced_writes_stores_blocks() {
+    let fake = Fake::start(1, 1).await;
+    let (client, file) = table(&fake).await;
+    for (page, expected) in [(0_u8, true), (16, false), (32, false), (8, true)] {
+        // Each write is shorter than a block of this cluster, so the sync chooses the route.
+        for page in (page..page + 16).step_by(4) {
+            file.write_at(u64::from(page) * PAGE as u64, vec![7; 4 * PAGE].into()).await.unwrap();
+            file.sync().await.unwrap();
+        }
+        assert_eq!(is_inline(&client, &file, page + 15).await, expected, "from page {page}");
+    }
+}
