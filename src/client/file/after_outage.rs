@@ -81,6 +81,16 @@ impl File {
         if had_locks { Err(expired) } else { Ok(()) }
     }
 
+    /// Validates the writes of a publish whose task has ended without an answer, while its session lives on.
+    pub(super) async fn resolve_doubt(&self, state: &mut State) -> Result<(), ClientError> {
+        if self.conflicts(state).await? {
+            self.save_conflict(state).await?;
+            self.lose(state, self.session().id(), "another client has changed the file");
+        }
+        state.in_doubt = 0;
+        Ok(())
+    }
+
     /// Moves the file to the current session if the file's own session has ended. Call this after taking a
     /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
     /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)

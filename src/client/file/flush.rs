@@ -192,6 +192,9 @@ impl File {
         }
         flush.has_begun = true;
         self.writable(state).await?;
+        if state.in_doubt > 0 {
+            Box::pin(self.resolve_doubt(state)).await?;
+        }
         if state.end_without_pages.is_some() {
             Box::pin(self.cut_pages(state)).await?;
         }

@@ -89,9 +89,8 @@ impl File {
         let is_inline = inline.is_some();
         let is_buffered = pending_count > 0 && (state.has_live_claim() || core.records.has_kernel());
         // The task may outlive the caller's runtime, so it runs in that of the client. But a small sync on a
-        // mount stays on its thread, and wakes no other. If that thread ends, the next flush publishes the
-        // bytes again, which does no harm under a claim.
-        let stays_here = self.0.shared && is_inline && pending_count > 0 && state.has_live_claim();
+        // mount stays on its thread, and wakes no other. If that thread ends, the publish is in doubt.
+        let stays_here = self.0.shared && is_inline && (state.has_live_claim() || core.records.has_kernel());
         let _home = (!stays_here).then(|| self.core().connection.home.enter());
         let job = Job::spawn("client-publish", async move {
             let sending = locks.over(core.update_file(&session, &cred, update, inode, version));
@@ -127,9 +126,10 @@ impl File {
             },
         };
         state.outstanding.pop_front();
-        // `None`: the runtime of the task is shutting down.
+        // `None`: the runtime of the task is shutting down. Under a claim, a repetition does no harm.
+        let is_cut_off = answer.is_none() && self.0.shared && !state.has_live_claim();
         let answer = answer.unwrap_or(Err(ClientError::Closed));
-        if matches!(answer, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. })) {
+        if is_cut_off || matches!(answer, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. })) {
             state.in_doubt = parts.end;
         }
         let reply = answer?;

@@ -119,7 +119,7 @@ pub(crate) struct State {
     pub(super) flush_count: u64,
     /// The number of the last flush that could not store the bytes, and the reason.
     pub(super) failure: Option<(u64, ClientError)>,
-    /// How many of the oldest pending parts were in a publish whose session ended before its answer.
+    /// How many of the oldest pending parts were in a publish whose session or task ended before its answer.
     pub(super) in_doubt: usize,
     /// The mtimes that the latest updates set.
     pub(super) sent_mtimes: [Option<Timestamp>; OUTSTANDING_MAX],
@@ -302,6 +302,7 @@ impl State {
         for later in &mut self.outstanding {
             later.parts = later.parts.start - parts.len()..later.parts.end - parts.len();
         }
+        self.in_doubt -= self.in_doubt.min(parts.end).saturating_sub(parts.start);
         self.pending.drain(parts);
     }
 

@@ -92,6 +92,8 @@ const TTL: Duration = Duration::ZERO;
 /// A read of up to this many bytes stays in the thread that received it: waking another thread would cost
 /// more than the read.
 const BRIEF_READ_MAX: u32 = 16 << 10;
+/// The same for a write that waits for its publish.
+const BRIEF_WRITE_MAX: usize = 16 << 10;
 
 /// How the filesystem behaves.
 #[derive(Clone, Debug)]
@@ -532,6 +534,9 @@ impl Filesystem for MountFs {
                 self.shared.files.get(*handle).is_none_or(|open| open.file.overlay().is_empty())
             }
             Op::Read { len, .. } => *len <= BRIEF_READ_MAX,
+            Op::Write { data, flags, from_cache: false, .. } => {
+                flags & convert::flag::UNBUFFERED != 0 && data.len() <= BRIEF_WRITE_MAX
+            }
             // The rest is not brief: operations on blocks, on pages of directories, and on locks.
             _ => false,
         }
