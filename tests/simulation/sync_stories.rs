@@ -2,8 +2,8 @@
 
 use futures::future::join_all;
 use pohmelfs::client::backup::SnapshotReader;
-use pohmelfs::client::{File, OpenOptions, Place};
-use pohmelfs::types::Level;
+use pohmelfs::client::{Client, File, OpenOptions, Place};
+use pohmelfs::types::{Cred, Level, Lock, LockKind, LockOwner, LockRange};
 use pohmelfs::wire::dump::{DumpReply, DumpRequest};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs_kit::content_of;
@@ -11,6 +11,7 @@ use pohmelfs_kit::judges::invariants::true_health::{ask, channel};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::stage::{SHORT, Stage};
+use super::tenant_stories::request_count;
 
 const PAGE: usize = 8192;
 const PAGES: usize = 8;
@@ -121,4 +122,44 @@ fn synced_writes_use_blocks_while_a_cluster_is_upgraded() {
     // No program is old any more, so only a refusal can tell the client that the level still is.
     write(&mut stage, META);
     assert!(read(&mut stage) == table(META));
+}
+
+/// Reads and writes a page under a lock, `count` times, with the calls that a mount makes for that.
+async fn transactions(client: Client, file: File, count: u64, is_synced: bool) {
+    let (inode, owner) = (file.inode(), LockOwner { kind: LockKind::Posix, id: 1 });
+    let lock =
+        Lock { inode, owner, pid: 1, range: LockRange { first: 0, last: 0 }, write: true, wait: false };
+    for number in 0..count {
+        let offset = number % 4 * PAGE as u64;
+        client.lock(lock).await.unwrap();
+        file.read_at(offset, PAGE).await.unwrap();
+        file.write_coherently(&Cred::root(), offset, vec![7; PAGE].into()).await.unwrap();
+        if is_synced {
+            file.sync().await.unwrap();
+        }
+        file.flush_promptly().await.unwrap();
+        client.release_owner(inode, owner).await.unwrap();
+    }
+}
+
+#[test]
+fn a_locked_write_costs_one_request_and_three_flushes_with_or_without_an_fsync() {
+    const COUNT: u64 = 40;
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let client = stage.client(0);
+    client.claim_locks_after(2);
+    stage.pass(3000);
+    let opener = client.clone();
+    let file = stage.run(async move { opener.open("/table", OpenOptions::writing()).await }).unwrap();
+    stage.run(transactions(client.clone(), file.clone(), 16, true));
+    let flush_count = |stage: &Stage| stage.hosts.iter().map(|host| host.disk.syncs()).sum::<u64>();
+    for is_synced in [true, false] {
+        let before = (request_count(&stage), flush_count(&stage));
+        stage.run(transactions(client.clone(), file.clone(), COUNT, is_synced));
+        let (requests, flushes) = (request_count(&stage) - before.0, flush_count(&stage) - before.1);
+        // Destaging and checkpoints may add a few.
+        assert!((COUNT..COUNT * 5 / 4).contains(&requests), "{requests} requests, synced: {is_synced}");
+        assert!((2 * COUNT..4 * COUNT).contains(&flushes), "{flushes} flushes, synced: {is_synced}");
+    }
 }
