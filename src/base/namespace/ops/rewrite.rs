@@ -25,6 +25,9 @@ use crate::types::{
     RewriteStep, SessionId, SwapPiece, Timestamp, UpdateReply,
 };
 
+/// A swap looks at so many extents in the range of one piece. That bounds the work of its command.
+const PARTS_MAX: usize = 32;
+
 /// Counts the clone operations that had a file as their source or target. Several files share one counter, so
 /// that the table of counters stays small.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +73,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     let (mut runs, mut dumped) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
     let (mut before, mut is_void) = ((NO_DIR, 0), false);
     let (dumps, backups) = (dump_retention::Dumps::read(&txn.records)?, Backups::read(&txn.records)?);
+    let takes_parts = level::is_reached(txn, Level::INLINE_WRITES)?;
     for &SwapPiece { inode, clone_count: counted, offset, len, was, block_offset } in pieces {
         let new = extents::checked(
             &Extent { offset, len, source: ExtentSource::Block { block, block_offset } },
@@ -82,17 +86,17 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
             || delegation::standing(txn, inode)?.is_some()
             || edits::is_locked(&txn.records, inode)?;
         let Some(file) = txn.any_inode(inode)?.filter(|file| !file.freeing).cloned() else { continue };
-        let Some(old) = range_now(&txn.records, inode, &new)?.filter(|old| copied(old) == Some(was)) else {
-            continue;
-        };
-        if let ExtentSource::Block { block, .. } = old.source
-            && dumps.need(&file, block.id, at, backups.as_ref())
-        {
-            dumped.insert(block.id, block);
-        }
-        match runs.last_mut() {
-            Some((last, run)) if *last == inode && continues(run, &new) => run.len += len,
-            _ => runs.push((inode, new)),
+        for old in unchanged(&txn.records, inode, &new, was, takes_parts)? {
+            if let ExtentSource::Block { block, .. } = old.source
+                && dumps.need(&file, block.id, at, backups.as_ref())
+            {
+                dumped.insert(block.id, block);
+            }
+            let part = extents::part(&new, old.offset, old.end());
+            match runs.last_mut() {
+                Some((last, run)) if *last == inode && continues(run, &part) => run.len += part.len,
+                _ => runs.push((inode, part)),
+            }
         }
     }
 
@@ -120,6 +124,26 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         txn.with_inode(inode, |file| file.home = file.home.filter(|_| !is_first).or(Some(named.group)))?;
     }
     Ok(())
+}
+
+/// The extents in the range of `piece` that still have the bytes that were copied. With `takes_parts`, these
+/// include what a write has left of a block's range, which would otherwise keep the whole old block.
+fn unchanged(
+    view: &dyn View,
+    inode: InodeId,
+    piece: &Extent,
+    was: Copied,
+    takes_parts: bool,
+) -> Result<Vec<Extent>, ViewError> {
+    let (Copied::Block(id, start), true) = (was, takes_parts) else {
+        return Ok(Vec::from_iter(range_now(view, inode, piece)?.filter(|old| copied(old) == Some(was))));
+    };
+    let is_in_place = |part: &Extent| {
+        let wanted = u32::try_from(u64::from(start) + (part.offset - piece.offset));
+        wanted.is_ok_and(|wanted| copied(part) == Some(Copied::Block(id, wanted)))
+    };
+    let (there, _) = extents::touching(view, inode, piece.offset, piece.end(), PARTS_MAX)?;
+    Ok(there.iter().map(|old| extents::part(old, piece.offset, piece.end())).filter(is_in_place).collect())
 }
 
 /// The current contents of the file in the range of `extent`; none unless one extent covers the whole range.

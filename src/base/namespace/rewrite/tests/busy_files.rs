@@ -142,3 +142,20 @@ fn a_busy_file_is_folded_only_where_many_pages_have_changed() {
         assert_eq!(counts, folded);
     }
 }
+
+#[test]
+fn a_write_during_the_copy_keeps_no_old_block() {
+    let mut world = World::new();
+    let file = world.bench.make_file("table");
+    (0..64).for_each(|page| world.write(file, page * PAGE, PAGE));
+    world.destage();
+    (1..9).for_each(|page| world.write(file, 3 * page * PAGE, PAGE));
+    let plans = world.compaction(world.begin_scan(file));
+    assert_eq!(lengths(&plans), [64 * 4096]);
+    world.write(file, 40 * PAGE + 7, 9);
+    let before = world.read(None, file);
+    world.carry_out(&plans);
+    assert!(world.read(None, file) == before);
+    let stored = crate::namespace::blocks(&world.bench.view, None, 9).unwrap();
+    assert_eq!((stored.len(), world.extents(file).len(), world.staged()), (1, 3, 9 + 128));
+}
