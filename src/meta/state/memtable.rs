@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::page::Record;
-use crate::namespace::{Change, Key};
+use crate::namespace::{Change, Key, staged};
 
 /// Bytes that a change takes besides key and value: its slot in a half-full node, and heap headers.
 const CHANGE_OVERHEAD: usize = 256;
@@ -35,6 +35,8 @@ pub(super) struct Memtable {
 pub(super) struct Changes {
     slots: BTreeMap<Key, Slot>,
     bytes: u64,
+    /// The slots that list a staged extent.
+    staged_count: usize,
 }
 
 struct Slot {
@@ -51,12 +53,15 @@ fn weight(key: &Key, value: Option<&Bytes>) -> u64 {
 impl Changes {
     fn add(&mut self, Change { key, old, new }: &Change) {
         let added = weight(key, new.as_ref());
+        let is_staged = staged::is_entry(&key[..]);
+        self.staged_count += usize::from(is_staged && new.is_some());
         match self.slots.entry(key.clone()) {
             Entry::Vacant(free) => {
                 free.insert(Slot { value: new.clone(), is_new: old.is_none() });
             }
             Entry::Occupied(mut slot) => {
                 self.bytes -= weight(slot.key(), slot.get().value.as_ref());
+                self.staged_count -= usize::from(is_staged && slot.get().value.is_some());
                 if new.is_none() && slot.get().is_new {
                     slot.remove();
                     return;
@@ -109,6 +114,11 @@ impl Memtable {
     /// The bytes that the changes take in memory, with overhead.
     pub(super) fn bytes(&self) -> u64 {
         self.recent.bytes + self.writing.bytes
+    }
+
+    /// The extents of inline writes that the next batch would take.
+    pub(super) const fn staged_count(&self) -> usize {
+        self.recent.staged_count
     }
 
     pub(super) fn record_count(&self) -> u64 {

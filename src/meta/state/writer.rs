@@ -30,6 +30,9 @@ const HOLD: Duration = Duration::from_millis(2000);
 const REST: u32 = 29;
 /// The longest pause after a batch. A start replays what was applied meanwhile.
 const REST_MAX: Duration = Duration::from_secs(10);
+/// While it would take so many extents of inline writes, a batch waits up to [`REST_MAX`]. The destager soon
+/// replaces them, and sled would write their bytes several times.
+const STAGED_MIN: usize = 16;
 /// Pause between two checks of a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -39,6 +42,8 @@ struct Waiting {
     since: Option<Instant>,
     /// The bytes of the memtable.
     bytes: u64,
+    /// See [`STAGED_MIN`].
+    awaits_destaging: bool,
     /// Number of the newest set pushed.
     pushed: u64,
     /// All change sets up to this number have been written to sled.
@@ -119,9 +124,12 @@ impl Queue {
         let was_pressed = self.is_pressed(&waiting);
         waiting.pushed += 1;
         waiting.bytes = memtable.bytes();
+        let awaits_destaging = memtable.staged_count() >= STAGED_MIN;
+        let is_destaged = waiting.awaits_destaging && !awaits_destaging;
+        waiting.awaits_destaging = awaits_destaging;
         // Wake the writer for the first set, because with an empty queue it sleeps without a timeout. Also
         // wake it when it must stop holding sets back.
-        if waiting.since.is_none() || (!was_pressed && self.is_pressed(&waiting)) {
+        if waiting.since.is_none() || is_destaged || (!was_pressed && self.is_pressed(&waiting)) {
             waiting.since.get_or_insert_with(runtime::now);
             self.wake();
         }
@@ -187,7 +195,8 @@ impl Queue {
             return if waiting.drain && waiting.since.is_some() { Due::Now } else { Due::End };
         }
         let Some(since) = waiting.since else { return Due::Nothing };
-        let ripe = (since + HOLD).max(waiting.rested.unwrap_or(since));
+        let hold = if waiting.awaits_destaging { REST_MAX } else { HOLD };
+        let ripe = (since + hold).max(waiting.rested.unwrap_or(since));
         if self.hurries(waiting) || self.is_pressed(waiting) || runtime::now() >= ripe {
             return Due::Now;
         }
@@ -394,4 +403,28 @@ fn write_batch(core: &Core) -> Result<(), StoreError> {
     // Readers do not wait while the changes are freed.
     drop(memory);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::namespace::{Change, Key};
+
+    #[test]
+    fn a_batch_waits_for_the_destaging_of_many_inline_writes() {
+        let (queue, mut memtable) = (Queue::new(1 << 20, true), Memtable::default());
+        let mut is_due_after = |index: u8, old: Option<Bytes>, new: Option<Bytes>, age: Duration| {
+            memtable.add(&[Change { key: Key::from(&[0x4f, 4, index][..]), old, new }]);
+            queue.push(&memtable);
+            let mut waiting = queue.waiting.lock();
+            waiting.since = runtime::now().checked_sub(age);
+            matches!(queue.due(&waiting), Due::Now)
+        };
+        let entry = || Some(Bytes::new());
+        assert_eq!((0..99).find(|index| !is_due_after(*index, None, entry(), HOLD)), Some(15));
+        assert!(is_due_after(0, entry(), entry(), REST_MAX));
+        assert!(is_due_after(0, entry(), None, HOLD));
+    }
 }

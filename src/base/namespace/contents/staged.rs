@@ -57,6 +57,12 @@ pub fn total(view: &dyn View) -> Result<u64, ViewError> {
     weight_under(view, TOTAL)
 }
 
+/// True if `key` belongs to the index, which has a record for each staged extent.
+#[must_use]
+pub fn is_entry(key: &[u8]) -> bool {
+    key.starts_with(INDEX)
+}
+
 fn weight_under(view: &dyn View, key: &[u8]) -> Result<u64, ViewError> {
     Ok(read::<Weight>(view, key)?.unwrap_or_default().0)
 }

@@ -37,6 +37,8 @@ const IN_FLIGHT: usize = 8;
 const WRITE_RULE_MIN: u8 = 2;
 /// The client stays for this long after its last block.
 const LINGER: Duration = Duration::from_secs(2);
+/// It stays until the next sweep if bytes wait for one, because a new client shakes hands with each server.
+const BUSY_LINGER: Duration = Duration::from_secs(8);
 /// The rest after a pass in which no block could be stored.
 const SETBACK_REST: Duration = Duration::from_secs(2);
 
@@ -74,10 +76,11 @@ impl Worker for Destager {
     const PAUSE: Duration = Duration::from_millis(250);
 
     async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
-        if let Some((client, _)) = self.client.take_if(|(_, used)| used.elapsed() >= LINGER) {
+        let total = self.tools.reader.read(|view, _| staged::total(view))?;
+        let linger = if total > SWEEPS[0].1 && self.waits_for.is_empty() { BUSY_LINGER } else { LINGER };
+        if let Some((client, _)) = self.client.take_if(|(_, used)| used.elapsed() >= linger) {
             client.close().await;
         }
-        let total = self.tools.reader.read(|view, _| staged::total(view))?;
         let is_repeat = self.recalled.is_some();
         let least = self.sweeps.due(total, runtime::now()).into_iter().chain(self.recalled.take()).min();
         if total == 0 || least.is_some() {
