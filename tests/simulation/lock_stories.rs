@@ -351,7 +351,9 @@ fn logged_writes_give_the_holder_of_a_lapsed_lock_time_to_return() {
         let hold = story.ann(async |ann| exclusive(&ann).await);
         let mut writer = story.bob_begins(async |bob| {
             bob.client.start_write_back();
-            let file = bob.client.open("/locked", OpenOptions::writing()).await.unwrap();
+            let inode = bob.client.open("/locked", OpenOptions::reading()).await.unwrap().inode();
+            // Only a shared file outlives its session, as on a mount.
+            let file = bob.client.share(inode).await.unwrap();
             for count in 0..80 {
                 file.append("line".into()).await.unwrap();
                 assert!(count != 8 || bob.client.is_delegated(file.inode()));
