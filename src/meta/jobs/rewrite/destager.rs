@@ -60,6 +60,12 @@ impl Sweeps {
     }
 }
 
+/// True if a pass with this threshold recalls delegations. The frequent sweep does not: a holder on a slow
+/// link may need longer than its period to take the file again, and would lose write-back for good.
+const fn recalls(least: u64) -> bool {
+    least == 0 || least >= PROMPT_LEN
+}
+
 pub(super) struct Destager {
     tools: Tools,
     own: MetaNode,
@@ -113,7 +119,7 @@ impl Destager {
         while !reader.read(|view, _| namespace::orders(view))?.paused.contains(&Job::Rewrite) {
             let work = reader.read(|view, _| scan.step(view, runtime::wall_clock()))?;
             let Some(Destaging { plans, delegations }) = work else { break };
-            for delegations in delegations.chunks(Claim::BATCH_MAX) {
+            for delegations in delegations.chunks(Claim::BATCH_MAX).filter(|_| recalls(least)) {
                 self.tools.coordinator.ask(RewriteRequest::Recall(delegations.to_vec())).await?;
                 self.recalled = Some(least);
             }
