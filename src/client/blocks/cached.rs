@@ -32,6 +32,8 @@ const SCAN_LEN_MIN: u64 = 256 << 10;
 const FRAGMENTS_MIN: usize = 8;
 /// Such a request becomes this many times as long.
 const STRETCH: u32 = 4;
+/// It goes on to the end of its block if at most this much is left, because the cache then needs no copy.
+const REST_MAX: u32 = 1 << 20;
 /// Requests for small files that run at a time: a quarter of what one connection takes.
 const AT_A_TIME: usize = 16;
 /// Longest wait of a reader for the contents of other files.
@@ -198,6 +200,7 @@ impl Transfers {
             if is_scan { |wanted| wanted + wanted / 2 + SECTOR_LEN / 2 } else { |wanted| wanted / 4 };
         let has_room = manner.keep == Keep::Always && 2 * u64::from(STRETCH) * len <= self.sectors.capacity();
         let may_stretch = is_scan && has_room && manner.urgency == Urgency::Ahead;
+        let mut room = (2 * u64::from(STRETCH) * len).min(self.sectors.capacity() / 4);
         // A block has its fragments in the order of the file, so the scan will want the next ones too.
         let request = |((block, span), part_count): (Part, usize)| {
             let start = if span.start < SECTOR_LEN { 0 } else { span.start };
@@ -205,6 +208,14 @@ impl Transfers {
             let long = start..end.next_multiple_of(SECTOR_LEN).min(block.len);
             let stretches =
                 may_stretch && part_count >= FRAGMENTS_MIN && tokens.readable(&block, &long).is_some();
+            let (rest, tail) = (block.len - long.end, start..block.len);
+            if stretches
+                && u64::from(rest) <= room.min(REST_MAX.into())
+                && tokens.readable(&block, &tail).is_some()
+            {
+                room -= u64::from(rest);
+                return (block, tail);
+            }
             (block, if stretches { long } else { span })
         };
         joined(tokens, missing, waste_max).into_iter().map(request).collect()

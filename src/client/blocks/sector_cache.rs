@@ -18,11 +18,14 @@ use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_
 const OVERHEAD: u64 = 128;
 /// An entry must fit into half a shard. A shard of this length has room for a whole block.
 const SHARD_LEN_MIN: usize = 4 * BLOCK_LEN_MAX as usize;
-/// A block whose length is a multiple of this fills the buffer in which it arrives, so it needs no copy.
-const UNCOPIED_STEP: u32 = 1 << 20;
+/// The tail of a block stays in the buffer in which it has arrived, if it is at least this long.
+const UNCOPIED_MIN: usize = 768 << 10;
+/// The length of such a buffer is a multiple of this.
+const BUFFER_STEP: usize = 256 << 10;
 
 /// A block, a unit (the length of a page, a sector or a full block), and an index in that unit. The checksum
-/// is part of it, because a cluster that went back to an older state uses ids again.
+/// is part of it, because a cluster that went back to an older state uses ids again. The entry of a full
+/// block may lack the first bytes.
 type Key = (BlockId, Checksum, u32, u32);
 
 /// In place of a unit: the entry has no bytes, and only says that a scan has passed.
@@ -62,7 +65,8 @@ struct ByLength;
 
 impl Weighter<Key, Bytes> for ByLength {
     fn weight(&self, _: &Key, bytes: &Bytes) -> u64 {
-        bytes.len() as u64 + OVERHEAD
+        let step = if bytes.len() >= UNCOPIED_MIN { BUFFER_STEP } else { 1 };
+        bytes.len().next_multiple_of(step) as u64 + OVERHEAD
     }
 }
 
@@ -109,7 +113,7 @@ impl SectorCache {
         range: Range<u32>,
         used_unit: Option<u32>,
     ) -> (Option<Bytes>, u32) {
-        let Range { start, end } = range;
+        let Range { start, mut end } = range;
         for kind in [BLOCK_LEN_MAX, SECTOR_LEN, PAGE_LEN, PAGE_PARTS] {
             let unit = kind.max(PAGE_LEN);
             let key = key(block, kind, start / unit);
@@ -122,6 +126,13 @@ impl SectorCache {
             };
             let found = if kind == PAGE_PARTS {
                 parts(&bytes).find_map(cut)
+            } else if kind == BLOCK_LEN_MAX {
+                let Ok(tail_len) = u32::try_from(bytes.len()) else { continue };
+                let from = block.len.saturating_sub(tail_len);
+                if start < from {
+                    end = end.min(from);
+                }
+                cut((from, &bytes))
             } else {
                 cut((start - start % unit, &bytes))
             };
@@ -156,10 +167,10 @@ impl SectorCache {
         }
         self.misses.fetch_add(bytes.len().div_ceil(SECTOR_LEN as usize) as u64, Ordering::Relaxed);
         let passed = key(block, PASSED, from / PAGE_LEN);
-        let fills_buffer = bytes.len() == block.len as usize && block.len.is_multiple_of(UNCOPIED_STEP);
+        let is_long_tail = bytes.len() >= UNCOPIED_MIN && from as usize + bytes.len() == block.len as usize;
         if keep == Keep::IfRepeated && self.kept.remove(&passed).is_none() {
             self.kept.insert(passed, Bytes::new());
-        } else if fills_buffer && self.kept.shard_capacity() >= SHARD_LEN_MIN as u64 {
+        } else if is_long_tail && self.kept.shard_capacity() >= SHARD_LEN_MIN as u64 {
             self.kept.insert(key(block, BLOCK_LEN_MAX, 0), bytes.clone());
         } else {
             self.copy(block, from, bytes);
@@ -249,6 +260,16 @@ mod tests {
             let (found, end) = cache.first(&block(1), from + 7..from + 290, None);
             assert_eq!(found, Some(bytes(from + 7, end)));
         }
+    }
+
+    #[test]
+    fn the_long_tail_of_a_block_is_kept_without_a_copy() {
+        let (cache, short) = (SectorCache::new(32 << 20), BlockRef { len: 1 << 20, ..block(1) });
+        let tail = Bytes::from(vec![1; (1 << 20) - 8192]);
+        cache.put(&short, 8192, &tail, Keep::Always);
+        assert_eq!(cache.first(&short, 0..20_000, None), (None, 8192));
+        let (found, end) = cache.first(&short, 8200..short.len, None);
+        assert_eq!((found.unwrap().as_ptr(), end), (tail[8..].as_ptr(), short.len));
     }
 
     #[test]
