@@ -389,7 +389,7 @@ impl RecordCache {
         let mut state = self.state.write();
         // Compute the answer directly from the records in the reply. They are right for this query even when
         // they must not be cached.
-        let alone = Partial::for_one_answer(brought.records.clone(), &state.part);
+        let alone = Partial::for_query(&brought.records, query, &state.part);
         if state.take_terms(asked, &brought.terms) {
             let mut cacheable = state.cacheable(asked, &brought);
             if matches!(query, Query::Permissions { .. }) {

@@ -14,7 +14,7 @@ use crate::namespace::contents::routes::Routes;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Record, StoredExtent};
 use crate::namespace::{Key, ViewError};
-use crate::types::{Extent, ExtentSource, InodeId, LogIndex, Query, RecordRange};
+use crate::types::{Extent, ExtentSource, InodeId, LogIndex, Query, RecordRange, Records};
 
 /// The memory for one page of extents. A page has few of them if they carry inline bytes.
 const PAGE_WEIGHT: u64 = 48 << 10;
@@ -32,7 +32,32 @@ fn keys_of(inode: InodeId, bytes: &Range<u64>) -> (Key, Key) {
     (key(inode, bytes.start.saturating_add(1)), key(inode, bytes.end.saturating_add(1)))
 }
 
+/// The part of a range of extents that has `bytes`, with one more extent on each side.
+fn around(range: &RecordRange, bytes: &Range<u64>) -> RecordRange {
+    let all = &range.records;
+    let ended_by = |offset: u64| all.partition_point(|(key, _)| keys::second(key) <= Some(offset));
+    let (first, after) = (ended_by(bytes.start).saturating_sub(1), all.len().min(ended_by(bytes.end) + 2));
+    RecordRange {
+        from: all.get(first).filter(|_| first > 0).map_or(&range.from, |(key, _)| key).clone(),
+        to: all.get(after).map_or(&range.to, |(key, _)| key).clone(),
+        records: all.iter().take(after).skip(first).cloned().collect(),
+    }
+}
+
 impl Partial {
+    /// Like [`Partial::for_one_answer`], without the extents of a page that `query` does not need.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_query(records: &Records, query: &Query, other: &Self) -> Self {
+        let ranges = records.ranges.iter().map(|range| match query {
+            Query::Extents { offset, len, .. } if range.from.first() == Some(&keys::EXTENT) => {
+                around(range, &(*offset..offset.saturating_add(*len)))
+            }
+            _ => range.clone(),
+        });
+        Self::for_one_answer(Records { single: records.single.clone(), ranges: ranges.collect() }, other)
+    }
+
     /// True if the record of the inode itself is here.
     #[doc(hidden)]
     #[must_use]

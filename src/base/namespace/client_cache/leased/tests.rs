@@ -230,7 +230,11 @@ fn own_writes_and_fetched_pages_of_extents_show_the_stored_bytes() {
                 answered += 1;
             } else {
                 let page = part.page_around(&question, usize::MAX).filter(|_| seed % 2 == 0);
-                part.learn(read(&bench, &root, page.as_ref().unwrap_or(&question)), at, |_| Cacheable::All);
+                let records = read(&bench, &root, page.as_ref().unwrap_or(&question));
+                let answer = |alone: Partial| alone.answer(&root, &question).ok().map(|(reply, _)| reply);
+                let whole = answer(Partial::for_one_answer(records.clone(), &part));
+                assert_eq!(answer(Partial::for_query(&records, &question, &part)), whole, "seed {seed}");
+                part.learn(records, at, |_| Cacheable::All);
                 assert!(part.answer(&root, &question).is_ok(), "seed {seed}");
                 part.evict(if seed % 3 == 0 { 3000 } else { usize::MAX }, |_, _| 0);
             }
