@@ -57,6 +57,21 @@ impl Name {
         }
     }
 
+    /// This name with its last number raised by one. `None` if it has no number, or would be too long.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn successor(&self) -> Option<Self> {
+        let mut bytes = self.as_bytes().to_vec();
+        let end = bytes.iter().rposition(u8::is_ascii_digit)? + 1;
+        let nines = bytes[..end].iter().rposition(|byte| *byte != b'9').map_or(0, |at| at + 1);
+        bytes[nines..end].fill(b'0');
+        match bytes[..nines].last_mut().filter(|byte| byte.is_ascii_digit()) {
+            Some(digit) => *digit += 1,
+            None => bytes.insert(nines, b'1'),
+        }
+        Self::new(bytes).ok()
+    }
+
     /// The bytes of the name.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {

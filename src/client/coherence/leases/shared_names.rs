@@ -54,7 +54,7 @@ impl SharedNames {
         let run =
             Run { removed_count: removed + 1, ahead_count: ahead.saturating_sub(1), at: runtime::now() };
         cache::evict_half(&mut self.runs, NAMES_MAX, |run| run.at);
-        self.runs.extend(successor(name).map(|next| ((dir, next), run)));
+        self.runs.extend(name.successor().map(|next| ((dir, next), run)));
     }
 }
 
@@ -70,24 +70,11 @@ impl RecordCache {
         match state.shared.names.runs.get_mut(&(dir, name.clone())) {
             Some(run) if run.removed_count >= RUN_MIN && run.ahead_count == 0 => {
                 run.ahead_count = (RUN_MIN * run.removed_count).min(AHEAD_MAX);
-                std::iter::successors(Some(name.clone()), successor).take(run.ahead_count).collect()
+                std::iter::successors(Some(name.clone()), Name::successor).take(run.ahead_count).collect()
             }
             _ => Vec::new(),
         }
     }
-}
-
-/// `name` with its last number raised by one. `None` if it has no number, or would be too long.
-fn successor(name: &Name) -> Option<Name> {
-    let mut bytes = name.as_bytes().to_vec();
-    let end = bytes.iter().rposition(u8::is_ascii_digit)? + 1;
-    let nines = bytes[..end].iter().rposition(|byte| *byte != b'9').map_or(0, |at| at + 1);
-    bytes[nines..end].fill(b'0');
-    match bytes[..nines].last_mut().filter(|byte| byte.is_ascii_digit()) {
-        Some(digit) => *digit += 1,
-        None => bytes.insert(nines, b'1'),
-    }
-    Name::new(bytes).ok()
 }
 
 #[cfg(test)]
@@ -98,8 +85,8 @@ mod tests {
     fn the_last_number_of_a_name_counts_up() {
         let name = |text: &str| Name::new(text).unwrap();
         for (old, new) in [("f.2.7", "f.2.8"), ("99", "100"), ("a9", "a10"), ("p-0099.csv", "p-0100.csv")] {
-            assert_eq!(successor(&name(old)), Some(name(new)));
+            assert_eq!(name(old).successor(), Some(name(new)));
         }
-        assert_eq!([name("none"), name(&"9".repeat(255))].map(|old| successor(&old)), [None, None]);
+        assert_eq!([name("none"), name(&"9".repeat(255))].map(|old| old.successor()), [None, None]);
     }
 }

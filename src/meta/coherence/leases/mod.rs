@@ -310,7 +310,18 @@ impl LeaseManager {
         if let Some(until) = void_until {
             runtime::sleep_until(until).await;
         }
+        if let Some((client, _)) = own {
+            self.recall_ahead(&touched, &turn.marks, client)?;
+        }
         Ok(Some(turn))
+    }
+
+    /// Recalls from other clients the files that `client` will probably remove next. Waits for none of them.
+    fn recall_ahead(&self, touched: &Touched, marks: &Marks, client: u64) -> Result<(), RpcError> {
+        let Some(next) = self.table.lock().names_ahead(touched, marks, runtime::now()) else { return Ok(()) };
+        let files = self.reader.read(|view, _| next.find_targets(view))?;
+        self.table.lock().recall_ahead(&files, client, runtime::now());
+        Ok(())
     }
 
     /// Returns when these clients rely on none of the records that they have now.

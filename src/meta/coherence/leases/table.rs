@@ -9,6 +9,7 @@
 
 mod eviction;
 mod granting;
+mod runs;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -134,6 +135,8 @@ pub(super) struct Table {
     /// the client's kernel asks for the directory several times. Without a lease, each of these requests
     /// would reach the server, which costs more than one recall. A lease on the permissions replaces this.
     name_changers: HashMap<(InodeId, u64), Instant>,
+    /// By the hash of the name that would continue a run of removals: its next batch, and when it is over.
+    runs: HashMap<u64, (usize, Instant)>,
 }
 
 impl Table {
@@ -352,6 +355,7 @@ impl Table {
     /// Forgets the waits that are over. Returns all clients, those with the longest silence first.
     pub(super) fn tidy(&mut self, now: Instant) -> Vec<u64> {
         self.cooling.retain(|_, until| *until > now);
+        self.runs.retain(|_, (_, until)| *until > now);
         self.name_changers.retain(|_, until| *until > now);
         self.unconfirmed.retain(|_, waits| waits.iter().any(|wait| wait.until > now));
         self.evicted.retain(|_, waits| {

@@ -78,6 +78,33 @@ fn a_writer_whose_updates_overlap_gets_its_lease_back_after_a_rewrite() {
 }
 
 #[test]
+fn a_run_of_removals_waits_once_for_each_batch_of_recalls() {
+    let now = crate::runtime::now();
+    let (mut table, mut waited) = (shared(now), Vec::new());
+    for client in [A, B] {
+        assert_eq!(table.grant(client, (100..300).map(InodeId), now), []);
+    }
+    for number in 100..190 {
+        let (touched, cares) = (unlink(&format!("f{number}")), [FILE, InodeId(number)]);
+        let own = Some((A, &cares[..]));
+        let mut marks = table.mark(&touched, own).unwrap();
+        table.mark_more(&mut marks, [InodeId(number)], own);
+        if !table.recall(&marks, own, now).is_empty() {
+            waited.push(number);
+        }
+        let count = table.names_ahead(&touched, &marks, now).map_or(0, |next| next.names.len());
+        table.recall_ahead(&Vec::from_iter((number + 1..).take(count).map(InodeId)), A, now);
+        table.unmark(&mut marks);
+        // The last batch stays unconfirmed, so the next removal must wait for it.
+        if number < 188 {
+            table.heard(&told(B, B + 1, u64::MAX), 1, LEASE_EPOCH, now);
+        }
+    }
+    assert_eq!(waited, [100, 101, 106, 123, 188, 189]);
+    assert_eq!([A, B].map(|client| table.grants.has(client, InodeId(200))), [true, false]);
+}
+
+#[test]
 fn a_second_update_waits_for_the_recalls_of_the_first() {
     let now = crate::runtime::now();
     let mut table = shared(now);
