@@ -497,7 +497,6 @@ fn golden_keys() {
         ("policy", keys::policy(InodeId(20)).to_vec()),
         ("fast servers", keys::FAST_SERVERS.to_vec()),
         ("pack", pending::pack_key(&keys::block(id))),
-        ("staged extent", staged::key(InodeId(20), 8192)),
         ("crawls", pending::CRAWLS_KEY.to_vec()),
         ("retained block", keys::retained(Timestamp(21), id)),
         ("route", keys::route(GroupId(18)).to_vec()),
@@ -529,6 +528,7 @@ fn golden_keys() {
         ("lapsed claims", keys::clients::key(keys::clients::CLAIMS, 14).to_vec()),
         ("fences", keys::clients::key(keys::clients::FENCES, 6).to_vec()),
         ("lock claims", keys::clients::key(keys::clients::LOCK_CLAIMS, 14).to_vec()),
+        ("staged extent", staged::key(InodeId(20), 8192)),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

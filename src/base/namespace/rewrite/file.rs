@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::time::Duration;
 
 use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
@@ -92,7 +91,7 @@ pub struct FileScan {
     counted: Option<u64>,
     waste: Option<Waste>,
     /// The time between the last change of the file and the start of the scan.
-    idle: Duration,
+    idle_ms: u64,
     is_busy: bool,
     /// Where the next window begins.
     pub offset: u64,
@@ -124,7 +123,7 @@ impl FileScan {
             blocks: BTreeMap::new(),
             counted: Some(0),
             waste: None,
-            idle: Duration::from_nanos(now.0.abs_diff(file.ctime.0)),
+            idle_ms: now.0.abs_diff(file.ctime.0) / 1_000_000,
             is_busy: false,
             offset: 0,
             is_linked: file.nlink > 1 && !policies.is_uniform,
@@ -137,11 +136,11 @@ impl FileScan {
         self.target.cold_at
     }
 
-    /// Makes the scan fold less if the file has changed within `delay`. True if so: the file then needs
+    /// Makes the scan fold less if the file has changed within `delay_ms`. True if so: the file then needs
     /// another scan later.
     #[doc(hidden)]
-    pub fn spare_if_busy(&mut self, delay: Duration) -> bool {
-        self.is_busy = self.idle < delay;
+    pub fn spare_if_busy(&mut self, delay_ms: u128) -> bool {
+        self.is_busy = u128::from(self.idle_ms) < delay_ms;
         self.is_busy
     }
 

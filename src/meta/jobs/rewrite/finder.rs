@@ -568,7 +568,9 @@ impl Finder {
         match looked {
             Looked::File(mut scan) if !(scan.is_linked && is_doubtful) => {
                 // Half of the delay leaves room for the skew between the clocks.
-                if scan.spare_if_busy(self.scan_queue.delay / 2) && !self.scan_queue.is_changing(file) {
+                if scan.spare_if_busy(self.scan_queue.delay.as_millis() / 2)
+                    && !self.scan_queue.is_changing(file)
+                {
                     self.scan_queue.note_change(file, runtime::now());
                 }
                 if let Some(cold_at) = scan.cold_at() {

@@ -1,7 +1,5 @@
 //! Inline writes, their destaging, and the compaction of files that are being written.
 
-use std::time::Duration;
-
 use super::{World, noise};
 use crate::namespace::ops::fixture::node_spec;
 use crate::namespace::rewrite::{FileScan, Looked, Rewrite, StagedScan};
@@ -134,9 +132,9 @@ fn a_busy_file_is_folded_only_where_many_pages_have_changed() {
     for (pages, folded) in [(1..9_u64, [1, 0]), (9..17, [1, 1])] {
         pages.for_each(|page: u64| world.write(file, 3 * page * PAGE, PAGE));
         world.destage();
-        let counts = [Duration::ZERO, Duration::from_secs(60)].map(|delay| {
+        let counts = [0, 60_000].map(|delay_ms| {
             let mut scan = world.begin_scan(file);
-            scan.spare_if_busy(delay);
+            scan.spare_if_busy(delay_ms);
             world.compaction(scan).len()
         });
         assert_eq!(counts, folded);
