@@ -7,8 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pohmelfs::client::{ClientError, OpenOptions, Place, Reader};
+use pohmelfs::client::{Client, ClientError, OpenOptions, Place, Reader};
 use pohmelfs::runtime;
+use pohmelfs::types::Level;
+use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs::wire::status::ClusterStatus;
 use pohmelfs_kit::content_of;
 
 use super::cluster::meta_addresses;
@@ -22,6 +25,18 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// After the faults, the first block may take this long.
 const PATIENCE: Duration = Duration::from_secs(100);
 
+/// Faults can keep a new cluster at its first format level, whose inline extents are left to compaction.
+async fn await_level(client: &Client) {
+    loop {
+        let status = until_done(|| client.request(&MetaRequest::Status, Duration::from_secs(5))).await;
+        let MetaReply::Status(json) = status else { panic!("{status:?}") };
+        if serde_json::from_str::<ClusterStatus>(&json).unwrap().level >= Level::INLINE_WRITES.0 {
+            return;
+        }
+        runtime::sleep(PAUSE).await;
+    }
+}
+
 /// Returns the rules that were broken.
 pub async fn run(work: Work, until: Duration) -> Vec<String> {
     let client = as_mount(workload::connect("destaging", &meta_addresses()).await);
@@ -31,7 +46,8 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
     let now = || Duration::from_nanos(work.clock.now());
     let (mut pages, mut unknown) = (BTreeMap::<u64, Vec<u8>>::new(), BTreeSet::<u64>::new());
     let mut broken = Vec::new();
-    while now() < until {
+    await_level(&client).await;
+    while now() < until || pages.len() < 2 {
         let offset = (1 + runtime::random_below(PAGES)) * 2 * PAGE as u64;
         let bytes = content_of(&work.clock.now().to_string(), PAGE);
         let write = async {
