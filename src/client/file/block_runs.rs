@@ -6,10 +6,10 @@
 //! Holds: only speed depends on this file. A run fetches at most as much ahead as it has consumed.
 
 use super::extents::Piece;
-use crate::types::BlockId;
+use crate::types::{BLOCK_LEN_MAX, BlockId};
 
-/// Longer requests would save little more, and the reader waits for each.
-const UNIT_MAX: u64 = 1 << 20;
+/// A whole block costs its server one request to the disk and one checksum, and the client no copy.
+const UNIT_MAX: u64 = BLOCK_LEN_MAX as u64;
 
 /// The last reads of one reader.
 #[derive(Debug, Default)]
