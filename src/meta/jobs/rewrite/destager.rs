@@ -24,11 +24,15 @@ use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
 use crate::work_division::RewriteRequest;
 
-/// A file with this many staged bytes gets a block at once, mostly before they have left the memtable.
+/// A file with this many staged bytes gets a block soon, mostly before they have left the memtable.
 const PROMPT_LEN: u64 = 2 << 20;
 /// After each of these times, the files with at least so many staged bytes get one. A single page waits
 /// longest, because the next write of a log probably replaces it.
 const SWEEPS: [(Duration, u64); 2] = [(Duration::from_secs(5), 5 << 10), (Duration::from_secs(60), 0)];
+/// Each pass makes the readers of its files fetch all their extents again. So the next one that is no sweep
+/// waits for this time, or until [`GATHERED_LEN`] bytes are staged.
+const GATHERING: Duration = Duration::from_secs(2);
+const GATHERED_LEN: u64 = PRESSED_LEN / 2;
 /// From a quarter of the bound for writers on, no file waits.
 const PRESSED_LEN: u64 = 16 << 20;
 /// Blocks that are written at a time.
@@ -42,21 +46,30 @@ const BUSY_LINGER: Duration = Duration::from_secs(8);
 /// The rest after a pass in which no block could be stored.
 const SETBACK_REST: Duration = Duration::from_secs(2);
 
-/// Since when each of the [`SWEEPS`] has had bytes waiting.
+/// Decides when a pass is due.
 #[derive(Default)]
-struct Sweeps([Option<Instant>; SWEEPS.len()]);
+struct Sweeps {
+    /// Since when each of the [`SWEEPS`] has had bytes waiting.
+    since: [Option<Instant>; SWEEPS.len()],
+    last_pass: Option<Instant>,
+}
 
 impl Sweeps {
-    /// The least bytes for which a file gets a block now, or `None` if no file can have as many.
+    /// The least bytes for which a file gets a block now, or `None` if no pass is due.
     fn due(&mut self, total: u64, now: Instant) -> Option<u64> {
         let mut least = if total >= PRESSED_LEN { 0 } else { PROMPT_LEN };
-        for (since, (period, len)) in self.0.iter_mut().zip(SWEEPS) {
+        for (since, (period, len)) in self.since.iter_mut().zip(SWEEPS) {
             *since = since.or(Some(now)).filter(|_| total > len);
             if since.take_if(|at| now >= *at + period).is_some() {
                 least = least.min(len);
             }
         }
-        (total > least).then_some(least)
+        let gathers = total < GATHERED_LEN && self.last_pass.is_some_and(|at| now < at + GATHERING);
+        if total <= least || (gathers && least == PROMPT_LEN) {
+            return None;
+        }
+        self.last_pass = Some(now);
+        Some(least)
     }
 }
 
@@ -214,5 +227,13 @@ mod tests {
         };
         let passes = [0, 4224, 8448, 3 << 20, PRESSED_LEN].map(first_pass);
         assert_eq!(passes, [None, Some((60, 0)), Some((5, 5 << 10)), Some((0, PROMPT_LEN)), Some((0, 0))]);
+    }
+
+    #[test]
+    fn a_busy_file_gathers_bytes_between_two_passes() {
+        let (mut sweeps, start) = (Sweeps::default(), runtime::now());
+        let looks = [(0, 3 << 20), (1, 3 << 20), (2, 3 << 20), (3, 3 << 20), (3, GATHERED_LEN)];
+        let passes = looks.map(|(second, total)| sweeps.due(total, start + Duration::from_secs(second)));
+        assert_eq!(passes, [Some(PROMPT_LEN), None, Some(PROMPT_LEN), None, Some(PROMPT_LEN)]);
     }
 }
