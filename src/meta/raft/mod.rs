@@ -29,6 +29,7 @@ mod round_trips;
 mod snapshot;
 mod snapshot_repair;
 mod snapshot_sends;
+mod spare_followers;
 mod start;
 mod state_fetch;
 mod state_hashes;
@@ -339,6 +340,11 @@ impl Consensus {
                 Err(_) => stopped(&"shut down", Applied::No),
             }),
         }
+    }
+
+    /// On the leader: sends all entries without delay, because a reader on a follower will wait for them.
+    pub(crate) fn hurry_followers(&self) {
+        self.shared.network.spare_followers.hurry();
     }
 
     pub(crate) fn timers(&self) -> &Timers {

@@ -33,7 +33,8 @@ use super::machine::{Snapshot, SnapshotFileRef};
 use super::messages::{Appended, Candidacy, kind, pack, pack_append, unpack};
 use super::snapshot;
 use super::snapshot_sends::SnapshotSends;
-use super::types::{TypeConfig, Vote};
+use super::spare_followers::SpareFollowers;
+use super::types::{MembersCell, TypeConfig, Vote};
 use crate::Machine;
 use crate::net::{Channel, ChannelOptions};
 use crate::runtime::disk::Disk;
@@ -86,6 +87,7 @@ pub(super) struct Network {
     pub(super) check_quorum: CheckQuorum,
     pub(super) leader_lease: LeaderLease,
     pub(super) links: Links,
+    pub(super) spare_followers: SpareFollowers,
     pub(super) vote_sync: VoteSync,
     pub(super) tolerance: Tolerance,
     /// The highest commit index that this node has announced to a peer.
@@ -98,7 +100,14 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new(peers: Peers, timers: Timers, machine: Arc<dyn Machine>, disk: Arc<dyn Disk>) -> Self {
+    pub(super) fn new(
+        peers: Peers,
+        timers: Timers,
+        machine: Arc<dyn Machine>,
+        disk: Arc<dyn Disk>,
+        members: MembersCell,
+    ) -> Self {
+        let vote_sync = VoteSync::default();
         let cluster = Arc::new(Mutex::new(peers.hello.cluster));
         let (snapshot_sends, announced, channels) =
             (SnapshotSends::default(), Arc::default(), Arc::default());
@@ -107,7 +116,8 @@ impl Network {
             check_quorum: CheckQuorum::new(timers.election_max),
             leader_lease: LeaderLease::default(),
             links: Links::default(),
-            vote_sync: VoteSync::default(),
+            spare_followers: SpareFollowers::new(members, vote_sync.clone()),
+            vote_sync,
             tolerance: Tolerance::new(&timers),
             timers,
             disk,
@@ -198,6 +208,7 @@ impl Network {
                 election_times: self.election_times.clone(),
                 check_quorum: self.check_quorum.clone(),
                 links: self.links.clone(),
+                spares: self.spare_followers.clone(),
                 timers: self.timers.clone(),
             },
             announced: self.announced.clone(),
@@ -235,6 +246,7 @@ struct Follower {
     election_times: ElectionTimes,
     check_quorum: CheckQuorum,
     links: Links,
+    spares: SpareFollowers,
     timers: Timers,
 }
 
@@ -310,7 +322,7 @@ impl Follower {
         if self.check_quorum.has_resigned(request.vote.leader_id.term) {
             return Err(silent("this leader has resigned"));
         }
-        let (prev, last) = (request.prev_log_id, request.last_log_id());
+        let (prev, last, began) = (request.prev_log_id, request.last_log_id(), runtime::now());
         let (meta, payload) = pack_append(request).map_err(failed)?;
         let reply = if kind == kind::HEARTBEAT {
             let deadline = BEAT_MAX.max(self.timers.election_max);
@@ -332,7 +344,12 @@ impl Follower {
         let named =
             millis.map_or(Timers::default().election_max, |millis| Duration::from_millis(millis.into()));
         self.election_times.lock().insert(self.node, named);
-        unpack::<Appended>(&reply.meta).and_then(|answer| answer.result(prev, last)).map_err(failed)
+        let answer: Answer =
+            unpack::<Appended>(&reply.meta).and_then(|answer| answer.result(prev, last)).map_err(failed);
+        if last != prev && matches!(answer, Ok(Ok(_))) {
+            self.spares.answered(self.node, began);
+        }
+        answer
     }
 }
 
@@ -373,7 +390,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
         let (follower, kind, announced) = (self.append.clone(), self.kind, self.announced.clone());
-        let answers = with_next_entries(input)
+        let appends = follower.spares.clone().with_rests(follower.node, input);
+        let answers = with_next_entries(Box::pin(appends))
             .map(move |request| {
                 announce(&announced, &request);
                 follower.clone().send(kind, request)

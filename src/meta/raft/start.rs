@@ -100,8 +100,15 @@ impl Consensus {
             prepared.state_is_complete && members.nodes().map(|(id, _)| *id).eq([prepared.config.node.0]);
         let (config, log, restart_delay) =
             runtime::blocking("open raft log", move || prepared.open()).await?;
+        let members = MembersCell::default();
         let shared = Shared {
-            network: Network::new(peers, config.timers.clone(), machine.clone(), config.disk.clone()),
+            network: Network::new(
+                peers,
+                config.timers.clone(),
+                machine.clone(),
+                config.disk.clone(),
+                members.clone(),
+            ),
             receiver: Receiver::new(machine.clone(), config.disk.clone()),
             fetches: Fetches::default(),
             tasks: tasks.clone(),
@@ -110,7 +117,7 @@ impl Consensus {
             bootstrapping: tokio::sync::Mutex::default(),
             reads: ReadIndexes::default(),
             applied: watch::Sender::new(LogIndex(0)),
-            members: MembersCell::default(),
+            members,
             place: watch::Sender::new(OwnMembership::Unknown),
             heard: Heard::default(),
             restart_delay,

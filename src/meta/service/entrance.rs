@@ -72,7 +72,10 @@ impl Service {
                 }
             }
             PeerRequest::ReadIndex => match self.consensus.leader() {
-                Some(leader) if leader.node == self.node => encode(&self.consensus.read_index().await?),
+                Some(leader) if leader.node == self.node => {
+                    self.consensus.hurry_followers();
+                    encode(&self.consensus.read_index().await?)
+                }
                 _ => Err(RpcError::NoLeader),
             },
             PeerRequest::Accepted => match self.consensus.accepted() {

@@ -65,6 +65,7 @@ impl Service {
             }
             Division::Sublease { .. } if !self.leads() => Err(RpcError::NoLeader),
             Division::Sublease { sublessee, lease_epoch, ranges } => {
+                self.consensus.hurry_followers();
                 encode(&self.coherence.leases.sublease_ranges(sublessee, lease_epoch, &ranges).await?)
             }
             Division::Collect { table_id, ranges } => {
