@@ -54,7 +54,8 @@ pub(super) struct Given {
     pub(super) long_cookies: bool,
     no_atime: bool,
     no_dir_atime: bool,
-    /// `writeback` or `nowriteback`, if one of them was given; `dirsync` counts as the latter.
+    dir_sync: bool,
+    /// `writeback` or `nowriteback`, if one of them was given. `dirsync` overrides both.
     pub(super) write_back: Option<bool>,
     pub(super) connect_timeout: Option<Duration>,
     pub(super) log_file: Option<PathBuf>,
@@ -199,7 +200,8 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "cache" => given.cache = Some(PathBuf::from(value("a directory")?)),
             "cache_size" => given.cache_size = Some(size(value("a size")?).map_err(named)?),
             "pagecache" | "nopagecache" => given.page_cache = name == "pagecache",
-            "writeback" | "nowriteback" | "dirsync" => given.write_back = Some(name == "writeback"),
+            "writeback" | "nowriteback" => given.write_back = Some(name == "writeback" && !given.dir_sync),
+            "dirsync" => (given.dir_sync, given.write_back) = (true, Some(false)),
             "key" => given.key = Some(PathBuf::from(value("a file")?)),
             "log" => given.log_file = Some(PathBuf::from(value("a file")?)),
             _ if PASSED_OVER.contains(&name)
