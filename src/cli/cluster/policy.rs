@@ -207,6 +207,7 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
         }
         PolicyCommand::Unset { names, .. } => Some(without(old.own, names)),
     };
+    let before = old.effective().policy.layout(client.map().layout);
     if let Some(new) = new {
         let operator = &mut Operator::of(global)?;
         let mut ordered = change_all(operator, attr.inode, client.map().layout, old, new).await?;
@@ -225,12 +226,26 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
     if !(args.json && new.is_some()) {
         print(&render(policy, map.layout, packing(client).await?, args.json))?;
     }
+    if let Some(warning) = quorum_warning(before, policy.effective().policy.layout(map.layout)) {
+        text::complain(&warning);
+    }
     if let Some(Erasure::On { class, .. }) = policy.effective().policy.erasure
         && let Some(Exposure { what, hint }) = exposure(&map, class)
     {
         text::complain(&format!("warning: {what}; {hint}"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// More replicas leave the write rule as it is. With two, a rule of 1 is usual: writes outlast one server.
+fn quorum_warning(old: Layout, new: Layout) -> Option<String> {
+    (new.replica_count > old.replica_count.max(2) && (old.durable_min, new.durable_min) == (1, 1)).then(|| {
+        format!(
+            "warning: the write rule is still 1, so a write can succeed with only one of its {} replicas; \
+             raise it with `--write-rule 2`",
+            new.replica_count
+        )
+    })
 }
 
 async fn packing(client: &Client) -> Result<PackingStatus, Failure> {
