@@ -24,7 +24,9 @@ pub(super) const WRITTEN: Written = Written { end: 9, len: 8, at: Timestamp(3), 
 
 pub(super) fn peeks() -> Vec<MetaRequest> {
     let claim = Claim { session: SessionId(300), number: 7, inode: InodeId(3) };
-    [Peek::Ask(claim), Peek::Tell(claim, Some(WRITTEN))].map(MetaRequest::Peek).into()
+    [Peek::Ask(claim), Peek::Tell(claim, Some(WRITTEN)), Peek::Yielded(claim.inode)]
+        .map(MetaRequest::Peek)
+        .into()
 }
 
 pub(super) fn range_claims(make: MakeNode) -> impl Iterator<Item = Update> {
@@ -33,6 +35,7 @@ pub(super) fn range_claims(make: MakeNode) -> impl Iterator<Item = Update> {
         RangeClaim::Change { number: 7, ranges: vec![1..2, 5..300], ahead_to: 600 },
         RangeClaim::Check { session: SessionId(300), number: 7 },
         RangeClaim::CheckRanges { session: SessionId(300), number: 7, ranges: vec![1..2, 5..300] },
+        RangeClaim::Yield { number: 7 },
     ];
     let batch = Box::new(OwnerUpdate::Batch { grant: 7, block: None, steps: vec![Logged::End] });
     let claims = steps.map(|step| Update::ClaimRanges(InodeId(3), step));

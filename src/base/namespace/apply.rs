@@ -114,7 +114,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
         Op::Pending(step) => pending::step(txn, at, step),
         Op::Upkeep(step) => ops::recovery::recovery(txn, at, step),
-        Op::EndClaims(claims) => ops::claim::end(txn, claims),
+        Op::EndClaims(claims) => ops::yielded_claims::end(txn, claims),
         &Op::LimitRate(limit) => rate_limit::set(txn, limit),
         &Op::Sign { node, from, to } => signatures::sign(txn, node, from, to),
         Op::Abandon(blocks) => uploads::abandon(txn, blocks),

@@ -97,6 +97,8 @@ pub use ops::claim::{claims_behind, claims_in_the_way};
 pub use ops::orphans::{is_freed, is_orphan};
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 #[doc(hidden)]
+pub use ops::yielded_claims::yielded_claims;
+#[doc(hidden)]
 pub use query::holder_search::HoldingsSearch;
 pub use query::inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,

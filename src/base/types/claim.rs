@@ -138,6 +138,9 @@ pub enum RangeClaim {
     /// Succeeds if nobody has changed these `ranges` of an ended session's claim, which may be one on the
     /// whole file. Else `Exists`, or `NotFound` if the cluster does not remember the claim.
     CheckRanges { session: SessionId, number: u64, ranges: Vec<Range<u64>> },
+    /// The writer cannot store the writes under this claim, which may be one on the whole file. From now
+    /// until the claim ends, only an fsync waits for it. Raises the file's version.
+    Yield { number: u64 },
 }
 
 impl RangeClaim {

@@ -243,7 +243,7 @@ impl Update {
     #[doc(hidden)]
     #[must_use]
     pub fn releases_claim(&self) -> bool {
-        matches!(self, Self::ClaimRanges(_, RangeClaim::Change { .. }))
+        matches!(self, Self::ClaimRanges(_, RangeClaim::Change { .. } | RangeClaim::Yield { .. }))
             || matches!(self.describe().payload, Payload::Sessions(SessionUpdate::ReturnLocks { .. }))
     }
 
@@ -282,12 +282,16 @@ impl Update {
 }
 
 const fn of_claim(inode: InodeId, step: &RangeClaim) -> Description<'_> {
-    let level = if matches!(step, RangeClaim::CheckRanges { .. }) { Level::GRACE } else { Level::SHARING };
+    let level = if matches!(step, RangeClaim::CheckRanges { .. } | RangeClaim::Yield { .. }) {
+        Level::GRACE
+    } else {
+        Level::SHARING
+    };
     let payload = Payload::Plain(match step {
         RangeClaim::Change { ranges, .. } | RangeClaim::CheckRanges { ranges, .. } => {
             size_of_val(ranges.as_slice())
         }
-        RangeClaim::Begin { .. } | RangeClaim::Check { .. } => 0,
+        RangeClaim::Begin { .. } | RangeClaim::Check { .. } | RangeClaim::Yield { .. } => 0,
     });
     Description {
         level,

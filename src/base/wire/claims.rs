@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Claim, SessionId, Timestamp};
+use crate::types::{Claim, InodeId, SessionId, Timestamp};
 
 /// A request about at most [`Claim::BATCH_MAX`] claims. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,8 @@ pub enum Peek {
     Ask(Claim),
     /// The writer answers this question. `None`: it has no unpublished writes under a claim.
     Tell(Claim, Option<Written>),
+    /// An fsync recalls the yielded claims on this file. The answer lists them, and comes at once.
+    Yielded(InodeId),
 }
 
 /// The unpublished writes to a file.

@@ -229,7 +229,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         MetaRequest::Peek(Peek::Tell(question, _)) => vec![question.session],
         MetaRequest::Query { .. }
         | MetaRequest::Claims(ClaimsRequest::Recall(_))
-        | MetaRequest::Peek(Peek::Ask(_))
+        | MetaRequest::Peek(Peek::Ask(_) | Peek::Yielded(_))
         | MetaRequest::Owner(OwnerRequest::WritesBack)
         | MetaRequest::Rights(_)
         | MetaRequest::Records(_)
@@ -293,7 +293,9 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         // A key that is bound to a directory may read the attributes of the directories above that directory.
         // So it may read their policies too.
         MetaRequest::Policy(inode) | MetaRequest::TieredPolicy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
-        MetaRequest::FlushBelow(dir, _) => Some(vec![(*dir, Use::Checked)]),
+        MetaRequest::FlushBelow(inode, _) | MetaRequest::Peek(Peek::Yielded(inode)) => {
+            Some(vec![(*inode, Use::Checked)])
+        }
         MetaRequest::Peek(Peek::Ask(claim)) => Some(vec![(claim.inode, Use::Checked)]),
         // Every key may look at the root. The answer itself keeps to the key's bounds.
         MetaRequest::Past { .. }

@@ -41,7 +41,9 @@ impl File {
             return Ok(self.0.client.getattr(self.inode()).await?.size);
         }
         state.appends.note_append();
-        Ok(self.write_through(&mut state, cred, None, data).await?.size.saturating_sub(len))
+        let attr = self.write_through(&mut state, cred, None, data).await?;
+        state.yielded.note_own_change(attr.version);
+        Ok(attr.size.saturating_sub(len))
     }
 
     /// Writes in one update, at the offset `at` or else at the end. Earlier writes must be published.

@@ -65,6 +65,7 @@ impl Client {
                 let file = self.shared_file(handle, Some(&attr));
                 let mut state = file.0.state.lock().await;
                 *file.0.claimed_ranges.lock() = ClaimedRanges::new(claim.number, RangeClaim::WHOLE);
+                state.yielded.none_beside = Some(claim.number);
                 state.claim.insert(claim).belongs_to(Arc::<Inner>::downgrade(&file.0));
                 drop(state);
                 Ok((attr, Some(file)))
@@ -261,7 +262,10 @@ impl File {
     async fn end_claim(&self, number: u64) {
         let mut state = loop {
             let state = self.0.state.lock().await;
-            let Some(claim) = state.claim.as_ref().filter(|claim| claim.number == number) else { return };
+            let Some(claim) = state.claim.as_ref().filter(|claim| claim.number == number) else {
+                drop(state);
+                return Box::pin(self.end_yielded_claim(number)).await;
+            };
             if claim.began.elapsed() >= TURN || claim.written.elapsed() >= BUSY_GAP {
                 break state;
             }
@@ -276,10 +280,10 @@ impl File {
             ) if !e.is_about_key() => {
                 return;
             }
-            // End the claim anyway: the file must stay readable and removable while data servers are full or
-            // away.
+            // The file must stay readable and removable while data servers are full or away.
             Err(error) => {
                 logs::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
+                return Box::pin(self.yield_claim(&mut state)).await;
             }
         }
         if self
@@ -313,6 +317,7 @@ impl Claimant for Inner {
             && state.is_published()
         {
             state.claim.take_if(|claim| claim.written.elapsed() >= IDLE_MIN);
+            state.yielded.own = None;
         }
     }
 }
@@ -323,7 +328,7 @@ mod tests {
     use crate::OpenOptions;
     use crate::testing::{Fake, Fault};
 
-    /// The cluster has no data server, so a reader's recall ends the claim without the bytes.
+    /// The cluster has no data server, so a reader's recall makes the writer yield its claim.
     #[tokio::test]
     async fn a_snapshot_gets_no_confirmation_while_recalled_writes_are_not_stored() {
         let fake = Fake::start(1, 0).await;
@@ -331,7 +336,8 @@ mod tests {
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();
         file.write_coherently(&Cred::root(), 0, vec![7; 9_000].into()).await.unwrap();
         let claims = &client.core.claims;
-        assert!(claims.give_back(claims.last_number()).await);
+        claims.give_back(claims.last_number()).await;
+        assert_eq!(claims.usage().unstored, 1);
         assert!(!claims.store_all().await);
     }
 

@@ -59,6 +59,7 @@ mod unpublished;
 mod write_back;
 mod write_buffer;
 mod writing;
+mod yielded_claims;
 
 use std::path::Path;
 use std::sync::Arc;

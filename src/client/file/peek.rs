@@ -48,15 +48,16 @@ impl File {
     #[macros::boxed]
     pub async fn sync_other_writers(&self) -> Result<(), ClientError> {
         let (core, query) = (self.core(), Query::GetAttr { inode: self.inode() });
-        if core.answer_from_here(self.cred(), &query).is_some() {
-            return Ok(());
+        let version_in = |reply: &QueryReply| reply.attrs().pop().map(|attr| attr.version);
+        if let Some(result) = core.answer_from_here(self.cred(), &query) {
+            return self.sync_yielded_claims(result.as_ref().ok().and_then(version_in)).await;
         }
         let deadline = core.deadline();
         let ask = || core.query_past_delegations(self.cred(), &query, None, false, deadline);
         let mut before = ask().await?;
         before.claims.retain(|claim| !core.connection.is_own(claim.session));
         exchange::recall(&core.connection, before.claims.clone(), deadline).await?;
-        // A writer gives its claim back even if it cannot store its bytes.
+        // A writer that has just failed to store its bytes is not awaited. An older one leaves no trace.
         for claim in before.claims.iter().filter(|claim| !claim.is_joint()) {
             let after = ask().await?;
             if after.claims.is_empty()
@@ -70,7 +71,8 @@ impl File {
                 );
             }
         }
-        Ok(())
+        let unclaimed = before.result.as_ref().ok().filter(|_| before.claims.is_empty());
+        self.sync_yielded_claims(unclaimed.and_then(version_in)).await
     }
 }
 

@@ -55,6 +55,7 @@ impl File {
             // The write must be kept all the same: the kernel does not send a mapped page again.
             if let Err(error) = Box::pin(self.flush_locked(state)).await {
                 logs::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
+                return Box::pin(self.yield_claim(state)).await;
             }
             self.drop_claim(state);
         }
@@ -105,7 +106,7 @@ impl File {
         }
     }
 
-    async fn send_step(&self, step: RangeClaim) -> Result<UpdateReply, ClientError> {
+    pub(super) async fn send_step(&self, step: RangeClaim) -> Result<UpdateReply, ClientError> {
         let update = Update::ClaimRanges(self.inode(), step);
         self.core().update_in(&self.session(), self.cred(), update, self.core().deadline()).await
     }

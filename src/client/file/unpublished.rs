@@ -115,6 +115,7 @@ pub(crate) struct State {
     pub(super) sequential: Range<u64>,
     pub(super) later: Option<LaterWrites>,
     pub(super) appends: SyncedAppends,
+    pub(super) yielded: super::yielded_claims::YieldedClaims,
     /// The number of the last flush that has begun.
     pub(super) flush_count: u64,
     /// The number of the last flush that could not store the bytes, and the reason.

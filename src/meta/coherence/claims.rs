@@ -135,34 +135,52 @@ impl Claims {
             ClaimsRequest::End(mut claims) => {
                 // A key may end only the claims of its own sessions, and a joint claim stands for others.
                 claims.retain(|claim| !claim.is_joint());
-                self.end(self.standing(claims)?.0).await.map(|()| Vec::new())
+                let mut ending = self.standing(claims.clone())?.0;
+                let standing = BTreeSet::from_iter(ending.clone());
+                for claim in claims.into_iter().filter(|claim| !standing.contains(claim)) {
+                    ending.extend(self.yielded(claim.inode)?.into_iter().find(|yielded| *yielded == claim));
+                }
+                self.end(ending).await.map(|()| Vec::new())
             }
         }
     }
 
     /// Passes a question to a writer, or its answer to the reader. Each question has a number of its own, so
     /// an answer is never older than its question.
-    pub(crate) async fn peek(&self, peek: Peek) -> Option<Written> {
-        match peek {
-            Peek::Ask(joint) if joint.is_joint() => {
-                // After an error the reader waits for its recall, which reports it.
-                let claims = self.reader.read(|view, _| namespace::claims_behind(view, joint)).ok()?;
-                let answers = join_all(claims.into_iter().map(|claim| self.ask_writer(claim))).await;
-                let answers: Vec<_> = answers.into_iter().collect::<Option<_>>()?;
-                answers.into_iter().flatten().reduce(|one, other| Written {
-                    end: one.end.max(other.end),
-                    len: one.len.saturating_add(other.len),
-                    at: one.at.max(other.at),
-                    unprivileged: one.unprivileged || other.unprivileged,
-                })
-            }
-            Peek::Ask(claim) => self.ask_writer(claim).await?,
+    pub(crate) async fn peek(&self, peek: Peek) -> Result<MetaReply, RpcError> {
+        Ok(match peek {
+            Peek::Ask(joint) if joint.is_joint() => MetaReply::Peeked(self.ask_writers(joint).await),
+            Peek::Ask(claim) => MetaReply::Peeked(self.ask_writer(claim).await.flatten()),
             Peek::Tell(question, written) => {
                 // The reader may have stopped waiting.
-                let _ = self.peeks.lock().remove(&question)?.send(written);
-                None
+                let _ = self.peeks.lock().remove(&question).map(|tell| tell.send(written));
+                MetaReply::Peeked(None)
             }
-        }
+            Peek::Yielded(inode) => {
+                self.linearizer.linearize(runtime::now() + ClaimsRequest::WAIT_MAX).await?;
+                let claims = self.yielded(inode)?;
+                claims.iter().for_each(|claim| self.tell(*claim));
+                MetaReply::Claims(claims)
+            }
+        })
+    }
+
+    fn yielded(&self, inode: InodeId) -> Result<Vec<Claim>, RpcError> {
+        self.reader.read(|view, _| namespace::yielded_claims(view, inode))
+    }
+
+    /// The sum of the answers of all writers behind a joint claim.
+    async fn ask_writers(&self, joint: Claim) -> Option<Written> {
+        // After an error the reader waits for its recall, which reports it.
+        let claims = self.reader.read(|view, _| namespace::claims_behind(view, joint)).ok()?;
+        let answers = join_all(claims.into_iter().map(|claim| self.ask_writer(claim))).await;
+        let answers: Vec<_> = answers.into_iter().collect::<Option<_>>()?;
+        answers.into_iter().flatten().reduce(|one, other| Written {
+            end: one.end.max(other.end),
+            len: one.len.saturating_add(other.len),
+            at: one.at.max(other.at),
+            unprivileged: one.unprivileged || other.unprivileged,
+        })
     }
 
     /// The answer of one writer to a peek, if it comes in time.

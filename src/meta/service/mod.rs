@@ -508,7 +508,7 @@ impl Service {
         request: MetaRequest,
     ) -> Result<MetaReply, RpcError> {
         match request {
-            MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.coherence.claims.peek(peek).await)),
+            MetaRequest::Peek(peek) => self.coherence.claims.peek(peek).await,
             MetaRequest::Claims(request) => {
                 Ok(MetaReply::Claims(self.coherence.claims.answer(request).await?))
             }

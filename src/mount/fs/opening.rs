@@ -244,12 +244,15 @@ impl MountFs {
         }
         // The answer to the publish saves a query.
         let knows_all = has_written && !open.file.has_other_writers();
-        if !knows_all {
-            open.file.sync_other_writers().await.map_err(|e| {
-                logs::warn!(path = open.file.shown_path(), error = %e, "an fsync cannot cover the writes of another mount");
-                errno(&e)
-            })?;
-        }
+        let of_others = if knows_all {
+            open.file.sync_yielded_claims(None).await
+        } else {
+            open.file.sync_other_writers().await
+        };
+        of_others.map_err(|e| {
+            logs::warn!(path = open.file.shown_path(), error = %e, "an fsync cannot cover the writes of another mount");
+            errno(&e)
+        })?;
         if knows_all && !open.kernel.has_pages() && open.kernel.is_current(&open.file, open.file.version()) {
             return Ok(Answer::Done);
         }

@@ -38,23 +38,30 @@ pub(in crate::namespace) struct LapsedClaims(pub(in crate::namespace) Vec<Lapsed
 
 records! { LapsedClaims = "lapsed claims"; }
 
-fn load(txn: &Txn<'_>, id: InodeId) -> Result<Vec<LapsedClaim>, ViewError> {
-    Ok(read::<LapsedClaims>(&txn.records, &key(CLAIMS, id.0))?.unwrap_or_default().0)
+pub(super) fn load(view: &dyn View, id: InodeId) -> Result<Vec<LapsedClaim>, ViewError> {
+    Ok(read::<LapsedClaims>(view, &key(CLAIMS, id.0))?.unwrap_or_default().0)
 }
 
 /// Changes the lapsed claims of a file, and drops what is too old or too much.
-fn edit(txn: &mut Txn<'_>, id: InodeId, change: impl FnOnce(&mut Vec<LapsedClaim>)) -> Result<(), ViewError> {
-    let (before, now) = (load(txn, id)?, txn.founded()?.newest);
+pub(super) fn edit(
+    txn: &mut Txn<'_>,
+    id: InodeId,
+    change: impl FnOnce(&mut Vec<LapsedClaim>),
+) -> Result<(), ViewError> {
+    let (before, now) = (load(&txn.records, id)?, txn.founded()?.newest);
     let (mut all, mut room) = (before.clone(), UNCHANGED_MAX);
     change(&mut all);
     for one in all.iter_mut().rev() {
         one.unchanged.truncate(if now < one.until { room } else { 0 });
         room -= one.unchanged.len();
     }
+    let yielded = super::yielded_claims::among(&txn.records, id, &all)?;
     // A claim that still stands would count as unchanged without its entry.
     let file = txn.any_inode(id)?;
     all.retain(|one| {
-        !one.unchanged.is_empty() || file.is_some_and(|file| file.claims().any(|claim| claim == one.claim))
+        !one.unchanged.is_empty()
+            || yielded.iter().any(|claim| (claim.session, claim.number) == one.claim)
+            || file.is_some_and(|file| file.claims().any(|claim| claim == one.claim))
     });
     if all == before {
         Ok(())
@@ -164,7 +171,7 @@ pub(super) fn check(
     if ranges.len() > RangeClaim::CHECKED_MAX {
         return Err(FsError::Invalid.into());
     }
-    let kept = load(txn, id)?.into_iter().find(|one| one.claim == claim).map(|one| one.unchanged);
+    let kept = load(&txn.records, id)?.into_iter().find(|one| one.claim == claim).map(|one| one.unchanged);
     let standing = txn.any_inode(id)?.and_then(|file| ranges_of(file, claim));
     let unchanged = kept.or(standing).ok_or(FsError::NotFound)?;
     if without(ranges.to_vec(), &unchanged).is_empty() {
@@ -175,7 +182,7 @@ pub(super) fn check(
 }
 
 pub(super) fn inode_freed(txn: &Txn<'_>, id: InodeId) -> Result<(), ViewError> {
-    if load(txn, id)?.is_empty() { Ok(()) } else { txn.records.delete(&key(CLAIMS, id.0)) }
+    if load(&txn.records, id)?.is_empty() { Ok(()) } else { txn.records.delete(&key(CLAIMS, id.0)) }
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ pub(super) mod unlink;
 pub(super) mod unnamed;
 pub(super) mod xattr;
 pub(super) mod xattr_record;
+pub(super) mod yielded_claims;
 
 #[cfg(test)]
 pub(crate) mod fixture;

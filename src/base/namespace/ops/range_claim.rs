@@ -53,7 +53,10 @@ fn concerns(update: &Update, held: &StoredRangeClaim) -> bool {
 pub(super) fn in_the_way(file: &Inode, session: SessionId, update: &Update) -> Vec<(SessionId, u64)> {
     if let Update::ClaimRanges(
         _,
-        RangeClaim::Change { .. } | RangeClaim::Check { .. } | RangeClaim::CheckRanges { .. },
+        RangeClaim::Change { .. }
+        | RangeClaim::Check { .. }
+        | RangeClaim::CheckRanges { .. }
+        | RangeClaim::Yield { .. },
     ) = update
     {
         // Two writers that both wait with a claim in hand could wait for each other.
@@ -87,6 +90,7 @@ pub(crate) fn update(
         RangeClaim::CheckRanges { session, number, ranges } => {
             return super::lapsed_claims::check(txn, id, (*session, *number), ranges);
         }
+        RangeClaim::Yield { number } => return super::yielded_claims::begin(txn, caller, id, *number),
         RangeClaim::Begin { number, or_whole: true, .. } if others(&file, session).next().is_none() => {
             claim_whole(txn, id, (session, *number))?;
             return Ok(UpdateReply::Claimed(file.attr(id), RangeClaim::WHOLE));

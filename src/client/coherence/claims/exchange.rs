@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::ClientError;
 use crate::connection::{Connection, put_off, unexpected};
 use crate::runtime::{self, Instant};
-use crate::types::Claim;
+use crate::types::{Claim, InodeId, Level};
 use crate::wire::Applied;
 use crate::wire::claims::{ClaimsRequest, Peek, Written};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -79,6 +79,22 @@ pub(crate) async fn recalled(connection: &Connection) -> Vec<Claim> {
     }
     runtime::sleep(RETRY_PAUSE).await;
     Vec::new()
+}
+
+/// Recalls the claims on a file that other clients have yielded, and returns them without waiting.
+pub(crate) async fn yielded(connection: &Connection, inode: InodeId) -> Result<Vec<Claim>, ClientError> {
+    if connection.servers.any_lacks(Level::GRACE) {
+        return Ok(Vec::new());
+    }
+    match connection.request(&MetaRequest::Peek(Peek::Yielded(inode)), connection.deadline()).await {
+        Ok(MetaReply::Claims(mut claims)) => {
+            claims.retain(|claim| !connection.is_own(claim.session));
+            Ok(claims)
+        }
+        Ok(other) => Err(unexpected(&other)),
+        Err(error) if error.is_unknown_to_servers() => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Asks a writer about its unpublished writes, or answers such a question.

@@ -1,0 +1,114 @@
+//! A recalled writer that cannot store its writes *yields* its claim. Other clients then read and change the
+//! file without these writes, but their fsyncs wait for them.
+//!
+//! Holds: a yielded claim covers no new write. It stays in the table of claims, so no recall ends it before
+//! its writes are published or recorded as lost. (Decision 0028.)
+
+use std::time::Duration;
+
+use super::File;
+use super::unpublished::State;
+use crate::ClientError;
+use crate::coherence::claims::{HeldClaim, exchange};
+use crate::runtime::{self, Backoff};
+use crate::types::{RangeClaim, Version};
+
+/// The wait of an fsync between two recalls.
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+
+/// What a file knows about yielded claims.
+#[derive(Debug, Default)]
+pub(super) struct YieldedClaims {
+    pub(super) own: Option<HeldClaim>,
+    /// True once the cluster knows that `own` is yielded.
+    is_confirmed: bool,
+    /// No other client has one while the claim with this number covers the whole file.
+    pub(super) none_beside: Option<u64>,
+    /// No other client has one while the file has this version.
+    none_at: Option<Version>,
+}
+
+impl YieldedClaims {
+    /// Call this after an update from here has raised the file's version to `version`.
+    pub(super) fn note_own_change(&mut self, version: Version) {
+        if self.none_at.is_some_and(|known| known.0.checked_add(1) == Some(version.0)) {
+            self.none_at = Some(version);
+        }
+    }
+}
+
+impl File {
+    /// Waits for the writes that other clients have failed to store. `version` is that of the file during
+    /// the fsync, if it had no claim of another client then.
+    ///
+    /// # Errors
+    /// Those of a query; an I/O error if the writes are still not stored at the deadline.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn sync_yielded_claims(&self, version: Option<Version>) -> Result<(), ClientError> {
+        let whole = {
+            let state = self.0.state.lock().await;
+            let is_alone = state.has_live_claim() && !self.has_other_writers();
+            let whole = state.claim.as_ref().filter(|_| is_alone).map(|claim| claim.number);
+            if (whole.is_some() && whole == state.yielded.none_beside)
+                || (version.is_some() && version == state.yielded.none_at)
+            {
+                return Ok(());
+            }
+            whole
+        };
+        let (connection, deadline, mut pause) = (&self.core().connection, self.core().deadline(), PAUSE.min);
+        while let Some(claim) = exchange::yielded(connection, self.inode()).await?.pop() {
+            if runtime::now() >= deadline {
+                let reason = format!("session {} cannot store its writes", claim.session);
+                return Err(std::io::Error::other(reason).into());
+            }
+            runtime::sleep(pause).await;
+            pause = PAUSE.after(pause);
+        }
+        let mut state = self.0.state.lock().await;
+        state.yielded.none_beside = whole;
+        state.yielded.none_at = version;
+        Ok(())
+    }
+
+    /// Takes the claim from the file after a flush has failed.
+    pub(super) async fn yield_claim(&self, state: &mut State) {
+        if let Some(claim) = self.drop_claim(state)
+            && claim.live_session().is_some()
+            && !state.is_published()
+        {
+            let number = claim.number;
+            (state.yielded.own, state.yielded.is_confirmed) = (Some(claim), false);
+            self.send_yield(state, number).await;
+        }
+    }
+
+    async fn send_yield(&self, state: &mut State, number: u64) {
+        let Err(error) = self.send_step(RangeClaim::Yield { number }).await else {
+            state.yielded.is_confirmed = true;
+            return;
+        };
+        logs::debug!(inode = self.inode().0, %error, "cannot yield a claim");
+        // After a refusal the claim ends, so that readers go on. After an outage the next recall tries again.
+        if error.fs().is_some() || error.is_unknown_to_servers() || error.is_about_key() {
+            state.yielded.own = None;
+        }
+    }
+
+    /// Carries out the recall of a claim, if it is yielded.
+    pub(super) async fn end_yielded_claim(&self, number: u64) {
+        let mut state = self.0.state.lock().await;
+        if state.yielded.own.as_ref().is_none_or(|claim| claim.number != number) {
+            return;
+        }
+        if !state.yielded.is_confirmed {
+            return self.send_yield(&mut state, number).await;
+        }
+        drop(state);
+        match self.flush().await {
+            Ok(()) => drop(self.0.state.lock().await.yielded.own.take_if(|claim| claim.number == number)),
+            Err(error) => logs::debug!(inode = self.inode().0, %error, "still cannot store written bytes"),
+        }
+    }
+}
