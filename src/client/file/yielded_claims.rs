@@ -112,3 +112,34 @@ impl File {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Fake, Fault};
+
+    #[tokio::test]
+    async fn an_fsync_fails_until_another_client_has_stored_its_recalled_writes() {
+        let fake = Fake::start(1, 1).await;
+        let timeout = Duration::from_secs(1);
+        let (writer, syncer) = (fake.client_within(timeout).await, fake.client_within(timeout).await);
+        let reader = fake.client().await;
+        reader.write("/f", b"").await.unwrap();
+        let inode = reader.stat("/f").await.unwrap().inode;
+        let (written, synced) = (writer.share(inode).await.unwrap(), syncer.share(inode).await.unwrap());
+        // What this fsync learns must not serve the later ones.
+        synced.sync_other_writers().await.unwrap();
+
+        fake.data.values().for_each(|server| server.set(Fault::Full));
+        written.write_coherently(writer.cred(), 0, vec![7; 9_000].into()).await.unwrap();
+        assert_eq!(reader.read("/f").await.unwrap(), b"");
+        synced.sync_other_writers().await.unwrap_err();
+        synced.write_coherently(syncer.cred(), 0, vec![7].into()).await.unwrap();
+        synced.flush().await.unwrap();
+        synced.sync_yielded_claims(None).await.unwrap_err();
+
+        fake.data.values().for_each(|server| server.set(Fault::None));
+        reader.share(inode).await.unwrap().sync_other_writers().await.unwrap();
+        assert!(reader.read("/f").await.unwrap() == vec![7; 9_000]);
+    }
+}
