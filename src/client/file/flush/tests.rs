@@ -137,6 +137,36 @@ async fn a_flush_reports_the_failure_that_a_later_one_has_taken() {
 }
 
 #[tokio::test]
+async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_else_reported() {
+    for is_claimed in [true, false] {
+        let fake = Fake::start(1, 1).await;
+        let ((other, theirs), client) =
+            (table(&fake).await, fake.client_within(Duration::from_secs(2)).await);
+        let file = client.share(theirs.inode()).await.unwrap();
+        let told = file.told();
+        other.close().await;
+        if is_claimed {
+            file.write_coherently(client.cred(), 0, vec![0].into()).await.unwrap();
+        }
+        put_synced(&file, 0, 0).await;
+        let mut first = Some(Fault::Forgetful);
+        *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
+        let unanswered = async |page| {
+            put(&file, page, 7).await;
+            file.sync().await.unwrap_err();
+        };
+        futures::join!(unanswered(1), unanswered(2));
+        // The cluster corrects the time of a wrong clock, so the writer does not recognize its own mtime.
+        file.0.state.lock().await.sent_mtimes.fill(None);
+        fake.expire_sessions();
+        *fake.world.dice.lock() = None;
+        while file.flush().await.is_err() {}
+        assert_eq!(file.flush_and_report(&told).await.is_ok(), is_claimed);
+        assert_eq!(client.read("/f").await.unwrap()[PAGE..3 * PAGE] == [7; 2 * PAGE], is_claimed);
+    }
+}
+
+#[tokio::test]
 async fn an_outage_between_two_publishes_is_a_conflict_only_if_another_client_writes() {
     for has_rival in [false, true] {
         let fake = Fake::start(1, 1).await;
