@@ -491,3 +491,16 @@ fn time(ms: u64) -> String {
     let (len, unit) = units.into_iter().find(|(len, _)| ms.is_multiple_of(*len)).unwrap_or((1, "ms"));
     format!("{}{unit}", ms / len)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_replicas_warn_of_a_write_rule_that_stays_at_one() {
+        let layout = |(replica_count, durable_min)| Layout { replica_count, durable_min, block_len: 1 };
+        for (old, new, warns) in [((1, 1), (3, 1), true), ((1, 1), (3, 2), false), ((3, 1), (3, 1), false)] {
+            assert_eq!(quorum_warning(layout(old), layout(new)).is_some(), warns, "{old:?} to {new:?}");
+        }
+    }
+}
