@@ -325,6 +325,13 @@ mod tests {
     }
 
     #[test]
+    fn dirsync_writes_through_in_any_order() {
+        for list in ["dirsync", "dirsync,writeback", "writeback,dirsync"] {
+            assert_eq!(parse(list, false).unwrap().write_back, Some(false), "{list}");
+        }
+    }
+
+    #[test]
     fn errors_name_unknown_and_invalid_options() {
         assert!(parse("ro,frobnicate", false).unwrap_err().contains("frobnicate"));
         assert!(parse("ro,frobnicate", true).unwrap().fuse.read_only);
