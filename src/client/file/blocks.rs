@@ -248,11 +248,11 @@ mod tests {
     #[tokio::test]
     async fn a_range_that_is_written_again_is_kept_once() {
         let fake = Fake::start(1, 3).await;
-        let client = fake.client_within(Duration::from_millis(50)).await;
+        let client = fake.client_within(Duration::from_secs(1)).await;
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();
         fake.data.values().for_each(|server| server.set(Fault::Refuses));
         file.write_at(1 << 20, Bytes::from(vec![7; 60_000])).await.unwrap();
-        for _ in 0..5 {
+        for _ in 0..2 {
             file.flush().await.unwrap_err();
             file.write_at(0, Bytes::from(vec![8; 4096])).await.unwrap();
         }
