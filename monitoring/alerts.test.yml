@@ -193,3 +193,28 @@ tests:
       - expr: count(ALERTS{alertname=~"PohmelfsQuotaNearlyFull|PohmelfsTrashGaveWay|PohmelfsScheduleLate|PohmelfsBackupLate", alertstate="firing"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 4}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_cluster_sites_state{job="pohmelfs", instance="a", state="halted"}', values: 0+0x20 1+0x20}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsSitesHalted, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsSitesHalted", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_cluster_sites_server_up{job="pohmelfs", instance="a", site="b", role="data"}', values: 1+0x20 0+0x20}
+      - {series: 'pohmelfs_meta_is_leader{job="pohmelfs", instance="a"}', values: 1+0x41}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsSiteSilent, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsSiteSilent", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_cluster_sites_state{job="pohmelfs", instance="a", state="in_step"}', values: 1+0x20 0+0x20}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsSitesNotInStep, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsSitesNotInStep", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]

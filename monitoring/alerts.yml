@@ -172,3 +172,24 @@ groups:
         annotations:
           summary: "The newest backup of directory {{ $labels.inode }} is older than 36 hours."
           description: "Look at the job that runs `pohmelfs backup` or `send`. After a single copy, remove its snapshot."
+      - alert: PohmelfsSitesHalted
+        expr: max by (job) (pohmelfs_cluster_sites_state{state="halted"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Changes wait for a site that does not answer."
+          description: "Bring that site back. `pohmelfs status` says whether the other one can take over."
+      - alert: PohmelfsSiteSilent
+        expr: max by (job, site) (pohmelfs_cluster_sites_server_up{site!="", role="data"} and on (job, instance) pohmelfs_meta_is_leader == 1) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No data server of site {{ $labels.site }} answers."
+          description: "Bring back the site, or the link to it. Until then, new data is in one site only."
+      - alert: PohmelfsSitesNotInStep
+        expr: max by (job) (pohmelfs_cluster_sites_state{state="in_step"}) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The loss of a site would do harm now."
+          description: "`pohmelfs status` says why, and how long a catch-up will take."

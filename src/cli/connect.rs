@@ -19,12 +19,23 @@ pub(super) async fn connect(global: &Global, options: ClientOptions) -> Result<C
     let mut connecting = std::pin::pin!(Client::connect_with_key(&servers, options, global.key()?));
     // Nothing is lost when the sleep ends first: `connecting` is awaited again below.
     tokio::select! {
-        connected = &mut connecting => return Ok(connected?),
+        connected = &mut connecting => return in_site(global, connected?).await,
         () = runtime::sleep(QUIET) => {}
     }
     if std::io::stderr().is_terminal() {
         let list: Vec<&str> = servers.iter().map(|server| server.0.as_str()).collect();
         text::note(&format!("pohmelfs: waiting for an answer from {}\n", list.join(", ")));
     }
-    Ok(connecting.await?)
+    in_site(global, connecting.await?).await
+}
+
+/// Tells a new client the site of `--site`.
+pub(super) async fn in_site(global: &Global, client: Client) -> Result<Client, Failure> {
+    if let Some(site) = &global.own_site
+        && let Err(error) = client.set_site(site)
+    {
+        client.close().await;
+        return Err(error.into());
+    }
+    Ok(client)
 }

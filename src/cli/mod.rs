@@ -102,6 +102,10 @@ pub(crate) struct Global {
     /// The key to use, from `pohmelfs keys`. Default: POHMELFS_KEY, or the key of this machine's servers
     #[arg(long = "key", global = true, value_name = "FILE", help_heading = COMMON)]
     pub(crate) key_file: Option<PathBuf>,
+    /// The site in which this client stands; give it before the command. Default: POHMELFS_SITE, or the
+    /// nearer site
+    #[arg(long = "site", value_name = "NAME")]
+    pub(crate) own_site: Option<String>,
     /// What to log: a level, or directives such as `info,pohmelfs::net=debug`
     #[arg(long, global = true, env = "POHMELFS_LOG", value_name = "FILTER", help_heading = COMMON)]
     pub(crate) log: Option<String>,
@@ -482,6 +486,7 @@ mod tests {
             ("docs/configuration.md", include_str!("../../docs/configuration.md")),
             ("docs/s3.md", include_str!("../../docs/s3.md")),
             ("docs/members.md", include_str!("../../docs/members.md")),
+            ("docs/sites.md", include_str!("../../docs/sites.md")),
             ("docs/backup.md", include_str!("../../docs/backup.md")),
             ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),
             ("docs/failures.md", include_str!("../../docs/failures.md")),

@@ -22,6 +22,7 @@ use crate::http::{HttpOptions, HttpServer};
 use crate::types::Level;
 use crate::types::{LevelRange, NodeId};
 use crate::wire::message::Topic;
+use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{ClusterStatus, PathStatus, ServerRole, ServerStatus, StatusError, StatusSource};
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::wire::{Program, VersionRange};
@@ -223,6 +224,10 @@ impl StatusSource for Switch {
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
         self.role.get().map_or_else(|| self.not_yet(), |role| role.cluster())
+    }
+
+    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
+        self.role.get().map_or_else(|| self.not_yet(), |role| role.cluster_report())
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

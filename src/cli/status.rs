@@ -18,8 +18,9 @@ use super::wrap::wrap;
 use super::{Failure, Global, text};
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::Tier;
-use crate::types::{NodeAddress, Timestamp, codec};
+use crate::types::{NodeAddress, NodeId, Timestamp, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
 use crate::wire::status::{
     ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus, StatusError, report_in,
 };
@@ -57,11 +58,11 @@ fn seconds(text: &str) -> Result<f64, String> {
 pub(super) async fn run(global: &Global, args: &StatusArgs) -> Result<ExitCode, Failure> {
     let channels = channels(&global.servers()?, global.key()?.as_ref());
     loop {
-        let answer = ask(&channels).await;
+        let answer = ask_with_sites(&channels).await;
         if !args.watch {
-            let status = answer?;
-            let code = if status.health == Health::Down { ExitCode::FAILURE } else { ExitCode::SUCCESS };
-            return text::end(show(&status, args.json), code);
+            let told = answer?;
+            let code = if told.status.health == Health::Down { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+            return text::end(show(&told, args.json), code);
         }
         if !args.json && std::io::stdout().is_terminal() {
             text::print("\x1b[2J\x1b[H")?;
@@ -112,18 +113,23 @@ pub(super) async fn report<T: serde::de::DeserializeOwned>(
 /// Asks all servers for the status of the cluster. Returns the first answer that has the leader's figures,
 /// or else that of the server with the newest map. A server with an empty disk has none.
 pub(super) async fn ask(channels: &[(NodeAddress, Channel)]) -> Result<ClusterStatus, Failure> {
+    Ok(ask_with_sites(channels).await?.status)
+}
+
+/// As [`ask`], with the sites.
+pub(super) async fn ask_with_sites(channels: &[(NodeAddress, Channel)]) -> Result<ClusterReport, Failure> {
     let request = codec::encode(&MetaRequest::Status).map_err(Failure::new)?;
     let mut answers: FuturesUnordered<_> =
         channels.iter().map(|(a, c)| ask_one(a, c, request.clone())).collect();
     let (mut others, mut errors) = (Vec::new(), Vec::new());
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok(status) if is_informed(&status) => return Ok(status),
-            Ok(status) => others.push(status),
+            Ok(told) if is_informed(&told.status) => return Ok(told),
+            Ok(told) => others.push(told),
             Err(error) => errors.push(error),
         }
     }
-    let best = others.into_iter().max_by_key(|status| (status.leader.is_some(), status.epoch));
+    let best = others.into_iter().max_by_key(|told| (told.status.leader.is_some(), told.status.epoch));
     best.ok_or_else(|| Failure::new(unanswered(errors)))
 }
 
@@ -155,7 +161,7 @@ async fn ask_one(
     address: &NodeAddress,
     channel: &Channel,
     request: Vec<u8>,
-) -> Result<ClusterStatus, Unanswered> {
+) -> Result<ClusterReport, Unanswered> {
     let at = |e: &dyn std::fmt::Display| Unanswered { text: format!("{address}: {e}"), is_about_key: false };
     channel.settle().await;
     let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, ANSWER_TIMEOUT).await;
@@ -166,11 +172,11 @@ async fn ask_one(
     }
 }
 
-fn show(status: &ClusterStatus, json: bool) -> Result<(), Failure> {
+fn show(told: &ClusterReport, json: bool) -> Result<(), Failure> {
     let text = if json {
-        serde_json::to_string_pretty(status).map_err(Failure::new)? + "\n"
+        serde_json::to_string_pretty(told).map_err(Failure::new)? + "\n"
     } else {
-        render(status, terminal_width())
+        render(&told.status, told.sites.as_ref(), terminal_width())
     };
     text::print(&text)
 }
@@ -183,7 +189,7 @@ pub(super) fn terminal_width() -> Option<u16> {
         .then(|| Table::new().width().filter(|width| *width > 0).unwrap_or(u16::MAX))
 }
 
-fn render(status: &ClusterStatus, width: Option<u16>) -> String {
+fn render(status: &ClusterStatus, sites: Option<&SitesStatus>, width: Option<u16>) -> String {
     use std::fmt::Write as _;
 
     let leader = status.meta.iter().find(|m| Some(m.node) == status.leader);
@@ -200,6 +206,10 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
         status.epoch,
         status.level
     );
+    // Unless the sites are in step, a reason has their summary.
+    if let Some(sites) = sites.filter(|sites| sites.state == SitesHealth::InStep) {
+        let _ = writeln!(out, "sites {}", sites.summary);
+    }
     if let Some(note) = &status.level_note {
         let _ = writeln!(out, "  note: {note}");
     }
@@ -218,7 +228,10 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     for reason in &status.reasons {
         let _ = writeln!(out, "  {}: {}\n    {}", reason.health, reason.what, reason.hint);
     }
-    let _ = writeln!(out, "\n{}\n{}", meta_table(status, width), data_table(status, width));
+    let _ = match sites {
+        Some(sites) => writeln!(out, "{}", tables_by_site(status, sites, width)),
+        None => writeln!(out, "\n{}\n{}", meta_table(status, width), data_table(status, width)),
+    };
     let (groups, totals) = (&status.groups, &status.totals);
     let _ = writeln!(
         out,
@@ -238,6 +251,34 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
         let _ = writeln!(out, "page http://{}/", server.http);
     }
     wrap(&out, width)
+}
+
+/// The servers of each site under its name, then the tie-breaker, then those that are removed or have no
+/// place yet.
+fn tables_by_site(status: &ClusterStatus, sites: &SitesStatus, width: Option<u16>) -> String {
+    let (mut out, mut meta, mut data) = (String::new(), status.meta.clone(), status.data.clone());
+    let mut add = |heading: &str, is_there: &dyn Fn(NodeId) -> bool| {
+        let part = ClusterStatus {
+            meta: meta.extract_if(.., |server| is_there(server.node)).collect(),
+            data: data.extract_if(.., |server| is_there(server.node)).collect(),
+            ..ClusterStatus::default()
+        };
+        let tables = [
+            (!part.meta.is_empty()).then(|| meta_table(&part, width)),
+            (!part.data.is_empty()).then(|| data_table(&part, width)),
+        ];
+        let tables: String = tables.into_iter().flatten().collect();
+        if !tables.is_empty() {
+            out.extend(["\n", heading, "\n", tables.as_str()]);
+        }
+    };
+    for site in &sites.sites {
+        let mark = if sites.preferred.as_ref() == Some(&site.name) { " (preferred)" } else { "" };
+        add(&format!("site {}{mark}", text::shown(site.name.as_bytes())), &|node| site.nodes.contains(&node));
+    }
+    add("tie-breaker", &|node| sites.tie_breakers.contains(&node));
+    add("in no site", &|_| true);
+    out
 }
 
 /// The note that is shown during the grace after a restore: which blocks are kept, until when, and what to do
@@ -398,7 +439,7 @@ fn data_table(status: &ClusterStatus, width: Option<u16>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::NodeId;
+    use crate::wire::status::sites::SiteStatus;
     use crate::wire::status::{DataNodeStatus, HealthReason, KeptStatus};
 
     #[test]
@@ -423,12 +464,12 @@ mod tests {
         let grace = GraceStatus { restored: 1_800_000_000, until: 1_800_086_400, kept, looked: 2 };
         let mut data = vec![DataNodeStatus::default(); 4];
         data[3].state = "removed".into();
-        let page = render(&ClusterStatus { grace: Some(grace), data, ..Default::default() }, None);
+        let page = render(&ClusterStatus { grace: Some(grace), data, ..Default::default() }, None, None);
         let words = ["2027-01-15", "2027-01-16", "12 replicas, 3.00 MiB (2 of 3 data servers have reported)"];
         for word in words {
             assert!(page.contains(word), "{word} is missing in:\n{page}");
         }
-        assert!(!render(&ClusterStatus::default(), None).contains("restored"));
+        assert!(!render(&ClusterStatus::default(), None, None).contains("restored"));
     }
 
     #[test]
@@ -454,7 +495,7 @@ mod tests {
             data: vec![DataNodeStatus { name: "data-1".into(), state: "up".into(), ..Default::default() }],
             ..Default::default()
         };
-        let page = render(&status, None);
+        let page = render(&status, None, None);
         for word in ["degraded", "leader meta-1", "start it again", "unreachable", "77", "data-1"] {
             assert!(page.contains(word), "{word} is missing in:\n{page}");
         }
@@ -513,5 +554,24 @@ mod tests {
             |state: &str| DataNodeStatus { state: state.into(), read_rate: 7 << 20, ..Default::default() };
         let table = |state| data_table(&ClusterStatus { data: vec![of(state)], ..Default::default() }, None);
         assert!(table("up").contains("7.00 MiB") && !table("down").contains("7.00 MiB"));
+    }
+
+    #[test]
+    fn each_server_is_listed_once_under_its_site() {
+        let meta = (1..=4).map(|id| MetaNodeStatus {
+            node: NodeId(id),
+            name: format!("meta-{id}"),
+            ..Default::default()
+        });
+        let site = |name: &str, id| SiteStatus { name: name.into(), nodes: vec![NodeId(id)] };
+        let sites = SitesStatus {
+            sites: vec![site("a", 3), site("b", 2)],
+            tie_breakers: vec![NodeId(1)],
+            ..Default::default()
+        };
+        let page = render(&ClusterStatus { meta: meta.collect(), ..Default::default() }, Some(&sites), None);
+        let words = ["site a", "meta-3", "site b", "meta-2", "tie-breaker", "meta-1", "in no site", "meta-4"];
+        assert!(words.map(|word| page.find(word).unwrap()).is_sorted(), "{page}");
+        assert_eq!(page.matches("meta-").count(), 4);
     }
 }

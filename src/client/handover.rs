@@ -121,7 +121,10 @@ impl Client {
         let writes_all = core.connection.closes.creating();
         let sent = runtime::now();
         match core.connection.request(&request, core.deadline()).await? {
-            MetaReply::KeptAlive { .. } => session.confirm(sent),
+            MetaReply::KeptAlive { epoch, .. } => {
+                session.confirm(sent);
+                core.connection.begin_session_at(epoch);
+            }
             MetaReply::SessionGone => {
                 return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
             }

@@ -66,6 +66,8 @@ use self::core::Core;
 #[doc(hidden)]
 pub use self::blocks::local_cache::LocalCache;
 pub use self::blocks::stream::{BlockReader, BlockWriter};
+#[doc(hidden)]
+pub use self::blocks::waivers::Permit;
 pub use self::calls::trash::{RestoreOptions, RestoredTrash};
 pub use self::calls::watch::{Change, ChangedName, Watch, WatchItem};
 pub use self::coherence::claims::ClaimUse;
@@ -173,6 +175,9 @@ impl Client {
         let deadline = runtime::now() + options.connect_timeout;
         let core = Arc::new(Core::new(MetaServers::new(addresses, &options, key), options, settle));
         core.connection.first_map(deadline).await?;
+        if let Some(site) = std::env::var_os("POHMELFS_SITE").filter(|site| !site.is_empty()) {
+            core.connection.tell_site(&site.to_string_lossy())?;
+        }
         core.connection.session(deadline).await?;
         workers::start(&core, settling);
         let client = Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0, top: None };
@@ -350,6 +355,23 @@ impl Client {
     /// If `server` is neither a voter nor an address with which the client was connected.
     pub fn read_from(&self, server: Option<&str>) -> Result<(), ClientError> {
         Ok(self.core.records.sources.choose(server, &self.core.connection.servers, &self.map())?)
+    }
+
+    /// Tells this client and its clones in which of two sites they stand, so that their reads stay there. The
+    /// default is the environment variable `POHMELFS_SITE`, and without it the nearer site. The name has no
+    /// effect while the cluster has no sites.
+    ///
+    /// # Errors
+    /// If the cluster has sites, and neither has this name.
+    pub fn set_site(&self, name: &str) -> Result<(), ClientError> {
+        self.core.connection.tell_site(name)
+    }
+
+    /// The sites of the newest map, if it has any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sites(&self) -> Option<Arc<types::sites::Sites>> {
+        self.core.connection.sites()
     }
 
     /// Attaches the kernel that gets this client's answers.

@@ -1,5 +1,5 @@
 //! The background work of a client: keep-alives, fetching the newest map, settling dropped updates, probing
-//! servers, reporting closes.
+//! servers, reporting closes, returning waivers.
 //!
 //! `Client::connect` starts the workers; `close` or the last drop of the client ends them.
 //! Holds: no call waits for a worker's loop. Each loop ends at the stop signal; a comment at each select says
@@ -16,17 +16,19 @@ use tokio::sync::mpsc;
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
 use crate::types::sessions::SessionUpdate;
+use crate::types::sites::{SiteState, Waiver};
 use crate::types::{Cred, InodeId, Query, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, MetaReply, MetaRequest, Reading};
+use crate::wire::sites::SitesRequest;
 
 use super::ClientError;
-use super::blocks::abandoned;
+use super::blocks::{abandoned, own_site};
 use super::calls::rights;
 use super::coherence::delegations::sender;
 use super::coherence::leases;
 use super::coherence::updates::pending::PendingUpdate;
-use super::connection::Connection;
 use super::connection::metadata::session::Session;
+use super::connection::{Connection, unexpected};
 use super::core::{Core, recalls};
 use super::orphans::{self, Reporter};
 
@@ -74,6 +76,8 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<PendingU
     tasks.spawn("client-probe", probe(connection.clone(), tasks.stopping()));
     tasks.spawn_until_stop("client-leader", follow_leader(connection.clone()));
     tasks.spawn_until_stop("client-closes", report_closes(core.clone()));
+    tasks.spawn_until_stop("client-site", own_site::follow(core.transfers.clone()));
+    tasks.spawn_until_stop("client-waivers", return_waivers(core.clone()));
 }
 
 fn keep_alive_period(session: &Session) -> Duration {
@@ -249,6 +253,56 @@ async fn follow_map(connection: Arc<Connection>, stop: StopSignal) {
             runtime::sleep(RETRY_PAUSE).await;
             connection.map_wanted.notify_one();
         }
+    }
+}
+
+/// Returns the session's waiver whenever the sites catch up. The client cannot know whether it has one: a
+/// conversion gives one to every session, and the reply to a request may have been lost.
+async fn return_waivers(core: Arc<Core>) {
+    let (connection, failures) = (&core.connection, Failures::default());
+    let (mut changes, mut returned) = (connection.sites.subscribe(), None);
+    loop {
+        let (_, sites) = connection.map_and_sites();
+        let Some(sites) = sites.filter(|sites| matches!(sites.state, SiteState::CatchingUp { .. })) else {
+            let Ok(()) = changes.changed().await else { return };
+            continue;
+        };
+        if let Some(session) = connection.live_session() {
+            let waiver = Waiver { session: session.id(), entered: sites.entered };
+            if returned != Some(waiver) {
+                match Box::pin(return_waiver(&core, &session, waiver)).await {
+                    Ok(()) => returned = Some(waiver),
+                    Err(ClientError::Closed) => return,
+                    Err(error) => {
+                        if let Some(failures) = failures.failed(&error) {
+                            logs::warn!(%error, failures, "cannot report that writes go to both sites again");
+                        }
+                    }
+                }
+            }
+        }
+        runtime::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Waits for the publishes that rely on the waiver: those of calls, the holder's log, and dropped calls.
+async fn return_waiver(core: &Core, session: &Session, waiver: Waiver) -> Result<(), ClientError> {
+    while Arc::strong_count(&session.permits) > 1 && !session.is_gone() {
+        runtime::sleep(PAUSE_MIN).await;
+    }
+    core.delegations.follow_log().await?;
+    let last = session.unanswered_requests(usize::MAX).pop();
+    while !session.is_gone() && session.unanswered_requests(1).pop().is_some_and(|first| Some(first) <= last)
+    {
+        runtime::sleep(PAUSE_MIN).await;
+    }
+    if session.is_gone() {
+        // Its updates may commit until the cluster ends it, which ends the waiver too.
+        return Ok(());
+    }
+    match core.connection.request(&MetaRequest::Sites(SitesRequest::Return(waiver)), core.deadline()).await? {
+        MetaReply::Done | MetaReply::SessionGone => Ok(()),
+        other => Err(unexpected(&other)),
     }
 }
 

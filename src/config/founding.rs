@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use super::load::Source;
 use super::parts::{FOUNDING, File};
-use super::{ConfigError, units};
+use super::{ConfigError, site_table, units};
+use crate::types::sites::SitePlan;
 
 /// What a new cluster begins with.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Founding {
     /// For how long the trash of the root directory keeps what is removed.
@@ -18,6 +19,8 @@ pub struct Founding {
     /// A data server with empty directories adds this to its id for as long as that id belongs to a removed
     /// server.
     pub node_step: Option<NonZeroU64>,
+    /// The two sites and the tie-breaker.
+    pub sites: Option<SitePlan>,
 }
 
 impl Founding {
@@ -33,6 +36,10 @@ impl Founding {
     pub(super) fn of(file: &File) -> Result<Self, ConfigError> {
         let mut founding = Self::default();
         for (key, value) in file.founding().into_iter().flatten() {
+            if key == "sites" {
+                founding.sites = Some(site_table::read(value)?);
+                continue;
+            }
             if key == "node_step" {
                 let step = value.as_integer().and_then(|step| NonZeroU64::new(u64::try_from(step).ok()?));
                 let wrong = || ConfigError::Read(format!("[{FOUNDING}] node_step must be a number above 0"));
@@ -44,7 +51,7 @@ impl Founding {
                 "pack_after" => &mut founding.pack_after,
                 _ => {
                     return Err(ConfigError::Read(format!(
-                        "[{FOUNDING}] has no key `{key}`: its keys are `trash`, `pack_after` and `node_step`"
+                        "[{FOUNDING}] has no key `{key}`: its keys are `trash`, `pack_after`, `node_step` and `sites`"
                     )));
                 }
             };
@@ -59,7 +66,7 @@ impl Founding {
 
     /// The text of the table; empty if it sets nothing.
     #[must_use]
-    pub fn to_toml(self) -> String {
+    pub fn to_toml(&self) -> String {
         let times = [("trash", self.trash), ("pack_after", self.pack_after)]
             .map(|(key, time)| Some(format!("{key} = \"{}\"\n", units::period_text(time?))));
         let keys: String = times
@@ -67,6 +74,7 @@ impl Founding {
             .flatten()
             .chain(self.node_step.map(|step| format!("node_step = {step}\n")))
             .collect();
-        if keys.is_empty() { keys } else { format!("\n[{FOUNDING}]\n{keys}") }
+        let sites = self.sites.as_ref().map(site_table::to_toml).unwrap_or_default();
+        if keys.is_empty() { sites } else { format!("\n[{FOUNDING}]\n{keys}{sites}") }
     }
 }

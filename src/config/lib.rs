@@ -28,6 +28,9 @@ mod read;
 pub mod resources;
 mod s3;
 mod shared;
+mod site_table;
+#[doc(hidden)]
+pub mod sites;
 #[doc(hidden)]
 pub mod units;
 mod values;

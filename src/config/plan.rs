@@ -131,6 +131,12 @@ impl Host {
         self.name.parse().unwrap_or(of_name.into())
     }
 
+    /// The metadata server `node` on this host.
+    pub(super) fn peer(&self, node: u64) -> Peer {
+        let name = ServerKind::Meta.name(NodeId(node));
+        Peer { node, name, address: self.address(0), http: self.address(META_HTTP) }
+    }
+
     fn listen(&self, distance: u16) -> String {
         SocketAddr::new(self.listen_ip(), self.port + distance).to_string()
     }
@@ -162,13 +168,8 @@ impl Plan {
     pub fn machines(&self) -> Result<Vec<Machine>, ConfigError> {
         self.check()?;
         let voter_count = if self.hosts.len() < 3 { 1 } else { 3 };
-        let peer = |(node, host): (u64, &Host)| Peer {
-            node,
-            name: ServerKind::Meta.name(NodeId(node)),
-            address: host.address(0),
-            http: host.address(META_HTTP),
-        };
-        let peers: Vec<Peer> = (1..=voter_count).zip(&self.hosts).map(peer).collect();
+        let peers: Vec<Peer> =
+            (1..=voter_count).zip(&self.hosts).map(|(node, host)| host.peer(node)).collect();
         let machine = |(number, host): (u64, &Host)| {
             let meta = peers.iter().find(|peer| peer.node == number).map(|own| self.meta(own, host, &peers));
             let node = NodeId(ServerKind::Data.ids().start + number - 1);
@@ -182,7 +183,7 @@ impl Plan {
         (1..).zip(&self.hosts).map(machine).collect()
     }
 
-    fn check(&self) -> Result<(), ConfigError> {
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
         let mut found = Mistakes::default();
         if self.hosts.is_empty() {
             found.add(ConfigError::value("hosts", "[]", "at least one machine"));
@@ -211,7 +212,7 @@ impl Plan {
         found.result()
     }
 
-    fn meta(&self, own: &Peer, host: &Host, peers: &[Peer]) -> MetaConfig {
+    pub(super) fn meta(&self, own: &Peer, host: &Host, peers: &[Peer]) -> MetaConfig {
         let (replicas, durable_min) = match self.hosts.len() {
             1 => (1, 1),
             2 => (2, 1),

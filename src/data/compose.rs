@@ -22,6 +22,7 @@ use crate::types::{BlockRef, Checksum, Level, NodeId};
 use crate::wire::RpcError;
 use crate::wire::compose::{Composed, Composition, Destination, Span, copy_pieces};
 use crate::wire::message::{DataReply, DataRequest};
+use crate::wire::relay::{Keeper, Relay};
 
 /// The maximum number of simultaneous reads for one block. Most are short if there are several.
 const READS_IN_FLIGHT: usize = 4;
@@ -53,22 +54,46 @@ pub(super) async fn compose<F: Future<Output = Result<(), RpcError>>>(
         copy_pieces(&pieces, &bytes?, &mut whole);
     }
     let (bytes, count) = (whole.freeze(len as usize), keepers.len());
+    let composed = bytes.clone();
     let (checksum, shares) = runtime::blocking("encode", move || {
         let block = BlockRef { id, group, len, checksum: Checksum::of(&bytes) };
         (block.checksum, shares(block, bytes, count))
     })
     .await;
+    let shares = shares?;
+    let relayed = &relay(core, BlockRef { id, group, len, checksum }, composed, &keepers, may_borrow).await;
     let put_here = &put_here;
     let put = |(keeper, (share, bytes))| async move {
         if keeper == core.node {
             put_here(share, bytes, may_borrow).await
+        } else if relayed.contains(&keeper) {
+            Ok(())
         } else {
             send(core, keeper, share, bytes, may_borrow).await
         }
     };
     // All puts end before the answer, so that none arrives after the rewriter has given the block up.
-    join_all(keepers.into_iter().zip(shares?).map(put)).await.into_iter().collect::<Result<(), _>>()?;
+    join_all(keepers.into_iter().zip(shares).map(put)).await.into_iter().collect::<Result<(), _>>()?;
     Ok(answer(core, checksum))
+}
+
+/// Sends the block once to the other site, if several keepers are there. Returns those that have stored it.
+async fn relay(core: &Core, block: BlockRef, bytes: Bytes, all: &[NodeId], may_borrow: bool) -> Vec<NodeId> {
+    let mut keepers =
+        Vec::from_iter(all.iter().zip(0..=u8::MAX).map(|(&node, position)| Keeper { node, position }));
+    keepers.retain(|keeper| core.is_far(keeper.node));
+    let map = core.map();
+    let Some(server) = keepers.get(1).and_then(|keeper| map.data.get(&keeper.node)) else {
+        return Vec::new();
+    };
+    let request = DataRequest::Relay(Box::new(Relay { block, keepers, may_borrow }));
+    match search::call(core, server, &request, bytes, core.timeout()).await.map(|(reply, _)| reply) {
+        Ok(DataReply::Relayed(stored)) => stored,
+        answer => {
+            logs::debug!(block = %block.id, ?answer, "a block was not relayed, and goes to each keeper");
+            Vec::new()
+        }
+    }
 }
 
 async fn read(core: &Core, block: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
@@ -84,7 +109,11 @@ async fn read(core: &Core, block: BlockRef, range: Range<u32>) -> Result<Bytes, 
 }
 
 /// What each of the `count` keepers stores.
-fn shares(block: BlockRef, bytes: Bytes, count: usize) -> Result<Vec<(BlockRef, Bytes)>, RpcError> {
+pub(super) fn shares(
+    block: BlockRef,
+    bytes: Bytes,
+    count: usize,
+) -> Result<Vec<(BlockRef, Bytes)>, RpcError> {
     if block.code().is_none() {
         return Ok(vec![(block, bytes); count]);
     }
@@ -92,7 +121,7 @@ fn shares(block: BlockRef, bytes: Bytes, count: usize) -> Result<Vec<(BlockRef, 
 }
 
 /// Sends a replica or shard to another server, which must be in the cluster map.
-async fn send(
+pub(super) async fn send(
     core: &Core,
     to: NodeId,
     block: BlockRef,

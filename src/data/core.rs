@@ -14,6 +14,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::chunks::Chunks;
 use super::guard::Guard;
+use super::import::Turns;
 use super::meta_servers::MetaChannels;
 use super::recovery_throttle::Throttle;
 use super::store::{BlockStore, HighWaterMark, StoreError};
@@ -21,6 +22,7 @@ use super::worker::Worker;
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions, ChannelPool, Server};
 use crate::runtime::{self, Instant};
+use crate::types::sites::Sites;
 use crate::types::{
     BlockId, BlockRef, ClusterMap, DataNode, Epoch, Group, Job, LogIndex, NodeAddress, NodeId, NodeState,
     Orders, Timestamp,
@@ -83,6 +85,8 @@ pub(super) struct Core {
     pub gathers: Semaphore,
     pub meta: MetaChannels,
     map: RwLock<Arc<ClusterMap>>,
+    sites: RwLock<Option<Arc<Sites>>>,
+    pub imports: Turns,
     pub standing: Mutex<Standing>,
     peers: Mutex<HashMap<NodeId, ChannelPool>>,
     /// Further connections, on which chunks do not queue behind the blocks of a repair.
@@ -253,6 +257,8 @@ impl Core {
             gathers: Semaphore::new(crate::config::resources::fit(GATHERS_MAX)),
             meta,
             map: RwLock::default(),
+            sites: RwLock::default(),
+            imports: Turns::default(),
             standing: Mutex::default(),
             peers: Mutex::default(),
             forwarders: Mutex::default(),
@@ -348,6 +354,20 @@ impl Core {
     /// The newest cluster map that this server knows.
     pub(super) fn map(&self) -> Arc<ClusterMap> {
         self.map.read().clone()
+    }
+
+    /// The sites of the newest map, if the cluster has any.
+    pub(super) fn sites(&self) -> Option<Arc<Sites>> {
+        self.sites.read().clone()
+    }
+
+    pub(super) fn learn_sites(&self, sites: Option<Sites>) {
+        *self.sites.write() = sites.map(Arc::new);
+    }
+
+    /// True if `node` is in the other site.
+    pub(super) fn is_far(&self, node: NodeId) -> bool {
+        self.sites.read().as_ref().is_some_and(|sites| sites.site_of(node) != sites.site_of(self.node))
     }
 
     /// Makes `map` the current cluster map, unless this server knows a newer map. Starts a catch-up if this

@@ -9,9 +9,9 @@ use bytes::{Bytes, BytesMut};
 use super::client_load::give_way;
 use super::core::{Core, rpc_error};
 use super::fetch_queue::spare_count;
+use super::import;
 use super::search::{self, get};
 use super::service::replica_state;
-use super::shards;
 use super::store::{BlockStore, StoreError};
 use crate::runtime;
 use crate::types::{BlockRef, Checksum, DataNode, NodeId, NodeState, SECTOR_LEN};
@@ -20,6 +20,19 @@ use crate::wire::message::ReplicaState;
 
 /// Fetches one block from another member of its group, or else from any server, and stores it.
 pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
+    let mut turn = None;
+    if let Some(sites) = core.sites() {
+        // The turn comes second: two servers whose maps differ may ask each other.
+        Box::pin(import::ask_importer(core, &sites, whole)).await;
+        turn = Some(core.imports.take(whole.id).await);
+    }
+    let outcome = fetch_here(core, whole).await;
+    drop(turn);
+    outcome
+}
+
+/// [`fetch`] without the help of an importer. The members in this site are asked first.
+pub(super) async fn fetch_here(core: &Core, whole: BlockRef) -> Result<(), String> {
     if core.went_back() {
         // A new replica could displace a block of the newer state.
         return Err(format!("block={} step=fetch reason=the metadata went back", whole.id));
@@ -59,7 +72,7 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
             NodeState::Suspect => 1,
             NodeState::Down | NodeState::Removed => 2,
         };
-        (silence, core.sources.lock().get(&member.node).copied().unwrap_or(0))
+        (silence, core.is_far(member.node), core.sources.lock().get(&member.node).copied().unwrap_or(0))
     });
     let mut last =
         format!("block={} step=fetch reason=no other member of group {} is known", block.id, block.group);
@@ -96,7 +109,7 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
     if let Ok(data) = give_way(core, can_wait, (&members, shard.len), finding).await {
         return store(core, shard, data, "a member").await;
     }
-    match give_way(core, can_wait, (&members, block.len), Box::pin(shards::rebuild(core, block, shard))).await
+    match give_way(core, can_wait, (&members, block.len), Box::pin(import::rebuild(core, block, shard))).await
     {
         Ok(data) => {
             // To rebuild one shard, the whole block was read, so its full length counts towards the rate

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use super::meta_servers::{MetaChannels, unexpected};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, KeyInfo, KeyRole, Scope, Token};
+use crate::types::{BlockId, BlockRef, KeyInfo, KeyRole, Scope, Token};
 use crate::wire::RpcError;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
 use crate::wire::needs::Need;
@@ -120,16 +120,16 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
     let scope =
         || token.filter(|token| trust.signing.as_ref().is_some_and(|s| s.verifies(key.serial, token)));
     let scope = || scope().map(|token| token.scope);
+    // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. That is always the
+    // case below format level 3. A key that is not confined may then put without a token.
+    let needs_token = trust.generation != 0 || key.is_confined();
+    let unless_own = |id: BlockId| (needs_token && scope() != Some(Scope::Session(id.session))).then_some(id);
     let lacking = match request {
         _ if key.role != KeyRole::Client => None,
-        // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. That is always
-        // the case below format level 3. A key that is not confined may then put without a token.
         DataRequest::Put { id, .. }
         | DataRequest::PutChunk { block: BlockRef { id, .. }, .. }
-        | DataRequest::Assemble { block: BlockRef { id, .. } } => {
-            let needs_token = trust.generation != 0 || key.is_confined();
-            (needs_token && scope() != Some(Scope::Session(id.session))).then_some(*id)
-        }
+        | DataRequest::Assemble { block: BlockRef { id, .. } } => unless_own(*id),
+        DataRequest::Relay(order) => unless_own(order.block.id),
         // This key may read every file, so a token would protect nothing.
         DataRequest::Get { .. } if !key.is_confined() => None,
         DataRequest::Get { block, offset, len } => {
@@ -143,7 +143,10 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         | DataRequest::GetChunk { .. }
         | DataRequest::Compose(_)
         | DataRequest::PutComposed { .. }
+        | DataRequest::Import { .. }
+        | DataRequest::RebuildShard { .. }
         | DataRequest::AcceptState
+        | DataRequest::Ping
         | DataRequest::Status => None,
     };
     lacking

@@ -6,7 +6,7 @@
 //!
 //! Holds: if a block is in use and should have N replicas, this server deletes its replica only after N other
 //! servers have each read their own replica to the last byte. A shard is deleted only after its keeper has
-//! read its own copy.
+//! read its own copy. While this site goes on alone, its half of the N servers suffices.
 //!
 //! Two servers whose maps differ in age may each believe that a block belongs on the other, and both could
 //! delete it. To prevent that, a server marks its replica before it asks the stayers. While the mark is set,
@@ -35,8 +35,9 @@ use super::runner::{self, Job};
 use super::store::StoredBlock;
 use super::worker::{Woken, Worker};
 use super::{reclaim, search};
-use crate::placement::{Quorum, domain_count};
+use crate::placement::{Quorum, domain_count, is_absent};
 use crate::runtime::{self, StopSignal};
+use crate::types::sites::Sites;
 use crate::types::{BlockId, BlockRef, ClusterId, ClusterMap, DataNode, GroupId, NodeId, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
@@ -158,6 +159,7 @@ impl Pass<'_> {
                 Home::Elsewhere { block, stayers } => {
                     self.found += 1;
                     if !is_second_domain(&core.map(), core.node, block, &stayers) {
+                        let stayers = witnesses(core.sites().as_deref(), core.node, stayers);
                         by_stayers.entry(stayers).or_default().push(block);
                     }
                 }
@@ -281,9 +283,12 @@ async fn good_on(
 /// server's replica if the replica is damaged.
 async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
     let map = core.map();
-    let wanted = usize::from(map.layout.replica_count);
+    // With sites, the copies stay in this one: the other site has its own.
+    let all = usize::from(map.layout.replica_count);
+    let has_sites = core.sites().is_some();
+    let wanted = if has_sites { (all / 2).max(1) } else { all };
     let takers = map.data.values().filter(|server| server.state.takes_blocks() && server.node != core.node);
-    let takers: Vec<DataNode> = takers.cloned().collect();
+    let takers: Vec<DataNode> = takers.filter(|server| !core.is_far(server.node)).cloned().collect();
     let bytes = match core.with_store("get", move |store| store.get(block.id, 0..block.len)).await {
         Ok(bytes) => bytes,
         Err(error) => {
@@ -306,10 +311,17 @@ async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
             Err(error) => reason = format!("{}: {error}", server.name),
         }
     }
-    if !Quorum::of(&map, StorageClass::DEFAULT, wanted).is_met(&map, holders.iter().copied()) {
+    if !has_sites && !Quorum::of(&map, StorageClass::DEFAULT, wanted).is_met(&map, holders.iter().copied()) {
         return Err("no data server in a second failure domain takes the block".into());
     }
     Ok(holders)
+}
+
+/// The stayers that must have a block before `node` deletes it. Old `sites` do no harm: the site of `node`
+/// keeps its share, and the other one loses nothing.
+fn witnesses(sites: Option<&Sites>, node: NodeId, stayers: Vec<NodeId>) -> Vec<NodeId> {
+    let present = Vec::from_iter(stayers.iter().copied().filter(|stayer| !is_absent(sites, *stayer)));
+    if is_absent(sites, node) || present.len() < (stayers.len() / 2).max(1) { stayers } else { present }
 }
 
 /// True if all stayers lie in one failure domain, and `node` in another. It then keeps its replica until
@@ -327,9 +339,25 @@ mod tests {
     use super::*;
     use crate::DataServer;
     use crate::placement::form_groups;
-    use crate::placement::testing::{map_of, set_state};
+    use crate::placement::testing::{map_of, set_state, two_sites};
     use crate::testing::{Caller, Fake, block, config};
     use crate::types::NodeState;
+    use crate::types::sites::{Site, SiteState};
+
+    #[test]
+    fn only_a_site_that_is_alone_and_keeps_its_share_deletes_without_the_other() {
+        let mut sites = two_sites("a1 a2 a3 b1 b2 b3").1;
+        let mut count = |state, node, stayers: &[u64]| {
+            sites.state = state;
+            witnesses(Some(&sites), NodeId(node), stayers.iter().copied().map(NodeId).collect()).len()
+        };
+        let (even, alone) = ([101, 102, 104, 105], SiteState::Only(Site::First));
+        assert_eq!(
+            [count(alone, 103, &even), count(alone, 106, &even), count(SiteState::InStep, 103, &even)],
+            [2, 4, 4]
+        );
+        assert_eq!([count(alone, 103, &[101, 104, 105, 106]), count(alone, 103, &[104])], [4, 1]);
+    }
 
     #[test]
     fn the_only_replica_in_a_second_domain_stays_unless_its_server_must_get_rid_of_it() {

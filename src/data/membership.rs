@@ -15,12 +15,15 @@ use super::disk_troubles::Adviser;
 use super::meta_servers::unexpected;
 use super::store::StoreError;
 use super::{history_check, new_store_check};
+use crate::placement::domain_count;
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::{
-    Capacity, Cred, Epoch, FsError, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query, QueryReply,
+    Capacity, ClusterMap, Cred, Epoch, FsError, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query,
+    QueryReply,
 };
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
+use crate::wire::sites::{SitesReply, SitesRequest};
 
 /// Longest pause between two attempts to register: when a cluster comes back, its data servers join within
 /// this time. If another server has taken this server's id, `take_back` also checks at this interval whether
@@ -149,7 +152,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
             // The pass of `catch_up` that follows covers the blocks that were published so far.
             let index = history_check::look(core).await?;
             *core.published_until.lock() = index;
-            core.learn(*map);
+            learn(core, *map).await?;
             logs::info!(%cluster, %with, "registered");
             note_absence(core);
             core.standing.lock().registered(with);
@@ -273,6 +276,25 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Takes a new map together with its sites. Only a map with two failure domains can have servers in both.
+async fn learn(core: &Core, mut map: ClusterMap) -> Result<(), RpcError> {
+    let count =
+        domain_count(&map, map.data.values().filter(|s| s.state != NodeState::Removed).map(|s| &s.node));
+    let mut sites = None;
+    if count == 2 {
+        match core.meta.ask(&MetaRequest::Sites(SitesRequest::Map { newer_than: Epoch(0) })).await {
+            Ok((MetaReply::Sites(SitesReply::Map(Some(both))), _)) => (map, sites) = *both,
+            Ok((other, _)) => return Err(unexpected(&other)),
+            // A cluster with metadata servers of an older release has no sites.
+            Err(RpcError::Refused { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    core.learn_sites(sites);
+    core.learn(map);
+    Ok(())
+}
+
 async fn fetch_map(core: &Core, epoch: Epoch) -> Result<(), Problem> {
     let query = MetaRequest::Query {
         cred: Cred::root(),
@@ -283,7 +305,7 @@ async fn fetch_map(core: &Core, epoch: Epoch) -> Result<(), Problem> {
     match core.meta.ask(&query).await? {
         (MetaReply::Answered { result: Ok(QueryReply::Map(map)), .. }, _) => {
             if let Some(map) = map {
-                core.learn(*map);
+                learn(core, *map).await?;
             }
             Ok(())
         }

@@ -215,7 +215,7 @@ impl MetaChannels {
         // `foreign` collects the servers of other clusters, to which `register` may switch. It must not
         // switch while this data server's own cluster may still exist. So if an error comes from a server
         // that might belong to that cluster, the error is kept in `own`, and `foreign` is not returned.
-        let (mut foreign, mut own) = (Vec::new(), None);
+        let (mut foreign, mut own) = (Vec::new(), None::<RpcError>);
         for channel in channels {
             let error = match call(&channel, request, timeout).await {
                 Ok(reply) => {
@@ -233,6 +233,8 @@ impl MetaChannels {
                 RpcError::WrongCluster { server, .. } => foreign.push((channel.address().clone(), server)),
                 RpcError::Unreachable { .. } => {}
                 _ if error.is_wrong_service() => {}
+                // The leader has said why, which the tie-breaker's refusal must not hide.
+                _ if own.as_ref().is_some_and(RpcError::is_site_unavailable) => {}
                 _ => own = Some(error.clone()),
             }
             if error.retry() == RetryClass::Never && !error.is_by_stranger() {

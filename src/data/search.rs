@@ -100,7 +100,7 @@ pub(super) fn ask_around(
 }
 
 /// Reads a range of the block from any of `servers` that has it. Returns `None` if none of these servers has
-/// that range intact.
+/// that range intact. The other site is asked only after this one.
 ///
 /// # Errors
 /// If no server supplied the bytes, and a server that might have the block did not answer.
@@ -112,7 +112,8 @@ pub(super) async fn find(
     len: u32,
 ) -> Result<Option<Bytes>, RpcError> {
     let mut outcome = Ok(None);
-    let mut answers = ask_around(core, servers, block);
+    let (far, near): (Vec<_>, Vec<_>) = servers.into_iter().partition(|server| core.is_far(server.node));
+    let mut answers = ask_around(core, near, block).chain(ask_around(core, far, block));
     while let Some((server, has_it)) = answers.next().await {
         match has_it {
             Ok(true) => match get(core, &server, block, offset, len).await {

@@ -16,10 +16,14 @@ use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
-use super::{chunks, compose, directories, disk_balancer, history_check, reclaim, runner, search, shards};
+use super::{
+    chunks, compose, directories, disk_balancer, history_check, import, reclaim, relay, runner, search,
+    shards,
+};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
+use crate::wire::relay::Relay;
 use crate::wire::rights::detach;
 use crate::wire::traffic::RequestKind;
 use crate::wire::{Role, RpcError};
@@ -104,9 +108,14 @@ async fn answer(
     }
     let reply = match asked {
         DataRequest::Put { id, checksum } => {
-            put(core, id, checksum, vec![payload], false).await?;
-            DataReply::Stored
+            put(core, id, checksum, vec![payload], false).await.map(|()| DataReply::Stored)?
         }
+        DataRequest::Relay(order) => Box::pin(put_in_site(core, caller, *order, payload)).await?,
+        DataRequest::Import { block } => Box::pin(import::serve(core, block)).await?,
+        DataRequest::RebuildShard { block, shard } => {
+            return Ok((DataReply::Bytes, Box::pin(shards::rebuild(core, block, shard)).await?));
+        }
+        DataRequest::Ping => DataReply::Pong,
         DataRequest::PutChunk { block, index, from } => {
             let bytes = match from {
                 Some(from) => Box::pin(fetch_chunk(core, from, block, index)).await?,
@@ -143,22 +152,9 @@ async fn answer(
         DataRequest::Get { block, offset, len } => {
             return Ok((DataReply::Bytes, get(core, caller, block, offset, len).await?));
         }
-        DataRequest::Stat { id } => match core.store.stat(id) {
-            Ok(block) => DataReply::Stat(Some((block.len, block.checksum))),
-            // A data server that searches for the block reads it next, which brings it back.
-            Err(_) if caller == Role::Data => {
-                DataReply::Stat(core.store.find_quarantined(id).map(|block| (block.len, block.checksum)))
-            }
-            Err(_) => DataReply::Stat(None),
-        },
+        DataRequest::Stat { id } => stat(core, caller, id),
         DataRequest::Verify { blocks, deep } => DataReply::Verified(verify(core, blocks, deep).await?),
-        DataRequest::List { after, limit } => {
-            let limit = usize::try_from(limit).unwrap_or(BLOCKS_MAX).clamp(1, BLOCKS_MAX);
-            let (blocks, capacity) =
-                core.with_store("list", move |store| (store.list(after, limit), store.capacity())).await;
-            let blocks = blocks.into_iter().map(|b| (b.id, b.len, b.checksum)).collect();
-            DataReply::List { blocks, capacity }
-        }
+        DataRequest::List { after, limit } => list(core, after, limit).await,
         DataRequest::Directory { path, order } => {
             DataReply::Directory(disk_balancer::order(core, path, order).await?)
         }
@@ -172,9 +168,39 @@ async fn answer(
     Ok((reply, Bytes::new()))
 }
 
+fn stat(core: &Core, caller: Role, id: BlockId) -> DataReply {
+    DataReply::Stat(match core.store.stat(id) {
+        Ok(block) => Some((block.len, block.checksum)),
+        // A data server that searches for the block reads it next, which brings it back.
+        Err(_) if caller == Role::Data => {
+            core.store.find_quarantined(id).map(|block| (block.len, block.checksum))
+        }
+        Err(_) => None,
+    })
+}
+
+async fn list(core: &Core, after: Option<BlockId>, limit: u32) -> DataReply {
+    let limit = usize::try_from(limit).unwrap_or(BLOCKS_MAX).clamp(1, BLOCKS_MAX);
+    let (blocks, capacity) =
+        core.with_store("list", move |store| (store.list(after, limit), store.capacity())).await;
+    let blocks = blocks.into_iter().map(|b| (b.id, b.len, b.checksum)).collect();
+    DataReply::List { blocks, capacity }
+}
+
+async fn put_in_site(
+    core: &Arc<Core>,
+    caller: Role,
+    order: Relay,
+    payload: Bytes,
+) -> Result<DataReply, RpcError> {
+    let may_borrow = order.may_borrow && caller == Role::Data;
+    let put = |own: BlockRef, bytes| put(core, own.id, own.checksum, vec![bytes], may_borrow);
+    relay::store(core, Relay { may_borrow, ..order }, payload, put).await.map(DataReply::Relayed)
+}
+
 const fn carries_bytes(request: &DataRequest) -> bool {
-    use DataRequest::{Compose, Put, PutChunk, PutComposed};
-    matches!(request, Put { .. } | PutChunk { from: None, .. } | Compose(_) | PutComposed { .. })
+    use DataRequest::{Compose, Put, PutChunk, PutComposed, Relay};
+    matches!(request, Put { .. } | PutChunk { from: None, .. } | Compose(_) | PutComposed { .. } | Relay(_))
 }
 
 async fn put(

@@ -130,7 +130,7 @@ async fn gather(
     let needed = usize::from(code.data_count);
     let (mut known, mut running) = (BTreeMap::new(), FuturesUnordered::new());
     let mut attempts = 0..2 * shards.len();
-    let mut at_once = wanted.len();
+    let mut at_once = if prefer_near(core, &mut shards, &wanted, needed) { needed } else { wanted.len() };
     let mut failure = RpcError::BlockNotFound { block: block.id };
     while !wanted.clone().all(|number| known.contains_key(&number)) {
         if known.len() >= needed {
@@ -157,6 +157,21 @@ async fn gather(
         }
     }
     Ok(known)
+}
+
+/// Puts the shards of this site first if they suffice. True if a `wanted` one then has to be decoded.
+fn prefer_near(core: &Core, shards: &mut [(usize, BlockRef)], wanted: &Range<usize>, needed: usize) -> bool {
+    if core.sites().is_none() {
+        return false;
+    }
+    let map = core.map();
+    let is_near =
+        |shard: &BlockRef| map.keeper(shard).is_some_and(|k| k.state.answers() && !core.is_far(k.node));
+    if shards.iter().filter(|(_, shard)| is_near(shard)).count() < needed {
+        return false;
+    }
+    shards.sort_by_key(|(_, shard)| !is_near(shard));
+    shards.iter().any(|(number, shard)| wanted.contains(number) && !is_near(shard))
 }
 
 /// Chooses the error for the reader when several shards fail: the worse of `so_far` and the new `error`.

@@ -16,6 +16,7 @@ use crate::config::{DataConfig, DirectoryMode};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, NodeLoad};
 use crate::wire::message::{MetaReply, MetaRequest, Topic};
+use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
     ClusterStatus, DataCounters, DataStatus, DirectoryStatus, KeptStatus, PathStatus, ServerRole,
     ServerStatus, StatusError, StatusSource, TroubleStatus, report_in, state_word,
@@ -199,6 +200,10 @@ impl StatusSource for DataStatusSource {
     }
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
+        Box::pin(async { Ok(self.cluster_report().await?.status) })
+    }
+
+    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
         Box::pin(async {
             let failed = |code, error: String| {
                 StatusError::unavailable(code, error, "ask a metadata server, or see this server's /status")

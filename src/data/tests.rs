@@ -4,6 +4,7 @@ mod background;
 mod chunks;
 mod compose;
 mod last_second;
+mod relay;
 
 use std::path::Path;
 use std::sync::Arc;

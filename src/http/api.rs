@@ -24,8 +24,9 @@ use crate::wire::PageTopic;
 use crate::wire::message::Topic;
 use crate::wire::status::clients::{Clients, Locks};
 use crate::wire::status::holdings::{Holdings, PastFiles, TrashStatus};
+use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
-    Activity, ClusterStatus, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
+    Activity, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
 };
 
 /// Maximum number of requests that are handled at the same time. It exceeds the number of processors, because
@@ -211,9 +212,9 @@ async fn status(State(app): Shared) -> Response {
 
 /// The whole cluster: health with reasons, all servers, groups, totals. Every server answers this.
 #[utoipa::path(get, path = "/cluster", tag = "status",
-    responses((status = 200, body = ClusterStatus), (status = 503, body = StatusError)))]
+    responses((status = 200, body = ClusterReport), (status = 503, body = StatusError)))]
 async fn cluster(State(app): Shared) -> Response {
-    match app.source.cluster().await {
+    match app.source.cluster_report().await {
         Ok(status) => json(StatusCode::OK, &status),
         Err(e) => error(&e),
     }
@@ -370,7 +371,7 @@ async fn prometheus(State(app): Shared) -> Response {
     let server = app.source.server().await;
     // Only a metadata server adds the figures of the cluster. A data server would have to ask a metadata
     // server and wait for the answer, and would merely repeat that server's figures.
-    let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
+    let cluster = if server.meta.is_some() { app.source.cluster_report().await.ok() } else { None };
     let mut body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
     body += &metrics::render_counters(&app.source.counters());
     // During a restore these figures are missing, and the others are shown.

@@ -84,6 +84,12 @@ fn render_operation(path: &str, method: &str, operation: &Value) -> Markup {
 }
 
 fn render_schema(schema: &Value) -> Markup {
+    if let Some(parts) = schema["allOf"].as_array() {
+        return html! { @for part in parts { (render_schema(part)) } };
+    }
+    if schema["$ref"].is_string() {
+        return html! { p { "All keys of " (render_type(schema)) } };
+    }
     html! { table { tbody {
         @for (name, property) in schema["properties"].as_object().into_iter().flatten() { tr {
             td .mono { (name) }

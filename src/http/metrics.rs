@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::net::Exposition;
+use crate::types::NodeId;
 use crate::wire::metric::{self, Kind};
 use crate::wire::status::holdings::Holdings;
+use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
 use crate::wire::status::{
     ClusterStatus, DataStatus, Health, MetaStatus, ServerRole, ServerStatus, UpkeepStatus,
 };
@@ -14,7 +16,7 @@ use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 pub(super) type Answered = BTreeMap<(&'static str, u16), u64>;
 
 /// All metrics of a server.
-pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option<&ClusterStatus>) -> String {
+pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option<&ClusterReport>) -> String {
     let mut out = Out::default();
     for ((path, status), count) in answered {
         out.value(metric::HTTP_REQUESTS, &[("path", path), ("status", &status.to_string())], count);
@@ -29,9 +31,12 @@ pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option
     if let Some(data) = &server.data {
         of_data(&mut out, data);
     }
-    if let Some(cluster) = cluster {
-        of_members(&mut out, cluster);
-        of_cluster(&mut out, cluster);
+    if let Some(ClusterReport { status, sites }) = cluster {
+        of_members(&mut out, status);
+        of_cluster(&mut out, status);
+        if let Some(sites) = sites {
+            of_sites(&mut out, status, sites);
+        }
     }
     out.text.into_text()
 }
@@ -188,15 +193,42 @@ fn of_members(out: &mut Out, cluster: &ClusterStatus) {
             );
         }
     }
-    let meta = cluster.meta.iter().map(|server| ("meta", &server.name, server.node, server.reachable));
-    let data = cluster.data.iter().filter(|server| server.state != "removed");
-    for (role, name, node, is_up) in meta.chain(data.map(|s| ("data", &s.name, s.node, s.answers()))) {
+    for (role, name, node, is_up) in servers(cluster) {
         let labels = [("role", role), ("server", name), ("node", &node.to_string())];
         out.value(metric::CLUSTER_SERVER_UP, &labels, u64::from(is_up));
     }
     for state in ["up", "suspect", "down", "draining"] {
         let count = cluster.data.iter().filter(|server| server.state == state).count();
         out.value(metric::CLUSTER_DATA_SERVERS, &[("state", state)], count);
+    }
+}
+
+/// The role, name and id of each server, and whether it answers.
+fn servers(cluster: &ClusterStatus) -> impl Iterator<Item = (&'static str, &str, NodeId, bool)> {
+    let meta = cluster.meta.iter().map(|s| ("meta", s.name.as_str(), s.node, s.reachable));
+    let data = cluster.data.iter().filter(|server| server.state != "removed");
+    meta.chain(data.map(|s| ("data", s.name.as_str(), s.node, s.answers())))
+}
+
+fn of_sites(out: &mut Out, cluster: &ClusterStatus, sites: &SitesStatus) {
+    for (state, word) in SitesHealth::WORDS {
+        out.value(metric::SITES_STATE, &[("state", word)], u64::from(sites.state == state));
+    }
+    if let Some(since) = sites.one_copy_since {
+        out.value(metric::SITES_ONE_COPY, &[], since);
+    }
+    if let Some(bytes) = sites.bytes_left {
+        out.value(metric::SITES_BYTES_LEFT, &[], bytes);
+    }
+    if let Some(seconds) = sites.seconds_left {
+        out.value(metric::SITES_SECONDS_LEFT, &[], seconds);
+    }
+    let places = sites.sites.iter().map(|site| (site.name.as_str(), &site.nodes));
+    for (site, nodes) in places.chain([("", &sites.tie_breakers)]) {
+        for (role, name, node, is_up) in servers(cluster).filter(|(_, _, node, _)| nodes.contains(node)) {
+            let labels = [("site", site), ("role", role), ("server", name), ("node", &node.to_string())];
+            out.value(metric::SITES_SERVER_UP, &labels, u64::from(is_up));
+        }
     }
 }
 
@@ -281,7 +313,8 @@ impl Out {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::status::DirectoryStatus;
+    use crate::wire::status::sites::SiteStatus;
+    use crate::wire::status::{DirectoryStatus, MetaNodeStatus};
 
     #[test]
     fn two_directories_with_one_path_give_one_series() {
@@ -320,6 +353,32 @@ mod tests {
         for line in text.lines().filter(|l| !l.starts_with('#')) {
             let name = line.split(['{', ' ']).next().unwrap();
             assert!(metric::ALL.iter().any(|m| m.name == name), "{name} is not in the list");
+        }
+    }
+
+    #[test]
+    fn sites_have_a_state_and_their_names_stay_text() {
+        let sites = SitesStatus {
+            state: SitesHealth::CatchingUp,
+            one_copy_since: Some(7),
+            bytes_left: Some(8),
+            seconds_left: Some(9),
+            sites: vec![SiteStatus { name: "a\"b".into(), nodes: vec![NodeId(1)] }],
+            ..Default::default()
+        };
+        let meta = vec![MetaNodeStatus { node: NodeId(1), name: "m".into(), ..Default::default() }];
+        let report =
+            ClusterReport { status: ClusterStatus { meta, ..Default::default() }, sites: Some(sites) };
+        let text = render(&Answered::new(), &ServerStatus::default(), Some(&report));
+        for line in [
+            r#"state{state="in_step"} 0"#,
+            r#"state{state="catching_up"} 1"#,
+            "one_copy_timestamp_seconds 7",
+            "left_bytes 8",
+            "left_seconds 9",
+            r#"server_up{site="a\"b",role="meta",server="m",node="1"} 0"#,
+        ] {
+            assert!(text.contains(&format!("\npohmelfs_cluster_sites_{line}\n")), "{line}: {text}");
         }
     }
 }

@@ -119,8 +119,10 @@ impl DataServers {
                 return Ok(MetaReply::Refused(refusal));
             }
         }
+        let sites = self.reader.sites()?;
         let unchanged = known.is_some_and(|k| {
-            (&k.name, &k.address, &k.http, &k.domain) == (&spec.name, &spec.address, &spec.http, &spec.domain)
+            let domain = sites.as_ref().and_then(|sites| sites.configured.get(&k.node)).unwrap_or(&k.domain);
+            (&k.name, &k.address, &k.http, domain) == (&spec.name, &spec.address, &spec.http, &spec.domain)
         });
         // A server that registers under another server's id is refused, so its registration must not count as
         // a heartbeat of the server that has the id.

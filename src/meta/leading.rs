@@ -64,7 +64,7 @@ pub(super) async fn run(service: Arc<Service>, config: LeaderConfig, stop: StopS
     let failures = Failures::new();
     while !stop.is_stopping() {
         let leads = service.consensus.leader().filter(|l| l.node == service.node);
-        if let Some(leads) = leads {
+        if let Some(leads) = leads.filter(|_| !service.consensus.is_passing_lead_on()) {
             Box::pin(lead(&service, &config, leads.term, &failures, &stop)).await;
         }
         // Cancelling `changed` loses no change: each round of the loop asks again who leads.
@@ -121,7 +121,7 @@ async fn lead(
     // If a step of recovery is dropped here, the next leader decides that step again.
     tokio::select! {
         () = tick_through(term, service, config, &leader, (times, patience), stop) => {}
-        ((), ()) = futures::future::join(run_jobs(service, &recovery), raising) => {}
+        ((), ()) = futures::future::join(run_jobs(service, &leader, &recovery), raising) => {}
     }
     *service.recovery.write() = None;
     service.leader.send_replace(None);
@@ -135,7 +135,7 @@ fn timers(settings: Settings) -> (NodeTimes, Patience) {
 }
 
 /// Runs the leader's jobs until the future is dropped.
-async fn run_jobs(service: &Service, recovery: &Recovery) {
+async fn run_jobs(service: &Service, leader: &Leader, recovery: &Recovery) {
     let Service { reader, proposer, coherence, keeper, retention, board, .. } = service;
     let parts = schedules::Parts { reader, proposer, claims: &coherence.claims };
     let jobs = [
@@ -145,6 +145,7 @@ async fn run_jobs(service: &Service, recovery: &Recovery) {
         runner::run(Sums(keeper), board).boxed(),
         runner::run(Schedules::new(parts), board).boxed(),
         runner::run(Chores::new(parts), board).boxed(),
+        service.watch_sites(leader).boxed(),
     ];
     join_all(jobs).await;
 }

@@ -49,6 +49,7 @@ mod server;
 mod service;
 mod shared_disks;
 mod shared_settings;
+mod sites;
 pub mod state;
 mod status;
 mod tasks;

@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use crate::namespace::Reply;
 use crate::runtime::disk;
-use crate::types::LogIndex;
 pub use crate::types::StateHash;
+use crate::types::sites::Sites;
+use crate::types::{Epoch, LogIndex};
 
 /// The disk or the database of this node failed or is corrupt. If this happens in `apply`, the node stops.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -118,6 +119,18 @@ pub trait Machine: Send + Sync + 'static {
     /// Hash of the state in memory. Servers compare their hashes at equal positions.
     fn state_hash(&self) -> StateHash {
         StateHash::default()
+    }
+
+    /// The epoch of the map. `None` while the sites may change without it.
+    #[doc(hidden)]
+    fn epoch(&self) -> Result<Option<Epoch>, StoreError> {
+        Ok(None)
+    }
+
+    /// The sites of the cluster, if it has any.
+    #[doc(hidden)]
+    fn sites(&self) -> Result<Option<Sites>, StoreError> {
+        Ok(None)
     }
 
     /// True if a snapshot was found damaged, and none has been built or installed since.

@@ -14,7 +14,8 @@ use parking_lot::RwLock;
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
 use crate::wire::message::{Introduction, MetaReply, MetaRequest, PeerRequest, Process, Pulse, Topic, kind};
-use crate::wire::status::{ClusterStatus, report_in};
+use crate::wire::status::report_in;
+use crate::wire::status::sites::ClusterReport;
 use crate::wire::{Class, Hello, Program, RpcError};
 use crate::work_division::Division;
 
@@ -199,7 +200,7 @@ impl Peers {
     }
 
     /// The status of the cluster as another metadata server sees it, if that comes within `patience`.
-    pub(crate) async fn cluster_status(&self, of: NodeId, patience: Duration) -> Option<ClusterStatus> {
+    pub(crate) async fn cluster_status(&self, of: NodeId, patience: Duration) -> Option<ClusterReport> {
         let (channel, request) = (self.channel(of).ok()?, encode(&MetaRequest::Status).ok()?);
         let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, patience).await.ok()?;
         match decode(&reply.meta).ok()? {

@@ -201,6 +201,9 @@ impl MetaServer {
     #[doc(hidden)]
     #[must_use]
     pub fn with_founding(self, founding: crate::config::Founding) -> Self {
+        if let Some(plan) = founding.sites {
+            self.service.first_sites.get_or_init(|| plan);
+        }
         let keeper = &self.service.keeper;
         for (first, time) in
             [(&keeper.first_trash, founding.trash), (&keeper.first_packing, founding.pack_after)]

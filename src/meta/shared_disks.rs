@@ -80,7 +80,8 @@ impl SharedDisks {
         }
         let mut nodes = namespace::tiers::standard_nodes(view)?;
         self.divide(&mut nodes);
-        (totals.total, totals.free) = namespace::room_for_files(nodes, layout);
+        (totals.total, totals.free) =
+            namespace::room_for_files(nodes, layout, namespace::sites::sites(view)?.as_ref());
         Ok(())
     }
 

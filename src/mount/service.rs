@@ -95,6 +95,8 @@ pub struct Extras {
     pub snapshot: Option<String>,
     /// See [`Client::read_from`].
     pub read_from: Option<String>,
+    /// See [`Client::set_site`].
+    pub site: Option<String>,
     /// The directories of `-o notify`, relative to the root of the mount.
     pub notify: Vec<PathBuf>,
     /// See [`ClientOptions::session_ttl`].
@@ -156,6 +158,7 @@ impl Service {
         let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
         options.separate |= snapshot.is_some();
         let checked = client.read_from(extras.read_from.as_deref());
+        let checked = checked.and(extras.site.as_deref().map_or(Ok(()), |site| client.set_site(site)));
         if let Err(error) = checked.and_then(|()| has_ttl(&client, extras.session_ttl)) {
             if matches!(extras.predecessor, Predecessor::None) {
                 client.close().await;

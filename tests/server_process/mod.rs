@@ -2,6 +2,7 @@
 
 mod joining;
 mod machine;
+mod sites;
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;

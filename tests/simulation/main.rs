@@ -50,6 +50,7 @@ mod sharers;
 mod sharing_stories;
 mod shrink;
 mod single_losses;
+mod sites;
 mod sleepers;
 mod slow_stories;
 mod slowness;
@@ -227,6 +228,13 @@ fn assert_none_failed((ran, failed): (u64, Vec<(u64, String)>)) {
     assert!(seeds.is_empty(), "seeds {seeds:?} broke a rule; scripts/simulate --replay SEED shows how");
 }
 
+/// The disturbances whose indexes `POHMELFS_KEEP_FAULTS` lists, or all if it is not set.
+fn kept<T>(all: Vec<T>) -> Vec<T> {
+    let Ok(keep) = std::env::var("POHMELFS_KEEP_FAULTS") else { return all };
+    let keep: Vec<usize> = keep.split(',').filter_map(|at| at.parse().ok()).collect();
+    all.into_iter().enumerate().filter(|(at, _)| keep.contains(at)).map(|(_, one)| one).collect()
+}
+
 fn show_what_servers_say() {
     tracing_subscriber::fmt()
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -245,17 +253,6 @@ fn a_run() {
         // `getrandom`.
         std::thread::spawn(show_what_servers_say).join().unwrap();
     }
-    let mut plan = run::Plan::of(seed);
-    if let Ok(keep) = std::env::var("POHMELFS_KEEP_FAULTS") {
-        let keep: Vec<usize> = keep.split(',').filter_map(|at| at.parse().ok()).collect();
-        let all = std::mem::take(&mut plan.disturbances);
-        plan.disturbances =
-            all.into_iter().enumerate().filter(|(at, _)| keep.contains(at)).map(|(_, d)| d).collect();
-    }
-    println!("seed {seed}: {} clients, {} calls, {:?}", plan.clients, plan.calls, plan.features);
-    for timed in plan.disturbances.iter().flatten() {
-        println!("{timed}");
-    }
     // A server catches a panic in a request and goes on, so the test would not notice the panic. This hook
     // records every panic for the verdict.
     let usual = std::panic::take_hook();
@@ -263,6 +260,19 @@ fn a_run() {
         PANICS.lock().unwrap().push(format!("something panicked: {panic}"));
         usual(panic);
     }));
+    if let Some(mut plan) = sites::run::Plan::of(seed) {
+        plan.outages = kept(plan.outages);
+        println!("RUN {}", plan.run());
+        let panics = PANICS.lock().unwrap().join("\n");
+        assert!(panics.is_empty(), "seed {seed}:\n{panics}");
+        return;
+    }
+    let mut plan = run::Plan::of(seed);
+    plan.disturbances = kept(plan.disturbances);
+    println!("seed {seed}: {} clients, {} calls, {:?}", plan.clients, plan.calls, plan.features);
+    for timed in plan.disturbances.iter().flatten() {
+        println!("{timed}");
+    }
     let mut verdict = run::run(&plan);
     verdict.broken.append(&mut PANICS.lock().unwrap());
     for order in &verdict.orders {
@@ -300,7 +310,9 @@ fn a_smaller_run() {
 
 /// Searches for the fewest disturbances with which the seed still fails, and prints that run.
 fn make_smaller(seed: u64) {
-    let all: Vec<usize> = (0..run::Plan::of(seed).disturbances.len()).collect();
+    let count = sites::run::Plan::of(seed)
+        .map_or_else(|| run::Plan::of(seed).disturbances.len(), |plan| plan.outages.len());
+    let all: Vec<usize> = (0..count).collect();
     let found = shrink::shrink(&all, SHRINK_RUNS_MAX, |keep| {
         let fails = !child(seed, Some(keep)).status.success();
         println!("with disturbances {keep:?}: {}", if fails { "broken" } else { "holds" });
@@ -316,9 +328,10 @@ fn first_seed_with(feature: Feature) -> u64 {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    // A seed above `FULL_FROM` runs with keys. The full form of the test adds a seed below it.
-    let low = std::env::var_os("POHMELFS_FULL").map(|_| 18);
-    for seed in low.into_iter().chain([first_seed_with(Keys)]) {
+    // A seed above `FULL_FROM` runs with keys. The full form of the test adds one below it, and one
+    // with two sites.
+    let more = std::env::var_os("POHMELFS_FULL").map(|_| [18, sites::run::ALL_FROM]);
+    for seed in more.into_iter().flatten().chain([first_seed_with(Keys)]) {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));
         let [first, second] = [first, second].map(|output| line(&printed(&output), "RUN ").to_owned());
@@ -366,7 +379,7 @@ fn seeds_that_once_found_a_bug_pass() {
 #[test]
 fn fresh_seeds_hold() {
     let from = number("POHMELFS_FROM")
-        .unwrap_or_else(|| rand::rng().random_range(run::FULL_FROM..run::FULL_FROM << 1));
+        .unwrap_or_else(|| rand::rng().random_range(sites::run::HALF_FROM..sites::run::HALF_FROM << 1));
     let until = number("POHMELFS_MINUTES")
         .map(|m| std::time::Instant::now() + std::time::Duration::from_secs(m * 60));
     let count = if until.is_some() { u64::MAX - from } else { number("POHMELFS_SEEDS").unwrap_or(FRESH) };

@@ -166,6 +166,7 @@ fn golden_meta_messages() {
             vec![super::sessions::renewal()],
             vec![MetaRequest::Page(crate::wire::PageTopic::Stop { nodes: vec![NodeId(300)] })],
             vec![MetaRequest::Page(crate::wire::PageTopic::Lineage)],
+            super::sites::requests(),
         ]
         .concat(),
     );
@@ -235,6 +236,7 @@ fn golden_meta_messages() {
             vec![MetaReply::MakingRoom(true)],
             super::machines::replies(),
             vec![super::sessions::renewed()],
+            super::sites::replies(),
         ]
         .concat(),
     );
@@ -320,7 +322,9 @@ fn golden_peer_messages() {
 #[test]
 fn golden_data_messages() {
     use crate::wire::compose::{Composed, Composition, Destination, Piece, Span};
+    use crate::wire::relay::{Keeper, Relay};
     let id = block().id;
+    let keepers = vec![Keeper { node: NodeId(300), position: 3 }];
     let requests = vec![
         DataRequest::Put { id, checksum: Checksum(7) },
         DataRequest::Get { block: block(), offset: 1, len: 300 },
@@ -342,11 +346,18 @@ fn golden_data_messages() {
         })),
         DataRequest::PutComposed { block: block(), may_borrow: true },
         DataRequest::Disk { path: "/a".into(), order: crate::wire::disks::DiskOrder::GiveUp },
+        DataRequest::Relay(Box::new(Relay { block: block(), keepers, may_borrow: true })),
+        DataRequest::Ping,
+        DataRequest::Import { block: block() },
+        DataRequest::RebuildShard { block: block(), shard: block() },
     ];
     for request in &requests {
         let is_write =
             RequestKind::of(kind::DATA, &codec::encode(request).unwrap()) == Some(RequestKind::Write);
-        assert_eq!(is_write, matches!(request, DataRequest::Put { .. } | DataRequest::Assemble { .. }));
+        assert_eq!(
+            is_write,
+            matches!(request, DataRequest::Put { .. } | DataRequest::Assemble { .. } | DataRequest::Relay(_))
+        );
     }
     freeze("DataRequest", "data_request", "src/base/wire/data.rs", requests);
     let replies = vec![
@@ -372,6 +383,8 @@ fn golden_data_messages() {
             directories: vec!["/a".into()],
             owner: (300, 7),
         }),
+        DataReply::Relayed(vec![NodeId(300)]),
+        DataReply::Pong,
     ];
     freeze("DataReply", "data_reply", "src/base/wire/data.rs", replies);
 }

@@ -35,6 +35,8 @@ mod samples;
 #[cfg(test)]
 pub(crate) mod sessions;
 #[cfg(test)]
+pub(crate) mod sites;
+#[cfg(test)]
 pub(crate) mod snapshots;
 #[cfg(test)]
 pub(crate) mod space;

@@ -384,6 +384,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(super::machines::steps().map(Op::Machines));
     all.extend(super::background::steps().map(Op::Pending));
     all.push(Op::ContinueEdit(InodeId(3)));
+    all.extend(super::sites::steps().map(Op::Sites));
     all
 }
 

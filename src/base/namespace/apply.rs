@@ -107,6 +107,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Tiers(step) => tiers::step(txn, *step),
         Op::Sessions(step) => clients::step(txn, at, step),
         Op::Machines(step) => machines::step(txn, step),
+        Op::Sites(step) => super::site_steps::step(txn, at, step),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),

@@ -121,6 +121,9 @@ pub enum Op {
     /// A step of the long edit of a file.
     #[doc(hidden)]
     ContinueEdit(InodeId),
+    /// A change of the two sites, or of a waiver.
+    #[doc(hidden)]
+    Sites(crate::types::sites::SiteStep),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -175,6 +178,7 @@ impl Op {
             Self::Restore(RestoreStep::Part { records, .. }) => (Level(2), records.len()),
             Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
             Self::Tiers(_) => (Level::TIERS, 0),
+            Self::Sites(_) => (Level::SITES, 0),
             Self::Pending(_) => (Level::PACKS, 0),
             Self::ContinueEdit(_) => (Level::LONG_EDITS, 0),
             Self::Upkeep(_) => (Level::UPKEEP, 0),

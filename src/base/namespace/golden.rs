@@ -21,7 +21,7 @@ use super::servers::{machines, rate_limit, signatures, tiers};
 use super::store::acl::{Extended, Named};
 use super::store::records::tests::sample_inode;
 use super::store::records::*;
-use super::store::{acl, keys};
+use super::store::{acl, keys, site_records};
 use super::{BlockUse, Op, View, block_refs};
 use crate::golden::{self, Sample};
 use crate::types::pending::{CrawlSchedule, Dirty};
@@ -318,11 +318,13 @@ fn values() -> Vec<Sample> {
     all
 }
 
-fn machine_samples() -> [Sample; 3] {
+fn machine_samples() -> [Sample; 5] {
     [
         of("", &golden::machines::settings()),
         of("", &machines::Maintenance(Timestamp(5))),
         of("", &machines::Reservation(golden::machines::address())),
+        of("", &golden::sites::sites()),
+        of("", &site_records::Waived(crate::types::Epoch(7))),
     ]
 }
 
@@ -531,6 +533,12 @@ fn golden_keys() {
         ("staged extent", staged::key(InodeId(20), 8192)),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
+}
+
+#[test]
+fn golden_site_keys() {
+    let keys = [("sites", site_records::SITES.to_vec()), ("waiver", site_records::waiver_key(SessionId(6)))];
+    golden::check("site_keys", keys.map(|(name, key)| (name.to_owned(), key)).into());
 }
 
 fn sample_range_claim() -> super::store::records::StoredRangeClaim {

@@ -54,6 +54,8 @@ fn can_destage(txn: &mut Txn<'_>, old: u64, new: u64) -> Result<bool, ViewError>
     if old >= ALWAYS_CHECKED && old.div_ceil(ROOM_CHECK_STEP) == new.div_ceil(ROOM_CHECK_STEP) {
         return Ok(true);
     }
-    let (total, free) = room_for_files(tiers::standard_nodes(&txn.records)?, txn.founded()?.layout);
+    let (nodes, sites) =
+        (tiers::standard_nodes(&txn.records)?, crate::namespace::sites::sites(&txn.records)?);
+    let (total, free) = room_for_files(nodes, txn.founded()?.layout, sites.as_ref());
     Ok(free >= new.next_multiple_of(ROOM_CHECK_STEP) + (total / 16).min(SPARE_MAX))
 }

@@ -11,7 +11,7 @@
 //! | sessions and cache coherence | `clients`, `touched`, `holders`, `delegations`, `client_cache` |
 //! | what a confined key may do | `confined_keys`, `tenancy` |
 //! | features | `snapshots`, `space` (quotas and trash), `feed`, `objects` (S3), `inline_writes` |
-//! | administration | `servers`, `background`, `rewrite`, `restore`, `check`, `bounded_check` |
+//! | administration | `servers`, `site_steps`, `background`, `rewrite`, `restore`, `check`, `bounded_check` |
 //!
 //! Not here: leadership, durability, and clients that wait.
 
@@ -43,6 +43,7 @@ mod query;
 mod restore;
 pub mod rewrite;
 mod servers;
+mod site_steps;
 #[doc(hidden)]
 pub mod snapshots;
 #[doc(hidden)]
@@ -118,6 +119,8 @@ pub use servers::machines;
 pub use servers::rate_limit::is_rate_auto;
 #[doc(hidden)]
 pub use servers::signatures::signature;
+#[doc(hidden)]
+pub use servers::sites;
 #[doc(hidden)]
 pub use servers::tiers;
 pub use store::key::Key;

@@ -5,6 +5,7 @@
 
 use super::form::stands_apart;
 use super::quorum::{Quorum, crowding, has_spread_groups, survives_a_domain};
+use crate::types::sites::Sites;
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};
 
 /// If a class has more groups than this, [`choose_in`] first tries a random sample of this many groups. It
@@ -67,7 +68,20 @@ pub fn choose_in<'m>(
     seed: u64,
     avoid: &[NodeId],
 ) -> Option<Choice<'m>> {
-    choose_by_load(map, demand, len, seed, avoid, |_| 0)
+    choose_in_sites(map, None, demand, len, seed, avoid)
+}
+
+/// [`choose_in`] for a cluster that may have sites. The servers of an absent site are not usable.
+#[must_use]
+pub fn choose_in_sites<'m>(
+    map: &'m ClusterMap,
+    sites: Option<&Sites>,
+    demand: Demand,
+    len: u64,
+    seed: u64,
+    avoid: &[NodeId],
+) -> Option<Choice<'m>> {
+    choose_by_load(map, sites, demand, len, seed, avoid, |_| 0)
 }
 
 /// [`choose_in`] for a writer that has `load` bytes outstanding at each server. A whole group with less load
@@ -75,6 +89,7 @@ pub fn choose_in<'m>(
 #[must_use]
 pub fn choose_by_load<'m>(
     map: &'m ClusterMap,
+    sites: Option<&Sites>,
     demand: Demand,
     len: u64,
     seed: u64,
@@ -84,13 +99,15 @@ pub fn choose_by_load<'m>(
     let (class, width) = (demand.class, map.width(demand.class));
     let usable = |id: &NodeId| {
         !avoid.contains(id)
+            && !sites.is_some_and(|sites| sites.is_absent(*id))
             && map.data.get(id).is_some_and(|n| n.state.takes_blocks() && n.capacity.free >= len)
     };
     let is_whole = |g: &&Group| g.members.len() >= width && map.stayers(g).iter().all(usable);
     let sampled = sample(map, class, seed).filter(is_whole).filter(|g| stands_apart(map, map.stayers(g)));
     let mut whole: Vec<&Group> = sampled.collect();
     let quorum = Quorum::of(map, class, demand.durable_min(map));
-    let has_quorum = |g: &&Group| quorum.is_met(map, g.members.iter().copied().filter(usable));
+    let has_quorum =
+        |g: &&Group| quorum.is_met_in(map, sites, g.group, g.members.iter().copied().filter(usable));
     if whole.is_empty() {
         whole = apart(map, map.groups_of(class).filter(is_whole).filter(has_quorum).collect());
         if class.code().is_some() && has_spread_groups(map, class) {
@@ -164,7 +181,8 @@ mod tests {
     use super::*;
     use crate::placement::form_groups;
     use crate::placement::testing::{map_of, set_state};
-    use crate::types::NodeState;
+    use crate::types::sites::{Place, Site, SitePlan, SiteState};
+    use crate::types::{DomainLabel, NodeState};
 
     fn ready(domains: &[&str]) -> ClusterMap {
         let mut map = map_of(domains);
@@ -288,12 +306,36 @@ mod tests {
         let count = |map: &ClusterMap, node, busy_len| {
             let load = |node| if node == NodeId(101) { busy_len } else { 0 };
             let seeds = (0..100).map(|seed| u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));
-            let chosen = seeds.filter_map(|seed| choose_by_load(map, Demand::default(), 1, seed, &[], load));
+            let chosen =
+                seeds.filter_map(|seed| choose_by_load(map, None, Demand::default(), 1, seed, &[], load));
             chosen.filter(|choice| choice.group.members.contains(&NodeId(node))).count()
         };
         assert!(count(&map, 101, 0) > 50 && count(&map, 101, 1 << 20) < 5);
         map.data.get_mut(&NodeId(104)).unwrap().capacity.free /= 2;
         assert_eq!(count(&map, 104, 1 << 20), count(&map, 104, 0));
+    }
+
+    #[test]
+    fn a_block_needs_both_sites_until_one_goes_on_alone() {
+        let mut map = map_of(&["a", "a", "b", "b"]);
+        map.layout.replica_count = 4;
+        let groups = form_groups(&map);
+        map.groups.extend(groups.into_iter().map(|g| (g.group, g)));
+        let nodes = [101, 102, 103, 104].map(NodeId);
+        let places = [Site::First, Site::First, Site::Second, Site::Second].map(Place::In);
+        let names = ["a", "b"].map(|name| DomainLabel(name.to_owned()));
+        let both =
+            Sites::new(SitePlan { names, places: nodes.into_iter().zip(places).collect(), preferred: None });
+        let alone = Sites { state: SiteState::Only(Site::First), ..both.clone() };
+        let takes = |map: &ClusterMap, sites: &Sites, rule, avoid: &[NodeId]| {
+            let demand = Demand { write_rule: Some(rule), ..Demand::default() };
+            choose_in_sites(map, Some(sites), demand, 1, 7, avoid).is_some()
+        };
+        assert!(takes(&map, &both, 2, &nodes[1..3]) && !takes(&map, &both, 3, &nodes[1..3]));
+        assert!(!takes(&map, &alone, 2, &nodes[..1]), "the absent site does not count, although it is up");
+        set_state(&mut map, nodes[2], NodeState::Down);
+        set_state(&mut map, nodes[3], NodeState::Down);
+        assert!(!takes(&map, &both, 1, &[]) && takes(&map, &alone, 4, &[]));
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! Forms groups, with two aims. Every data server that is up should belong to enough *whole* groups (all
-//! members up). No two members of a group should share a failure domain.
+//! members up). No two members of a group should share a failure domain. With sites, each group is
+//! divided evenly between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::domain_count;
-use crate::types::{ClusterMap, DataNode, Group, NodeId, StorageClass};
+use super::topology::{Topology, is_silent};
+use crate::types::sites::{Site, Sites};
+use crate::types::{ClusterMap, DataNode, Group, NodeId, StorageClass, Tier};
 
 /// One call forms at most this many groups, so that each change of the map stays a small record. The next
 /// call forms more.
@@ -28,9 +31,36 @@ pub fn form_groups_in(
     class: StorageClass,
     may_join: impl Fn(NodeId) -> bool,
 ) -> Vec<Group> {
-    let replica_count = map.width(class);
-    let up: Vec<&DataNode> =
-        map.data.values().filter(|n| n.state.takes_blocks() && may_join(n.node)).collect();
+    form_groups_across(map, None, class, may_join)
+}
+
+/// The servers of new groups. A site that has too few running servers for its share contributes silent ones,
+/// which catch up or are replaced later.
+fn pool<'m>(topology: &Topology<'m>, share: usize, may_join: impl Fn(NodeId) -> bool) -> Vec<&'m DataNode> {
+    let all = Vec::from_iter(topology.map.data.values().filter(|server| may_join(server.node)));
+    let mut pool = Vec::from_iter(all.iter().copied().filter(|server| server.state.takes_blocks()));
+    for site in Site::BOTH.into_iter().filter(|_| topology.sites.is_some() && share > 0) {
+        let there = all.iter().copied().filter(|server| topology.site(server.node) == Some(site));
+        // If a silent server could take the place of a running one, repair would undo each new group.
+        let lacking = match there.clone().filter(|server| server.state.takes_blocks()).count() {
+            0 => usize::MAX,
+            count => share.saturating_sub(count),
+        };
+        pool.extend(there.filter(|server| is_silent(server)).take(lacking));
+    }
+    pool
+}
+
+/// [`form_groups_in`] for a cluster that may have sites. `may_join` is asked about silent servers too.
+#[must_use]
+pub fn form_groups_across(
+    map: &ClusterMap,
+    sites: Option<&Sites>,
+    class: StorageClass,
+    may_join: impl Fn(NodeId) -> bool,
+) -> Vec<Group> {
+    let (replica_count, topology) = (map.width(class), Topology::new(map, sites));
+    let up = pool(&topology, replica_count / 2, may_join);
     if up.len() < replica_count {
         return Vec::new();
     }
@@ -46,6 +76,7 @@ pub fn form_groups_in(
         group.members.len() >= replica_count && group.members.iter().all(|m| is_up.contains(m))
     };
     let whole = map.groups_of(class).filter(is_whole).filter(counts);
+    let whole = whole.filter(|group| suits_sites(&topology, class, map.stayers(group)));
     let wanted = wanted_per_node(up.len(), replica_count);
     let (mut groups, mut served_count) = (Vec::<BTreeSet<NodeId>>::new(), 0);
     let mut group_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -74,7 +105,7 @@ pub fn form_groups_in(
             .filter(|n| !hopeless.contains(&n.node) && count(n.node) < wanted)
             .min_by_key(|n| (count(n.node), n.node));
         let Some(first) = poorest else { break };
-        match partners(first, &up, &groups, replica_count) {
+        match partners(&topology, class, first, &up, &groups) {
             Some(members) if !groups.contains(&members) => {
                 members.iter().for_each(|node| *group_counts.entry(*node).or_default() += 1);
                 groups.push(members.clone());
@@ -93,6 +124,12 @@ pub fn form_groups_in(
         }
     }
     new
+}
+
+/// True if `members` are divided evenly between the sites, and those of a fast group share no machine.
+fn suits_sites(topology: &Topology<'_>, class: StorageClass, members: &[NodeId]) -> bool {
+    let is_apart = || class.tier() == Tier::Standard || stands_apart(&topology.domains, members);
+    topology.sites.is_none() || (topology.heavy_site(members).is_none() && is_apart())
 }
 
 /// True if no two members share a failure domain.
@@ -115,13 +152,14 @@ fn wanted_per_node(up: usize, replica_count: usize) -> usize {
 /// domain with the fewest members so far. Ties go to the server that shares the fewest groups with the
 /// members, then to the server in the fewest groups.
 fn partners(
+    topology: &Topology<'_>,
+    class: StorageClass,
     first: &DataNode,
     up: &[&DataNode],
     groups: &[BTreeSet<NodeId>],
-    replica_count: usize,
 ) -> Option<BTreeSet<NodeId>> {
     let mut members: BTreeMap<NodeId, &DataNode> = BTreeMap::from([(first.node, first)]);
-    while members.len() < replica_count {
+    while members.len() < topology.map.width(class) {
         // For each server, two numbers: how many groups it shares with the members, and how many it is in.
         let mut counts: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
         for group in groups {
@@ -132,14 +170,20 @@ fn partners(
                 *total += 1;
             }
         }
-        let neighbours = |n: &DataNode| members.values().filter(|m| m.domain == n.domain).count();
+        let machine =
+            |n: &DataNode| topology.sites.and_then(|_| Some(&topology.domains.data.get(&n.node)?.domain));
+        let neighbours = |n: &DataNode| {
+            let near = members.values().filter(|m| m.domain == n.domain);
+            (near.clone().count(), near.filter(|m| machine(m) == machine(n)).count())
+        };
         let next = up
             .iter()
             .filter(|n| !members.contains_key(&n.node))
             .min_by_key(|n| (neighbours(n), counts.get(&n.node).copied().unwrap_or_default(), n.node))?;
         members.insert(next.node, next);
     }
-    Some(members.into_keys().collect())
+    let members = Vec::from_iter(members.into_keys());
+    suits_sites(topology, class, &members).then(|| members.into_iter().collect())
 }
 
 #[cfg(test)]

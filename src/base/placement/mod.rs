@@ -20,22 +20,29 @@ mod older_clients;
 mod quorum;
 mod returned_servers;
 mod tiers;
+mod topology;
 
-#[doc(hidden)]
-pub use choose::choose_by_load;
 pub use choose::{Choice, Demand, choose, choose_in};
+#[doc(hidden)]
+pub use choose::{choose_by_load, choose_in_sites};
 #[doc(hidden)]
 pub use exposure::{Exposure, exposure};
 pub use facts::{Facts, Size, Space, domain_count};
+#[doc(hidden)]
+pub use form::form_groups_across;
 pub use form::{form_groups, form_groups_in};
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};
+#[doc(hidden)]
+pub use moves::{call_back_in, plan_in, thin_out_in};
 pub use older_clients::hide_classes;
 #[doc(hidden)]
-pub use quorum::{Quorum, has_spread_groups, spans_domains, survives_a_domain};
+pub use quorum::{Quorum, has_spread_groups, is_in_site, spans_domains, survives_a_domain};
 #[doc(hidden)]
 pub use returned_servers::{Places, reinstate};
 #[doc(hidden)]
 pub use tiers::wanted_classes;
+#[doc(hidden)]
+pub use topology::{by_site, is_absent, places_by_site, site_of, survives_a_site};
 
 #[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -43,6 +50,7 @@ pub use tiers::wanted_classes;
 pub mod testing {
     //! Small maps for tests: servers 101, 102, ... in given failure domains, all up.
 
+    use crate::types::sites::{Place, SitePlan, Sites};
     use crate::types::{
         Capacity, ClusterMap, DataNode, DomainLabel, NodeAddress, NodeId, NodeState, Timestamp,
     };
@@ -64,6 +72,20 @@ pub mod testing {
             map.data.insert(node, data);
         }
         map
+    }
+
+    /// The sites `a` and `b` with four replicas. Each word is a server's machine, such as `a1`.
+    pub fn two_sites(machines: &str) -> (ClusterMap, Sites) {
+        let mut map = map_of(&Vec::from_iter(machines.split(' ')));
+        map.layout.replica_count = 4;
+        let names = ["a", "b"].map(|name| DomainLabel(name.into()));
+        let mut sites = Sites::new(SitePlan { names, places: [].into(), preferred: None });
+        for server in map.data.values_mut() {
+            sites.configured.insert(server.node, server.domain.clone());
+            server.domain.0.truncate(1);
+            sites.places.insert(server.node, Place::In(sites.named(&server.domain.0).unwrap()));
+        }
+        (map, sites)
     }
 
     pub fn set_state(map: &mut ClusterMap, node: NodeId, state: NodeState) {

@@ -7,8 +7,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::{FULL, Facts, GAP_MAX, Size, domain_count};
+use super::facts::{FULL, Facts, GAP_MAX, Size, Space, domain_count};
 use super::quorum::survives_a_domain;
+use super::topology::{Topology, all_sites, site_of};
+use crate::types::sites::{Site, Sites};
 use crate::types::{
     BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, RecoveryStep, StorageClass, Tier,
 };
@@ -55,21 +57,30 @@ pub struct Plan {
 /// rebalance only if repairs and drains gave no move and no split.
 #[must_use]
 pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
-    let mut planner = Planner::new(map, facts);
-    planner.plan.uneven_len =
-        Tier::ALL.map(|tier| planner.uneven_len(tier)).into_iter().fold(0, u64::saturating_add);
-    let mut jobs = facts.jobs(map);
+    plan_in(map, facts, None)
+}
+
+/// [`plan`] for a cluster that may have sites.
+#[must_use]
+pub fn plan_in(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>) -> Plan {
+    let (topology, pools) = (Topology::new(map, sites), facts.pools(sites));
+    let mut planner = Planner::new(&topology, facts);
+    planner.plan.uneven_len = pools.iter().map(|pool| planner.uneven_len(pool)).fold(0, u64::saturating_add);
+    let mut jobs = facts.jobs_in(map, sites);
     jobs.sort_by_cached_key(|(group, job)| {
         (margin(map, group), *job, survives_a_domain(map, group.group.class(), map.stayers(group)))
     });
     for (group, _) in jobs {
         if !planner.is_complete() && !planner.shrink(group) {
-            planner.mend(group);
+            // A site that has no server to offer must not hold up the other one.
+            for site in all_sites(sites) {
+                planner.mend(group, *site);
+            }
         }
     }
     let is_idle = planner.plan.moves.is_empty() && planner.plan.splits.is_empty();
     if is_idle && !facts.orders.paused.contains(&Job::Rebalance) {
-        Tier::ALL.into_iter().for_each(|tier| planner.rebalance(tier));
+        pools.iter().for_each(|pool| planner.rebalance(pool));
     }
     planner.plan
 }
@@ -85,10 +96,17 @@ fn margin(map: &ClusterMap, group: &Group) -> usize {
 /// which shard a leaver has.
 #[must_use]
 pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
+    call_back_in(map, None, node)
+}
+
+/// [`call_back`] for a cluster that may have sites. The stayer that leaves is in the site of `node`.
+#[must_use]
+pub fn call_back_in(map: &ClusterMap, sites: Option<&Sites>, node: NodeId) -> Vec<Group> {
     let back = |group: &Group| {
         let stayers = map.stayers(group);
         let is_leaver = group.members.contains(&node) && !stayers.contains(&node);
-        (is_leaver && !is_coded(group)).then(|| with_stayer(map, group, node, stayers.last().copied()))
+        let newest = stayers.iter().rfind(|stayer| site_of(sites, **stayer) == site_of(sites, node))?;
+        (is_leaver && !is_coded(group)).then(|| with_stayer(map, group, node, Some(*newest)))
     };
     map.groups.values().filter_map(back).collect()
 }
@@ -103,7 +121,14 @@ pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
 /// the server whose removal leaves the group with the most failure domains, and then the fullest server.
 #[must_use]
 pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
-    let mut planner = Planner::new(map, facts);
+    thin_out_in(map, facts, None, replica_count)
+}
+
+/// [`thin_out`] for a cluster that may have sites. The site with more stayers gives one up first.
+#[must_use]
+pub fn thin_out_in(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>, replica_count: u8) -> Vec<Group> {
+    let topology = Topology::new(map, sites);
+    let mut planner = Planner::new(&topology, facts);
     let mut changed = Vec::new();
     for old in map.groups_of(StorageClass::DEFAULT) {
         let mut group = old.clone();
@@ -111,8 +136,10 @@ pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group
             let stayers = &mut group.members[..=last];
             let worst = (0..=last).max_by_key(|index| {
                 let node = stayers[*index];
-                let domains_left = domain_count(map, stayers.iter().filter(|other| **other != node));
-                (!facts.takers.contains_key(&node), domains_left, planner.fullness(node, 0))
+                let domains_left =
+                    domain_count(&topology.domains, stayers.iter().filter(|other| **other != node));
+                let in_site = topology.count_beside(stayers, node);
+                (in_site, !facts.takers.contains_key(&node), domains_left, planner.fullness(node, 0))
             });
             stayers.swap(worst.unwrap_or(last), last);
             *planner.kept.entry(stayers[last]).or_default() -= facts.size(old.group).len;
@@ -164,6 +191,7 @@ fn outgoing(map: &ClusterMap, facts: &Facts) -> BTreeMap<NodeId, u64> {
 
 struct Planner<'a> {
     map: &'a ClusterMap,
+    topology: &'a Topology<'a>,
     facts: &'a Facts,
     /// Bytes of the groups that each server keeps, the planned moves included.
     kept: BTreeMap<NodeId, u64>,
@@ -182,7 +210,8 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn new(map: &'a ClusterMap, facts: &'a Facts) -> Self {
+    fn new(topology: &'a Topology<'a>, facts: &'a Facts) -> Self {
+        let map = topology.map;
         let (mut kept, mut incoming) = (BTreeMap::new(), BTreeMap::new());
         for group in map.groups.values() {
             let (stayers, len) = (map.stayers(group), facts.size(group.group).len);
@@ -198,6 +227,7 @@ impl<'a> Planner<'a> {
         let (roomy, planned, plan) = Default::default();
         let mut planner = Self {
             map,
+            topology,
             facts,
             kept,
             incoming,
@@ -244,7 +274,7 @@ impl<'a> Planner<'a> {
     }
 
     fn domain(&self, node: NodeId) -> Option<&'a DomainLabel> {
-        self.map.data.get(&node).map(|server| &server.domain)
+        self.topology.domains.data.get(&node).map(|server| &server.domain)
     }
 
     /// Counts the stayers of `group` that are in the same failure domain as `node`. The server `except` is
@@ -258,19 +288,27 @@ impl<'a> Planner<'a> {
             .count()
     }
 
-    /// The most urgent unpaused job that needs a new stayer in `group`, and the stayer to replace, if any.
-    fn vacancy(&self, group: &Group) -> Option<(Job, Option<NodeId>)> {
+    /// The most urgent unpaused job that needs a new stayer in `group`, and the stayer of `site` to replace,
+    /// if any.
+    fn vacancy(&self, group: &Group, site: Option<Site>) -> Option<(Job, Option<NodeId>)> {
         let stayers = self.map.stayers(group);
         let is_short = stayers.len() < self.map.width(group.group.class());
-        let evicted = stayers.iter().filter_map(|n| Some((self.facts.evicts(group.group, *n)?, Some(*n))));
+        let here = stayers.iter().filter(|node| self.topology.site(**node) == site);
+        let evicted = here.clone().filter_map(|n| Some((self.facts.evicts(group.group, *n)?, Some(*n))));
         let neighbours = |node: NodeId| self.neighbours(group, node, Some(node));
-        let crowded = stayers.iter().filter(|n| self.is_at_rest(group) && neighbours(**n) > 0);
+        // An evicted stayer goes first, and evens the sites out if it can.
+        let is_heavy =
+            site.is_some() && self.topology.heavy_site(stayers) == site && evicted.clone().next().is_none();
+        let surplus =
+            here.clone().filter(|_| is_heavy).max_by_key(|n| (neighbours(**n), self.fullness(**n, 0)));
+        let crowded = here.filter(|n| self.is_at_rest(group) && neighbours(**n) > 0);
         let crowded = crowded
             .max_by_key(|n| (neighbours(**n), self.fullness(**n, 0)))
             .copied()
-            .or_else(|| self.facts.slow_member(self.map, group).filter(|_| self.is_at_rest(group)))
+            .or_else(|| self.facts.slow_member(self.topology, group).filter(|_| self.is_at_rest(group)))
             .map(|n| (Job::Rebalance, Some(n)));
         let all = is_short.then_some((Job::Repair, None)).into_iter().chain(evicted).chain(crowded);
+        let all = all.chain(surplus.map(|n| (Job::Repair, Some(*n))));
         all.filter(|(job, _)| !self.facts.orders.paused.contains(job)).min()
     }
 
@@ -294,7 +332,7 @@ impl<'a> Planner<'a> {
         let members: Vec<NodeId> = group.members.iter().copied().filter(stays).collect();
         let shrinks = class != StorageClass::DEFAULT
             && self.facts.size(group.group).len == 0
-            && self.facts.width_max(self.map, class.tier()) < self.map.width(class)
+            && !self.topology.can_fill(self.facts, class)
             && (1..group.members.len()).contains(&members.len());
         if shrinks {
             self.plan.moves.push(Group { group: group.group, members });
@@ -326,15 +364,22 @@ impl<'a> Planner<'a> {
         // A rebalance that separates no domains is there to reach the fast tier.
         let needs_fast =
             job == Job::Rebalance && old.is_some_and(|from| self.neighbours(group, from, old) == 0);
+        // A repair that replaces a sound server is there to reach the other site.
+        let surplus =
+            old.filter(|from| job == Job::Repair && self.facts.evicts(group.group, *from).is_none());
         nodes.retain(|node| {
-            self.facts.may_keep(group.group, *node) && (!needs_fast || self.facts.fast.contains(node))
+            self.facts.may_keep(group.group, *node)
+                && self.topology.may_replace(group, job, old, *node)
+                && surplus.is_none_or(|from| self.topology.site(from) != self.topology.site(*node))
+                && (!needs_fast || self.facts.fast.contains(node))
         });
         nodes
     }
 
     /// Gives a group one of the stayers that it needs.
-    fn mend(&mut self, group: &Group) {
-        let Some((job, old)) = self.vacancy(group) else { return };
+    fn mend(&mut self, group: &Group, site: Option<Site>) {
+        let vacancy = self.vacancy(group, site).filter(|_| !self.planned.contains(&group.group));
+        let Some((job, old)) = vacancy else { return };
         let len = self.facts.size(group.group).len;
         let is_leaver = |node: NodeId| group.members.contains(&node);
         let candidates = self.candidates(group, job, old);
@@ -359,7 +404,7 @@ impl<'a> Planner<'a> {
             // to spare. A later rebalance may then have to move the same bytes again, to the emptier server.
             // Only a repair is urgent enough to be worth that cost.
             let is_spare = job == Job::Repair && !is_busy(node) && fullness <= SPARE_FULLNESS_MAX;
-            let place = (shares, Reverse(self.facts.tier(node)));
+            let place = (self.site_rank(group, old, node), shares, Reverse(self.facts.tier(node)));
             // Last copies go to as many servers as possible.
             let queue = (!is_spare, if is_urgent && is_spare { self.incoming(node) } else { 0 });
             // The disks of a source are busy already, so what it reads counts like what it writes.
@@ -378,6 +423,12 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+    }
+
+    /// Lowest for a server in the site with fewer of the other stayers, and then in the site of `old`.
+    fn site_rank(&self, group: &Group, old: Option<NodeId>, new: NodeId) -> (usize, bool) {
+        let is_near = old.is_some_and(|old| self.topology.site(old) == self.topology.site(new));
+        (self.topology.count_beside(self.map.stayers(group), new).saturating_sub(is_near.into()), !is_near)
     }
 
     /// The maximum number of bytes that one move of `group` may carry.
@@ -410,9 +461,8 @@ impl<'a> Planner<'a> {
         self.plan.moves.push(with_stayer(self.map, group, new, old));
     }
 
-    fn uneven_len(&self, tier: Tier) -> u64 {
-        let takers = self.facts.takers_of(tier);
-        let used = takers.map(|(node, space)| {
+    fn uneven_len(&self, pool: &[(NodeId, Space)]) -> u64 {
+        let used = pool.iter().map(|(node, space)| {
             let kept = u128::from(self.kept(*node));
             (u128::from(space.total - space.usable()) + kept, u128::from(space.total), kept)
         });
@@ -423,15 +473,15 @@ impl<'a> Planner<'a> {
         u64::try_from(above.sum::<u128>()).unwrap_or(u64::MAX)
     }
 
-    /// Moves groups from the fullest servers of a tier to the emptiest ones.
-    fn rebalance(&mut self, tier: Tier) {
+    /// Moves groups from the fullest servers of a pool to the emptiest ones.
+    fn rebalance(&mut self, pool: &[(NodeId, Space)]) {
         let mut movable: BTreeMap<NodeId, Vec<&Group>> = BTreeMap::new();
         for group in self.map.groups.values() {
             if self.facts.size(group.group).len > 0 && self.is_at_rest(group) {
                 group.members.iter().for_each(|node| movable.entry(*node).or_default().push(group));
             }
         }
-        let mut targets = self.emptiest_first(tier);
+        let mut targets = self.emptiest_first(pool);
         // Stop after a split. The next plan will know the sizes of the parts, and can move them before it
         // splits another group.
         while !self.is_complete() && self.plan.splits.is_empty() {
@@ -462,7 +512,7 @@ impl<'a> Planner<'a> {
             }
             if !self.split(group, step) {
                 self.assign(group, to, Some(from));
-                targets = self.emptiest_first(tier);
+                targets = self.emptiest_first(pool);
             }
         }
     }
@@ -473,8 +523,8 @@ impl<'a> Planner<'a> {
         self.neighbours(group, to, Some(from)) <= self.neighbours(group, from, Some(from))
     }
 
-    fn emptiest_first(&self, tier: Tier) -> Vec<NodeId> {
-        let mut nodes: Vec<NodeId> = self.facts.takers_of(tier).map(|(node, _)| *node).collect();
+    fn emptiest_first(&self, pool: &[(NodeId, Space)]) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = pool.iter().map(|(node, _)| *node).collect();
         nodes.sort_by_cached_key(|node| self.fullness(*node, 0));
         nodes
     }

@@ -2,10 +2,12 @@
 //!
 //! Writers ask it before they acknowledge a block, and the status asks it what a failure would stop.
 //! Holds: a domain counts until all its servers are `Down`, so a short silence makes writers wait instead of
-//! leaving their blocks in one domain. A full domain counts too.
+//! leaving their blocks in one domain. A full domain counts too. With sites, their committed state takes the
+//! place of that rule.
 
 use super::facts::by_domain;
-use crate::types::{ClusterMap, DataNode, NodeId, NodeState, StorageClass};
+use crate::types::sites::{Site, Sites};
+use crate::types::{ClusterMap, DataNode, GroupId, NodeId, NodeState, StorageClass};
 
 /// Which servers must have a block before it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +42,42 @@ impl Quorum {
         nodes.clone().take(self.server_count).count() == self.server_count
             && (!self.spans_domains || spans_domains(nodes.filter_map(|node| map.data.get(&node))))
     }
+
+    /// [`Quorum::is_met`] for a block of `group`, in a cluster that may have sites. Each required site must
+    /// be able to read the block, unless it has a single replica. A site that goes on alone needs no more
+    /// servers than the group has there.
+    pub fn is_met_in(
+        self,
+        map: &ClusterMap,
+        sites: Option<&Sites>,
+        group: GroupId,
+        nodes: impl Iterator<Item = NodeId> + Clone,
+    ) -> bool {
+        let Some(sites) = sites else { return self.is_met(map, nodes) };
+        let class = group.class();
+        let has_block = |site| is_in_site(sites, site, class, nodes.clone());
+        let Some(only) = sites.only() else {
+            return (class.width() == Some(1) || Site::BOTH.into_iter().all(has_block))
+                && nodes.count() >= self.server_count;
+        };
+        let stayers = map.groups.get(&group).into_iter().flat_map(|group| map.stayers(group)).copied();
+        has_block(only)
+            && count_in(sites, only, nodes) >= self.server_count.min(count_in(sites, only, stayers))
+    }
+}
+
+fn count_in(sites: &Sites, site: Site, nodes: impl Iterator<Item = NodeId>) -> usize {
+    nodes.filter(|node| sites.site_of(*node) == Some(site)).count()
+}
+
+/// True if `site` alone can read a block of `class` that lies on `nodes`.
+pub fn is_in_site(
+    sites: &Sites,
+    site: Site,
+    class: StorageClass,
+    nodes: impl Iterator<Item = NodeId>,
+) -> bool {
+    count_in(sites, site, nodes) >= class.needed()
 }
 
 /// A server without a working disk has no size.

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 
 use super::facts::{Facts, domain_count};
+use super::topology::Topology;
+use crate::types::sites::Sites;
 use crate::types::{ClusterMap, Group, GroupId, NodeId};
 
 /// The groups of servers that were lost, each with the server's last position among the stayers, if known.
@@ -16,13 +18,14 @@ pub type Places = BTreeMap<(GroupId, NodeId), Option<usize>>;
 /// Makes the servers of `places` that run again stayers of the groups that they are still leaving. Returns
 /// the changed groups.
 #[must_use]
-pub fn reinstate(map: &ClusterMap, facts: &Facts, places: &Places) -> Vec<Group> {
+pub fn reinstate(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>, places: &Places) -> Vec<Group> {
+    let topology = Topology::new(map, sites);
     let (mut changed, mut fit) = (BTreeMap::new(), BTreeMap::new());
     for (&(id, node), place) in places {
         if *fit.entry(node).or_insert_with(|| has_its_blocks(map, facts, node))
             && facts.evicts(id, node).is_none()
             && let Some(group) = changed.get(&id).or(map.groups.get(&id))
-            && let Some(group) = with_returned(map, facts, group, node, *place)
+            && let Some(group) = with_returned(&topology, facts, group, node, *place)
         {
             changed.insert(id, group);
         }
@@ -41,25 +44,27 @@ fn has_its_blocks(map: &ClusterMap, facts: &Facts, node: NodeId) -> bool {
 }
 
 fn with_returned(
-    map: &ClusterMap,
+    topology: &Topology<'_>,
     facts: &Facts,
     group: &Group,
     node: NodeId,
     place: Option<usize>,
 ) -> Option<Group> {
-    let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
+    let (stayers, leavers) = group.members.split_at(topology.map.stayers(group).len());
+    let map: &ClusterMap = &topology.domains;
+    let is_near = |at: &usize| topology.site(stayers[*at]) == topology.site(node);
     let from = stayers.len() + leavers.iter().position(|leaver| *leaver == node)?;
     let domains_with =
         |at: usize| domain_count(map, stayers.iter().filter(|other| **other != stayers[at]).chain([&node]));
     let mut members = group.members.clone();
     if group.group.class().code().is_some() {
         // The shards of the server belong to one position.
-        members.swap(from, place.filter(|at| *at < stayers.len())?);
+        members.swap(from, place.filter(|at| *at < stayers.len()).filter(is_near)?);
     } else {
         // Each leaver has brought one new stayer, at the end. A stayer that has to go anyway gives way first.
         let must_go = |at: usize| facts.evicts(group.group, stayers[at]).is_some();
         let candidates = (0..stayers.len()).filter(|at| at + leavers.len() >= stayers.len() || must_go(*at));
-        let at = candidates.max_by_key(|at| (domains_with(*at), must_go(*at)))?;
+        let at = candidates.filter(is_near).max_by_key(|at| (domains_with(*at), must_go(*at)))?;
         members.swap(from, at);
         // The returned server is not new, so the next one that returns must not displace it.
         members[..=at].rotate_right(1);
@@ -96,7 +101,11 @@ mod tests {
         };
         change(&mut facts);
         let places = back.iter().map(|(node, place)| ((group, NodeId(*node)), *place)).collect();
-        reinstate(&map, &facts, &places).iter().flat_map(|group| &group.members).map(|node| node.0).collect()
+        reinstate(&map, &facts, None, &places)
+            .iter()
+            .flat_map(|group| &group.members)
+            .map(|node| node.0)
+            .collect()
     }
 
     #[test]

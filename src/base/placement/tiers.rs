@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 
 use super::facts::{Facts, Space, domain_count};
-use super::form::form_groups_in;
+use super::form::form_groups_across;
+use super::topology::Topology;
+use crate::types::sites::Sites;
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass, Tier};
 
 impl Facts {
@@ -46,18 +48,30 @@ impl Facts {
     /// program, which does not know storage classes.
     #[must_use]
     pub fn new_groups(&self, map: &ClusterMap, class: StorageClass) -> Vec<Group> {
-        if class.tier() == Tier::Fast && self.fast_domain_count(map) < map.width(class) {
+        self.new_groups_in(map, None, class)
+    }
+
+    /// [`Facts::new_groups`] for a cluster that may have sites.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_groups_in(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> Vec<Group> {
+        if sites.is_none() && class.tier() == Tier::Fast && self.fast_domain_count(map) < map.width(class) {
             return Vec::new();
         }
-        form_groups_in(map, class, |node| self.takers.contains_key(&node) && self.tier(node) == class.tier())
+        form_groups_across(map, sites, class, |node| {
+            self.tier(node) == class.tier()
+                && (self.takers.contains_key(&node)
+                    || map.data.get(&node).is_some_and(|server| self.awaits(server)))
+        })
     }
 
     /// A standard server in a fast group whose place a fast server could take, if it has room.
-    pub(super) fn slow_member(&self, map: &ClusterMap, group: &Group) -> Option<NodeId> {
-        let stayers = map.stayers(group);
+    pub(super) fn slow_member(&self, topology: &Topology<'_>, group: &Group) -> Option<NodeId> {
+        let (stayers, map) = (topology.map.stayers(group), &*topology.domains);
         let has_successor = |old: &NodeId| {
             let others = || stayers.iter().filter(|node| *node != old);
-            let mut fast = self.takers_of(Tier::Fast);
+            let mut fast =
+                self.takers_of(Tier::Fast).filter(|(new, _)| topology.site(**new) == topology.site(*old));
             fast.any(|(new, _)| domain_count(map, others().chain([new])) > domain_count(map, others()))
         };
         stayers

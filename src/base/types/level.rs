@@ -104,6 +104,9 @@ impl Level {
     /// From this level on, a publish may carry a small synchronous write, whose bytes move to a block later.
     #[doc(hidden)]
     pub const INLINE_WRITES: Self = Self(7);
+    /// From this level on, a cluster may have two sites. A client that knows it writes to both.
+    #[doc(hidden)]
+    pub const SITES: Self = Self(7);
     /// From this level on, small files may be packed, and the state has the rewriter's pending work.
     #[doc(hidden)]
     pub const PACKS: Self = Self(6);

@@ -42,6 +42,8 @@ mod resend;
 #[doc(hidden)]
 pub mod sessions;
 mod shard;
+#[doc(hidden)]
+pub mod sites;
 pub mod snapshots;
 #[doc(hidden)]
 pub mod sorter;

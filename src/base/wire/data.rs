@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::compose::{Composed, Composition};
 use super::disks::{DiskAnswer, DiskOrder};
 use super::recovery::{DirectoryDrain, DirectoryOrder};
+use super::relay::Relay;
 use crate::types::{BlockId, BlockRef, Capacity, Checksum, NodeId};
 
 /// Requests to a data server. New variants go to the end.
@@ -80,6 +81,18 @@ pub enum DataRequest {
     /// Change the directories of the running server. Answered by [`DataReply::Disk`].
     #[doc(hidden)]
     Disk { path: String, order: DiskOrder },
+    /// Like `Put`, on several servers of one site. Answered by [`DataReply::Relayed`].
+    #[doc(hidden)]
+    Relay(Box<Relay>),
+    /// Answered at once by [`DataReply::Pong`], which shows how far away the server is.
+    #[doc(hidden)]
+    Ping,
+    /// Fetch this published block unless it is here, for a neighbour in the same site. Answered by `Stored`.
+    #[doc(hidden)]
+    Import { block: BlockRef },
+    /// Compute a shard of a coded block, for its keeper in the other site. Answered by `Bytes`.
+    #[doc(hidden)]
+    RebuildShard { block: BlockRef, shard: BlockRef },
 }
 
 /// State of one replica.
@@ -126,4 +139,10 @@ pub enum DataReply {
     /// To `Disk`.
     #[doc(hidden)]
     Disk(DiskAnswer),
+    /// To `Relay`: the keepers on which the block is durable.
+    #[doc(hidden)]
+    Relayed(Vec<NodeId>),
+    /// To `Ping`.
+    #[doc(hidden)]
+    Pong,
 }

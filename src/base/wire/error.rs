@@ -205,6 +205,10 @@ const WRONG_SERVICE: u16 = 2013;
 const BAD_KEY: u16 = 2014;
 /// The code of [`RpcError::barred`].
 const BARRED: u16 = 2018;
+/// The code of [`RpcError::site_unavailable`].
+const SITE_UNAVAILABLE: u16 = 3005;
+/// The code of [`RpcError::unbalanced`].
+const UNBALANCED: u16 = 3006;
 
 impl RpcError {
     /// The error for a call that reached the wrong kind of server at `peer`. `found` says what answers there.
@@ -234,6 +238,34 @@ impl RpcError {
     #[must_use]
     pub const fn is_barred(&self) -> bool {
         self.code() == BARRED
+    }
+
+    /// The error for a request that must wait until a site answers again, or until an operator decides.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn site_unavailable(text: String, applied: Applied) -> Self {
+        Self::Other { code: SITE_UNAVAILABLE, text, retry: RetryClass::OtherNode, applied }
+    }
+
+    /// True for an error of [`RpcError::site_unavailable`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_site_unavailable(&self) -> bool {
+        self.code() == SITE_UNAVAILABLE
+    }
+
+    /// The error for a change of the voters that a cluster with two sites does not allow.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn unbalanced(text: String) -> Self {
+        Self::Other { code: UNBALANCED, text, retry: RetryClass::Never, applied: Applied::No }
+    }
+
+    /// True for an error of [`RpcError::unbalanced`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_unbalanced(&self) -> bool {
+        self.code() == UNBALANCED
     }
 
     /// The error for a connection on which one end has no key, or refuses the key of the other.

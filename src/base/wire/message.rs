@@ -260,6 +260,8 @@ pub enum MetaRequest {
     /// Like `Feed`, with the names that any user of the key may list.
     #[doc(hidden)]
     FeedOfUsers(crate::types::feed::FeedQuery),
+    #[doc(hidden)]
+    Sites(super::sites::SitesRequest),
 }
 
 impl MetaRequest {
@@ -614,6 +616,8 @@ pub enum MetaReply {
     /// To `Renew`.
     #[doc(hidden)]
     Renewed(super::renewal::Renewed),
+    #[doc(hidden)]
+    Sites(super::sites::SitesReply),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -105,6 +105,11 @@ metrics! {
     CLUSTER_WORK_RATE = "pohmelfs_cluster_work_bytes_per_second", Gauge, "Rate of background work; label: work.";
     CLUSTER_WORK_STATE = "pohmelfs_cluster_work_state", Gauge, "1 for the state that background work is in, else 0; labels: work, state.";
     CLUSTER_REPLICAS = "pohmelfs_cluster_policy_replicas", Gauge, "Replicas that each block should have.";
+    SITES_STATE = "pohmelfs_cluster_sites_state", Gauge, "With sites: 1 for their state, else 0; label: state (in_step, at_risk, only, catching_up, halted, unknown).";
+    SITES_ONE_COPY = "pohmelfs_cluster_sites_one_copy_timestamp_seconds", Gauge, "Since when some data is in one site only, in seconds since 1970; absent otherwise.";
+    SITES_BYTES_LEFT = "pohmelfs_cluster_sites_left_bytes", Gauge, "While the sites catch up: estimate of the bytes that are left to copy.";
+    SITES_SECONDS_LEFT = "pohmelfs_cluster_sites_left_seconds", Gauge, "While the sites catch up: estimate of the time that is left.";
+    SITES_SERVER_UP = "pohmelfs_cluster_sites_server_up", Gauge, "With sites: 1 if a server answers, else 0; labels: site (empty for the tie-breaker), role, server, node.";
     QUOTA_FILL = "pohmelfs_quota_fill_ratio", Gauge, "Used part of each of the 1,000 fullest quotas; labels: kind (dir, user, group), id.";
     QUOTA_USED = "pohmelfs_quota_used_bytes", Gauge, "Bytes that count against each of these quotas; labels: kind, id.";
     TRASH_BYTES = "pohmelfs_trash_bytes", Gauge, "Bytes of the files in the trash.";

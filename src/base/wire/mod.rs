@@ -26,8 +26,12 @@ mod peers;
 mod program;
 pub mod recovery;
 #[doc(hidden)]
+pub mod relay;
+#[doc(hidden)]
 pub mod renewal;
 pub mod rights;
+#[doc(hidden)]
+pub mod sites;
 #[cfg(feature = "server")]
 pub mod status;
 mod topic;

@@ -10,6 +10,7 @@ use super::claims::{ClaimsRequest, Peek};
 use super::message::{ChangeRequest, DataRequest, MetaRequest, Topic};
 use super::owners::OwnerRequest;
 use super::rights::{Denial, RightsRequest};
+use super::sites::SitesRequest;
 use super::{Role, RpcError};
 pub use crate::types::Need;
 use crate::types::{Access, InodeId, KeyInfo, KeyRole, Query, ROOT_INODE, SessionId, Update, Use};
@@ -80,6 +81,7 @@ impl Need {
             MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
             MetaRequest::Past { .. } | MetaRequest::Feed(_) | MetaRequest::FeedOfUsers(_) => Self::Read,
             MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::MakeRoom => Self::Write,
+            MetaRequest::Sites(request) => request.need(),
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
             // The reply contains records, which may show files that a confined key must not see. So the key
@@ -190,13 +192,16 @@ impl Need {
     #[must_use]
     pub const fn of_data(request: &DataRequest) -> Self {
         match request {
-            DataRequest::Get { .. } | DataRequest::Status => Self::Read,
-            DataRequest::Put { .. } | DataRequest::PutChunk { .. } | DataRequest::Assemble { .. } => {
-                Self::Write
-            }
-            DataRequest::GetChunk { .. } | DataRequest::Compose(_) | DataRequest::PutComposed { .. } => {
-                Self::Server
-            }
+            DataRequest::Get { .. } | DataRequest::Status | DataRequest::Ping => Self::Read,
+            DataRequest::Put { .. }
+            | DataRequest::PutChunk { .. }
+            | DataRequest::Assemble { .. }
+            | DataRequest::Relay(_) => Self::Write,
+            DataRequest::GetChunk { .. }
+            | DataRequest::Compose(_)
+            | DataRequest::PutComposed { .. }
+            | DataRequest::Import { .. }
+            | DataRequest::RebuildShard { .. } => Self::Server,
             DataRequest::Stat { .. }
             | DataRequest::Verify { .. }
             | DataRequest::List { .. }
@@ -218,6 +223,9 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
             let mut sessions = Vec::from_iter(blocks.iter().map(|entry| entry.block.session));
             sessions.dedup();
             sessions
+        }
+        MetaRequest::Sites(SitesRequest::Waive(waiver) | SitesRequest::Return(waiver)) => {
+            vec![waiver.session]
         }
         MetaRequest::KeepAlive(keep_alive) => vec![keep_alive.session],
         MetaRequest::Renew(renewal) => vec![renewal.keep_alive.session],
@@ -272,6 +280,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::History(_)
         | MetaRequest::Level
         | MetaRequest::Background(_)
+        | MetaRequest::Sites(_)
         | MetaRequest::Homes { .. } => Vec::new(),
     }
 }
@@ -319,6 +328,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::End(_))
         | MetaRequest::Abandon(_)
         | MetaRequest::Peek(Peek::Tell(..))
+        | MetaRequest::Sites(_)
         | MetaRequest::Rights(_) => Some(Vec::new()),
         _ => None,
     }

@@ -22,6 +22,8 @@ mod jobs;
 mod key;
 mod path;
 mod reports;
+#[doc(hidden)]
+pub mod sites;
 mod source;
 mod space;
 

@@ -45,8 +45,8 @@ impl RequestKind {
             // Update, Change.
             (kind::META, [0 | 22, ..]) => Some(Self::Update),
             (kind::LEASED, _) => Some(Self::Query),
-            // Put, Assemble.
-            (kind::DATA, [0 | 10, ..]) => Some(Self::Write),
+            // Put, Assemble, Relay.
+            (kind::DATA, [0 | 10 | 14, ..]) => Some(Self::Write),
             (kind::DATA, [1, ..]) => Some(Self::Read),
             _ => None,
         }

@@ -61,7 +61,9 @@ async fn connect(global: &Global, label: &str) -> Result<Client, Failure> {
         memory_max: 128 << 20,
         ..ClientOptions::default()
     };
-    Client::connect_with_key(&global.servers()?, options, global.key()?).await.map_err(Failure::new)
+    let client =
+        Client::connect_with_key(&global.servers()?, options, global.key()?).await.map_err(Failure::new)?;
+    super::connect::in_site(global, client).await
 }
 
 /// Makes a directory for a bench, runs the bench, and removes the directory even if the bench failed.

@@ -5,6 +5,7 @@
 //! an extent still refers to its block; a block is lost only if no replica can be read. Memory does not grow
 //! with the number of blocks, because they come in pages.
 
+pub(super) mod affected;
 mod files;
 mod shards;
 
@@ -143,12 +144,6 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
             text::put_path(&mut file, path);
             file
         };
-        let kept = |(snapshot, path): &(Option<String>, Vec<u8>)| {
-            let mut file =
-                json!({ "in": if snapshot.is_some() { "snapshot" } else { "trash" }, "snapshot": snapshot });
-            text::put_path(&mut file, path);
-            file
-        };
         out.json(&json!({
             "inodes": report.inode_count,
             "blocks": report.block_count,
@@ -169,7 +164,7 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
             "problem_count": report.problem_count,
             "problems": report.problems,
             "files": report.files().map(file).collect::<Vec<_>>(),
-            "kept_files": report.holders.kept.iter().map(kept).collect::<Vec<_>>(),
+            "kept_files": kept_json(&report.holders),
         }))?;
         return out.end();
     }
@@ -206,6 +201,16 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
         )?;
     }
     out.end()
+}
+
+fn kept_json(holders: &Holders) -> Vec<serde_json::Value> {
+    let kept = |(snapshot, path): &(Option<String>, Vec<u8>)| {
+        let mut file =
+            json!({ "in": if snapshot.is_some() { "snapshot" } else { "trash" }, "snapshot": snapshot });
+        text::put_path(&mut file, path);
+        file
+    };
+    holders.kept.iter().map(kept).collect()
 }
 
 /// Says what else keeps blocks that cannot be read. The cluster is degraded for as long as anything does.
@@ -284,11 +289,7 @@ async fn check(client: &Client, namespace: Checked, deep: bool) -> Result<Report
     let (mut after, mut repeats) = (None, 0);
     loop {
         let map = client.refresh_map().await?;
-        let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
-        let (blocks, next) = match client.request(&request, PAGE_TIMEOUT).await? {
-            MetaReply::Blocks { blocks, next } => (blocks, next),
-            other => return Err(ClientError::Protocol(format!("{other:?} in answer to Blocks"))),
-        };
+        let (blocks, next) = block_page(client, after).await?;
         let mut page = Report::default();
         let (coded, blocks): (Vec<_>, Vec<_>) = blocks.into_iter().partition(|block| block.code().is_some());
         check_page(client, &map, &blocks, deep, &bar, &mut page).await?;
@@ -316,6 +317,17 @@ async fn check(client: &Client, namespace: Checked, deep: bool) -> Result<Report
         }
     }
     Ok(report)
+}
+
+/// A page of all blocks, and where the next page begins.
+async fn block_page(
+    client: &Client,
+    after: Option<BlockId>,
+) -> Result<(Vec<BlockRef>, Option<BlockId>), ClientError> {
+    match client.request(&MetaRequest::Blocks { node: None, after, limit: PAGE }, PAGE_TIMEOUT).await? {
+        MetaReply::Blocks { blocks, next } => Ok((blocks, next)),
+        other => Err(ClientError::Protocol(format!("{other:?} in answer to Blocks"))),
+    }
 }
 
 /// Checks one page of blocks: asks each data server about the blocks that it should hold.

@@ -14,6 +14,7 @@ use crate::cli::{Failure, text};
 use crate::config::{Host, units};
 use crate::runtime;
 use crate::types::machines::MachineRequest;
+use crate::types::sites::{Site, Sites};
 use crate::types::{Drain, NodeAddress, NodeId};
 use crate::wire::message::MetaRequest;
 use crate::wire::recovery::Ordered;
@@ -50,7 +51,7 @@ impl<'s> Servers<'s> {
         self.meta.iter().map(|m| &*m.address).chain(self.data.iter().map(|d| &*d.address))
     }
 
-    fn nodes(&self) -> Vec<NodeId> {
+    pub(in crate::cli) fn nodes(&self) -> Vec<NodeId> {
         self.meta.iter().map(|m| m.node).chain(self.data.iter().map(|d| d.node)).collect()
     }
 
@@ -106,6 +107,11 @@ impl RetireArgs {
             return refused("its successor has no data server");
         }
         if let Some(why) = keeps_voters(&status, &old) {
+            return refused(&why);
+        }
+        if let Some(why) =
+            operator.sites(&status).await?.and_then(|sites| keeps_balance(&status, &sites, &old))
+        {
             return refused(&why);
         }
         let mut heirs = heirs.map(|heirs| heirs.data).unwrap_or_default();
@@ -184,6 +190,23 @@ fn keeps_voters(status: &ClusterStatus, old: &Servers<'_>) -> Option<String> {
     }
 }
 
+/// Why two sites cannot do without the voters among `old`. A dead voter protects nothing, and may go.
+fn keeps_balance(status: &ClusterStatus, sites: &Sites, old: &Servers<'_>) -> Option<String> {
+    let going = old.meta.iter().find(|m| m.is_voter() && m.reachable)?;
+    let left = Vec::from_iter(staying_voters(status, old).map(|m| sites.site_of(m.node)));
+    let has_half = |site: &Site| 2 * left.iter().filter(|at| **at == Some(*site)).count() >= left.len();
+    let needed = sites.name(Site::BOTH.into_iter().find(has_half)?);
+    let other_way = if sites.is_tie_breaker(going.node) {
+        "run `pohmelfs cluster sites off` first".to_owned()
+    } else {
+        format!("take one voter out of each site, beginning with `pohmelfs cluster remove {}`", going.node)
+    };
+    Some(format!(
+        "the remaining voters would have no majority without site {needed}. Run `pohmelfs init --join HOST \
+         --replace OLD` on a new machine, or {other_way}"
+    ))
+}
+
 #[derive(Clone, Debug, Args)]
 pub(super) struct MaintenanceArgs {
     /// The machine, as in the addresses of its servers
@@ -247,6 +270,32 @@ impl MaintenanceArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::DomainLabel;
+    use crate::types::sites::{Place, SitePlan};
+
+    #[test]
+    fn a_running_voter_retires_only_if_a_majority_survives_either_site() {
+        let (a, b, outside) = (Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker);
+        let why = |places: &[Place], reachable: bool| {
+            let sites = Sites::new(SitePlan {
+                names: ["a", "b"].map(|name| DomainLabel(name.into())),
+                places: (1..).map(NodeId).zip(places.iter().copied()).collect(),
+                preferred: None,
+            });
+            let meta = sites.places.keys().map(|node| MetaNodeStatus {
+                node: *node,
+                address: format!("host{}:7000", node.0),
+                role: "voter".into(),
+                reachable,
+                ..Default::default()
+            });
+            let status = ClusterStatus { meta: meta.collect(), ..Default::default() };
+            keeps_balance(&status, &sites, &Servers::on(&status, "host1").unwrap()).unwrap_or_default()
+        };
+        assert!(why(&[a, a, b, b, outside], true).contains("without site b"));
+        assert!(why(&[outside, a, a, b, b], true).contains("sites off"));
+        assert_eq!([why(&[a, a, b, b, outside], false), why(&[a, a, a, b, b, outside], true)], ["", ""]);
+    }
 
     #[test]
     fn a_voter_goes_only_if_the_rest_can_go_on() {

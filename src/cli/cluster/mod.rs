@@ -12,6 +12,8 @@ mod older_clients;
 mod older_state;
 mod operator;
 mod policy;
+pub(super) mod site_view;
+pub(super) mod sites;
 mod workers;
 
 use std::process::ExitCode;
@@ -183,6 +185,8 @@ Examples:
   pohmelfs cluster maintenance host2 --for 2h
   pohmelfs cluster maintenance host2 --cancel")]
     Maintenance(hosts::MaintenanceArgs),
+    /// Show or direct two sites, of which either may be lost
+    Sites(sites::SitesArgs),
     /// Make another voter the leader
     #[command(after_help = "\
 Examples:
@@ -279,6 +283,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
         }
         Command::Retire(retire) => return retire.run(operator, args.json).await,
         Command::Maintenance(maintenance) => return maintenance.run(operator, args.json).await,
+        Command::Sites(sites) => return Box::pin(sites.run(global, operator, args.json)).await,
         Command::AcceptOlderState => return older_state::accept(global, args.json).await,
         Command::Upgrade => {
             let status = operator.look().await?;
@@ -294,14 +299,16 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             print(&if printer.json { json!({ "label": label }).to_string() + "\n" } else { label + "\n" })?;
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Label { label: Some(label) } => {
-            let client = connect(global, ClientOptions::default()).await?;
-            let set = client.set_label(label).await;
-            client.close().await;
-            return Ok(set.map(|_| ExitCode::SUCCESS)?);
-        }
+        Command::Label { label: Some(label) } => return set_label(global, label).await,
     };
     printer.show_outcome(&outcome, &wanted).await
+}
+
+async fn set_label(global: &Global, label: &str) -> Result<ExitCode, Failure> {
+    let client = connect(global, ClientOptions::default()).await?;
+    let set = client.set_label(label).await;
+    client.close().await;
+    Ok(set.map(|_| ExitCode::SUCCESS)?)
 }
 
 async fn remove(mut printer: Printer, node: &str, waiting: Waiting) -> Result<ExitCode, Failure> {

@@ -14,12 +14,15 @@ use super::Failure;
 use crate::cli::{Global, progress};
 use crate::net::{Channel, Key};
 use crate::runtime::{self, Instant};
-use crate::types::{NodeAddress, NodeId, codec};
+use crate::types::sites::{SiteOrder, Sites};
+use crate::types::{Epoch, Level, NodeAddress, NodeId, codec};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::recovery::{Order, Ordered};
 use crate::wire::rights::Denial;
+use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::status::ClusterStatus;
+use crate::wire::status::sites::ClusterReport;
 use crate::wire::{PageTopic, RpcError};
 
 /// Longest wait for the outcome of a change, elections included.
@@ -163,7 +166,12 @@ impl Operator {
 
     /// The status of the cluster. Prefers the answer of a server that knows a leader.
     pub(in crate::cli) async fn look(&mut self) -> Result<ClusterStatus, Failure> {
-        let status = status::ask(&self.channels).await?;
+        Ok(self.look_with_sites().await?.status)
+    }
+
+    /// As [`Self::look`], with the sites.
+    pub(super) async fn look_with_sites(&mut self) -> Result<ClusterReport, Failure> {
+        let ClusterReport { status, sites } = status::ask_with_sites(&self.channels).await?;
         // Add new members to `channels`, because the servers that were given at first may leave the cluster.
         // The leader comes first, so that no server has to forward the request.
         for member in status.meta.iter().filter(|m| m.role == "voter" && m.reachable) {
@@ -174,7 +182,7 @@ impl Operator {
         }
         let leader = status.meta.iter().find(|m| Some(m.node) == status.leader).map(|m| m.address.clone());
         self.channels.sort_by_key(|(address, _)| Some(&address.0) != leader.as_ref());
-        Ok(status)
+        Ok(ClusterReport { status, sites })
     }
 
     /// What stopping these servers would break now, as ends of sentences. Only the leader is asked, because
@@ -190,6 +198,21 @@ impl Operator {
     /// If the command cannot find out whether the order took effect, or if the cluster is too old for orders.
     pub async fn order(&mut self, order: Order) -> Result<Ordered, Failure> {
         self.until_judged(&MetaRequest::Order(order)).await
+    }
+
+    /// The sites of the cluster that has reported `status`, if it has any.
+    pub(in crate::cli) async fn sites(&mut self, status: &ClusterStatus) -> Result<Option<Sites>, Failure> {
+        if status.level < Level::SITES.0 {
+            return Ok(None);
+        }
+        match self.send(&MetaRequest::Sites(SitesRequest::Map { newer_than: Epoch(0) })).await? {
+            MetaReply::Sites(SitesReply::Map(both)) => Ok(both.and_then(|both| both.1)),
+            other => Err(Failure::new(format!("unexpected answer {other:?}"))),
+        }
+    }
+
+    pub(in crate::cli) async fn order_sites(&mut self, order: SiteOrder) -> Result<Ordered, Failure> {
+        self.until_judged(&MetaRequest::Sites(SitesRequest::Order(order))).await
     }
 
     /// As [`Self::order`], for any request that is answered like an order.
@@ -240,14 +263,16 @@ impl Operator {
                     }
                     Err(e) => e,
                 };
-                if let (RpcError::Refused { .. }, MetaRequest::Order(_) | MetaRequest::Machines(_)) =
-                    (&error, request)
+                if let (
+                    RpcError::Refused { .. },
+                    MetaRequest::Order(_) | MetaRequest::Machines(_) | MetaRequest::Sites(_),
+                ) = (&error, request)
                 {
                     return Err(Failure::new(format!(
                         "{address} does not know this command: install this program on all metadata servers, then run `pohmelfs cluster upgrade` ({error})"
                     )));
                 }
-                let is_forbidden = matches!(error.denial(), Some(Denial::Forbidden));
+                let is_forbidden = matches!(error.denial(), Some(Denial::Forbidden)) || error.is_unbalanced();
                 if is_forbidden || matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. }) {
                     return Err(Failure::new(format!("{address}: {error}")));
                 }

@@ -91,6 +91,9 @@ struct Values {
     /// Replicas of each block, 1 to 5
     #[arg(long, value_name = "COUNT", value_parser = replicas())]
     replicas: Option<u8>,
+    /// With --replicas 1 in a cluster with two sites: accept that these files do not survive the loss of one
+    #[arg(long, requires = "replicas")]
+    one_site: bool,
     /// Write quorum: replicas that must be durable before a write is acknowledged [default: as before, but at
     /// most the number of replicas]
     #[arg(long, value_name = "COUNT", value_parser = replicas())]
@@ -197,7 +200,14 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
             return Err(Failure::usage("--pack-after is for the whole cluster: leave out the path"));
         }
         _ if attr.kind != FileKind::Dir => return Err(no_directory(path)),
-        PolicyCommand::Set { values, .. } => Some(with(old, values)?),
+        PolicyCommand::Set { values, .. } => {
+            check_one_site(
+                values.replicas,
+                values.one_site,
+                client.sites().is_some() && attr.inode != ROOT_INODE,
+            )?;
+            Some(with(old, values)?)
+        }
         PolicyCommand::Unset { names, .. }
             if attr.inode == ROOT_INODE && (names.replicas || names.write_rule) =>
         {
@@ -246,6 +256,20 @@ fn quorum_warning(old: Layout, new: Layout) -> Option<String> {
             new.replica_count
         )
     })
+}
+
+/// One replica in a directory that spans two sites must be asked for as an exception. The leader refuses it
+/// for the whole cluster.
+fn check_one_site(replicas: Option<u8>, is_accepted: bool, spans_sites: bool) -> Result<(), Failure> {
+    match (replicas == Some(1), is_accepted) {
+        (true, false) if spans_sites => Err(Failure::usage(
+            "one replica would not survive the loss of a site: give at least 2, or accept that with --one-site",
+        )),
+        (false, true) => {
+            Err(Failure::usage("--one-site needs --replicas 1: more replicas lie in both sites"))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn packing(client: &Client) -> Result<PackingStatus, Failure> {
@@ -502,5 +526,13 @@ mod tests {
         for (old, new, warns) in [((1, 1), (3, 1), true), ((1, 1), (3, 2), false), ((3, 1), (3, 1), false)] {
             assert_eq!(quorum_warning(layout(old), layout(new)).is_some(), warns, "{old:?} to {new:?}");
         }
+    }
+
+    #[test]
+    fn one_replica_in_two_sites_must_be_a_stated_exception() {
+        assert!(
+            check_one_site(Some(1), false, true).is_err() && check_one_site(Some(2), true, true).is_err()
+        );
+        assert!(check_one_site(Some(1), true, true).is_ok() && check_one_site(Some(1), false, false).is_ok());
     }
 }

@@ -14,6 +14,7 @@ use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, status, text};
 use crate::client::ClientOptions;
 use crate::config::Host;
+use crate::config::sites::SiteFlags;
 use crate::runtime::wall_clock;
 use crate::types::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 
@@ -42,12 +43,19 @@ enum Command {
     #[command(after_help = "\
 Examples:
   pohmelfs keys init --hosts host1,host2,host3
+  pohmelfs keys init --site a=h1,h2 --site b=h3,h4 --tie-breaker h5
 
 Run it on one machine only. A second run adds what is missing.")]
     Init {
         /// The machines that run servers, separated by commas
         #[arg(long, num_args = 1..)]
         hosts: Vec<String>,
+        /// A site and its machines, as for `pohmelfs init`
+        #[arg(long, value_name = "NAME=HOSTS", conflicts_with = "hosts")]
+        site: Vec<String>,
+        /// The machine outside both sites
+        #[arg(long, value_name = "HOST", requires = "site", conflicts_with = "hosts")]
+        tie_breaker: Option<String>,
     },
     /// Make the key of a machine that runs servers
     #[command(after_help = "Examples:\n  pohmelfs keys server host4 --alias 10.0.0.4")]
@@ -164,7 +172,13 @@ impl KeysArgs {
 pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<ExitCode, Failure> {
     let dir = &args.dir(global);
     let report = match &args.command {
-        Command::Init { hosts } => init(dir, hosts)?,
+        Command::Init { hosts, site, .. } if site.is_empty() => {
+            init(dir, &Host::parse_lists(hosts).map_err(Failure::usage)?)?
+        }
+        Command::Init { site, tie_breaker, .. } => {
+            let hosts = SiteFlags::parse(site, tie_breaker.as_deref(), None).and_then(|flags| flags.hosts());
+            init(dir, &hosts.map_err(Failure::usage)?)?
+        }
         Command::Server { name, alias, days } => {
             let file = Folder::open(dir)?.add(Entry::of_server(name, alias, *days))?;
             format!("Wrote {}\nCopy the key to its host. {SERVER_USE}", file.display())
@@ -200,8 +214,8 @@ fn as_admin(global: &Global, dir: &Path) -> Global {
     Global { key_file: global.named_key().or(admin), ..global.clone() }
 }
 
-fn init(dir: &Path, hosts: &[String]) -> Result<String, Failure> {
-    let files = Folder::init(dir, &Host::parse_lists(hosts).map_err(Failure::usage)?)?;
+fn init(dir: &Path, hosts: &[Host]) -> Result<String, Failure> {
+    let files = Folder::init(dir, hosts)?;
     let lines: String = files.iter().map(|file| format!("  {}\n", file.display())).collect();
     let servers = if files.is_empty() {
         "`pohmelfs keys server HOST` makes the key of a machine that runs servers.\n".to_owned()

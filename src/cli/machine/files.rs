@@ -56,7 +56,7 @@ pub(in crate::cli) fn own_cluster() -> Result<Option<Vec<NodeAddress>>, Failure>
 }
 
 /// Fails if the file exists with another configuration.
-fn require_same(file: &Path, machine: &Machine, founding: Founding) -> Result<(), Failure> {
+fn require_same(file: &Path, machine: &Machine, founding: &Founding) -> Result<(), Failure> {
     if file.symlink_metadata().is_err() {
         return Ok(());
     }
@@ -68,7 +68,7 @@ fn require_same(file: &Path, machine: &Machine, founding: Founding) -> Result<()
     // The files of older releases lack `pack_after`, and stay without it.
     let is_same = |mut there: Founding| {
         there.pack_after = founding.pack_after;
-        there == founding
+        there == *founding
     };
     match Machine::load(&source) {
         Ok(there) if there == loaded && Founding::load(&source).is_ok_and(is_same) => Ok(()),
@@ -80,7 +80,7 @@ fn require_same(file: &Path, machine: &Machine, founding: Founding) -> Result<()
 }
 
 /// The file for `machine`. Fails if it exists with another configuration.
-pub(super) fn draft(file: &Path, machine: &Machine, founding: Founding) -> Result<Draft, Failure> {
+pub(super) fn draft(file: &Path, machine: &Machine, founding: &Founding) -> Result<Draft, Failure> {
     require_same(file, machine, founding)?;
     // Scripts append keys of the last server to the file.
     let text = HEADER.to_owned() + &founding.to_toml() + &machine.to_toml(Detail::Changed);
@@ -88,7 +88,7 @@ pub(super) fn draft(file: &Path, machine: &Machine, founding: Founding) -> Resul
 }
 
 /// Writes a new file durably, and makes its directory.
-pub(super) fn write(file: &Path, machine: &Machine, founding: Founding) -> Result<(), Failure> {
+pub(super) fn write(file: &Path, machine: &Machine, founding: &Founding) -> Result<(), Failure> {
     save(&draft(file, machine, founding)?)
 }
 

@@ -9,13 +9,16 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::join::{Join, JoinArgs};
+use super::place::Wish;
 use super::{disks, files, systemd};
 use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::cli::{Failure, Global, text};
 use crate::config::draft::Draft;
+use crate::config::sites::SiteFlags;
 use crate::config::{Founding, Host, MACHINE_FILE, Machine, Plan, STATE_DIRECTORY};
 use crate::net;
 use crate::types::NodeAddress;
+use crate::types::sites::SitePlan;
 
 /// The age at which a new cluster packs small files. Temporary files are gone by then.
 const PACK_AFTER: std::time::Duration = std::time::Duration::from_secs(600);
@@ -29,15 +32,27 @@ Examples:
   pohmelfs init --join host1 --start --key host4.key       adds this machine
   pohmelfs init --join host1 --start --key host5.key --replace host2
   pohmelfs init --join host1 --start --fast-dirs /nvme     on a member too
+  pohmelfs init --site a=h1,h2 --site b=h3,h4 --tie-breaker h5    two rooms
+  pohmelfs init --join h1 --start --key h6.key --site a
 
 Give --start on each host, as root, with its key from `pohmelfs keys init`.
 Each host gets a data server, and the first three a metadata server too.
+With sites, up to two hosts of each site vote, and so does the tie-breaker.
 A host uses the ports 7000, 7010, 7020 and 7050, and for fast disks
 7030 and 7060; HOST:PORT moves all of them.")]
 pub(in crate::cli) struct InitArgs {
     /// Names or IP addresses of the machines, separated by commas, in the same order on each machine
-    #[arg(long, required_unless_present = "join", conflicts_with_all = ["join", "meta", "meta_only", "replace", "domain"], num_args = 1..)]
+    #[arg(long, required_unless_present_any = ["join", "site"], conflicts_with_all = ["join", "meta", "meta_only", "replace", "domain"], num_args = 1..)]
     hosts: Vec<String>,
+    /// One of two sites and its machines; give it twice. With --join: only the name of this machine's site
+    #[arg(long, value_name = "NAME=HOSTS", conflicts_with = "hosts")]
+    site: Vec<String>,
+    /// The machine outside both sites, which only votes. With --join: this machine, without HOST
+    #[arg(long, value_name = "HOST", conflicts_with = "hosts")]
+    tie_breaker: Option<Option<String>>,
+    /// The site that goes on if only the link between the sites breaks
+    #[arg(long, value_name = "SITE", conflicts_with_all = ["hosts", "join"])]
+    prefer: Option<String>,
     #[command(flatten)]
     joining: JoinArgs,
     /// Write only the file of this machine, to /etc/pohmelfs, and start its service, now and at every boot
@@ -71,8 +86,25 @@ pub(in crate::cli) struct InitArgs {
 }
 
 impl InitArgs {
-    fn founding(&self) -> Founding {
+    /// The machines of a new cluster. With sites, `plan` gets its hosts here.
+    fn machines(&self, plan: &mut Plan) -> Result<(Vec<Machine>, Founding), Failure> {
+        if self.site.is_empty() {
+            return Ok((plan.machines().map_err(Failure::usage)?, self.founding(None)));
+        }
+        if self.joining.has_flags() {
+            return Err(Failure::usage("--meta, --meta-only, --replace and --domain need --join"));
+        }
+        let tie_breaker = self.tie_breaker.as_ref().and_then(|host| host.as_deref());
+        let flags =
+            SiteFlags::parse(&self.site, tie_breaker, self.prefer.as_deref()).map_err(Failure::usage)?;
+        plan.hosts = flags.hosts().map_err(Failure::usage)?;
+        let (machines, sites) = flags.machines(plan).map_err(Failure::usage)?;
+        Ok((machines, self.founding(Some(sites))))
+    }
+
+    fn founding(&self, sites: Option<SitePlan>) -> Founding {
         let mut founding = Founding::default();
+        founding.sites = sites;
         founding.trash = self.trash;
         founding.pack_after = Some(PACK_AFTER);
         founding
@@ -82,9 +114,12 @@ impl InitArgs {
         self.data_dirs.is_empty() && !self.fast_dirs.is_empty() && !self.shared
     }
 
-    fn draft(&self, file: &Path, machine: &Machine) -> Result<Draft, Failure> {
-        let mut draft = files::draft(file, machine, self.founding())?;
-        draft.add_fast(&self.fast_dirs, |fast| fast.node, disks::directory_on).map_err(Failure::usage)?;
+    fn draft(&self, file: &Path, machine: &Machine, founding: &Founding) -> Result<Draft, Failure> {
+        let mut draft = files::draft(file, machine, founding)?;
+        // The tie-breaker gets the same flags as the other hosts, but has no disks for blocks.
+        if machine.data.is_some() {
+            draft.add_fast(&self.fast_dirs, |fast| fast.node, disks::directory_on).map_err(Failure::usage)?;
+        }
         Ok(draft)
     }
 }
@@ -110,6 +145,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         let join = Join {
             args: &args.joining,
             plan,
+            wish: Wish::of(&args.site, args.tie_breaker.as_ref())?,
             data_disks: &args.data_dirs,
             fast_disks: &args.fast_dirs,
             may_share: args.shared,
@@ -119,10 +155,15 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         };
         return Box::pin(join.run(global)).await;
     }
+    found(global, args, plan).await
+}
+
+/// Writes the files of a new cluster, or starts this machine as one of its hosts.
+async fn found(global: &Global, args: &InitArgs, mut plan: Plan) -> Result<ExitCode, Failure> {
     if args.this.is_some() && !args.start {
         return Err(Failure::usage("--this needs --start or --join"));
     }
-    let mut machines = plan.machines().map_err(Failure::usage)?;
+    let (mut machines, founding) = args.machines(&mut plan)?;
     for machine in &mut machines {
         machine.data = machine.data.take().map(|data| disks::placed(data, &plan.data_directories));
     }
@@ -138,7 +179,9 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
             disks::require_default_chosen(data, None, disks::ONLY_FAST)?;
         }
         // Released command lines name directories on the root filesystem without --shared.
-        for disk in args.data_dirs.iter().chain(&args.fast_dirs).filter(|_| !args.shared) {
+        for disk in
+            args.data_dirs.iter().chain(&args.fast_dirs).filter(|_| !args.shared && own.data.is_some())
+        {
             if disks::share_filesystem(disk, Path::new("/")) {
                 text::note(&format!(
                     "{} is a part of the root filesystem. If that is not meant, mount a disk elsewhere, and \
@@ -147,12 +190,13 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
                 ));
             }
         }
-        let states = systemd::start(&args.draft(Path::new(MACHINE_FILE), &own)?, key, true).await?;
+        let states =
+            systemd::start(&args.draft(Path::new(MACHINE_FILE), &own, &founding)?, key, true).await?;
         format!(
             "Wrote {MACHINE_FILE} and started the service pohmelfs.\n{states}\nOnce that is done on every host, as root:\n  pohmelfs status\n  pohmelfs mount /mnt\n"
         )
     } else {
-        write_all(&plan.hosts, &machines, args)?
+        write_all(&plan.hosts, &machines, &founding, args)?
     };
     report.extend(
         machines[0].meta.iter().map(|meta| format!("The page is at http://{}/\n", meta.http_address())),
@@ -164,13 +208,18 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
 }
 
 /// Writes the files of each host, and says what to do with them.
-fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<String, Failure> {
+fn write_all(
+    hosts: &[Host],
+    machines: &[Machine],
+    founding: &Founding,
+    args: &InitArgs,
+) -> Result<String, Failure> {
     let name = |host: &Host, ending: &str| PathBuf::from(format!("{}.{ending}", host.label()));
     let mut planned = Vec::new();
     for (host, machine) in hosts.iter().zip(machines) {
         let key = if args.no_keys { PathBuf::new() } else { name(host, "key") };
         let (path, machine) = (args.out.join(name(host, "toml")), machine.clone().with_key(&key));
-        planned.push(args.draft(&path, &machine)?);
+        planned.push(args.draft(&path, &machine, founding)?);
     }
     let mut commands = String::new();
     for draft in &planned {
@@ -213,7 +262,8 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
 async fn own_index(hosts: &[Host], this: Option<&Host>) -> Result<usize, Failure> {
     if let Some(this) = this {
         let index = hosts.iter().position(|host| host == this);
-        return index.ok_or_else(|| Failure::usage("--this must be one of --hosts, written in the same way"));
+        return index
+            .ok_or_else(|| Failure::usage("--this must be one of the hosts, written in the same way"));
     }
     let mut own = Vec::new();
     for (index, host) in hosts.iter().enumerate() {

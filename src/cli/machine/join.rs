@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::place::Wish;
 use super::process::why_not_ready;
 use super::roles::{Roles, Wishes};
 use super::{disks, files, systemd};
@@ -19,8 +20,10 @@ use crate::cli::{Failure, Global, text};
 use crate::config::draft::{Draft, are_on};
 use crate::config::{DataConfig, Host, MACHINE_FILE, Machine, MetaConfig, Peer, Plan};
 use crate::types::machines::{MachineRequest, ServerKind, Settings};
+use crate::types::sites::{Place, SiteOrder, Sites};
 use crate::types::{Cred, Epoch, Layout, Level, NodeAddress, NodeId, Query, QueryReply, Tier};
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
+use crate::wire::recovery::Ordered;
 use crate::wire::status::ClusterStatus;
 use crate::{net, runtime};
 
@@ -51,10 +54,18 @@ pub(super) struct JoinArgs {
     domain: Option<String>,
 }
 
+impl JoinArgs {
+    /// True if a flag is given that needs `--join`.
+    pub(super) const fn has_flags(&self) -> bool {
+        self.meta || self.meta_only || self.replace.is_some() || self.domain.is_some()
+    }
+}
+
 pub(super) struct Join<'a> {
     pub(super) args: &'a JoinArgs,
     /// The directories; it has no hosts.
     pub(super) plan: Plan,
+    pub(super) wish: Wish<'a>,
     /// Empty without the flag.
     pub(super) data_disks: &'a [PathBuf],
     pub(super) fast_disks: &'a [PathBuf],
@@ -76,17 +87,13 @@ impl Join<'_> {
         let (key_now, key_later) = self.key_files(given_key, &had)?;
         let seeds = Vec::from_iter(self.args.join.iter().map(|seed| seed.address_of(ServerKind::Meta)));
         let mut operator = Operator::with_key(&seeds, of_server(&key_now, false)?);
-        let status = operator.look().await?;
-        let mut cluster = Cluster { operator, status: &status, host: &host, plan: &self.plan };
-        cluster.check_host()?;
-        if !self.fast_disks.is_empty() && status.level < Level::TIERS.0 {
-            return Err(Failure::new(
-                "--fast-dirs needs a newer format level: see `pohmelfs cluster upgrade`",
-            ));
-        }
+        let (status, sites) = survey(&mut operator).await?;
+        let mut cluster = Cluster { operator, status: &status, sites, host: &host, plan: &self.plan };
+        cluster.check_host(self.fast_disks)?;
         let old = self.replaced(&cluster, &had)?;
         let old_meta = || old.iter().flat_map(|old| &old.meta);
-        let votes = self.args.meta || self.args.meta_only || old_meta().any(|meta| meta.is_voter());
+        let place = self.place(&cluster, &had, old.as_ref())?;
+        let votes = self.args.meta || self.is_meta_only() || old_meta().any(|meta| meta.is_voter());
         let adds_meta = votes || old_meta().next().is_some();
         let roles = self.roles(&cluster, &had, old.as_ref());
         self.check_flags(&roles, &had, &draft.path)?;
@@ -107,10 +114,14 @@ impl Join<'_> {
         let data = Vec::from_iter(machine.data.iter().chain(&fast));
         self.check_tiers(&cluster, &data, old.as_ref())?;
         let meta = machine.meta.as_ref().filter(|_| adds_meta);
-        let retired = self.args.replace.as_deref().filter(|_| old.is_some());
+        cluster.place(place, machine.meta.as_ref(), &data).await?;
+        // With sites, one voter more or less would upset their balance, so the vote passes in one step.
+        let outgoing = old_meta().find(|meta| meta.is_voter() && place.is_some()).map(|meta| meta.node);
+        let has_rest = old.as_ref().is_some_and(|old| outgoing.is_none() || old.nodes().len() > 1);
+        let retired = self.args.replace.as_deref().filter(|_| has_rest);
         if self.out.is_some() {
             files::save(&draft)?;
-            let steps = next_steps(&draft, &host, meta, votes, retired);
+            let steps = next_steps(&draft, &host, meta, votes, outgoing, retired);
             return text::end(text::print(&steps), ExitCode::SUCCESS);
         }
         systemd::start(&draft, given_key.map(net::read_secret).transpose()?, self.may_share).await?;
@@ -119,7 +130,7 @@ impl Join<'_> {
             cluster.await_member(data).await?;
         }
         if let Some(meta) = meta {
-            cluster.add_meta(meta, votes).await?;
+            cluster.add_meta(meta, votes, outgoing).await?;
         }
         let code = match retired {
             Some(old) => RetireArgs::for_successor(old, &host).run(&mut cluster.operator, false).await?,
@@ -129,6 +140,31 @@ impl Join<'_> {
             cluster.store_voters(&draft.path, &Vec::from_iter(old_meta().map(|meta| meta.node))).await?;
         }
         Ok(code)
+    }
+
+    fn is_meta_only(&self) -> bool {
+        self.args.meta_only || self.wish == Wish::TieBreaker
+    }
+
+    /// Where this machine stands, if the cluster has sites.
+    fn place(
+        &self,
+        cluster: &Cluster<'_>,
+        had: &Machine,
+        old: Option<&Servers<'_>>,
+    ) -> Result<Option<Place>, Failure> {
+        let mut before = cluster.own().nodes();
+        before.extend(old.into_iter().flat_map(|old| old.nodes()));
+        let voters = Vec::from_iter(voters(cluster.status).iter().map(|peer| NodeId(peer.node)));
+        let place = self.wish.place(cluster.sites.as_ref(), &before, &voters)?;
+        let has_blocks = had.data.is_some() || !self.data_disks.is_empty() || !self.fast_disks.is_empty();
+        if place == Some(Place::TieBreaker) && has_blocks {
+            return Err(Failure::usage(
+                "a tie-breaker stores no blocks: choose a machine without a data server, and leave out --data-dirs \
+                 and --fast-dirs",
+            ));
+        }
+        Ok(place)
     }
 
     /// The servers that this machine replaces.
@@ -157,7 +193,7 @@ impl Join<'_> {
         let wishes = Wishes {
             data_disks: self.data_disks,
             fast_disks: self.fast_disks,
-            is_meta_only: self.args.meta_only,
+            is_meta_only: self.is_meta_only(),
         };
         Roles::of(wishes, before.as_deref())
     }
@@ -294,8 +330,21 @@ impl Join<'_> {
 struct Cluster<'a> {
     operator: Operator,
     status: &'a ClusterStatus,
+    sites: Option<Sites>,
     host: &'a Host,
     plan: &'a Plan,
+}
+
+/// The status and the sites. Each data server has the domain of its file, not the name of its site.
+async fn survey(operator: &mut Operator) -> Result<(ClusterStatus, Option<Sites>), Failure> {
+    let mut status = operator.look().await?;
+    let sites = if status.leader.is_some() { operator.sites(&status).await? } else { None };
+    for data in &mut status.data {
+        if let Some(domain) = sites.as_ref().and_then(|sites| sites.configured.get(&data.node)) {
+            data.domain.clone_from(&domain.0);
+        }
+    }
+    Ok((status, sites))
 }
 
 fn voters(status: &ClusterStatus) -> Vec<Peer> {
@@ -329,11 +378,16 @@ impl Cluster<'_> {
         Servers { meta: meta.collect(), data: data.collect() }
     }
 
-    fn check_host(&self) -> Result<(), Failure> {
+    fn check_host(&self, fast_disks: &[PathBuf]) -> Result<(), Failure> {
         Plan { hosts: vec![self.host.clone()], ..self.plan.clone() }.machines().map_err(Failure::usage)?;
         if self.status.leader.is_none() {
             return Err(Failure::new(
                 "no metadata leader is known: start a majority of the metadata servers first",
+            ));
+        }
+        if !fast_disks.is_empty() && self.status.level < Level::TIERS.0 {
+            return Err(Failure::new(
+                "--fast-dirs needs a newer format level: see `pohmelfs cluster upgrade`",
             ));
         }
         let mut others = self.status.meta.iter().filter_map(|meta| meta.address.parse::<Host>().ok());
@@ -444,8 +498,38 @@ impl Cluster<'_> {
         id
     }
 
-    async fn add_meta(&mut self, meta: &MetaConfig, votes: bool) -> Result<(), Failure> {
-        let added = self.operator.add(meta.node_id(), meta.address(), votes.then_some(CATCH_UP_MAX)).await?;
+    /// Gives new servers their place. A cluster with sites admits none without.
+    async fn place(
+        &mut self,
+        place: Option<Place>,
+        meta: Option<&MetaConfig>,
+        data: &[&DataConfig],
+    ) -> Result<(), Failure> {
+        let Some((place, sites)) = place.zip(self.sites.as_ref()) else { return Ok(()) };
+        let all = data.iter().map(|data| data.node_id()).chain(meta.map(MetaConfig::node_id));
+        let nodes = Vec::from_iter(all.filter(|node| sites.place(*node) != Some(place)));
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        match self.operator.order_sites(SiteOrder::Place { nodes, place }).await? {
+            Ordered::Done | Ordered::Already => Ok(()),
+            Ordered::Refused(why) => Err(Failure::new(why)),
+            Ordered::Later => Err(Failure::new("the leader cannot decide yet: repeat the command")),
+        }
+    }
+
+    /// Makes `meta` a member, in place of the voter `outgoing` if there is one.
+    async fn add_meta(
+        &mut self,
+        meta: &MetaConfig,
+        votes: bool,
+        outgoing: Option<NodeId>,
+    ) -> Result<(), Failure> {
+        let (node, address) = (meta.node_id(), meta.address());
+        let added = match outgoing {
+            Some(old) => self.operator.replace(old, node, address, CATCH_UP_MAX).await?,
+            None => self.operator.add(node, address, votes.then_some(CATCH_UP_MAX)).await?,
+        };
         added.map_err(Failure::new)?;
         // The next steps ask any server for the voters, and followers hear of the new one later.
         runtime::sleep(LOOK_GAP).await;
@@ -501,11 +585,15 @@ fn next_steps(
     host: &Host,
     meta: Option<&MetaConfig>,
     votes: bool,
+    outgoing: Option<NodeId>,
     retired: Option<&str>,
 ) -> String {
     let (file, verb) = (files::quoted(&draft.path), if draft.stored.is_some() { "Restart" } else { "Run" });
     let promote = if votes { " --promote" } else { "" };
-    let add = meta.map(|meta| format!("  pohmelfs cluster add {} {}{promote}\n", meta.node, meta.address()));
+    let add = meta.map(|meta| match outgoing {
+        Some(old) => format!("  pohmelfs cluster replace {old} {} {}\n", meta.node, meta.address()),
+        None => format!("  pohmelfs cluster add {} {}{promote}\n", meta.node, meta.address()),
+    });
     let retire =
         retired.map(|old| format!("  pohmelfs cluster retire {old} --successor {}\n", host.address(0)));
     let later = String::from_iter(add.into_iter().chain(retire));

@@ -9,6 +9,7 @@ pub(super) mod files;
 mod gateway;
 pub(super) mod init;
 mod join;
+mod place;
 mod process;
 mod roles;
 pub(super) mod service;

@@ -160,7 +160,7 @@ impl TrialDir {
         for Machine { meta, data } in machines.into_iter().map(|machine| machine.with_key(&key)) {
             for single in [Machine { meta, data: None }, Machine { meta: None, data }] {
                 single.servers().try_for_each(|server| {
-                    files::write(&self.file(&server.name, "toml"), &single, Default::default())
+                    files::write(&self.file(&server.name, "toml"), &single, &Default::default())
                 })?;
             }
         }

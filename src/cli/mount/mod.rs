@@ -171,6 +171,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         predecessor: manner.predecessor()?,
         snapshot,
         read_from: given.read_from,
+        site: given.site.or_else(|| global.own_site.clone()),
         notify,
         session_ttl: given.session_ttl,
     };

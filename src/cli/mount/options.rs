@@ -61,6 +61,7 @@ pub(super) struct Given {
     pub(super) log_file: Option<PathBuf>,
     /// The metadata server to ask for records.
     pub(super) read_from: Option<String>,
+    pub(super) site: Option<String>,
     /// The name to show as the source in the table of mounts.
     pub(super) fsname: Option<String>,
     /// `sync` or `async`, if one of them was given.
@@ -171,6 +172,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "remount" => given.remount = true,
             "separate" => given.separate = true,
             "fsname" => given.fsname = Some(value("a name")?.to_owned()),
+            "site" => given.site = Some(value("the name of a site")?.to_owned()),
             "read_from" => given.read_from = Some(value("a metadata server")?.to_owned()),
             "subdir" => given.subdir = Some(PathBuf::from(value("a path within the cluster")?)),
             "snapshot" => given.snapshot = Some(SnapshotPath::parse(value("DIR@NAME")?.as_ref())?),

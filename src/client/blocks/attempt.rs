@@ -1,7 +1,8 @@
 //! One attempt to store a block in one group: sends it to all members, without waiting long for slow ones.
 //!
-//! `upload` calls [`store`]. Holds: only a member's own answer counts as a durable replica.
-//! Not here: the way of a large block's bytes (`chunked_upload`).
+//! `upload` calls [`store`]. Holds: only a member's own answer counts as a durable replica, though a
+//! neighbour may pass it on.
+//! Not here: the way of a large block's bytes (`chunked_upload`), and to another site (`relayed_upload`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,10 +15,12 @@ use futures::stream::FuturesUnordered;
 use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
 use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
 use super::flow_control::Flows;
+use super::relayed_upload::RelayedUpload;
 use crate::connection::link_speed::Uplink;
 use crate::error::ClientError;
 use crate::placement::{Quorum, coding};
 use crate::runtime::{self, Backoff, Instant};
+use crate::types::sites::{Site, Sites};
 use crate::types::{BlockId, BlockRef, ClusterMap, GroupId, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
@@ -36,6 +39,8 @@ const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Target {
     /// The map from which the group and the quorum follow.
     pub(super) map: Arc<ClusterMap>,
+    pub(super) sites: Option<Arc<Sites>>,
+    pub(super) own_site: Option<Site>,
     pub(super) quorum: Quorum,
     pub(super) group: GroupId,
     pub(super) servers: Vec<Arc<DataServer>>,
@@ -45,14 +50,33 @@ pub(super) struct Target {
     pub(super) lag: Duration,
     /// How often earlier attempts have waited in vain for the write rule.
     pub(super) ran_out: u32,
-    /// The members may pass the block on to each other.
+    /// The members may exchange the block in chunks.
     pub(super) may_chunk: bool,
 }
 
 impl Target {
     /// True if the write rule is met once the servers `more` have stored the block too.
     pub(super) fn is_met(&self, attempt: &Attempt, more: &[NodeId]) -> bool {
-        self.quorum.is_met(&self.map, attempt.stored.iter().chain(more).copied())
+        let nodes = attempt.stored.iter().chain(more).copied();
+        self.quorum.is_met_in(&self.map, self.sites.as_deref(), self.group, nodes)
+    }
+
+    fn members(&self) -> &[NodeId] {
+        self.map.groups.get(&self.group).map(|group| group.members.as_slice()).unwrap_or_default()
+    }
+
+    /// The servers in `site`. Without sites, `None` gives all of them.
+    fn servers_in(&self, site: Option<Site>) -> Vec<Arc<DataServer>> {
+        let site_of = |node| self.sites.as_ref().and_then(|sites| sites.site_of(node));
+        self.servers.iter().filter(|server| site_of(server.node) == site).cloned().collect()
+    }
+
+    /// A relay for each site in which the client is not known to stand. After a wait in vain there is none,
+    /// because a silent head hides which members work.
+    fn relays(&self, block: BlockRef) -> Vec<RelayedUpload> {
+        let far = Site::BOTH.into_iter().filter(|site| self.ran_out == 0 && Some(*site) != self.own_site);
+        far.filter_map(|site| RelayedUpload::new(block, self.members(), &self.servers_in(Some(site))))
+            .collect()
     }
 
     fn patience(&self, rule_met: bool, usual: Option<Duration>) -> Duration {
@@ -80,7 +104,7 @@ fn patience(rule_met: bool, usual: Option<Duration>) -> Duration {
     if rule_met { adaptive.max(STRAGGLER_MIN) } else { adaptive.max(GROUP_TIMEOUT.min) }
 }
 
-/// For a coded block, the shard that each server of the [`Target`] gets; empty for other blocks.
+/// For a coded block, the shard that each stayer of the group gets; empty for other blocks.
 type Shards = HashMap<NodeId, (BlockRef, Bytes)>;
 
 async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shards, ClientError> {
@@ -90,8 +114,7 @@ async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shard
     let bytes = bytes.clone();
     let shards = runtime::blocking("encode", move || coding::encode(&block, &bytes)).await;
     let shards = shards.map_err(|error| ClientError::Protocol(format!("erasure coding failed: {error}")))?;
-    assert_eq!(target.servers.len(), shards.len(), "a coded group is chosen only if all stayers are usable");
-    Ok(target.servers.iter().map(|server| server.node).zip(block.shards().zip(shards)).collect())
+    Ok(target.members().iter().copied().zip(block.shards().zip(shards)).collect())
 }
 
 /// A block, in the form in which the members get it.
@@ -100,6 +123,7 @@ pub(super) struct Shipment<'a> {
     bytes: Bytes,
     shards: Shards,
     chunked: Option<ChunkedUpload>,
+    relays: Vec<RelayedUpload>,
     flows: &'a Flows,
 }
 
@@ -111,17 +135,25 @@ impl<'a> Shipment<'a> {
         flows: &'a Flows,
     ) -> Result<Self, ClientError> {
         let shards = shards(target, block, &bytes).await?;
+        let near = target.servers_in(target.own_site);
         let is_chunked =
-            target.may_chunk && shards.is_empty() && block.len >= CHUNKED_LEN_MIN && target.servers.len() > 1;
-        let chunked =
-            is_chunked.then(|| ChunkedUpload::new(block, bytes.clone(), &target.servers, flows, target.lag));
-        Ok(Self { block, bytes, shards, chunked, flows })
+            target.may_chunk && shards.is_empty() && block.len >= CHUNKED_LEN_MIN && near.len() > 1;
+        let chunked = is_chunked.then(|| ChunkedUpload::new(block, bytes.clone(), &near, flows, target.lag));
+        Ok(Self { block, bytes, shards, chunked, relays: target.relays(block), flows })
     }
 
     async fn put(&self, server: Arc<DataServer>) -> (Arc<DataServer>, Result<Answer, RpcError>) {
         let (share, bytes) =
             self.shards.get(&server.node).cloned().unwrap_or_else(|| (self.block, self.bytes.clone()));
         let _owed = self.flows.of(server.node).owe(share.len);
+        if let Some(relay) = self.relay_to(server.node)
+            && Box::pin(relay.put(server.node, self.bytes.clone())).await
+        {
+            return (
+                server,
+                Ok(Answer { reply: DataReply::Stored, payload: Bytes::new(), payload_crc: None }),
+            );
+        }
         if let Some(chunked) = &self.chunked
             && let Some(result) = Box::pin(chunked.put(server.node)).await
         {
@@ -133,10 +165,15 @@ impl<'a> Shipment<'a> {
         (server, result)
     }
 
+    fn relay_to(&self, node: NodeId) -> Option<&RelayedUpload> {
+        self.relays.iter().find(|relay| relay.serves(node))
+    }
+
     /// See [`Leaving::is_coming`].
     fn is_coming(&self, to: &mut Leaving, pause: Duration) -> bool {
         let of_chunks = self.chunked.as_ref().and_then(|chunked| chunked.is_coming(to.server.node, pause));
-        of_chunks.unwrap_or_else(|| to.is_coming(pause))
+        let of_relay = self.relay_to(to.server.node).and_then(|relay| relay.is_coming(to.server.node, pause));
+        of_chunks.or(of_relay).unwrap_or_else(|| to.is_coming(pause))
     }
 
     fn is_collecting(&self, to: &Leaving) -> bool {

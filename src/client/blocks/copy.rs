@@ -12,6 +12,7 @@ use futures::{StreamExt, stream};
 
 use super::transfers::Transfers;
 use super::upload::BlockIds;
+use super::waivers::note_stored;
 use crate::ClientError;
 use crate::namespace::rewrite::Rewrite;
 use crate::runtime;
@@ -47,7 +48,7 @@ impl Transfers {
         destination: Destination,
     ) -> Result<(BlockRef, Composed), ClientError> {
         let session = self.connection.session(self.connection.deadline()).await?;
-        let (Destination { group, may_borrow, .. }, ids) = (destination.clone(), BlockIds::default());
+        let (Destination { group, may_borrow, keepers }, ids) = (destination.clone(), BlockIds::default());
         let (id, len) = (ids.id(group, &session, &self.data.abandoned), rewrite.len);
         let (inline, payload) = inline(rewrite);
         let order = Composition { id, len, spans: spans(rewrite), inline, destination };
@@ -57,7 +58,9 @@ impl Transfers {
             match server.call(&request, payload.clone(), COMPOSE_MAX).await.map(|answer| answer.reply) {
                 Ok(DataReply::Composed(composed)) => {
                     ids.keep(group);
-                    return Ok((BlockRef { id, group, len, checksum: composed.checksum }, composed));
+                    let block = BlockRef { id, group, len, checksum: composed.checksum };
+                    note_stored(&session, self.connection.sites().as_deref(), block, &keepers);
+                    return Ok((block, composed));
                 }
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Compose"))),
                 Err(RpcError::NoSpace) if may_borrow && began.elapsed() < REPAYMENT_MAX => {

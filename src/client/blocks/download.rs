@@ -19,7 +19,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::runtime::{self, Buffer, Instant};
-use crate::types::{BlockRef, Checksum, ClusterMap, NodeState, SECTOR_LEN};
+use crate::types::{BlockRef, Checksum, ClusterMap, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
@@ -36,6 +36,8 @@ const HEDGE_UNKNOWN: Duration = Duration::from_millis(500);
 /// longer delay, readers would wait needlessly.
 const HEDGE_MIN: Duration = Duration::from_millis(100);
 const HEDGE_MAX: Duration = Duration::from_secs(1);
+/// The hedge delay before a replica in the other site is asked. The link is too scarce for mere slowness.
+const HEDGE_ACROSS: Duration = Duration::from_secs(2);
 /// Longest wait for a server that sends nothing.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each step of [`Distance`] counts like a queue of this length. So only a near server that is far behind
@@ -87,6 +89,34 @@ fn rank(state: NodeState, avoided: bool, distance: Distance, time: Duration) -> 
 }
 
 impl Transfers {
+    /// True if `node` is in an absent site or, while both sites work, not in the client's.
+    fn is_across(&self, node: NodeId) -> bool {
+        self.connection.sites().is_some_and(|sites| {
+            let near = sites.only().or_else(|| self.connection.own_site());
+            near.is_some() && sites.site_of(node) != near
+        })
+    }
+
+    /// False if `next` is across the link, and a server on this side may still answer.
+    fn may_hedge(&self, next: &DataServer, asked: &[Awaited], waited: Duration, is_coming: bool) -> bool {
+        !self.is_across(next.node)
+            || (waited >= HEDGE_ACROSS && !is_coming)
+            || asked.iter().all(|to| self.is_across(to.server.node) || (to.server.is_avoided() && !is_coming))
+    }
+
+    /// The map for a read of `block`, once the client knows which servers are near.
+    async fn map_for(&self, block: &BlockRef, deadline: Instant) -> Arc<ClusterMap> {
+        let mut map = self.connection.map();
+        if !map.groups.contains_key(&block.group)
+            && let Ok(newer) = self.connection.refresh_map(deadline).await
+        {
+            map = newer;
+        }
+        self.nearby.follow(&map, &self.connection.home).await;
+        self.await_own_site().await;
+        map
+    }
+
     /// The members of the block's group, in the order in which to ask them. `long_len` is the length of a
     /// long read.
     fn replicas(
@@ -111,6 +141,7 @@ impl Transfers {
                 None => short_time(server.usual(Work::Get), draw),
             };
             let (class, time) = rank(n.state, server.is_avoided(), self.nearby.distance(map, n), time);
+            let class = (!n.state.answers(), self.is_across(n.node), class);
             (class, Some(n.node) != keeper, time, long_len.and_then(|_| server.proven_rate()).is_some(), draw)
         });
         ranked.into_iter().map(|(_, server)| server).collect()
@@ -198,13 +229,7 @@ impl Transfers {
         urgency: Urgency,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
-        let mut map = self.connection.map();
-        if !map.groups.contains_key(&block.group)
-            && let Ok(newer) = self.connection.refresh_map(deadline).await
-        {
-            map = newer;
-        }
-        self.nearby.follow(&map, &self.connection.home).await;
+        let map = self.map_for(block, deadline).await;
         let is_long = urgency.is_long(len);
         let mut waiting = self.replicas(&map, block, offset, is_long.then_some(len)).into_iter().peekable();
         let mut unread = Unread::default();
@@ -240,8 +265,10 @@ impl Transfers {
                 }
                 // While bytes arrive, do not ask another replica too early: it would probably send the same
                 // bytes over the same slow link, and neither copy would arrive in time.
-                let is_due =
-                    |next: &Arc<DataServer>| !is_coming || should_overtake(next, &silent, len, waited);
+                let is_due = |next: &Arc<DataServer>| {
+                    self.may_hedge(next, &silent, waited, is_coming)
+                        && (!is_coming || should_overtake(next, &silent, len, waited))
+                };
                 if (running.is_empty() || !patience.is_zero())
                     && let Some(server) = waiting.next_if(is_due)
                 {

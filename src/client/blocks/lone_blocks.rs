@@ -5,6 +5,7 @@
 //! So the client looks at the domains before and after the commit. A domain that returns even later compares
 //! its blocks, and finds these.
 //! Holds: an update costs nothing more unless this client has such unpublished blocks.
+//! Not here: a cluster with sites (`waivers`).
 
 use std::time::Duration;
 
@@ -32,7 +33,11 @@ impl Transfers {
     /// domain only because the map was outdated.
     pub(super) async fn accept(&self, block: BlockRef, target: &Target, stored: &[NodeId]) -> bool {
         let Target { map, quorum, .. } = target;
-        if quorum.spans_domains || quorum.server_count == 1 || block.code().is_some() {
+        if target.sites.is_some()
+            || quorum.spans_domains
+            || quorum.server_count == 1
+            || block.code().is_some()
+        {
             return true;
         }
         let has_others = spans_domains(map.data.values().filter(|s| s.state != NodeState::Removed));
@@ -81,7 +86,10 @@ impl Transfers {
         block: BlockRef,
         patience: Duration,
     ) -> Result<BlockRef, ClientError> {
-        let spread = self.spread_lone_blocks(session, &[block], Some(runtime::now() + patience)).await;
+        let deadline = Some(runtime::now() + patience);
+        // The permit need not be kept: a waiver is returned only when the steps in the log are durable.
+        self.permit(session, &[block], deadline).await?;
+        let spread = self.spread_lone_blocks(session, &[block], deadline).await;
         if spread.is_err() {
             self.lone.lock().remove(&block.id);
         }
@@ -161,6 +169,8 @@ impl Transfers {
         let bytes = read.map_err(|unread| ClientError::BlockLost { block: block.id, tried: unread.tried })?;
         let target = Target {
             map,
+            sites: None,
+            own_site: None,
             quorum: Quorum { server_count: 1, spans_domains: false },
             group: block.group,
             lag: server.lag(&self.connection),

@@ -2,8 +2,8 @@
 //!
 //! Reading order: `budget`, `short_reads`, `read_rate`, `data_servers`, `nearby`, `sector_cache`, `fetches`,
 //! `policy_cache`, `transfers`, `upload`, `download`, `local_cache`, `cached`, `stream`, `policies`, `copy`,
-//! `wait_for_space`, `abandoned`, `lone_blocks`. Below `upload` lie `depth`, `flow_control`, `chunked_upload`
-//! and `attempt`.
+//! `wait_for_space`, `abandoned`, `lone_blocks`, `waivers`, `own_site`. Below `upload` lie `depth`,
+//! `flow_control`, `chunked_upload`, `relayed_upload` and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
@@ -20,12 +20,15 @@ mod flow_control;
 pub(super) mod local_cache;
 mod lone_blocks;
 mod nearby;
+pub(super) mod own_site;
 mod policies;
 mod policy_cache;
 mod read_rate;
+mod relayed_upload;
 pub(super) mod sector_cache;
 mod short_reads;
 pub(super) mod stream;
 pub(super) mod transfers;
 pub(super) mod upload;
 mod wait_for_space;
+pub(super) mod waivers;

@@ -20,6 +20,7 @@ use super::nearby::Nearby;
 use super::policy_cache::PolicyCache;
 use super::sector_cache::SectorCache;
 use crate::connection::Connection;
+use crate::runtime::Instant;
 use crate::types::{BlockId, DomainLabel};
 
 /// The data servers of a client, and the memory that it spends on blocks.
@@ -41,6 +42,8 @@ pub(crate) struct Transfers {
     pub(crate) sharers: Arc<()>,
     pub(super) fetches: Mutex<Fetches>,
     pub(super) nearby: Nearby,
+    /// When a read first had to wait for the search for the client's site.
+    pub(super) site_awaited_since: OnceLock<Instant>,
     /// Cached sectors of blocks.
     pub(crate) sectors: SectorCache,
     pub(crate) local: OnceLock<Arc<dyn LocalCache>>,
@@ -71,6 +74,7 @@ impl Transfers {
             sharers: Arc::default(),
             fetches: Mutex::default(),
             nearby: Nearby::default(),
+            site_awaited_since: OnceLock::new(),
             sectors: SectorCache::new(options.cache_max),
             local: OnceLock::new(),
             dirty: AtomicUsize::new(0),

@@ -16,15 +16,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::placement::{Demand, Quorum, choose_by_load, choose_in};
+use crate::placement::{Demand, Quorum, choose_by_load, choose_in_sites};
 use crate::runtime::{self, Backoff, Instant};
+use crate::types::sites::Sites;
 use crate::types::{
     BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
 };
 
-use super::attempt::{GROUP_TIMEOUT, Shipment, Target, store};
+use super::attempt::{Attempt, GROUP_TIMEOUT, Shipment, Target, store};
 use super::data_servers::Abandoned;
 use super::transfers::Transfers;
+use super::waivers::note_stored;
 use crate::connection::metadata::session::Session;
 use crate::error::ClientError;
 
@@ -33,6 +35,8 @@ use crate::error::ClientError;
 const FAILED_PAUSE: Backoff = Backoff::new(Duration::from_millis(5), NO_GROUP_PAUSE);
 /// Pause when there is no group to choose.
 const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
+/// While an attempt is late, it asks this often whether a site goes on alone.
+const SITES_PERIOD: Duration = Duration::from_secs(1);
 
 /// The block id that was used with each group. Further attempts to store the same bytes reuse it. With new
 /// ids, a server that accepted every attempt would keep one copy per attempt.
@@ -86,13 +90,16 @@ fn pause_after(failed_count: u32) -> Duration {
     failed_count.checked_sub(1).map_or(Duration::ZERO, |count| FAILED_PAUSE.nth(count))
 }
 
-/// True if lack of space is the only obstacle: some group accepts blocks, but no group has room for `len`
-/// bytes. The servers in `full` count as full, whatever the map says.
-fn is_full(map: &ClusterMap, demand: Demand, len: u64, full: &[NodeId]) -> bool {
-    choose_in(map, demand, len, 0, full).is_none() && choose_in(map, demand, 0, 0, &[]).is_some()
-}
-
 impl Transfers {
+    /// True if lack of space is the only obstacle: some group accepts blocks, but no group has room for `len`
+    /// bytes. The servers in `full` count as full, whatever the map says.
+    fn is_full(&self, map: &ClusterMap, demand: Demand, len: u64, full: &[NodeId]) -> bool {
+        let sites = self.connection.sites();
+        let takes =
+            |len, full: &[NodeId]| choose_in_sites(map, sites.as_deref(), demand, len, 0, full).is_some();
+        !takes(len, full) && takes(0, &[])
+    }
+
     /// Makes `bytes` (from 1 byte to a full block) durable as a new block. `ids` holds the block ids of
     /// earlier attempts with the same bytes.
     ///
@@ -145,15 +152,17 @@ impl Transfers {
             if let Some(target) = self.target(demand, u64::from(len), &full, insists, failed_count == 0) {
                 let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
+                let target = Target { ran_out, ..target };
                 let shipment = Shipment::new(&target, block, bytes.clone(), &self.flows).await?;
-                let (target, sent) = (Target { ran_out, ..target }, runtime::now());
-                let attempt = store(&target, &shipment, deadline).await;
+                let sent = runtime::now();
+                let attempt = self.store_while_required(&target, &shipment, deadline).await;
                 (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT.min, class == StorageClass::DEFAULT);
                 ran_out += u32::from(has_waited);
                 if target.is_met(&attempt, &[]) && self.accept(block, &target, &attempt.stored).await {
                     self.connection.uplink.carried(shipment.sent_len(), sent.elapsed(), runtime::now());
                     self.uploads.moved(len);
                     ids.keep(block.group);
+                    note_stored(session, target.sites.as_deref(), block, &attempt.stored);
                     return Ok(block);
                 }
                 last = attempt.last_error.unwrap_or(last);
@@ -170,17 +179,12 @@ impl Transfers {
                     full.extend(attempt.full);
                     let map =
                         self.connection.fetch_room(deadline).await.unwrap_or_else(|_| self.connection.map());
-                    if is_full(&map, demand, u64::from(len), &full) {
+                    if self.is_full(&map, demand, u64::from(len), &full) {
                         return Err(FsError::NoSpace.into());
                     }
                 }
-                logs::debug!(
-                    block = %id,
-                    group = target.group.0,
-                    reason = %last,
-                    "a group did not store the block: trying another group"
-                );
-                runtime::sleep(pause_after(failed_count)).await;
+                logs::debug!(block = %id, group = target.group.0, reason = %last, "a group did not store the block: trying another group");
+                self.pause_after(&target, failed_count).await;
                 failed_count += 1;
             } else if runtime::now() < deadline {
                 // Silent servers that a newer map still shows as up may have slow disks. They get a longer
@@ -189,7 +193,7 @@ impl Transfers {
                 // A newer map may also show servers that are back.
                 match self.connection.fetch_room(deadline).await {
                     // Servers are up but have no room: waiting would not help.
-                    Ok(map) if is_full(&map, demand, u64::from(len), &full) => {
+                    Ok(map) if self.is_full(&map, demand, u64::from(len), &full) => {
                         return Err(FsError::NoSpace.into());
                     }
                     Ok(_) if self.target(demand, u64::from(len), &full, insists, false).is_some() => continue,
@@ -197,13 +201,56 @@ impl Transfers {
                         let last = format!("too few data servers are up for the class {class}: {last}");
                         return Err(ClientError::NotDurable { after: began.elapsed(), last });
                     }
-                    Ok(_) => {}
+                    Ok(map) => last = self.silent_site(&map).unwrap_or(last),
                     Err(error) => last = error.to_string(),
                 }
                 runtime::sleep(NO_GROUP_PAUSE).await;
             }
             if runtime::now() >= deadline {
                 return Err(ClientError::NotDurable { after: began.elapsed(), last });
+            }
+        }
+    }
+
+    async fn pause_after(&self, failed: &Target, failed_count: u32) {
+        if failed.sites.is_some() {
+            // Every group fails while a site is lost, and only a new map ends that.
+            self.connection.map_wanted.notify_one();
+        }
+        runtime::sleep(pause_after(failed_count)).await;
+    }
+
+    /// Names a required site in which no data server takes blocks.
+    fn silent_site(&self, map: &ClusterMap) -> Option<String> {
+        let sites = self.connection.sites()?;
+        let is_up =
+            |site| map.data.values().any(|n| n.state.takes_blocks() && sites.site_of(n.node) == Some(site));
+        let name = sites.name(*sites.required().iter().find(|site| !is_up(**site))?);
+        Some(format!("writes need site {name}, where no data server is up: see `pohmelfs cluster sites`"))
+    }
+
+    /// As [`store`], but gives up as soon as the cluster goes on without a site that the attempt waits for.
+    pub(super) async fn store_while_required(
+        &self,
+        target: &Target,
+        shipment: &Shipment<'_>,
+        deadline: Instant,
+    ) -> Attempt {
+        // A dropped attempt counts as one that has failed.
+        tokio::select! {
+            biased;
+            attempt = store(target, shipment, deadline) => attempt,
+            () = self.site_lost(target.sites.as_deref()) => Attempt::default(),
+        }
+    }
+
+    async fn site_lost(&self, known: Option<&Sites>) {
+        let Some(known) = known else { return std::future::pending().await };
+        let mut changes = self.connection.sites.subscribe();
+        while self.connection.sites().and_then(|now| now.only()).is_none_or(|only| known.only() == Some(only))
+        {
+            if runtime::timeout(SITES_PERIOD, changes.changed()).await.is_err() {
+                self.connection.map_wanted.notify_one();
             }
         }
     }
@@ -219,27 +266,41 @@ impl Transfers {
         insists: bool,
         is_first: bool,
     ) -> Option<Target> {
-        let map = self.connection.map();
+        let (map, sites) = self.connection.map_and_sites();
         let mut avoided = self.data.avoided();
         avoided.extend(full);
         let seed = runtime::random_u64();
         let load = |node| if is_first { self.flows.load(node) } else { 0 };
-        let (choice, avoid): (_, &[NodeId]) = match choose_by_load(&map, demand, len, seed, &avoided, load) {
-            Some(choice) => (choice, &avoided),
-            None if !insists => return None,
-            None => (choose_in(&map, demand, len, seed, full)?, &[]),
-        };
+        let (choice, avoid): (_, &[NodeId]) =
+            match choose_by_load(&map, sites.as_deref(), demand, len, seed, &avoided, load) {
+                Some(choice) => (choice, &avoided),
+                None if !insists => return None,
+                None => (choose_in_sites(&map, sites.as_deref(), demand, len, seed, full)?, &[]),
+            };
         // The leavers of a coded group get no shard.
         let count = demand.class.code().map_or(usize::MAX, |_| map.width(demand.class));
         let usable = map
             .members(choice.group.group)
             .take(count)
+            .filter(|n| !sites.as_ref().is_some_and(|sites| sites.is_absent(n.node)))
             .filter(|n| n.state.takes_blocks() && n.capacity.free >= len && !full.contains(&n.node));
         let (spare, servers): (Vec<_>, Vec<_>) =
             usable.map(|n| self.data.get(&map, n)).partition(|server| avoid.contains(&server.node));
         let lag = servers.iter().map(|server| server.lag(&self.connection)).max().unwrap_or_default();
         let (group, quorum) = (choice.group.group, Quorum::of(&map, demand.class, demand.durable_min(&map)));
-        Some(Target { map, quorum, group, servers, spare, lag, ran_out: 0, may_chunk: is_first })
+        let own_site = self.connection.own_site();
+        Some(Target {
+            map,
+            sites,
+            own_site,
+            quorum,
+            group,
+            servers,
+            spare,
+            lag,
+            ran_out: 0,
+            may_chunk: is_first,
+        })
     }
 }
 

@@ -5,6 +5,7 @@ mod fences;
 pub(crate) mod quotas;
 pub(crate) mod rights;
 pub(crate) mod shortcuts;
+mod sites;
 pub(crate) mod snapshots;
 pub(crate) mod trash;
 pub(crate) mod watch;

@@ -8,6 +8,7 @@
 pub(crate) mod link_speed;
 pub(crate) mod metadata;
 mod sessions;
+mod sites;
 pub(crate) mod tokens;
 
 use std::sync::Arc;
@@ -15,12 +16,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::runtime::{self, Boxed, Handle, Instant, Tasks};
-use crate::types::{
-    BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, Query, QueryReply, SessionId, Token, codec,
-};
+use crate::types::sites::{Site, Sites};
+use crate::types::{BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, Query, SessionId, Token, codec};
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::needs::Need;
 use crate::wire::rights::RightsRequest;
@@ -67,6 +67,13 @@ pub(super) struct Connection {
     /// Wakes the probing worker: a metadata server failed.
     pub(super) probe_wanted: Notify,
     map: RwLock<Arc<ClusterMap>>,
+    /// The sites of `map`. They change only while it is locked for writing.
+    pub(super) sites: watch::Sender<Option<Arc<Sites>>>,
+    /// See [`Connection::own_site`].
+    told_site: Mutex<Option<String>>,
+    nearer_site: Mutex<Option<Site>>,
+    /// See [`Connection::begin_session_at`].
+    session_epoch: AtomicU64,
     epoch: AtomicU64,
     /// See [`Connection::newest_epoch`].
     seen_epoch: AtomicU64,
@@ -124,6 +131,10 @@ impl Connection {
             map_wanted: Notify::new(),
             probe_wanted: Notify::new(),
             map: RwLock::new(Arc::new(ClusterMap::default())),
+            sites: watch::Sender::new(None),
+            told_site: Mutex::default(),
+            nearer_site: Mutex::default(),
+            session_epoch: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
             seen_epoch: AtomicU64::new(0),
             session: RwLock::new(None),
@@ -382,29 +393,25 @@ impl Connection {
 
     #[macros::boxed]
     async fn fetch_map(&self, newer_than: Epoch, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
-        let query = Query::Map { newer_than };
-        match self.query(&Cred::root(), &query, None, deadline).await?.result? {
-            QueryReply::Map(Some(map)) => {
-                let map = Arc::<ClusterMap>::from(map);
-                {
-                    let mut known = self.map.write();
-                    if map.epoch < known.epoch {
-                        return Ok(known.clone());
-                    }
-                    *known = map.clone();
-                    self.epoch.store(map.epoch.0, Ordering::Relaxed);
-                }
-                let _home = self.home.enter();
-                self.servers.learn(&map);
-                self.observers.iter().for_each(|observer| observer.follow_map(&map));
-                // The probing worker contacts servers that are new in the map.
-                self.probe_wanted.notify_one();
-                logs::debug!(epoch = map.epoch.0, "got a new cluster map");
-                Ok(map)
+        let Some((map, sites)) = self.ask_map(newer_than, deadline).await? else { return Ok(self.map()) };
+        let map = Arc::new(map);
+        {
+            let mut known = self.map.write();
+            if map.epoch < known.epoch {
+                return Ok(known.clone());
             }
-            QueryReply::Map(None) => Ok(self.map()),
-            other => Err(ClientError::Protocol(format!("{other:?} to Map"))),
+            *known = map.clone();
+            self.set_sites(sites);
+            self.epoch.store(map.epoch.0, Ordering::Relaxed);
         }
+        let _home = self.home.enter();
+        self.servers.learn(&map);
+        self.announce_sites();
+        self.observers.iter().for_each(|observer| observer.follow_map(&map));
+        // The probing worker contacts servers that are new in the map.
+        self.probe_wanted.notify_one();
+        logs::debug!(epoch = map.epoch.0, "got a new cluster map");
+        Ok(map)
     }
 }
 

@@ -113,7 +113,7 @@ impl Connection {
         logs::debug!(session = session.0, ?ttl, "session opened");
         let session = Arc::new(Session::new(session, ttl, last));
         session.confirm(sent);
-        self.saw_epoch(epoch);
+        self.begin_session_at(epoch);
         Ok(session)
     }
 

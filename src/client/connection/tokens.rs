@@ -236,6 +236,7 @@ impl Tokens {
                 | DataRequest::PutChunk { block: BlockRef { id, .. }, .. }
                 | DataRequest::Assemble { block: BlockRef { id, .. } },
             ) => self.kept.lock().of_session(id.session),
+            (Some(_), DataRequest::Relay(order)) => self.kept.lock().of_session(order.block.id.session),
             (Some(key), DataRequest::Get { block, offset, len }) if key.is_confined() => {
                 let kept = self.kept.lock();
                 let own = kept.of_session(block.id.session);
@@ -254,6 +255,7 @@ impl Tokens {
     pub(crate) fn refused(&self, request: &DataRequest, error: &RpcError) {
         let session = match request {
             DataRequest::Put { id, .. } => id.session,
+            DataRequest::Relay(order) => order.block.id.session,
             DataRequest::Get { block, .. }
             | DataRequest::PutChunk { block, .. }
             | DataRequest::Assemble { block } => block.id.session,

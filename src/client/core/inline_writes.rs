@@ -16,6 +16,7 @@ use super::Core;
 use crate::ClientError;
 use crate::blocks::budget::{Counted, Tally};
 use crate::runtime::{self, Instant, cache};
+use crate::types::sites::Sites;
 use crate::types::{
     Attr, Erasure, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, Layout, Level, Name, Policy, Publish,
 };
@@ -175,7 +176,8 @@ impl Core {
     ) -> Result<Route, ClientError> {
         let stays_delegated = streak.count <= DELEGATED_SYNCS_MAX && self.delegations.has(inode);
         let pays = streak.journal_dir.is_some() || (streak.count > 1 && !stays_delegated);
-        if !pays || len > Publish::INLINE_MAX || self.connection.servers.any_lacks(Level::INLINE_WRITES) {
+        let len_max = self.connection.sites().map_or(Publish::INLINE_MAX, |_| Sites::INLINE_WRITE_LEN_MAX);
+        if !pays || len > len_max || self.connection.servers.any_lacks(Level::INLINE_WRITES) {
             return Ok(Route::Usual);
         }
         if let Some(route) = self.inline_writes.fallback(len) {

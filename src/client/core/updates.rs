@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::Core;
 use crate::ClientError;
+use crate::blocks::waivers::blocks_in;
 use crate::coherence::delegations::Packing;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
@@ -61,6 +62,11 @@ impl Core {
         if !lone.is_empty() {
             self.transfers.spread_lone_blocks(session, &lone, Some(deadline)).await?;
             // Copying many blocks may have used up the time.
+            deadline = deadline.max(self.deadline());
+        }
+        let blocks = blocks_in(update.describe().payload.extents());
+        let _permit = self.transfers.permit(session, &blocks, Some(deadline)).await?;
+        if !blocks.is_empty() && self.connection.sites().is_some() {
             deadline = deadline.max(self.deadline());
         }
         self.connection.check_open()?;
@@ -120,6 +126,8 @@ impl Core {
         if !lone.is_empty() {
             self.transfers.spread_lone_blocks(session, &lone, None).await?;
         }
+        let blocks = blocks_in(update.describe().payload.extents());
+        let _permit = self.transfers.permit(session, &blocks, None).await?;
         if self.delegations.is_on()
             && let Some(reply) = Box::pin(self.update_as_holder(session, cred, &update, None)).await?
         {

@@ -202,6 +202,26 @@ impl Client {
         self.core.transfers.destage(rewrite, write_rule).await
     }
 
+    /// Sees to it that the sites allow the swap of a new block. Keep the result until the swap is committed.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn permit_swap(&self, block: BlockRef) -> Result<crate::Permit, ClientError> {
+        let (session, applied) = (block.id.session, crate::wire::Applied::No);
+        let live = self.core.connection.live_session().filter(|live| live.id() == session);
+        let live = live.ok_or(ClientError::SessionExpired { session, applied })?;
+        let permit = self.core.transfers.permit(&live, &[block], Some(self.core.deadline())).await;
+        permit.inspect_err(|_| self.core.transfers.abandon([block]))
+    }
+
+    /// Call this if a swap has got no answer. It may still commit, so with sites the session is given up: its
+    /// waiver then lasts until the cluster refuses its blocks.
+    #[doc(hidden)]
+    pub fn doubt_swap(&self) {
+        if let Some(session) = self.core.connection.live_session().filter(|_| self.sites().is_some()) {
+            session.set_gone();
+        }
+    }
+
     /// Copies `block` into a second failure domain, if it lacks one and one has returned.
     #[doc(hidden)]
     #[macros::boxed]

@@ -42,17 +42,34 @@ function machineHeading(host, own) {
   return el("h3", "", host, domains.size ? el("small", "", ` in ${[...domains].join(", ")}`) : "");
 }
 
-function showMachines({ meta, data }) {
+// Each site, the tie-breaker, and the servers that have no place yet, with a heading and their machines.
+function siteSections({ sites, tie_breakers, preferred, ahead }, servers) {
+  const marks = (name) => [name === preferred && "preferred", name === ahead && "alone has all data"].filter(Boolean).join(", ");
+  const places = [...sites.map(({ name, nodes }) => [`Site ${name}`, nodes, marks(name)]), ["Tie-breaker", tie_breakers, "stores no blocks"]];
+  const placed = new Set(places.flatMap(([, nodes]) => nodes));
+  places.push(["In no site", servers.map(({ node }) => node).filter((node) => !placed.has(node)), ""]);
+  return places.filter(([, nodes]) => nodes.length).map(([title, nodes, mark]) => {
+    // The domain of a data server is its site, which the heading names.
+    const own = servers.filter(({ node }) => nodes.includes(node)).map((server) => ({ ...server, domain: "" }));
+    return el("div", "site", el("h3", "", `${title} `, el("small", "dim", mark)), ...machineCards(own));
+  });
+}
+
+function showMachines({ meta, data, sites }) {
   const servers = [
     ...meta.map((m) => ({ ...m, runs: m.reachable, state: m.reachable ? m.raft_state : "unreachable" })),
     ...data.map((d) => ({ ...d, runs: answers(d) })),
   ].filter((server) => server.state !== "removed");
+  update($("machines"), ...(sites ? siteSections(sites, servers) : machineCards(servers)));
+}
+
+function machineCards(servers) {
   const hosts = new Map(servers.map((server) => [hostOf(server), []]));
   for (const server of servers) hosts.get(hostOf(server)).push(server);
   const isFaulty = ({ runs, node }) => !runs || lastDisks.get(node)?.disks.some((disk) => !diskWorks(disk));
   const machines = [...hosts].map(([host, own]) => ({ host, own, faulty: own.some(isFaulty) }));
   // In a large cluster, a machine with a fault must be on the first screen.
   machines.sort((a, b) => b.faulty - a.faulty || a.host.localeCompare(b.host, "en", { numeric: true }));
-  update($("machines"), ...machines.map(({ host, own, faulty }) =>
-    el("div", faulty ? "card faulty" : "card", machineHeading(host, own), el("div", "servers", ...own.map(serverBox)))));
+  return machines.map(({ host, own, faulty }) =>
+    el("div", faulty ? "card faulty" : "card", machineHeading(host, own), el("div", "servers", ...own.map(serverBox))));
 }

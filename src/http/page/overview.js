@@ -16,9 +16,19 @@ function showAlerts({ reasons, notes, level_note }) {
     ...[level_note, ...notes].filter(Boolean).map((note) => notice("ok", note)));
 }
 
-function showCards({ meta, data, leader, term, level, groups, totals, grace }) {
+function sitesCard({ state, one_copy_since, seconds_left, has_one_site_files }) {
+  const remarks = [
+    state === "in_step" && `either may be lost${has_one_site_files ? ", except for files with one replica" : ""}`,
+    one_copy_since !== null && `one copy since ${date(one_copy_since)}`,
+    seconds_left !== null && `${timeLeft(seconds_left)} left`,
+  ];
+  return card("Sites", state === "only" ? "one alone" : state.replace("_", " "), remarks.filter(Boolean).join(", "));
+}
+
+function showCards({ meta, data, leader, term, level, groups, totals, grace, sites }) {
   const up = data.filter(answers);
   update($("cards"),
+    ...(sites ? [sitesCard(sites)] : []),
     card("Leader", meta.find((m) => m.node === leader)?.name ?? "none", `term ${number(term)}, format level ${level}`),
     card("Metadata servers", `${meta.filter((m) => m.reachable).length} of ${meta.length}`, "answer"),
     card("Data servers", `${up.length} of ${data.filter((d) => d.state !== "removed").length}`, "answer"),
@@ -30,9 +40,11 @@ function showCards({ meta, data, leader, term, level, groups, totals, grace }) {
     ...(grace ? [card("Kept after the restore", bytes(grace.kept.bytes), `until ${date(grace.until)}`)] : []));
 }
 
-function showServers({ meta, data }) {
+function showServers({ meta, data, sites }) {
+  const siteOf = ({ node }) => (sites.tie_breakers.includes(node) ? "tie-breaker" : sites.sites.find(({ nodes }) => nodes.includes(node))?.name ?? UNKNOWN);
   update($("meta"), table(meta, "No metadata server is known.", [
     ["server", "", (m) => m.name],
+    ...(sites ? [["site", "", siteOf]] : []),
     ["role", "", (m) => m.role || UNKNOWN],
     ["state", "", (m) => pill(m.reachable ? m.raft_state : "unreachable")],
     ["address", "mono", (m) => m.address],
@@ -51,7 +63,7 @@ function showServers({ meta, data }) {
     ["state", "", (d) => pill(d.state)],
     ["address", "mono", (d) => d.address],
     ["HTTP", "mono", pageOf],
-    ["domain", "", (d) => d.domain],
+    [sites ? "site" : "domain", "", (d) => d.domain],
     ...(data.some((d) => d.tier === "fast") ? [["tier", "", (d) => d.tier]] : []),
     ["space", "", (d) => bar(d.total - d.free, d.total, `${bytes(d.free)} free`)],
     ["blocks", "n", (d) => (d.compared === null ? UNKNOWN : number(d.block_count))],

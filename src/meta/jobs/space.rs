@@ -91,7 +91,8 @@ impl SpaceKeeper {
             // The map's figures of free space are as old as its epoch.
             let nodes = self.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
             let used = self.reader.read(|view, _| namespace::superblock(view))?.map_or(0, |all| all.used);
-            shortage.want(now, &seen.trash, Disks::of(nodes, layout, used, is_full), level >= Level::ACCOUNTS)
+            let disks = Disks::of(nodes, layout, self.reader.sites()?.as_deref(), used, is_full);
+            shortage.want(now, &seen.trash, disks, level >= Level::ACCOUNTS)
         } else {
             *shortage = Shortage::default();
             None

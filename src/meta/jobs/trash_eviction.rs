@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::namespace::{self, TrashUsage};
 use crate::runtime::Instant;
+use crate::types::sites::Sites;
 use crate::types::space::TrashTotals;
 use crate::types::{BlockId, DataNode, Layout, NodeState};
 
@@ -37,12 +38,19 @@ pub(super) struct Disks {
 }
 
 impl Disks {
-    pub(super) fn of(mut nodes: Vec<DataNode>, layout: Layout, used: u128, is_metadata_full: bool) -> Self {
+    pub(super) fn of(
+        mut nodes: Vec<DataNode>,
+        layout: Layout,
+        sites: Option<&Sites>,
+        used: u128,
+        is_metadata_full: bool,
+    ) -> Self {
         let is_away = nodes.iter().any(|node| matches!(node.state, NodeState::Suspect | NodeState::Down));
         // Nothing that the trash frees gives room to a server without a block.
         nodes.retain(|node| node.capacity.free > 0 || node.capacity.block_count > 0);
-        let (total, free) = namespace::room_for_files(nodes.clone(), layout);
-        let few = namespace::room_for_files(nodes, Layout { replica_count: layout.durable_min, ..layout });
+        let (total, free) = namespace::room_for_files(nodes.clone(), layout, sites);
+        let few =
+            namespace::room_for_files(nodes, Layout { replica_count: layout.durable_min, ..layout }, sites);
         let writable = u128::from(few.1) * u128::from(total) / u128::from(few.0.max(1));
         Self {
             total,

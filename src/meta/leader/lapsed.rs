@@ -116,7 +116,8 @@ fn short_groups(view: &dyn View) -> Result<Option<ShortGroups>, ViewError> {
     nodes.retain(|node| !matches!(node.state, NodeState::Draining | NodeState::Removed));
     nodes.iter_mut().for_each(|node| node.state = NodeState::Up);
     let map = namespace::map(view)?;
-    let (total, free) = namespace::room_for_files(nodes.clone(), map.layout);
+    let (total, free) =
+        namespace::room_for_files(nodes.clone(), map.layout, namespace::sites::sites(view)?.as_ref());
     let goal = total / SHORT_PARTS;
     Ok((free < goal).then(|| ShortGroups::of(&map, &nodes, goal)))
 }

@@ -28,7 +28,10 @@ impl MapTable {
         }
         let map = Arc::new(namespace::map(view)?);
         let fast = namespace::tiers::fast_servers(view)?;
-        let lacking = placement::form_groups_in(&map, StorageClass::DEFAULT, |node| !fast.contains(&node));
+        let (sites, drains) = (namespace::sites::sites(view)?, namespace::orders(view)?.drains);
+        let lacking = placement::form_groups_across(&map, sites.as_ref(), StorageClass::DEFAULT, |node| {
+            !fast.contains(&node) && !drains.contains_key(&node)
+        });
         self.known = epoch.map(|_| (map.clone(), lacking));
         Ok(map)
     }

@@ -35,6 +35,7 @@ use crate::types::{
 };
 use crate::wire::message::{Kept, Trouble};
 use crate::wire::renewal::Survey;
+use crate::wire::sites::SitesView;
 
 use edits::EditTurns;
 use id_conflicts::IdConflicts;
@@ -87,6 +88,7 @@ pub struct Leader {
     times: NodeTimes,
     /// Sessions counted by the last tick, plus those requested since.
     session_count: AtomicUsize,
+    sites: Mutex<Option<Arc<SitesView>>>,
 }
 
 struct Tables {
@@ -124,7 +126,30 @@ impl Leader {
             kept: BTreeMap::new(),
             troubles: BTreeMap::new(),
         };
-        Self { tables: Mutex::new(tables), times, session_count: AtomicUsize::new(0) }
+        Self {
+            tables: Mutex::new(tables),
+            times,
+            session_count: AtomicUsize::new(0),
+            sites: Mutex::default(),
+        }
+    }
+
+    pub(crate) const fn times(&self) -> NodeTimes {
+        self.times
+    }
+
+    /// How long a data server has sent no heartbeat to this leader.
+    pub(crate) fn data_silence(&self, node: NodeId, now: Instant) -> Duration {
+        self.tables.lock().nodes.silence(node, now)
+    }
+
+    /// The sites as this leader has last seen them, if the cluster has any.
+    pub(crate) fn sites_view(&self) -> Option<Arc<SitesView>> {
+        self.sites.lock().clone()
+    }
+
+    pub(crate) fn show_sites(&self, view: Option<SitesView>) {
+        *self.sites.lock() = view.map(Arc::new);
     }
 
     /// Counts a session that is about to be opened; false if there are `max` sessions already. If the opening

@@ -4,6 +4,7 @@
 //! enough to matter to placement.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::NodeTimes;
 use crate::namespace::Op;
@@ -26,6 +27,10 @@ impl NodeTable {
 
     pub(super) fn heard(&self, node: NodeId) -> Option<Instant> {
         self.newest.get(&node).map(|(seen, _)| *seen)
+    }
+
+    pub(super) fn silence(&self, node: NodeId, now: Instant) -> Duration {
+        now.saturating_duration_since(self.heard(node).unwrap_or(self.began).max(self.began))
     }
 
     pub(super) fn reports(&self) -> Vec<NodeReport> {
@@ -61,9 +66,7 @@ impl NodeTable {
         if node.state == NodeState::Removed {
             return node.state;
         }
-        let seen = self.newest.get(&node.node).map(|(seen, _)| *seen);
-        let silent = now.saturating_duration_since(seen.unwrap_or(self.began).max(self.began));
-        match (seen, silent) {
+        match (self.heard(node.node), self.silence(node.node, now)) {
             (_, silent) if silent > times.down_after => NodeState::Down,
             // This arm must not turn `Down` into `Suspect`. A new leader counts silence from its own start,
             // so a short silence does not prove that the server is back. Only a heartbeat proves that.
@@ -93,8 +96,6 @@ fn moved(committed: Capacity, reported: Capacity) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::types::{DomainLabel, NodeAddress, NodeLoad, Timestamp};
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
+use super::balance;
 use super::rules::{self, MemberView, Step, Stranger, View};
 use crate::peers::Peers;
 use crate::raft::{Change, Consensus, ConsensusError};
@@ -151,13 +152,25 @@ impl Membership {
             Ok(Step::Go) => {}
             Err(refusal) => return Ok(Err(refusal)),
         }
+        if let Some(sites) = self.reader.sites()? {
+            balance::check(&view, &sites, &change).map_err(RpcError::unbalanced)?;
+        }
+        self.carry_out(&view, change).await
+    }
+
+    /// Makes a change that is allowed.
+    async fn carry_out(
+        &self,
+        view: &View,
+        change: Change,
+    ) -> Result<Result<MembersOutcome, Refusal>, RpcError> {
         let goes = match change {
             Change::Remove(node) | Change::Replace { old: node, .. } => Some(node),
             _ => None,
         };
         if goes == Some(self.own.node) {
             // A leader does not remove itself: it hands over, and the next leader is asked to remove it.
-            let to = match rules::successor(&view) {
+            let to = match rules::successor(view) {
                 Ok(to) => to,
                 Err(refusal) => return Ok(Err(refusal)),
             };
@@ -314,7 +327,12 @@ impl Membership {
             (node, seen)
         });
         let seen = join_all(asked).await.into_iter().collect();
-        View { leader: self.own.node, members: seen, removed: members.removed.clone() }
+        View {
+            leader: self.own.node,
+            members: seen,
+            removed: members.removed.clone(),
+            sites: self.consensus.sites(),
+        }
     }
 
     /// Finishes a change of voters that was interrupted.

@@ -6,7 +6,10 @@
 //! voters that answer form a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use crate::raft::lead_rank;
+use crate::types::sites::Sites;
 use crate::types::{ClusterId, Level, NodeAddress, NodeId};
 use crate::wire::Program;
 use crate::wire::members::{MEMBERS_MAX, PROMOTE_LAG_MAX, Refusal};
@@ -20,6 +23,8 @@ pub(super) struct View {
     pub(super) members: BTreeMap<NodeId, MemberView>,
     /// Servers that were members once.
     pub(super) removed: BTreeSet<NodeId>,
+    /// The sites, if the cluster has any.
+    pub(super) sites: Option<Arc<Sites>>,
 }
 
 /// A member, as the leader sees it.
@@ -63,7 +68,7 @@ pub(super) enum Step {
 type Decision = Result<Step, Refusal>;
 
 impl View {
-    fn voters(&self) -> impl Iterator<Item = (NodeId, &MemberView)> {
+    pub(super) fn voters(&self) -> impl Iterator<Item = (NodeId, &MemberView)> {
         self.members.iter().filter(|(_, seen)| seen.is_voter).map(|(node, seen)| (*node, seen))
     }
 
@@ -219,17 +224,23 @@ pub(super) fn may_transfer(view: &View, from: NodeId, to: Option<NodeId>) -> Res
         if !seen.is_voter {
             return Err(Refusal::NotVoter { node });
         }
+        if view.sites.as_ref().is_some_and(|sites| sites.is_tie_breaker(node)) {
+            let reason = format!("metadata server {node} is the tie-breaker: name a voter of a site");
+            return Err(Refusal::NoSuccessor { reason });
+        }
         View::caught_up(node, seen)?;
         return Ok(Some(node));
     }
     successor(view).map(Some)
 }
 
-/// The voter that answers and lacks the fewest log entries.
+/// The voter that answers and lacks the fewest log entries, in the site where the lead belongs if possible.
 pub(super) fn successor(view: &View) -> Result<NodeId, Refusal> {
     let fit =
         view.voters().filter(|(node, seen)| *node != view.leader && View::caught_up(*node, seen).is_ok());
-    let best = fit.min_by_key(|(_, seen)| seen.lag).map(|(node, _)| node);
+    let best = fit
+        .min_by_key(|(node, seen)| (lead_rank(view.sites.as_deref(), *node), seen.lag))
+        .map(|(node, _)| node);
     best.ok_or_else(|| Refusal::NoSuccessor {
         reason: "no other voter that answers has the whole log: start the others".into(),
     })
@@ -251,7 +262,7 @@ mod tests {
             (NodeId(node), seen)
         };
         let members = voters.iter().map(|n| seen(*n, true)).chain(learners.iter().map(|n| seen(*n, false)));
-        View { leader: NodeId(1), members: members.collect(), removed: [NodeId(9)].into() }
+        View { leader: NodeId(1), members: members.collect(), removed: [NodeId(9)].into(), sites: None }
     }
 
     fn but(mut view: View, node: u64, change: impl FnOnce(&mut MemberView)) -> View {

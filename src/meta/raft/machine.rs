@@ -85,6 +85,7 @@ impl StateMachine {
         if let Some(last) = self.writer.last() {
             self.state_hashes.note(entry_id(last), self.machine.state_hash());
         }
+        self.members.sites().refresh(&*self.machine);
         self.applied.send_replace(index);
     }
 

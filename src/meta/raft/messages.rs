@@ -52,8 +52,11 @@ pub mod kind {
     /// Asks for the next step of a checkpoint, for a server that has lost its state but not its log.
     #[doc(hidden)]
     pub const FETCH: u16 = RAFT_FIRST + 12;
+    /// Asks whether the receiver has a majority with those of the named voters that answer it.
+    #[doc(hidden)]
+    pub const REACH: u16 = RAFT_FIRST + 13;
 
-    const _: () = assert!(FETCH <= RAFT_LAST);
+    const _: () = assert!(REACH <= RAFT_LAST);
 }
 
 /// Version of these layouts.
@@ -479,6 +482,8 @@ mod tests {
         frozen(all_ref, "SNAPSHOT_STEP, answer", &Some(vote));
         frozen(all_ref, "FETCH", &Fetch { node: NodeId(2), reaches: LogIndex(7), id: Some(name()) });
         frozen(all_ref, "FETCH, answer", &Fetched { id: name(), is_complete: true });
+        frozen(all_ref, "REACH", &BTreeSet::from([NodeId(1), NodeId(2)]));
+        frozen(all_ref, "REACH, answer", &true);
         check("consensus", all);
     }
 

@@ -6,6 +6,8 @@
 //! state through [`super::Machine`]. Holds: what was acknowledged is in the fsynced log of a majority; a log
 //! index counts from 1. Not here: what a command means, who may ask, when the process gives up.
 
+mod acknowledgements;
+mod applied_sites;
 mod commit_notices;
 mod config;
 mod divergence;
@@ -26,6 +28,7 @@ mod peer;
 mod read_index;
 mod replay;
 mod round_trips;
+mod sites;
 mod snapshot;
 mod snapshot_repair;
 mod snapshot_sends;
@@ -75,6 +78,7 @@ use state_hashes::StateHashes;
 use types::{Commands, MembersCell, TypeConfig, log_index, log_index_of};
 
 pub use config::{Peers, RaftConfig, Timers};
+pub(super) use election::site_lead::lead_rank;
 pub use log::ENTRY_LEN_MAX;
 pub use membership::Change;
 pub use messages::kind;
@@ -191,6 +195,8 @@ struct Shared {
     /// What this node has learnt about its own membership, in addition to what its log says.
     place: watch::Sender<OwnMembership>,
     heard: Heard,
+    /// Set while this node leads a cluster with sites.
+    acknowledgements: Mutex<Option<acknowledgements::Acknowledgements>>,
     restart_delay: RestartDelay,
     state_hashes: StateHashes,
     comparisons: Comparisons,

@@ -86,6 +86,10 @@ impl Consensus {
                 reply(&api(raft.pre_vote(request).await)?)
             }
             kind::TRANSFER => reply(&raft.handle_transfer_leader(unpack(&meta)?).await.map_err(failed)?),
+            kind::REACH => {
+                let among = unpack(&meta)?;
+                reply(&(standing == Standing::Member && self.reaches_majority(among).await))
+            }
             kind::FETCH => {
                 let (fetched, payload) = self.answer_fetch(unpack(&meta)?, payload).await?;
                 Ok(Reply { payload, ..reply(&fetched)? })

@@ -22,6 +22,7 @@ use super::election::vote_sync::VoteSync;
 use super::types::{Commands, MembersCell, TypeConfig};
 use crate::runtime::{self, Instant};
 use crate::types::NodeId;
+use crate::types::sites::Sites;
 
 /// The length of a rest. A commit may wait this long if a server of the majority stalls.
 const REST: Duration = Duration::from_millis(10);
@@ -48,6 +49,8 @@ pub(super) struct SpareFollowers {
 struct Ranking {
     followers: BTreeMap<u64, Answers>,
     eager_until: Option<Instant>,
+    /// The tie-breaker is not relied on, because an update waits for both sites however fast it is.
+    sites: Option<Arc<Sites>>,
 }
 
 /// How a follower answers appends with entries.
@@ -70,6 +73,7 @@ impl Ranking {
         let Some(spare) = self.followers.get(&node).copied() else { return false };
         let faster = self.followers.iter().filter(|(id, other)| {
             voters.contains(&NodeId(**id))
+                && self.sites.as_ref().is_none_or(|sites| !sites.is_tie_breaker(NodeId(**id)))
                 && (other.took, **id) < (spare.took, node)
                 && other.rests_until <= now
                 && now < other.last + ANSWER_AGE_MAX
@@ -127,7 +131,9 @@ impl SpareFollowers {
     fn try_rest(&self, node: u64) -> bool {
         let Some(voters) = self.members.voters() else { return false };
         let own_write = self.own_writes.latest();
-        self.ranking.lock().try_rest(node, &voters, own_write, runtime::now())
+        let mut ranking = self.ranking.lock();
+        ranking.sites = self.members.sites().last();
+        ranking.try_rest(node, &voters, own_write, runtime::now())
     }
 }
 

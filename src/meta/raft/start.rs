@@ -120,6 +120,7 @@ impl Consensus {
             members,
             place: watch::Sender::new(OwnMembership::Unknown),
             heard: Heard::default(),
+            acknowledgements: Mutex::default(),
             restart_delay,
             state_hashes: StateHashes::default(),
             comparisons: Comparisons::default(),
@@ -278,6 +279,8 @@ impl Consensus {
         shared.tasks.spawn("raft disk", self.clone().watch_disk_stall());
         shared.tasks.spawn("raft commits", self.until_stop(self.clone().watch_commit_stall()));
         shared.tasks.spawn("raft early campaign", self.until_stop(self.clone().campaign_early()));
+        shared.tasks.spawn("raft voters", self.until_stop(self.clone().watch_voters()));
+        shared.tasks.spawn("raft site lead", self.until_stop(self.clone().keep_lead_in_place()));
         shared.tasks.spawn("raft room", self.clone().watch_room());
         shared.tasks.spawn("raft restart delay", self.until_stop(self.clone().end_restart_delay()));
         shared.tasks.spawn("raft compare", self.until_stop(self.clone().keep_comparing()));

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::applied_sites::AppliedSites;
 use crate::namespace::Reply;
 use crate::types::{LogIndex, NodeAddress, NodeId, codec};
 use crate::{Position, StoreError};
@@ -115,9 +116,14 @@ pub(super) struct MembersCell(Arc<Cell>);
 struct Cell {
     voters: Mutex<Option<Arc<BTreeSet<NodeId>>>>,
     members: watch::Sender<Arc<Members>>,
+    sites: AppliedSites,
 }
 
 impl MembersCell {
+    pub(super) fn sites(&self) -> &AppliedSites {
+        &self.0.sites
+    }
+
     pub(super) fn voters(&self) -> Option<Arc<BTreeSet<NodeId>>> {
         self.0.voters.lock().clone()
     }

@@ -45,7 +45,7 @@ impl Quorum {
         if own > consensus.applied() {
             return None;
         }
-        let longest = self.longest(consensus.node(), &voters, own, peers).await?;
+        let longest = self.longest(consensus, &voters, own, peers).await?;
         let unchanged = consensus.voters().is_some_and(|now| Arc::ptr_eq(&now, &voters));
         (unchanged && longest <= consensus.applied()).then_some(longest)
     }
@@ -53,13 +53,19 @@ impl Quorum {
     /// The end of the longest log in a majority that includes this server.
     async fn longest(
         &self,
-        own_node: NodeId,
+        consensus: &Consensus,
         voters: &BTreeSet<NodeId>,
         own: LogIndex,
         peers: &Peers,
     ) -> Option<LogIndex> {
         let turn = self.turn.load(Ordering::Relaxed);
-        let mut waiting = in_turn(own_node, voters, turn).into_iter();
+        let mut others = in_turn(consensus.node(), voters, turn);
+        if let Some(sites) = consensus.sites() {
+            // The tie-breaker is far away, but a better choice than an absent site.
+            let is_absent = |node| sites.site_of(node).is_some_and(|site| !sites.required().contains(&site));
+            others.sort_by_key(|node| (is_absent(*node), sites.is_tie_breaker(*node)));
+        }
+        let mut waiting = others.into_iter();
         let mut missing = voters.len() / 2;
         let ask = |node| peers.accepted(node, PATIENCE);
         let mut asked: FuturesUnordered<_> = waiting.by_ref().take(missing).map(ask).collect();

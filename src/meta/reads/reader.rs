@@ -12,6 +12,7 @@ use crate::namespace::summaries::Span;
 use crate::namespace::{self, View, ViewError};
 use crate::shared_disks::SharedDisks;
 use crate::state::State;
+use crate::types::sites::Sites;
 use crate::types::summary::IdRange;
 use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query, QueryReply};
 use crate::wire::RpcError;
@@ -40,6 +41,8 @@ pub struct StateReader {
     state: State,
     /// The newest map that was decoded.
     map: RwLock<Arc<ClusterMap>>,
+    /// The newest sites that were decoded, and their epoch.
+    sites: RwLock<(Epoch, Option<Arc<Sites>>)>,
     /// The id of the cluster. It is set as soon as it is known, and never changes.
     cluster: OnceLock<ClusterId>,
     /// Corrects the space that the state has.
@@ -54,6 +57,7 @@ impl StateReader {
         Self {
             state,
             map: RwLock::default(),
+            sites: RwLock::default(),
             cluster: OnceLock::new(),
             disks: SharedDisks::default(),
             scanned: AtomicU64::new(0),
@@ -94,6 +98,24 @@ impl StateReader {
         let map = Arc::new(namespace::map(view)?);
         *self.map.write() = map.clone();
         Ok(map)
+    }
+
+    /// The sites, if the cluster has any. They are decoded once for each epoch, and known during a restore.
+    pub(crate) fn sites(&self) -> Result<Option<Arc<Sites>>, RpcError> {
+        let read =
+            |view: &dyn View| self.sites_of(view, namespace::superblock(view)?.map_or(Epoch(0), |s| s.epoch));
+        self.state.read(read).map_err(store_failed)
+    }
+
+    /// The sites of `view`, whose epoch is `epoch`.
+    pub(crate) fn sites_of(&self, view: &dyn View, epoch: Epoch) -> Result<Option<Arc<Sites>>, ViewError> {
+        let (cached_at, cached) = self.sites.read().clone();
+        if cached_at == epoch {
+            return Ok(cached);
+        }
+        let sites = namespace::sites::sites(view)?.map(Arc::new);
+        *self.sites.write() = (epoch, sites.clone());
+        Ok(sites)
     }
 
     /// The cluster this server belongs to, once known.

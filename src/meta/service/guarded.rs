@@ -27,6 +27,7 @@ impl Service {
         let (mut request, tokens) = detach(&bytes)?;
         if request != MetaRequest::Status {
             admission::admit(caller.cluster, &self.reader, &self.consensus, &self.peer_health)?;
+            self.admit_by_place(caller, &request)?;
         }
         let (bytes, pass) = match self.guard.admit(&caller.proof, &mut request, &tokens, deadline).await? {
             Admitted::AsItIs if tokens.is_empty() => (bytes, None),
@@ -37,6 +38,9 @@ impl Service {
         // Check the format level here, even if the request will be forwarded: the leader may run an older
         // program that does not know the command.
         self.membership.allow(level_of(&request), deadline).await?;
+        if caller.program.levels.last < Level::SITES {
+            Box::pin(self.admit_older(caller, &request, deadline)).await?;
+        }
         let reply = self.answer(caller, request, bytes, deadline).await?;
         let (reply, unclosed) = feed::unwrapped(reply)?;
         let mut frame = self.signed(pass, space::as_known_to(caller, reply), deadline).await?;

@@ -17,7 +17,10 @@ mod guarded;
 mod machines;
 mod queries;
 mod sessions;
+mod site_watch;
+mod sites;
 mod space;
+mod tie_breaker;
 mod updates;
 mod work_division;
 
@@ -65,6 +68,7 @@ use crate::wire::background::BackgroundRequest::{SetPacking, SetRateAuto};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
+use crate::wire::sites::SitesRequest::{self, Map};
 use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, Program, RpcError};
 
@@ -83,6 +87,8 @@ pub struct Service {
     pub(super) program: Program,
     bounds: Bounds,
     votes: Mutex<super::shared_settings::Votes>,
+    /// The sites that the configuration gives a new cluster.
+    pub(super) first_sites: std::sync::OnceLock<crate::types::sites::SitePlan>,
     pub(super) consensus: Consensus,
     pub(super) state: State,
     pub(super) reader: Arc<StateReader>,
@@ -173,6 +179,7 @@ impl Service {
             program,
             bounds,
             votes: Mutex::default(),
+            first_sites: std::sync::OnceLock::new(),
             checks: Checks::default(),
             consensus,
             state,
@@ -287,13 +294,12 @@ impl Service {
             }
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
+            MetaRequest::Sites(Map { newer_than }) => self.sites_map(newer_than, deadline).await,
             MetaRequest::Level => self.tell_level(),
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
             MetaRequest::Past { cred, query } => Box::pin(self.past(caller, &cred, &query, deadline)).await,
-            MetaRequest::Policy(id) => {
-                Ok(MetaReply::Policy(self.policy(id, deadline).await?.without_tiers()))
-            }
+            MetaRequest::Policy(id) => self.untiered_policy(id, deadline).await,
             MetaRequest::TieredPolicy(id) => self.policy(id, deadline).await.map(MetaReply::TieredPolicy),
             MetaRequest::Feed(query) => Box::pin(self.feed(caller, query, false, deadline)).await,
             MetaRequest::FeedOfUsers(query) => Box::pin(self.feed(caller, query, true, deadline)).await,
@@ -306,6 +312,7 @@ impl Service {
             | MetaRequest::Heartbeat(_)
             | MetaRequest::Members(_)
             | MetaRequest::Machines(_)
+            | MetaRequest::Sites(_)
             | MetaRequest::Configured { .. }
             | MetaRequest::Restore(_)
             | MetaRequest::Rights(_)
@@ -342,7 +349,7 @@ impl Service {
     }
 
     async fn cluster_status(&self) -> Result<MetaReply, RpcError> {
-        match self.status()?.cluster().await {
+        match self.status()?.cluster_report().await {
             Ok(status) => Ok(MetaReply::Status(json(&status)?)),
             Err(e) => Err(RpcError::NotReady { reason: e.to_string() }),
         }
@@ -351,6 +358,10 @@ impl Service {
     async fn policy(&self, inode: InodeId, deadline: Instant) -> Result<StoragePolicyOf, RpcError> {
         self.linearize(deadline).await?;
         self.read(|view, _| namespace::tiered_policy_of(view, inode))
+    }
+
+    async fn untiered_policy(&self, inode: InodeId, deadline: Instant) -> Result<MetaReply, RpcError> {
+        Ok(MetaReply::Policy(self.policy(inode, deadline).await?.without_tiers()))
     }
 
     fn replaced(&self, node: NodeId, address: crate::types::NodeAddress) -> MetaReply {
@@ -520,10 +531,10 @@ impl Service {
                 self.take_tested_locks(leader, session, lock).await
             }
             MetaRequest::Register { spec, cluster } => {
-                self.data_servers.register(leader, spec, cluster, Tier::Standard).await
+                self.register(leader, spec, cluster, Tier::Standard).await
             }
             MetaRequest::RegisterFast { spec, cluster } => {
-                self.data_servers.register(leader, spec, cluster, Tier::Fast).await
+                self.register(leader, spec, cluster, Tier::Fast).await
             }
             MetaRequest::SetTier(order) => {
                 Ok(MetaReply::Ordered(Box::pin(self.recovery()?.set_tier(order)).await?))
@@ -543,6 +554,7 @@ impl Service {
             MetaRequest::Backup(BackupRequest::Ended { dump, is_complete }) => {
                 Box::pin(self.retention.dump_ended(dump, is_complete)).await.map(|()| MetaReply::Done)
             }
+            MetaRequest::Sites(request) => Box::pin(self.lead_sites(leader, request)).await,
             MetaRequest::Machines(request) => Box::pin(self.machines(request)).await,
             MetaRequest::Configured { node, settings } => self.configured(node, settings).await,
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
@@ -569,6 +581,17 @@ impl Service {
         }
     }
 
+    async fn register(
+        &self,
+        leader: &Leader,
+        spec: crate::types::NodeSpec,
+        cluster: Option<ClusterId>,
+        tier: Tier,
+    ) -> Result<MetaReply, RpcError> {
+        Box::pin(self.admit_data_server(&spec, cluster)).await?;
+        self.data_servers.register(leader, spec, cluster, tier).await
+    }
+
     /// Recovery, if this server leads.
     fn recovery(&self) -> Result<Arc<Recovery>, RpcError> {
         self.recovery.read().clone().ok_or(RpcError::NoLeader)
@@ -585,6 +608,7 @@ fn level_of(request: &MetaRequest) -> Level {
         MetaRequest::Machines(_) | MetaRequest::Configured { .. } => Level::MACHINES,
         MetaRequest::Order(order) => Recovery::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
+        MetaRequest::Sites(SitesRequest::Order(_) | SitesRequest::Waive(_)) => Level::SITES,
         MetaRequest::Feed(_) => Level::FEED,
         MetaRequest::FeedOfUsers(_) => Level::DEPENDENTS,
         MetaRequest::Renew(_) => Level::MANY_CLIENTS,
@@ -601,6 +625,9 @@ fn worth_waiting(error: &RpcError) -> bool {
     // Do not retry during a restore. The restore takes longer than callers wait, and each retry of an update
     // would add an entry to the log, only to be refused.
     if matches!(error, RpcError::NotReady { reason } if reason == RESTORING) {
+        return false;
+    }
+    if error.is_unbalanced() || error.is_site_unavailable() {
         return false;
     }
     !matches!(

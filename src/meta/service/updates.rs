@@ -5,7 +5,7 @@
 //! 2. *Recall* takes back the claims, leases and delegations that are in the way. `coherence` has their
 //!    order. If a holder takes too long, the client is told to send the update again.
 //! 3. *Commit* hands the update to the `proposer`, and waits until it is applied and no client relies on a
-//!    lease from before it.
+//!    lease from before it. With two sites, it also waits until each required site has the update.
 //!
 //! Not here: the order of updates (`proposer`), their meaning (`namespace`).
 
@@ -13,12 +13,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Service;
+use super::sites::is_change;
 use crate::coherence::Clearance;
 use crate::coherence::leases::Own;
 use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
 use crate::runtime;
+use crate::types::sessions::SessionUpdate;
 use crate::types::{Cred, Epoch, FsError, Level, Query, Update, UpdateResult};
 use crate::updates::prepare::client_op;
 use crate::wire::RpcError;
@@ -26,6 +28,18 @@ use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
 
 /// A write that must wait for the holder of a lapsed lock is sent back after this time.
 const GRACE_PAUSE: Duration = Duration::from_millis(200);
+
+/// True if the reply acknowledges a change, be it an earlier one whose outcome the client asks for. Readers
+/// and operators must not wait for a silent site.
+fn acknowledges_change(update: &Update) -> bool {
+    match update {
+        Update::Session(step) => {
+            matches!(&**step, SessionUpdate::Resume(resume) if !resume.unanswered.is_empty())
+        }
+        Update::SetAttrs(_) => true,
+        other => is_change(other),
+    }
+}
 
 impl Service {
     /// Runs an update. `own` names the client that sends the update, and the inodes whose records that client
@@ -48,7 +62,12 @@ impl Service {
             runtime::sleep(GRACE_PAUSE).await;
             return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
         }
+        let needs_sites = acknowledges_change(&request.update);
         let result = self.commit_update(request, &mut clearance).await?;
+        drop(clearance);
+        if needs_sites && self.consensus.may_have_sites() {
+            Box::pin(self.consensus.wait_in_sites()).await?;
+        }
         Ok((result, self.map()?.epoch))
     }
 
@@ -68,6 +87,7 @@ impl Service {
             return Err(RpcError::Refused { reason });
         }
         self.allowed(request.update.level())?;
+        self.admit_in_sites(leader, request)?;
         self.coherence.admit(request);
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
         if self.peer_health.is_full()

@@ -41,6 +41,7 @@ impl Service {
             Admitted::Answered(..) => return Ok(Reply::default()),
         };
         let records = match request {
+            _ if self.consensus.is_tie_breaker() => None,
             MetaRequest::Records(asked) if self.level()? >= Level::SAFEGUARDS => {
                 self.allow_records(&asked.holder)?;
                 let read =

@@ -100,7 +100,8 @@ use crate::machine::Difference;
 use crate::namespace::{self, ChangeSet, Command, Memo, Reply, Txn, View, ViewError};
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Task};
-use crate::types::{Level, LevelRange, LogIndex, codec};
+use crate::types::sites::Sites;
+use crate::types::{Epoch, Level, LevelRange, LogIndex, codec};
 
 /// From this level on, snapshots are checkpoints, which earlier releases can neither open nor receive.
 const CHECKPOINTS: Level = Level(6);
@@ -482,6 +483,16 @@ impl Machine for State {
 
     fn state_hash(&self) -> StateHash {
         self.hash().1
+    }
+
+    fn epoch(&self) -> Result<Option<Epoch>, StoreError> {
+        let superblock =
+            self.read(namespace::superblock).map_err(|e| StoreError::new("reading the epoch", e))?;
+        Ok(superblock.filter(|s| s.restoring.is_none()).map(|s| s.epoch))
+    }
+
+    fn sites(&self) -> Result<Option<Sites>, StoreError> {
+        self.read(namespace::sites::sites).map_err(|e| StoreError::new("reading the sites", e))
     }
 
     fn has_lost_snapshot(&self) -> bool {

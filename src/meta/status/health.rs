@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::sites::going_on;
 use super::word;
 use crate::full_disks::Disks;
 use crate::peer_health::seconds;
-use crate::placement;
-use crate::types::{ClusterMap, DataNode, NodeAddress, NodeId, NodeState, Timestamp};
+use crate::placement::{Demand, choose_in_sites};
+use crate::types::sites::Sites;
+use crate::types::{ClusterMap, DataNode, NodeAddress, NodeId, NodeState, StorageClass, Timestamp};
 use crate::wire::members::{PROMOTE_LAG_MAX, warning};
 use crate::wire::status::{
     DataNodeStatus, ElsewhereStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, ServerStatus,
@@ -24,6 +26,9 @@ const IN_GOOD_TIME: u64 = 2;
 /// asks for servers to be started.
 const PLANNED: &str =
     "this is expected during its maintenance: keep the other machines running until it is back";
+
+/// What the cluster's own policy asks of a group.
+const USUAL: Demand = Demand { class: StorageClass::DEFAULT, write_rule: None };
 
 /// The servers in maintenance, each with the end of that maintenance.
 pub(super) type Maintenance = BTreeMap<NodeId, Timestamp>;
@@ -56,6 +61,7 @@ pub(super) fn name_of(server: &MetaNodeStatus) -> String {
 /// The current problems of the data servers and their groups.
 pub(super) fn of_data(
     map: &ClusterMap,
+    sites: Option<&Sites>,
     meta: &[MetaNodeStatus],
     data: &[DataNodeStatus],
     groups: GroupTotals,
@@ -63,7 +69,13 @@ pub(super) fn of_data(
     maintenance: &Maintenance,
 ) -> Vec<HealthReason> {
     let mut reasons = of_data_states(map, meta, maintenance);
-    reasons.extend(of_data_servers(map, data, groups, maintenance));
+    // Writers wait for a silent site only until the other one goes on alone.
+    let later = sites.and_then(|sites| {
+        going_on(sites, |site| {
+            map.data.values().any(|s| s.state.answers() && sites.site_of(s.node) == Some(site))
+        })
+    });
+    reasons.extend(of_data_servers(map, later.as_ref().or(sites), data, groups, maintenance));
     // Only a leader hears data servers. Until it has heard one, nobody knows which blocks that server lacks.
     if meta.iter().any(|server| Some(server.node) == leader && server.reachable) {
         reasons.extend(data.iter().filter(|d| d.answers() && d.compared.is_none()).map(|server| {
@@ -323,16 +335,17 @@ fn are_absences_planned(map: &ClusterMap, maintenance: &Maintenance) -> bool {
 }
 
 /// True if some group takes blocks, at the latest when writers no longer wait for a silent failure domain.
-fn has_write_quorum(map: &ClusterMap) -> bool {
+fn has_write_quorum(map: &ClusterMap, sites: Option<&Sites>) -> bool {
     let mut later = map.clone();
     for server in later.data.values_mut().filter(|server| server.state == NodeState::Suspect) {
         server.state = NodeState::Down;
     }
-    placement::choose(&later, 0, 0, &[]).is_some()
+    choose_in_sites(&later, sites, USUAL, 0, 0, &[]).is_some()
 }
 
 fn of_data_servers(
     map: &ClusterMap,
+    sites: Option<&Sites>,
     data: &[DataNodeStatus],
     groups: GroupTotals,
     maintenance: &Maintenance,
@@ -368,7 +381,7 @@ fn of_data_servers(
             map.layout.replica_count
         );
         add(Health::Degraded, what, "start more data servers: until then only small files can be written");
-    } else if groups.whole == 0 && !has_write_quorum(map) {
+    } else if groups.whole == 0 && !has_write_quorum(map, sites) {
         let what =
             format!("no group has the {} data servers that the write rule asks for", map.layout.durable_min);
         add(Health::Down, what, "start data servers: until then only small files can be written");
@@ -385,7 +398,7 @@ fn of_data_servers(
         let what = format!("{} groups have too few running servers to be read", groups.lost);
         add(Health::Down, what, "start their servers: until then their blocks cannot be read");
     }
-    reasons.extend(of_space(map));
+    reasons.extend(of_space(map, sites));
     reasons
 }
 
@@ -412,7 +425,7 @@ fn once_each<'t>(troubles: impl Iterator<Item = &'t TroubleStatus>) -> Vec<Healt
 }
 
 /// Names data servers without room for a block, and what this means for new blocks.
-fn of_space(map: &ClusterMap) -> Option<HealthReason> {
+fn of_space(map: &ClusterMap, sites: Option<&Sites>) -> Option<HealthReason> {
     let len = u64::from(map.layout.block_len);
     let is_full = |node: &&DataNode| node.state.takes_blocks() && node.capacity.free < len;
     let full: Vec<&str> = map.data.values().filter(is_full).map(|node| node.name.as_str()).collect();
@@ -427,13 +440,13 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
         "add data servers, give these more space, or remove files"
     };
     let reason = |health, what| Some(HealthReason { health, what, hint: hint.to_owned() });
-    match placement::choose(map, len, 0, &[]) {
+    match choose_in_sites(map, sites, USUAL, len, 0, &[]) {
         _ if full.is_empty() => None,
         Some(choice) if choice.whole => reason(Health::Ok, format!("{who}: new blocks go to others")),
         Some(_) => reason(Health::Degraded, format!("{who}: new blocks get fewer replicas")),
         // Even an empty block would get no group, so lack of room is not the cause. `of_data_servers`
         // reports the real cause.
-        None if placement::choose(map, 0, 0, &[]).is_none() => None,
+        None if choose_in_sites(map, sites, USUAL, 0, 0, &[]).is_none() => None,
         None => reason(Health::Down, format!("{who}: writing fails (ENOSPC)")),
     }
 }
@@ -441,6 +454,8 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement;
+    use crate::types::sites::{Place, Site, SitePlan, SiteState};
     use crate::types::{BLOCK_LEN_MAX, Capacity, DomainLabel};
 
     fn of_meta(server: MetaNodeStatus) -> Vec<String> {
@@ -549,7 +564,7 @@ mod tests {
             let maintenance: Maintenance = planned.iter().map(|id| (NodeId(*id), Timestamp(1))).collect();
             let groups = GroupTotals { count: 1, lost, ..GroupTotals::default() };
             let mut reasons = of_metadata_servers(&meta, leader, &maintenance);
-            reasons.extend(of_data(&map, &meta, &[], groups, leader, &maintenance));
+            reasons.extend(of_data(&map, None, &meta, &[], groups, leader, &maintenance));
             assert!(reasons.iter().all(|reason| reason.health >= Health::Degraded), "{reasons:?}");
             reasons.iter().filter(|reason| reason.hint.starts_with("start")).count()
         };
@@ -576,7 +591,7 @@ mod tests {
     /// A full data server is named, together with what it means for new blocks.
     #[test]
     fn a_full_data_server_is_named_with_what_it_means() {
-        let said = |free| of_space(&map_with(free)).map(|reason| (reason.health, reason.what));
+        let said = |free| of_space(&map_with(free), None).map(|reason| (reason.health, reason.what));
         assert_eq!(said([9, 9, 9, 9]), None);
         let (health, what) = said([0, 9, 9, 9]).unwrap();
         assert!(
@@ -616,8 +631,15 @@ mod tests {
                 ..DataNodeStatus::default()
             };
             let groups = GroupTotals { count: 1, whole: 1, ..GroupTotals::default() };
-            let reasons =
-                of_data(&ClusterMap::default(), &[], &[data], groups, Some(NodeId(1)), &Maintenance::new());
+            let reasons = of_data(
+                &ClusterMap::default(),
+                None,
+                &[],
+                &[data],
+                groups,
+                Some(NodeId(1)),
+                &Maintenance::new(),
+            );
             reasons.into_iter().map(|r| (r.health, r.what)).next()
         };
         assert_eq!(said(Some(true), 0), None);
@@ -625,6 +647,27 @@ mod tests {
         {
             let (health, what) = said(Some(compared), lacking).unwrap();
             assert!(health == Health::Degraded && what.contains("data-2") && what.contains(word), "{what}");
+        }
+    }
+
+    #[test]
+    fn a_site_with_one_data_server_is_not_down_if_it_may_go_on_alone() {
+        let mut map = placement::testing::map_of(&["a", "b"]);
+        map.layout.replica_count = 2;
+        map.groups = placement::form_groups(&map).into_iter().map(|group| (group.group, group)).collect();
+        placement::testing::set_state(&mut map, NodeId(102), NodeState::Down);
+        let places = (101..).map(NodeId).zip(Site::BOTH.map(Place::In)).collect();
+        let names = ["a", "b"].map(|name| DomainLabel(name.into()));
+        let mut sites = Sites::new(SitePlan { names, places, preferred: None });
+        let groups = GroupTotals { count: 1, ..GroupTotals::default() };
+        for (state, wanted) in [
+            (SiteState::InStep, Health::Degraded),
+            (SiteState::Only(Site::First), Health::Degraded),
+            (SiteState::Only(Site::Second), Health::Down),
+        ] {
+            sites.state = state;
+            let reasons = of_data(&map, Some(&sites), &[], &[], groups, None, &Maintenance::new());
+            assert_eq!(reasons.iter().map(|reason| reason.health).max(), Some(wanted), "{reasons:?}");
         }
     }
 }

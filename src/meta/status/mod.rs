@@ -22,6 +22,7 @@ mod readiness;
 mod redundancy;
 mod reports;
 mod risks;
+mod sites;
 mod survey;
 mod tiers;
 mod usage;
@@ -49,6 +50,7 @@ use crate::net::Server;
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, Cred, Layout, MetaNode, NodeId, NodeState, Query, QueryReply};
 use crate::wire::message::Topic;
+use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
     ClusterStatus, DataNodeStatus, ElsewhereStatus, GraceStatus, GroupTotals, Health, HealthReason,
     HeardStatus, KeptStatus, MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerRole,
@@ -150,7 +152,9 @@ impl MetaStatusSource {
             self.behind(&parts.consensus.status()).into_iter().filter(|(node, _)| *node != parts.node);
         let millis = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let recovery = parts.recovery.read().clone();
+        let sites = parts.leader.borrow().as_ref().and_then(|leader| leader.sites_view());
         Observations {
+            sites: sites.as_deref().cloned(),
             unreached: parts.peer_health.unreached(runtime::now()),
             behind: behind.map(|(node, age)| (node, age.as_secs())).collect(),
             called_ms_ago: parts
@@ -241,9 +245,10 @@ impl MetaStatusSource {
         };
         let map = parts.reader.map().unwrap_or_default();
         let is_founded = superblock.as_ref().is_some_and(|s| s.restoring.is_none());
+        // A conversion to sites changes the replicas, and needs no edit of the configuration.
         let layout = self
             .layout
-            .filter(|_| is_founded)
+            .filter(|_| is_founded && parts.consensus.sites().is_none())
             .and_then(|layout| operator_notes::of_layout(layout, map.layout));
         let members = raft.members.iter().map(|(node, address)| MemberStatus {
             node: *node,
@@ -349,7 +354,7 @@ impl MetaStatusSource {
         (is_led && !consensus.hears_leader()).then(|| unheard(&called, &self.address))
     }
 
-    async fn cluster_now(&self) -> ClusterStatus {
+    async fn cluster_now(&self) -> ClusterReport {
         let own = self.server_now();
         let parts = &self.parts;
         let (others, seen) = self.ask_others().await;
@@ -407,13 +412,16 @@ impl MetaStatusSource {
         let mut groups = group_totals(&in_use);
         let own_meta = own.meta.unwrap_or_default();
         let leader = if self.has_majority(&meta).await { leader } else { None };
+        let view = leader.and(of_leader).and_then(|seen| seen.sites.as_ref());
+        let applied = parts.consensus.sites();
+        let sites = view.map(|view| &view.sites).or(applied.as_deref());
         let mut reasons = health::of_metadata_servers(&meta, leader, &maintenance);
         // Causes come first: a server whose directory has failed also lacks blocks and room.
         reasons.extend(leads.iter().flat_map(|leader| health::of_troubles(&map, &leader.troubles)));
         // A server without a state knows nothing of the data servers, and of the format level.
         let has_state = own.cluster.is_some();
         if has_state {
-            reasons.extend(health::of_data(&map, &meta, &data, groups, leader, &maintenance));
+            reasons.extend(health::of_data(&map, sites, &meta, &data, groups, leader, &maintenance));
         } else if leader.is_some() {
             reasons.push(health::of_no_state(&self.name));
         }
@@ -434,10 +442,8 @@ impl MetaStatusSource {
         reasons.extend(redundancy::reasons(&in_use, upkeep.as_ref()));
         notes.extend(self.packing.note(&parts.reader).unwrap_or_default());
         notes.extend(parts.state.read(dumps::note).unwrap_or_default());
-        notes.extend(operator_notes::of_spares(
-            map.layout,
-            data.iter().filter(|server| server.state == "up").count(),
-        ));
+        let up = data.iter().filter(|server| server.state == "up").count();
+        notes.extend(operator_notes::of_spares(map.layout, up).filter(|_| sites.is_none()));
         let superblock = parts.state.read(namespace::superblock).ok().flatten();
         notes.extend(
             superblock.as_ref().and_then(|s| operator_notes::of_times(s.newest, runtime::wall_clock())),
@@ -479,9 +485,10 @@ impl MetaStatusSource {
             notes,
             upkeep,
         };
-        self.judge_policies(&mut status, &map, &seen);
+        let risks = self.judge_policies(&mut status, &map, &seen);
+        let sites = sites.map(|sites| sites::add(&mut status, sites, view, risks.as_ref()));
         hosts::add(&mut status, &maintenance, runtime::wall_clock());
-        status
+        ClusterReport { status, sites }
     }
 
     /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides
@@ -522,6 +529,10 @@ impl StatusSource for MetaStatusSource {
     }
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
+        Box::pin(async { Ok(self.cluster_now().await.status) })
+    }
+
+    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
         Box::pin(async { Ok(self.cluster_now().await) })
     }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::health::name_of;
 use crate::types::{GroupId, NodeId};
+use crate::wire::sites::SitesView;
 use crate::wire::status::{Health, HealthReason, MetaNodeStatus, ServerStatus};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -28,6 +29,9 @@ pub(super) struct Observations {
     /// On the leader: the stayers that moving groups had before their moves.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) origins: Vec<(GroupId, Vec<NodeId>)>,
+    /// On the leader of a cluster with sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sites: Option<SitesView>,
 }
 
 /// The status that a server sends to another one.

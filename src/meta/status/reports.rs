@@ -93,7 +93,7 @@ impl MetaStatusSource {
     async fn sample(&self, span: Option<Duration>) {
         let answers = self.survey().await;
         *self.reports.sampled.lock() = answers.clone();
-        let space = self.cluster_now().await.totals;
+        let space = self.cluster_now().await.status.totals;
         let servers = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
         let mut recorder = self.reports.recorder.lock();
         let requests = recorder.requests(servers, span.unwrap_or_default());

@@ -68,6 +68,12 @@ impl Handler for DataHandler {
                 };
                 Ok(reply(&DataReply::Verified(blocks.iter().map(state).collect()), Bytes::new()))
             }
+            DataRequest::Relay(_)
+            | DataRequest::Ping
+            | DataRequest::Import { .. }
+            | DataRequest::RebuildShard { .. } => {
+                return Err(RpcError::Refused { reason: "the imitation knows no sites".into() });
+            }
             other => panic!("the imitation does not answer {other:?}"),
         }
     }

@@ -61,6 +61,7 @@ impl Attempts {
                 MetaRequest::Update(_) | MetaRequest::Query { .. } => continue,
                 MetaRequest::Claims(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Background(inner) => name = format!("{name}::{}", variant(inner)),
+                MetaRequest::Sites(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Rights(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Register { spec, .. } | MetaRequest::RegisterFast { spec, .. } => {
                     (spec.address, spec.http) = (own.clone(), own.clone())
@@ -173,6 +174,7 @@ fn every_kind_of_request_is_documented_and_tried() {
         ("metadata", "wire/claims", "ClaimsRequest", "Claims::"),
         ("metadata", "wire/background", "BackgroundRequest", "Background::"),
         ("metadata", "wire/rights", "RightsRequest", "Rights::"),
+        ("metadata", "wire/sites", "SitesRequest", "Sites::"),
         ("peer", "wire/message", "PeerRequest", ""),
         ("data", "wire/data", "DataRequest", ""),
         ("update", "types/update", "Update", ""),
@@ -182,9 +184,9 @@ fn every_kind_of_request_is_documented_and_tried() {
         let body =
             source.split_once(&format!("\npub enum {name} {{")).unwrap().1.split_once("\n}").unwrap().0;
         let variants = body.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
-        for variant in variants
-            .filter(|v| !["", "Update", "Query", "Background", "Claims", "Rights"].contains(&v.as_str()))
-        {
+        for variant in variants.filter(|v| {
+            !["", "Update", "Query", "Background", "Claims", "Rights", "Sites"].contains(&v.as_str())
+        }) {
             assert!(
                 tried.contains(&(family.into(), format!("{prefix}{variant}"))),
                 "{name}::{variant} is not tried"

@@ -58,7 +58,14 @@ async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dash
         |text: &str| text.split(|c: char| c != '_' && !c.is_alphanumeric()).map(str::to_owned).collect();
     let (served, used): (Vec<String>, Vec<String>) =
         (words(&texts.concat()), words(&[ALERTS, BOARD].concat()));
-    let optional = [metric::KEY_EXPIRY, metric::QUOTA_FILL, metric::BACKUP_TIME];
+    let optional = [
+        metric::KEY_EXPIRY,
+        metric::QUOTA_FILL,
+        metric::BACKUP_TIME,
+        metric::SITES_STATE,
+        metric::SITES_SERVER_UP,
+        metric::SITES_SECONDS_LEFT,
+    ];
     for name in used.iter().filter(|word| word.starts_with("pohmelfs_") && !optional.contains(&word.as_str()))
     {
         assert!(served.contains(name), "no server has {name}");

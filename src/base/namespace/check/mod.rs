@@ -84,6 +84,7 @@ fn verify(check: &Checker<'_>) -> Result<u64, ViewError> {
     }
     super::contents::pending::verify(check)?;
     super::contents::staged::verify(check)?;
+    super::site_steps::verify(check)?;
     Ok(block_count)
 }
 

@@ -12,7 +12,12 @@ use crate::namespace::{Txn, View, ViewError, session_alive};
 use crate::types::{FsError, SessionId, Timestamp};
 
 /// A second order for a session replaces the time of the first.
-pub(super) fn evict(txn: &mut Txn<'_>, at: Timestamp, id: SessionId, barred_ms: u64) -> Step<()> {
+pub(in crate::namespace) fn evict(
+    txn: &mut Txn<'_>,
+    at: Timestamp,
+    id: SessionId,
+    barred_ms: u64,
+) -> Step<()> {
     let lapsed = read::<Lapsed>(&txn.records, &key(LAPSED, id.0))?;
     let label = match (read::<Session>(&txn.records, &keys::session(id))?, &lapsed) {
         (Some(open), _) => open.label,

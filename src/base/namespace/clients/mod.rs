@@ -28,6 +28,7 @@ use std::collections::BTreeMap;
 
 pub use super::locks::lapsed::is_lapsed_lock_in_the_way;
 pub use contests::{Contest, Holders, contests, holders_against_lock, holders_against_write};
+pub(super) use eviction::evict;
 pub use eviction::{barred_until, ended_evictions};
 pub use lapse::{KEPT_MS, keeps_files, kept_files, lapsed_sessions};
 pub use listing::{

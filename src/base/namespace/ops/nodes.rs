@@ -7,12 +7,14 @@ use std::ops::ControlFlow;
 use super::level;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Healthy, Record, read};
+use crate::namespace::store::site_records::{SITES, sites};
 use crate::namespace::store::view::scan;
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
+use crate::types::sites::{Place, Site, Sites};
 use crate::types::{
-    Capacity, DataNode, FsError, Group, GroupId, Level, MetaNode, NodeId, NodeReport, NodeSpec, NodeState,
-    Orders, StorageClass, Timestamp, UpdateReply,
+    Capacity, DataNode, DomainLabel, FsError, Group, GroupId, Level, MetaNode, NodeId, NodeReport, NodeSpec,
+    NodeState, Orders, StorageClass, Timestamp, UpdateReply,
 };
 
 fn all<T: Record>(view: &dyn View, range: &keys::Range) -> Result<Vec<T>, ViewError> {
@@ -137,7 +139,7 @@ fn put_data(txn: &mut Txn<'_>, at: Timestamp, spec: &NodeSpec) -> Step<UpdateRep
         name: spec.name.clone(),
         address: spec.address.clone(),
         http: spec.http.clone(),
-        domain: spec.domain.clone(),
+        domain: enter_site(txn, spec)?,
         capacity: spec.capacity,
         state,
         since: old.as_ref().filter(|n| n.state == state).map_or(at, |n| n.since),
@@ -150,6 +152,37 @@ fn put_data(txn: &mut Txn<'_>, at: Timestamp, spec: &NodeSpec) -> Step<UpdateRep
         map_changed(txn)?;
     }
     Ok(UpdateReply::Done)
+}
+
+pub(crate) fn put_sites(txn: &mut Txn<'_>, sites: &Sites) -> Result<(), ViewError> {
+    txn.records.put(SITES, sites)?;
+    map_changed(txn)
+}
+
+/// Leaves out the removed servers.
+pub(crate) fn live(mut servers: Vec<DataNode>) -> Vec<DataNode> {
+    servers.retain(|server| server.state != NodeState::Removed);
+    servers
+}
+
+/// The site of a data server that registers; `None` if it stands in neither.
+pub fn site_for(view: &dyn View, sites: &Sites, spec: &NodeSpec) -> Result<Option<Site>, ViewError> {
+    let data = live(data_nodes(view)?).into_iter().map(|server| (server.node, server.address));
+    let meta = meta_nodes(view)?.into_iter().map(|server| (server.node, server.address));
+    let beside = data.chain(meta).filter(|(_, address)| address.host() == spec.address.host());
+    Ok(sites.site_for(spec, beside.map(|(node, _)| node)))
+}
+
+/// Notes the site of a data server that registers, and returns the domain that it has in the map.
+fn enter_site(txn: &mut Txn<'_>, spec: &NodeSpec) -> Step<DomainLabel> {
+    let Some(mut sites) = sites(&txn.records)? else { return Ok(spec.domain.clone()) };
+    let site = site_for(&txn.records, &sites, spec)?.ok_or(FsError::Invalid)?;
+    if sites.configured.get(&spec.node) != Some(&spec.domain) {
+        sites.configured.insert(spec.node, spec.domain.clone());
+        sites.places.insert(spec.node, Place::In(site));
+        put_sites(txn, &sites)?;
+    }
+    Ok(sites.names[site.index()].clone())
 }
 
 /// Stores the space that heartbeats report. Reports of unknown servers are ignored.

@@ -21,9 +21,11 @@ use std::ops::ControlFlow;
 
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Record, Session, StoredReply, read};
+use crate::namespace::store::site_records::{sites, waiver_key, waivers};
 use crate::namespace::store::view::{corrupt, scan};
 use crate::namespace::txn::{Announced, Step};
 use crate::namespace::{Reply, Txn, View, ViewError};
+use crate::types::sites::Sites;
 use crate::types::{FsError, OpenSession, RequestId, SessionId, Timestamp, UpdateReply};
 
 /// Maximum number of replies remembered for a session: a client with more unanswered requests must wait.
@@ -72,6 +74,7 @@ pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
 pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(), ViewError> {
     super::lock::session_ended(txn, session)?;
     crate::namespace::space::session_ended(txn, session)?;
+    end_waiver(txn, session)?;
     txn.records.delete(&keys::clients::key(keys::clients::INFO, session.0))?;
     txn.records.delete(&keys::clients::key(keys::clients::FENCES, session.0))?;
     txn.records.delete(&keys::session(session))?;
@@ -82,6 +85,22 @@ pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(
     txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;
     txn.memo.announced.remove(&session);
     Ok(())
+}
+
+/// Ends the waiver of a session, if it has one. Comparisons that began earlier may have missed its blocks.
+pub(in crate::namespace) fn end_waiver(txn: &mut Txn<'_>, session: SessionId) -> Result<(), ViewError> {
+    let key = waiver_key(session);
+    if txn.records.get(&key)?.is_none() {
+        return Ok(());
+    }
+    txn.records.delete(&key)?;
+    match sites(&txn.records)? {
+        Some(sites) if sites.only().is_none() && waivers(&txn.records, 1)?.is_empty() => {
+            let compare_from = txn.founded()?.epoch.next();
+            super::nodes::put_sites(txn, &Sites { compare_from, ..sites })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks a request before it runs. Returns the remembered reply, or none if the request is new. An error

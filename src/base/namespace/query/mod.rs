@@ -29,6 +29,7 @@ use super::store::view::scan;
 use super::txn::usable::require_file;
 use super::txn::{Step, for_caller};
 use super::{View, ViewError};
+use crate::types::sites::Sites;
 use crate::types::{
     Access, Cookie, Cred, DataNode, DomainLabel, ExtentSource, FileKind, Found, FsError, FsTotals, Group,
     GroupId, INLINE_LEN_MAX, InodeId, Name, NodeId, NodeState, Query, QueryReply, Storage, fitting,
@@ -249,7 +250,8 @@ fn read_dir(view: &dyn View, id: InodeId, after: Cookie, limit: u32, with_attrs:
 
 fn totals(view: &dyn View) -> Step<FsTotals> {
     let superblock = superblock(view)?;
-    let (total, free) = room_for_files(super::servers::tiers::standard_nodes(view)?, superblock.layout);
+    let (nodes, sites) = (super::servers::tiers::standard_nodes(view)?, super::sites::sites(view)?);
+    let (total, free) = room_for_files(nodes, superblock.layout, sites.as_ref());
     Ok(FsTotals {
         total,
         free,
@@ -262,8 +264,16 @@ fn totals(view: &dyn View) -> Step<FsTotals> {
 /// directory counts as one that is down.
 #[doc(hidden)]
 #[must_use]
-pub fn room_for_files(mut nodes: Vec<DataNode>, layout: crate::types::Layout) -> (u64, u64) {
+pub fn room_for_files(
+    mut nodes: Vec<DataNode>,
+    layout: crate::types::Layout,
+    sites: Option<&Sites>,
+) -> (u64, u64) {
     nodes.retain(|node| node.state == NodeState::Up && node.capacity.total > 0);
+    if let Some(sites) = sites {
+        let fit = |of: fn(&DataNode) -> u64| room_in_sites(&nodes, of, layout.replica_count.into(), sites);
+        return (fit(|n| n.capacity.total), fit(|n| n.capacity.free));
+    }
     // If fewer data servers are up than the layout has replicas, new blocks get fewer replicas, but at least
     // as many as the write rule asks.
     let (least, most) = (usize::from(layout.durable_min.max(1)), usize::from(layout.replica_count.max(1)));
@@ -274,6 +284,17 @@ pub fn room_for_files(mut nodes: Vec<DataNode>, layout: crate::types::Layout) ->
         room(&nodes, of, replicas).min(if needs_two { room(&nodes, of, 2) } else { u64::MAX })
     };
     (fit(|n| n.capacity.total), fit(|n| n.capacity.free))
+}
+
+/// As [`room`], if each site that runs keeps half of the replicas. So the smaller site sets the limit.
+fn room_in_sites(nodes: &[DataNode], of: fn(&DataNode) -> u64, replicas: usize, sites: &Sites) -> u64 {
+    let rooms = Vec::from_iter(sites.required().iter().filter_map(|site| {
+        let there = Vec::from_iter(nodes.iter().filter(|n| sites.site_of(n.node) == Some(*site)).cloned());
+        (!there.is_empty()).then(|| room(&there, of, (replicas / 2).clamp(1, there.len())))
+    }));
+    // An odd replica may lie in either site.
+    let of_all = (rooms.len() == 2 && replicas % 2 == 1).then(|| room(nodes, of, replicas.min(nodes.len())));
+    rooms.into_iter().chain(of_all).min().unwrap_or(0)
 }
 
 /// How many bytes of files fit on the data servers `nodes`, if each byte is stored on `replicas` of them. The
@@ -299,6 +320,7 @@ mod tests {
     use super::*;
     use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::{MemoryView, Op};
+    use crate::types::sites::{Place, Site, SitePlan, SiteState};
     use crate::types::{Capacity, Epoch, MakeNode, NodeAddress, ROOT_INODE, Timestamp};
 
     #[test]
@@ -384,9 +406,31 @@ mod tests {
         let failed = DataNode { capacity: Capacity::default(), ..node(3, "c", 0) };
         let layout = crate::types::Layout { replica_count: 3, durable_min: 2, block_len: 1 << 22 };
         let nodes = vec![node(1, "a", 900), node(2, "b", 900), failed];
-        assert_eq!(room_for_files(nodes, layout), (1000, 900), "a failed disk does not fill the cluster");
+        assert_eq!(
+            room_for_files(nodes, layout, None),
+            (1000, 900),
+            "a failed disk does not fill the cluster"
+        );
         let nodes = vec![node(1, "a", 900), node(2, "a", 900), node(3, "a", 900), node(4, "b", 10)];
-        assert_eq!(room_for_files(nodes, layout).1, 10, "each block needs a replica in the small domain");
+        assert_eq!(
+            room_for_files(nodes, layout, None).1,
+            10,
+            "each block needs a replica in the small domain"
+        );
+
+        let place = |id| (NodeId(id), Place::In(if id < 104 { Site::First } else { Site::Second }));
+        let places = (101..=105).map(place).collect();
+        let mut sites = Sites::new(SitePlan { names: Default::default(), places, preferred: None });
+        let nodes = [(101, "a", 600), (102, "a", 600), (103, "a", 600), (104, "b", 100), (105, "b", 50)];
+        let nodes = nodes.map(|(id, site, free)| node(id, site, free));
+        let layout = crate::types::Layout { replica_count: 4, ..layout };
+        assert_eq!(
+            room_for_files(nodes.to_vec(), layout, Some(&sites)).1,
+            50,
+            "the smaller site sets the limit"
+        );
+        sites.state = SiteState::Only(Site::First);
+        assert_eq!(room_for_files(nodes.to_vec(), layout, Some(&sites)).1, 900);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The records and commands that manage servers: shared settings and maintenance (`machines`), the fast
-//! servers (`tiers`), the `rate_limit` of background work, and the `signatures` that reveal a rollback.
+//! servers (`tiers`), the two `sites`, the `rate_limit` of background work, and the `signatures` that reveal
+//! a rollback.
 //!
 //! Not here: the cluster map, which `ops/nodes` changes.
 
@@ -7,5 +8,7 @@
 pub mod machines;
 pub(super) mod rate_limit;
 pub(super) mod signatures;
+#[doc(hidden)]
+pub mod sites;
 #[doc(hidden)]
 pub mod tiers;

@@ -46,7 +46,7 @@
 //! 39 name                           access key of S3
 //! 3c                                marks and unclosed files (`feed`)
 //! 3d                                clients, lapsed sessions and their locks, evictions (`clients`)
-//! 46                                shared settings, maintenance, reserved ids (`machines`)
+//! 46                                shared settings, maintenance, reserved ids (`machines`); `site_records`
 //! 47                                data servers of the fast tier
 //! 4a                                long edits (`edits/records`)
 //! 4b                                inodes that a session has claimed or taken (`holders/inode_lists`)

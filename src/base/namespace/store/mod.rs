@@ -10,4 +10,5 @@ pub(super) mod level_record;
 pub(super) mod memory;
 pub(super) mod read_ahead;
 pub(super) mod records;
+pub(super) mod site_records;
 pub(super) mod view;

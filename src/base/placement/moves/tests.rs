@@ -38,7 +38,8 @@ impl World {
     }
 
     fn report(&mut self) {
-        let planner = Planner::new(&self.map, &self.facts);
+        let topology = Topology::new(&self.map, None);
+        let planner = Planner::new(&topology, &self.facts);
         let up = self.map.data.values().filter(|server| server.state.takes_blocks());
         let space = |total, stored| Space { total, free: (total - stored) / BLOCK * BLOCK, stored };
         self.facts.takers = up.map(|s| (s.node, space(s.capacity.total, planner.kept(s.node)))).collect();

@@ -4,6 +4,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::sites::ClusterReport;
 use super::{ClusterStatus, PathStatus, ServerStatus};
 use crate::types::RetryClass;
 use crate::wire::error::is_unknown_request;
@@ -96,6 +97,12 @@ pub trait StatusSource: Send + Sync + 'static {
     /// # Errors
     /// As [`StatusSource::lookup`].
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>>;
+
+    /// As [`StatusSource::cluster`], with the sites.
+    #[doc(hidden)]
+    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
+        Box::pin(async { Ok(ClusterReport { status: self.cluster().await?, sites: None }) })
+    }
 
     /// Metrics that the status does not have, by their names.
     #[doc(hidden)]

@@ -142,7 +142,7 @@ pub(crate) async fn exchange(
     let mut attempts: u32 = 0;
     let (mut strangers, mut ran_out) = (0_u32, 0);
     let usual = servers.update_time.get().filter(|_| watch.is_update());
-    let mut bad_key = None;
+    let mut cause = None;
     let mut applied = Applied::No;
     loop {
         let now = runtime::now();
@@ -204,19 +204,16 @@ pub(crate) async fn exchange(
         };
         if runtime::now() + pause >= deadline {
             servers.tried_in_vain(began.elapsed());
-            // If one server refused the key and the server of the last attempt is down, report the refusal:
-            // it is the more useful error.
-            let is_down = matches!(error, RpcError::Unreachable { .. });
-            return Err(failure(bad_key.filter(|_| is_down).unwrap_or(error)));
+            return Err(failure(cause.filter(|cause| explains(cause, &error)).unwrap_or(error)));
         }
-        if error.is_bad_key() {
-            bad_key = Some(error);
+        if error.is_bad_key() || error.is_site_unavailable() {
+            cause = Some(error);
         }
         // Each server was asked, none has ever let this client in, and one demands a key that the client
         // lacks. The servers that are down would demand it too.
         if attempts >= server_count
             && servers.key.is_none()
-            && let Some(refusal) = bad_key.take_if(|_| servers.list().iter().all(|s| s.node().is_none()))
+            && let Some(refusal) = cause.take_if(|_| servers.list().iter().all(|s| s.node().is_none()))
         {
             return Err(failure(refusal));
         }
@@ -226,9 +223,19 @@ pub(crate) async fn exchange(
     }
 }
 
+/// True if the earlier error `cause` tells a user more than the `last` one.
+const fn explains(cause: &RpcError, last: &RpcError) -> bool {
+    match last {
+        RpcError::Unreachable { .. } => true,
+        RpcError::TimedOut { .. } | RpcError::NoLeader | RpcError::LeaderLost => cause.is_site_unavailable(),
+        _ => false,
+    }
+}
+
 /// True if calls should avoid this server for a while.
 pub(super) fn blames_server(error: &RpcError) -> bool {
     !error.is_busy()
+        && !error.is_site_unavailable()
         && error.denial().is_none()
         && !matches!(error, RpcError::LeaderLost | RpcError::Refused { .. } | RpcError::LevelTooLow { .. })
 }

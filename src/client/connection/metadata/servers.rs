@@ -16,10 +16,12 @@ use tokio::sync::Notify;
 
 use crate::net::{Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Instant, Rounds, RuntimeId, current_runtime};
+use crate::types::sites::{Site, Sites};
 use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
+use super::nearness::{Nearness, Places};
 use crate::connection::link_speed::Lately;
 use crate::connection::tokens::Tokens;
 use crate::options::{ClientOptions, Spread};
@@ -339,6 +341,7 @@ pub(crate) struct MetaServers {
     spread: Spread,
     pub(crate) tokens: Arc<Tokens>,
     given: Vec<NodeAddress>,
+    places: Places,
     /// The number of voters in the newest map; 0: not known.
     voter_count: AtomicUsize,
     list: RwLock<Arc<Vec<Arc<MetaServer>>>>,
@@ -380,6 +383,7 @@ impl MetaServers {
             channel_count: options.channel_count,
             spread: options.spread,
             given,
+            places: Places::default(),
             voter_count: AtomicUsize::new(0),
             list: RwLock::new(Arc::new(list)),
             learners: RwLock::default(),
@@ -394,9 +398,35 @@ impl MetaServers {
         }
     }
 
+    /// From now on prefers the servers of the client's `own` site, and avoids the tie-breaker.
+    pub(crate) fn follow_sites(&self, sites: Option<&Sites>, own: Option<Site>) {
+        self.places.follow(sites, own);
+    }
+
+    pub(super) fn nearness(&self, server: &MetaServer) -> Nearness {
+        if self.places.has_sites() { self.places.of(server.node()) } else { Nearness::Near }
+    }
+
+    fn serves(&self, server: &MetaServer) -> bool {
+        !server.is_suspect() && self.nearness(server) != Nearness::TieBreaker
+    }
+
+    /// The first list position from `start` on that has a healthy server in the client's site, if any has.
+    fn near_from(&self, start: usize) -> usize {
+        if !self.places.has_sites() {
+            return start;
+        }
+        let list = self.list.read();
+        let is_near = |server: &MetaServer| !server.is_suspect() && self.nearness(server) == Nearness::Near;
+        (0..list.len())
+            .map(|i| start.wrapping_add(i))
+            .find(|at| is_near(&list[at % list.len()]))
+            .unwrap_or(start)
+    }
+
     /// Notes that a call gave up because no server answered. `so_long` is the time that the call has spent.
     pub(super) fn tried_in_vain(&self, so_long: Duration) {
-        if so_long * 2 > self.call_timeout && self.list.read().iter().all(|s| s.is_suspect()) {
+        if so_long * 2 > self.call_timeout && self.list.read().iter().all(|s| !self.serves(s)) {
             self.in_vain.store(true, Ordering::Relaxed);
         }
     }
@@ -408,7 +438,7 @@ impl MetaServers {
         if !self.in_vain.load(Ordering::Relaxed) {
             return self.call_timeout;
         }
-        if self.list.read().iter().any(|s| !s.is_suspect()) {
+        if self.list.read().iter().any(|s| self.serves(s)) {
             self.in_vain.store(false, Ordering::Relaxed);
             return self.call_timeout;
         }
@@ -486,10 +516,10 @@ impl MetaServers {
     }
 
     fn next_turn(&self) -> usize {
-        match self.spread {
+        self.near_from(match self.spread {
             Spread::Pin => self.turn.load(Ordering::Relaxed),
             Spread::Even => self.turn.fetch_add(1, Ordering::Relaxed),
-        }
+        })
     }
 
     /// Notes the leader that a server named.
@@ -516,19 +546,19 @@ impl MetaServers {
     pub(super) fn start_about(&self, subject: Option<InodeId>) -> usize {
         match (self.spread, subject) {
             #[expect(clippy::cast_possible_truncation, reason = "any part of the number spreads")]
-            (Spread::Even, Some(InodeId(number))) => number as usize,
+            (Spread::Even, Some(InodeId(number))) => self.near_from(number as usize),
             _ => self.start(),
         }
     }
 
     /// The server for attempt `attempt` (from 0) of a call that began at list position `start`. This is the
     /// server at position `start + attempt`, or the next one that is not suspect. If all servers are suspect,
-    /// none is skipped.
+    /// none is skipped. Only then is the tie-breaker asked, which can tell why the others fail.
     pub(crate) fn pick(&self, start: usize, attempt: usize) -> Arc<MetaServer> {
         let list = self.list.read();
         let first = start.wrapping_add(attempt);
         let at = |i: usize| &list[first.wrapping_add(i) % list.len()];
-        let healthy = (0..list.len()).map(at).find(|s| !s.is_suspect());
+        let healthy = (0..list.len()).map(at).find(|s| self.serves(s));
         healthy.unwrap_or_else(|| at(0)).clone()
     }
 
@@ -540,7 +570,7 @@ impl MetaServers {
         let list = self.list.read();
         let at = |i: usize| &list[start.wrapping_add(i) % list.len()];
         let healthy = || (0..list.len()).map(at).filter(|s| !s.is_suspect());
-        let asked = healthy().next()?.clone();
+        let asked = healthy().find(|s| self.serves(s))?.clone();
         let cluster = asked.cluster()?;
         // Prefer the map's number of voters to the length of the list: the list may have an address from the
         // options at which there is no server.
@@ -548,7 +578,10 @@ impl MetaServers {
             0 => list.len() / 2,
             voters => voters / 2,
         };
-        let beside = healthy().skip(1).filter(|s| s.cluster() == Some(cluster));
+        let by_nearness = [Nearness::Near, Nearness::Far, Nearness::TieBreaker]
+            .into_iter()
+            .flat_map(|nearness| healthy().filter(move |s| self.nearness(s) == nearness));
+        let beside = by_nearness.filter(|s| !Arc::ptr_eq(s, &asked) && s.cluster() == Some(cluster));
         let witnesses: Vec<_> = beside.filter_map(|s| Some((s.node()?, s.clone()))).take(others).collect();
         (witnesses.len() == others).then_some(Majority { asked, witnesses })
     }

@@ -19,11 +19,12 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::runtime::{self, Instant};
 use crate::types::sessions::Resumed;
-use crate::types::{BlockId, InodeId, RequestId, SessionId, Timestamp, UpdateResult};
+use crate::types::{BlockId, Epoch, InodeId, RequestId, SessionId, Timestamp, UpdateResult};
 use crate::wire::Applied;
 
 use super::closes::Writing;
 use super::lockers::{HeldRanges, Lockers};
+use super::site_gaps::SiteGaps;
 use crate::error::ClientError;
 
 /// Maximum number of updates in flight, including dropped ones that are being settled.
@@ -137,6 +138,12 @@ pub(crate) struct Session {
     slots: Semaphore,
     moved: Notify,
     next_block: AtomicU64,
+    /// For each site, the blocks that it may lack.
+    pub(crate) gaps: Mutex<[SiteGaps; 2]>,
+    /// The outage of a site for which the cluster has last granted a waiver.
+    pub(crate) waived: tokio::sync::Mutex<Option<Epoch>>,
+    /// Its clones count the publishes that rely on a waiver.
+    pub(crate) permits: Arc<()>,
     handles: Mutex<Handles>,
     lockers: Lockers,
     gone: AtomicBool,
@@ -165,6 +172,9 @@ impl Session {
             slots: Semaphore::new(IN_FLIGHT_MAX),
             moved: Notify::new(),
             next_block: AtomicU64::new(1),
+            gaps: Mutex::default(),
+            waived: tokio::sync::Mutex::default(),
+            permits: Arc::default(),
             handles: Mutex::default(),
             lockers: last.map_or_else(|| Lockers::holding(id, Vec::new()), |last| last.lockers.clone()),
             gone: AtomicBool::new(false),

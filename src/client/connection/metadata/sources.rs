@@ -1,6 +1,7 @@
 //! Chooses the server that is asked for records (decision 0043).
 //!
 //! The servers take turns, except those that fail, decline, or answer much more slowly than another.
+//! With two sites, only the servers of the client's site do.
 //! Holds: a follower is asked only while the client's leases hold. What it does not answer goes to the
 //! leader. A request leaves a silent server, but not a slow one.
 //! Not here: what is asked, and what becomes of the records (`records`).
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::liveness::unless_silent;
+use super::nearness::Nearness;
 use super::servers::{MetaServer, MetaServers};
 use crate::connection::link_speed::Lately;
 use crate::net::Reply;
@@ -209,11 +211,9 @@ impl Sources {
         if turns.chosen.is_none() && servers.has_updated_lately() {
             return None;
         }
-        let is_wanted = |(node, server): &(NodeId, &Arc<MetaServer>)| {
-            turns
-                .chosen
-                .as_ref()
-                .is_none_or(|(address, id)| address == server.address() || *id == Some(*node))
+        let is_wanted = |(node, server): &(NodeId, &Arc<MetaServer>)| match &turns.chosen {
+            Some((address, id)) => address == server.address() || *id == Some(*node),
+            None => servers.nearness(server) == Nearness::Near,
         };
         let learners = servers.learners.read();
         let usable = list

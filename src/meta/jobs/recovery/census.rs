@@ -1,6 +1,6 @@
 //! A census: the sizes of all groups, and how much of each is retained only for dumps.
 //!
-//! Holds: a census only guides choices and messages, so updates may go on while it is taken. It adds up
+//! Holds: updates go on while a census is taken, and it counts each block that exists throughout. It adds up
 //! cached summaries, and so reads only the blocks next to those that have changed.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::placement::Size;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::summary::IdRange;
-use crate::types::{ClusterMap, GroupId, LogIndex, NodeId, StorageClass};
+use crate::types::{ClusterMap, Epoch, GroupId, LogIndex, NodeId, StorageClass};
 use crate::wire::RpcError;
 
 /// A census stays valid for its own duration multiplied by this factor, but at least for [`TTL_MIN`].
@@ -28,13 +28,14 @@ pub(super) struct Census {
     /// The other blocks.
     retained: BTreeMap<GroupId, Size>,
     good_until: Instant,
-    /// The log index at which the count began.
+    /// The log index and the epoch at which the count began.
     pub(super) index: LogIndex,
+    pub(super) epoch: Epoch,
 }
 
 impl Census {
     pub(super) async fn take(reader: &StateReader) -> Result<Self, RpcError> {
-        let (began, index) = (runtime::now(), reader.read_at(|index, _, _| Ok(index))?);
+        let (began, (index, epoch)) = (runtime::now(), reader.read_at(|index, _, epoch| Ok((index, epoch)))?);
         let (mut sizes, mut of_files, mut retained) = Default::default();
         let mut range = IdRange::ALL;
         loop {
@@ -45,7 +46,7 @@ impl Census {
             }
             let Some(rest) = page.rest else {
                 let good_until = runtime::now() + (began.elapsed() * REST).max(TTL_MIN);
-                return Ok(Self { sizes, of_files, retained, good_until, index });
+                return Ok(Self { sizes, of_files, retained, good_until, index, epoch });
             };
             range = rest;
             runtime::yield_now().await;

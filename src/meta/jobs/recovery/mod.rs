@@ -6,7 +6,8 @@
 //!
 //! `leading` runs [`Recovery::job`] while this server leads; `service` passes on reports and orders. `table`
 //! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status,
-//! `census` counts the blocks, `settled` says when a round would only repeat the last one.
+//! `census` counts the blocks, `settled` says when a round would only repeat the last one. With sites,
+//! `site_orders` judges their sizes, and `site_progress` says when each has all blocks.
 //! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
 //! a replica (decision 0027).
 //! Not here: the choice of moves (`placement`), and copying (`data`).
@@ -18,6 +19,8 @@ mod policies;
 mod progress;
 mod repair_delay;
 mod settled;
+mod site_orders;
+mod site_progress;
 mod table;
 
 use std::collections::BTreeMap;
@@ -32,6 +35,7 @@ use self::census::Census;
 use self::maintenance::Absences;
 pub(crate) use self::repair_delay::Patience;
 use self::settled::{Inputs, Settled};
+use self::site_progress::{Awaited, SiteProgress};
 use self::table::Table;
 use super::runner::{Next, Worker};
 use super::status_board::{Board, Line};
@@ -39,6 +43,7 @@ use crate::namespace::{self, Op};
 use crate::placement::{self, Facts, Plan};
 use crate::reads::reader::StateReader;
 use crate::runtime;
+use crate::types::sites::{SiteState, Sites};
 use crate::types::{
     ClusterMap, Drain, Epoch, FsError, Group, GroupId, Job, Level, NodeId, NodeState, Orders, RecoveryStep,
     StorageClass,
@@ -62,6 +67,7 @@ pub(crate) struct Recovery {
     proposer: Proposer,
     table: Mutex<Table>,
     absences: Mutex<Absences>,
+    awaited: Mutex<Awaited>,
     census: Mutex<Option<Arc<Census>>>,
     /// True if an operator's order waits for a census.
     wants_census: AtomicBool,
@@ -82,6 +88,7 @@ impl Recovery {
             proposer,
             table: Mutex::new(Table::begin(runtime::now(), patience)),
             absences: Mutex::default(),
+            awaited: Mutex::default(),
             census: Mutex::default(),
             wants_census: AtomicBool::new(false),
             deciding: tokio::sync::Mutex::default(),
@@ -106,12 +113,20 @@ impl Recovery {
     /// Notes the report of a data server, and tells it what to do.
     pub(crate) fn report(&self, report: Report) -> Result<Duties, RpcError> {
         let (map, orders) = self.state()?;
+        let for_sites = self.awaited.lock().compare_at(report.node);
         let mut table = self.table.lock();
-        let compare_at = table.compare_at(report.node);
+        let compare_at = table.compare_at(report.node).max(for_sites);
         if map.data.contains_key(&report.node) {
             table.heard(report, runtime::now());
         }
         Ok(Duties { compare_at, rate_max: orders.rate_max, paused: orders.paused.clone() })
+    }
+
+    /// How far each site is from having all blocks. `map` and `sites` must be of one state.
+    pub(crate) fn site_progress(&self, map: &ClusterMap, sites: &Sites) -> SiteProgress {
+        let census = self.census.lock().clone().filter(|census| census.epoch >= sites.compare_from);
+        let sizes = census.as_ref().map(|census| &census.sizes);
+        self.awaited.lock().progress(map, sites, &self.table.lock(), sizes)
     }
 
     /// Notes a call of a data server. One that calls, but sends no heartbeats, is starting.
@@ -157,7 +172,8 @@ impl Recovery {
     /// Judges `order` as if the drains `beside` were ordered, and commits it together with them.
     async fn order_with(&self, mut order: Order, beside: &[(NodeId, Drain)]) -> Result<Ordered, RpcError> {
         let _deciding = self.deciding.lock().await;
-        let (map, mut facts) = self.facts()?;
+        let (map, sites, mut facts) = self.facts()?;
+        let sites = sites.as_deref();
         let census = self.census().filter(|_| self.table.lock().knows_all(&map, runtime::now()));
         if let Some(census) = &census {
             facts.sizes = census.sizes.clone();
@@ -169,7 +185,7 @@ impl Recovery {
             facts.takers.retain(|taker, _| *taker != node && beside.iter().all(|(other, _)| other != taker));
         }
         for &(node, drain) in beside {
-            match orders::judge(Order::Drain(node, drain), &map, facts.clone()) {
+            match orders::judge(Order::Drain(node, drain), &map, sites, facts.clone()) {
                 Ok(Some((_, RecoveryStep::Order(orders)))) => facts.orders = orders,
                 Ok(_) => {}
                 Err(_) => {
@@ -179,13 +195,13 @@ impl Recovery {
                 }
             }
         }
-        let (groups, step) = match orders::judge(order, &map, facts.clone()) {
+        let (groups, step) = match orders::judge(order, &map, sites, facts.clone()) {
             Ok(Some(steps)) => steps,
             Ok(None) => return Ok(Ordered::Already),
             Err(_) if self.table.lock().awaits_servers(&map, runtime::now()) => return Ok(Ordered::Later),
             Err(mut reason) => {
                 let without_blocks =
-                    orders::judge(order, &map, Facts { sizes: Default::default(), ..facts.clone() });
+                    orders::judge(order, &map, sites, Facts { sizes: Default::default(), ..facts.clone() });
                 if without_blocks.err().as_ref() != Some(&reason) {
                     reason += &self.reader.read(|view, _| {
                         let trash = namespace::space::outlook(view)?.trash.bytes;
@@ -193,7 +209,7 @@ impl Recovery {
                     })?;
                 }
                 return Ok(Ordered::Refused(match census {
-                    Some(census) => orders::explain(reason, order, &map, facts, &census),
+                    Some(census) => orders::explain(reason, order, &map, sites, facts, &census),
                     None => reason,
                 }));
             }
@@ -215,6 +231,11 @@ impl Recovery {
         self.proposer.commit(Op::LimitRate(limit)).await?;
         logs::info!(?limit, "an operator's order is committed");
         Ok(Ordered::Done)
+    }
+
+    /// The sizes of the groups that have blocks.
+    pub(crate) async fn group_sizes(&self) -> Result<BTreeMap<GroupId, placement::Size>, RpcError> {
+        Ok(self.count().await?.sizes.clone())
     }
 
     /// Sets the line of the rewriter in the status.
@@ -284,7 +305,7 @@ impl Recovery {
             *self.moves.lock() = progress::before_upgrade();
             return Ok(Duration::ZERO);
         }
-        let (map, facts) = self.facts()?;
+        let (map, sites, facts) = self.facts()?;
         let inputs = self.inputs(&map, &facts)?;
         let is_same =
             settled.as_ref().is_some_and(|last| last.holds(&inputs, self.census().map(|c| c.index)));
@@ -292,13 +313,8 @@ impl Recovery {
             return Ok(Duration::ZERO);
         }
         *settled = None;
-        let has_work = self.has_work(&map, &facts);
-        // The status needs a census too: for retained blocks, for those of unheard servers, and to know
-        // whether files use a class that is at risk.
-        let counts = has_work
-            || inputs.retains
-            || map.classes().into_iter().any(|class| is_exposed(&map, class))
-            || !self.unheard(&map).is_empty();
+        let has_work = self.has_work(&map, sites.as_deref(), &facts);
+        let counts = has_work || inputs.retains || self.needs_census(&map, sites.as_deref());
         let is_wanted = self.wants_census.swap(false, Relaxed);
         let census = match self.census() {
             None if is_wanted || counts => Some(self.count().await?),
@@ -306,7 +322,8 @@ impl Recovery {
         };
         let _deciding = self.deciding.lock().await;
         let began = runtime::now();
-        let (map, mut facts) = self.facts()?;
+        let (map, sites, mut facts) = self.facts()?;
+        let sites = sites.as_deref();
         let used = self.inputs(&map, &facts)?;
         let knows_all = used.knows_all;
         let may_plan = has_work && knows_all;
@@ -314,7 +331,7 @@ impl Recovery {
         facts.sizes = census.as_ref().map(|census| census.sizes.clone()).unwrap_or_default();
         *self.unused.lock() =
             counted.filter(|class| census.as_ref().is_some_and(|c| !c.is_used(*class))).collect();
-        let mut plan = if may_plan { self.plan(&map, &facts) } else { Plan::default() };
+        let mut plan = if may_plan { self.plan(&map, sites, &facts) } else { Plan::default() };
         let (ended, drained) = {
             let mut table = self.table.lock();
             *self.moves.lock() = progress::of_moves(&map, &facts, &plan, &table);
@@ -326,7 +343,7 @@ impl Recovery {
         let classes = placement::wanted_classes(&map)
             .into_iter()
             .filter(|class| knows_all && *class != StorageClass::DEFAULT);
-        let formed: Vec<_> = classes.flat_map(|class| facts.new_groups(&map, class)).collect();
+        let formed: Vec<_> = classes.flat_map(|class| facts.new_groups_in(&map, sites, class)).collect();
         let took = began.elapsed();
         if let Some(node) = drained {
             if self.commit(RecoveryStep::Remove { epoch: map.epoch, node }).await? {
@@ -354,23 +371,35 @@ impl Recovery {
         Ok(took)
     }
 
-    /// The next moves. Repairs that have lost their reason end first.
-    fn plan(&self, map: &ClusterMap, facts: &Facts) -> Plan {
-        let moves = placement::reinstate(map, facts, &self.absences.lock().places);
-        if moves.is_empty() { placement::plan(map, facts) } else { Plan { moves, ..Plan::default() } }
+    /// The status needs a census for the blocks of unheard servers, and to know whether files use a class
+    /// that is at risk. Sites that catch up need one to know the empty groups.
+    fn needs_census(&self, map: &ClusterMap, sites: Option<&Sites>) -> bool {
+        map.classes().into_iter().any(|class| is_exposed(map, class))
+            || !self.unheard(map).is_empty()
+            || sites.is_some_and(|sites| matches!(sites.state, SiteState::CatchingUp { .. }))
     }
 
-    fn has_work(&self, map: &ClusterMap, facts: &Facts) -> bool {
+    /// The next moves. Repairs that have lost their reason end first.
+    fn plan(&self, map: &ClusterMap, sites: Option<&Sites>, facts: &Facts) -> Plan {
+        let moves = placement::reinstate(map, facts, sites, &self.absences.lock().places);
+        if moves.is_empty() {
+            placement::plan_in(map, facts, sites)
+        } else {
+            Plan { moves, ..Plan::default() }
+        }
+    }
+
+    fn has_work(&self, map: &ClusterMap, sites: Option<&Sites>, facts: &Facts) -> bool {
         // A group with too few running members is a problem only if it has blocks. A census is needed to find
         // out whether it has any.
         let is_short = |group: &GroupId| {
             let running = || map.members(*group).filter(|member| member.state.answers()).count();
             group.class().width().is_some_and(|width| running() < width.into())
         };
-        facts.is_uneven()
+        facts.is_uneven_in(sites)
             || map.groups.keys().any(is_short)
             || self.table.lock().has_moves()
-            || !facts.jobs(map).is_empty()
+            || !facts.jobs_in(map, sites).is_empty()
     }
 
     fn inputs(&self, map: &ClusterMap, facts: &Facts) -> Result<Inputs, RpcError> {
@@ -382,16 +411,23 @@ impl Recovery {
         self.reader.read(|view, epoch| Ok((self.reader.map_of(view, epoch)?, namespace::orders(view)?)))
     }
 
-    /// The cluster map, and the [`Facts`] for planning. The sizes of the groups are not filled in.
-    fn facts(&self) -> Result<(Arc<ClusterMap>, Facts), RpcError> {
-        let (map, orders) = self.state()?;
+    /// The cluster map, its sites, and the [`Facts`] for planning. The sizes of the groups are not filled in.
+    fn facts(&self) -> Result<(Arc<ClusterMap>, Option<Arc<Sites>>, Facts), RpcError> {
+        let reader = &self.reader;
+        let (map, sites, orders) = reader.read(|view, epoch| {
+            Ok((reader.map_of(view, epoch)?, reader.sites_of(view, epoch)?, namespace::orders(view)?))
+        })?;
         let clock = runtime::wall_clock();
         let maintained = self.reader.read(|view, _| namespace::machines::maintenance(view, clock))?;
-        let mut facts = self.table.lock().observe(&map, orders, runtime::now(), clock);
+        let mut facts = {
+            let mut table = self.table.lock();
+            table.sites.clone_from(&sites);
+            table.observe(&map, orders, runtime::now(), clock)
+        };
         self.absences.lock().observe(&map, &mut facts, &maintained.into_keys().collect());
         // A later change of a tier raises the epoch, which voids the steps that rest on these facts.
         let fast = self.reader.read(|view, _| namespace::tiers::fast_servers(view))?;
-        Ok((map, Facts { fast, ..facts }))
+        Ok((map, sites, Facts { fast, ..facts }))
     }
 
     /// The last census, if it is still good.

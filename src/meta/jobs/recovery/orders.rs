@@ -6,7 +6,9 @@
 use indicatif::HumanBytes;
 
 use super::census::Census;
+use super::site_orders::Supply;
 use crate::placement::{self, Facts};
+use crate::types::sites::Sites;
 use crate::types::snapshots::Snapshot;
 use crate::types::{
     ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, RecoveryStep, StorageClass, Tier,
@@ -17,14 +19,14 @@ use crate::wire::recovery::Order;
 /// changes. `Err`: the refusal.
 type Verdict = Result<Option<(Vec<Group>, RecoveryStep)>, String>;
 
-pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict {
+pub(super) fn judge(order: Order, map: &ClusterMap, sites: Option<&Sites>, mut facts: Facts) -> Verdict {
     let mut orders = facts.orders.clone();
     let mut groups = Vec::new();
     match order {
         Order::Policy { replica_count, durable_min } => {
-            return policy(map, &facts, replica_count, durable_min);
+            return policy(map, sites, &facts, replica_count, durable_min);
         }
-        Order::Class(class) => return add_class(map, &facts, class),
+        Order::Class(class) => return add_class(map, sites, &facts, class),
         Order::Drain(node, drain) => {
             let server = server(map, node)?;
             if server.state == NodeState::Removed {
@@ -32,7 +34,7 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
             }
             if orders.drains.insert(node, drain) != Some(drain) {
                 facts.takers.remove(&node);
-                may_drain(map, &facts, node, drain)
+                may_drain(map, sites, &facts, node, drain)
                     .map_err(|why| format!("data server {} cannot be taken out: {why}", server.name))?;
             }
         }
@@ -45,7 +47,7 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
             }
             orders.drains.remove(&node);
             if state.answers() {
-                groups = placement::call_back(map, node);
+                groups = placement::call_back_in(map, sites, node);
             }
         }
         Order::Files(_) => return Err("this order is about files, not about groups".into()),
@@ -70,11 +72,12 @@ pub(super) fn explain(
     refusal: String,
     order: Order,
     map: &ClusterMap,
+    sites: Option<&Sites>,
     facts: Facts,
     census: &Census,
 ) -> String {
     let Some(note) = census.retained_note(map) else { return refusal };
-    match judge(order, map, Facts { sizes: census.of_files.clone(), ..facts }) {
+    match judge(order, map, sites, Facts { sizes: census.of_files.clone(), ..facts }) {
         Ok(_) => format!("{note}. Until then, {refusal}"),
         Err(without) if without != refusal => format!("{refusal}. Also, {note}"),
         Err(_) => refusal,
@@ -98,8 +101,18 @@ pub(super) fn keepers(mut snapshots: Vec<Snapshot>, trash_len: u64) -> String {
     format!(". Removed and overwritten bytes still count in {}", keepers.join(", "))
 }
 
-fn add_class(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Verdict {
+fn add_class(map: &ClusterMap, sites: Option<&Sites>, facts: &Facts, class: StorageClass) -> Verdict {
     let Some(width) = class.width() else { return Ok(None) };
+    match sites {
+        Some(sites) => Supply::new(map, sites, facts, None).admit(class, width)?,
+        None => admit(map, facts, class, width)?,
+    }
+    let groups = facts.new_groups_in(map, sites, class);
+    Ok((!groups.is_empty()).then_some((Vec::new(), RecoveryStep::Regroup { epoch: map.epoch, groups })))
+}
+
+/// Fails unless groups of `class` can be formed in a cluster without sites.
+fn admit(map: &ClusterMap, facts: &Facts, class: StorageClass, width: u8) -> Result<(), String> {
     let count = facts.fast_domain_count(map);
     if class.tier() == Tier::Fast && count < width.into() {
         let domain_count = facts.width_max(map, Tier::Fast);
@@ -115,9 +128,7 @@ fn add_class(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Verdict {
              they are in {count}. {advice}"
         ));
     }
-    require_servers(map, facts, class, width)?;
-    let groups = facts.new_groups(map, class);
-    Ok((!groups.is_empty()).then_some((Vec::new(), RecoveryStep::Regroup { epoch: map.epoch, groups })))
+    require_servers(map, facts, class, width)
 }
 
 fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
@@ -128,16 +139,31 @@ fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
 
 /// Returns an error if the other servers cannot take the blocks of `node`. The caller must leave `node` out
 /// of `facts.takers`.
-fn may_drain(map: &ClusterMap, facts: &Facts, node: NodeId, drain: Drain) -> Result<(), String> {
+fn may_drain(
+    map: &ClusterMap,
+    sites: Option<&Sites>,
+    facts: &Facts,
+    node: NodeId,
+    drain: Drain,
+) -> Result<(), String> {
     if let Some(successor) = drain.successor.filter(|successor| !facts.takers.contains_key(successor)) {
         let name = &server(map, successor)?.name;
         return Err(format!("{name} cannot take its place: name another data server, one that is up"));
     }
-    if map.grouped().contains(&node) { require_room(map, facts, map.layout.replica_count) } else { Ok(()) }
+    let site = |node: NodeId| placement::site_of(sites, node);
+    if let Some(successor) = drain.successor.filter(|successor| site(*successor) != site(node)) {
+        let name = &server(map, successor)?.name;
+        return Err(format!("{name} is in the other site: name a data server of the same site"));
+    }
+    match sites {
+        _ if !map.grouped().contains(&node) => Ok(()),
+        Some(sites) => Supply::new(map, sites, facts, Some(node)).require_room(map.layout.replica_count),
+        None => require_room(map, facts, map.layout.replica_count),
+    }
 }
 
 /// The replicas or shards of a block, in words.
-fn copies(class: StorageClass, width: u8) -> String {
+pub(super) fn copies(class: StorageClass, width: u8) -> String {
     if class.code().is_some() {
         format!("the {width} shards of {class}")
     } else {
@@ -196,7 +222,13 @@ fn require_room(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Result<()
     fits("the replicas and shards of the standard tier", standard, facts.room(Tier::Standard, 1))
 }
 
-fn policy(map: &ClusterMap, facts: &Facts, replica_count: Option<u8>, durable_min: Option<u8>) -> Verdict {
+fn policy(
+    map: &ClusterMap,
+    sites: Option<&Sites>,
+    facts: &Facts,
+    replica_count: Option<u8>,
+    durable_min: Option<u8>,
+) -> Verdict {
     let old = map.layout;
     let replica_count = replica_count.unwrap_or(old.replica_count);
     let durable_min = durable_min.unwrap_or(old.durable_min.min(replica_count));
@@ -214,11 +246,20 @@ fn policy(map: &ClusterMap, facts: &Facts, replica_count: Option<u8>, durable_mi
     if (replica_count, durable_min) == (old.replica_count, old.durable_min) {
         return Ok(None);
     }
-    if replica_count > old.replica_count {
-        require_room(map, facts, replica_count)?;
+    match sites {
+        Some(_) if replica_count == 1 => {
+            return Err(
+                "one replica would not survive the loss of a site: choose 2 or more, or give single \
+                        directories `--replicas 1 --one-site`"
+                    .into(),
+            );
+        }
+        _ if replica_count <= old.replica_count => {}
+        Some(sites) => Supply::new(map, sites, facts, None).require_room(replica_count)?,
+        None => require_room(map, facts, replica_count)?,
     }
     Ok(Some((
-        placement::thin_out(map, facts, replica_count),
+        placement::thin_out_in(map, facts, sites, replica_count),
         RecoveryStep::SetPolicy { replica_count, durable_min },
     )))
 }

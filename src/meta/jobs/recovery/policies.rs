@@ -11,9 +11,10 @@ use super::Recovery;
 use crate::namespace::{self, Op};
 use crate::runtime;
 use crate::types::pending::PendingStep;
+use crate::types::sites::Sites;
 use crate::types::{
-    Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Level, Policy, Query,
-    QueryReply, ROOT_INODE, RewriteStep, TierOrder, TierStep,
+    ClusterMap, Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Level, Policy,
+    Query, QueryReply, ROOT_INODE, RewriteStep, TierOrder, TierStep,
 };
 use crate::wire::RpcError;
 use crate::wire::recovery::{Order, Ordered};
@@ -23,6 +24,16 @@ use crate::wire::recovery::{Order, Ordered};
 const WALK_MAX: Duration = Duration::from_millis(500);
 /// Entries that are read under one lock.
 const PAGE: u32 = 128;
+
+/// The room for new replicas if each site takes half of them.
+fn free_in_halves(map: &ClusterMap, sites: &Sites) -> u64 {
+    let free = sites.required().iter().map(|site| {
+        let there =
+            map.data.values().filter(|s| s.state.takes_blocks() && sites.site_of(s.node) == Some(*site));
+        there.map(|server| server.capacity.free).fold(0, u64::saturating_add)
+    });
+    free.min().unwrap_or(0).saturating_mul(2)
+}
 
 impl Recovery {
     /// The format level that an order needs.
@@ -147,6 +158,7 @@ impl Recovery {
             // servers really hold.
             let used = self.used_below(dir).await?.min(total.saturating_sub(free) / u64::from(had.max(1)));
             let more = used.saturating_mul((count - had).into());
+            let free = self.reader.sites()?.map_or(free, |sites| free_in_halves(&map, &sites));
             if more > free {
                 let [used, more, free] = [used, more, free].map(HumanBytes);
                 let retained =

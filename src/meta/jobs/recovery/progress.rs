@@ -25,9 +25,10 @@ pub(super) fn before_upgrade() -> Vec<WorkStatus> {
 
 /// The status lines of the jobs that move groups.
 pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Table) -> Vec<WorkStatus> {
+    let sites = table.sites.as_deref();
     // A group that moves without a leaver is getting one more replica.
     let moving = table.moving(map).into_iter();
-    let jobs = moving.map(|group| (group, Job::Repair)).chain(facts.jobs(map));
+    let jobs = moving.map(|group| (group, Job::Repair)).chain(facts.jobs_in(map, sites));
     let jobs: BTreeMap<GroupId, (&Group, Job)> =
         jobs.map(|(group, job)| (group.group, (group, job))).collect();
     let mut planned =
@@ -41,7 +42,8 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
             waits.chain(drains.clone().filter_map(|node| table.wait_of_drain(map, facts, *node))).max();
         let waits_for = if groups.clone().any(|group| plan.homeless.contains(&group.group)) {
             let place = if job == Job::Rebalance { " in another failure domain" } else { "" };
-            format!("another data server with room{place}: add one")
+            let site = if sites.is_some() { ", in the site that lacks one" } else { "" };
+            format!("another data server with room{place}{site}: add one")
         } else {
             wait.map_or_else(String::new, |wait| describe(map, wait))
         };
@@ -55,7 +57,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
         let fetches = fetchers.iter().filter_map(|node| worker(table, **node, Job::CatchUp.name()));
         let fetches = fetches.filter(|fetch| fetch.left_count > 0);
         let sizes = groups.map(|group| facts.size(group.group));
-        let uneven_len = if job == Job::Rebalance && facts.is_uneven() { plan.uneven_len } else { 0 };
+        let uneven_len = if job == Job::Rebalance && facts.is_uneven_in(sites) { plan.uneven_len } else { 0 };
         let (len, count) =
             sizes.fold((uneven_len, 0), |sum, size| (sum.0 + size.len, sum.1 + size.block_count));
         let bytes_left = len.saturating_sub(sum(fetches.clone().map(|fetch| fetch.done_len)));
@@ -122,15 +124,15 @@ pub(super) fn mark_paused(work: &mut [WorkStatus], paused: &BTreeSet<Job>) {
     }
 }
 
-fn worker<'t>(table: &'t Table, node: NodeId, name: &str) -> Option<&'t Progress> {
+pub(super) fn worker<'t>(table: &'t Table, node: NodeId, name: &str) -> Option<&'t Progress> {
     table.reports().get(&node)?.workers.iter().find(|progress| progress.name == name)
 }
 
-fn rate(progress: &Progress) -> u64 {
+pub(super) fn rate(progress: &Progress) -> u64 {
     progress.done_len.saturating_mul(1000) / progress.elapsed_ms.max(1)
 }
 
-fn sum(reported: impl Iterator<Item = u64>) -> u64 {
+pub(super) fn sum(reported: impl Iterator<Item = u64>) -> u64 {
     reported.fold(0, u64::saturating_add)
 }
 

@@ -2,15 +2,18 @@
 //!
 //! Holds: a move ends only when each stayer is up and has compared all its blocks with the metadata. The
 //! comparison must be made under a map in which the group already had its present members. A new leader knows
-//! no earlier maps, so it asks for new comparisons.
+//! no earlier maps, so it asks for new comparisons. While one site goes on alone, its own stayers suffice to
+//! release its own leavers.
 //! Not here: timers; every method gets the time as an argument.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::repair_delay::Patience;
-use crate::placement::{Facts, Space};
+use crate::placement::{Facts, Space, is_absent};
 use crate::runtime::Instant;
+use crate::types::sites::Sites;
 use crate::types::{ClusterMap, DataNode, Epoch, Group, GroupId, NodeId, NodeState, Orders, Timestamp};
 use crate::wire::recovery::{Comparison, Report};
 
@@ -64,6 +67,8 @@ pub(super) struct Table {
     /// The epoch of the last map, and the servers that are in a group of that map.
     epoch: Option<Epoch>,
     grouped: BTreeSet<NodeId>,
+    /// The sites of the map that is observed next, or was observed last.
+    pub sites: Option<Arc<Sites>>,
 }
 
 impl Table {
@@ -80,6 +85,7 @@ impl Table {
             compare_at: BTreeMap::new(),
             epoch: None,
             grouped: BTreeSet::new(),
+            sites: None,
         }
     }
 
@@ -193,17 +199,11 @@ impl Table {
         let copying =
             self.moving(map).into_iter().filter(|group| self.wait_of(map, group) == Some(Wait::Working));
         Facts {
+            lost: self.lost(map, &orders, now, clock),
             orders,
             takers: up
                 .filter_map(|server| Some((server.node, space(self.reports.get(&server.node)?))))
                 .collect(),
-            lost: self.patience.lost(
-                map,
-                &members,
-                clock,
-                |server| self.in_state(server, now),
-                |server| self.is_starting(server, now),
-            ),
             cramped: cramped
                 .flat_map(|(node, c)| c.incomplete.iter().map(move |group| (*group, node)))
                 .collect(),
@@ -211,6 +211,24 @@ impl Table {
             sizes: BTreeMap::new(),
             fast: BTreeSet::new(),
         }
+    }
+
+    fn is_absent(&self, node: NodeId) -> bool {
+        is_absent(self.sites.as_deref(), node)
+    }
+
+    /// The servers of an absent site are not lost unless they are drained, and do not delay other repairs.
+    fn lost(&self, map: &ClusterMap, orders: &Orders, now: Instant, clock: Timestamp) -> BTreeSet<NodeId> {
+        let members = self.grouped.iter().copied().filter(|node| !self.is_absent(*node)).collect();
+        let mut lost = self.patience.lost(
+            map,
+            &members,
+            clock,
+            |server| self.in_state(server, now),
+            |server| self.is_starting(server, now),
+        );
+        lost.retain(|node| !self.is_absent(*node) || orders.drains.contains_key(node));
+        lost
     }
 
     /// Updates `moves` and `compare_at` from the map.
@@ -265,21 +283,39 @@ impl Table {
         }
     }
 
+    /// True if `server` answers, and has found all blocks of `group` under the epoch `since` or a later one.
+    pub(super) fn has_all(&self, server: &DataNode, group: GroupId, since: Epoch) -> bool {
+        self.wait_for(server, since, |c| !c.incomplete.contains(&group)).is_none()
+    }
+
     /// What the move of a group waits for; none if it is complete, or the group does not move.
     pub(super) fn wait_of(&self, map: &ClusterMap, group: &Group) -> Option<Wait> {
         let since = self.moves.get(&group.group)?.since;
-        let stayers = map.stayers(group).iter().filter_map(|node| map.data.get(node));
-        stayers
-            .filter_map(|stayer| self.wait_for(stayer, since, |c| !c.incomplete.contains(&group.group)))
+        let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
+        let present = |nodes: &[NodeId]| nodes.iter().filter(|node| !self.is_absent(**node)).count();
+        let share = group.group.class().needed().max(stayers.len() / 2);
+        let is_local = present(leavers) > 0 && present(stayers) >= share;
+        let awaited = stayers.iter().filter(|node| !(is_local && self.is_absent(**node)));
+        awaited
+            .filter_map(|node| {
+                self.wait_for(map.data.get(node)?, since, |c| !c.incomplete.contains(&group.group))
+            })
             .max()
     }
 
-    /// The groups whose moves are complete, without their leavers.
+    /// The groups whose moves are complete, without their leavers. Those of an absent site go last, in a step
+    /// of their own, which waits for all stayers.
     pub(super) fn ended(&self, map: &ClusterMap) -> Vec<Group> {
         let moving = self.moving(map).into_iter();
         let ended =
             moving.filter(|g| map.stayers(g).len() < g.members.len() && self.wait_of(map, g).is_none());
-        ended.map(|group| Group { group: group.group, members: map.stayers(group).to_vec() }).collect()
+        let without_leavers = |group: &Group| {
+            let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
+            let is_last = leavers.iter().all(|node| self.is_absent(*node));
+            let kept = leavers.iter().filter(|node| !is_last && self.is_absent(**node));
+            Group { group: group.group, members: stayers.iter().chain(kept).copied().collect() }
+        };
+        ended.map(without_leavers).collect()
     }
 
     /// Why the server `node`, which is being drained, cannot be removed yet. `None` if it may be removed.
@@ -298,6 +334,7 @@ impl Table {
         // A block that was published after its group had moved may be on this server alone. So wait until the
         // other servers have compared their blocks and lack none.
         let others = self.grouped.iter().filter_map(|other| map.data.get(other));
+        let others = others.filter(|other| self.is_absent(node) || !self.is_absent(other.node));
         others.filter_map(|other| self.wait_for(other, since, |c| c.incomplete.is_empty())).max()
     }
 
@@ -310,8 +347,9 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::testing::{map_of, set_state};
+    use crate::placement::testing::{map_of, set_state, two_sites};
     use crate::runtime;
+    use crate::types::sites::{Site, SiteState};
 
     const MINUTE: Duration = Duration::from_secs(60);
 
@@ -340,6 +378,30 @@ mod tests {
         assert!(ends(&map, 104, 7, &[GroupId(2)]));
         set_state(&mut map, NodeId(102), NodeState::Suspect);
         assert!(!ends(&map, 104, 7, &[]));
+    }
+
+    #[test]
+    fn a_site_that_is_alone_ends_its_own_repairs_and_leaves_the_absent_one_as_it_is() {
+        let ((mut table, _), (mut map, mut sites)) = (moving(), two_sites("a1 a2 a3 b1 b2 b3"));
+        let group =
+            |ids: &[u64]| Group { group: GroupId(1), members: ids.iter().copied().map(NodeId).collect() };
+        (103..=106).for_each(|id| set_state(&mut map, NodeId(id), NodeState::Down));
+        for node in [101, 102].map(NodeId) {
+            let compared = Some(Comparison { epoch: map.epoch, incomplete: Vec::new() });
+            table.heard(Report { node, compared, ..Report::default() }, table.began);
+        }
+        let mut observe = |state, members: &[u64]| {
+            sites.state = state;
+            table.sites = Some(Arc::new(sites.clone()));
+            map.groups.insert(GroupId(1), group(members));
+            let facts =
+                table.observe(&map, Orders::default(), table.began, Timestamp(0).plus_millis(600_000));
+            (table.ended(&map), Vec::from_iter(facts.lost))
+        };
+        let (members, alone) = ([101, 102, 104, 105, 106, 103], SiteState::Only(Site::First));
+        assert_eq!(observe(SiteState::InStep, &members), (vec![], vec![]));
+        assert_eq!(observe(alone, &members), (vec![group(&members[..5])], vec![NodeId(103)]));
+        assert!(observe(alone, &members[..5]).0.is_empty(), "106 may have the only replicas of its site");
     }
 
     #[test]

@@ -82,11 +82,12 @@ impl Coordinator {
     pub(crate) async fn answer(&self, node: NodeId, request: RewriteRequest) -> Result<Assigned, RpcError> {
         let leader = self.consensus.leader().filter(|leader| leader.node == self.consensus.node());
         let (leader, recovery) = leader.zip(self.recovery.read().clone()).ok_or(RpcError::NoLeader)?;
-        if matches!(request, RewriteRequest::Offer(_)) {
+        let is_tie_breaker = self.consensus.sites().is_some_and(|sites| sites.is_tie_breaker(node));
+        if matches!(request, RewriteRequest::Offer(_)) && !is_tie_breaker {
             let is_alone = self.peers.ids().is_empty() || !self.may_followers_rewrite()?;
             self.assignment.lock().offer(node, leader.node, leader.term, is_alone, runtime::now());
         }
-        let has_job = self.assignment.lock().holder == Some(node);
+        let has_job = !is_tie_breaker && self.assignment.lock().holder == Some(node);
         let mut result = None;
         match request {
             _ if !has_job => {}

@@ -4,7 +4,8 @@
 //!
 //! If no data server can do that, the bytes pass through this server.
 //! Holds: a block is swapped in only when all servers of its group have it, so a rewrite never lowers the
-//! number of copies below the policy. During the grace after a restore, no older block is replaced.
+//! number of copies below the policy. During the grace after a restore, no older block is replaced. While a
+//! site is absent, blocks are replaced only to end a shortage of space, because that site lacks the new ones.
 //! Not here: the transfers (`client/blocks/copy`), and the choice of the group (`destinations`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,9 +64,18 @@ impl Tools {
     }
 
     /// Commits the steps that put `block` into the files.
-    pub(super) async fn swap(&self, rewrite: &Rewrite, block: BlockRef) -> Result<Outcome, RpcError> {
+    pub(super) async fn swap(
+        &self,
+        client: &Client,
+        rewrite: &Rewrite,
+        block: BlockRef,
+    ) -> Result<Outcome, RpcError> {
+        let _permit = match client.permit_swap(block).await {
+            Ok(permit) => permit,
+            Err(error) => return Ok(Outcome::Failed(error.to_string())),
+        };
         for step in rewrite.swaps(block) {
-            match self.coordinator.commit(step).await? {
+            match self.coordinator.commit(step).await.inspect_err(|_| client.doubt_swap())? {
                 Ok(_) => {}
                 // Earlier steps swapped the new block in, but no file uses the block any more, so it is being
                 // deleted.
@@ -115,13 +125,15 @@ impl Copier<'_> {
         let (source, freed) = reader
             .read(|view, _| Ok((rewrite.source_group(view)?, rewrite.freed(view, runtime::wall_clock())?)))?;
         let class = rewrite.class;
-        let Some(destination) = self.destinations.choose(&rewrite, source, &freed) else {
-            return Ok(self.waits_for_servers(class));
+        let (gain, cost) = self.destinations.gain_and_cost(&rewrite, &freed);
+        let frees = gain > cost;
+        let destination = match self.destination(&rewrite, source, &freed, frees)? {
+            Ok(destination) => destination,
+            Err(outcome) => return Ok(outcome),
         };
-        let frees = destination.may_borrow;
         let is_urgent = rewrite.adds_safety || self.writes_packs || (frees && self.is_space_short);
-        let turn = self.destinations.turn_to_borrow(&destination).await;
-        let composer = self.composer(source);
+        let turn = self.destinations.turn_to_borrow(destination.as_ref()).await;
+        let composer = self.composer(source).filter(|_| destination.is_some());
         let mut ticket = composer.map_or(self.own_pacer, |(_, pacer)| pacer).wait(!is_urgent).await;
         let orders = reader.read(|view, _| namespace::orders(view))?;
         if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
@@ -139,14 +151,14 @@ impl Copier<'_> {
         let Some(rewrite) = reader.read(|view, _| rewrite.confirm(view))? else {
             return Ok(Outcome::Outdated);
         };
-        let copied = match composer {
-            Some(composer) => self.compose(&rewrite, composer, destination).await,
+        let copied = match composer.zip(destination) {
+            Some((composer, destination)) => self.compose(&rewrite, composer, destination).await,
             None => self.copy(&rewrite).await,
         };
         drop((ticket, turn));
         match copied {
             Ok(block) => {
-                let outcome = self.tools.swap(&rewrite, block).await?;
+                let outcome = self.tools.swap(self.client, &rewrite, block).await?;
                 if frees && matches!(outcome, Outcome::Done) {
                     self.tools.coordinator.shortage.lock().freed_at = Some(runtime::now());
                 }
@@ -162,6 +174,27 @@ impl Copier<'_> {
                 Ok(Outcome::Failed(error.to_string()))
             }
         }
+    }
+
+    /// The place for the new block, or what it waits for. `None` while a site is absent: the client then
+    /// chooses, as for any writer.
+    fn destination(
+        &self,
+        rewrite: &Rewrite,
+        source: Option<GroupId>,
+        freed: &[BlockRef],
+        frees: bool,
+    ) -> Result<Result<Option<Destination>, Outcome>, RpcError> {
+        if self.tools.reader.sites()?.is_some_and(|sites| sites.only().is_some()) {
+            let helps = frees && self.is_space_short && rewrite.class.code().is_none();
+            return Ok(if helps {
+                Ok(None)
+            } else {
+                Err(Outcome::Waits("the return of the absent site".into()))
+            });
+        }
+        let chosen = self.destinations.choose(rewrite, source, freed);
+        Ok(chosen.map(Some).ok_or_else(|| self.waits_for_servers(rewrite.class)))
     }
 
     /// True if `rewrite` replaces a block that a newer dump than the restored one may need.

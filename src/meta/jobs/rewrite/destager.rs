@@ -17,8 +17,9 @@ use crate::jobs::runner::{Next, Worker};
 use crate::jobs::status_board::{ANOTHER_ATTEMPT, Line};
 use crate::namespace::rewrite::{Destaging, Rewrite, StagedScan};
 use crate::namespace::{self, staged};
-use crate::placement::{Demand, choose_in};
+use crate::placement::{Demand, choose_in_sites};
 use crate::runtime::{self, Instant};
+use crate::types::sites::Sites;
 use crate::types::{Claim, ClusterMap, Job, MetaNode, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
@@ -153,7 +154,10 @@ impl Destager {
     /// The plans for which a group is ready.
     fn placeable(&mut self, plans: Vec<(Rewrite, u8)>) -> Result<Vec<(Rewrite, u8)>, RpcError> {
         let (map, count) = (self.tools.reader.read(|view, _| namespace::map(view))?, plans.len());
-        let ready = Vec::from_iter(plans.into_iter().filter_map(|(plan, rule)| place(&map, plan, rule)));
+        let sites = self.tools.reader.sites()?;
+        let ready = Vec::from_iter(
+            plans.into_iter().filter_map(|(plan, rule)| place(&map, sites.as_deref(), plan, rule)),
+        );
         if ready.len() < count {
             self.waits_for = "a write quorum of data servers that have room".into();
         }
@@ -191,12 +195,17 @@ impl Destager {
 
 /// Chooses the class and the write rule. If no group of the policy's class is ready, the block gets the class
 /// of the cluster until the rewriter converts it, so that one directory does not use up the bound of all.
-fn place(map: &ClusterMap, mut plan: Rewrite, write_rule: u8) -> Option<(Rewrite, u8)> {
+fn place(
+    map: &ClusterMap,
+    sites: Option<&Sites>,
+    mut plan: Rewrite,
+    write_rule: u8,
+) -> Option<(Rewrite, u8)> {
     let (class, rule) = [plan.class, StorageClass::DEFAULT].into_iter().find_map(|class| {
         // The fast tier takes only blocks that get all their replicas.
         let all = class.width().filter(|_| class.tier() != StorageClass::DEFAULT.tier());
         let rule = all.unwrap_or(write_rule).max(WRITE_RULE_MIN);
-        choose_in(map, Demand { class, write_rule: Some(rule) }, plan.len.into(), 0, &[])
+        choose_in_sites(map, sites, Demand { class, write_rule: Some(rule) }, plan.len.into(), 0, &[])
             .map(|_| (class, rule))
     })?;
     plan.class = class;
@@ -208,7 +217,7 @@ async fn destage(tools: &Tools, client: &Client, plan: &Rewrite, rule: u8) -> Re
         Ok(block) => block,
         Err(error) => return Ok(Outcome::Failed(error.to_string())),
     };
-    let swapped = tools.swap(plan, block).await;
+    let swapped = tools.swap(client, plan, block).await;
     match client.settle_destaged(block).await {
         Ok(()) => swapped,
         Err(error) => swapped.map(|_| Outcome::Failed(error.to_string())),

@@ -5,13 +5,15 @@
 //! others.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
 use crate::namespace::rewrite::Rewrite;
-use crate::placement::{Demand, choose_in, has_spread_groups, survives_a_domain};
+use crate::placement::{Demand, choose_in, has_spread_groups, survives_a_domain, survives_a_site};
 use crate::runtime;
+use crate::types::sites::Sites;
 use crate::types::{BlockRef, ClusterMap, DataNode, Group, GroupId, NodeId, StorageClass};
 use crate::wire::compose::Destination;
 
@@ -22,6 +24,7 @@ const MARGIN_MAX: u64 = 10 << 30;
 pub(super) struct Destinations {
     /// The map, with the free space at the start of the round.
     pub(super) map: ClusterMap,
+    sites: Option<Arc<Sites>>,
     /// The bytes that each server has got since.
     given: Mutex<BTreeMap<NodeId, u64>>,
     /// The turn to borrow from each server.
@@ -29,14 +32,21 @@ pub(super) struct Destinations {
 }
 
 impl Destinations {
-    pub(super) fn new(map: ClusterMap) -> Self {
+    pub(super) fn new(map: ClusterMap, sites: Option<Arc<Sites>>) -> Self {
         let loans = map.data.keys().map(|node| (*node, ().into())).collect();
-        Self { map, given: Mutex::default(), loans }
+        Self { map, sites, given: Mutex::default(), loans }
     }
 
     /// The bytes that all data servers together store for `len` bytes of data in `class`.
     pub(super) fn stored(&self, class: StorageClass, len: u64) -> u64 {
         len * self.map.width(class) as u64 / class.needed() as u64
+    }
+
+    /// The bytes that `rewrite` frees in its tier, and those that it takes.
+    pub(super) fn gain_and_cost(&self, rewrite: &Rewrite, freed: &[BlockRef]) -> (u64, u64) {
+        let freed = freed.iter().filter(|block| block.group.class().tier() == rewrite.class.tier());
+        let gain = freed.map(|block| self.stored(block.group.class(), block.len.into())).sum();
+        (gain, self.stored(rewrite.class, rewrite.len.into()))
     }
 
     /// The place for `rewrite`, which reads from the group `source`, and frees the blocks `freed`.
@@ -47,9 +57,7 @@ impl Destinations {
         freed: &[BlockRef],
     ) -> Option<Destination> {
         let (map, class, len) = (&self.map, rewrite.class, u64::from(rewrite.len));
-        let freed = freed.iter().filter(|block| block.group.class().tier() == class.tier());
-        let gain: u64 = freed.map(|block| self.stored(block.group.class(), block.len.into())).sum();
-        let (cost, mut given) = (self.stored(class, len), self.given.lock());
+        let ((gain, cost), mut given) = (self.gain_and_cost(rewrite, freed), self.given.lock());
         let lacks_room = |server: &&DataNode| {
             let margin = if gain < cost { (server.capacity.total / 20).min(MARGIN_MAX) } else { 0 };
             server.capacity.free < margin + len + given.get(&server.node).unwrap_or(&0)
@@ -74,10 +82,10 @@ impl Destinations {
 
     /// Lets one block at a time borrow from each full keeper. Several could each take the last room on
     /// another server, and none would be complete.
-    pub(super) async fn turn_to_borrow(&self, destination: &Destination) -> Vec<MutexGuard<'_, ()>> {
+    pub(super) async fn turn_to_borrow(&self, destination: Option<&Destination>) -> Vec<MutexGuard<'_, ()>> {
         let mut turns = Vec::new();
         for (node, loan) in &self.loans {
-            if destination.keepers.contains(node)
+            if destination.is_some_and(|destination| destination.keepers.contains(node))
                 && self.given.lock().get(node) > Some(&self.map.data[node].capacity.free)
             {
                 turns.push(loan.lock().await);
@@ -94,6 +102,9 @@ impl Destinations {
 
     fn is_spread(&self, group: &Group) -> bool {
         let (map, class) = (&self.map, group.group.class());
+        if let Some(sites) = &self.sites {
+            return class.width() == Some(1) || survives_a_site(map, sites, group);
+        }
         survives_a_domain(map, class, map.stayers(group)) || !has_spread_groups(map, class)
     }
 
@@ -118,7 +129,7 @@ mod tests {
                 set_state(&mut map, NodeId(104), state);
                 let new = form_groups(&map);
                 map.groups.extend(new.into_iter().map(|group| (group.group, group)));
-                let destinations = Destinations::new(map.clone());
+                let destinations = Destinations::new(map.clone(), None);
                 let group = destinations.whole_group(StorageClass::DEFAULT, &[]);
                 assert_eq!(group.is_some(), last == "a" || state == Up);
                 assert!(last == "a" || group.is_none_or(|group| group.members.contains(&NodeId(104))));

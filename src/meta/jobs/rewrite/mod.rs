@@ -250,8 +250,8 @@ impl Rewriter {
         }
         let servers = self.tools.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
         let (server_count, layout) = (servers.len(), self.tools.reader.map()?.layout);
-        let least =
-            if is_awaited { Some(Waste::Little) } else { space_shortage::worthwhile(servers, layout) };
+        let worthwhile = space_shortage::worthwhile(servers, layout, self.tools.reader.sites()?.as_deref());
+        let least = if is_awaited { Some(Waste::Little) } else { worthwhile };
         self.is_space_short = least.is_some();
         self.finder.search(changed, least).await?;
         let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));
@@ -345,7 +345,8 @@ impl Rewriter {
         };
         let Self { tools, finder, packer, backlog, pacers, own_pacer, refusing, progress, .. } = self;
         let (tools, client) = (&*tools, &*self.client.insert(client));
-        let destinations = &Destinations::new(tools.reader.read(|view, _| namespace::map(view))?);
+        let destinations =
+            &Destinations::new(tools.reader.read(|view, _| namespace::map(view))?, tools.reader.sites()?);
         let composers = composers(client, &destinations.map, pacers, rate_max).await;
         let (began, in_flight) = (runtime::now(), IN_FLIGHT * composers.len().max(1));
         let copier = &Copier {

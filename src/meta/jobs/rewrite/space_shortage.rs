@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::namespace::{self, rewrite::Waste};
 use crate::runtime::Instant;
+use crate::types::sites::Sites;
 use crate::types::{BlockId, DataNode, Layout};
 
 /// Space is short when less than this part is free. The trash gives way at half of that.
@@ -18,8 +19,8 @@ const DELETING: Duration = Duration::from_secs(3);
 const SEARCH_HOLDS: Duration = Duration::from_secs(2);
 
 /// The least waste for which blocks are shrunk at once; `None` while there is enough room.
-pub(super) fn worthwhile(servers: Vec<DataNode>, layout: Layout) -> Option<Waste> {
-    let (total, free) = namespace::room_for_files(servers, layout);
+pub(super) fn worthwhile(servers: Vec<DataNode>, layout: Layout, sites: Option<&Sites>) -> Option<Waste> {
+    let (total, free) = namespace::room_for_files(servers, layout, sites);
     (free < total / SHORT_PARTS).then_some(if free == 0 { Waste::Little } else { Waste::Much })
 }
 

@@ -1,7 +1,7 @@
 //! Followers campaign as soon as the lease of a silent leader is over.
 //!
 //! openraft waits for the leader's lease and then for an election timeout, which only serves to keep the
-//! followers from splitting the vote. Here they take turns instead, in the order of their ids. After
+//! followers from splitting the vote. Here they take turns instead, by `lead_rank` and id. After
 //! needless elections they first wait for their `tolerance`, unless the connection has broken too.
 //!
 //! Started by `take_part`. Holds: no lease is cut short. The campaign begins with a pre-vote, which openraft
@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use super::site_lead::lead_rank;
 use crate::net::Channel;
 use crate::raft::{Consensus, Leader};
 use crate::runtime;
@@ -55,7 +56,9 @@ impl Consensus {
     /// On a voter that follows: its leader, a channel to it, and how long this node lets others go first.
     fn followed(&self) -> Option<(Leader, Channel, Duration)> {
         let (leader, voters, timers) = (self.leader()?, self.voters()?, self.timers());
-        let others = voters.iter().filter(|node| **node != leader.node);
+        let sites = self.sites();
+        let mut others: Vec<_> = voters.iter().filter(|node| **node != leader.node).collect();
+        others.sort_by_key(|node| lead_rank(sites.as_deref(), **node));
         let (rank, _) = (0_u32..).zip(others).find(|(_, node)| **node == self.node())?;
         let channel = self.shared.network.control_channel(leader.node, &self.address(leader.node)?);
         // The others may have heard the leader a moment later. A pre-vote and a vote take two round trips.

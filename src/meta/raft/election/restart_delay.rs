@@ -27,6 +27,8 @@ pub(crate) struct RestartDelay {
     may_campaign: AtomicBool,
     /// See [`Consensus::let_elect`].
     is_barred: AtomicBool,
+    /// See [`Consensus::hold_back`].
+    holds_back: AtomicBool,
 }
 
 impl RestartDelay {
@@ -47,7 +49,7 @@ impl RestartDelay {
             store(config)?;
         }
         let (span, no) = (own.max(stored.unwrap_or_default()), || AtomicBool::new(false));
-        Ok(Self { began: runtime::now(), span, may_campaign: no(), is_barred: no() })
+        Ok(Self { began: runtime::now(), span, may_campaign: no(), is_barred: no(), holds_back: no() })
     }
 
     /// The end of the restart delay.
@@ -70,6 +72,13 @@ impl Consensus {
         self.update_elect();
     }
 
+    /// Sets whether this node leaves the next election to others. It still campaigns after a transfer.
+    pub(super) fn hold_back(&self, holds_back: bool) {
+        if self.shared.restart_delay.holds_back.swap(holds_back, Ordering::SeqCst) != holds_back {
+            self.update_elect();
+        }
+    }
+
     /// Tells openraft whether this node may stand for election now.
     pub(crate) fn update_elect(&self) {
         // The lock is held to the end, so that an older verdict cannot overwrite a newer one.
@@ -87,6 +96,7 @@ impl Consensus {
     fn may_elect_as(&self, standing: Standing) -> bool {
         let restart_delay = &self.shared.restart_delay;
         let may = restart_delay.may_campaign.load(Ordering::SeqCst)
+            && !restart_delay.holds_back.load(Ordering::SeqCst)
             && !restart_delay.is_barred.load(Ordering::SeqCst);
         may && standing == Standing::Member && !self.is_removed()
     }

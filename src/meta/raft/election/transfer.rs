@@ -2,11 +2,13 @@
 //!
 //! Holds: a transfer begins only when this node's lease has ended (`leader_lease`).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use super::site_lead::lead_rank;
 use crate::raft::{Consensus, ConsensusError, stopped};
 use crate::runtime;
 use crate::types::NodeId;
@@ -52,6 +54,7 @@ impl Consensus {
     pub async fn transfer_leader(&self) {
         let Ok(raft) = self.raft() else { return };
         let me = self.shared.config.node;
+        let sites = self.sites();
         let target = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -59,10 +62,17 @@ impl Consensus {
             let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);
             matched.and_then(|matched| {
                 let others = matched.iter().filter(|(node, _)| **node != me.0 && voters.contains(*node));
-                others.max_by_key(|(_, matched)| **matched).map(|(node, _)| NodeId(*node))
+                let rank = |node: u64| Reverse(lead_rank(sites.as_deref(), NodeId(node)));
+                others.max_by_key(|(node, matched)| (**matched, rank(**node))).map(|(node, _)| NodeId(*node))
             })
         };
-        let Some(target) = target else { return };
+        if let Some(target) = target {
+            self.hand_over_to(target).await;
+        }
+    }
+
+    /// As [`Consensus::transfer_leader_to`], and logs a failure.
+    pub(super) async fn hand_over_to(&self, target: NodeId) {
         match self.transfer_leader_to(target).await {
             Ok(true) => {}
             Ok(false) => logs::warn!(to = %target, "no other server took over leadership in time"),

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::namespace::Reply;
+use crate::types::sites::Sites;
 use crate::types::{SessionId, UpdateReply, codec};
 use crate::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
 
@@ -27,6 +28,8 @@ pub(super) struct MemMachine {
     pub(super) room: Mutex<Room>,
     /// Bytes that `delete_spare_files` frees.
     pub(super) spare: Mutex<u64>,
+    /// Consensus sees them with the next entry.
+    pub(super) sites: Mutex<Option<Sites>>,
     incoming: AtomicU64,
 }
 
@@ -44,6 +47,7 @@ impl MemMachine {
             breaks: AtomicBool::new(false),
             room: Mutex::new(Room { total: 1 << 40, free: 1 << 40, ..Room::default() }),
             spare: Mutex::new(0),
+            sites: Mutex::default(),
             incoming: AtomicU64::new(0),
         }
     }
@@ -107,6 +111,10 @@ impl Machine for MemMachine {
             });
         }
         Ok(replies)
+    }
+
+    fn sites(&self) -> Result<Option<Sites>, StoreError> {
+        Ok(self.sites.lock().clone())
     }
 
     fn delete_spare_files(&self) {

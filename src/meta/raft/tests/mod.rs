@@ -7,6 +7,7 @@ mod cluster;
 mod disk_space;
 mod machine;
 mod receiver;
+mod sites;
 mod stories;
 
 use std::sync::Arc;

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::placement::{Quorum, spans_domains};
+use crate::status::sites::going_on;
+use crate::types::sites::{Site, SiteState, Sites};
 use crate::types::{ClusterMap, DataNode, Group, GroupId, NodeId, NodeState, StorageClass, Tier};
 
 pub(super) type Nodes = BTreeSet<NodeId>;
@@ -46,6 +48,7 @@ pub(super) struct Facts {
     pub(super) behind: Nodes,
     /// The stayers that moving groups had before their moves, as far as the leader knows them.
     pub(super) origins: BTreeMap<GroupId, Vec<NodeId>>,
+    pub(super) sites: Option<Sites>,
 }
 
 pub(super) struct Judge<'a> {
@@ -138,7 +141,11 @@ impl<'a> Judge<'a> {
     }
 
     fn has_its_blocks(&self, node: NodeId) -> bool {
-        !self.facts.behind.contains(&node) && self.map.data.get(&node).is_some_and(|s| s.state.answers())
+        let is_in_late_site =
+            |sites: &Sites| sites.ahead().is_some_and(|ahead| sites.site_of(node) != Some(ahead));
+        !self.facts.behind.contains(&node)
+            && !self.facts.sites.as_ref().is_some_and(is_in_late_site)
+            && self.map.data.get(&node).is_some_and(|s| s.state.answers())
     }
 
     /// True if the members that `serve` can give all blocks of `group`.
@@ -173,6 +180,25 @@ impl<'a> Judge<'a> {
         let running = || map.data.values().filter(runs);
         let quorum =
             Quorum { server_count: rule.into(), spans_domains: rule > 1 && spans_domains(running()) };
+        if let Some(sites) = &self.facts.sites {
+            let votes =
+                |node: &&NodeId| !gone.contains(*node) && (at_best || !self.facts.behind.contains(*node));
+            let site_runs = |site: Site| {
+                running().any(|server| sites.site_of(server.node) == Some(site))
+                    && map.meta.keys().filter(votes).any(|node| sites.site_of(*node) == Some(site))
+            };
+            let state = if at_best { SiteState::InStep } else { sites.state };
+            return going_on(&Sites { state, ..sites.clone() }, site_runs).is_some_and(|then| {
+                map.groups_of(class).chain(map.groups_of(StorageClass::DEFAULT)).any(|group| {
+                    quorum.is_met_in(
+                        map,
+                        Some(&then),
+                        group.group,
+                        group.members.iter().copied().filter(takes),
+                    )
+                })
+            });
+        }
         let takes_blocks = |class: StorageClass| {
             let width = map.width(class);
             let has_quorum = |group: &Group| {

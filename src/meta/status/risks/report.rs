@@ -1,4 +1,4 @@
-//! Judges the loss of each disk, machine and failure domain, and puts the results into words.
+//! Judges the loss of each disk, machine, failure domain and site, and puts the results into words.
 //!
 //! Holds: each risk is told once, however many parts have it. Only the notes of this file begin with
 //! [`BY_CHOICE`].
@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use super::judge::{Cause, Harm, Judge, Nodes};
 use crate::placement::domain_count;
-use crate::types::{ClusterMap, NodeId, NodeState, StorageClass};
+use crate::status::sites::SiteRisks;
+use crate::types::sites::{Site, Sites};
+use crate::types::{ClusterMap, DataNode, NodeId, NodeState, StorageClass};
 use crate::wire::status::{Health, HealthReason};
 
 /// The first words of each note about a risk that an operator has chosen.
@@ -36,21 +38,28 @@ impl Part {
     }
 }
 
+/// The failure domain of a server. With sites, it is the one within its site, whose name the other site may
+/// use too.
+fn domain(sites: Option<&Sites>, server: &DataNode) -> String {
+    let label = &server.domain.0;
+    sites.map_or_else(|| label.clone(), |sites| format!("{} in site {label}", sites.machine(server)))
+}
+
 /// All domains, and the parts that lie in no larger one, whose loss would do at least as much harm. A part
 /// with all data servers says nothing about those within it, so these are kept.
-fn parts(map: &ClusterMap, shared_disks: Vec<Vec<NodeId>>) -> Vec<Part> {
-    let (mut domains, mut machines) = (BTreeMap::<&str, Nodes>::new(), BTreeMap::<&str, Nodes>::new());
+fn parts(map: &ClusterMap, sites: Option<&Sites>, shared_disks: Vec<Vec<NodeId>>) -> Vec<Part> {
+    let (mut domains, mut machines) = (BTreeMap::<String, Nodes>::new(), BTreeMap::<String, Nodes>::new());
     for server in map.data.values().filter(|server| server.state != NodeState::Removed) {
-        domains.entry(&server.domain.0).or_default().insert(server.node);
-        machines.entry(server.address.host()).or_default().insert(server.node);
+        domains.entry(domain(sites, server)).or_default().insert(server.node);
+        machines.entry(server.address.host().to_owned()).or_default().insert(server.node);
     }
     let domain_of = |nodes: &Nodes| {
-        let mut all = nodes.iter().filter_map(|node| map.data.get(node)).map(|s| s.domain.0.as_str());
+        let mut all = nodes.iter().filter_map(|node| map.data.get(node)).map(|s| domain(sites, s));
         all.next().filter(|first| all.all(|other| other == *first))
     };
     // A metadata server has the domain of the data servers on its machine.
     for voter in map.meta.values() {
-        let machine = machines.entry(voter.address.host()).or_default();
+        let machine = machines.entry(voter.address.host().to_owned()).or_default();
         machine.insert(voter.node);
         if let Some(domain) = domain_of(machine) {
             domains.entry(domain).or_default().insert(voter.node);
@@ -59,7 +68,7 @@ fn parts(map: &ClusterMap, shared_disks: Vec<Vec<NodeId>>) -> Vec<Part> {
     machines.retain(|_, nodes| domain_of(nodes).is_none() || domains.len() == 1);
     let mut parts = Vec::new();
     for (kind, all) in [(Kind::Domain, domains), (Kind::Machine, machines)] {
-        parts.extend(all.into_iter().map(|(name, nodes)| Part { kind, name: name.to_owned(), nodes }));
+        parts.extend(all.into_iter().map(|(name, nodes)| Part { kind, name, nodes }));
     }
     let servers = map.data.values().filter(|server| server.state != NodeState::Removed);
     let disks = shared_disks.into_iter().map(|nodes| (Kind::SharedDisk, with_silent_neighbours(map, &nodes)));
@@ -89,7 +98,8 @@ pub(super) fn of_any_loss(
 ) -> (Vec<HealthReason>, Vec<String>) {
     let (map, broken) = (judge.map, judge.harms(&Nodes::new()));
     let mut reasons = Vec::from_iter(broken.keys().filter_map(|harm| of_stopped_writes(map, *harm)));
-    let parts = parts(map, shared_disks);
+    let sites = judge.facts.sites.as_ref();
+    let parts = parts(map, sites, shared_disks);
     let (mut risks, mut sole) = (BTreeMap::<(Harm, Cause), Vec<&Part>>::new(), Vec::new());
     for part in &parts {
         if part.has_all_data(map) {
@@ -112,7 +122,12 @@ pub(super) fn of_any_loss(
     for ((harm, cause), parts) in risks {
         let (what, hint) =
             (format!("{} {}", named(&parts), effect(map, harm, cause)), advice(map, harm, cause, &parts));
-        if cause == Cause::Choice {
+        if sites.is_some() && cause == Cause::Choice && is_exception(harm) {
+            notes.push(format!(
+                "{BY_CHOICE} a site, or of one data server, would leave files unreadable: directories with \
+                 `--one-site` are an exception, and keep one replica"
+            ));
+        } else if cause == Cause::Choice {
             notes.push(format!("{BY_CHOICE} {what}: {hint}"));
         } else {
             reasons.push(HealthReason {
@@ -122,12 +137,40 @@ pub(super) fn of_any_loss(
             });
         }
     }
-    if judge.facts.rules.iter().any(|(class, rule)| *rule == 1 && map.width(*class) > 1) {
+    let may_write_once = sites.is_none_or(|sites| sites.only().is_some());
+    if may_write_once && judge.facts.rules.iter().any(|(class, rule)| *rule == 1 && map.width(*class) > 1) {
         notes.push(format!(
             "{BY_CHOICE} one data server may take the newest writes with it, because a policy has the write rule 1"
         ));
     }
     (reasons, notes)
+}
+
+/// True for the harm to files that an operator has chosen to keep in one site.
+fn is_exception(harm: Harm) -> bool {
+    matches!(harm, Harm::Blocks(class) if class.width() == Some(1))
+}
+
+/// What the loss of either site would break, if the cluster has sites.
+pub(super) fn of_site_loss(judge: &Judge<'_>) -> Option<SiteRisks> {
+    let (map, sites) = (judge.map, judge.facts.sites.as_ref()?);
+    let mut risks = SiteRisks::default();
+    for site in Site::BOTH {
+        let gone: Nodes =
+            sites.places.keys().copied().filter(|node| sites.site_of(*node) == Some(site)).collect();
+        let mut effects = Vec::new();
+        for (harm, cause) in judge.harms(&gone) {
+            if is_exception(harm) {
+                risks.has_one_site_files = true;
+            } else {
+                effects.push(effect(map, harm, cause));
+            }
+        }
+        if !effects.is_empty() {
+            risks.losses.push(format!("the loss of site {} {}", sites.name(site), effects.join(", and ")));
+        }
+    }
+    Some(risks)
 }
 
 /// The reason for a policy whose writes fail already. Those of the cluster's policy have a reason of their

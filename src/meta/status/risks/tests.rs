@@ -1,10 +1,11 @@
 //! Layouts, and what the status says of them.
 
-use super::judge::{Facts, Judge};
-use super::report::of_any_loss;
+use super::judge::{Facts, Harm, Judge};
+use super::report::{of_any_loss, of_site_loss};
 use crate::placement::form_groups_in;
 use crate::placement::testing::{map_of, set_state};
-use crate::types::{ClusterMap, Group, MetaNode, NodeAddress, NodeId, NodeState, StorageClass};
+use crate::types::sites::{Place, Site, SitePlan, SiteState, Sites};
+use crate::types::{ClusterMap, DomainLabel, Group, MetaNode, NodeAddress, NodeId, NodeState, StorageClass};
 
 struct Layout {
     map: ClusterMap,
@@ -33,6 +34,34 @@ impl Layout {
         let facts =
             Facts { rules: [(StorageClass::DEFAULT, 2), (replicated, rule)].into(), ..Facts::default() };
         Self { map, facts, class, shared_disks: Vec::new() }
+    }
+
+    /// The sites a and b, with a replica on each data server. There are as many voters, from id 1 on, and the
+    /// tie-breaker 9. Each voter has a machine of its own.
+    fn in_sites(domains: &str, class: &str, rule: u8) -> Self {
+        let mut layout = Self::new(domains, class, rule);
+        let map = &mut layout.map;
+        map.layout.replica_count = u8::try_from(map.data.len()).unwrap();
+        map.groups.retain(|group, _| group.class() != StorageClass::DEFAULT);
+        let groups = form_groups_in(map, StorageClass::DEFAULT, |_| true);
+        map.groups.extend(groups.into_iter().map(|group| (group.group, group)));
+        let names = ["a", "b"].map(|name| DomainLabel(name.into()));
+        let mut sites =
+            Sites::new(SitePlan { names, places: [(NodeId(9), Place::TieBreaker)].into(), preferred: None });
+        for server in map.data.values() {
+            let place = Place::In(sites.named(&server.domain.0).unwrap());
+            sites.places.extend([(server.node, place), (NodeId(server.node.0 - 100), place)]);
+        }
+        for node in sites.places.keys().copied().filter(|node| node.0 < 100) {
+            let (address, http) = (NodeAddress(format!("voter{node}:9")), NodeAddress::default());
+            map.meta.insert(node, MetaNode { node, name: node.to_string(), address, http });
+        }
+        layout.facts.sites = Some(sites);
+        layout
+    }
+
+    fn site_losses(&self) -> Vec<String> {
+        of_site_loss(&Judge::new(&self.map, &self.facts)).unwrap().losses
     }
 
     fn regroup(&mut self, members: &[u64], origin: Option<&[u64]>) {
@@ -148,4 +177,51 @@ fn a_voter_has_the_domain_of_its_machine() {
         }
         layout.says(&[], notes);
     }
+}
+
+#[test]
+fn two_sound_sites_get_no_word_but_for_their_exception() {
+    for (domains, class, rule, notes) in [
+        ("a b", "default", 2, &[][..]),
+        ("a b", "default", 1, &[][..]),
+        ("a a b b", "default", 3, &[][..]),
+        ("a a b b", "2+2", 2, &[][..]),
+        ("a a b b", "1", 1, &["are an exception"][..]),
+    ] {
+        let layout = Layout::in_sites(domains, class, rule);
+        layout.says(&[], notes);
+        let risks = of_site_loss(&Judge::new(&layout.map, &layout.facts)).unwrap();
+        assert!(risks.losses.is_empty() && risks.has_one_site_files == (class == "1"), "{risks:?}");
+    }
+}
+
+#[test]
+fn a_site_is_needed_while_the_rest_lacks_votes_or_blocks() {
+    for (behind, count, words) in [
+        (&[9][..], 2, "site a would leave the metadata"),
+        (&[1][..], 1, "site b would leave the metadata"),
+        (&[103, 104][..], 1, "site a could leave files"),
+    ] {
+        let mut layout = Layout::in_sites("a a b b", "default", 2);
+        layout.facts.behind.extend(nodes(behind));
+        let losses = layout.site_losses();
+        assert!(losses.len() == count && losses[0].contains(words), "{losses:?}");
+    }
+}
+
+#[test]
+fn voters_without_data_servers_count_in_their_machine() {
+    let mut layout = Layout::in_sites("a b", "default", 2);
+    layout.map.meta.get_mut(&NodeId(9)).unwrap().address = NodeAddress("voter1:8".into());
+    layout.says(&[], &["machine voter1 would leave the metadata"]);
+}
+
+#[test]
+fn only_the_site_that_is_behind_may_stop_during_a_catch_up() {
+    let mut layout = Layout::in_sites("a b", "default", 2);
+    layout.facts.sites.as_mut().unwrap().state = SiteState::CatchingUp { ahead: Some(Site::First) };
+    let judge = Judge::new(&layout.map, &layout.facts);
+    let harms = |node| Vec::from_iter(judge.harms(&[NodeId(node)].into()).into_keys());
+    assert_eq!(harms(101), [Harm::Blocks(StorageClass::DEFAULT), Harm::Writes(StorageClass::DEFAULT, 2)]);
+    assert!(harms(102).is_empty());
 }

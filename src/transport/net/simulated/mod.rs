@@ -139,7 +139,13 @@ impl Network {
     /// The bytes from a host that were delivered.
     #[must_use]
     pub fn sent_len(&self, host: HostId) -> u64 {
-        self.world.lock().hosts[host].sent_len
+        self.world.lock().hosts[host].sent_lens.values().sum()
+    }
+
+    /// The bytes from one host that were delivered to another.
+    #[must_use]
+    pub fn sent_len_to(&self, from: HostId, to: HostId) -> u64 {
+        self.world.lock().hosts[from].sent_lens.get(&to).copied().unwrap_or(0)
     }
 }
 

@@ -78,7 +78,8 @@ pub(super) struct Host {
     pub(super) line: Option<Line>,
     /// When the line has carried all that it was given: from the host, and to it.
     pub(super) free_at: [u64; 2],
-    pub(super) sent_len: u64,
+    /// The bytes that were delivered to each host.
+    pub(super) sent_lens: BTreeMap<HostId, u64>,
 }
 
 /// A port with a listener.
@@ -137,7 +138,7 @@ impl World {
             next_port: FIRST_PORT,
             line: None,
             free_at: [0; 2],
-            sent_len: 0,
+            sent_lens: BTreeMap::new(),
         });
         self.hosts.len() - 1
     }
@@ -344,7 +345,7 @@ impl World {
             }
             let Some(segment) = sender.take_sent() else { return };
             self.counts.delivered += 1;
-            self.hosts[here].sent_len += segment.len() as u64;
+            *self.hosts[here].sent_lens.entry(there).or_default() += segment.len() as u64;
             woken.extend(sender.writer.take());
             if self.is_open(there, here) {
                 (sender.heard, sender.acknowledged) = (self.now, self.now);

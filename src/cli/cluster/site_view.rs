@@ -1,0 +1,155 @@
+//! Prints the state of two sites, and waits until they are in step.
+//!
+//! Holds: the state comes from the leader, so a server that is cut off cannot report an old "in step".
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::data_servers::{LOOK, SILENCE_MAX, TELL};
+use super::operator::Operator;
+use crate::cli::{Failure, text};
+use crate::runtime;
+use crate::types::sites::{Place, Site, SiteState, Sites};
+use crate::types::{Level, NodeId};
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::sites::{SitesReply, SitesRequest, SitesView};
+use crate::wire::status::ClusterStatus;
+use crate::wire::status::sites::{ClusterReport, SitesHealth};
+
+pub(in crate::cli) const NO_SITES: &str =
+    "the cluster has no sites: `pohmelfs cluster sites set` gives it two";
+
+pub(super) async fn show(operator: &mut Operator, json: bool) -> Result<ExitCode, Failure> {
+    let (cluster, view) = ask(operator).await?;
+    let report = match (view, json) {
+        (Some(view), true) => to_json(&view, &cluster).to_string(),
+        (Some(view), false) => render(&view, &cluster),
+        (None, true) => json!({ "state": "off", "sites": [] }).to_string(),
+        (None, false) => NO_SITES.to_owned(),
+    };
+    text::end(text::print(&(report + "\n")), ExitCode::SUCCESS)
+}
+
+pub(super) async fn wait(
+    operator: &mut Operator,
+    timeout: Option<Duration>,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    let began = runtime::now();
+    let (mut answered, mut told) = (began, (began, String::new()));
+    loop {
+        let line = match ask(operator).await {
+            Ok((cluster, Some(view))) if is_safe(&view, &cluster) => {
+                let report =
+                    if json { to_json(&view, &cluster).to_string() } else { headline(&view, &cluster) };
+                return text::end(text::print(&(report + "\n")), ExitCode::SUCCESS);
+            }
+            Ok((cluster, Some(view))) => {
+                answered = runtime::now();
+                headline(&view, &cluster)
+            }
+            Ok((cluster, None)) if !cluster.status.data.is_empty() => return Err(Failure::new(NO_SITES)),
+            // A new cluster may get its sites only with its first data server.
+            Ok((_, None)) => "no data server has joined yet".to_owned(),
+            Err(failure) if answered.elapsed() > SILENCE_MAX => return Err(failure),
+            Err(failure) => failure.message,
+        };
+        if timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+            return Err(Failure::new(format!("the time is up: {line}")));
+        }
+        if line != told.1 && told.0.elapsed() >= TELL {
+            text::note(&format!("{line}\n"));
+            told = (runtime::now(), line);
+        }
+        runtime::sleep(LOOK).await;
+    }
+}
+
+async fn ask(operator: &mut Operator) -> Result<(ClusterReport, Option<Box<SitesView>>), Failure> {
+    let cluster = operator.look_with_sites().await?;
+    if cluster.status.level < Level::SITES.0 {
+        return Ok((cluster, None));
+    }
+    match operator.send(&MetaRequest::Sites(SitesRequest::View)).await? {
+        MetaReply::Sites(SitesReply::View(view)) => Ok((cluster, view)),
+        other => Err(Failure::new(format!("unexpected answer {other:?}"))),
+    }
+}
+
+/// The judgement of the status, which also knows who lacks blocks. The younger `view` may void an "in step".
+fn verdict<'r>(view: &SitesView, told: &'r ClusterReport) -> (SitesHealth, &'r str) {
+    let is_in_step = view.sites.state == SiteState::InStep && view.halted.is_none();
+    match &told.sites {
+        Some(sites) if is_in_step || sites.state != SitesHealth::InStep => {
+            (sites.state, sites.summary.as_str())
+        }
+        _ => (SitesHealth::Unknown, "the state of the sites has just changed: ask again"),
+    }
+}
+
+fn is_safe(view: &SitesView, told: &ClusterReport) -> bool {
+    verdict(view, told).0 == SitesHealth::InStep
+}
+
+fn headline(view: &SitesView, told: &ClusterReport) -> String {
+    verdict(view, told).1.to_owned()
+}
+
+pub(in crate::cli) fn place_name(sites: &Sites, place: Place) -> String {
+    place.site().map_or_else(|| "tie-breaker".to_owned(), |site| format!("site {}", sites.name(site)))
+}
+
+/// The id, name and address of each member in `place`.
+fn members<'s>(sites: &Sites, status: &'s ClusterStatus, place: Place) -> Vec<(NodeId, &'s str, &'s str)> {
+    let meta = status.meta.iter().filter(|m| m.role != "removed").map(|m| (m.node, &*m.name, &*m.address));
+    let data = status.data.iter().filter(|d| d.state != "removed").map(|d| (d.node, &*d.name, &*d.address));
+    meta.chain(data).filter(|(node, ..)| sites.place(*node) == Some(place)).collect()
+}
+
+fn render(view: &SitesView, told: &ClusterReport) -> String {
+    let (sites, mut lines) = (&view.sites, vec![headline(view, told)]);
+    let reason = told.status.reasons.iter().find(|reason| reason.what == lines[0]);
+    lines.extend(reason.map(|reason| format!("  {}", reason.hint)));
+    for place in [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker] {
+        let mark = if sites.preferred.map(Place::In) == Some(place) { " (preferred)" } else { "" };
+        lines.push(format!("\n{}{mark}", place_name(sites, place)));
+        for (node, name, address) in members(sites, &told.status, place) {
+            let state = if view.silent.contains(&node) { "silent" } else { "answers" };
+            lines.push(text::shown(format!("  {name:<12} {state:<8} {address}").as_bytes()));
+        }
+    }
+    lines.join("\n")
+}
+
+fn to_json(view: &SitesView, told: &ClusterReport) -> serde_json::Value {
+    let sites = &view.sites;
+    let servers = |place: Place| {
+        Vec::from_iter(members(sites, &told.status, place).into_iter().map(|(node, name, address)| {
+            json!({ "node": node, "name": name, "address": address, "answers": !view.silent.contains(&node) })
+        }))
+    };
+    let both = Site::BOTH.map(|site| {
+        let groups_left = view.groups_left[site.index()];
+        json!({ "name": sites.name(site), "servers": servers(Place::In(site)), "groups_left": groups_left })
+    });
+    let state = match sites.state {
+        _ if view.halted.is_some() => "halted",
+        SiteState::InStep => "in_step",
+        SiteState::Only(_) => "only",
+        SiteState::CatchingUp { .. } => "catching_up",
+    };
+    let [ahead, preferred] = [sites.ahead(), sites.preferred].map(|site| site.map(|site| sites.name(site)));
+    json!({
+        "state": state,
+        "survives_a_site": is_safe(view, told),
+        "since": sites.since,
+        "ahead": ahead,
+        "preferred": preferred,
+        "sites": both,
+        "tie_breaker": servers(Place::TieBreaker),
+        "bytes_left": view.bytes_left,
+        "seconds_left": view.seconds_left,
+    })
+}

@@ -1,0 +1,80 @@
+//! Decides which state the sites should enter, from what the leader hears of each.
+//!
+//! Holds: timers decide only when a transition is proposed. Each one is safe at any time.
+
+use std::time::Duration;
+
+use crate::leader::NodeTimes;
+use crate::types::sites::{Site, SiteState, Sites};
+
+/// What the leader hears of a site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Contact {
+    /// A voter and a data server answer.
+    Answers,
+    Doubtful,
+    /// All its voters, or all its data servers, have been silent for too long.
+    Lost,
+}
+
+impl Contact {
+    /// A site is lost after this silence, and must answer for as long before writers wait for it again. Half
+    /// of `down_ms` leaves time for an election within a pause of 15 s.
+    pub(crate) fn patience(times: NodeTimes) -> Duration {
+        times.down_after / 2
+    }
+
+    /// `is_up` says that the map has an answering data server there.
+    pub(crate) fn of(silence: Duration, is_up: bool, times: NodeTimes) -> Self {
+        if silence >= Self::patience(times) {
+            Self::Lost
+        } else if is_up && silence < times.suspect_after {
+            Self::Answers
+        } else {
+            Self::Doubtful
+        }
+    }
+}
+
+/// The lost site without which no change can be acknowledged, until it returns or an operator decides.
+pub(crate) fn halted(sites: &Sites, contacts: [Contact; 2]) -> Option<Site> {
+    let is_lost = |site: Site| contacts[site.index()] == Contact::Lost;
+    let may_go_on = |site: Site| sites.has_all(site) && !is_lost(site);
+    sites.required().iter().copied().find(|site| is_lost(*site) && !may_go_on(site.other()))
+}
+
+/// The state to enter now. `is_steady`: both sites have answered for a while, so that a flapping link leaves
+/// writers most of the time. `is_copied`: no waiver is left, and each group is whole in both sites.
+pub(crate) fn next(
+    sites: &Sites,
+    contacts: [Contact; 2],
+    is_steady: bool,
+    is_copied: bool,
+) -> Option<SiteState> {
+    if let Some(site) = sites.only() {
+        return is_steady.then_some(SiteState::CatchingUp { ahead: Some(site) });
+    }
+    let alone = match contacts {
+        [Contact::Answers, Contact::Lost] => Site::First,
+        [Contact::Lost, Contact::Answers] => Site::Second,
+        [Contact::Answers, Contact::Answers] if is_copied && sites.state != SiteState::InStep => {
+            return Some(SiteState::InStep);
+        }
+        _ => return None,
+    };
+    sites.has_all(alone).then_some(SiteState::Only(alone))
+}
+
+/// What the clients of a halted cluster are told.
+pub(crate) fn why_halted(sites: &Sites, lost: Site) -> String {
+    let (name, other) = (sites.name(lost), sites.name(lost.other()));
+    if sites.has_all(lost.other()) {
+        return format!(
+            "neither site {name} nor site {other} can store changes: see `pohmelfs cluster sites`"
+        );
+    }
+    format!(
+        "site {name} does not answer, and site {other} may lack its newest data: changes wait until {name} \
+         returns, or until an operator runs `pohmelfs cluster sites take-over {other}`"
+    )
+}

@@ -1,0 +1,212 @@
+//! What the status says about two sites: their state, since when there is one copy, and the way out.
+//!
+//! Holds: "in step" needs the word of a leader with a majority, and that the loss of either site would break
+//! nothing now. Every other state lowers the health. Not here: what a loss would break (`risks`).
+
+use std::time::Duration;
+
+use chrono::DateTime;
+use indicatif::{HumanBytes, HumanDuration};
+
+use crate::types::sites::{Place, Site, SiteState, Sites};
+use crate::wire::sites::SitesView;
+use crate::wire::status::sites::{SiteStatus, SitesHealth, SitesStatus};
+use crate::wire::status::{ClusterStatus, Health, HealthReason};
+
+/// What the loss of a whole site would do.
+#[derive(Debug, Default)]
+pub(super) struct SiteRisks {
+    /// A sentence for each site whose loss would do harm, apart from the files with one replica.
+    pub(super) losses: Vec<String>,
+    pub(super) has_one_site_files: bool,
+}
+
+/// The sites once the leader has noticed which of them run. `None` if changes would halt.
+pub(super) fn going_on(sites: &Sites, runs: impl Fn(Site) -> bool) -> Option<Sites> {
+    if sites.required().iter().all(|site| runs(*site)) {
+        return Some(sites.clone());
+    }
+    let alone = Site::BOTH.into_iter().find(|site| runs(*site) && sites.has_all(*site))?;
+    Some(Sites { state: SiteState::Only(alone), ..sites.clone() })
+}
+
+/// Describes the sites, and adds their reason to a status whose reasons are sorted. `view` is the leader's.
+pub(super) fn add(
+    status: &mut ClusterStatus,
+    sites: &Sites,
+    view: Option<&SitesView>,
+    risks: Option<&SiteRisks>,
+) -> SitesStatus {
+    let (state, summary, hint) = view.zip(risks).map_or_else(unknown, |(view, risks)| describe(view, risks));
+    if let Some(hint) = hint {
+        let health = if state == SitesHealth::Halted { Health::Down } else { Health::Degraded };
+        // A lost site is the cause of many other reasons, so it comes before them.
+        let at = status.reasons.partition_point(|reason| reason.health > health);
+        status.reasons.insert(at, HealthReason { health, what: summary.clone(), hint });
+        status.health = status.health.max(health);
+    }
+    let nodes = |place: Place| {
+        let meta = status.meta.iter().filter(|m| m.role != "removed").map(|m| m.node);
+        let data = status.data.iter().filter(|d| d.state != "removed").map(|d| d.node);
+        Vec::from_iter(meta.chain(data).filter(|node| sites.place(*node) == Some(place)))
+    };
+    let name = |site: Site| sites.name(site).to_owned();
+    let progress = view.filter(|_| state == SitesHealth::CatchingUp);
+    SitesStatus {
+        state,
+        summary,
+        one_copy_since: (sites.state != SiteState::InStep).then(|| sites.since.secs()),
+        ahead: sites.ahead().map(name),
+        preferred: sites.preferred.map(name),
+        bytes_left: progress.and_then(|view| view.bytes_left),
+        seconds_left: progress.and_then(|view| view.seconds_left),
+        has_one_site_files: risks.is_some_and(|risks| risks.has_one_site_files),
+        sites: Site::BOTH.map(|site| SiteStatus { name: name(site), nodes: nodes(Place::In(site)) }).into(),
+        tie_breakers: nodes(Place::TieBreaker),
+    }
+}
+
+/// A state, its summary, and advice unless all is well.
+type Verdict = (SitesHealth, String, Option<String>);
+
+fn unknown() -> Verdict {
+    let hint = "if this lasts, ask a server in the other site, which may be going on alone";
+    (SitesHealth::Unknown, "this server cannot tell whether each site has all data".into(), Some(hint.into()))
+}
+
+fn describe(view: &SitesView, risks: &SiteRisks) -> Verdict {
+    let sites = &view.sites;
+    let since = DateTime::from_timestamp_nanos(sites.since.0).format("%F %T UTC").to_string();
+    if let Some(lost) = view.halted {
+        return halted(sites, lost, &since);
+    }
+    match sites.state {
+        SiteState::InStep if risks.losses.is_empty() => {
+            let but = if risks.has_one_site_files { ", except for files with one replica" } else { "" };
+            (SitesHealth::InStep, format!("in step: either site may be lost{but}"), None)
+        }
+        SiteState::InStep => {
+            let hint = "keep both sites running until all servers, also the tie-breaker, are up, have room and \
+                        have caught up. Replace those that are gone for good";
+            (SitesHealth::AtRisk, risks.losses.join("; "), Some(hint.into()))
+        }
+        SiteState::Only(site) => {
+            let (name, absent) = (sites.name(site), sites.name(site.other()));
+            let what =
+                format!("site {name} goes on alone: it has the only copy of what was written since {since}");
+            let hint = format!(
+                "bring back site {absent} or the link to it, and it catches up by itself. If it is gone for good, \
+                 replace its machines, or see `pohmelfs cluster sites give-up {absent}`"
+            );
+            (SitesHealth::Only, what, Some(hint))
+        }
+        SiteState::CatchingUp { ahead } => {
+            let what = match ahead {
+                Some(site) => format!(
+                    "site {} catches up: site {} has the only copy of some writes since {since}",
+                    sites.name(site.other()),
+                    sites.name(site)
+                ),
+                None => format!("the sites catch up: data from before {since} may be in one site only"),
+            };
+            let hint = "keep both sites running until `pohmelfs cluster sites wait` returns. `pohmelfs workers` \
+                        shows the copying, and `pohmelfs clients` the clients";
+            (SitesHealth::CatchingUp, format!("{what}; {}", rest(view)), Some(hint.into()))
+        }
+    }
+}
+
+fn halted(sites: &Sites, lost: Site, since: &str) -> Verdict {
+    let (name, other) = (sites.name(lost), sites.name(lost.other()));
+    if sites.has_all(lost.other()) {
+        let hint = format!("start the data servers and the metadata servers of site {other}");
+        return (SitesHealth::Halted, "changes are halted: neither site can store them".into(), Some(hint));
+    }
+    let what = format!(
+        "changes are halted: site {name} does not answer, and site {other} has been behind since {since}"
+    );
+    let hint = format!(
+        "bring back site {name}, and wipe none of its disks. If that is impossible, `pohmelfs cluster sites \
+         affected {other}` lists the files that would be unreadable, and `pohmelfs cluster sites take-over \
+         {other} --yes` goes on without them"
+    );
+    (SitesHealth::Halted, what, Some(hint))
+}
+
+/// What a catch-up still waits for.
+fn rest(view: &SitesView) -> String {
+    let time = |seconds: u64| HumanDuration(Duration::from_secs(seconds.min(u32::MAX.into())));
+    let parts = [
+        view.bytes_left.map(|bytes| format!("{} to copy", HumanBytes(bytes))),
+        Some(view.seconds_left.map_or_else(
+            || "the time left is not known yet".to_owned(),
+            |seconds| format!("about {} left", time(seconds)),
+        )),
+        view.waivers.first().map(|session| format!("waiting for client {session}")),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::sites::SitePlan;
+    use crate::types::{DomainLabel, NodeId, Timestamp};
+
+    fn view(state: SiteState, halted: Option<Site>) -> SitesView {
+        let names = ["a", "b"].map(|name| DomainLabel(name.into()));
+        let plan = SitePlan { names, places: [(NodeId(3), Place::TieBreaker)].into(), preferred: None };
+        let view = SitesView {
+            sites: Sites { state, since: Timestamp::from_parts(1_800_000_000, 0), ..Sites::new(plan) },
+            silent: Vec::new(),
+            halted,
+            waivers: Vec::new(),
+            groups_left: [0, 1],
+            bytes_left: Some(3 << 20),
+            seconds_left: Some(300),
+        };
+        // A follower gets the view as JSON.
+        serde_json::from_str(&serde_json::to_string(&view).unwrap()).unwrap()
+    }
+
+    fn sound() -> ClusterStatus {
+        ClusterStatus { health: Health::Ok, ..ClusterStatus::default() }
+    }
+
+    #[test]
+    fn in_step_needs_a_leader_and_two_sites_that_can_go_on() {
+        let view = view(SiteState::InStep, None);
+        let (none, some) =
+            (SiteRisks::default(), SiteRisks { losses: vec!["harm".into()], ..Default::default() });
+        for (told, risks, wanted) in [
+            (Some(&view), Some(&none), SitesHealth::InStep),
+            (Some(&view), Some(&some), SitesHealth::AtRisk),
+            (Some(&view), None, SitesHealth::Unknown),
+            (None, Some(&none), SitesHealth::Unknown),
+        ] {
+            let mut status = sound();
+            let sites = add(&mut status, &view.sites, told, risks);
+            assert_eq!((sites.state, sites.one_copy_since, sites.seconds_left), (wanted, None, None));
+            let said =
+                [status.health == Health::Ok, status.reasons.is_empty(), sites.summary.contains("in step")];
+            assert_eq!(said, [wanted == SitesHealth::InStep; 3]);
+        }
+    }
+
+    #[test]
+    fn one_copy_is_told_with_its_beginning_and_the_way_out() {
+        let (only, behind) =
+            (SiteState::Only(Site::First), SiteState::CatchingUp { ahead: Some(Site::First) });
+        for (state, halted, health, words) in [
+            (only, None, Health::Degraded, "give-up b"),
+            (behind, None, Health::Degraded, "3.00 MiB to copy, about 5 minutes left"),
+            (behind, Some(Site::First), Health::Down, "take-over b --yes"),
+        ] {
+            let (mut status, view) = (sound(), view(state, halted));
+            let sites = add(&mut status, &view.sites, Some(&view), Some(&SiteRisks::default()));
+            assert_eq!((status.health, sites.one_copy_since), (health, Some(1_800_000_000)));
+            let said = format!("{:?}", status.reasons);
+            assert!(said.contains(words) && said.contains("since 2027-01-15 08:00:00 UTC"), "{said}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The machines of two sites, and the servers that each runs.
+//!
+//! Host `n - 1` is `meta-n`. It runs metadata server `n`, and in a site also data server `100 + n` and
+//! perhaps fast server `200 + n`. Site a has 1 and 4, site b has 2 and 5, and 3 is the tie-breaker. So the
+//! usual workloads, which know servers 1 to 3, know one in each place.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use pohmelfs::config::{DataConfig, Founding, MetaConfig, Peer};
+use pohmelfs::data::DataServer;
+use pohmelfs::meta::MetaServer;
+use pohmelfs::net::simulated::HostId;
+use pohmelfs::types::sites::{Place, Site, SitePlan};
+use pohmelfs::types::{DomainLabel, KeyRole, NodeAddress, NodeId, Tier};
+use pohmelfs::wire::status::StatusSource;
+use pohmelfs_kit::judges::keys;
+
+use crate::cluster::{address_of, node_of};
+use crate::host::Program;
+
+pub const NAMES: [&str; 2] = ["a", "b"];
+pub const TIE_BREAKER: HostId = 2;
+/// A metadata server that waits to be added.
+pub const SPARE: HostId = 5;
+/// The hosts of each site's clients.
+pub const CLIENTS: [HostId; 2] = [6, 7];
+/// These are cut off with their site, but keep their power, because their judge needs all that they did.
+pub const LOCKERS: [HostId; 2] = [8, 9];
+/// The host of the operator and the judges. No fault touches it.
+pub const OUTSIDE: HostId = 10;
+
+/// The status of each metadata server that runs.
+pub type Sources = Arc<Mutex<BTreeMap<HostId, Arc<dyn StatusSource>>>>;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Shape {
+    /// The number of machines in each site: 1 or 2.
+    pub each: u8,
+    pub preferred: Option<Site>,
+    /// If false, the cluster is founded without sites.
+    pub has_sites: bool,
+    pub has_fast_tier: bool,
+    pub has_keys: bool,
+    /// If true, short timers and logs save simulated time. Otherwise they have their defaults.
+    pub is_hasty: bool,
+}
+
+impl Shape {
+    pub const FIVE: Self = Self {
+        each: 2,
+        preferred: Some(Site::First),
+        has_sites: true,
+        has_fast_tier: false,
+        has_keys: false,
+        is_hasty: true,
+    };
+    pub const THREE: Self = Self { each: 1, ..Self::FIVE };
+
+    pub fn founders(self) -> std::ops::Range<HostId> {
+        0..2 * usize::from(self.each) + 1
+    }
+
+    pub fn addresses(self) -> Vec<NodeAddress> {
+        self.founders().map(|host| address_of(node_of(host))).collect()
+    }
+
+    pub fn machines(self, site: Site) -> Vec<HostId> {
+        (0..usize::from(self.each)).map(|number| site.index() + 3 * number).collect()
+    }
+
+    /// The machines of a site, and the host of its clients.
+    pub fn room(self, site: Site) -> Vec<HostId> {
+        [self.machines(site), vec![CLIENTS[site.index()]]].concat()
+    }
+
+    pub fn plan(self) -> SitePlan {
+        let mut places = BTreeMap::from([(node_of(TIE_BREAKER), Place::TieBreaker)]);
+        for site in Site::BOTH {
+            for host in self.machines(site) {
+                let data = self.data_configs(host).into_iter().map(|config| NodeId(config.node));
+                places.extend(data.chain([node_of(host)]).map(|node| (node, Place::In(site))));
+            }
+        }
+        SitePlan { names: NAMES.map(|name| DomainLabel(name.into())), places, preferred: self.preferred }
+    }
+
+    fn meta_config(self, host: HostId) -> MetaConfig {
+        let peer = |host: HostId| Peer {
+            node: node_of(host).0,
+            name: format!("meta-{}", host + 1),
+            address: address_of(node_of(host)).0,
+            http: String::new(),
+        };
+        let own = peer(host);
+        let mut config = MetaConfig {
+            node: own.node,
+            name: own.name,
+            listen: format!("10.0.0.{}:7000", host + 1),
+            advertise: own.address,
+            http_listen: String::new(),
+            http_advertise: String::new(),
+            directory: "/meta".into(),
+            peers: self.founders().map(peer).collect(),
+            join: host == SPARE,
+            replicas: if self.has_sites { 2 * self.each } else { 2 },
+            durable_min: 2,
+            ..MetaConfig::example()
+        };
+        if self.is_hasty {
+            let timers = &mut config.timers;
+            (timers.down_ms, timers.repair_ms, timers.session_ttl_ms) = (4000, 5000, 5000);
+            (config.limits.snapshot_entries, config.limits.keep_entries) = (150, 40);
+        }
+        config
+    }
+
+    fn data_configs(self, host: HostId) -> Vec<DataConfig> {
+        let number = node_of(host).0;
+        let config = |(base, kind): (u64, &str)| DataConfig {
+            node: base + number,
+            name: format!("{kind}-{number}"),
+            listen: format!("10.0.0.{number}:{}", 7000 + base),
+            advertise: format!("meta-{number}:{}", 7000 + base),
+            http_listen: String::new(),
+            http_advertise: String::new(),
+            meta_servers: self.addresses().into_iter().map(|address| address.0).collect(),
+            directories: vec![format!("/{kind}").into()],
+            domain: format!("meta-{number}"),
+            tier: Tier::fast_if(kind == "fast"),
+            reserve_bytes: 1 << 20,
+            ..DataConfig::example()
+        };
+        let count =
+            if [TIE_BREAKER, SPARE].contains(&host) { 0 } else { 1 + usize::from(self.has_fast_tier) };
+        [(100, "data"), (200, "fast")].into_iter().take(count).map(config).collect()
+    }
+
+    /// The program of a machine. It ends only by a panic.
+    pub fn program(self, host: HostId, sources: Sources) -> Program {
+        Box::new(move |disk| {
+            let mut servers = Vec::new();
+            for config in self.data_configs(host) {
+                let starting = DataServer::start_with_key(disk.clone(), config, keys::of(KeyRole::Server));
+                let data = async move {
+                    let _server = starting.await.unwrap();
+                    std::future::pending::<()>().await;
+                };
+                servers.push(data.boxed());
+            }
+            let (config, sources, mut founding) =
+                (self.meta_config(host), sources.clone(), Founding::default());
+            founding.sites = self.has_sites.then(|| self.plan());
+            let meta = async move {
+                let server =
+                    MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await.unwrap();
+                let server = server.with_founding(founding);
+                sources.lock().insert(host, server.status_source());
+                let error = server.failed().await;
+                panic!("meta-{} gives up: {error}", host + 1);
+            };
+            servers.push(meta.boxed());
+            Box::pin(join_all(servers).map(drop))
+        })
+    }
+}

@@ -1,0 +1,1 @@
+"""Two sites and a tie-breaker in network namespaces, for scripts/sites and scripts/cluster --sites."""
