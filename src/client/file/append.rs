@@ -37,7 +37,7 @@ impl File {
         self.flush_locked(&mut state).await?;
         let len = data.len() as u64;
         if data.is_empty() {
-            self.end_range_claim(&mut state);
+            self.end_range_claim(&mut state).await;
             return Ok(self.0.client.getattr(self.inode()).await?.size);
         }
         state.appends.note_append();

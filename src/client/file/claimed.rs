@@ -148,6 +148,7 @@ impl File {
             }
         };
         state.builds_on(&attr);
+        state.yielded.note_own_change(attr.version);
         self.saw(&attr);
         // If this write was slow, it probably waited while a busy client kept its claim for a `TURN`. To get
         // an equally long turn, this client needs a claim too. So after a slow write, `unclaimed_writes`

@@ -54,7 +54,8 @@ impl File {
         }
         let deadline = core.deadline();
         let ask = || core.query_past_delegations(self.cred(), &query, None, false, deadline);
-        let mut before = ask().await?;
+        let (_, before) = futures::join!(self.look_for_yielded_claims(true), ask());
+        let mut before = before?;
         before.claims.retain(|claim| !core.connection.is_own(claim.session));
         exchange::recall(&core.connection, before.claims.clone(), deadline).await?;
         // A writer that has just failed to store its bytes is not awaited. An older one leaves no trace.

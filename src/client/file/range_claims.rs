@@ -43,9 +43,9 @@ impl File {
     }
 
     /// Call this after a flush, before a request that may have to wait for the other writers.
-    pub(super) fn end_range_claim(&self, state: &mut State) {
+    pub(super) async fn end_range_claim(&self, state: &mut State) {
         if !self.reserve(state, &RangeClaim::WHOLE) {
-            self.drop_claim(state);
+            Box::pin(self.yield_claim(state)).await;
         }
     }
 

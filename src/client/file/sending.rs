@@ -62,7 +62,7 @@ impl File {
         pending_count: usize,
     ) -> Result<UpdateReply, ClientError> {
         if pending_count == 0 {
-            self.end_range_claim(state);
+            self.end_range_claim(state).await;
         }
         if let Some(result) = self.log(state, &update, pending_count > 0, Packing::SharedBlock) {
             return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);

@@ -38,6 +38,39 @@ impl YieldedClaims {
 }
 
 impl File {
+    /// The number of this file's claim, if it certainly keeps out all other writers now.
+    fn whole_claim(&self, state: &State) -> Option<u64> {
+        let claim = state.claim.as_ref()?;
+        (claim.live_session()?.surely_lives() && !self.has_other_writers()).then_some(claim.number)
+    }
+
+    /// Runs beside another request of an fsync, so that [`File::sync_yielded_claims`] needs no round of its
+    /// own. Without a claim on the whole file, it asks only if the caller expects that the file
+    /// `keeps_version`. True if no other client has unstored writes from before this call.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn look_for_yielded_claims(&self, keeps_version: bool) -> bool {
+        let (whole, version) = {
+            let state = self.0.state.lock().await;
+            let whole = self.whole_claim(&state);
+            if whole.is_some() && whole == state.yielded.none_beside {
+                return true;
+            }
+            if whole.is_none() && (!keeps_version || state.version <= state.yielded.none_at) {
+                return false;
+            }
+            (whole, state.version)
+        };
+        // After an error, `sync_yielded_claims` asks again and reports it.
+        if !exchange::yielded(&self.core().connection, self.inode()).await.is_ok_and(|all| all.is_empty()) {
+            return false;
+        }
+        let mut state = self.0.state.lock().await;
+        state.yielded.none_beside = whole;
+        state.yielded.none_at = version;
+        whole.is_some()
+    }
+
     /// Waits for the writes that other clients have failed to store. `version` is that of the file during
     /// the fsync, if it had no claim of another client then.
     ///
@@ -48,8 +81,7 @@ impl File {
     pub async fn sync_yielded_claims(&self, version: Option<Version>) -> Result<(), ClientError> {
         let whole = {
             let state = self.0.state.lock().await;
-            let is_alone = state.has_live_claim() && !self.has_other_writers();
-            let whole = state.claim.as_ref().filter(|_| is_alone).map(|claim| claim.number);
+            let whole = self.whole_claim(&state);
             if (whole.is_some() && whole == state.yielded.none_beside)
                 || (version.is_some() && version == state.yielded.none_at)
             {
@@ -72,7 +104,7 @@ impl File {
         Ok(())
     }
 
-    /// Takes the claim from the file after a flush has failed.
+    /// Takes the claim from the file after a flush, and yields it if writes are left.
     pub(super) async fn yield_claim(&self, state: &mut State) {
         if let Some(claim) = self.drop_claim(state)
             && claim.live_session().is_some()
@@ -135,11 +167,14 @@ mod tests {
         assert_eq!(reader.read("/f").await.unwrap(), b"");
         synced.sync_other_writers().await.unwrap_err();
         synced.write_coherently(syncer.cred(), 0, vec![7].into()).await.unwrap();
+        assert!(!synced.look_for_yielded_claims(true).await);
         synced.flush().await.unwrap();
         synced.sync_yielded_claims(None).await.unwrap_err();
 
         fake.data.values().for_each(|server| server.set(Fault::None));
         reader.share(inode).await.unwrap().sync_other_writers().await.unwrap();
         assert!(reader.read("/f").await.unwrap() == vec![7; 9_000]);
+        written.write_coherently(writer.cred(), 0, vec![8; 9_000].into()).await.unwrap();
+        assert!(written.look_for_yielded_claims(false).await);
     }
 }

@@ -235,7 +235,12 @@ impl MountFs {
     pub(super) async fn fsync(&self, handle: u64) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let has_written = !open.file.overlay().is_empty();
-        if let Err(error) = open.file.flush_and_report(&open.told).await {
+        let keeps_version = !has_written && self.shared.client.is_delegated(open.file.inode());
+        let (is_alone, flushed) = futures::join!(
+            open.file.look_for_yielded_claims(keeps_version),
+            open.file.flush_and_report(&open.told)
+        );
+        if let Err(error) = flushed {
             // A program that has learnt of a loss may begin anew.
             if open.kernel.has_pages() {
                 self.shared.lost_pages.try_drop_lost_pages().await;
@@ -244,7 +249,9 @@ impl MountFs {
         }
         // The answer to the publish saves a query.
         let knows_all = has_written && !open.file.has_other_writers();
-        let of_others = if knows_all {
+        let of_others = if is_alone {
+            Ok(())
+        } else if knows_all {
             open.file.sync_yielded_claims(None).await
         } else {
             open.file.sync_other_writers().await
