@@ -192,7 +192,7 @@ fn keeps_voters(status: &ClusterStatus, old: &Servers<'_>) -> Option<String> {
 
 /// Why two sites cannot do without the voters among `old`. A dead voter protects nothing, and may go.
 fn keeps_balance(status: &ClusterStatus, sites: &Sites, old: &Servers<'_>) -> Option<String> {
-    let going = old.meta.iter().find(|m| m.is_voter() && m.reachable)?;
+    let going = old.meta.iter().find(|m| m.may_vote())?;
     let left = Vec::from_iter(staying_voters(status, old).map(|m| sites.site_of(m.node)));
     let has_half = |site: &Site| 2 * left.iter().filter(|at| **at == Some(*site)).count() >= left.len();
     let needed = sites.name(Site::BOTH.into_iter().find(has_half)?);

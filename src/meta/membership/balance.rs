@@ -1,8 +1,8 @@
 //! Which changes of the voters a cluster with two sites allows.
 //!
 //! Holds: each voter has a place, at most one is the tie-breaker, and no change of running servers gives a
-//! site the majority. A silent voter may always leave, because it protects nothing and its successor may
-//! need its address.
+//! site the majority. A silent or wiped voter may always leave, because it protects nothing and its
+//! successor may need its address.
 
 use super::rules::View;
 use crate::raft::Change;
@@ -14,7 +14,9 @@ pub(super) fn check(view: &View, sites: &Sites, change: &Change) -> Result<(), S
     let (goes, comes) = match *change {
         Change::Promote(node) => (None, Some(node)),
         Change::Replace { old, new } => (Some(old), Some(new)),
-        Change::Remove(node) if view.members.get(&node).is_some_and(|seen| seen.is_voter && seen.answers) => {
+        Change::Remove(node)
+            if view.members.get(&node).is_some_and(|m| m.is_voter && m.answers && m.remembers) =>
+        {
             (Some(node), None)
         }
         _ => return Ok(()),
@@ -62,6 +64,8 @@ mod tests {
     use crate::types::DomainLabel;
     use crate::types::sites::SitePlan;
 
+    const WIPED: u64 = 29;
+
     /// The tens of an id give its place: the first site, the second one, the tie-breaker, or none.
     fn refusal(voters: &[u64], silent: &[u64], change: &Change) -> String {
         let all = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker];
@@ -70,7 +74,12 @@ mod tests {
         let seen = |id: &u64| {
             (
                 NodeId(*id),
-                MemberView { is_voter: true, answers: !silent.contains(id), ..MemberView::default() },
+                MemberView {
+                    is_voter: true,
+                    answers: !silent.contains(id),
+                    remembers: *id != WIPED,
+                    ..MemberView::default()
+                },
             )
         };
         let view = View { members: voters.iter().map(seen).collect(), ..View::default() };
@@ -93,6 +102,7 @@ mod tests {
         assert!(refusal(&five, &[20], &replace(20, 12)).contains("3 of the 5"));
         assert!(refusal(&four, &[], &promote(12)).contains("3 of the 5"));
         assert!(refusal(&[10, 20, 30], &[], &remove(20)).contains("no voter"));
+        assert_eq!(refusal(&[10, 11, WIPED, 30], &[], &remove(WIPED)), "");
         assert_eq!(refusal(&four, &[20], &remove(20)), "", "the site has burnt");
         assert_eq!(refusal(&[10, 11, 30], &[], &promote(22)), "", "and is rebuilt");
         assert_eq!(refusal(&[10, 11, 20, 21], &[], &promote(31)), "");

@@ -98,15 +98,18 @@ impl Service {
         let Some(sites) = sites else { return Ok(None) };
         let (now, times) = (runtime::now(), leader.times());
         let servers = || map.data.values().filter(|server| server.state != NodeState::Removed);
-        let contacts = Site::BOTH.map(|site| {
+        let mut has_disk = [false; 2];
+        let heard = Site::BOTH.map(|site| {
             // Fast servers alone cannot take the blocks of a site.
             let there =
                 || servers().filter(|s| sites.site_of(s.node) == Some(site) && !fast.contains(&s.node));
             let of_data =
                 there().map(|server| leader.data_silence(server.node, now)).min().unwrap_or_default();
             let is_up = there().any(|server| server.state.answers());
+            has_disk[site.index()] = there().any(|s| s.state != NodeState::Down && s.capacity.total > 0);
             Contact::of(of_data.max(self.consensus.site_silence(&sites, site)), is_up, times)
         });
+        let contacts = transitions::with_disks(&sites, heard, has_disk);
         let mut voters = self.consensus.voter_silence();
         voters.retain(|_, silence| *silence >= times.suspect_after);
         let left = self.recovery()?.site_progress(&map, &sites);

@@ -231,7 +231,8 @@ pub(crate) fn judge(
                 .any(|server| server.state.answers() && sites.site_of(server.node) == Some(site))
             {
                 Err(format!(
-                    "site {name} still answers: run `pohmelfs cluster sites off`, and retire its machines"
+                    "site {name} still answers: stop its data servers first. If the site is sound, run \
+                     `pohmelfs cluster sites off` instead, and retire its machines"
                 ))
             } else if sites.only() != Some(site.other()) {
                 Err(format!(

@@ -13,7 +13,7 @@ pub(crate) enum Contact {
     /// A voter and a data server answer.
     Answers,
     Doubtful,
-    /// All its voters, or all its data servers, have been silent for too long.
+    /// All its voters, or all its data servers, have been silent for too long. See also [`with_disks`].
     Lost,
 }
 
@@ -34,6 +34,17 @@ impl Contact {
             Self::Doubtful
         }
     }
+}
+
+/// A site in which no disk takes blocks would stop all writers, so it counts as lost if the other one can go
+/// on. Otherwise it does not, because a halt would also refuse the changes that need no block.
+pub(crate) fn with_disks(sites: &Sites, heard: [Contact; 2], has_disk: [bool; 2]) -> [Contact; 2] {
+    let can_go_on =
+        |site: Site| heard[site.index()] == Contact::Answers && has_disk[site.index()] && sites.has_all(site);
+    Site::BOTH.map(|site| match heard[site.index()] {
+        Contact::Answers if !has_disk[site.index()] && can_go_on(site.other()) => Contact::Lost,
+        contact => contact,
+    })
 }
 
 /// The lost site without which no change can be acknowledged, until it returns or an operator decides.
@@ -77,4 +88,28 @@ pub(crate) fn why_halted(sites: &Sites, lost: Site) -> String {
         "site {name} does not answer, and site {other} may lack its newest data: changes wait until {name} \
          returns, or until an operator runs `pohmelfs cluster sites take-over {other}`"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Contact::{Answers, Lost};
+    use super::*;
+    use crate::types::DomainLabel;
+    use crate::types::sites::SitePlan;
+
+    #[test]
+    fn a_site_without_a_working_disk_is_left_behind_but_causes_no_halt() {
+        let names = ["a", "b"].map(|name| DomainLabel(name.into()));
+        let plan = SitePlan { names, places: [].into(), preferred: None };
+        for (state, has_disk, expected) in [
+            (SiteState::InStep, [true, false], [Answers, Lost]),
+            (SiteState::Only(Site::First), [true, false], [Answers, Lost]),
+            (SiteState::Only(Site::Second), [true, false], [Answers; 2]),
+            (SiteState::InStep, [false; 2], [Answers; 2]),
+        ] {
+            let sites = Sites { state, ..Sites::new(plan.clone()) };
+            let contacts = with_disks(&sites, [Answers; 2], has_disk);
+            assert_eq!((contacts, halted(&sites, contacts)), (expected, None));
+        }
+    }
 }
