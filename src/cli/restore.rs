@@ -106,6 +106,12 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
     }
     cluster.step(RestoreStep::End { dump: hash, floor }).await?;
     bar.finish_and_clear();
+    if contents.has_sites {
+        text::complain(
+            "warning: the dumped cluster had two sites, but the restored one has none, so it may not survive the \
+             loss of a site. Run `pohmelfs cluster sites set` once the servers of both sites are up",
+        );
+    }
     let violations = cluster.check().await?;
     text::end(show(args, &contents, &into, "restored", &violations), code(&violations))
 }

@@ -97,7 +97,7 @@ class Trial:
         self.expect_progress(*SITES)
 
     def burn_a(self) -> None:
-        if (state := self.cluster.sites()["state"]) != "in_step":
+        if (state := self.cluster.sites()["state"]) not in ("in_step", "at_risk"):
             raise Failure(f"the sites have fallen out of step: {state}")
         # A fire sends no resets, and delivers nothing that is still in a socket.
         isolate("a")
@@ -131,7 +131,7 @@ class Trial:
         for site in SITES:
             self.expect_refusal(site, cut_at)
         self.cause("the link is healed", SITE_LINK.heal, *SITES, is_bounded=False)
-        wait_until("the sites are in step", lambda: self.cluster.sites()["state"] == "in_step")
+        wait_until("both sites have all data", lambda: self.cluster.sites()["state"] == "at_risk")
         self.slow_down_b()
         say("site a is wiped")
         self.burn_a()

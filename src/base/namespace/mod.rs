@@ -112,7 +112,7 @@ pub use query::query;
 pub use query::room_for_files;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
 #[doc(hidden)]
-pub use restore::{dumped_block, dumped_lineage, dumped_retention};
+pub use restore::{dumped_block, dumped_lineage, dumped_retention, is_dumped_sites};
 #[doc(hidden)]
 pub use servers::machines;
 #[doc(hidden)]

@@ -136,7 +136,8 @@ fn to_json(view: &SitesView, told: &ClusterReport) -> serde_json::Value {
     });
     let state = match sites.state {
         _ if view.halted.is_some() => "halted",
-        SiteState::InStep => "in_step",
+        SiteState::InStep if is_safe(view, told) => "in_step",
+        SiteState::InStep => "at_risk",
         SiteState::Only(_) => "only",
         SiteState::CatchingUp { .. } => "catching_up",
     };

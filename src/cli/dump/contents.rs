@@ -11,7 +11,9 @@ use serde_json::json;
 use super::super::Failure;
 use super::super::text;
 use super::file::{DumpReader, Header};
-use crate::namespace::{DumpRecord, Restored, SuperblockInfo, ViewError, dump_record, dumped_lineage};
+use crate::namespace::{
+    DumpRecord, Restored, SuperblockInfo, ViewError, dump_record, dumped_lineage, is_dumped_sites,
+};
 use crate::types::{DataNode, Level, NodeState};
 
 /// Size of the read buffer, in bytes.
@@ -31,6 +33,7 @@ pub(crate) struct Contents {
     pub(crate) session_count: u64,
     /// Format level of the dump's cluster.
     pub(crate) level: Level,
+    pub(crate) has_sites: bool,
     /// The restores that led to the dumped state, the newest last.
     pub(super) lineage: Vec<Restored>,
     /// Size of the file in bytes.
@@ -48,6 +51,7 @@ impl Contents {
             block_count: 0,
             session_count: 0,
             level: Level::FIRST,
+            has_sites: false,
             lineage: Vec::new(),
             len: 0,
         }
@@ -66,6 +70,7 @@ impl Contents {
             DumpRecord::DataNode(node) => self.data.push(node),
             DumpRecord::Session => self.session_count += 1,
             DumpRecord::Level(level) => self.level = level,
+            DumpRecord::Other if is_dumped_sites(key) => self.has_sites = true,
             DumpRecord::Other => {
                 self.lineage.extend(dumped_lineage(key, value).map_err(unknown)?.unwrap_or_default())
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::place::Wish;
+use super::place::{Wish, imbalance};
 use super::process::why_not_ready;
 use super::roles::{Roles, Wishes};
 use super::{disks, files, systemd};
@@ -163,6 +163,13 @@ impl Join<'_> {
                 "a tie-breaker stores no blocks: choose a machine without a data server, and leave out --data-dirs \
                  and --fast-dirs",
             ));
+        }
+        if (self.args.meta || self.args.meta_only)
+            && !before.iter().any(|node| voters.contains(node))
+            && let Some((sites, place)) = cluster.sites.as_ref().zip(place)
+            && let Some(warning) = imbalance(sites, &voters, place)
+        {
+            text::complain(&warning);
         }
         Ok(place)
     }

@@ -66,6 +66,19 @@ impl<'a> Wish<'a> {
     }
 }
 
+/// The warning for one more voter in `place`, if the cluster then has no majority without that site.
+pub(super) fn imbalance(sites: &Sites, voters: &[NodeId], place: Place) -> Option<String> {
+    let site = place.site()?;
+    let count = |site: Site| voters.iter().filter(|node| sites.site_of(**node) == Some(site)).count();
+    let (name, other) = (sites.name(site), sites.name(site.other()));
+    (count(site) >= count(site.other())).then(|| {
+        format!(
+            "warning: with this voter, the loss of site {name} stops the cluster. Add one to site {other} next, \
+             with `pohmelfs init --join HOST --meta --site {other}`"
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,6 +98,8 @@ mod tests {
         assert_eq!(of(Wish::Site("b"), &[]).unwrap(), Some(places[1]));
         assert_eq!(of(Wish::AsBefore, &voters[2..]).unwrap(), Some(Place::TieBreaker));
         assert_eq!(Wish::AsBefore.place(None, &[], &voters).unwrap(), None);
+        assert!(imbalance(&sites, &voters, places[0]).unwrap().contains("--site b"));
+        assert_eq!(imbalance(&sites, &voters[1..], places[0]), None);
         for (refused, wanted) in [
             (of(Wish::AsBefore, &[]), "--site a, --site b"),
             (of(Wish::Site("c"), &[]), "a and b"),

@@ -167,6 +167,13 @@ pub fn dumped_lineage(key: &[u8], value: &Bytes) -> Result<Option<Vec<Restored>>
     (key == keys::LINEAGE).then(|| Ok(Lineage::decode(value)?.restored)).transpose()
 }
 
+/// True for the record of a dump that has the two sites, which a restore drops.
+#[doc(hidden)]
+#[must_use]
+pub fn is_dumped_sites(key: &[u8]) -> bool {
+    key == super::store::site_records::SITES
+}
+
 /// The block that this record of a dump describes, with the number of its references. Its group has the right
 /// class, but may have been split.
 #[doc(hidden)]
