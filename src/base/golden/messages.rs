@@ -518,6 +518,9 @@ fn golden_status_keys() {
         notes: vec![String::new()],
         ..ClusterStatus::default()
     };
+    let site = sites::SiteStatus { name: String::new(), nodes: vec![NodeId(1)] };
+    let both = sites::SitesStatus { sites: vec![site], tie_breakers: vec![NodeId(1)], ..Default::default() };
+    let cluster = sites::ClusterReport { status: cluster, sites: Some(both) };
     let path = PathStatus {
         servers: vec![ServerAddress::default()],
         extents: vec![ExtentStatus { servers: vec![ServerAddress::default()], ..ExtentStatus::default() }],
