@@ -18,6 +18,7 @@ use super::reads::reader::StateReader;
 use super::updates::proposer::Proposer;
 use crate::namespace::{self, BackupStep, BlockUse, Op, View, ViewError};
 use crate::runtime::{self, Instant};
+use crate::types::sites::SiteStep;
 use crate::types::{
     BlockId, BlockRef, ClusterId, ClusterMap, DataNode, FsError, Level, NodeId, NodeReport, NodeSpec,
     NodeState, Tier, TierStep, Unreferenced,
@@ -127,6 +128,9 @@ impl DataServers {
         // A server that registers under another server's id is refused, so its registration must not count as
         // a heartbeat of the server that has the id.
         if known.is_none_or(|known| known.name == spec.name) {
+            if cluster.is_none() && map.grouped().contains(&spec.node) {
+                self.note_wiped(spec.node).await?;
+            }
             leader.heartbeat(
                 NodeReport {
                     node: spec.node,
@@ -153,6 +157,16 @@ impl DataServers {
         }
         let map = self.reader.map()?;
         Ok(MetaReply::Registered { cluster: map.cluster, map: Box::new(ClusterMap::clone(&map)) })
+    }
+
+    /// Makes the site of a server that has lost its blocks catch up, before the server counts as answering.
+    async fn note_wiped(&self, node: NodeId) -> Result<(), RpcError> {
+        let Some(site) = self.reader.sites()?.and_then(|sites| sites.site_of(node)) else { return Ok(()) };
+        // The step is refused while a site goes on alone, after which both compare their blocks anyway.
+        if self.proposer.submit(Op::Sites(SiteStep::Wiped(site))).await?.is_ok() {
+            logs::warn!(id = %node, "a data server returns with empty disks, so its site catches up");
+        }
+        Ok(())
     }
 
     /// True if `holder` has been silent long enough for a server at another address to take its id. A server

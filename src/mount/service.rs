@@ -179,13 +179,15 @@ impl Service {
                 Box::pin(Self::recover(&client, &options, snapshot, (dir, &extras.notify), &dead, link)).await
             }
         };
-        if let (Some(_), Ok(Self { behind: Behind::Other(joined), warnings, .. })) =
-            (&extras.read_from, &mut started)
-        {
-            let with = joined.with.display();
-            let warning = format!("-o read_from has no effect: this mount shares its filesystem with {with}");
-            logs::warn!("{warning}");
-            warnings.push(warning);
+        if let Ok(Self { behind: Behind::Other(joined), warnings, .. }) = &mut started {
+            let (with, given) =
+                (joined.with.display(), [("read_from", &extras.read_from), ("site", &extras.site)]);
+            for (name, _) in given.into_iter().filter(|(_, value)| value.is_some()) {
+                let warning =
+                    format!("-o {name} has no effect: this mount shares its filesystem with {with}");
+                logs::warn!("{warning}");
+                warnings.push(warning);
+            }
         }
         if started.is_err() {
             client.close().await;

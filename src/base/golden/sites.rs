@@ -1,7 +1,9 @@
 //! Samples of the two sites.
 
 use crate::types::sites::*;
-use crate::types::{ClusterMap, DomainLabel, Epoch, NodeId, SessionId, Timestamp};
+use crate::types::{
+    ClusterMap, DomainLabel, Epoch, FilesOrder, InodeId, NodeId, Policy, SessionId, Timestamp,
+};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::sites::{SitesReply, SitesRequest, SitesView};
 
@@ -27,7 +29,7 @@ pub(crate) fn sites() -> Sites {
     }
 }
 
-pub(super) fn steps() -> [SiteStep; 11] {
+pub(super) fn steps() -> [SiteStep; 12] {
     [
         SiteStep::Order(SiteOrder::Set(plan())),
         SiteStep::Order(SiteOrder::Place { nodes: vec![NODE], place: Place::TieBreaker }),
@@ -40,6 +42,7 @@ pub(super) fn steps() -> [SiteStep; 11] {
         SiteStep::Waive(WAIVER),
         SiteStep::Return(WAIVER),
         SiteStep::Found(plan()),
+        SiteStep::Wiped(Site::Second),
     ]
 }
 
@@ -50,6 +53,12 @@ pub(super) fn requests() -> Vec<MetaRequest> {
         SitesRequest::Order(SiteOrder::Off),
         SitesRequest::Waive(WAIVER),
         SitesRequest::Return(WAIVER),
+        SitesRequest::SetWithExceptions(plan()),
+        SitesRequest::Exception(FilesOrder::Policy {
+            dir: InodeId(9),
+            old: Policy::default(),
+            new: Policy::default(),
+        }),
     ];
     requests.map(MetaRequest::Sites).into()
 }

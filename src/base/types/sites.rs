@@ -55,8 +55,8 @@ pub enum SiteState {
     InStep,
     /// This site goes on alone.
     Only(Site),
-    /// New writes go to both sites, and older ones are being copied. After a conversion, neither site is
-    /// known to have all of them.
+    /// New writes go to both sites, and older ones are being copied. After a conversion, or after disks
+    /// were wiped in the site that was ahead, neither site is known to have all of them.
     CatchingUp { ahead: Option<Site> },
 }
 
@@ -248,4 +248,6 @@ pub enum SiteStep {
     Return(Waiver),
     /// A cluster without data servers gets its sites, in step.
     Found(SitePlan),
+    /// A data server of this site returns with empty disks. It may have had the site's only copy of a block.
+    Wiped(Site),
 }

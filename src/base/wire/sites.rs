@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::sites::{Site, SiteOrder, Sites, Waiver};
-use crate::types::{ClusterMap, Epoch, Need, NodeId, SessionId};
+use crate::types::sites::{Site, SiteOrder, SitePlan, Sites, Waiver};
+use crate::types::{ClusterMap, Epoch, FilesOrder, Need, NodeId, SessionId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SitesRequest {
@@ -18,6 +18,10 @@ pub enum SitesRequest {
     /// The session has seen the sites catch up, and will publish no more blocks that a site lacks. The answer
     /// is `Done`, also if the session has no waiver.
     Return(Waiver),
+    /// As [`SiteOrder::Set`], from an operator who accepts that files with one replica lie in one site.
+    SetWithExceptions(SitePlan),
+    /// The order for a policy with one replica, from an operator who accepts the same.
+    Exception(FilesOrder),
 }
 
 impl SitesRequest {
@@ -26,7 +30,7 @@ impl SitesRequest {
         match self {
             Self::Map { .. } | Self::View | Self::Return(_) => Need::Read,
             Self::Waive(_) => Need::Write,
-            Self::Order(_) => Need::Admin,
+            Self::Order(_) | Self::SetWithExceptions(_) | Self::Exception(_) => Need::Admin,
         }
     }
 }

@@ -25,6 +25,7 @@ use crate::types::{
 use crate::wire::background::{BackgroundReply, BackgroundRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::{Order, Ordered};
+use crate::wire::sites::SitesRequest;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// The age at which a file is cold, unless an operator says otherwise.
@@ -428,6 +429,11 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     }
     let order = |old, new| Order::Files(FilesOrder::Policy { dir, old, new });
     let Policy { replica_count, durable_min, .. } = new;
+    // `check_one_site` has got the operator's consent.
+    if dir != ROOT_INODE && replica_count == Some(1) && operator.look().await?.level >= Level::SITES.0 {
+        let exception = SitesRequest::Exception(FilesOrder::Policy { dir, old, new });
+        return operator.until_judged(&MetaRequest::Sites(exception)).await;
+    }
     if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
         return operator.order(order(old, new)).await;
     }

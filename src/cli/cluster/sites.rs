@@ -18,7 +18,9 @@ use crate::cli::{Failure, Global, text};
 use crate::config::sites::{NO_SITE, SiteFlags, placed_twice};
 use crate::types::NodeId;
 use crate::types::sites::{Place, Site, SiteOrder, SitePlan, Sites};
+use crate::wire::message::MetaRequest;
 use crate::wire::recovery::Ordered;
+use crate::wire::sites::SitesRequest;
 use crate::wire::status::ClusterStatus;
 
 #[derive(Clone, Debug, Args)]
@@ -64,6 +66,9 @@ Name every machine. A server's name or id may stand in place of a host.")]
         /// The site that goes on if only the link between the sites breaks
         #[arg(long, value_name = "SITE")]
         prefer: Option<String>,
+        /// Accept that files with one replica do not survive the loss of a site
+        #[arg(long)]
+        one_site: bool,
     },
     /// Give a place to servers that you add without `pohmelfs init --join`
     #[command(after_help = "Examples:\n  pohmelfs cluster sites place 6 105 --site a")]
@@ -139,7 +144,7 @@ impl SitesArgs {
         let sites = || known.as_ref().ok_or_else(|| Failure::new(NO_SITES));
         let named = |name: &str| site_named(sites()?, name);
         let order = match command {
-            Action::Set { site, tie_breaker, prefer } => {
+            Action::Set { site, tie_breaker, prefer, .. } => {
                 let flags = SiteFlags::parse(site, Some(tie_breaker.as_str()), prefer.as_deref());
                 SiteOrder::Set(plan_of(&status, flags.map_err(Failure::usage)?)?)
             }
@@ -174,7 +179,13 @@ impl SitesArgs {
             }
         };
         let effect = effect(&order);
-        tell(&operator.order_sites(order).await?, effect, json)
+        let request = match (order, command) {
+            (SiteOrder::Set(plan), Action::Set { one_site: true, .. }) => {
+                SitesRequest::SetWithExceptions(plan)
+            }
+            (order, _) => SitesRequest::Order(order),
+        };
+        tell(&operator.until_judged(&MetaRequest::Sites(request)).await?, effect, json)
     }
 }
 

@@ -608,7 +608,12 @@ fn level_of(request: &MetaRequest) -> Level {
         MetaRequest::Machines(_) | MetaRequest::Configured { .. } => Level::MACHINES,
         MetaRequest::Order(order) => Recovery::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
-        MetaRequest::Sites(SitesRequest::Order(_) | SitesRequest::Waive(_)) => Level::SITES,
+        MetaRequest::Sites(
+            SitesRequest::Order(_)
+            | SitesRequest::Waive(_)
+            | SitesRequest::SetWithExceptions(_)
+            | SitesRequest::Exception(_),
+        ) => Level::SITES,
         MetaRequest::Feed(_) => Level::FEED,
         MetaRequest::FeedOfUsers(_) => Level::DEPENDENTS,
         MetaRequest::Renew(_) => Level::MANY_CLIENTS,

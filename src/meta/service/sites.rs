@@ -9,12 +9,13 @@ use crate::net::PeerInfo;
 use crate::runtime::{self, Instant};
 use crate::sites::orders::{self, Candidate};
 use crate::sites::transitions::{self, Contact};
-use crate::types::sites::{Site, SiteOrder, SiteStep};
+use crate::types::sites::{Site, SiteOrder, SiteStep, Waiver};
 use crate::types::{ClusterId, Epoch, FsError, Level, Need, NodeSpec, RetryClass, Update};
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, UpdateRequest};
 use crate::wire::recovery::Ordered;
 use crate::wire::rights::Denial;
 use crate::wire::sites::{SitesReply, SitesRequest};
+use crate::wire::status::StatusSource;
 use crate::wire::{Applied, RpcError};
 
 /// True for the updates that a mere reader never sends.
@@ -62,7 +63,13 @@ impl Service {
                 return Ok(MetaReply::Sites(SitesReply::View(view)));
             }
             SitesRequest::Order(order) => {
-                return self.order_sites(leader, order).await.map(MetaReply::Ordered);
+                return self.order_sites(leader, order, false).await.map(MetaReply::Ordered);
+            }
+            SitesRequest::SetWithExceptions(plan) => {
+                return self.order_sites(leader, SiteOrder::Set(plan), true).await.map(MetaReply::Ordered);
+            }
+            SitesRequest::Exception(order) => {
+                return Box::pin(self.recovery()?.order_files(order)).await.map(MetaReply::Ordered);
             }
             SitesRequest::Waive(waiver) => SiteStep::Waive(waiver),
             SitesRequest::Return(waiver) => {
@@ -79,7 +86,12 @@ impl Service {
         })
     }
 
-    async fn order_sites(&self, leader: &Leader, order: SiteOrder) -> Result<Ordered, RpcError> {
+    async fn order_sites(
+        &self,
+        leader: &Leader,
+        order: SiteOrder,
+        allows_one_site: bool,
+    ) -> Result<Ordered, RpcError> {
         let verdict = match (self.look_at_sites(leader)?, &order) {
             (Some(look), _) => {
                 let is_lost = |site: &Site| look.contacts[site.index()] == Contact::Lost;
@@ -90,7 +102,7 @@ impl Service {
                 orders::judge(&order, &look.view.sites, &look.map, &lost)
             }
             (None, SiteOrder::Set(_)) if self.consensus.members().is_changing => return Ok(Ordered::Later),
-            (None, SiteOrder::Set(plan)) => self.candidate().await?.judge(plan).map(|()| true),
+            (None, SiteOrder::Set(plan)) => self.candidate(allows_one_site).await?.judge(plan).map(|()| true),
             (None, SiteOrder::Off | SiteOrder::GiveUp(_)) => Ok(false),
             (None, _) => Err("the cluster has no sites: `pohmelfs cluster sites set` gives it two".into()),
         };
@@ -108,12 +120,15 @@ impl Service {
         Ok(Ordered::Done)
     }
 
-    async fn candidate(&self) -> Result<Candidate, RpcError> {
+    async fn candidate(&self, allows_one_site: bool) -> Result<Candidate, RpcError> {
         let sizes = self.recovery()?.group_sizes().await?;
-        let (voters, programs) = (self.consensus.members().voters.clone(), self.data_servers.programs());
+        // A data server may call only other metadata servers, and the status asks them all.
+        let report = self.status()?.cluster_report().await;
+        let servers = report.map_err(|error| RpcError::NotReady { reason: error.to_string() })?.status.data;
+        let voters = self.consensus.members().voters.clone();
         self.read(|view, _| {
             let (map, fast) = (namespace::map(view)?, namespace::tiers::fast_servers(view)?);
-            let mut cluster = Candidate { map, voters, fast, sizes, ..Candidate::default() };
+            let mut cluster = Candidate { map, voters, fast, sizes, allows_one_site, ..Candidate::default() };
             for stored in namespace::policies_in_use(view)? {
                 let (coded, fast) = (stored.policy.coding(), stored.fast_class(cluster.map.layout));
                 let classes = [Some(stored.policy.class()), coded.map(|(class, _)| class), fast];
@@ -123,12 +138,8 @@ impl Service {
                 let older = listed.client.filter(|client| orders::is_older(&client.version));
                 cluster.older.extend(older.map(|client| format!("client {id} on {:?}", client.host)));
             }
-            for (node, (program, called)) in &programs {
-                // After its upgrade, a data server may call only other metadata servers.
-                if program.levels.last < Level::SITES && called.elapsed() < self.bounds.request_max {
-                    cluster.older.push(format!("data server {node}"));
-                }
-            }
+            let older = servers.iter().filter(|server| server.answers() && orders::is_older(&server.version));
+            cluster.older.extend(older.map(|server| format!("data server {}", server.name)));
             Ok(cluster)
         })
     }
@@ -164,10 +175,17 @@ impl Service {
             {
                 // A server that knows the session may still miss a later conversion. But then the session has
                 // a waiver, which it never returns.
-                if !self.read(|view, _| namespace::session_alive(view, sent.session))? {
+                if self.reader.sites()?.is_some()
+                    || !self.read(|view, _| namespace::session_alive(view, sent.session))?
+                {
                     self.linearize(deadline).await?;
                 }
-                if self.reader.sites()?.is_none() || !self.reader.would_run(sent)? {
+                let Some(sites) = self.reader.sites()? else { return Ok(()) };
+                // Such a waiver keeps the sites out of step, so the writes that it covers need not fail.
+                let waiver = Waiver { session: sent.session, entered: sites.entered };
+                if self.read(|view, _| namespace::sites::is_returned_by(view, waiver))?
+                    || !self.reader.would_run(sent)?
+                {
                     return Ok(());
                 }
                 // Released clients turn this code into EROFS.

@@ -27,6 +27,8 @@ pub(crate) struct Candidate {
     pub sizes: BTreeMap<GroupId, Size>,
     /// The clients and data servers whose release knows no sites, in words.
     pub older: Vec<String>,
+    /// The operator accepts that files with one replica lie in one site.
+    pub allows_one_site: bool,
 }
 
 /// True for the version of a release before 0.6, which writes without regard to sites.
@@ -125,8 +127,9 @@ impl Candidate {
 
     fn require_servers(&self, sites: &Sites, class: StorageClass, width: usize) -> Result<(), String> {
         if width == 1 {
-            // The operator has asked for one copy, and the status lists that as an exception.
-            return Ok(());
+            let refusal = "files with one replica would not survive the loss of a site: give them more with \
+                           `pohmelfs policy set` and wait until they are rewritten, or accept that with --one-site";
+            return if self.allows_one_site { Ok(()) } else { Err(refusal.into()) };
         }
         if width / 2 < class.needed() {
             return Err(format!(

@@ -83,6 +83,11 @@ fn a_conversion_that_would_not_survive_a_site_is_refused() {
     refused("takes 202 B", |cluster, _| {
         cluster.sizes = [(GroupId(1), Size { block_count: 1, len: 101 })].into()
     });
+    refused("--one-site", |cluster, plan| {
+        (cluster.classes, cluster.allows_one_site) = (["1".parse().unwrap()].into(), true);
+        assert_eq!(cluster.judge(plan), Ok(()));
+        cluster.allows_one_site = false;
+    });
     refused("older release", |cluster, _| cluster.older.push("a client".into()));
     assert_eq!(["0.5.1", "0.6.0", "0.10.0", "1.0.0"].map(is_older), [true, false, false, false]);
 }

@@ -110,7 +110,8 @@ fn describe(view: &SitesView, risks: &SiteRisks) -> Verdict {
                 None => format!("the sites catch up: data from before {since} may be in one site only"),
             };
             let hint = "keep both sites running until `pohmelfs cluster sites wait` returns. `pohmelfs workers` \
-                        shows the copying, and `pohmelfs clients` the clients";
+                        shows the copying. If it stalls, restore or remove the files whose blocks `pohmelfs check` \
+                        finds on no server. Upgrade or stop a client that stays awaited: see `pohmelfs clients`";
             (SitesHealth::CatchingUp, format!("{what}; {}", rest(view)), Some(hint.into()))
         }
     }

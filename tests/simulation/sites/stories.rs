@@ -252,7 +252,9 @@ fn plans_and_policies_that_would_not_survive_a_site_are_refused() {
     let erasure = StorageClass::coded(2, 1).map(|class| Erasure::On { class, cold_ms: Erasure::ON_WRITE });
     let (old, new) = (Policy::default(), Policy { erasure, ..Policy::default() });
     let code = Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old, new });
-    for order in [code, Order::Policy { replica_count: Some(1), durable_min: Some(1) }] {
+    let new = Policy { replica_count: Some(1), ..old };
+    let single = Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old, new });
+    for order in [code, single, Order::Policy { replica_count: Some(1), durable_min: Some(1) }] {
         world.assert_refused(MetaRequest::Order(order), "site");
     }
     let moved = SiteOrder::Place { nodes: vec![NodeId(101)], place: Place::In(B) };

@@ -45,6 +45,10 @@ pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &SiteStep) -> Step<Up
             }
             txn.records.put(&waiver_key(waiver.session), &Waived(waiver.entered))?;
         }
+        (&SiteStep::Wiped(site), Some(sites)) if sites.only().is_none() => {
+            let ahead = Some(site.other()).filter(|other| sites.has_all(*other));
+            enter(txn, at, sites, SiteState::CatchingUp { ahead })?;
+        }
         (SiteStep::Return(waiver), _) => {
             if is_returned_by(&txn.records, *waiver)? {
                 end_waiver(txn, waiver.session)?;

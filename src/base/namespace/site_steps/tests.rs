@@ -96,6 +96,20 @@ fn only_an_operator_lets_the_site_go_on_that_is_behind() {
 }
 
 #[test]
+fn a_site_with_wiped_disks_must_catch_up_before_it_goes_on_alone() {
+    let mut story = Story::in_step();
+    for (site, state) in [(Second, BEHIND), (Second, BEHIND), (First, SiteState::CatchingUp { ahead: None })]
+    {
+        let before = story.map().epoch;
+        assert!(story.step(SiteStep::Wiped(site)) && !story.enter(SiteState::Only(site)));
+        assert_eq!(story.sites().state, state);
+        assert!(story.sites().compare_from > before);
+    }
+    assert!(story.enter(SiteState::InStep) && story.enter(SiteState::Only(First)));
+    assert!(!story.step(SiteStep::Wiped(Second)));
+}
+
+#[test]
 fn the_survivors_stay_in_their_groups_when_a_site_is_given_up() {
     let mut story = Story::in_step();
     assert!(story.enter(SiteState::Only(Second)) && !story.order(SiteOrder::GiveUp(First)));

@@ -54,6 +54,22 @@ impl Recovery {
             return Ok(Ordered::Refused(reason));
         }
         let Order::Files(order) = order else { return self.order(order).await };
+        if let FilesOrder::Policy { old, new, .. } = order
+            && new.replica_count == Some(1)
+            && old.replica_count != Some(1)
+            && self.reader.sites()?.is_some()
+        {
+            return Ok(Ordered::Refused(
+                "one replica would not survive the loss of a site: give at least 2, or accept that with \
+                 `pohmelfs policy set --one-site` of release 0.6 or later"
+                    .into(),
+            ));
+        }
+        self.order_files(order).await
+    }
+
+    /// As [`Recovery::take_order`], but a policy may keep its files in one site.
+    pub(crate) async fn order_files(&self, order: FilesOrder) -> Result<Ordered, RpcError> {
         if let FilesOrder::Policy { dir, new, .. } = order
             && let Some(answer) = self.prepare(dir, new).await?
         {
