@@ -72,7 +72,7 @@ impl Handler for DataHandler {
             | DataRequest::Ping
             | DataRequest::Import { .. }
             | DataRequest::RebuildShard { .. } => {
-                return Err(RpcError::Refused { reason: "the imitation knows no sites".into() });
+                Err(RpcError::Refused { reason: "the imitation knows no sites".into() })
             }
             other => panic!("the imitation does not answer {other:?}"),
         }

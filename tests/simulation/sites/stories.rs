@@ -271,7 +271,7 @@ fn a_new_tie_breaker_takes_the_place_of_a_dead_one() {
     world.start(&[SPARE]);
     world.pass(500);
     world.run(OUTSIDE, "the replacement", async move {
-        Box::pin(operator_at(&addresses).replace(old, new, address_of(new), PATIENT)).await.unwrap();
+        Box::pin(operator_at(&addresses).replace(old, new, address_of(new), PATIENT)).await.unwrap().unwrap();
     });
     world.await_in_step();
     world.outlive(A);

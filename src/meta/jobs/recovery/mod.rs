@@ -53,6 +53,8 @@ use crate::wire::RpcError;
 use crate::wire::recovery::{Duties, Order, Ordered, Report};
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 
+type PlanningInput = (Arc<ClusterMap>, Option<Arc<Sites>>, Facts);
+
 /// Pause between two rounds: about as long as between two reports of a server.
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
 /// After each round comes an extra pause: the duration of the round, multiplied by this factor. The pause
@@ -412,7 +414,7 @@ impl Recovery {
     }
 
     /// The cluster map, its sites, and the [`Facts`] for planning. The sizes of the groups are not filled in.
-    fn facts(&self) -> Result<(Arc<ClusterMap>, Option<Arc<Sites>>, Facts), RpcError> {
+    fn facts(&self) -> Result<PlanningInput, RpcError> {
         let reader = &self.reader;
         let (map, sites, orders) = reader.read(|view, epoch| {
             Ok((reader.map_of(view, epoch)?, reader.sites_of(view, epoch)?, namespace::orders(view)?))
