@@ -21,6 +21,8 @@ use crate::wire::RpcError;
 
 /// A site counts as out of reach after a silence of this many times `election_max`.
 const LEASES_UNREACHED: u32 = 3;
+/// For this many times `election_max`, the tie-breaker lets a leading site that answers get the log.
+const LEASES_AWAITED: u32 = 5;
 /// A leader is new for this many times `election_max`. On the tie-breaker that is time to hand over, and in a
 /// site to do what it was given the lead for, such as the removal of its predecessor.
 const LEASES_NEW: u32 = 8;
@@ -70,8 +72,12 @@ impl Consensus {
     }
 
     fn is_new_leader(&self) -> bool {
+        self.has_led_less_than(LEASES_NEW)
+    }
+
+    fn has_led_less_than(&self, leases: u32) -> bool {
         let age = self.with_acknowledgements(|known| known.began.elapsed());
-        age.is_none_or(|age| age < self.timers().election_max * LEASES_NEW)
+        age.is_none_or(|age| age < self.timers().election_max * leases)
     }
 
     fn unreached_after(&self) -> Duration {
@@ -109,7 +115,9 @@ impl Consensus {
             sites.leading().filter(|site| self.site_silence(sites, *site) >= self.unreached_after());
         let successor = if sites.is_tie_breaker(self.node()) {
             let free = u32::try_from(self.members().voters.len()).unwrap_or(u32::MAX);
-            if attempts.rests(free) || self.awaits_leading_site(sites) {
+            if attempts.rests(free)
+                || (self.leading_site_lags(sites) && self.has_led_less_than(LEASES_AWAITED))
+            {
                 return;
             }
             self.better_leader(sites, tried).await
@@ -137,11 +145,14 @@ impl Consensus {
         self.voter(node).is_some_and(|voter| voter.is_within(self.timers().election_max))
     }
 
+    fn may_answer(&self, node: NodeId) -> bool {
+        self.voter(node).is_some_and(|voter| voter.unheard < self.unreached_after())
+    }
+
     /// True while the leading site may answer, but has yet to get the log.
-    fn awaits_leading_site(&self, sites: &Sites) -> bool {
+    fn leading_site_lags(&self, sites: &Sites) -> bool {
         let voters = sites.leading().map(|site| self.voters_in(sites, site)).unwrap_or_default();
-        let may_answer = |node| self.voter(node).is_some_and(|voter| voter.unheard < self.unreached_after());
-        voters.iter().any(|node| may_answer(*node)) && !voters.iter().any(|node| self.keeps_up(*node))
+        voters.iter().any(|node| self.may_answer(*node)) && !voters.iter().any(|node| self.keeps_up(*node))
     }
 
     /// The best voter of a lower rank than this node that can win. Among equals, `tried` comes last.
@@ -150,19 +161,25 @@ impl Consensus {
         let mut fit: Vec<NodeId> = members.voters.iter().copied().collect();
         fit.retain(|node| lead_rank(Some(sites), *node) < own && self.keeps_up(*node));
         fit.sort_by_key(|node| (lead_rank(Some(sites), *node), Some(*node) == tried));
+        let mut among = members.voters.clone();
+        if self.leading_site_lags(sites) {
+            // A successor that does not reach that site would hand the lead back.
+            among.retain(|node| !sites.is_tie_breaker(*node));
+        }
         for node in fit {
-            if self.finds_majority(node, &members.voters).await {
+            if self.finds_majority(node, &among).await {
                 return Some(node);
             }
         }
         None
     }
 
-    /// The tie-breaker, if it has a majority together with `site`.
+    /// The tie-breaker, if it has a majority together with `site`. It is no help if the site only lags.
     async fn tie_breaker_towards(&self, sites: &Sites, site: Site) -> Option<NodeId> {
         let node = self.members().voters.iter().copied().find(|node| sites.is_tie_breaker(*node))?;
         let voters = self.voters_in(sites, site);
-        (self.keeps_up(node) && self.finds_majority(node, &voters).await).then_some(node)
+        let is_cut_off = !voters.iter().any(|voter| self.may_answer(*voter));
+        (is_cut_off && self.keeps_up(node) && self.finds_majority(node, &voters).await).then_some(node)
     }
 
     /// Asks `node` for [`Consensus::reaches_majority`]. After a no it pauses, which limits the questions.
