@@ -15,6 +15,7 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, Record};
 use crate::namespace::{BackupStep, Op, Reply, View, ViewError, check, dump_record};
 use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::sites::{SitePlan, SiteStep};
 use crate::types::snapshots::*;
 use crate::types::*;
 
@@ -139,6 +140,28 @@ fn a_directory_with_snapshots_of_an_ended_schedule_inherits_no_schedule() {
         bench.view.records.insert(snapshot_key(left.number), left.encode());
         run(&mut bench, SnapshotUpdate::Inherit { dir: a, number: 1, removed }).unwrap();
         assert_eq!(is_scheduled(&bench.view, heir).unwrap(), period_secs.is_none());
+    }
+}
+
+#[test]
+fn with_sites_a_directory_inherits_only_values_that_survive_a_site() {
+    for (replica_count, data_count, survives) in [(1, 4, false), (2, 2, true)] {
+        let (mut bench, [(a, _), _]) = two_trees();
+        let removed = make(&mut bench, a, "d", FileKind::Dir, 0o755);
+        let erasure = StorageClass::coded(data_count, 2).map(|class| Erasure::On { class, cold_ms: 1000 });
+        let rest = Policy { block_len: Some(1 << 20), ..Policy::default() };
+        let new = Policy { replica_count: Some(replica_count), erasure, ..rest };
+        let order = FilesOrder::Policy { dir: removed, old: Policy::default(), new };
+        bench.command(Op::Rewrite(RewriteStep::Order(order))).unwrap();
+        take(&mut bench, a, "s").unwrap();
+        bench.update(Update::Unlink(Unlink { parent: a, name: name("d"), dir: true })).unwrap();
+        let names = ["a", "b"].map(|text| DomainLabel(text.into()));
+        let plan = SitePlan { names, places: [].into(), preferred: None };
+        bench.command(Op::Sites(SiteStep::Found(plan))).unwrap();
+        let heir = make(&mut bench, a, "d", FileKind::Dir, 0o755);
+        run(&mut bench, SnapshotUpdate::Inherit { dir: a, number: 1, removed }).unwrap();
+        let own = crate::namespace::policy_of(&bench.view, heir).unwrap().own;
+        assert_eq!(own, if survives { new } else { rest });
     }
 }
 

@@ -14,11 +14,12 @@ use crate::namespace::ops::{level, rewrite};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::read;
 use crate::namespace::txn::{Overlay, Step};
-use crate::namespace::{Txn, ViewError, edits, space};
+use crate::namespace::{Txn, ViewError, edits, sites, space};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
 use crate::types::space::{Account, SpaceUpdate};
 use crate::types::{
-    FilesOrder, FsError, InodeId, Level, LockKind, LockRange, RewriteStep, TierStep, Timestamp, UpdateReply,
+    FilesOrder, FsError, InodeId, Level, LockKind, LockRange, Policy, RewriteStep, TierStep, Timestamp,
+    UpdateReply,
 };
 
 /// Leaders commit the running time once a minute, so it is behind by less than this.
@@ -198,6 +199,19 @@ fn schedule(txn: &mut Txn<'_>, at: Timestamp, dir: InodeId, periods: &[Period]) 
     Ok(txn.records.put(&key, &schedule)?)
 }
 
+/// `policy` without the values that would not survive a site. It may be older than the sites.
+fn for_two_sites(mut policy: Policy) -> Policy {
+    if policy.replica_count == Some(1) {
+        (policy.replica_count, policy.durable_min) = (None, None);
+    }
+    if let Some((class, _)) = policy.coding()
+        && class.width().is_some_and(|width| usize::from(width / 2) < class.needed())
+    {
+        policy.erasure = None;
+    }
+    policy
+}
+
 /// Gives `dir` each of the `old` settings for which it has none of its own.
 fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &Settings) -> Step<()> {
     let (own, unset) = (settings::of(&txn.records, dir)?, Settings::default());
@@ -208,8 +222,9 @@ fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &Settings)
     if own.keep_ms.is_none() && old.keep_ms.is_some() {
         space::update(txn, caller, &SpaceUpdate::SetTrash { dir, keep_ms: old.keep_ms })?;
     }
-    if own.policy == unset.policy && old.policy != unset.policy {
-        let order = FilesOrder::Policy { dir, old: own.policy, new: old.policy };
+    let policy = if sites::sites(&txn.records)?.is_some() { for_two_sites(old.policy) } else { old.policy };
+    if own.policy == unset.policy && policy != unset.policy {
+        let order = FilesOrder::Policy { dir, old: own.policy, new: policy };
         rewrite::rewrite(txn, caller.at, &RewriteStep::Order(order))?;
     }
     if own.tier.is_none() && old.tier.is_some() {
