@@ -97,6 +97,14 @@ impl Transfers {
         })
     }
 
+    /// True if `next` is silent in an absent site, and the servers asked so far lack the block. They have
+    /// searched all servers that answer, so this also holds if `map` is old.
+    fn is_futile(&self, map: &ClusterMap, next: NodeId, unread: &Unread) -> bool {
+        !(unread.tried.is_empty() || unread.transient || unread.is_damaged)
+            && self.connection.sites().is_some_and(|sites| sites.is_absent(next))
+            && map.data.get(&next).is_some_and(|server| !server.state.answers())
+    }
+
     /// False if `next` is across the link, and a server on this side may still answer.
     fn may_hedge(&self, next: &DataServer, asked: &[Awaited], waited: Duration, is_coming: bool) -> bool {
         !self.is_across(next.node)
@@ -267,6 +275,7 @@ impl Transfers {
                 // bytes over the same slow link, and neither copy would arrive in time.
                 let is_due = |next: &Arc<DataServer>| {
                     self.may_hedge(next, &silent, waited, is_coming)
+                        && !self.is_futile(&map, next.node, &unread)
                         && (!is_coming || should_overtake(next, &silent, len, waited))
                 };
                 if (running.is_empty() || !patience.is_zero())
