@@ -20,7 +20,7 @@ fn each_site_in_turn_is_lost_and_no_file_is() {
         "init --site a={a} --site b={b} --tie-breaker {far} --meta-dir {dir} --data-dirs {dir}"
     ));
     let start_site = |host: &str| start(&folder, host, &[META, "data"]);
-    let (site_a, site_b, _tie_breaker) = (start_site(&a), start_site(&b), start(&folder, &far, &[META]));
+    let (mut site_a, site_b, _tie_breaker) = (start_site(&a), start_site(&b), start(&folder, &far, &[META]));
     let client = format!("--cluster {a},{b},{far} --key {ADMIN}");
     let done = |line: &str| folder.done(&format!("{client} {line}"));
     let put = |name: &str| {
@@ -33,7 +33,14 @@ fn each_site_in_turn_is_lost_and_no_file_is() {
     drop(site_b);
     put("without-b");
     folder.wait_until(|| done("cluster sites").contains("site a goes on alone"));
+    // Without the data server of site a, site b cannot catch up.
+    drop(site_a.pop());
     let _site_b = start_site(&b);
+    let affected = "cluster sites affected b";
+    folder.wait_until(|| folder.command(&format!("{client} {affected}")).output().unwrap().status.success());
+    let listed = done(affected);
+    assert_eq!(Vec::from_iter(listed.lines().filter(|line| line.starts_with('/'))), ["/without-b"]);
+    site_a.extend(start(&folder, &a, &["data"]));
     done("cluster sites wait --timeout 60");
 
     drop(site_a);

@@ -2,14 +2,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use pohmelfs::client::{Client, OpenOptions};
+use pohmelfs::net::{Channel, ChannelOptions};
 use pohmelfs::types::sites::Site::{self, First as A, Second as B};
 use pohmelfs::types::sites::SiteState::{CatchingUp, InStep, Only};
 use pohmelfs::types::sites::{Place, SiteOrder};
-use pohmelfs::types::{BLOCK_LEN_MAX, Erasure, FilesOrder, Job, NodeId, Policy, ROOT_INODE, StorageClass};
-use pohmelfs::wire::message::MetaRequest;
+use pohmelfs::types::{
+    BLOCK_LEN_MAX, Cred, Epoch, Erasure, FilesOrder, Job, Level, Name, NodeId, OpenSession, Policy, Query,
+    ROOT_INODE, RequestId, SessionId, StorageClass, Unlink, Update, UpdateReply, codec,
+};
+use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest, kind};
 use pohmelfs::wire::recovery::Order;
 use pohmelfs::wire::status::Health;
+use pohmelfs::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_kit::judges::workload;
 
 use super::ledger::Kind::{Block, Coded, Fast, Inline, Late, Packed};
 use super::machines::{CLIENTS, OUTSIDE, SPARE, Shape, TIE_BREAKER};
@@ -159,6 +166,10 @@ fn the_site_that_is_behind_waits_for_an_operator_and_never_shows_old_bytes() {
     world.order(about_sites(SiteOrder::TakeOver(B)));
     world.write(B, "/after", 50_000);
     assert_eq!(world.read_in_b("/changed"), Some(libc::EIO));
+    world.pass(3000);
+    let began = world.at;
+    assert_eq!(world.read_in_b("/changed"), Some(libc::EIO));
+    assert!(world.at < began + IMPATIENT * 3 / 4, "the read waits for the absent site");
     // The lost site returns after all, and each has a block that the other lacks.
     world.order(MetaRequest::Order(Order::Resume(Job::CatchUp)));
     world.start(&room);
@@ -323,4 +334,56 @@ fn a_far_tie_breaker_slows_no_call_and_does_not_keep_the_lead() {
         let each = (world.at - began) / 20;
         assert!(each < Duration::from_millis(45), "a call takes {each:?} of simulated time");
     }
+}
+
+#[test]
+fn a_client_that_is_not_told_its_site_reads_from_the_nearer_one() {
+    let mut world = World::new(1, Shape::THREE);
+    world.write(A, "/file", 500_000);
+    for site in Site::BOTH {
+        world.set_slow(site, false);
+        world.set_slow(site.other(), true);
+        let (addresses, ledger, before) =
+            (world.shape.addresses(), world.ledger.clone(), world.crossed_len());
+        world.run(CLIENTS[site.index()], "the read", async move {
+            let client = workload::connect("untold", &addresses).await;
+            ledger.read(&client, "/file").await.unwrap();
+        });
+        let len = world.crossed_len() - before;
+        assert!(len < 100_000, "{len} bytes cross the link for a read in {site:?}");
+    }
+}
+
+async fn ask(channel: &Channel, request: MetaRequest) -> Result<MetaReply, RpcError> {
+    let reply = channel.call(kind::META, codec::encode(&request).unwrap(), Bytes::new(), PATIENT).await?;
+    Ok(codec::decode(&reply.meta).unwrap())
+}
+
+#[test]
+fn a_client_of_an_older_release_reads_but_changes_nothing() {
+    let mut world = World::new(1, Shape::THREE);
+    world.write(A, "/file", 100);
+    world.run(CLIENTS[0], "the older client", async {
+        let mut hello = Hello::new(Role::Client, "older");
+        hello.program.levels.last = Level(6);
+        let channel = Channel::new(address_of(node_of(0)), hello, Class::Metadata, ChannelOptions::default());
+        let sent = |session, number, update| {
+            let (request, cred) = (RequestId(number), Cred::root());
+            MetaRequest::Update(UpdateRequest { session, request, lowest_unanswered: request, cred, update })
+        };
+        let open = Update::OpenSession(OpenSession { ttl_ms: 5000, label: "older".into() });
+        let session = match ask(&channel, sent(SessionId(0), 0, open)).await.unwrap() {
+            MetaReply::Updated { result: Ok(UpdateReply::Session { session, .. }), .. } => session,
+            other => panic!("{other:?}"),
+        };
+        let name = Name::new("file").unwrap();
+        let unlink = Update::Unlink(Unlink { parent: ROOT_INODE, name: name.clone(), dir: false });
+        let refusal = ask(&channel, sent(session, 1, unlink)).await.unwrap_err().to_string();
+        assert!(refusal.contains("upgrade it to write"), "{refusal}");
+        let query = Query::Lookup { parent: ROOT_INODE, name };
+        let lookup =
+            MetaRequest::Query { cred: Cred::root(), query, epoch: Epoch(0), reading: Reading::Exact };
+        let found = ask(&channel, lookup).await.unwrap();
+        assert!(matches!(found, MetaReply::Answered { result: Ok(_), .. }), "{found:?}");
+    });
 }
