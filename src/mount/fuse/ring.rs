@@ -9,7 +9,9 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
+use futures::future::BoxFuture;
 use io_uring::squeue::Entry128;
 use io_uring::{IoUring, cqueue, opcode, types};
 use rustix::event::{EventfdFlags, PollFlags};
@@ -20,6 +22,7 @@ use zerocopy::IntoBytes;
 use super::abi::{self, ring};
 use super::error::Errno;
 use super::ring_memory::{Layout, Region, Slot};
+use crate::runtime;
 
 /// The size of the submission queue. When the queue is full, its entries are submitted before more are added.
 const SUBMISSIONS: u32 = 128;
@@ -28,6 +31,8 @@ const SUBMISSIONS: u32 = 128;
 static TICK: types::Timespec = types::Timespec::new().nsec(1_000_000);
 /// The number of that timer's completion. No entry has it.
 const TIMER: u64 = u64::MAX - 1;
+/// The longest delay of a completion that comes without a signal.
+const SECOND_LOOK: Duration = Duration::from_millis(10);
 
 const _: () = assert!(size_of::<Entry128>() == 128);
 
@@ -44,6 +49,7 @@ pub struct Ring {
     signal: Option<AsyncFd<OwnedFd>>,
     /// True from the start of the timer until its completion is taken.
     has_timer: bool,
+    second_look: Option<BoxFuture<'static, ()>>,
 }
 
 /// A region, and for each of its entries: true while it belongs to the kernel.
@@ -83,7 +89,14 @@ impl Ring {
             .setup_taskrun_flag()
             .setup_cqsize(completions.max(2 * SUBMISSIONS))
             .build(SUBMISSIONS)?;
-        Ok(Self { ring, parts: vec![Part::of(region)], queue, signal: None, has_timer: false })
+        Ok(Self {
+            ring,
+            parts: vec![Part::of(region)],
+            queue,
+            signal: None,
+            has_timer: false,
+            second_look: None,
+        })
     }
 
     /// Where the entries lie.
@@ -134,6 +147,22 @@ impl Ring {
             }
         }
         Ok(())
+    }
+
+    /// Wakes the task of `cx` soon if a completion may come without a signal. Call this last before a pause.
+    ///
+    /// The kernel signals only the first item in its list of deferred work. While a second item is half
+    /// added, such as the timer's, it can run neither, and it never signals again (`io_req_local_work_add`).
+    pub fn wake_without_signal(&mut self, cx: &mut Context<'_>) {
+        if !self.has_timer && !self.ring.submission().taskrun() {
+            self.second_look = None;
+            return;
+        }
+        let pause = self.second_look.get_or_insert_with(|| Box::pin(runtime::sleep(SECOND_LOOK)));
+        if pause.as_mut().poll(cx).is_ready() {
+            self.second_look = None;
+            cx.waker().wake_by_ref();
+        }
     }
 
     /// Gives all entries to the kernel at once, because adding entries on demand could deadlock. If a request
@@ -209,11 +238,16 @@ impl Ring {
     /// As [`Ring::submit`], but blocks until there is a completion, at the latest a [`Completion::Tick`].
     /// Many waits share one timer, because setting a timer is slow in a virtual machine.
     pub fn submit_and_wait(&mut self) -> io::Result<()> {
+        self.start_timer()?;
+        self.ring.submit_and_wait(1).map(drop)
+    }
+
+    fn start_timer(&mut self) -> io::Result<()> {
         if !self.has_timer {
             self.push(&opcode::Timeout::new(&raw const TICK).build().user_data(TIMER).into())?;
             self.has_timer = true;
         }
-        self.ring.submit_and_wait(1).map(drop)
+        Ok(())
     }
 
     /// The next available completion.
@@ -262,4 +296,31 @@ fn command_entry(
         .addr(address)
         .build()
         .user_data(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nobody listens to the eventfd here, as if the kernel had left its signal out.
+    #[tokio::test]
+    async fn deferred_work_is_fetched_without_a_signal() {
+        let region = Region::map(1, 1 << 16, rustix::param::page_size()).unwrap();
+        let Ok(mut ring) = Ring::new(0, region) else {
+            return eprintln!("skipped: this system allows no io_uring with deferred work");
+        };
+        ring.enable().unwrap();
+        ring.start_timer().unwrap();
+        let fetched = std::future::poll_fn(|cx| {
+            ring.submit().unwrap();
+            let completion = ring.completed();
+            ring.wake_without_signal(cx);
+            completion.map_or(Poll::Pending, Poll::Ready)
+        });
+        tokio::select! {
+            biased;
+            () = runtime::sleep(Duration::from_secs(60)) => panic!("nothing has woken the task"),
+            completion = fetched => assert!(matches!(completion, Completion::Tick)),
+        }
+    }
 }

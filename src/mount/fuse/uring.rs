@@ -393,6 +393,7 @@ impl<F: Filesystem> QueueThread<F> {
                         // The replacement may have been given up.
                         let _ = tell.send(self.ring.layouts());
                     }
+                    self.ring.wake_without_signal(cx);
                     return Poll::Pending;
                 }
                 Err(e) => match Errno::from_io_error(&e) {
