@@ -91,7 +91,7 @@ impl Job for CatchUp {
             self.retry = RETRY.min;
         }
         runtime::sleep(DEBOUNCE).await;
-        if is_site_returning(core) {
+        if core.sites().is_some_and(|sites| sites.is_absent(core.node)) {
             runtime::sleep(SITE_DEBOUNCE).await;
         }
         let (worker, Pass { compared, fetched, failed }) = (&core.catch_up, pass(core).await?);
@@ -102,10 +102,6 @@ impl Job for CatchUp {
         self.retry = if failed == 0 || fetched > 0 { RETRY.min } else { RETRY.after(self.retry) };
         Ok(if failed > 0 { runner::retry(worker, self.retry) } else { runner::period(worker) })
     }
-}
-
-fn is_site_returning(core: &Core) -> bool {
-    core.sites().is_some_and(|sites| sites.only().is_some_and(|only| sites.site_of(core.node) != Some(only)))
 }
 
 /// Compares the blocks that this server should hold with those it holds, and fetches the difference.
