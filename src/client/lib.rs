@@ -178,7 +178,7 @@ impl Client {
         if let Some(site) = std::env::var_os("POHMELFS_SITE").filter(|site| !site.is_empty()) {
             core.connection.tell_site(&site.to_string_lossy())?;
         }
-        core.connection.session(deadline).await?;
+        core.connection.session(deadline).await.map_err(|error| core.connection.blame_link(error))?;
         workers::start(&core, settling);
         let client = Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0, top: None };
         Box::pin(client.pin_key_dir()).await;

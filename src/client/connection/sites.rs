@@ -13,6 +13,7 @@ use crate::error::ClientError;
 use crate::runtime::Instant;
 use crate::types::sites::{Site, SiteState, Sites};
 use crate::types::{ClusterMap, Cred, Epoch, NodeState, Query, QueryReply};
+use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::sites::{SitesReply, SitesRequest};
 
@@ -99,6 +100,24 @@ impl Connection {
 
     pub(crate) fn told_site_in(&self, sites: &Sites) -> Option<Site> {
         sites.named(self.told_site.lock().as_deref()?)
+    }
+
+    /// Names the link in an `error` of silence, if another site goes on alone. The tie-breaker says the same,
+    /// but the time of a client that starts may be up before it gets there.
+    pub(crate) fn blame_link(&self, mut error: ClientError) -> ClientError {
+        if let ClientError::Rpc { last, applied, .. } = &mut error
+            && matches!(**last, RpcError::TimedOut { .. } | RpcError::Unreachable { .. } | RpcError::NoLeader)
+            && let Some(sites) = self.sites()
+            && let Some(alone) = sites.only().filter(|site| self.own_site() != Some(*site))
+        {
+            let name = sites.name(alone);
+            let text = format!(
+                "site {name} goes on alone, and does not answer this machine: check the link to site {name}. \
+                 Last error: {last}"
+            );
+            **last = RpcError::site_unavailable(text, *applied);
+        }
+        error
     }
 
     /// See `Client::set_site`.
