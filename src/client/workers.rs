@@ -43,6 +43,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const INTRODUCTION_DELAY: Duration = Duration::from_millis(2500);
 /// Pause after an introduction that the cluster's format level does not allow.
 const INTRODUCTION_PAUSE: Duration = Duration::from_secs(10);
+/// Pause between two requests for the map while the client has no session.
+const MAP_PERIOD: Duration = Duration::from_secs(30);
 /// Pause between two probes of servers that failed.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
 /// Pause between two checks of which server is the leader. After an election, the client's updates go through
@@ -236,10 +238,15 @@ async fn keep_once(core: &Core, session: &Session, reporter: &mut Reporter, fail
     }
 }
 
-/// Fetches the map whenever an answer showed a newer epoch.
+/// Fetches the map whenever an answer showed a newer epoch. An idle client without a session gets no answers,
+/// so it asks now and then, or else it would miss the replacement of the metadata servers.
 async fn follow_map(connection: Arc<Connection>, stop: StopSignal) {
     let failures = Failures::default();
-    while stop.until(connection.map_wanted.notified()).await.is_some() {
+    while let Some(wanted) = stop.until(runtime::timeout(MAP_PERIOD, connection.map_wanted.notified())).await
+    {
+        if wanted.is_err() && connection.live_session().is_some() {
+            continue;
+        }
         // It is safe to cancel the fetch: it changes nothing on the server.
         let Some(fetched) = stop.until(connection.refresh_map(connection.deadline())).await else { return };
         if let Err(error) = fetched {
@@ -250,8 +257,10 @@ async fn follow_map(connection: Arc<Connection>, stop: StopSignal) {
             if let Some(failures) = failures.failed(&error) {
                 logs::warn!(%error, failures, "cannot refresh the cluster map");
             }
-            runtime::sleep(RETRY_PAUSE).await;
-            connection.map_wanted.notify_one();
+            if wanted.is_ok() {
+                runtime::sleep(RETRY_PAUSE).await;
+                connection.map_wanted.notify_one();
+            }
         }
     }
 }
