@@ -181,7 +181,10 @@ impl Operator {
             }
         }
         let leader = status.meta.iter().find(|m| Some(m.node) == status.leader).map(|m| m.address.clone());
-        self.channels.sort_by_key(|(address, _)| Some(&address.0) != leader.as_ref());
+        // The server that has answered comes next: it may reach a leader that this machine is cut off from.
+        let teller = status.meta.iter().find(|m| m.name == status.answered_by).map(|m| &m.address);
+        self.channels
+            .sort_by_key(|(address, _)| (Some(&address.0) != leader.as_ref(), Some(&address.0) != teller));
         Ok(ClusterReport { status, sites })
     }
 
