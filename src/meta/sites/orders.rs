@@ -216,11 +216,11 @@ pub(crate) fn judge(
                 sites.name(site)
             )),
         },
-        &SiteOrder::TakeOver(site) if sites.only() == Some(site) => Ok(false),
         &SiteOrder::TakeOver(site) if lost.contains(&site) => Err(format!(
             "site {} does not answer, so it cannot take over: start its servers",
             sites.name(site)
         )),
+        &SiteOrder::TakeOver(site) if sites.only() == Some(site) => Ok(false),
         &SiteOrder::TakeOver(site) if lost.is_empty() => Err(format!(
             "site {} is not lost, so the sites get in step by themselves: see `pohmelfs cluster sites`",
             sites.name(site.other())

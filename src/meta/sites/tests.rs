@@ -98,6 +98,8 @@ fn no_order_abandons_a_site_that_answers() {
     let sites = Sites { state: Only(First), ..Sites::new(plan.clone()) };
     for (order, lost, changes) in [
         (SiteOrder::Set(plan), None, Some(false)),
+        (SiteOrder::TakeOver(First), None, Some(false)),
+        (SiteOrder::TakeOver(First), Some(First), None),
         (SiteOrder::TakeOver(Second), None, None),
         (SiteOrder::TakeOver(Second), Some(Second), None),
         (SiteOrder::TakeOver(Second), Some(First), Some(true)),
