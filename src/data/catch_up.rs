@@ -49,9 +49,6 @@ const FAILURES_LOGGED_MAX: u64 = 10;
 /// Delay before a pass, so that a burst of triggers starts only one pass. Bursts are common: when the scrub
 /// or a reader finds one damaged block, it soon finds more.
 const DEBOUNCE: Duration = Duration::from_millis(100);
-/// A further delay while a whole site returns. Its servers first learn that their neighbours are up too, or
-/// each would fetch the same blocks across the link.
-const SITE_DEBOUNCE: Duration = Duration::from_secs(2);
 /// A long pass that is woken counts again, so that new damage does not wait for hours. It first fetches for
 /// this multiple of the time of its count, and at least for [`runner::PERIOD`].
 const RECOUNT_FACTOR: u32 = 30;
@@ -91,9 +88,6 @@ impl Job for CatchUp {
             self.retry = RETRY.min;
         }
         runtime::sleep(DEBOUNCE).await;
-        if core.sites().is_some_and(|sites| sites.is_absent(core.node)) {
-            runtime::sleep(SITE_DEBOUNCE).await;
-        }
         let (worker, Pass { compared, fetched, failed }) = (&core.catch_up, pass(core).await?);
         if fetched + failed > 0 {
             logs::info!(compared, fetched, failed, "catch-up pass ended");

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -22,6 +23,10 @@ use crate::types::sites::Sites;
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, ClusterMap, DataNode, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
+
+/// The servers of a returning site come up one by one. A fetch waits this long for the others, so that all
+/// choose the same importer.
+const RETURN_TIME: Duration = Duration::from_secs(2);
 
 /// Lets one task at a time fetch a block, so that the next one finds it stored.
 #[derive(Debug, Default)]
@@ -51,6 +56,10 @@ fn importer<'m>(map: &'m ClusterMap, sites: &Sites, node: NodeId, block: BlockRe
 
 /// Returns when the importer has the block or has failed, and at once if this server is the importer.
 pub(super) async fn ask_importer(core: &Core, sites: &Sites, block: BlockRef) {
+    let is_away = |member: &DataNode| sites.is_absent(member.node) && !member.state.answers();
+    if sites.is_absent(core.node) && core.map().members(block.group).any(is_away) {
+        runtime::sleep(RETURN_TIME).await;
+    }
     let (map, request) = (core.map(), DataRequest::Import { block });
     let Some(server) = importer(&map, sites, core.node, block).filter(|s| s.node != core.node) else {
         return;
