@@ -211,7 +211,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Owner(update) => {
             ops::delegation::update(txn, caller, update, runner(txn, update.delegation())?)
         }
-        Update::ClaimRanges(inode, step) => ops::range_claim::update(txn, caller, *inode, step),
+        Update::ClaimRanges(inode, step) => ops::claim_steps::update(txn, caller, *inode, step),
         Update::MakeOwned { batch, make, number } => {
             let outcome = ops::delegation::update(txn, caller, batch, runner(txn, batch.delegation())?)?;
             if matches!(outcome, UpdateReply::Resent { .. }) {

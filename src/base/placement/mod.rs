@@ -15,6 +15,7 @@ pub mod coding;
 mod exposure;
 mod facts;
 mod form;
+mod jobs;
 mod moves;
 mod older_clients;
 mod quorum;

@@ -22,6 +22,7 @@ use super::write_buffer::Dirty;
 use crate::ClientError;
 use crate::blocks::budget::{Counted, Tally};
 use crate::blocks::upload::BlockIds;
+use crate::coherence::claims::HeldClaim;
 
 /// Maximum number of extents in one publish. Such a publish takes some tens of KiB in the raft log.
 pub(super) const PUBLISH_EXTENTS_MAX: usize = 1000;
@@ -85,6 +86,27 @@ pub(super) struct LaterWrites {
     earlier_reservation_count: usize,
 }
 
+/// What a file knows about yielded claims.
+#[derive(Debug, Default)]
+pub(super) struct YieldedClaims {
+    pub(super) own: Option<HeldClaim>,
+    /// True once the cluster knows that `own` is yielded.
+    pub(super) is_confirmed: bool,
+    /// No other client has one while the claim with this number covers the whole file.
+    pub(super) none_beside: Option<u64>,
+    /// No other client has one while the file has this version.
+    pub(super) none_at: Option<Version>,
+}
+
+impl YieldedClaims {
+    /// Call this after an update from here has raised the file's version to `version`.
+    pub(super) fn note_own_change(&mut self, version: Version) {
+        if self.none_at.is_some_and(|known| known.0.checked_add(1) == Some(version.0)) {
+            self.none_at = Some(version);
+        }
+    }
+}
+
 /// What tells whether the contents of a file have changed. The version also grows with its names and rights.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ContentStamp {
@@ -115,7 +137,7 @@ pub(crate) struct State {
     pub(super) sequential: Range<u64>,
     pub(super) later: Option<LaterWrites>,
     pub(super) appends: SyncedAppends,
-    pub(super) yielded: super::yielded_claims::YieldedClaims,
+    pub(super) yielded: YieldedClaims,
     /// The number of the last flush that has begun.
     pub(super) flush_count: u64,
     /// The number of the last flush that could not store the bytes, and the reason.
@@ -132,7 +154,7 @@ pub(crate) struct State {
     pub(super) is_freed: bool,
     /// The claim on the file. While there is one, other clients make this client publish before they use the
     /// file.
-    pub(super) claim: Option<crate::coherence::claims::HeldClaim>,
+    pub(super) claim: Option<HeldClaim>,
     /// How many of the next small writes are each published immediately, without a claim.
     pub(super) unclaimed_writes: u32,
     /// The locks on which the unpublished writes rely.

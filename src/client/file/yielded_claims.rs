@@ -9,33 +9,12 @@ use std::time::Duration;
 use super::File;
 use super::unpublished::State;
 use crate::ClientError;
-use crate::coherence::claims::{HeldClaim, exchange};
+use crate::coherence::claims::exchange;
 use crate::runtime::{self, Backoff};
 use crate::types::{RangeClaim, Version};
 
 /// The wait of an fsync between two recalls.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-
-/// What a file knows about yielded claims.
-#[derive(Debug, Default)]
-pub(super) struct YieldedClaims {
-    pub(super) own: Option<HeldClaim>,
-    /// True once the cluster knows that `own` is yielded.
-    is_confirmed: bool,
-    /// No other client has one while the claim with this number covers the whole file.
-    pub(super) none_beside: Option<u64>,
-    /// No other client has one while the file has this version.
-    none_at: Option<Version>,
-}
-
-impl YieldedClaims {
-    /// Call this after an update from here has raised the file's version to `version`.
-    pub(super) fn note_own_change(&mut self, version: Version) {
-        if self.none_at.is_some_and(|known| known.0.checked_add(1) == Some(version.0)) {
-            self.none_at = Some(version);
-        }
-    }
-}
 
 impl File {
     /// The number of this file's claim, if it certainly keeps out all other writers now.

@@ -16,7 +16,7 @@ use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::SpaceUpdate;
 use crate::types::{
-    FallocateMode, FsError, InodeId, Level, RangeClaim, SessionId, Timestamp, Update, UpdateReply,
+    Claim, FallocateMode, FsError, InodeId, Level, RangeClaim, SessionId, Timestamp, Update, UpdateReply,
 };
 
 /// A claim is remembered for as long as a lapsed session.
@@ -42,6 +42,20 @@ pub(super) fn load(view: &dyn View, id: InodeId) -> Result<Vec<LapsedClaim>, Vie
     Ok(read::<LapsedClaims>(view, &key(CLAIMS, id.0))?.unwrap_or_default().0)
 }
 
+pub(super) fn yielded_among(
+    view: &dyn View,
+    inode: InodeId,
+    all: &[LapsedClaim],
+) -> Result<Vec<Claim>, ViewError> {
+    let mut yielded = Vec::new();
+    for (session, number) in all.iter().filter(|one| one.unchanged.is_empty()).map(|one| one.claim) {
+        if view.get(&keys::session(session))?.is_some() {
+            yielded.push(Claim { session, number, inode });
+        }
+    }
+    Ok(yielded)
+}
+
 /// Changes the lapsed claims of a file, and drops what is too old or too much.
 pub(super) fn edit(
     txn: &mut Txn<'_>,
@@ -55,7 +69,7 @@ pub(super) fn edit(
         one.unchanged.truncate(if now < one.until { room } else { 0 });
         room -= one.unchanged.len();
     }
-    let yielded = super::yielded_claims::among(&txn.records, id, &all)?;
+    let yielded = yielded_among(&txn.records, id, &all)?;
     // A claim that still stands would count as unchanged without its entry.
     let file = txn.any_inode(id)?;
     all.retain(|one| {
@@ -190,7 +204,7 @@ mod tests {
     use super::*;
     use crate::namespace::Op;
     use crate::namespace::ops::fixture::Bench;
-    use crate::types::{Claim, Extent, ExtentSource, OpenSession, Publish, RangeChange, SetAttr, SetAttrs};
+    use crate::types::{Extent, ExtentSource, OpenSession, Publish, RangeChange, SetAttr, SetAttrs};
 
     /// Makes a file of 30 bytes, on which the session of the bench ends with a claim.
     fn abandon(bench: &mut Bench, name: &str) -> Claim {

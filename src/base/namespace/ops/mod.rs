@@ -5,6 +5,7 @@ pub(super) mod accessed;
 pub(super) mod acl;
 pub(super) mod backup;
 pub(super) mod claim;
+pub(super) mod claim_steps;
 pub(super) mod clone;
 pub(super) mod delegation;
 pub(super) mod founding;

@@ -7,15 +7,13 @@
 
 use std::ops::Range;
 
-use crate::namespace::command::Caller;
 use crate::namespace::holders::inode_lists::{self, Right};
 use crate::namespace::holders::writers;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, StoredRangeClaim};
-use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::SpaceUpdate;
-use crate::types::{FileKind, FsError, InodeId, RangeClaim, SessionId, Update, UpdateReply, overlap};
+use crate::types::{FsError, InodeId, RangeClaim, SessionId, Update, overlap};
 
 /// Maximum number of standing ranges of a file, and of lapsed ones. Each publish writes them all again, with
 /// 10 to 20 bytes for each.
@@ -29,7 +27,7 @@ fn range_count<'s>(range_claims: impl Iterator<Item = &'s StoredRangeClaim>) -> 
     range_claims.map(|held| held.ranges.len()).sum()
 }
 
-fn others(file: &Inode, session: SessionId) -> impl Iterator<Item = &StoredRangeClaim> {
+pub(super) fn others(file: &Inode, session: SessionId) -> impl Iterator<Item = &StoredRangeClaim> {
     file.standing_range_claims().filter(move |held| held.claim.0 != session)
 }
 
@@ -71,55 +69,6 @@ pub(super) fn in_the_way(file: &Inode, session: SessionId, update: &Update) -> V
     range_claims.map(|(_, held)| held.claim).chain(whole).collect()
 }
 
-/// As for a publish, permissions were checked when the file was opened.
-pub(crate) fn update(
-    txn: &mut Txn<'_>,
-    caller: &Caller<'_>,
-    id: InodeId,
-    step: &RangeClaim,
-) -> Step<UpdateReply> {
-    let (file, session) = (txn.inode(id)?, caller.session);
-    if file.kind != FileKind::File {
-        return Err(FsError::Invalid.into());
-    }
-    let (number, ranges) = match step {
-        RangeClaim::Check { session, number } => {
-            let is_kept = file.range_claims.iter().any(|held| held.claim == (*session, *number));
-            return if is_kept { Ok(UpdateReply::Done) } else { Err(FsError::NotFound.into()) };
-        }
-        RangeClaim::CheckRanges { session, number, ranges } => {
-            return super::lapsed_claims::check(txn, id, (*session, *number), ranges);
-        }
-        RangeClaim::Yield { number } => return super::yielded_claims::begin(txn, caller, id, *number),
-        RangeClaim::Begin { number, or_whole: true, .. } if others(&file, session).next().is_none() => {
-            claim_whole(txn, id, (session, *number))?;
-            return Ok(UpdateReply::Claimed(file.attr(id), RangeClaim::WHOLE));
-        }
-        RangeClaim::Begin { number, range, .. } => (*number, vec![range.clone()]),
-        RangeClaim::Change { number, ranges, ahead_to } => {
-            (*number, changed(&file, (session, *number), ranges, *ahead_to)?)
-        }
-    };
-    let last = ranges.last().filter(|_| !ranges.iter().any(Range::is_empty)).ok_or(FsError::Invalid)?.clone();
-    txn.with_inode(id, |file| {
-        file.claim = None;
-        if let Some(held) = file.range_claims.iter_mut().find(|held| held.claim == (session, number)) {
-            held.ranges = ranges;
-        } else {
-            let rank = file.range_claims.last().map_or(0, |newest| newest.rank.saturating_add(1));
-            file.range_claims.retain(|held| held.claim.0 != session);
-            file.range_claims.push(StoredRangeClaim {
-                claim: (session, number),
-                rank,
-                ranges,
-                has_lapsed: false,
-            });
-        }
-    })?;
-    note_claim(txn, session, id)?;
-    Ok(UpdateReply::Claimed(file.attr(id), last))
-}
-
 /// Gives a session the whole file, in place of its range claim.
 pub(super) fn claim_whole(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64)) -> Result<(), ViewError> {
     txn.with_inode(id, |file| {
@@ -129,13 +78,13 @@ pub(super) fn claim_whole(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64
     note_claim(txn, claim.0, id)
 }
 
-fn note_claim(txn: &Txn<'_>, session: SessionId, id: InodeId) -> Result<(), ViewError> {
+pub(super) fn note_claim(txn: &Txn<'_>, session: SessionId, id: InodeId) -> Result<(), ViewError> {
     writers::enter(&txn.records, session)?;
     inode_lists::note(&txn.records, (session, Right::Claim), id, true)
 }
 
 /// The ranges that `claim` has after a [`RangeClaim::Change`].
-fn changed(
+pub(super) fn changed(
     file: &Inode,
     claim: (SessionId, u64),
     ranges: &[Range<u64>],
@@ -195,7 +144,7 @@ mod tests {
     use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{Op, Reply, claim_on, claims_behind};
     use crate::types::{
-        Claim, Extent, ExtentSource, Level, OpenSession, Publish, SetAttr, SetAttrs, Timestamp,
+        Claim, Extent, ExtentSource, Level, OpenSession, Publish, SetAttr, SetAttrs, Timestamp, UpdateReply,
     };
 
     const FILE: InodeId = InodeId(2);

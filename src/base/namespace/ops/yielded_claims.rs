@@ -7,7 +7,7 @@
 use super::lapsed_claims::{self, LapsedClaim};
 use crate::namespace::command::Caller;
 use crate::namespace::txn::Step;
-use crate::namespace::{Txn, View, ViewError, session_alive};
+use crate::namespace::{Txn, View, ViewError};
 use crate::types::{Claim, InodeId, UpdateReply};
 
 /// The yielded claims on a file.
@@ -16,17 +16,7 @@ use crate::types::{Claim, InodeId, UpdateReply};
 /// When the view cannot be read.
 #[doc(hidden)]
 pub fn yielded_claims(view: &dyn View, inode: InodeId) -> Result<Vec<Claim>, ViewError> {
-    among(view, inode, &lapsed_claims::load(view, inode)?)
-}
-
-pub(super) fn among(view: &dyn View, inode: InodeId, all: &[LapsedClaim]) -> Result<Vec<Claim>, ViewError> {
-    let mut yielded = Vec::new();
-    for (session, number) in all.iter().filter(|one| one.unchanged.is_empty()).map(|one| one.claim) {
-        if session_alive(view, session)? {
-            yielded.push(Claim { session, number, inode });
-        }
-    }
-    Ok(yielded)
+    lapsed_claims::yielded_among(view, inode, &lapsed_claims::load(view, inode)?)
 }
 
 /// Yields a claim, in place of one that the session has yielded before. Does nothing unless the claim stands.
