@@ -27,8 +27,8 @@ use super::fetch::fetch;
 use super::fetch_queue::FetchQueue;
 use super::meta_servers::unexpected;
 use super::reclaim;
+use super::replica_check::lacking_of;
 use super::runner::{self, Job};
-use super::service::{is_meant, replica_state};
 use super::store::BlockStore;
 use super::worker::{Woken, Worker};
 use crate::config::resources;
@@ -36,7 +36,7 @@ use crate::placement::newcomers;
 use crate::runtime::{self, Backoff, StopSignal};
 use crate::types::{BlockRef, ClusterMap, GroupId, NodeId};
 use crate::wire::RpcError;
-use crate::wire::message::{BlockFate, MetaReply, MetaRequest, ReplicaState};
+use crate::wire::message::{BlockFate, MetaReply, MetaRequest};
 use crate::wire::recovery::Comparison;
 
 /// The queue has at most this many blocks, in 128 MiB: more than a full disk of 16 TB. Tests overflow it.
@@ -248,24 +248,6 @@ impl<'c> Round<'c> {
         core.catch_up.done(block.stored_len());
         core.whole.lock().found(self.absences, tally.lacking, true);
     }
-}
-
-/// Returns those of `blocks` for which this server lacks a good replica. For a coded block, it checks the
-/// shard that this server should keep. Also notes which of the stored ones are disputed.
-pub(super) async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
-    for share in blocks.iter().filter_map(|block| map.share(*block, core.node)) {
-        let Ok(stored) = core.store.stat(share.id) else { continue };
-        if is_meant(&stored, &share) {
-            core.disputed.lock().remove(&share.id);
-        } else {
-            core.disputed.lock().insert(share.id);
-        }
-    }
-    let compare = move |store: &BlockStore| {
-        let is_good = |share: BlockRef| replica_state(store, &share, false) == ReplicaState::Good;
-        blocks.into_iter().filter(|block| !map.share(*block, store.node()).is_some_and(is_good)).collect()
-    };
-    core.with_store("compare", compare).await
 }
 
 /// Whether a server simply keeps the blocks of a group, or is joining or leaving that group.

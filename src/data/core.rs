@@ -14,7 +14,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::chunks::Chunks;
 use super::guard::Guard;
-use super::import::Turns;
+use super::import_turns::Turns;
 use super::meta_servers::MetaChannels;
 use super::recovery_throttle::Throttle;
 use super::store::{BlockStore, HighWaterMark, StoreError};

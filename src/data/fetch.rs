@@ -8,15 +8,15 @@ use bytes::{Bytes, BytesMut};
 
 use super::client_load::give_way;
 use super::core::{Core, rpc_error};
-use super::fetch_queue::spare_count;
+use super::fetch_queue::{is_stayer, spare_count};
 use super::import;
+use super::replica_check::{lacking_of, replica_state};
 use super::search::{self, get};
-use super::service::replica_state;
 use super::store::{BlockStore, StoreError};
 use crate::runtime;
-use crate::types::{BlockRef, Checksum, DataNode, NodeId, NodeState, SECTOR_LEN};
+use crate::types::{BLOCK_LEN_MAX, BlockRef, Checksum, DataNode, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
-use crate::wire::message::ReplicaState;
+use crate::wire::message::{DataReply, ReplicaState};
 
 /// Fetches one block from another member of its group, or else from any server, and stores it.
 pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
@@ -31,8 +31,24 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
     outcome
 }
 
+/// Answers `DataRequest::Import`.
+pub(super) async fn serve_import(core: &Core, block: BlockRef) -> Result<DataReply, RpcError> {
+    let map = core.map();
+    let keeps = map.groups.contains_key(&block.group) && is_stayer(&map, core.node, block.group);
+    if !keeps || core.is_closed(&map) || !(1..=BLOCK_LEN_MAX).contains(&block.len) {
+        return Err(RpcError::Refused {
+            reason: format!("block {} does not belong on this server", block.id),
+        });
+    }
+    let _turn = core.imports.take(block.id).await;
+    if !lacking_of(core, map, vec![block]).await.is_empty() {
+        fetch_here(core, block).await.map_err(|reason| RpcError::NotReady { reason })?;
+    }
+    Ok(DataReply::Stored)
+}
+
 /// [`fetch`] without the help of an importer. The members in this site are asked first.
-pub(super) async fn fetch_here(core: &Core, whole: BlockRef) -> Result<(), String> {
+async fn fetch_here(core: &Core, whole: BlockRef) -> Result<(), String> {
     if core.went_back() {
         // A new replica could displace a block of the newer state.
         return Err(format!("block={} step=fetch reason=the metadata went back", whole.id));

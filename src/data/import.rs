@@ -5,45 +5,22 @@
 //! Holds: an importer asks no further importer. All this only saves traffic: after any failure, `fetch` goes
 //! on as in a cluster without sites.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
 
-use super::catch_up::lacking_of;
 use super::core::Core;
-use super::fetch_queue::is_stayer;
-use super::{fetch, search, shards};
+use super::{search, shards};
 use crate::runtime;
 use crate::types::sites::Sites;
-use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, ClusterMap, DataNode, NodeId};
+use crate::types::{BlockRef, Checksum, ClusterMap, DataNode, NodeId};
 use crate::wire::RpcError;
-use crate::wire::message::{DataReply, DataRequest};
+use crate::wire::message::DataRequest;
 
 /// The servers of a returning site come up one by one. A fetch waits this long for the others, so that all
 /// choose the same importer.
 const RETURN_TIME: Duration = Duration::from_secs(2);
-
-/// Lets one task at a time fetch a block, so that the next one finds it stored.
-#[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<BTreeMap<BlockId, Weak<tokio::sync::Mutex<()>>>>);
-
-impl Turns {
-    pub(super) async fn take(&self, block: BlockId) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut all = self.0.lock();
-            all.retain(|_, turn| turn.strong_count() > 0);
-            let turn = all.get(&block).and_then(Weak::upgrade).unwrap_or_default();
-            all.insert(block, Arc::downgrade(&turn));
-            turn
-        };
-        turn.lock_owned().await
-    }
-}
 
 /// The importer of a replicated block in the site of `node`. The stayers that are up share this work.
 fn importer<'m>(map: &'m ClusterMap, sites: &Sites, node: NodeId, block: BlockRef) -> Option<&'m DataNode> {
@@ -68,22 +45,6 @@ pub(super) async fn ask_importer(core: &Core, sites: &Sites, block: BlockRef) {
     if let Err(error) = search::until_admitted(ask).await {
         logs::debug!(block = %block.id, %error, "a neighbour has not imported a block");
     }
-}
-
-/// Answers [`DataRequest::Import`].
-pub(super) async fn serve(core: &Core, block: BlockRef) -> Result<DataReply, RpcError> {
-    let map = core.map();
-    let keeps = map.groups.contains_key(&block.group) && is_stayer(&map, core.node, block.group);
-    if !keeps || core.is_closed(&map) || !(1..=BLOCK_LEN_MAX).contains(&block.len) {
-        return Err(RpcError::Refused {
-            reason: format!("block {} does not belong on this server", block.id),
-        });
-    }
-    let _turn = core.imports.take(block.id).await;
-    if !lacking_of(core, map, vec![block]).await.is_empty() {
-        fetch::fetch_here(core, block).await.map_err(|reason| RpcError::NotReady { reason })?;
-    }
-    Ok(DataReply::Stored)
 }
 
 /// Computes `shard` in the other site if this one has too few shards of `block`, and otherwise here.

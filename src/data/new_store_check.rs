@@ -17,8 +17,8 @@ use futures::future::join_all;
 
 use super::core::Core;
 use super::meta_servers::unexpected;
+use super::replica_check::replica_state;
 use super::search;
-use super::service::replica_state;
 use crate::types::{BlockId, BlockRef, ClusterMap, DataNode, Group, NodeId, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState, kind};

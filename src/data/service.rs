@@ -15,10 +15,10 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
-use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
+use super::replica_check::{is_meant, replica_state};
+use super::store::{BlockStore, CopyFault, StoreError};
 use super::{
-    chunks, compose, directories, disk_balancer, history_check, import, reclaim, relay, runner, search,
-    shards,
+    chunks, compose, directories, disk_balancer, fetch, history_check, reclaim, relay, runner, search, shards,
 };
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
@@ -111,7 +111,7 @@ async fn answer(
             put(core, id, checksum, vec![payload], false).await.map(|()| DataReply::Stored)?
         }
         DataRequest::Relay(order) => Box::pin(put_in_site(core, caller, *order, payload)).await?,
-        DataRequest::Import { block } => Box::pin(import::serve(core, block)).await?,
+        DataRequest::Import { block } => Box::pin(fetch::serve_import(core, block)).await?,
         DataRequest::RebuildShard { block, shard } => {
             return Ok((DataReply::Bytes, Box::pin(shards::rebuild(core, block, shard)).await?));
         }
@@ -296,11 +296,6 @@ async fn get(
     bytes.map_err(|error| rpc_error(error, &core.address))
 }
 
-/// True if `stored` has the length and the checksum that `wanted` names.
-pub(super) fn is_meant(stored: &StoredBlock, wanted: &BlockRef) -> bool {
-    (stored.len, stored.checksum) == (wanted.len, wanted.checksum)
-}
-
 fn read(store: &BlockStore, wanted: BlockRef, start: u32, end: u32) -> Result<Bytes, StoreError> {
     let stored = store.stat(wanted.id)?;
     if !is_meant(&stored, &wanted) {
@@ -359,22 +354,4 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
         state
     };
     (blocks.iter().map(state).collect(), to_fetch)
-}
-
-/// State of the replica of `wanted` on this server. A replica that is known to be damaged, or lies in a
-/// failed directory, is `Corrupt`. With `deep`, the block is read to its last byte, and is `Good` if its
-/// bytes are intact, even in a failed directory. A replica that is quarantined comes back.
-pub(super) fn replica_state(store: &BlockStore, wanted: &BlockRef, deep: bool) -> ReplicaState {
-    store.bring_back((*wanted).into());
-    match store.stat(wanted.id) {
-        Err(_) => ReplicaState::Missing,
-        Ok(stored) if !is_meant(&stored, wanted) => ReplicaState::Corrupt,
-        Ok(_) if !deep && store.is_corrupt(wanted.id) => ReplicaState::Corrupt,
-        Ok(_) if !deep => ReplicaState::Good,
-        Ok(_) => match store.verify(wanted.id) {
-            Ok(_) | Err(StoreError::BlockCorrupt { fault: CopyFault::Stranded, .. }) => ReplicaState::Good,
-            Err(StoreError::NotFound(_)) => ReplicaState::Missing,
-            Err(_) => ReplicaState::Corrupt,
-        },
-    }
 }

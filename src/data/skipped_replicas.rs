@@ -14,11 +14,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::sync::Notify;
 
-use super::catch_up::lacking_of;
 use super::core::Core;
 use super::fetch::fetch;
 use super::fetch_queue::is_stayer;
 use super::meta_servers::unexpected;
+use super::replica_check::lacking_of;
 use crate::runtime::{self, StopSignal};
 use crate::types::BlockRef;
 use crate::wire::RpcError;

@@ -408,6 +408,16 @@ mod tests {
         }
     }
 
+    fn frozen<T: Serialize + DeserializeOwned>(
+        all: &mut Vec<crate::golden::Sample>,
+        name: &str,
+        message: &T,
+    ) {
+        let bytes = pack(message).unwrap();
+        assert_eq!(pack(&unpack::<T>(&bytes).unwrap()).unwrap(), bytes, "{name}");
+        all.push((name.to_owned(), bytes));
+    }
+
     /// The bytes of every consensus message between metadata servers stay the same.
     #[test]
     fn golden_consensus() {
@@ -437,11 +447,6 @@ mod tests {
         let (again, _) = pack_append(unpack_append(&meta, &payload).unwrap()).unwrap();
         assert_eq!(again, meta);
 
-        fn frozen<T: Serialize + DeserializeOwned>(all: &mut Vec<Sample>, name: &str, message: &T) {
-            let bytes = pack(message).unwrap();
-            assert_eq!(pack(&unpack::<T>(&bytes).unwrap()).unwrap(), bytes, "{name}");
-            all.push((name.to_owned(), bytes));
-        }
         let all_ref = &mut all;
         frozen(all_ref, "APPEND, done", &Appended::All);
         frozen(all_ref, "APPEND, done in part", &Appended::UpTo(prev));

@@ -41,6 +41,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod types;
+mod vote_sync;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};

@@ -18,8 +18,8 @@ use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::election::vote_sync::VoteSync;
 use super::types::{Commands, MembersCell, TypeConfig};
+use super::vote_sync::VoteSync;
 use crate::runtime::{self, Instant};
 use crate::types::NodeId;
 use crate::types::sites::Sites;

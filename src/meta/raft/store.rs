@@ -13,9 +13,9 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend};
 
-use super::election::vote_sync::VoteSync;
 use super::log::{EntryId, EntryKind, Log, READ_LEN_MAX, ReadError, StoredEntry, StoredVote};
 use super::types::{Commands, LogId, Membership, Payload, RaftEntryOf, TypeConfig, Vote};
+use super::vote_sync::VoteSync;
 use crate::runtime;
 use crate::types::codec;
 

@@ -6,7 +6,7 @@
 use indicatif::HumanBytes;
 
 use super::census::Census;
-use super::site_orders::Supply;
+use super::site_orders::{Supply, copies};
 use crate::placement::{self, Facts};
 use crate::types::sites::Sites;
 use crate::types::snapshots::Snapshot;
@@ -159,15 +159,6 @@ fn may_drain(
         _ if !map.grouped().contains(&node) => Ok(()),
         Some(sites) => Supply::new(map, sites, facts, Some(node)).require_room(map.layout.replica_count),
         None => require_room(map, facts, map.layout.replica_count),
-    }
-}
-
-/// The replicas or shards of a block, in words.
-pub(super) fn copies(class: StorageClass, width: u8) -> String {
-    if class.code().is_some() {
-        format!("the {width} shards of {class}")
-    } else {
-        format!("{width} replicas")
     }
 }
 

@@ -7,10 +7,18 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 
-use super::orders::copies;
 use crate::placement::{Facts, places_by_site};
 use crate::types::sites::{Site, Sites};
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, Storage, StorageClass, Tier, fitting};
+
+/// The replicas or shards of a block, in words.
+pub(super) fn copies(class: StorageClass, width: u8) -> String {
+    if class.code().is_some() {
+        format!("the {width} shards of {class}")
+    } else {
+        format!("{width} replicas")
+    }
+}
 
 /// The data servers that an order can count on.
 pub(super) struct Supply<'a> {

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | For how long is no other node elected? | `leader_lease` |
 //! | A node that has just started neither votes nor campaigns. | `restart_delay` |
-//! | No election overtakes one whose votes wait for a slow disk. | `vote_sync` |
+//! | No election overtakes one whose votes wait for a slow disk. | `raft::vote_sync` |
 //! | Followers of a silent leader campaign when its lease ends. | `early_campaign` |
 //! | They wait longer after needless elections. | `tolerance` |
 //! | A leader without a majority stops its heartbeats. | `check_quorum` |
@@ -28,4 +28,3 @@ pub(super) mod restart_delay;
 pub(super) mod site_lead;
 pub(super) mod tolerance;
 mod transfer;
-pub(super) mod vote_sync;

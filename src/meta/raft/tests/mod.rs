@@ -51,7 +51,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
             super::state_hashes::StateHashes::default(),
         )
         .unwrap();
-        Ok((dir, LogStore(log, super::election::vote_sync::VoteSync::default()), machine))
+        Ok((dir, LogStore(log, super::vote_sync::VoteSync::default()), machine))
     }
 }
 
