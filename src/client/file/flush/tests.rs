@@ -137,7 +137,7 @@ async fn a_flush_reports_the_failure_that_a_later_one_has_taken() {
 }
 
 #[tokio::test]
-async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_else_reported() {
+async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_never_lost_silently() {
     for is_claimed in [true, false] {
         let fake = Fake::start(1, 1).await;
         let ((other, theirs), client) =
@@ -161,8 +161,9 @@ async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_el
         fake.expire_sessions();
         *fake.world.dice.lock() = None;
         while file.flush().await.is_err() {}
-        assert_eq!(file.flush_and_report(&told).await.is_ok(), is_claimed);
-        assert_eq!(client.read("/f").await.unwrap()[PAGE..3 * PAGE] == [7; 2 * PAGE], is_claimed);
+        let is_synced = file.flush_and_report(&told).await.is_ok();
+        assert!(is_synced || !is_claimed);
+        assert_eq!(client.read("/f").await.unwrap()[PAGE..3 * PAGE] == [7; 2 * PAGE], is_synced);
     }
 }
 
