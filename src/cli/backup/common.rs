@@ -29,7 +29,7 @@ pub(super) async fn showing<T>(progress: &Progress, work: impl Future<Output = T
 pub(in super::super) fn doubt(snapshot: &Snapshot) -> Option<String> {
     let mounts = text::shown(snapshot.silent.join(", ").as_bytes());
     (!mounts.is_empty()).then(|| {
-        format!("may lack the last writes of mounts that are silent or of an older release: {mounts}")
+        format!("may lack the last writes of mounts that are silent, cannot store them, or are of an older release: {mounts}")
     })
 }
 
