@@ -463,6 +463,10 @@ impl<F: Filesystem> QueueThread<F> {
                     self.queue.done.lock().push(Done { slot, unique });
                     return;
                 };
+                if matches!(header.opcode, opcode::OPEN | opcode::CREATE | opcode::RELEASE) {
+                    // A program that goes from file to file would start a timer for every few requests.
+                    self.burst.end();
+                }
                 let lends = (header.opcode, header.extensions_len) == (opcode::WRITE, 0)
                     && payload.len() >= LENT_LEN_MIN
                     && abi::WriteIn::read_from_bytes(args)
