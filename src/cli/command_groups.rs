@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Run servers", &["serve", "meta", "data", "s3", "csi"]),
     ("Use files", &["mount", "umount", "fs", "warm", "watch"]),
     ("Monitor", &["status", "health", "top", "stats", "clients", "locks"]),
-    ("Administer", &["cluster", "disk", "policy", "quota", "workers"]),
+    ("Administer", &["cluster", "disk", "policy", "quota", "versioning", "workers"]),
     ("Back up and restore", &["snapshot", "trash", "backup", "send", "receive", "dump", "restore"]),
     ("Diagnose", &["check", "locate", "bench"]),
     ("Other", &["completions", "version", "help"]),

@@ -1,7 +1,8 @@
 //! `pohmelfs locate`: where every byte of a file is.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
@@ -13,7 +14,8 @@ use super::status::terminal_width;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientOptions, Located, Place};
-use crate::types::{NodeState, StorageClass};
+use crate::types::object_versions::{FindKey, VersionId};
+use crate::types::{InodeId, Name, NodeState, StorageClass};
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -29,6 +31,9 @@ pub(super) struct LocateArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    /// Show this version of an S3 object, which may be overwritten or deleted
+    #[arg(long, value_name = "ID")]
+    version_id: Option<VersionId>,
     /// A regular file
     path: PathBuf,
 }
@@ -41,7 +46,10 @@ pub(super) async fn run(global: &Global, args: &LocateArgs) -> Result<ExitCode, 
 }
 
 async fn show(client: &Client, args: &LocateArgs) -> Result<(), Failure> {
-    let inode = client.stat(&args.path).await?.inode;
+    let inode = match args.version_id {
+        Some(id) => version_at(client, &args.path, id).await?,
+        None => client.stat(&args.path).await?.inode,
+    };
     let (attr, located) = client.locate(inode).await.map_err(|e| e.at(&args.path))?;
     let mut out = Out::new();
     if args.json {
@@ -84,6 +92,26 @@ async fn show(client: &Client, args: &LocateArgs) -> Result<(), Failure> {
     writeln!(out, "inode {}, size {}", attr.inode, text::size(attr.size, args.bytes))?;
     writeln!(out, "{table}")?;
     out.end()
+}
+
+/// The inode of a version. Any directory of the path may be the bucket.
+async fn version_at(client: &Client, path: &Path, id: VersionId) -> Result<InodeId, Failure> {
+    let fail = |why: &str| Failure::new(format!("{}: {why}", text::shown(path.as_os_str().as_bytes())));
+    let names =
+        path.iter().filter(|name| *name != "/" && *name != ".").map(|name| Name::new(name.as_bytes()));
+    let names = names.collect::<Result<Vec<_>, _>>().map_err(|_| fail("no object can have this path"))?;
+    for (bucket, key) in (0..names.len()).map(|len| names.split_at(len)) {
+        let find =
+            FindKey { bucket: bucket.to_vec(), names: key.to_vec(), version: Some(id), ..FindKey::default() };
+        let found = client.find_key(find).await.map_err(|e| e.at(path))?;
+        match found.version {
+            Some(version) if version.is_marker => return Err(fail("this version is a delete marker")),
+            Some(version) => return Ok(version.attr.inode),
+            None if found.versioning.is_some() => return Err(fail("the key has no version with this id")),
+            None => {}
+        }
+    }
+    Err(fail("not in a bucket that keeps versions: `pohmelfs versioning list` shows their paths"))
 }
 
 fn as_json(part: &Located) -> serde_json::Value {

@@ -54,6 +54,7 @@ mod text;
 mod threads;
 mod top;
 mod trash;
+mod versioning;
 mod watch;
 mod watchdog;
 mod wrap;
@@ -195,6 +196,8 @@ Examples:
     Trash(trash::TrashArgs),
     /// Limit the space of directories, users and groups
     Quota(quota::QuotaArgs),
+    /// Say where S3 buckets may keep versions, and see their cost
+    Versioning(versioning::VersioningArgs),
     /// Show a file's blocks, and the servers that have them
     Locate(locate::LocateArgs),
     /// Check the namespace and all blocks while the cluster runs (fsck)
@@ -381,6 +384,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Watch(args) => tool(&global, watch::run(&global, &args)),
         Command::Snapshot(args) => tool(&global, snapshot::run(&global, &args)),
         Command::Trash(args) => tool(&global, trash::run(&global, &args)),
+        Command::Versioning(args) => tool(&global, versioning::run(&global, &args)),
         Command::Quota(args) => tool(&global, quota::run(&global, &args)),
         Command::Locate(args) => tool(&global, locate::run(&global, &args)),
         Command::Check(args) => tool(&global, check::run(&global, &args)),

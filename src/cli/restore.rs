@@ -106,6 +106,12 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
     }
     cluster.step(RestoreStep::End { dump: hash, floor }).await?;
     bar.finish_and_clear();
+    if contents.has_versions {
+        text::complain(
+            "warning: versions and locks of S3 objects are as in the dump. Set again each retention and legal hold \
+             that was set or extended later",
+        );
+    }
     if contents.has_sites {
         text::complain(
             "warning: the dumped cluster had two sites, but the restored one has none, so it may not survive the \

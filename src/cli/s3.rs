@@ -54,6 +54,10 @@ pub(super) struct S3Args {
     /// Let the owners of the buckets in this directory, such as /, open them to anonymous reading
     #[arg(long, value_name = "DIR", value_parser = directory)]
     public_buckets: Option<Box<[Name]>>,
+    /// Declare that the disks of all servers are encrypted, such as with LUKS. The gateway then accepts
+    /// server-side encryption with AES256. It encrypts nothing itself
+    #[arg(long, value_name = "STATE", default_value = "plain", value_parser = ["plain", "encrypted"], ignore_case = true, hide_short_help = true)]
+    disks: String,
     /// For tests: the length of a day in the lifecycle rules that are put through this gateway
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = expiry, hide = true)]
     lifecycle_day: Duration,
@@ -152,6 +156,7 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
             upload_expiry,
             closes_private: private_acl == "owner",
             public_buckets: args.public_buckets.map(Vec::from),
+            are_disks_encrypted: args.disks.eq_ignore_ascii_case("encrypted"),
             lifecycle_day: args.lifecycle_day,
         };
         let gateway = Gateway::start(&client, options).await.map_err(Failure::new)?;

@@ -86,7 +86,7 @@ pub(super) fn channels_to(
     servers: &[NodeAddress],
     key: Option<&Key>,
 ) -> Vec<(NodeAddress, Channel)> {
-    let hello = Hello { cluster, ..Hello::new(Role::Tool, "pohmelfs status") };
+    let hello = Hello { cluster, ..Hello::new(Role::Tool, crate::client::ClientOptions::of_process().label) };
     let open = |a: &NodeAddress| {
         (a.clone(), Channel::new(a.clone(), hello.clone(), Class::Metadata, ChannelOptions::with_key(key)))
     };

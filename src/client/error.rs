@@ -116,6 +116,11 @@ pub enum ClientError {
     },
 }
 
+/// The seal of a bucket has refused a change. The namespace says EPERM, because it has no EROFS.
+#[derive(Debug, thiserror::Error)]
+#[error("read-only file system (EROFS): {0}; see `pohmelfs versioning list`")]
+struct Sealed(String);
+
 fn list(tried: &[(NodeId, NodeAddress, String)]) -> String {
     if tried.is_empty() {
         return "its group is not in the cluster map".into();
@@ -126,6 +131,21 @@ fn list(tried: &[(NodeId, NodeAddress, String)]) -> String {
 }
 
 impl ClientError {
+    pub(crate) fn sealed(reason: String) -> Self {
+        io::Error::new(io::ErrorKind::ReadOnlyFilesystem, Sealed(reason)).into()
+    }
+
+    /// True if the call would have changed a bucket that keeps versions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        match self {
+            Self::Io(e) => e.get_ref().is_some_and(|inner| inner.is::<Sealed>()),
+            Self::At { source, .. } | Self::Partial { source, .. } => source.is_sealed(),
+            _ => false,
+        }
+    }
+
     /// The same error with the path it is about. A path that the error already has stays.
     #[must_use]
     pub fn at(self, path: impl AsRef<Path>) -> Self {
@@ -140,6 +160,7 @@ impl ClientError {
     pub fn fs(&self) -> Option<FsError> {
         match self {
             Self::Fs(e) => Some(*e),
+            Self::Io(_) if self.is_sealed() => Some(FsError::NotOwner),
             Self::BadName(crate::types::NameError::TooLong(_)) => Some(FsError::NameTooLong),
             Self::BadName(_) => Some(FsError::Invalid),
             Self::At { source, .. } | Self::Partial { source, .. } => source.fs(),
@@ -164,6 +185,7 @@ impl ClientError {
             }
             Self::Rpc { .. } | Self::Unsettled { .. } | Self::GivenUp { .. } => ETIMEDOUT,
             Self::Closed | Self::NoServers => ENOTCONN,
+            Self::Io(_) if self.is_sealed() => EROFS,
             Self::Io(e) if e.kind() == io::ErrorKind::InvalidInput => FsError::Invalid.errno(),
             Self::Io(e) => e.raw_os_error().unwrap_or(EIO),
             Self::At { source, .. } | Self::Partial { source, .. } => source.errno(),

@@ -79,6 +79,8 @@ pub use self::coherence::leases::RecordUse;
 pub use self::coherence::leases::kernel::Kernel;
 #[doc(hidden)]
 pub use self::coherence::leases::kernel_ttl::SLACK;
+#[doc(hidden)]
+pub use self::coherence::updates::pending::on_behalf;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;

@@ -8,8 +8,17 @@ use super::load::{Source, path_of};
 use super::parts::{File, S3};
 use super::{ConfigError, keys, units};
 
-const KEYS: [&str; 8] =
-    ["listen", "domain", "tls_cert", "tls_key", "upload_expiry", "memory", "private_acl", "public_buckets"];
+const KEYS: [&str; 9] = [
+    "listen",
+    "domain",
+    "tls_cert",
+    "tls_key",
+    "upload_expiry",
+    "memory",
+    "private_acl",
+    "public_buckets",
+    "disks",
+];
 
 /// The keys and values of `[s3]`; `None` if the machine runs no gateway.
 ///

@@ -35,6 +35,7 @@ pub fn time(text: &str, unit: Duration) -> Option<Duration> {
         "h" | "hour" | "hours" => 3_600_000,
         "d" | "day" | "days" => 24 * 3_600_000,
         "w" | "week" | "weeks" => 7 * 24 * 3_600_000,
+        "y" | "year" | "years" => (365 * 24 + 6) * 3_600_000,
         _ => return None,
     };
     times(&number, millis).map(Duration::from_millis)

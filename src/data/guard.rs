@@ -13,13 +13,16 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 
+use super::lock_guard::LockGuard;
 use super::meta_servers::{MetaChannels, unexpected};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::runtime::{self, Instant};
 use crate::types::{BlockId, BlockRef, KeyInfo, KeyRole, Scope, Token};
 use crate::wire::RpcError;
+use crate::wire::disks::DiskOrder;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
 use crate::wire::needs::Need;
+use crate::wire::recovery::DirectoryOrder;
 use crate::wire::rights::{Denial, RightsRequest, Trust};
 
 /// Time between two questions to the metadata servers. After a key is revoked, this server may still accept
@@ -37,11 +40,17 @@ pub(super) struct Guard {
     trust: RwLock<Option<Arc<Trust>>>,
     /// When this server last began to ask the metadata servers. A task holds this lock while it asks.
     asked: tokio::sync::Mutex<Option<Instant>>,
+    locks: LockGuard,
 }
 
 impl Guard {
     pub(super) fn new(own: Option<Key>) -> Self {
-        Self { own, trust: RwLock::default(), asked: tokio::sync::Mutex::default() }
+        Self {
+            own,
+            trust: RwLock::default(),
+            asked: tokio::sync::Mutex::default(),
+            locks: LockGuard::default(),
+        }
     }
 
     pub(super) async fn admit(
@@ -54,6 +63,15 @@ impl Guard {
         let Proof::Key(key) = &from.proof else { return Ok(()) };
         Need::of_role(from.role).check(key)?;
         Need::of_data(request).check(key)?;
+        let is_order = match request {
+            DataRequest::Disk { order, .. } => *order != DiskOrder::Look,
+            DataRequest::Directory { order, .. } => *order != DirectoryOrder::Look,
+            other => *other == DataRequest::AcceptState,
+        };
+        if is_order {
+            let key = format!("{} ({})", key.name, key.serial);
+            logs::info!(key = key.as_str(), from = %from.remote.ip(), order = ?request, "order received");
+        }
         // While a cluster is changing over to keys, this server still allows keyless clients, and the
         // metadata servers might not be issuing tokens yet. During that time, only a confined key needs a
         // token.
@@ -68,7 +86,11 @@ impl Guard {
         }
         let reason = "it has not heard from the metadata servers which keys and tokens are valid";
         let trust = known().ok_or_else(|| RpcError::NotReady { reason: reason.into() })?;
-        judge(&trust, key, request, token)
+        judge(&trust, key, request, token)?;
+        if let Some(session) = self.locks.unproven(key, request)? {
+            Box::pin(self.locks.prove(meta, key, session)).await?;
+        }
+        Ok(())
     }
 
     /// Asks the metadata servers which keys and tokens are valid. Only one task asks at a time. If another
@@ -85,11 +107,13 @@ impl Guard {
         *asked = Some(runtime::now());
         let answer = meta.ask(&MetaRequest::Rights(RightsRequest::Signing)).await;
         let trust = answer.and_then(|(reply, _)| match reply {
-            MetaReply::Trust(trust) => Ok(Arc::<Trust>::from(trust)),
+            MetaReply::Trust(trust) => Ok((Arc::<Trust>::from(trust), false)),
+            MetaReply::TrustUnderLocks(trust) => Ok((Arc::<Trust>::from(trust), true)),
             other => Err(unexpected(&other)),
         });
         match trust {
-            Ok(trust) => {
+            Ok((trust, has_locks)) => {
+                self.locks.heard(has_locks);
                 let old = self.trust.write().replace(trust.clone());
                 if let Some(own) = &self.own
                     && old.is_none_or(|old| old.revoked != trust.revoked)

@@ -40,6 +40,7 @@ mod health_checks;
 mod history_check;
 mod import;
 mod import_turns;
+mod lock_guard;
 mod membership;
 mod meta_servers;
 mod mirrors;

@@ -42,6 +42,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_form", run: s3::form, seeds: s3::form_seeds },
     Target { name: "s3_policy", run: s3::policy, seeds: s3::policy_seeds },
     Target { name: "s3_rules", run: s3::rules, seeds: s3::rules_seeds },
+    Target { name: "s3_locks", run: s3::locks, seeds: s3::locks_seeds },
     Target { name: "s3_ages", run: s3::ages, seeds: s3::ages_seeds },
     Target { name: "rpc_error", run: wire::rpc_error, seeds: wire::rpc_error_seeds },
     Target { name: "meta_request", run: world::request, seeds: world::request_seeds },

@@ -50,7 +50,7 @@ pub(super) fn render_counters(counters: &[(&'static str, u64)]) -> String {
     out.text.into_text()
 }
 
-/// The metrics of quotas, the trash and snapshots. They name no path, because they need no login.
+/// The metrics of quotas, the trash, versions and snapshots. They name no path, because they need no login.
 pub(super) fn render_holdings(holdings: &Holdings) -> String {
     let mut out = Out::default();
     for quota in &holdings.quotas {
@@ -62,6 +62,9 @@ pub(super) fn render_holdings(holdings: &Holdings) -> String {
     out.value(metric::TRASH_BYTES, &[], holdings.trash_bytes);
     out.value(metric::TRASH_INODES, &[], holdings.trash_inodes);
     out.value(metric::TRASH_GIVEN_UP, &[], holdings.trash_given_up);
+    out.value(metric::NONCURRENT_VERSIONS, &[], holdings.noncurrent_versions);
+    out.value(metric::NONCURRENT_BYTES, &[], holdings.noncurrent_bytes);
+    out.value(metric::DELETE_MARKERS, &[], holdings.delete_markers);
     out.value(metric::SNAPSHOTS, &[], holdings.snapshot_count);
     out.value(metric::SCHEDULE_LATE, &[], holdings.schedule_late);
     for (inode, at) in &holdings.backups {

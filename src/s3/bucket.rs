@@ -5,21 +5,30 @@
 //! Holds: no symlink is followed; all calls have the rights of the access key's user.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
+use crate::amendments::{self, may_be_sealed};
 use crate::client::{Client, ClientError, Draft};
 use crate::head::{self, Head};
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
+use crate::protocol::response::{Response, header_time};
+use crate::protocol::version_id::{self, MARKER_HEADER};
+use crate::runtime::{self, Instant};
 use crate::settings;
 use crate::types::copies::{ACCESS_LIST, Original};
-use crate::types::objects::{
-    Body, EMPTIED, Expect, IMPLIED, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, SOURCES_MAX, Source, Trail,
-    UMASK, UPLOADS, flags_in,
+use crate::types::object_versions::{
+    Amendment, FindKey, FoundKey, ObjectKey, ObjectLock, ObjectVersion, PutVersion, Refusal, VersionId,
+    Versioning,
 };
-use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE, Unlink, Update};
+use crate::types::objects::{
+    Body, EMPTIED, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, SOURCES_MAX, Source, Trail, UMASK,
+    UPLOADS, flags_in,
+};
+use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE};
 
 /// Mounts show snapshots under this name, unless a real entry has it.
 const SNAPSHOTS: &[u8] = b".snapshot";
@@ -27,6 +36,10 @@ const SNAPSHOTS: &[u8] = b".snapshot";
 pub(crate) const LOOKS_MAX: usize = 16;
 /// A user and a group that own nothing.
 pub(crate) const STRANGER: u32 = u32::MAX - 1;
+/// For how long a change of versions goes on looking. Clients wait a minute for an answer.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Longest pause between those looks, in milliseconds: the time of a few commands.
+const PAUSE_MS_MAX: u64 = 50;
 const CONTESTED: &str = "others keep changing this key: try again";
 
 /// A valid key.
@@ -115,6 +128,48 @@ pub(crate) struct Described {
     /// The files from which the bytes were copied.
     pub(crate) sources: Vec<Source>,
     pub(crate) acl: Acl,
+    pub(crate) lock: ObjectLock,
+    /// The id of the multipart upload that the put completes.
+    pub(crate) upload: Option<String>,
+}
+
+/// The result of a put.
+pub(crate) struct Made {
+    pub(crate) attr: Attr,
+    pub(crate) version: VersionId,
+}
+
+impl Made {
+    /// As in S3, the answer to a put does not name the version `null`.
+    pub(crate) fn with_version(&self, response: Response) -> Response {
+        let id = (self.version != VersionId::Null).then_some(self.version);
+        response.with_some(version_id::HEADER, id)
+    }
+}
+
+/// The attempts of one change that others have come between.
+pub(crate) struct Contest {
+    pub(crate) lost: usize,
+    began: Instant,
+    /// The error of giving up.
+    code: Code,
+}
+
+impl Contest {
+    pub(crate) fn new(code: Code) -> Self {
+        Self { lost: 0, began: runtime::now(), code }
+    }
+
+    /// Counts a lost attempt, and fails if it was the last. Where no mount can write, each loss is the
+    /// success of another request, so waiting helps. Random pauses thin the crowd.
+    pub(crate) async fn lose(&mut self, look: &Look) -> Result<()> {
+        self.lost += 1;
+        if self.lost >= LOOKS_MAX {
+            self.code.unless(look.versioning.is_some() && self.began.elapsed() < PATIENCE, CONTESTED)?;
+            runtime::sleep(Duration::from_millis(runtime::random_u64() % PAUSE_MS_MAX)).await;
+        }
+        Ok(())
+    }
 }
 
 /// True if a call has failed because its path or file has changed since the last look.
@@ -129,9 +184,46 @@ pub(crate) struct Look {
     pub(crate) key: Key,
     /// Its steps begin with the bucket.
     pub(crate) trail: Trail,
+    /// `None` in an ordinary bucket.
+    pub(crate) versioning: Option<Versioning>,
+    /// The version that the look is about, if not the newest.
+    pub(crate) asked: Option<VersionId>,
+    /// That version or marker, if it exists in a bucket that keeps versions.
+    pub(crate) version: Option<Box<ObjectVersion>>,
+    /// See [`FoundKey::heir`].
+    pub(crate) heir: Option<InodeId>,
 }
 
 impl Look {
+    pub(crate) fn object_key(&self) -> ObjectKey {
+        ObjectKey::new(self.bucket().inode, &self.key.names, self.key.is_dir)
+    }
+
+    pub(crate) fn marker(&self) -> Option<&ObjectVersion> {
+        self.version.as_deref().filter(|version| version.is_marker)
+    }
+
+    pub(crate) fn version_id(&self) -> Option<VersionId> {
+        self.version.as_ref().map(|version| version.id)
+    }
+
+    pub(crate) fn with_version(&self, response: Response) -> Response {
+        response.with_some(version_id::HEADER, self.version_id())
+    }
+
+    pub(crate) fn has_lock(&self) -> bool {
+        self.versioning.is_some_and(|versioning| versioning.has_lock)
+    }
+
+    pub(crate) fn require_lock(&self) -> Result<()> {
+        if self.has_lock() { Ok(()) } else { Err(Refusal::NoObjectLock.into()) }
+    }
+
+    /// Checks that a new object can have this lock.
+    pub(crate) fn admit_lock(&self, lock: ObjectLock) -> Result<()> {
+        if lock == ObjectLock::default() { Ok(()) } else { self.require_lock() }
+    }
+
     pub(crate) fn bucket(&self) -> &Attr {
         &self.trail.steps[0]
     }
@@ -150,6 +242,11 @@ impl Look {
     /// True for a file with the ACL `public-read`, if the look has asked for [`head::PUBLIC`].
     pub(crate) fn is_public(&self) -> bool {
         self.existing().is_some() && head::raw(&self.trail, head::PUBLIC) == self.public_note()
+    }
+
+    /// The file whose space a put would free.
+    fn replaceable(&self) -> Result<&Attr> {
+        Ok(self.existing().filter(|_| self.versioning.is_none()).ok_or(FsError::Quota)?)
     }
 
     /// The inode at the end of the path.
@@ -172,6 +269,9 @@ impl Look {
 
     /// The inode of the object, if there is one.
     pub(crate) fn existing(&self) -> Option<&Attr> {
+        if self.asked.is_some() || self.version.is_some() {
+            return self.version.as_deref().filter(|version| !version.is_marker).map(|version| &version.attr);
+        }
         let [head, flags] = [Note::Head, Note::Implied].map(|note| head::raw(&self.trail, note));
         let is_empty_prefix = head.is_empty() && flags_in(flags) & EMPTIED != 0;
         let has_kind = |end: &Attr| self.key.is_dir == (end.kind == FileKind::Dir);
@@ -185,14 +285,29 @@ impl Look {
 
     /// The object, if the caller may read it.
     pub(crate) fn object(&self) -> Result<(&Attr, Head)> {
-        let attr = self.existing().ok_or_else(|| Code::NoSuchKey.because("there is no such key"))?;
+        let attr = self.existing().ok_or_else(|| self.absence())?;
         Code::AccessDenied
             .unless(self.trail.may_read, "the user of this access key may not read the file")?;
         Ok((attr, head::note(&self.trail, Note::Head)?))
     }
 
+    /// The error for an object that is not there.
+    fn absence(&self) -> Error {
+        let error = match (self.asked, self.marker()) {
+            (None, _) => Error::from(Refusal::NoSuchKey),
+            (Some(_), None) => Error::from(Refusal::NoSuchVersion),
+            (Some(_), Some(marker)) => Error::from(Refusal::IsMarker)
+                .with("allow", "DELETE")
+                .with("last-modified", header_time(marker.attr.mtime)),
+        };
+        match self.marker() {
+            Some(marker) => error.with(MARKER_HEADER, true).with(version_id::HEADER, marker.id),
+            None => error.with(MARKER_HEADER, false),
+        }
+    }
+
     /// Checks the conditions of a change, and says on what they rest.
-    fn expect(&self, conditions: &Conditions) -> Result<Expect> {
+    pub(crate) fn expect(&self, conditions: &Conditions) -> Result<Expect> {
         if conditions.are_none() {
             return Ok(Expect::Any);
         }
@@ -200,7 +315,17 @@ impl Look {
             let (attr, head) = self.object()?;
             conditions.require(&head.etag(attr), attr.mtime)?;
         }
-        Ok(self.end().map_or(Expect::Absent, |end| Expect::Unchanged(end.inode, end.version)))
+        Ok(self.unchanged())
+    }
+
+    fn unchanged(&self) -> Expect {
+        self.end().map_or(Expect::Absent, |end| Expect::Unchanged(end.inode, end.version))
+    }
+
+    /// The object, if the upload `id` has made it.
+    pub(crate) fn made_by(&self, id: &str) -> Option<(Made, Head)> {
+        let (attr, head) = self.object().ok().filter(|(_, head)| !id.is_empty() && head.upload == id)?;
+        Some((Made { attr: attr.clone(), version: self.version_id().unwrap_or(VersionId::Null) }, head))
     }
 
     /// Checks that a put would succeed now.
@@ -232,21 +357,54 @@ pub(crate) struct Bucket {
 impl Bucket {
     /// Looks at a key, with its head and the notes in `more`. The default key is the bucket itself.
     pub(crate) async fn look(&self, key: Key, more: &[Note], with_extents: bool) -> Result<Look> {
+        self.look_at(key, None, more, with_extents).await
+    }
+
+    /// As [`Bucket::look`], at one version.
+    pub(crate) async fn look_at(
+        &self,
+        key: Key,
+        asked: Option<VersionId>,
+        more: &[Note],
+        with_extents: bool,
+    ) -> Result<Look> {
         let own: &[Note] = if key.is_dir { &[Note::Head, Note::Implied] } else { &[Note::Head] };
-        let (path, notes) = ([&self.path[..], &key.names].concat(), [own, more].concat());
-        let mut trail = self.client.find_object(ROOT_INODE, &path, &notes, with_extents).await?;
+        let find = FindKey {
+            bucket: self.path.clone(),
+            names: key.names.clone(),
+            is_dir: key.is_dir,
+            version: asked,
+            notes: [own, more].concat(),
+            extents: with_extents,
+        };
+        let FoundKey { mut trail, versioning, version, heir } = self.client.find_key(find).await?;
         let exists = trail.steps.get(self.path.len()).is_some_and(|bucket| bucket.kind == FileKind::Dir);
         Code::NoSuchBucket.unless(exists, "there is no such bucket")?;
         trail.steps.drain(..self.path.len());
-        Ok(Look { key, trail })
+        // In an ordinary bucket, each object is the version `null`.
+        let asked = asked.filter(|id| versioning.is_some() || *id != VersionId::Null);
+        Ok(Look { key, trail, versioning, asked, version: version.map(Box::new), heir })
     }
 
     /// The bucket's directory and its notes, if the caller may read it.
     pub(crate) async fn own(&self, notes: &[Note]) -> Result<(Attr, Trail)> {
-        let Look { trail, .. } = self.look(Key::default(), notes, false).await?;
+        self.own_look(notes).await.map(|look| (look.bucket().clone(), look.trail))
+    }
+
+    /// Looks at the bucket itself, if the caller may read it.
+    pub(crate) async fn own_look(&self, notes: &[Note]) -> Result<Look> {
+        let look = self.look(Key::default(), notes, false).await?;
         Code::AccessDenied
-            .unless(trail.may_read, "the user of this access key may not read the directory")?;
-        Ok((trail.steps[0].clone(), trail))
+            .unless(look.trail.may_read, "the user of this access key may not read the directory")?;
+        Ok(look)
+    }
+
+    /// Passes on the error of a change, unless the key or the kind of bucket has changed since `look`.
+    pub(crate) async fn require_outdated(&self, look: &Look, error: ClientError) -> Result<()> {
+        let is_newly_sealed = may_be_sealed(&error)
+            && look.versioning.is_none()
+            && self.look(Key::default(), &[], false).await?.versioning.is_some();
+        if is_newly_sealed || is_outdated(&error) { Ok(()) } else { Err(error.into()) }
     }
 
     pub(crate) async fn put(
@@ -255,8 +413,8 @@ impl Bucket {
         conditions: &Conditions,
         draft: Draft,
         described: Described,
-    ) -> Result<Attr> {
-        self.put_draft(look, conditions, (draft, false), described).await
+    ) -> Result<Made> {
+        Box::pin(self.put_draft(look, conditions, (draft, false), described)).await
     }
 
     /// Replaces a file by ranges of files, where a quota has no room for both. The draft belongs to root and
@@ -268,10 +426,10 @@ impl Bucket {
         conditions: &Conditions,
         ranges: Vec<(Attr, Range<u64>)>,
         described: Described,
-    ) -> Result<Attr> {
-        look.existing().ok_or(FsError::Quota)?;
+    ) -> Result<Made> {
+        look.replaceable()?;
         let draft = Box::pin(self.client.with_cred(Cred::root()).draft_of(ranges, &[ROOT_INODE])).await?;
-        self.put_draft(look, conditions, (draft, true), described).await
+        Box::pin(self.put_draft(look, conditions, (draft, true), described)).await
     }
 
     async fn put_draft(
@@ -279,8 +437,8 @@ impl Bucket {
         mut look: Look,
         conditions: &Conditions,
         (mut draft, only_replaces): (Draft, bool),
-        Described { mut notes, mut sources, acl }: Described,
-    ) -> Result<Attr> {
+        Described { mut notes, mut sources, acl, lock, upload }: Described,
+    ) -> Result<Made> {
         let is_private = acl == Acl::Private;
         notes.extend((acl == Acl::Public && !look.key.is_dir).then(|| (head::PUBLIC, look.public_note())));
         if is_private {
@@ -290,20 +448,39 @@ impl Bucket {
             let mode = sources.iter().fold(0o777, |mode, source| mode & mode_of_any_copy(source));
             sources = vec![Source { mode, uid: STRANGER, gid: STRANGER, list: None }];
         }
-        for _ in 0..LOOKS_MAX {
+        let mut contest = Contest::new(contested(conditions));
+        loop {
+            // Of two completions of one upload, only the first adds a version.
+            let upload = upload.as_deref().filter(|_| look.versioning.is_some());
+            let is_completed = upload.and_then(|id| look.made_by(id)).is_some();
+            Code::NoSuchUpload.unless(!is_completed, "the upload has been completed")?;
+            look.admit_lock(lock)?;
             let (mut expect, (parent, depth)) = (look.admit(conditions)?, look.parent());
             if only_replaces {
-                let old = look.existing().ok_or(FsError::Quota)?;
-                expect = Expect::Unchanged(old.inode, old.version);
+                look.replaceable()?;
+            }
+            if only_replaces || upload.is_some() {
+                expect = look.unchanged();
             }
             let (name, below) = (look.key.names[depth].clone(), look.key.names[depth + 1..].to_vec());
             let body = if look.key.is_dir { Body::Dir } else { draft.body() };
             let put = Put { parent, name, below, expect, body, umask: UMASK, notes: notes.clone() };
             let is_copy = only_replaces || !(sources.is_empty() || look.key.is_dir);
-            let update =
-                if is_copy { ObjectUpdate::Copy(put, sources.clone()) } else { ObjectUpdate::Put(put) };
-            match Box::pin(draft.send(&self.client, update)).await {
-                Err(error) if is_outdated(&error) => look = self.look(look.key, &[], false).await?,
+            let sent = if look.versioning.is_some() {
+                self.pin_etag(&look).await?;
+                let sources = if is_copy { sources.clone() } else { Vec::new() };
+                let put =
+                    PutVersion { key: look.object_key(), put, sources, lock, now: runtime::wall_clock() };
+                draft.put_version(&self.client, put).await
+            } else {
+                let update =
+                    if is_copy { ObjectUpdate::Copy(put, sources.clone()) } else { ObjectUpdate::Put(put) };
+                draft.send(&self.client, update).await.map(|attr| Ok((attr, VersionId::Null)))
+            };
+            match sent {
+                Ok(Ok((attr, version))) => return Ok(Made { attr, version }),
+                Ok(Err(Refusal::NotVersioned)) => {}
+                Ok(Err(refusal)) => return Err(refusal.into()),
                 // Below format level 5, a file takes no rights from others.
                 Err(error) if only_replaces && error.is_unknown_to_servers() => {
                     return Err(FsError::Quota.into());
@@ -311,74 +488,34 @@ impl Bucket {
                 Err(error) if is_private && error.is_unknown_to_servers() => {
                     return Err(Error::not_offered("private objects below format level 5"));
                 }
-                Err(error) if is_copy && error.is_unknown_to_servers() => sources.clear(),
-                done => return Ok(done?),
+                Err(error) if is_copy && look.versioning.is_none() && error.is_unknown_to_servers() => {
+                    sources.clear()
+                }
+                Err(error) => self.require_outdated(&look, error).await?,
             }
+            contest.lose(&look).await?;
+            look = self.look(look.key, &[], false).await?;
         }
-        Err(contested(conditions).because(CONTESTED))
     }
 
-    /// Removes an object if there is one.
-    pub(crate) async fn remove(&self, key: Key, conditions: &Conditions) -> Result<()> {
-        self.remove_if(&key, |look| look.expect(conditions).map(Some), contested(conditions)).await.map(drop)
-    }
-
-    /// Removes an object if `decide` gives a condition for that. Tells whether it has.
-    pub(crate) async fn remove_if(
-        &self,
-        key: &Key,
-        decide: impl Fn(&Look) -> Result<Option<Expect>>,
-        contested: Code,
-    ) -> Result<bool> {
-        let is_removed = self.remove_end(key, decide, contested).await?;
-        // One command reaches only so many directories. The next one would stay, and show as a key.
-        let above = &key.names[..key.names.len().saturating_sub(Update::UNLINKS_MAX)];
-        if is_removed && !above.is_empty() {
-            let if_implied = |look: &Look| {
-                let is_implied = flags_in(head::raw(&look.trail, Note::Implied)) & IMPLIED != 0;
-                Ok(look.end().filter(|_| is_implied).map(|dir| Expect::Unchanged(dir.inode, dir.version)))
-            };
-            Box::pin(self.remove_end(&Key { names: above.to_vec(), is_dir: true }, if_implied, contested))
-                .await?;
+    /// Stores the ETag of a file that a mount wrote, before it becomes noncurrent and so would get another.
+    pub(crate) async fn pin_etag(&self, look: &Look) -> Result<()> {
+        let retires = look.asked.is_none() && !look.key.is_dir && look.trail.may_change;
+        let unpinned = look.object().ok().filter(|(_, head)| retires && head.stamp.is_none());
+        let Some((file, head)) = unpinned else { return Ok(()) };
+        let note = Amendment::Note(file.inode, Note::Head, head::encode(&head.pinned(file))?);
+        match amendments::send(&self.client.with_cred(Cred::root()), note).await {
+            // A version may keep the head that it has. A new ETag does less harm than a failed deletion.
+            Err(error) if may_be_sealed(&error) || is_outdated(&error) || error.is_lack_of_room() => Ok(()),
+            pinned => Ok(pinned?),
         }
-        Ok(is_removed)
-    }
-
-    /// As [`Bucket::remove_if`], for the names at the end of the key that one command takes.
-    async fn remove_end(
-        &self,
-        key: &Key,
-        decide: impl Fn(&Look) -> Result<Option<Expect>>,
-        contested: Code,
-    ) -> Result<bool> {
-        for attempt in 0..LOOKS_MAX {
-            let look = self.look(key.clone(), &[], false).await?;
-            let (Some(expect), Some(_)) = (decide(&look)?, look.existing()) else { return Ok(false) };
-            let (_, depth) = look.parent();
-            let unless_last = attempt == 0 && depth > 0 && look.trail.steps[depth].size > 1;
-            let unlink = |at: usize| Unlink {
-                parent: look.trail.steps[at].inode,
-                name: key.names[at].clone(),
-                dir: at < depth || key.is_dir,
-            };
-            let names = (0..=depth)
-                .rev()
-                .take(if unless_last { 1 } else { Update::UNLINKS_MAX })
-                .map(unlink)
-                .collect();
-            match self.client.change_object(ObjectUpdate::Remove { names, expect, unless_last }).await {
-                Err(error) if is_outdated(&error) => {}
-                done => return Ok(done.map(|()| true)?),
-            }
-        }
-        Err(contested.because(CONTESTED))
     }
 
     pub(crate) async fn set_note(&self, inode: InodeId, note: Note, bytes: Bytes) -> Result<()> {
-        Ok(self.client.change_object(ObjectUpdate::Note(inode, note, bytes)).await?)
+        Ok(amendments::send(&self.client, Amendment::Note(inode, note, bytes)).await?)
     }
 }
 
-fn contested(conditions: &Conditions) -> Code {
+pub(crate) fn contested(conditions: &Conditions) -> Code {
     if conditions.are_none() { Code::SlowDown } else { Code::ConditionalRequestConflict }
 }

@@ -1,9 +1,11 @@
 //! Directories that have stayed after their last key. No listing shows them, so they give way to the removal
 //! of their bucket, and to a key of their name, as far as their settings allow.
 
+use crate::amendments;
 use crate::client::{Client, ClientError};
 use crate::protocol::error::Result;
-use crate::types::objects::{Clearing, Listing, ObjectUpdate, UPLOADS};
+use crate::types::object_versions::Amendment;
+use crate::types::objects::{Clearing, Listing, UPLOADS};
 use crate::types::{Cred, FileKind, FsError, InodeId, Name, Unlink};
 
 /// Removes the directory `name` with all in it, if it is an empty prefix without settings. True if gone.
@@ -21,7 +23,7 @@ pub(crate) async fn make_way(client: &Client, parent: InodeId, name: &Name) -> R
     match removed.await {
         // Another request was faster.
         Ok(()) | Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => Ok(true),
-        Err(ClientError::Fs(_)) => Ok(false),
+        Err(error) if error.fs().is_some() => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
@@ -58,8 +60,7 @@ async fn remove(
     name: Name,
     clearing: Clearing,
 ) -> std::result::Result<(), ClientError> {
-    let update = ObjectUpdate::Clear(Unlink { parent, name, dir: true }, clearing);
-    match client.change_object(update).await {
+    match amendments::send(client, Amendment::Clear(Unlink { parent, name, dir: true }, clearing)).await {
         // Below format level 5, no directory is an empty prefix.
         Err(error) if error.is_unknown_to_servers() => Err(FsError::NotEmpty.into()),
         removed => removed,

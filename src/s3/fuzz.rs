@@ -15,7 +15,8 @@ use crate::protocol::form_policy::FormPolicy;
 use crate::protocol::request::Request;
 use crate::protocol::signature::{Chain, FormSignature, Signature};
 use crate::protocol::xml::{Element, Xml};
-use crate::protocol::{bucket_policy, lifecycle};
+use crate::protocol::{bucket_policy, lifecycle, lock};
+use crate::types::object_versions::{DefaultRetention, LockMode, Period, Retention};
 use crate::types::{Timestamp, codec};
 
 /// A URI, and a line for each header. No input has a valid signature, and a range lies in its object.
@@ -168,9 +169,54 @@ pub fn rules(input: &[u8]) {
 pub fn rules_seeds() -> Vec<Vec<u8>> {
     let rule = |id: &str, has_filter| {
         let (id, prefix, expire_days, abort_days) = (id.into(), "tmp/<&".into(), Some(30), Some(1));
-        lifecycle::Rule { id, is_enabled: true, prefix, has_filter, expire_days, abort_days }
+        lifecycle::Rule {
+            id,
+            is_enabled: true,
+            prefix,
+            has_filter,
+            expire_days,
+            abort_days,
+            ..Default::default()
+        }
     };
-    vec![lifecycle::document(&[rule("", true), rule("rule-1", false)]).finish().into()]
+    let more = lifecycle::More {
+        tags: vec![("k".into(), "v".into()), ("l".into(), String::new())],
+        size_above: Some(1),
+        size_below: Some(99),
+        removes_markers: Some(false),
+        noncurrent_days: Some(7),
+        kept_count: Some(3),
+    };
+    let narrow = lifecycle::Rule { more, abort_days: None, ..rule("narrow", true) };
+    vec![lifecycle::document(&[rule("", true), rule("rule-1", false), narrow]).finish().into()]
+}
+
+/// The documents of object lock come back as they were put.
+pub fn locks(input: &[u8]) {
+    let default = |bytes: &[u8]| lock::default_in(&Element::parse(bytes, lock::CONFIGURATION).ok()?).ok();
+    if let Some(read) = default(input) {
+        assert_eq!(default(lock::configuration(read).finish().as_bytes()), Some(read));
+    }
+    let retention =
+        |bytes: &[u8]| lock::retention_in(&Element::parse(bytes, lock::RETENTION).ok()?).ok().flatten();
+    if let Some(read) = retention(input) {
+        assert_eq!(retention(lock::retention_document(read).finish().as_bytes()), Some(read));
+    }
+    let hold = |bytes: &[u8]| lock::hold_in(&Element::parse(bytes, lock::HOLD).ok()?).ok();
+    if let Some(read) = hold(input) {
+        assert_eq!(hold(lock::hold_document(read).finish().as_bytes()), Some(read));
+    }
+}
+
+/// Inputs for [`locks`].
+#[must_use]
+pub fn locks_seeds() -> Vec<Vec<u8>> {
+    let documents = [
+        lock::configuration(Some(DefaultRetention { mode: LockMode::Governance, period: Period::Days(30) })),
+        lock::retention_document(Retention { mode: LockMode::Compliance, until: Timestamp(1 << 61) }),
+        lock::hold_document(true),
+    ];
+    documents.into_iter().map(|mut xml| xml.finish().into_bytes()).collect()
 }
 
 /// Each byte is an hour, in which the cluster's clock may jump, and one of two gateways may restart and read

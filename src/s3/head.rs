@@ -37,6 +37,8 @@ pub(crate) const ACL: &str = "x-amz-acl";
 pub(crate) const PUBLIC: Note = Note::Cors;
 /// See [`Head::upload`].
 const SEEN: &str = "seen/";
+/// In [`Head::upload`] of a [`Head::pinned`] that lacks [`SEEN`]. No id of an upload has a slash.
+const PINNED: &str = "pinned/";
 /// A stored note has a checksum that older gateways cannot decode under this header, so that they still serve
 /// the object. The value is the algorithm's name, and in a [`Head`] also a colon and the sum.
 const NEWER_CHECKSUM: &str = "x-pohmelfs-checksum";
@@ -192,16 +194,22 @@ impl Head {
 
     /// The ETag, in quotes. That of a file without an MD5 ends with `-1`, so that no client takes it for one.
     pub(crate) fn etag(&self, attr: &Attr) -> String {
-        match (self.stamp, self.part_count()) {
-            (Some((md5, _)), 0) => format!("\"{}\"", HEXLOWER.encode(&md5)),
-            (Some((md5, _)), count) => format!("\"{}-{count}\"", HEXLOWER.encode(&md5)),
-            // The time keeps ETags apart after a restore has taken the version back.
-            (None, _) => format!(
-                "\"{:016x}{:016x}-1\"",
-                attr.inode.0,
-                attr.version.0.rotate_left(32) ^ attr.mtime.0.cast_unsigned()
-            ),
+        let (md5, count) = self.stamp.unwrap_or_else(|| stamp_of_inode(attr));
+        match u16::from_be_bytes(count) {
+            0 => format!("\"{}\"", HEXLOWER.encode(&md5)),
+            count => format!("\"{}-{count}\"", HEXLOWER.encode(&md5)),
         }
+    }
+
+    /// For a file without an MD5: a head that keeps the present ETag, whatever happens to the inode.
+    pub(crate) fn pinned(self, attr: &Attr) -> Self {
+        let upload = if self.upload.is_empty() { PINNED.to_owned() } else { self.upload };
+        Self { stamp: self.stamp.or(Some(stamp_of_inode(attr))), upload, ..self }
+    }
+
+    /// False for a file that a mount wrote, even with a [`Head::pinned`] ETag.
+    pub(crate) fn has_md5(&self) -> bool {
+        self.stamp.is_some() && !self.upload.contains('/')
     }
 
     pub(crate) fn checksum_text(&self) -> Option<(Algorithm, String)> {
@@ -221,6 +229,12 @@ impl Head {
     }
 }
 
+/// Stands in for an MD5. The time keeps ETags apart after a restore has taken the version back.
+fn stamp_of_inode(attr: &Attr) -> ([u8; 16], [u8; 2]) {
+    let state = attr.version.0.rotate_left(32) ^ attr.mtime.0.cast_unsigned();
+    (((u128::from(attr.inode.0) << 64) | u128::from(state)).to_be_bytes(), 1u16.to_be_bytes())
+}
+
 /// The headers of a request that its object keeps.
 pub(crate) fn headers_of(request: &Request) -> Result<Pairs> {
     let names = request.headers.keys().map(|name| name.as_str());
@@ -238,6 +252,38 @@ pub(crate) fn headers_of(request: &Request) -> Result<Pairs> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{FileKind, InodeId, Version};
+
+    #[test]
+    fn a_pinned_etag_outlasts_changes_of_the_inode() {
+        let [atime, mtime, ctime, btime] = [Timestamp(3); 4];
+        let (inode, kind, version) = (InodeId(10), FileKind::File, Version(2));
+        let (mode, nlink, uid, gid, rdev, size, used) = Default::default();
+        let file = Attr {
+            inode,
+            kind,
+            mode,
+            nlink,
+            uid,
+            gid,
+            rdev,
+            size,
+            used,
+            atime,
+            mtime,
+            ctime,
+            btime,
+            version,
+        };
+        let (later, etag) = (Attr { version: Version(3), ..file }, "\"000000000000000a0000000200000003-1\"");
+        for head in [Head::default(), Head::seen_at(mtime)] {
+            assert_eq!(head.etag(&file), etag);
+            assert_ne!(head.etag(&later), etag);
+            let pinned = head.clone().pinned(&file);
+            assert_eq!(Head::listed(&encode(&pinned).unwrap()).etag(&later), etag);
+            assert_eq!((pinned.has_md5(), pinned.seen()), (false, head.seen()));
+        }
+    }
 
     #[test]
     fn newer_checksums_are_stored_as_headers() {

@@ -3,17 +3,20 @@
 //! Holds: a gateway has no state of its own. An object appears in one command of the cluster, after all its
 //! checksums have matched, and that command decides the request's conditions.
 //!
-//! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `settings` (and with a
-//! bucket), `object_age`, `credentials`, `bucket` (keys as paths), `empty_prefixes` (directories without
-//! keys), `calls` (the operations), `preflights`, `service` (one request), `server` (connections).
+//! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `amendments`,
+//! `settings` (what is stored with a bucket), `object_age`, `credentials`, `bucket` (keys as paths),
+//! `deletions`, `empty_prefixes` (directories without keys), `calls` (the operations), `preflights`,
+//! `service` (one request), `server` (connections).
 
 use pohmelfs_base::types;
 use pohmelfs_client as client;
 use pohmelfs_transport::{net, runtime};
 
+mod amendments;
 mod bucket;
 mod calls;
 mod credentials;
+mod deletions;
 mod empty_prefixes;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;

@@ -21,6 +21,8 @@ pub struct Options {
     pub closes_private: bool,
     /// The directory whose buckets may be opened to requests without a signature.
     pub public_buckets: Option<Vec<Name>>,
+    /// True if the operator declares that the disks of all servers are encrypted.
+    pub are_disks_encrypted: bool,
     /// The length of a day in the lifecycle rules that are put through this gateway. Tests shorten it.
     pub lifecycle_day: Duration,
 }

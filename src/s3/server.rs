@@ -24,12 +24,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 
 use crate::calls::expiry::Expiry;
-use crate::client::Client;
+use crate::client::{Client, on_behalf};
 use crate::net::{HandshakeLimit, HandshakeSlot, next_connection};
 use crate::options::Options;
 use crate::protocol::header_case;
 use crate::runtime::{self, Failures, Tasks};
 use crate::service::Service;
+use crate::types::audit::Via;
 
 /// Most connections. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 4096;
@@ -144,7 +145,7 @@ impl Shared {
         let mut expiry = Expiry::default();
         loop {
             match self.service.buckets().await {
-                Ok(buckets) => expiry.run(buckets).await,
+                Ok(buckets) => on_behalf(Via::Lifecycle, Box::pin(expiry.run(buckets))).await,
                 Err(error) => logs::warn!(%error, "cannot search for lifecycle rules"),
             }
             runtime::sleep(self.options.lifecycle_day / EXPIRY_ROUNDS).await;
@@ -183,7 +184,7 @@ impl Connection {
     /// Serves the connection. Until it shows a signature, and so can change anything, newer ones may displace
     /// it: an idle one then closes at once, and any other after its answer.
     async fn run(self: &Arc<Self>, stream: TcpStream, peer: IpAddr, slot: HandshakeSlot) -> io::Result<()> {
-        let mut serving = Box::pin(self.serve(stream));
+        let mut serving = Box::pin(self.serve(stream, peer));
         tokio::select! {
             biased;
             ended = &mut serving => return ended,
@@ -199,7 +200,7 @@ impl Connection {
         }
     }
 
-    async fn serve(self: &Arc<Self>, stream: TcpStream) -> io::Result<()> {
+    async fn serve(self: &Arc<Self>, stream: TcpStream, peer: IpAddr) -> io::Result<()> {
         stream.set_nodelay(true)?;
         socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(IDLE_MAX))?;
         socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
@@ -217,7 +218,7 @@ impl Connection {
         let service = service_fn(|request| {
             let (own, (sender, answer)) = (self.clone(), oneshot::channel());
             self.shared.tasks.spawn("s3-request", async move {
-                let mut response = own.shared.service.answer(request, &own.signed).await;
+                let mut response = own.shared.service.answer(request, peer, &own.signed).await;
                 response.extensions_mut().clone_from(&own.shared.spelling);
                 // If the connection is gone, nobody needs the answer.
                 let _ = sender.send(response);

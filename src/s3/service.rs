@@ -4,6 +4,7 @@
 //! the CORS rules of a bucket allow, and what is public (`calls/public`).
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::bucket::Bucket;
 use crate::calls::call::Call;
-use crate::calls::{self, cors, forms, parts, public};
-use crate::client::Client;
+use crate::calls::{self, cors, encryption, forms, parts, public};
+use crate::client::{Client, on_behalf};
 use crate::credentials::Credentials;
 use crate::metrics::{Counted, Metrics};
 use crate::object_age::nanos;
@@ -28,6 +29,7 @@ use crate::protocol::response::{Payload, Response};
 use crate::protocol::signature::{Chain, FormSignature, Signature};
 use crate::protocol::signature_v2;
 use crate::runtime::{self, Failures};
+use crate::types::audit::Via;
 use crate::types::objects::{AccessKey, UMASK};
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE, Timestamp};
 
@@ -74,6 +76,7 @@ impl Service {
     pub(crate) async fn answer(
         &self,
         request: hyper::Request<Incoming>,
+        peer: IpAddr,
         signed: &Notify,
     ) -> hyper::Response<Counted> {
         let ((parts, incoming), began) = (request.into_parts(), runtime::now());
@@ -81,7 +84,8 @@ impl Service {
             (parts.method.clone(), parts.uri.clone(), format!("{:016X}", runtime::random_u64()));
         let (mut inflow, mut cors) =
             (Inflow::new(incoming, parts.headers.contains_key("expect")), HeaderMap::new());
-        let mut response = Box::pin(self.run(parts, &mut inflow, &mut cors, signed)).await.unwrap_or_else(|error| {
+        let answered = Box::pin(self.run(parts, peer, &mut inflow, &mut cors, signed)).await;
+        let mut response = answered.unwrap_or_else(|error| {
             static FAILURES: Failures = Failures::new();
             let is_ours = error.code.status() >= 500 && error.code != Code::NotImplemented;
             if is_ours && let Some(failures) = FAILURES.failed(error.code.status()) {
@@ -101,6 +105,7 @@ impl Service {
     async fn run(
         &self,
         parts: Parts,
+        peer: IpAddr,
         inflow: &mut Inflow,
         cors: &mut HeaderMap,
         signed: &Notify,
@@ -127,7 +132,9 @@ impl Service {
             _ => {}
         }
         if request.is_form() {
-            return Box::pin(self.run_form(request, inflow, cors, signed)).await.map_err(without_details);
+            return Box::pin(self.run_form(request, peer, inflow, cors, signed))
+                .await
+                .map_err(without_details);
         }
         if let Some(access) =
             self.anonymous.as_ref().filter(|_| !request.is_signed() && !request.bucket.is_empty())
@@ -142,7 +149,8 @@ impl Service {
         let call = self.call(&request, &access);
         *cors = cors::of_call(&call).await?;
         let mut body = Body::new(&request, inflow, chain)?;
-        calls::route(&call, &mut body)?.await
+        let response = on_behalf(via(&access, peer), calls::route(&call, &mut body)?).await?;
+        Ok(encryption::confirm(&call, response))
     }
 
     async fn verify(&self, request: &mut Request) -> Result<(Arc<AccessKey>, Chain)> {
@@ -162,6 +170,7 @@ impl Service {
     async fn run_form(
         &self,
         mut request: Request,
+        peer: IpAddr,
         inflow: &mut Inflow,
         cors: &mut HeaderMap,
         signed: &Notify,
@@ -176,7 +185,10 @@ impl Service {
         let lengths = forms::adopt(&mut request, &fields)?;
         signed.notify_one();
         let mut body = Body::of_form(&request, inflow, form, lengths)?;
-        calls::run_form(&self.call(&request, &access), &mut body, &fields).await
+        let call = self.call(&request, &access);
+        let response =
+            on_behalf(via(&access, peer), Box::pin(calls::run_form(&call, &mut body, &fields))).await?;
+        Ok(encryption::confirm(&call, response))
     }
 
     fn call<'r>(&'r self, request: &'r Request, access: &'r AccessKey) -> Call<'r> {
@@ -239,6 +251,12 @@ impl Service {
         }
         Ok(buckets)
     }
+}
+
+/// The author of a request, for the audit log.
+fn via(access: &AccessKey, peer: IpAddr) -> Via {
+    let address = peer.to_canonical().to_string();
+    Via::Request { name: access.name.clone(), id: access.id.clone(), uid: access.uid, address }
 }
 
 /// A failure as the visitors of a site may see it. Its own text may name servers, so only the log gets that.

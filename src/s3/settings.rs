@@ -7,10 +7,12 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::amendments;
 use crate::client::{Client, ClientError};
 use crate::protocol::error::{Code, Result};
 pub(crate) use crate::types::copies::seal;
-use crate::types::{Attr, Cred, FsError, XATTR_SHORT_LEN_MAX, XattrMode, codec};
+use crate::types::object_versions::Amendment;
+use crate::types::{Attr, Cred, FsError, RemoveXattr, SetXattr, XATTR_SHORT_LEN_MAX, XattrMode, codec};
 
 pub(crate) trait Setting: Serialize + DeserializeOwned + Sync {
     /// The name of the attribute.
@@ -35,13 +37,19 @@ pub(crate) fn encode(attr: &Attr, setting: &impl Setting) -> Result<Vec<u8>> {
     })
 }
 
+/// The change that stores a setting. Only root may send it.
+pub(crate) fn amendment<S: Setting>(attr: &Attr, setting: &S) -> Result<Amendment> {
+    let (name, value) = (S::NAME.into(), encode(attr, setting)?.into());
+    Ok(Amendment::SetXattr(SetXattr { inode: attr.inode, name, value, mode: XattrMode::Any }))
+}
+
 pub(crate) async fn set<S: Setting>(client: &Client, attr: &Attr, setting: &S) -> Result<()> {
-    let (root, bytes) = (client.with_cred(Cred::root()), encode(attr, setting)?);
-    Ok(Box::pin(root.setxattr_at(attr.inode, S::NAME, bytes, XattrMode::Any)).await?)
+    Ok(amendments::send(&client.with_cred(Cred::root()), amendment(attr, setting)?).await?)
 }
 
 pub(crate) async fn remove<S: Setting>(client: &Client, attr: &Attr) -> Result<()> {
-    match Box::pin(client.with_cred(Cred::root()).removexattr_at(attr.inode, S::NAME)).await {
+    let removal = Amendment::RemoveXattr(RemoveXattr { inode: attr.inode, name: S::NAME.into() });
+    match amendments::send(&client.with_cred(Cred::root()), removal).await {
         Err(ClientError::Fs(FsError::NoXattr)) => Ok(()),
         removed => Ok(removed?),
     }

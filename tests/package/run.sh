@@ -113,7 +113,11 @@ says host3 'exec 3<>/dev/tcp/host1/7010; printf "GET /lookup?path=/ HTTP/1.0\r\n
 # Check that the server has turned core files off: the kernel then makes root the owner of its files in /proc.
 says host3 'stat -c %U "/proc/$(pgrep --full "^pohmelfs meta")/mem"' root
 
-step "the hourly dump is off until it is enabled"
+step "the audit log and the hourly dump are off until they are enabled"
+fails host1 'systemctl is-enabled pohmelfs-audit'
+on host1 'systemctl start pohmelfs-audit; log=/var/log/pohmelfs-audit/audit.jsonl
+    timeout 60 sh -c "until test -s $log.cursor; do sleep 0.2; done"; mkdir /mnt/audited; rmdir /mnt/audited
+    timeout 60 sh -c "until grep -q /audited $log; do sleep 0.2; done"; systemctl stop pohmelfs-audit'
 fails host1 'systemctl is-enabled pohmelfs-dump.timer'
 on host1 'systemctl enable --now pohmelfs-dump.timer; systemctl start pohmelfs-dump.service
     systemctl disable --now pohmelfs-dump.timer; set -- /var/backups/pohmelfs/*.dump; pohmelfs dump --verify "$1"'

@@ -70,6 +70,16 @@ class Lifecycle(Case):
         until("the moved objects", have_expired)
         self.assertNotIn("new", run("fs", "ls", f"{top}/bin"))
 
+    def test_a_filter_spares_other_tags_and_sizes(self) -> None:
+        for key, body, tags in [("a1", b"12", "k=x"), ("a2", b"1", "k=v"), ("a3", b"12", "k=v&l=w")]:
+            self.s3.put_object(**self.at(key), Body=body, Tagging=tags)
+        narrow = {"Prefix": "a", "Tags": [{"Key": "k", "Value": "v"}], "ObjectSizeGreaterThan": 1}
+        rules = [rule("a", Filter={"And": narrow}), rule("tmp")]
+        self.set_rules(self.s3, *rules)
+        self.assertEqual(self.tls.get_bucket_lifecycle_configuration(Bucket=self.bucket)["Rules"], rules)
+        self.pass_a_day()
+        until("the tagged object", lambda: self.keys() == ["a1", "a2"])
+
     def test_rules_rest_in_copies(self) -> None:
         self.set_rules(self.s3, rule("tmp"))
         copies = self.copies()
@@ -102,7 +112,7 @@ class Lifecycle(Case):
     def test_other_rules_change_nothing(self) -> None:
         self.set_rules(self.s3, rule("a"))
         for expected, *rules in [
-            ("NotImplemented", rule("b", Filter={"Tag": {"Key": "a", "Value": "b"}})),
+            ("InvalidRequest", rule("b", Filter={"And": {"Tags": [{"Key": "a", "Value": "b"}] * 2}})),
             ("NotImplemented", rule("b", Transitions=[{"Days": 1, "StorageClass": "GLACIER"}])),
             ("InvalidArgument", rule("b", 0)),
             ("InvalidArgument", rule("b"), rule("b")),

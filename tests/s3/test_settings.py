@@ -3,7 +3,7 @@
 from typing import Any
 
 from test_web import Web
-from world import client, needs_mount, world
+from world import client, gateway, needs_mount, world
 
 VISITORS = {"Type": "Group", "URI": "http://acs.amazonaws.com/groups/global/AllUsers"}
 PUBLIC = {"Grantee": VISITORS, "Permission": "READ"}
@@ -40,8 +40,23 @@ class Settings(Web):
                 shown = get(s3, setting, at)
                 getattr(s3, f"put_{setting}")(**at, **({argument: shown} if argument else shown))
                 self.assertEqual(get(s3, setting, at), shown)
-        with self.refused("NotImplemented"):
+        with self.refused("InvalidBucketState"):
             self.s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
+
+    def test_aes256_is_accepted_if_the_disks_are_declared_encrypted(self) -> None:
+        process, url = gateway("--disks=encrypted")
+        self.addCleanup(process.terminate)
+        declared, aes = client(url), {"ServerSideEncryption": "AES256"}
+        for s3, asked in [
+            (self.s3, aes),
+            (declared, {"ServerSideEncryption": "aws:kms"}),
+            (declared, {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}),
+        ]:
+            with self.refused("NotImplemented"):
+                s3.put_object(**self.at("a"), **asked)
+        self.assertEqual(self.keys(), [])
+        for reply in [declared.put_object(**self.at("a"), **aes), declared.head_object(**self.at("a"))]:
+            self.assertEqual(reply["ServerSideEncryption"], "AES256")
 
     def test_documents_publish_and_withdraw(self) -> None:
         self.put("a")

@@ -21,6 +21,8 @@ from botocore.exceptions import ClientError
 
 PROGRAM = os.environ["POHMELFS_BIN"]
 ROUNDS = int(os.environ.get("POHMELFS_ROUNDS", "6"))
+VERSION_COUNT = int(os.environ.get("POHMELFS_VERSION_COUNT", "60"))
+SEED = int(os.environ.get("POHMELFS_SEED", time.time_ns()))
 MIB = 1 << 20
 for variable in [name for name in os.environ if name.startswith(("AWS_", "POHMELFS_"))]:
     del os.environ[variable]

@@ -1,19 +1,65 @@
 //! Samples of the feed of changes.
 
+use std::sync::Arc;
+
+use crate::types::audit::*;
 use crate::types::feed::*;
-use crate::types::{Cred, FileKind, InodeId, Name, SessionId, Update};
-use crate::wire::message::{MetaReply, MetaRequest};
+use crate::types::{Cred, FileKind, InodeId, KeySerial, Name, SessionId, Timestamp, Update, codec};
+use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::wire::traffic::RequestKind;
 
 const CURSOR: Cursor = Cursor { mark: 7, next: (300, 2) };
 
-pub(super) fn updates() -> [Update; 3] {
-    [FeedUpdate::Mark(InodeId(3)), FeedUpdate::Closed(vec![InodeId(4)]), FeedUpdate::Pin(InodeId(3))]
-        .map(Update::Feed)
+fn origin(via: Option<Via>) -> Arc<Origin> {
+    Arc::new(Origin { key: Some((KeySerial(9), "k".into())), address: "a".into(), label: "l".into(), via })
+}
+
+pub(super) fn steps() -> [AuditStep; 2] {
+    let via = Via::Request { name: "n".into(), id: "i".into(), uid: 5, address: "b".into() };
+    [AuditStep::Origin(origin(Some(via))), AuditStep::Order(origin(None), "o".into())]
+}
+
+fn audited(change: Reported) -> FeedAnswer {
+    use DeedKind::*;
+    let kinds = [
+        Order,
+        TopChanged,
+        TagsSet,
+        BucketSet,
+        VersionAdded,
+        MarkerAdded,
+        VersionDeleted,
+        RetentionSet,
+        HoldSet,
+    ];
+    let deed = |kind| Deed { kind, path: Some("p".into()), version: Some("v".into()), detail: "d".into() };
+    let facts = kinds.map(|kind| Fact::Deed(deed(kind), CURSOR)).into_iter().chain([Fact::Change(change)]);
+    let stamp = (Timestamp(4), Actor { uid: Some(5), origin: Some(origin(None)) });
+    let entries = facts.map(|fact| Audited { fact, stamp: stamp.clone() }).collect();
+    FeedAnswer::Audited { entries, next: CURSOR, has_more: true }
+}
+
+pub(super) fn updates() -> [Update; 4] {
+    [
+        FeedUpdate::Mark(InodeId(3)),
+        FeedUpdate::Closed(vec![InodeId(4)]),
+        FeedUpdate::Pin(InodeId(3)),
+        FeedUpdate::Audit(InodeId(3)),
+    ]
+    .map(Update::Feed)
 }
 
 pub(super) fn requests() -> Vec<MetaRequest> {
     let query = FeedQuery { cred: Cred::root(), dir: InodeId(3), since: Some(CURSOR), waits: true };
-    vec![MetaRequest::Feed(query.clone()), MetaRequest::FeedOfUsers(query)]
+    let attributed = MetaRequest::Attributed(origin(Some(Via::Lifecycle)), vec![10].into());
+    assert_eq!(RequestKind::of(kind::META, &codec::encode(&attributed).unwrap()), Some(RequestKind::Update));
+    vec![
+        MetaRequest::Feed(query.clone()),
+        MetaRequest::FeedOfUsers(query.clone()),
+        attributed,
+        MetaRequest::Audit(query),
+        MetaRequest::NoteOrder(origin(None), "o".into()),
+    ]
 }
 
 pub(super) fn replies() -> Vec<MetaReply> {
@@ -31,8 +77,9 @@ pub(super) fn replies() -> Vec<MetaReply> {
         session: SessionId(6),
         cursor: CURSOR,
     });
+    let audited = audited(changes[0].clone());
     let page = FeedAnswer::Page { changes: changes.into(), next: CURSOR, has_more: true };
-    let answers = [page, FeedAnswer::Forgotten, FeedAnswer::Unmarked].map(Ok).map(MetaReply::Feed);
+    let answers = [page, FeedAnswer::Forgotten, FeedAnswer::Unmarked, audited].map(Ok).map(MetaReply::Feed);
     answers
         .into_iter()
         .chain([MetaReply::Unclosed { files: vec![InodeId(4)], reply: vec![3].into() }])

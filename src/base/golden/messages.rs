@@ -237,6 +237,7 @@ fn golden_meta_messages() {
             super::machines::replies(),
             vec![super::sessions::renewed()],
             super::sites::replies(),
+            vec![MetaReply::TrustUnderLocks(Box::default())],
         ]
         .concat(),
     );

@@ -23,6 +23,8 @@ pub(crate) mod machines;
 #[cfg(test)]
 mod messages;
 #[cfg(test)]
+pub(crate) mod object_versions;
+#[cfg(test)]
 pub(crate) mod objects;
 #[cfg(test)]
 pub(crate) mod policies;

@@ -166,6 +166,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(super::space::unlinks());
     all.extend(super::snapshots::updates());
     all.extend(super::objects::updates());
+    all.extend(super::object_versions::updates());
     all.extend(super::delegations::range_claims(make(FileKind::File)));
     all.extend(super::feed::updates());
     all.extend(super::sessions::updates());
@@ -223,6 +224,7 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::MadeOwned { attr: attr(), record: "r".into(), dir_version: crate::types::Version(2) },
         super::sessions::reply(),
         UpdateReply::LocksClaimed(super::sessions::held()),
+        super::object_versions::reply(),
     ]
 }
 
@@ -253,6 +255,8 @@ pub(super) fn queries() -> Vec<Query> {
         super::objects::list(),
         Query::AccessKeys,
         Query::Permissions { start: inode, name: Some(name("a")) },
+        super::object_versions::query(),
+        Query::Seal { inode, or_below: true },
     ]
 }
 
@@ -385,6 +389,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(super::background::steps().map(Op::Pending));
     all.push(Op::ContinueEdit(InodeId(3)));
     all.extend(super::sites::steps().map(Op::Sites));
+    all.extend(super::feed::steps().map(Op::Audit));
     all
 }
 

@@ -28,7 +28,7 @@ const SKEW_MAX: i64 = 60 * Timestamp::NANOS;
 /// # Errors
 /// When the view cannot be read: the node must stop.
 pub fn apply(txn: &mut Txn<'_>, command: &Command) -> Result<Reply, ViewError> {
-    txn.events.ways.clear();
+    txn.events.begin_command();
     let saved = |txn: &mut Txn<'_>| snapshots::saving(txn, &command.op, &|txn| decide(txn, command));
     for_caller(super::rewrite::following(txn, command, &saved))
 }
@@ -108,6 +108,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Sessions(step) => clients::step(txn, at, step),
         Op::Machines(step) => machines::step(txn, step),
         Op::Sites(step) => super::site_steps::step(txn, at, step),
+        Op::Audit(step) => Ok(feed::deeds::step(txn, at, step)?),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
@@ -156,14 +157,15 @@ fn checked_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> St
     single_update(txn, caller, update, Author::Checked(caller, update))
 }
 
-/// Quotas, the feed and lapsed locks see every update here, however it has come.
+/// Seals, quotas, the feed and lapsed locks see every update here, however it has come.
 fn single_update(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     update: &Update,
     author: Author<'_>,
 ) -> Step<UpdateReply> {
-    let reply = feed::observed(txn, caller.session, update, &mut |txn| {
+    super::versions::seal::admit(txn, update)?;
+    let reply = feed::observed(txn, caller, update, &mut |txn| {
         space::accounted(txn, author, &mut |txn| client_update(txn, caller, update))
     })?;
     super::locks::lapsed::follow_update(&txn.records, update)?;
@@ -205,6 +207,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Clone(clone) => ops::clone::clone(txn, caller, clone),
         Update::Replace(replace) => ops::replace::replace(txn, caller, replace),
         Update::Object(update) => super::objects::updates::update(txn, caller, update),
+        Update::Versions(update) => super::versions::update(txn, caller, update),
         Update::AccessKey(update) => super::objects::access_keys::update(txn, update),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),

@@ -124,6 +124,9 @@ pub enum Op {
     /// A change of the two sites, or of a waiver.
     #[doc(hidden)]
     Sites(crate::types::sites::SiteStep),
+    /// Tells an audit who has sent an update or an order.
+    #[doc(hidden)]
+    Audit(crate::types::audit::AuditStep),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -179,6 +182,7 @@ impl Op {
             Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
             Self::Tiers(_) => (Level::TIERS, 0),
             Self::Sites(_) => (Level::SITES, 0),
+            Self::Audit(_) => (Level::AUDIT, crate::types::audit::DETAIL_LEN_MAX),
             Self::Pending(_) => (Level::PACKS, 0),
             Self::ContinueEdit(_) => (Level::LONG_EDITS, 0),
             Self::Upkeep(_) => (Level::UPKEEP, 0),

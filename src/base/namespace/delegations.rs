@@ -80,6 +80,7 @@ pub fn needed_by(update: &Update) -> Touched {
         | Payload::Extents(_)
         | Payload::Object(_)
         | Payload::Unlinks(_)
+        | Payload::Deletion(_)
         | Payload::Resend(_) => {}
     }
     let only_read = reach.read.map(|(inode, _)| inode);

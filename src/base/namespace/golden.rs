@@ -21,7 +21,7 @@ use super::servers::{machines, rate_limit, signatures, tiers};
 use super::store::acl::{Extended, Named};
 use super::store::records::tests::sample_inode;
 use super::store::records::*;
-use super::store::{acl, keys, site_records};
+use super::store::{acl, keys, object_locks, seal_records, site_records, version_records};
 use super::{BlockUse, Op, View, block_refs};
 use crate::golden::{self, Sample};
 use crate::types::pending::{CrawlSchedule, Dirty};
@@ -230,6 +230,7 @@ fn of_files_and_servers() -> Vec<Sample> {
         of("", &super::feed::pins::Pin),
         of("", &super::feed::marks::Mark { since: Timestamp(3), until: Timestamp(4) }),
         of("", &super::feed::closes::Closer(2)),
+        of("", &crate::types::audit::Actor { uid: Some(5), origin: Some(std::sync::Arc::default()) }),
         of("", &Label { label: "lab".into() }),
         of("held", &held),
         of("waiting", &StoredLock { waiting, ..held }),
@@ -305,6 +306,7 @@ fn values() -> Vec<Sample> {
     all.push(of("", &super::dentry::sorted::Progress::DONE));
     all.push(of("", &super::dentry::sorted::Target(InodeId(300))));
     all.push(of("", &golden::objects::access_key()));
+    all.extend(version_values());
     all.extend(client_samples());
     all.extend(machine_samples());
 
@@ -361,6 +363,35 @@ fn client_samples() -> [Sample; 7] {
     ]
 }
 
+fn version_values() -> Vec<Sample> {
+    use super::store::version_records::{HistoryEntry, Successor, Tip, Versioned};
+    use crate::golden::object_versions::{LOCK, VERSIONING, key};
+
+    let (number, inode, mtime, older) = (400, InodeId(3), Timestamp(2), Some(5));
+    let newer = Some(Successor { number: 401, at: Timestamp(6), ran_ms: 7 });
+    let lock = version_records::StoredLock { shown: LOCK, due_ms: 8 };
+    let (session, until) = (SessionId(6), Timestamp(7));
+    let sealing =
+        Some(seal_records::Sealing { dir: inode, epoch: Epoch(4), session, until, is_walking: true });
+    let (way, obstacles) = (vec![(inode, Cookie(5))], vec![("p".into(), seals::Obstacle::HardLink)]);
+    vec![
+        of("", &VERSIONING),
+        of(
+            "",
+            &HistoryEntry { number, inode, size: 4, mtime, is_marker: false, is_null: true, older, newer },
+        ),
+        of("", &Tip { newest: number, null: older }),
+        of("", &Versioned { key: key(), number, lock }),
+        of("", &object_locks::Clock { ran_ms: 300, at: Timestamp(7) }),
+        of("", &object_locks::ComplianceLimit(30)),
+        of("", &object_locks::LockCount(2)),
+        of("", &object_locks::Bypass),
+        of("", &seal_records::Seals { bucket_count: 2, last_number: number, sealing }),
+        of("", &seal_records::SealWalk { silent: [session].into(), way, obstacles }),
+        of("", &seal_records::Allowances([inode].into())),
+    ]
+}
+
 /// Each table, and the name of a sample of its values. The format level has a golden file of its own,
 /// which the tests in `ops/level.rs` check.
 const TABLES: &[(u8, &str)] = &[
@@ -396,6 +427,7 @@ const TABLES: &[(u8, &str)] = &[
     (keys::MACHINES, "shared settings"),
     (keys::SORTED, "sorted name"),
     (keys::ACCESS_KEY, "access key"),
+    (keys::VERSIONS, "sealed bucket"),
     (keys::FEED, "mark"),
     (keys::CLIENTS, "lapsed session"),
     (keys::LINEAGE[0], "lineage"),
@@ -495,6 +527,7 @@ fn golden_keys() {
         ("shared settings", machines::SETTINGS.to_vec()),
         ("sorted name", keys::sorted(InodeId(2), b"a/")),
         ("access key", keys::access_key("n")),
+        ("sealed bucket", version_records::key(version_records::BUCKET, InodeId(2)).to_vec()),
         ("lineage", keys::LINEAGE.to_vec()),
         ("policy", keys::policy(InodeId(20)).to_vec()),
         ("fast servers", keys::FAST_SERVERS.to_vec()),
@@ -512,8 +545,14 @@ fn golden_keys() {
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");
     assert_eq!(tags, tables(), "each table has a frozen key");
+    let all = keys.into_iter().chain(further_keys(id));
+    golden::check("keys", all.map(|(name, key)| (name.to_owned(), key)).collect());
+}
+
+/// The keys of tables that hold several kinds of records.
+fn further_keys(id: BlockId) -> Vec<(&'static str, Vec<u8>)> {
     let task = edits::Task { after: 1, last: 2, work: edits::Work::Delete };
-    let more = [
+    vec![
         ("dumps", keys::DUMPS.to_vec()),
         ("tier", keys::tier(InodeId(20))),
         ("clone count", keys::clone_count(InodeId(4096 + 22))),
@@ -531,8 +570,18 @@ fn golden_keys() {
         ("fences", keys::clients::key(keys::clients::FENCES, 6).to_vec()),
         ("lock claims", keys::clients::key(keys::clients::LOCK_CLAIMS, 14).to_vec()),
         ("staged extent", staged::key(InodeId(20), 8192)),
-    ];
-    golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
+        ("history entry", version_records::entry_key(&golden::object_versions::key(), 400)),
+        ("tip of a history", version_records::tip_key(&golden::object_versions::key())),
+        ("versioned inode", version_records::key(version_records::VERSIONED, InodeId(2)).to_vec()),
+        ("clock of versions", object_locks::CLOCK.to_vec()),
+        ("limit of compliance", object_locks::LIMIT.to_vec()),
+        ("count of retentions", object_locks::retention_key(300)),
+        ("count of legal holds", object_locks::HOLDS.to_vec()),
+        ("bypass of governance", object_locks::bypass_key("i")),
+        ("seals", seal_records::SEALS.to_vec()),
+        ("walk of a sealing", seal_records::WALK.to_vec()),
+        ("allowances of versioning", seal_records::ALLOWANCES.to_vec()),
+    ]
 }
 
 #[test]

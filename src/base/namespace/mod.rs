@@ -10,7 +10,8 @@
 //! | the filesystem | `dentry`, `inodes`, `contents`, `edits`, `locks`; `ops` changes them |
 //! | sessions and cache coherence | `clients`, `touched`, `holders`, `delegations`, `client_cache` |
 //! | what a confined key may do | `confined_keys`, `tenancy` |
-//! | features | `snapshots`, `space` (quotas and trash), `feed`, `objects` (S3), `inline_writes` |
+//! | features | `snapshots`, `space` (quotas and trash), `feed`, `inline_writes` |
+//! | S3 | `objects`, `versions` |
 //! | administration | `servers`, `site_steps`, `background`, `rewrite`, `restore`, `check`, `bounded_check` |
 //!
 //! Not here: leadership, durability, and clients that wait.
@@ -52,6 +53,7 @@ mod store;
 mod tenancy;
 mod touched;
 mod txn;
+mod versions;
 
 pub use apply::apply;
 #[doc(hidden)]
@@ -112,7 +114,7 @@ pub use query::query;
 pub use query::room_for_files;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
 #[doc(hidden)]
-pub use restore::{dumped_block, dumped_lineage, dumped_retention, is_dumped_sites};
+pub use restore::{dumped_block, dumped_lineage, dumped_retention, is_dumped_bucket, is_dumped_sites};
 #[doc(hidden)]
 pub use servers::machines;
 #[doc(hidden)]
@@ -126,6 +128,8 @@ pub use servers::tiers;
 pub use store::key::Key;
 pub use store::keys::counting_key_len;
 pub use store::memory::MemoryView;
+#[doc(hidden)]
+pub use store::object_locks::{has_locked_versions, versions_piece_ms};
 pub use store::view::{Change, ChangeSet, View, ViewError};
 pub use tenancy::Tenancy;
 #[doc(hidden)]

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::audit::{Deed, Stamp};
 use super::{Cred, FileKind, InodeId, Name, RequestId, SessionId};
 
 /// A reader renews its mark this often.
@@ -112,6 +113,8 @@ pub enum FeedUpdate {
     Closed(Vec<InodeId>),
     /// Lets a directory outlive its last object, because it is the root of a mount or of a key.
     Pin(InodeId),
+    /// Like `Mark`. While it lasts, all events get their actors.
+    Audit(InodeId),
 }
 
 /// Asks for the changes below a marked directory.
@@ -137,6 +140,26 @@ pub enum FeedAnswer {
     Forgotten,
     /// The directory has not been marked all the time since the cursor.
     Unmarked,
+    /// The `Page` of an audit.
+    Audited {
+        entries: Vec<Audited>,
+        next: Cursor,
+        has_more: bool,
+    },
+}
+
+/// One entry of an audit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Audited {
+    pub fact: Fact,
+    pub stamp: Stamp,
+}
+
+/// New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fact {
+    Change(Reported),
+    Deed(Deed, Cursor),
 }
 
 /// A name below the watched directory.

@@ -107,6 +107,9 @@ impl Level {
     /// From this level on, a cluster may have two sites. A client that knows it writes to both.
     #[doc(hidden)]
     pub const SITES: Self = Self(7);
+    /// Buckets keep versions of their objects, and lock them.
+    #[doc(hidden)]
+    pub const VERSIONS: Self = Self(7);
     /// From this level on, small files may be packed, and the state has the rewriter's pending work.
     #[doc(hidden)]
     pub const PACKS: Self = Self(6);
@@ -121,6 +124,9 @@ impl Level {
     /// ended session's claims are unchanged.
     #[doc(hidden)]
     pub const GRACE: Self = Self(7);
+    /// From this level on, the feed of changes can name their authors.
+    #[doc(hidden)]
+    pub const AUDIT: Self = Self(7);
     /// From this level on, mounts report their fences.
     #[doc(hidden)]
     pub const FENCES: Self = Self(7);

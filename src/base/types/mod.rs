@@ -6,6 +6,8 @@
 
 mod address;
 mod attr;
+#[doc(hidden)]
+pub mod audit;
 mod block;
 mod capacity;
 mod claim;
@@ -29,6 +31,8 @@ mod lock;
 pub mod machines;
 mod name;
 #[doc(hidden)]
+pub mod object_versions;
+#[doc(hidden)]
 pub mod objects;
 mod params;
 #[doc(hidden)]
@@ -39,6 +43,8 @@ mod policy;
 mod records;
 mod recovery;
 mod resend;
+#[doc(hidden)]
+pub mod seals;
 #[doc(hidden)]
 pub mod sessions;
 mod shard;

@@ -28,6 +28,11 @@ impl BlockId {
         Self { index: u64::from(MARK) << 56 | u64::from(number) << 48 | self.index & INDEX_MASK, ..self }
     }
 
+    /// True if this id, or that of its shards, is also the id of a shard of another block.
+    pub(crate) const fn is_ambiguous(self) -> bool {
+        self.index > INDEX_MASK
+    }
+
     /// The number of the shard with this id; none for the id of a block.
     #[must_use]
     pub fn shard_number(self) -> Option<u8> {

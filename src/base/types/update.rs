@@ -113,6 +113,9 @@ pub enum Update {
     /// in a block instead.
     #[doc(hidden)]
     PublishInline(Publish),
+    /// Versions and locks of objects.
+    #[doc(hidden)]
+    Versions(Box<super::object_versions::VersionsUpdate>),
 }
 
 impl Update {
@@ -230,6 +233,9 @@ pub enum UpdateReply {
     /// Answer to a claim on the locks of a file: those that the session holds there.
     #[doc(hidden)]
     LocksClaimed(Vec<super::HeldLock>),
+    /// Answer to `Versions`. After a refusal, the update has changed nothing.
+    #[doc(hidden)]
+    Versions(Box<super::object_versions::Ruling>),
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.
@@ -395,6 +401,12 @@ pub enum Query {
     /// outlives changes of names, so a cached answer may have old times, size and link count.
     #[doc(hidden)]
     Permissions { start: InodeId, name: Option<super::Name> },
+    /// A question about the versions of objects at or below a directory.
+    #[doc(hidden)]
+    Versions(InodeId, Box<super::object_versions::VersionsQuery>),
+    /// Whether the seal of a bucket covers an inode: a `SealInfo`, encoded in a [`QueryReply::Xattr`].
+    #[doc(hidden)]
+    Seal { inode: InodeId, or_below: bool },
 }
 
 impl Query {
@@ -490,6 +502,8 @@ impl Query {
             | Self::Permissions { start: inode, .. }
             | Self::List { inode, .. }
             | Self::Object(inode, _)
+            | Self::Versions(inode, _)
+            | Self::Seal { inode, .. }
             | Self::GetAttr { inode }
             | Self::Access { inode, .. }
             | Self::ReadLink { inode }

@@ -8,7 +8,9 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use super::feed::FeedUpdate;
-use super::objects::{AccessKey, Body, Note, ObjectUpdate, Put};
+use super::object_versions::{Amendment, Delete, LockChange, VersionsUpdate};
+use super::objects::{AccessKey, Body, KEY_LEN_MAX, Note, ObjectUpdate, Put};
+use super::seals::SealUpdate;
 use super::sessions::SessionUpdate;
 use super::snapshots::SnapshotUpdate;
 use super::space::SpaceUpdate;
@@ -88,6 +90,8 @@ pub enum Payload<'u> {
     Resend(&'u Resend),
     /// Sessions and requests.
     Sessions(&'u SessionUpdate),
+    /// The key of a version, and the names that may go or come with its deletion.
+    Deletion(&'u Delete),
 }
 
 impl Update {
@@ -181,10 +185,12 @@ impl Update {
                 NewContents::Of(from) => (4, Grows, Write, Sent, copies(*from, replace.inode), Plain(0)),
             },
             Self::Object(update) => return of_object(update),
+            Self::Versions(update) => return of_versions(update),
             Self::AccessKey(_) => (4, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX)),
             Self::Session(update) => return of_session(update),
             Self::Feed(FeedUpdate::Mark(dir)) => (5, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
             Self::Feed(FeedUpdate::Pin(dir)) => (6, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
+            Self::Feed(FeedUpdate::Audit(dir)) => (7, Stays, Admin, Sent, reads(*dir, Use::Read), Plain(0)),
             Self::Feed(FeedUpdate::Closed(files)) => {
                 (5, Stays, Read, Sent, NOTHING, Plain(size_of_val(files.as_slice())))
             }
@@ -266,6 +272,7 @@ impl Update {
             Payload::Unlinks(unlinks) => {
                 checked.extend(unlinks.chunk_by(|a, b| a.parent == b.parent).map(|run| run[0].parent));
             }
+            Payload::Deletion(delete) => checked.extend(delete.seen.names.iter().map(|name| name.parent)),
             Payload::Reads(reads) => checked.extend(reads.iter().map(|read| read.inode)),
             // The steps of a batch need no tokens: `namespace/tenancy` judges them by the delegation.
             Payload::Delegation(update) => checked.extend(update.taken()),
@@ -352,10 +359,7 @@ const fn of_space(update: &SpaceUpdate) -> Description<'_> {
 const fn of_object(update: &ObjectUpdate) -> Description<'_> {
     let (space, reach, payload) = match update {
         ObjectUpdate::Put(put) | ObjectUpdate::Copy(put, _) => {
-            let file = if let Body::Unnamed(file) = put.body { changes(file) } else { NOTHING };
-            let reach =
-                Reach { names: [Some((put.parent, &put.name)), None], targets: true, makes: true, ..file };
-            (Space::Grows, reach, Payload::Object(put))
+            (Space::Grows, puts(put), Payload::Object(put))
         }
         ObjectUpdate::Remove { names, .. } => (Space::Stays, NOTHING, Payload::Unlinks(names.as_slice())),
         ObjectUpdate::Note(inode, _, bytes) => (Space::Grows, changes(*inode), Payload::Plain(bytes.len())),
@@ -370,6 +374,52 @@ const fn of_object(update: &ObjectUpdate) -> Description<'_> {
     };
     let level = if is_later { Level::OBJECTS_KEEP } else { Level(4) };
     Description { level, space, need: Need::WholeWrite, delivery: Delivery::Sent, reach, payload }
+}
+
+const fn of_versions(update: &VersionsUpdate) -> Description<'_> {
+    use Need::WholeWrite;
+    use Payload::Plain;
+    use Space::{Grows, Stays};
+
+    let (space, need, reach, payload) = match update {
+        VersionsUpdate::Put(new) => (Grows, WholeWrite, puts(&new.put), Payload::Object(&new.put)),
+        VersionsUpdate::Delete(delete) => {
+            let heir = if let Some(heir) = delete.seen.heir { changes(heir) } else { NOTHING };
+            let space = if delete.version.is_some() { Stays } else { Grows };
+            (space, WholeWrite, Reach { makes: true, ..heir }, Payload::Deletion(delete))
+        }
+        VersionsUpdate::Seal(update) => match update {
+            SealUpdate::Allow(dir, _) => (Stays, Need::Admin, reads(*dir, Use::Checked), Plain(0)),
+            SealUpdate::Step { dir, .. } => (Stays, WholeWrite, reads(*dir, Use::Checked), Plain(0)),
+            SealUpdate::Heard { open: None, .. } => (Stays, Need::Read, NOTHING, Plain(0)),
+            SealUpdate::Heard { open: Some(file), .. } => {
+                (Stays, Need::Write, reads(*file, Use::Write), Plain(0))
+            }
+            SealUpdate::Abort(_) => (Stays, WholeWrite, NOTHING, Plain(0)),
+            SealUpdate::End { dir, from, .. } => {
+                (Stays, Need::Admin, reads(*dir, Use::Checked), Plain(from.len()))
+            }
+        },
+        VersionsUpdate::Amend(amendment) => {
+            let (space, reach, len) = match amendment {
+                Amendment::Note(inode, _, bytes) => (Grows, changes(*inode), bytes.len()),
+                Amendment::Clear(name, _) => (Stays, removes(name), 0),
+                Amendment::Mode(inode, _) => (Stays, changes(*inode), 0),
+                Amendment::SetXattr(set) => (Grows, changes(set.inode), set.name.len() + set.value.len()),
+                Amendment::RemoveXattr(old) => (Stays, changes(old.inode), old.name.len()),
+            };
+            (space, WholeWrite, reach, Plain(len))
+        }
+        VersionsUpdate::Lock { key, change, .. } => {
+            let id_len =
+                if let LockChange::Retention { bypass: Some(id), .. } = change { id.len() } else { 0 };
+            (Stays, WholeWrite, reads(key.bucket, Use::Checked), Plain(key.key.len() + id_len))
+        }
+        VersionsUpdate::LimitCompliance(_) => (Stays, Need::Admin, NOTHING, Plain(0)),
+        VersionsUpdate::AllowBypass(id) => (Stays, Need::Admin, NOTHING, Plain(id.len())),
+        VersionsUpdate::ConfigureLock(dir, _) => (Stays, WholeWrite, reads(*dir, Use::Checked), Plain(0)),
+    };
+    Description { level: Level::VERSIONS, space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const fn has_settled(put: &Put) -> bool {
@@ -428,6 +478,11 @@ const fn makes(make: &MakeNode) -> Reach<'_> {
     Reach { names: [Some((make.parent, &make.name)), None], makes: true, ..NOTHING }
 }
 
+const fn puts(put: &Put) -> Reach<'_> {
+    let file = if let Body::Unnamed(file) = put.body { changes(file) } else { NOTHING };
+    Reach { names: [Some((put.parent, &put.name)), None], targets: true, makes: true, ..file }
+}
+
 const fn removes(unlink: &Unlink) -> Reach<'_> {
     Reach { names: [Some((unlink.parent, &unlink.name)), None], targets: true, ..NOTHING }
 }
@@ -453,6 +508,11 @@ impl<'u> Payload<'u> {
                 names.chain(notes).chain(self.extents().iter().map(of_extent)).sum()
             }
             Self::Unlinks(unlinks) => unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum(),
+            Self::Deletion(Delete { key, bypass, seen, .. }) => {
+                let below: usize = seen.below.iter().map(|name| 1 + name.as_bytes().len()).sum();
+                let path = Self::Unlinks(&seen.names).weight() + below;
+                path + key.key.len() + bypass.as_ref().map_or(0, String::len)
+            }
             Self::Reads(reads) => size_of_val(reads),
             Self::Delegation(update) => update.weight(),
             Self::Resend(resend) => resend.changes.iter().map(Resent::weight).sum(),
@@ -474,6 +534,9 @@ impl<'u> Payload<'u> {
         match self {
             Self::Plain(_) | Self::Extents(_) | Self::Object(_) => None,
             Self::Unlinks(unlinks) => over(unlinks.len(), Update::UNLINKS_MAX, "names"),
+            Self::Deletion(Delete { seen, .. }) => {
+                over(seen.names.len() + seen.below.len(), KEY_LEN_MAX / 2, "names")
+            }
             Self::Reads(reads) => over(reads.len(), Update::ACCESSED_MAX, "inodes"),
             Self::Delegation(update) => {
                 (!update.is_bounded()).then(|| "a request of a holder names too many inodes or steps".into())
@@ -494,6 +557,7 @@ impl<'u> Payload<'u> {
             Self::Object(_) => &[],
             Self::Plain(_)
             | Self::Unlinks(_)
+            | Self::Deletion(_)
             | Self::Reads(_)
             | Self::Delegation(_)
             | Self::Resend(_)

@@ -35,14 +35,19 @@ impl Query {
                 Use::Walk(names)
             }
             Self::Permissions { name, .. } => Use::Walk(name.as_slice()),
-            Self::GetAttr { .. } | Self::Parent { .. } => Use::Walk(&[]),
+            Self::GetAttr { .. } | Self::Parent { .. } | Self::Seal { or_below: false, .. } => Use::Walk(&[]),
+            Self::Seal { or_below: true, .. } => Use::Checked,
             Self::Access { .. }
             | Self::ReadLink { .. }
             | Self::GetXattr { .. }
             | Self::ListXattr { .. }
             | Self::TestLock { .. }
             | Self::LockWaits { .. } => Use::Checked,
-            Self::ReadDir { .. } | Self::List { .. } | Self::Extents { .. } | Self::Object(..) => Use::Read,
+            Self::ReadDir { .. }
+            | Self::List { .. }
+            | Self::Extents { .. }
+            | Self::Object(..)
+            | Self::Versions(..) => Use::Read,
             Self::Cuts { .. } => Use::Write,
             Self::StatFs | Self::Map { .. } | Self::Ahead { .. } | Self::AccessKeys => return None,
         };

@@ -262,6 +262,15 @@ pub enum MetaRequest {
     FeedOfUsers(crate::types::feed::FeedQuery),
     #[doc(hidden)]
     Sites(super::sites::SitesRequest),
+    /// An encoded `Update` or `Change`, with its origin. A gateway may state only the `via`.
+    #[doc(hidden)]
+    Attributed(std::sync::Arc<crate::types::audit::Origin>, bytes::Bytes),
+    /// Like `Feed`, with actors and deeds.
+    #[doc(hidden)]
+    Audit(crate::types::feed::FeedQuery),
+    /// A server has received this order during an audit.
+    #[doc(hidden)]
+    NoteOrder(std::sync::Arc<crate::types::audit::Origin>, String),
 }
 
 impl MetaRequest {
@@ -279,6 +288,7 @@ impl MetaRequest {
                 | Self::FlushBelow(..)
                 | Self::Feed(_)
                 | Self::FeedOfUsers(_)
+                | Self::Audit(_)
                 | Self::Peek(Peek::Ask(_))
         )
     }
@@ -618,6 +628,9 @@ pub enum MetaReply {
     Renewed(super::renewal::Renewed),
     #[doc(hidden)]
     Sites(super::sites::SitesReply),
+    /// As `Trust`, for a data server, while versions of objects are locked.
+    #[doc(hidden)]
+    TrustUnderLocks(Box<super::rights::Trust>),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

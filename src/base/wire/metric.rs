@@ -115,6 +115,9 @@ metrics! {
     TRASH_BYTES = "pohmelfs_trash_bytes", Gauge, "Bytes of the files in the trash.";
     TRASH_INODES = "pohmelfs_trash_inodes", Gauge, "Files and directories in the trash.";
     TRASH_GIVEN_UP = "pohmelfs_trash_given_up_total", Counter, "Files and directories that were purged early from the trash because space was short.";
+    NONCURRENT_VERSIONS = "pohmelfs_noncurrent_versions", Gauge, "Noncurrent versions of S3 objects.";
+    NONCURRENT_BYTES = "pohmelfs_noncurrent_bytes", Gauge, "Bytes of the noncurrent versions, without replicas.";
+    DELETE_MARKERS = "pohmelfs_delete_markers", Gauge, "Delete markers in S3 buckets.";
     SNAPSHOTS = "pohmelfs_snapshots", Gauge, "Snapshots of directories.";
     SCHEDULE_LATE = "pohmelfs_snapshot_schedule_late_seconds", Gauge, "For how long the most overdue scheduled snapshot has been due.";
     BACKUP_TIME = "pohmelfs_backup_timestamp_seconds", Gauge, "Time of a directory's newest snapshot that was sent or received; label: inode.";

@@ -13,6 +13,7 @@ use super::rights::{Denial, RightsRequest};
 use super::sites::SitesRequest;
 use super::{Role, RpcError};
 pub use crate::types::Need;
+use crate::types::object_versions::VersionsQuery;
 use crate::types::{Access, InodeId, KeyInfo, KeyRole, Query, ROOT_INODE, SessionId, Update, Use};
 
 impl Need {
@@ -99,6 +100,7 @@ impl Need {
             MetaRequest::Background(BackgroundRequest::SetRateAuto | BackgroundRequest::SetPacking(_)) => {
                 Self::Admin
             }
+            MetaRequest::Attributed(..) | MetaRequest::Audit(_) => Self::Admin,
             MetaRequest::Check
             | MetaRequest::Progress
             | MetaRequest::Blocks { .. }
@@ -124,6 +126,7 @@ impl Need {
             | MetaRequest::Homes { .. }
             | MetaRequest::History(_)
             | MetaRequest::Level
+            | MetaRequest::NoteOrder(..)
             | MetaRequest::Rights(RightsRequest::Signing) => Self::Server,
         }
     }
@@ -163,7 +166,8 @@ impl Need {
         match query {
             Query::Access { access, .. } if access.0 & Access::WRITE.0 != 0 => Self::Write,
             Query::Ahead { .. } => Self::WholeRead,
-            Query::Object(..) => Self::WholeRead,
+            Query::Versions(_, query) if matches!(**query, VersionsQuery::Buckets(_)) => Self::Read,
+            Query::Object(..) | Query::Versions(..) => Self::WholeRead,
             // The secrets would still open the files after the caller's key is revoked.
             Query::AccessKeys => Self::Admin,
             Query::Lookup { .. }
@@ -183,6 +187,7 @@ impl Need {
             | Query::Steps { .. }
             | Query::List { .. }
             | Query::Cuts { .. }
+            | Query::Seal { .. }
             | Query::Permissions { .. }
             | Query::Here { .. } => Self::Read,
         }
@@ -220,9 +225,8 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
             if matches!(request.update, Update::OpenSession(_)) { Vec::new() } else { vec![request.session] }
         }
         MetaRequest::Abandon(blocks) => {
-            let mut sessions = Vec::from_iter(blocks.iter().map(|entry| entry.block.session));
-            sessions.dedup();
-            sessions
+            let runs = blocks.chunk_by(|a, b| a.block.session == b.block.session);
+            runs.map(|run| run[0].block.session).collect()
         }
         MetaRequest::Sites(SitesRequest::Waive(waiver) | SitesRequest::Return(waiver)) => {
             vec![waiver.session]
@@ -252,6 +256,9 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Past { .. }
         | MetaRequest::Feed(_)
         | MetaRequest::FeedOfUsers(_)
+        | MetaRequest::Attributed(..)
+        | MetaRequest::Audit(_)
+        | MetaRequest::NoteOrder(..)
         | MetaRequest::Flush(_)
         | MetaRequest::FlushBelow(..)
         | MetaRequest::Space { .. }

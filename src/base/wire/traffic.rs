@@ -42,8 +42,8 @@ impl RequestKind {
         match (frame, request) {
             // Query, Lease, Records.
             (kind::META, [1 | 16 | 20, ..]) => Some(Self::Query),
-            // Update, Change.
-            (kind::META, [0 | 22, ..]) => Some(Self::Update),
+            // Update, Change, Attributed.
+            (kind::META, [0 | 22 | 53, ..]) => Some(Self::Update),
             (kind::LEASED, _) => Some(Self::Query),
             // Put, Assemble, Relay.
             (kind::DATA, [0 | 10 | 14, ..]) => Some(Self::Write),

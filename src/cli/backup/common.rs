@@ -1,5 +1,7 @@
 //! What these commands share: the line of progress and the summary.
 
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -7,7 +9,10 @@ use serde_json::Value;
 
 use super::super::{Failure, progress, text};
 use crate::client::backup::{Origin, Progress};
+use crate::client::{Client, ClientError};
 use crate::runtime;
+use crate::types::InodeId;
+use crate::types::object_versions::VersionedBuckets;
 use crate::types::snapshots::Snapshot;
 
 /// The exit code of a command that has saved or restored all but some files.
@@ -31,6 +36,33 @@ pub(in super::super) fn doubt(snapshot: &Snapshot) -> Option<String> {
     (!mounts.is_empty()).then(|| {
         format!("may lack the last writes of mounts that are silent, cannot store them, or are of an older release: {mounts}")
     })
+}
+
+/// Warns if the directory at `path` has histories of S3 objects, which no copy carries.
+pub(super) async fn warn_of_versions(client: &Client, dir: InodeId, path: &Path) -> Result<(), ClientError> {
+    let found = match client.versioned_buckets(dir).await {
+        // What a snapshot has may be a single file, or be gone or out of the caller's reach by now.
+        Err(error) if error.fs().is_some() || error.is_about_key() => return Ok(()),
+        found => found?,
+    };
+    if let Some(subject) = keepers_of_versions(&found, path) {
+        text::complain(&format!(
+            "{subject} versions of S3 objects, but the copy has only the current versions, and no locks"
+        ));
+    }
+    Ok(())
+}
+
+fn keepers_of_versions(found: &VersionedBuckets, top: &Path) -> Option<String> {
+    let shown = |below: &[u8]| {
+        let path = top.join(std::ffi::OsStr::from_bytes(below));
+        text::shown(path.components().as_path().as_os_str().as_bytes())
+    };
+    match &found.buckets[..] {
+        [] => found.is_inside.then(|| format!("the bucket above {} keeps", shown(b""))),
+        [only] => Some(format!("{} keeps", shown(&only.path))),
+        all @ [first, ..] => Some(format!("{} buckets, such as {}, keep", all.len(), shown(&first.path))),
+    }
 }
 
 /// The exit code for a copy. Warns if the copy lacks files.
@@ -68,4 +100,25 @@ pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> 
 /// Ends a command that has succeeded with its [`summary`].
 pub(super) fn done(json: Option<Value>, words: &str, progress: &Progress) -> Result<ExitCode, Failure> {
     text::end(text::print(&summary(json, words, progress)), ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::object_versions::{BucketState, VersionedBucket, Versioning};
+
+    #[test]
+    fn a_copy_names_the_buckets_in_it_and_above_it() {
+        let subject = |is_inside, paths: &[&str]| {
+            let versioning = Versioning::new(BucketState::Suspended);
+            let bucket = |path: &&str| VersionedBucket { dir: InodeId(5), path: (*path).into(), versioning };
+            let found =
+                VersionedBuckets { is_inside, buckets: paths.iter().map(bucket).collect(), next: None };
+            keepers_of_versions(&found, Path::new("/s3"))
+        };
+        assert_eq!(subject(false, &[]), None);
+        assert_eq!(subject(true, &[]).unwrap(), "the bucket above /s3 keeps");
+        assert_eq!(subject(false, &[""]).unwrap(), "/s3 keeps");
+        assert_eq!(subject(false, &["a", "b"]).unwrap(), "2 buckets, such as /s3/a, keep");
+    }
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::super::interrupt::unless_interrupted;
 use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, progress, text};
-use super::common::{done, showing};
+use super::common::{done, showing, warn_of_versions};
 use crate::client::backup::{Change, Progress};
 use crate::client::{Client, ClientError};
 use crate::types::FileKind;
@@ -133,15 +133,19 @@ pub(in super::super) struct CloneArgs {
 pub(in super::super) async fn clone(client: &Client, args: &CloneArgs) -> Result<ExitCode, Failure> {
     let progress = Progress::default();
     let work = Box::pin(async {
-        match SnapshotPath::parse(args.source.as_os_str()) {
-            Ok(source) => client.clone_part(&source.find_part(client).await?, &args.target, &progress).await,
-            Err(_) if client.stat(&args.source).await?.kind != FileKind::Dir => {
-                let reason = "not a directory: clone a file from a snapshot, as FILE@NAME, or copy it with \
-                              cp on a mount, which shares its blocks too";
-                Err(ClientError::from(std::io::Error::other(reason)).at(&args.source))
-            }
-            Err(_) => client.clone_tree(&args.source, &args.target, &progress).await,
+        if let Ok(source) = SnapshotPath::parse(args.source.as_os_str()) {
+            let part = source.find_part(client).await?;
+            warn_of_versions(client, part.inode(), &source.dir).await?;
+            return client.clone_part(&part, &args.target, &progress).await;
         }
+        let source = client.stat(&args.source).await?;
+        if source.kind != FileKind::Dir {
+            let reason = "not a directory: clone a file from a snapshot, as FILE@NAME, or copy it with \
+                          cp on a mount, which shares its blocks too";
+            return Err(ClientError::from(std::io::Error::other(reason)).at(&args.source));
+        }
+        warn_of_versions(client, source.inode, &args.source).await?;
+        client.clone_tree(&args.source, &args.target, &progress).await
     });
     tidily(&progress, showing(&progress, work)).await?;
     done(args.json.then(|| json!({})), "cloned", &progress)

@@ -1,5 +1,6 @@
-//! Finds what refers to certain blocks: files, items of the trash, and files in snapshots. No index leads
-//! from a block to its files, so the search walks trees. The check starts it only after it has found damage.
+//! Finds what refers to certain blocks: files, noncurrent versions, items of the trash, and files in
+//! snapshots. No index leads from a block to its files, so the search walks trees. The check starts it only
+//! after it has found damage.
 //!
 //! Holds: a block that cannot be read is traced to at least one file if the caller may list one, and that
 //! file is named with every snapshot in which it has the block.
@@ -7,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::{Client, ClientError};
+use crate::types::object_versions::{VersionId, VersionListing};
 use crate::types::snapshots::Snapshot;
 use crate::types::{
     BlockId, Cookie, Extent, ExtentSource, FileKind, FsError, InodeId, Query, QueryReply, ROOT_INODE,
@@ -24,14 +26,23 @@ pub(super) enum Harm {
     Unreadable,
 }
 
+/// What keeps a file that has no name.
+#[derive(Debug)]
+pub(super) enum Keeper {
+    Trash,
+    /// As `DIR@NAME`.
+    Snapshot(String),
+    /// The history of its bucket, as this version.
+    History(VersionId),
+}
+
 /// What refers to harmed blocks.
 #[derive(Debug, Default)]
 pub(super) struct Holders {
     /// The paths of files, by the harm of their worst block.
     pub(super) files: BTreeMap<Harm, Vec<Vec<u8>>>,
-    /// Removed or earlier files with bytes that cannot be read: the snapshot as `DIR@NAME`, or none for the
-    /// trash, and the path that the file had.
-    pub(super) kept: Vec<(Option<String>, Vec<u8>)>,
+    /// Removed or earlier files with bytes that cannot be read, each with the path that it had.
+    pub(super) kept: Vec<(Keeper, Vec<u8>)>,
     /// The number of blocks that cannot be read, and for which nothing was found.
     pub(super) untraced_count: usize,
 }
@@ -49,6 +60,7 @@ pub(super) async fn find(
     let has_lost = !search.untraced.is_empty();
     search.files().await?;
     if has_lost {
+        unless_hidden(search.versions().await)?;
         unless_hidden(search.trash().await)?;
         let snapshots = unless_hidden(client.all_snapshots().await)?.unwrap_or_default();
         for snapshot in &snapshots {
@@ -96,12 +108,29 @@ impl Search<'_> {
         Ok(())
     }
 
+    async fn versions(&mut self) -> Result<(), ClientError> {
+        for bucket in self.client.versioned_buckets(ROOT_INODE).await?.buckets {
+            let mut next = Some(VersionListing::all());
+            while let Some(listing) = next.take()
+                && let Some(page) = unless_hidden(self.client.list_versions(bucket.dir, listing).await)?
+            {
+                for (key, version) in page.nameless() {
+                    if self.harm_of(None, version.attr.inode).await? == Some(Harm::Unreadable) {
+                        self.keep(Keeper::History(version.id), [&b"/"[..], &bucket.path, b"/", key].concat());
+                    }
+                }
+                next = VersionListing::behind(&page);
+            }
+        }
+        Ok(())
+    }
+
     async fn trash(&mut self) -> Result<(), ClientError> {
         let mut items = self.client.sorted_trash("/".as_ref(), || {}).await?;
         while let Some(item) = items.next().transpose()? {
             if item.kind == FileKind::File && self.harm_of(None, item.inode).await? == Some(Harm::Unreadable)
             {
-                self.keep(None, item.path);
+                self.keep(Keeper::Trash, item.path);
             }
         }
         Ok(())
@@ -139,15 +168,15 @@ impl Search<'_> {
             {
                 let top = snapshot.path.trim_end_matches('/').as_bytes();
                 let path: Vec<&[u8]> = [top].into_iter().chain(names.iter().map(|n| n.as_bytes())).collect();
-                self.keep(Some(format!("{}@{}", snapshot.path, snapshot.name)), path.join(&b'/'));
+                self.keep(Keeper::Snapshot(format!("{}@{}", snapshot.path, snapshot.name)), path.join(&b'/'));
             }
         }
         Ok(())
     }
 
-    fn keep(&mut self, snapshot: Option<String>, path: Vec<u8>) {
+    fn keep(&mut self, keeper: Keeper, path: Vec<u8>) {
         if self.found.kept.len() < self.max {
-            self.found.kept.push((snapshot, path));
+            self.found.kept.push((keeper, path));
         }
     }
 

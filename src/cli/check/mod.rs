@@ -20,7 +20,7 @@ use futures::stream;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use self::files::{Harm, Holders};
+use self::files::{Harm, Holders, Keeper};
 use super::connect::connect;
 use super::long_request::{self, Checked};
 use super::status::channels_to;
@@ -204,9 +204,12 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
 }
 
 fn kept_json(holders: &Holders) -> Vec<serde_json::Value> {
-    let kept = |(snapshot, path): &(Option<String>, Vec<u8>)| {
-        let mut file =
-            json!({ "in": if snapshot.is_some() { "snapshot" } else { "trash" }, "snapshot": snapshot });
+    let kept = |(keeper, path): &(Keeper, Vec<u8>)| {
+        let mut file = match keeper {
+            Keeper::Trash => json!({ "in": "trash", "snapshot": null }),
+            Keeper::Snapshot(name) => json!({ "in": "snapshot", "snapshot": name }),
+            Keeper::History(id) => json!({ "in": "version", "snapshot": null, "version_id": id.to_string() }),
+        };
         text::put_path(&mut file, path);
         file
     };
@@ -215,8 +218,12 @@ fn kept_json(holders: &Holders) -> Vec<serde_json::Value> {
 
 /// Says what else keeps blocks that cannot be read. The cluster is degraded for as long as anything does.
 fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
-    for (snapshot, path) in &holders.kept {
-        let place = snapshot.as_ref().map_or("the trash".into(), |name| format!("the snapshot {name}"));
+    for (keeper, path) in &holders.kept {
+        let place = match keeper {
+            Keeper::Trash => "the trash".into(),
+            Keeper::Snapshot(name) => format!("the snapshot {name}"),
+            Keeper::History(id) => format!("the version {id}"),
+        };
         writeln!(
             out,
             "{} in {}: some bytes cannot be read",
@@ -230,6 +237,9 @@ fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
             "if no server brings these bytes back, give them up: remove or replace the files named above, \
              and run `pohmelfs trash empty PATH` and `pohmelfs snapshot rm DIR@NAME`"
         )?;
+    }
+    if holders.kept.iter().any(|(keeper, _)| matches!(keeper, Keeper::History(_))) {
+        writeln!(out, "to give up a version, delete it by its id through S3, once no lock holds it")?;
     }
     if holders.untraced_count > 0 {
         writeln!(

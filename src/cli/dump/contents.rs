@@ -12,7 +12,8 @@ use super::super::Failure;
 use super::super::text;
 use super::file::{DumpReader, Header};
 use crate::namespace::{
-    DumpRecord, Restored, SuperblockInfo, ViewError, dump_record, dumped_lineage, is_dumped_sites,
+    DumpRecord, Restored, SuperblockInfo, ViewError, dump_record, dumped_lineage, is_dumped_bucket,
+    is_dumped_sites,
 };
 use crate::types::{DataNode, Level, NodeState};
 
@@ -34,6 +35,7 @@ pub(crate) struct Contents {
     /// Format level of the dump's cluster.
     pub(crate) level: Level,
     pub(crate) has_sites: bool,
+    pub(crate) has_versions: bool,
     /// The restores that led to the dumped state, the newest last.
     pub(super) lineage: Vec<Restored>,
     /// Size of the file in bytes.
@@ -52,6 +54,7 @@ impl Contents {
             session_count: 0,
             level: Level::FIRST,
             has_sites: false,
+            has_versions: false,
             lineage: Vec::new(),
             len: 0,
         }
@@ -71,6 +74,7 @@ impl Contents {
             DumpRecord::Session => self.session_count += 1,
             DumpRecord::Level(level) => self.level = level,
             DumpRecord::Other if is_dumped_sites(key) => self.has_sites = true,
+            DumpRecord::Other if is_dumped_bucket(key) => self.has_versions = true,
             DumpRecord::Other => {
                 self.lineage.extend(dumped_lineage(key, value).map_err(unknown)?.unwrap_or_default())
             }

@@ -7,6 +7,7 @@ mod attributes;
 mod copy;
 pub(super) mod format;
 mod get;
+mod histories;
 mod list;
 mod local;
 mod ls;

@@ -18,6 +18,7 @@ use serde_json::json;
 use super::super::text::{self, Out};
 use super::super::{Failure, progress};
 use super::format::{Format, Owners};
+use super::histories::Histories;
 use super::tree::{self, Entry};
 use super::{FILES_IN_FLIGHT, Failures};
 use crate::client::{Client, ClientError, Located, Place};
@@ -129,20 +130,26 @@ pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failu
         let Some(client) = &failures.unless_refused(tree::reader(client, path).await)? else { continue };
         let Some(attr) = failures.unless_refused(client.lstat(path).await)? else { continue };
         let is_live_dir = attr.kind == FileKind::Dir && client.shown_snapshot().is_none();
+        let histories = if is_live_dir {
+            Histories::below(client, path, attr.inode).await?
+        } else {
+            Histories::default()
+        };
         let sums_would_do = is_live_dir && !(args.walk || args.stored || args.by_owner);
         if sums_would_do
             && let Some(sums) = Box::pin(kept_sums(client, path, attr.inode, args.max_depth)).await?
         {
-            show(&sums, args)?;
+            show(&sums, &histories, args)?;
             continue;
         }
         let mut entries = tree::list_tree(client, path, attr, |e| failures.refused(e)).await?;
         if sums_would_do && entries.len() >= LONG_WALK && std::io::stderr().is_terminal() {
             text::note("pohmelfs: after `pohmelfs quota set / --bytes none`, du answers at once\n");
         }
+        Box::pin(histories.list(client, &mut entries, &mut failures)).await?;
         let mut seen = BTreeSet::new();
         entries.retain(|entry| seen.insert(entry.attr.inode));
-        show(&sum_up(client, args, path, &entries, &mut failures).await?, args)?;
+        show(&sum_up(client, args, path, &entries, &mut failures).await?, &histories, args)?;
     }
     failures.end()
 }
@@ -231,10 +238,10 @@ async fn ranges(client: &Client, entry: &Entry) -> Result<Vec<Located>, ClientEr
     }
 }
 
-fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
+fn show(sums: &Sums, histories: &Histories, args: &DuArgs) -> Result<(), Failure> {
     let (mut out, owners) = (Out::new(), Owners::default());
-    for ((path, owner), sum) in sums {
-        let path = path.as_os_str().as_bytes();
+    for ((dir, owner), sum) in sums {
+        let path = dir.as_os_str().as_bytes();
         let stored: u64 = sum.stored.values().sum();
         let (mut counts, mut codes) = (Vec::new(), Vec::new());
         for copies in sum.stored.keys() {
@@ -253,6 +260,10 @@ fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
             }
             if let Some(uid) = *owner {
                 object["uid"] = uid.into();
+            } else if let Some(totals) = histories.totals(dir) {
+                object["history"] = json!({
+                    "versions": totals.noncurrent, "size": totals.noncurrent_bytes, "markers": totals.markers,
+                });
             }
             out.json(&object)?;
             continue;
@@ -273,7 +284,19 @@ fn show(sums: &Sums, args: &DuArgs) -> Result<(), Failure> {
         out.name(path)?;
         writeln!(out)?;
     }
-    out.end()
+    out.end()?;
+    if let Some(((top, _), _)) = sums.first_key_value().filter(|_| !args.format.json)
+        && let Some(totals) = histories.totals(top)
+    {
+        text::complain(&format!(
+            "{} has {} in {} noncurrent versions, and {} delete markers",
+            text::shown(top.as_os_str().as_bytes()),
+            args.format.size(totals.noncurrent_bytes),
+            totals.noncurrent,
+            totals.markers
+        ));
+    }
+    Ok(())
 }
 
 /// The total bytes of all replicas and shards, including those of blocks that are retained for a dump.

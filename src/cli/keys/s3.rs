@@ -10,6 +10,7 @@ use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, status};
 use crate::client::{Client, ClientOptions};
 use crate::s3::new_access_key;
+use crate::types::object_versions::VersionsUpdate;
 use crate::types::objects::{AccessKey, AccessKeyUpdate};
 use crate::types::{Cred, FileKind, FsError, Name, ROOT_INODE};
 
@@ -52,6 +53,9 @@ pub(super) struct AddArgs {
     /// Allow read-only access
     #[arg(long)]
     read_only: bool,
+    /// Allow deleting versions that are locked in governance mode, and shortening their retention
+    #[arg(long, conflicts_with = "read_only")]
+    bypass_governance: bool,
     /// The user whose rights the key has [default: you]
     #[arg(long, value_parser = id())]
     uid: Option<u32>,
@@ -77,9 +81,7 @@ pub(super) async fn run(global: &Global, command: &Command) -> Result<String, Fa
     let client = connect(global, ClientOptions::default()).await?;
     let report = match command {
         Command::Add(args) => add(&client, args).await,
-        Command::List { json } => {
-            client.access_keys().await.map(|keys| list(&keys, *json)).map_err(Failure::from)
-        }
+        Command::List { json } => list(&client, *json).await,
         Command::Revoke { name } => match client
             .change_access_keys(AccessKeyUpdate::Revoke(name.clone()))
             .await
@@ -128,9 +130,25 @@ async fn add(client: &Client, args: &AddArgs) -> Result<String, Failure> {
             _ => error.into(),
         },
     )?;
-    let mut shown = described(&key);
+    if args.bypass_governance {
+        allow_bypass(client, &key).await?;
+    }
+    let mut shown = described(&key, args.bypass_governance);
     shown["secret"] = json!(key.secret);
     Ok(if args.json { format!("{shown:#}\n") } else { exports(&key) + "\n" })
+}
+
+/// Gives a new key its flag, or else revokes it.
+async fn allow_bypass(client: &Client, key: &AccessKey) -> Result<(), Failure> {
+    let failure = match client.change_versions(VersionsUpdate::AllowBypass(key.id.clone())).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(refusal)) => Failure::new(refusal.to_string()),
+        Err(error) => Failure::from(error),
+    };
+    client.change_access_keys(AccessKeyUpdate::Revoke(key.id.clone())).await.map_err(|error| {
+        Failure::new(format!("{failure}. The unfinished key {} stays ({error}): revoke it", key.name))
+    })?;
+    Err(failure)
 }
 
 /// The line with which a shell hands a key to clients of S3.
@@ -142,25 +160,36 @@ fn path_of(names: &[Name]) -> String {
     format!("/{}", Vec::from_iter(names.iter().map(Name::to_string)).join("/"))
 }
 
-fn described(key: &AccessKey) -> Value {
+fn described(key: &AccessKey, bypasses: bool) -> Value {
     json!({
         "name": key.name, "id": key.id, "uid": key.uid, "gid": key.gid, "path": path_of(&key.path),
         "bucket": key.bucket.as_ref().map(Name::to_string), "read_only": key.read_only,
+        "bypass_governance": bypasses,
     })
 }
 
-fn list(keys: &[AccessKey], json: bool) -> String {
+async fn list(client: &Client, json: bool) -> Result<String, Failure> {
+    let keys = client.access_keys().await?;
+    let bypassers = match client.lock_rules().await {
+        Err(error) if error.is_unknown_to_servers() => Vec::new(),
+        rules => rules?.bypassers,
+    };
     if json {
-        return format!("{:#}\n", Value::from_iter(keys.iter().map(described)));
+        let all = keys.iter().map(|key| described(key, bypassers.contains(&key.id)));
+        return Ok(format!("{:#}\n", Value::from_iter(all)));
     }
     let rows = keys.iter().map(|key| {
         let bucket = key.bucket.as_ref().map_or("*".to_owned(), Name::to_string);
         let buckets =
             format!("{}/{bucket}", path_of(&key.path).trim_end_matches('/')).escape_debug().to_string();
-        let may = if key.read_only { "read" } else { "read, write" };
+        let may = match (key.read_only, bypassers.contains(&key.id)) {
+            (true, _) => "read",
+            (false, false) => "read, write",
+            (false, true) => "read, write, bypass governance",
+        };
         [key.name.as_str(), &key.id, &format!("{}:{}", key.uid, key.gid), &buckets, may]
             .map(Cell::new)
             .to_vec()
     });
-    status::table(&["name", "id", "user", "buckets", "may"], rows, &[], None)
+    Ok(status::table(&["name", "id", "user", "buckets", "may"], rows, &[], None))
 }

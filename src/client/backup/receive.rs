@@ -225,6 +225,9 @@ impl Receiver<'_> {
         }
         // A cluster without snapshots fails here, and not after the transfer.
         self.client.list_snapshots(Which::Number(0), None).await?;
+        if let (Some(dir), _) = look(self.client, self.target).await? {
+            self.client.core.ask_seal(dir, true).await.at(self.target)?;
+        }
         let mut staging = Staging::lock(self.client, self.target).boxed().await.at(self.target)?;
         let received = self.receive(&mut reader, &mut staging).boxed().await;
         match received {

@@ -20,7 +20,7 @@ use crate::connection::unexpected;
 use crate::error::At;
 use crate::runtime::{self, Instant};
 use crate::types::feed::{
-    ChangeKind, Cursor, FeedAnswer, FeedQuery, FeedUpdate, RENEW_MS, Reported, ReportedName,
+    Audited, ChangeKind, Cursor, FeedAnswer, FeedQuery, FeedUpdate, RENEW_MS, Reported, ReportedName,
 };
 use crate::types::objects::UPLOADS;
 use crate::types::{FileKind, FsError, InodeId, Name, ROOT_INODE, SessionId, Update, codec};
@@ -38,8 +38,12 @@ const PIN_PATIENCE: Duration = Duration::from_secs(1);
 /// The pause between two rounds of that search.
 const SEARCH_PAUSE: Duration = Duration::from_millis(200);
 
-/// The kind of request with which a watch asks.
-type Question = fn(FeedQuery) -> MetaRequest;
+/// The kinds of request with which a watch marks its directory, and asks.
+#[derive(Clone, Copy, Debug)]
+struct Question {
+    mark: fn(InodeId) -> FeedUpdate,
+    ask: fn(FeedQuery) -> MetaRequest,
+}
 
 /// What a [`Watch`] reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +83,17 @@ pub struct Change {
     pub cursor: Cursor,
 }
 
+impl Change {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(reported: Reported, is_own: bool) -> Self {
+        let Reported { kind, file: (inode, file_kind), at, from, replaced, lives_on, moved, cursor, .. } =
+            reported;
+        let (at, from) = (ChangedName::of(at), from.map(ChangedName::of));
+        Self { kind, inode, file_kind, at, from, replaced, lives_on, moved, is_own, cursor }
+    }
+}
+
 /// A name at the time of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -109,6 +124,8 @@ pub struct Watch {
     client: Client,
     dir: InodeId,
     page: VecDeque<Reported>,
+    /// What an audit gets in place of `page`.
+    entries: Vec<Audited>,
     /// The cursor after the last change that was handed out, and that after `page`.
     handed: Cursor,
     fetched: Cursor,
@@ -142,7 +159,7 @@ impl Client {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn watch_inode(&self, dir: InodeId, since: Option<Cursor>) -> Result<Watch, ClientError> {
-        self.watch_with(MetaRequest::Feed, dir, since).await
+        self.watch_with(Question { mark: FeedUpdate::Mark, ask: MetaRequest::Feed }, dir, since).await
     }
 
     /// Like [`Client::watch_inode`], with the names that any user of the key may list.
@@ -156,7 +173,18 @@ impl Client {
         dir: InodeId,
         since: Option<Cursor>,
     ) -> Result<Watch, ClientError> {
-        self.watch_with(MetaRequest::FeedOfUsers, dir, since).await
+        self.watch_with(Question { mark: FeedUpdate::Mark, ask: MetaRequest::FeedOfUsers }, dir, since).await
+    }
+
+    /// Like [`Client::watch`], for [`Watch::next_audited`].
+    ///
+    /// # Errors
+    /// Those of [`Client::watch`]; without an admin's key; if the cluster is below format level 7.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn audit(&self, path: &Path, since: Option<Cursor>) -> Result<Watch, ClientError> {
+        let question = Question { mark: FeedUpdate::Audit, ask: MetaRequest::Audit };
+        self.watch_with(question, self.stat(path).await?.inode, since).await.at(path)
     }
 
     async fn watch_with(
@@ -172,6 +200,7 @@ impl Client {
             client: self.clone(),
             dir,
             page: VecDeque::new(),
+            entries: Vec::new(),
             handed: cursor,
             fetched: cursor,
             own: BTreeSet::from_iter(self.session_id()),
@@ -213,15 +242,17 @@ impl Client {
         }
     }
 
-    async fn mark_watched(&self, dir: InodeId) -> Result<(), ClientError> {
-        match self.core.update(&self.cred, Update::Feed(FeedUpdate::Mark(dir))).await {
+    async fn mark_watched(&self, question: Question, dir: InodeId) -> Result<(), ClientError> {
+        let update = Update::Feed((question.mark)(dir));
+        let level = update.level();
+        match self.core.update(&self.cred, update).await {
             Err(ClientError::Fs(FsError::Stale)) => Err(FsError::NotFound.into()),
             Err(ClientError::Fs(FsError::Busy)) => {
                 let text = "the cluster still indexes its names after an upgrade: try again later";
                 Err(io::Error::new(io::ErrorKind::ResourceBusy, text).into())
             }
             Err(error) if error.is_unknown_to_servers() => Err(ClientError::Partial {
-                left: "watching needs format level 5: see `pohmelfs cluster upgrade`".into(),
+                left: format!("watching needs format level {level}: see `pohmelfs cluster upgrade`"),
                 source: Box::new(error),
             }),
             other => other.map(drop),
@@ -230,9 +261,11 @@ impl Client {
 
     async fn present_cursor(&self, question: Question, dir: InodeId) -> Result<Cursor, ClientError> {
         loop {
-            self.mark_watched(dir).await?;
+            self.mark_watched(question, dir).await?;
             // A jump of the leader's clock may have ended the mark already.
-            if let FeedAnswer::Page { next, .. } = self.ask_feed(question, dir, None).await? {
+            if let FeedAnswer::Page { next, .. } | FeedAnswer::Audited { next, .. } =
+                self.ask_feed(question, dir, None).await?
+            {
                 return Ok(next);
             }
             runtime::sleep(SEARCH_PAUSE).await;
@@ -245,7 +278,8 @@ impl Client {
         dir: InodeId,
         since: Option<Cursor>,
     ) -> Result<FeedAnswer, ClientError> {
-        let request = question(FeedQuery { cred: self.cred().clone(), dir, since, waits: since.is_some() });
+        let request =
+            (question.ask)(FeedQuery { cred: self.cred().clone(), dir, since, waits: since.is_some() });
         match self.core.connection.request(&request, self.core.deadline()).await? {
             MetaReply::Feed(answer) => Ok(answer?),
             other => Err(unexpected(&other)),
@@ -271,14 +305,23 @@ impl Watch {
         }
     }
 
+    /// The next entries of [`Client::audit`], which may be none after a second. `None` is a gap.
+    ///
+    /// # Errors
+    /// Those of [`Watch::next`].
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn next_audited(&mut self) -> Result<Option<Vec<Audited>>, ClientError> {
+        let gap = Box::pin(self.fetch()).await?;
+        Ok(gap.is_none().then(|| std::mem::take(&mut self.entries)))
+    }
+
     /// The next change, if it has arrived already.
     pub fn next_ready(&mut self) -> Option<WatchItem> {
-        let Reported { kind, file, at, from, replaced, lives_on, moved, session, cursor } =
-            self.page.pop_front()?;
-        let ((inode, file_kind), is_own) = (file, self.own.contains(&session));
-        let (at, from) = (ChangedName::of(at), from.map(ChangedName::of));
-        self.handed = cursor;
-        let change = Change { kind, inode, file_kind, at, from, replaced, lives_on, moved, is_own, cursor };
+        let reported = self.page.pop_front()?;
+        let is_own = self.own.contains(&reported.session);
+        let change = Change::of(reported, is_own);
+        self.handed = change.cursor;
         Some(WatchItem::Change(change))
     }
 
@@ -312,17 +355,21 @@ impl Watch {
         let began = runtime::now();
         self.next_question = began + PACE;
         if self.marked.elapsed() >= Duration::from_millis(RENEW_MS) {
-            match self.client.mark_watched(self.dir).await {
+            match self.client.mark_watched(self.question, self.dir).await {
                 Err(ClientError::SessionExpired { .. }) => return Ok(None),
                 Err(error) if !error.is_not_found() => return Err(error),
                 // The last changes of a removed directory come before the error.
                 _ => self.marked = began,
             }
         }
-        let answer = match self.client.ask_feed(self.question, self.dir, Some(self.fetched)).await? {
+        let mut answer = match self.client.ask_feed(self.question, self.dir, Some(self.fetched)).await? {
             FeedAnswer::Forgotten => self.search().await?,
             answer => answer,
         };
+        if let FeedAnswer::Audited { entries, next, has_more } = answer {
+            self.entries = entries;
+            answer = FeedAnswer::Page { changes: Vec::new(), next, has_more };
+        }
         self.own.extend(self.client.session_id());
         let FeedAnswer::Page { changes, next, has_more } = answer else {
             match self.client.present_cursor(self.question, self.dir).await {
@@ -335,7 +382,7 @@ impl Watch {
         self.complete_at = if has_more { self.complete_at } else { Some(began) };
         if has_more {
             self.next_question = began;
-        } else if self.page.len() >= STORM_PACE.1 {
+        } else if self.page.len() + self.entries.len() >= STORM_PACE.1 {
             self.next_question = began + STORM_PACE.0;
         }
         self.page.retain(|change| !change.from.iter().chain([&change.at]).all(is_of_upload));
@@ -346,7 +393,7 @@ impl Watch {
     async fn search(&mut self) -> Result<FeedAnswer, ClientError> {
         let (cred, connection) = (self.client.cred().clone(), &self.client.core.connection);
         let request =
-            (self.question)(FeedQuery { cred, dir: self.dir, since: Some(self.fetched), waits: false });
+            (self.question.ask)(FeedQuery { cred, dir: self.dir, since: Some(self.fetched), waits: false });
         let request = codec::encode(&request).map_err(|e| ClientError::Protocol(e.to_string()))?;
         let began = *self.searching.get_or_insert_with(runtime::now);
         loop {

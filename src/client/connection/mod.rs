@@ -95,6 +95,8 @@ pub(super) struct Connection {
     pub(super) is_session_final: AtomicBool,
     /// The client avoids [`Query::Here`] until this moment, because an older server refused that query.
     here_unknown: Mutex<Option<Instant>>,
+    /// The same for [`Query::Versions`].
+    pub(super) versions_unknown: Mutex<Option<Instant>>,
 }
 
 /// A request without an id. It may be sent any number of times, because it changes nothing or repeats
@@ -147,6 +149,7 @@ impl Connection {
             closed: AtomicBool::new(false),
             is_session_final: AtomicBool::new(false),
             here_unknown: Mutex::default(),
+            versions_unknown: Mutex::default(),
         }
     }
 

@@ -11,6 +11,7 @@ mod prefetch;
 mod queries;
 pub(super) mod quotas;
 pub(super) mod recalls;
+pub(super) mod seals;
 mod updates;
 
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(super) struct Core {
     pub(super) prefetchers: prefetch::Prefetchers,
     pub(super) inline_writes: inline_writes::InlineWrites,
     pub(super) reservations: Reservations,
+    pub(super) seals: Arc<seals::SealCache>,
     pub(super) delegations: Arc<Delegations>,
     pub(super) claims: Arc<Claims>,
     pub(super) lock_claims: Arc<LockClaims>,
@@ -61,12 +63,15 @@ impl Core {
         let (key, tokens) = (servers.key.clone(), servers.tokens.clone());
         let data = Arc::new(DataServers::new(options.label.clone(), key, tokens, Handle::current()));
         let records = Arc::<RecordCache>::default();
-        let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
+        let seals = Arc::<seals::SealCache>::default();
+        let connection =
+            Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone(), seals.clone()]));
         let delegations = Arc::<Delegations>::default();
         Self {
             prefetchers: prefetch::Prefetchers::default(),
             inline_writes: inline_writes::InlineWrites::default(),
             reservations: Reservations::default(),
+            seals,
             losses: delegations.losses.clone(),
             delegations,
             claims: Arc::default(),

@@ -271,7 +271,7 @@ impl Core {
     }
 
     /// A guess at the attributes and the directory of an inode.
-    fn placed(&self, inode: InodeId) -> Option<(Attr, Option<InodeId>)> {
+    pub(super) fn placed(&self, inode: InodeId) -> Option<(Attr, Option<InodeId>)> {
         let delegation = self.delegations.usable();
         self.records.read_unleased(|part| {
             part.placed(delegation.as_ref().map(|delegation| &delegation.records), inode)

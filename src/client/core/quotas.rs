@@ -234,6 +234,9 @@ impl Core {
             match sent {
                 Ok(UpdateReply::RoomIsLent) if runtime::now() < until => runtime::sleep(PAUSE).await,
                 Ok(UpdateReply::RoomIsLent) => return Err(FsError::Quota.into()),
+                Err(ClientError::Fs(FsError::NotOwner)) => {
+                    return Err(self.explain_refusal(cred, &update).await);
+                }
                 other => break other?,
             }
         };

@@ -186,7 +186,7 @@ impl Core {
 
     /// The inode with this name. `None` if the lookup is refused: the update that uses the name then reports
     /// why.
-    async fn inode_behind(
+    pub(super) async fn inode_behind(
         &self,
         cred: &Cred,
         parent: InodeId,

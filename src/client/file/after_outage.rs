@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! a lock on it or behind its writes is lost, or the client evicted ── yes ──> the writes are lost
+//! its bucket has begun to keep versions ── yes ─────────────────────────────> the writes are lost
 //! the file is as before where the writes belong ── yes ─────────────────────> they are stored again
 //! its only change is one of two publishes that were in flight ── yes ───────> they are stored again
 //! a publish has no answer ── yes ──> the file has its bytes ── yes ─────────> the rest is stored again
@@ -63,6 +64,8 @@ impl File {
             Some("they were written under a lock that is lost")
         } else if !state.is_published() && self.conflicts(state).await? {
             Some("another client has changed the file during an outage")
+        } else if !state.is_published() && core.is_sealed(self.inode()).await? {
+            Some("the file's bucket keeps versions by now, so only S3 may change it")
         } else {
             None
         };

@@ -171,14 +171,22 @@ impl Client {
 
     /// Sends an update of a file in the session that owns the blocks of `contents`.
     pub(super) async fn send_with(&self, contents: &Contents, update: Update) -> Result<Attr, ClientError> {
-        let reply = match &contents.session {
+        super::attr_of(self.update_with(contents, update).await?)
+    }
+
+    /// As [`Client::send_with`], for any reply.
+    pub(super) async fn update_with(
+        &self,
+        contents: &Contents,
+        update: Update,
+    ) -> Result<crate::types::UpdateReply, ClientError> {
+        match &contents.session {
             Some(session) => {
                 let sent = self.core.update_in(session, &self.cred, update, self.core.deadline()).await;
-                sent.inspect_err(|error| self.core.transfers.abandon_refused(error, &contents.extents))?
+                sent.inspect_err(|error| self.core.transfers.abandon_refused(error, &contents.extents))
             }
-            None => self.core.update(&self.cred, update).await?,
-        };
-        super::attr_of(reply)
+            None => self.core.update(&self.cred, update).await,
+        }
     }
 
     /// Makes an empty file without a name. Unless it gets one, the cluster frees it after the handle is

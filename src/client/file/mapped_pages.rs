@@ -37,7 +37,11 @@ impl File {
             self.claim(&mut state, &(offset..offset)).await?;
             self.0.client.getattr(self.inode()).await
         };
-        let attr = runtime::timeout(patience, Box::pin(sizing)).await;
+        let attr = match runtime::timeout(patience, Box::pin(sizing)).await {
+            // The mount was cut off during the sealing. Kept bytes would hide those of the version.
+            Ok(Err(error)) if ClientError::is_sealed(&error) => return Err(error),
+            other => other,
+        };
         // No recall may narrow the claim from here on.
         self.reserve(&state, &RangeClaim::WHOLE);
         let own_end = state.end_without_pages.unwrap_or_else(|| state.end());

@@ -10,6 +10,7 @@ use std::ops::Range;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::de::DeserializeOwned;
 
+use crate::types::object_versions::{Outcome, PutVersion, Refusal, Ruling, VersionId, VersionsUpdate};
 use crate::types::objects::{
     AccessKey, AccessKeyUpdate, Answer, Body, KeyPage, Listing, Note, ObjectQuery, ObjectUpdate, Put, Trail,
 };
@@ -84,6 +85,31 @@ impl Draft {
         self.contents.extents.clear();
         Ok(attr)
     }
+
+    /// As [`Draft::send`], in a bucket that keeps versions.
+    #[macros::boxed]
+    pub async fn put_version(
+        &mut self,
+        user: &Client,
+        put: PutVersion,
+    ) -> Result<Result<(Attr, VersionId), Refusal>, ClientError> {
+        let update = Update::Versions(Box::new(VersionsUpdate::Put(put)));
+        match ruling_of(user.update_with(&self.contents, update).await?)? {
+            Ok(Outcome::Put(attr, version)) => {
+                self.contents.extents.clear();
+                Ok(Ok((attr, version)))
+            }
+            Ok(other) => Err(ClientError::Protocol(format!("{other:?} to the put of a version"))),
+            Err(refusal) => Ok(Err(refusal)),
+        }
+    }
+}
+
+pub(crate) fn ruling_of(reply: UpdateReply) -> Result<Ruling, ClientError> {
+    match reply {
+        UpdateReply::Versions(ruling) => Ok(*ruling),
+        other => Err(ClientError::Protocol(format!("{other:?} to an update of versions"))),
+    }
 }
 
 /// Gives the blocks up. That is safe even after a put without an answer: the cluster skips published
@@ -124,9 +150,9 @@ impl Survey {
     }
 }
 
-/// True if a file is as it was, except that it may have lost its last name.
+/// True if a file is as it was, except that it may have lost its last name, or got it back.
 fn is_unchanged(was: &Attr, now: &Attr) -> bool {
-    now.version.0.wrapping_sub(was.version.0) == u64::from(now.nlink == 0)
+    now.version.0.wrapping_sub(was.version.0) == u64::from((was.nlink == 0) != (now.nlink == 0))
 }
 
 #[doc(hidden)]
@@ -299,7 +325,12 @@ impl Client {
         dir: InodeId,
         query: ObjectQuery,
     ) -> Result<T, ClientError> {
-        let (query, mut recalled, mut rounds) = (Query::Object(dir, Box::new(query)), BTreeSet::new(), 0);
+        self.ask_recalling(Query::Object(dir, Box::new(query))).await
+    }
+
+    /// Asks for an [`Answer`], and again after it has recalled the claims in it.
+    pub(crate) async fn ask_recalling<T: DeserializeOwned>(&self, query: Query) -> Result<T, ClientError> {
+        let (mut recalled, mut rounds) = (BTreeSet::new(), 0);
         loop {
             let reply = self.core.query(&self.cred, query.clone()).await?;
             let (answer, mut claims): Answer<T> = reply.objects().map_err(ClientError::Protocol)?;

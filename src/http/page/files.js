@@ -97,7 +97,7 @@ function lackingTable({ lacking, lacking_count }) {
   return [
     el("h2", "", "Files with replicas on silent servers"),
     table(lacking, "None was found.", [
-      ["file", "text", (f) => fileLink(f.path, f.path)],
+      ["file", "text", (f) => (/ \(version \w+\)$/.test(f.path) ? readable(f.path) : fileLink(f.path, f.path))],
       ["replicas left", "n", (f) => (f.replica_count ? number(f.replica_count) : pill("down", "none"))],
     ]),
     ...(rest ? [remark(`And ${number(rest)} more.`)] : []),

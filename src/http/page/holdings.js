@@ -1,4 +1,4 @@
-// Shows the answers of /holdings, /trash and /snapshot: quotas, what was removed, and the files of snapshots.
+// Shows the answers of /holdings, /trash and /snapshot: quotas, what was removed, versions, and snapshots.
 
 // A quota is nearly full from this part on, as in the alert.
 const NEARLY_FULL = 0.9;
@@ -74,6 +74,20 @@ function trashView({ trash_bytes, trash_inodes, trash_given_up, trash_gave_way }
   ];
 }
 
+const versionsView = ({ buckets = [], bucket_count, noncurrent_versions = 0, noncurrent_bytes = 0 }) => [
+  el("h2", "", "S3 buckets with versions"),
+  table(buckets, "There is none. pohmelfs versioning allow lets S3 clients turn versioning on.", [
+    ["bucket", "text", (b) => fileLink(b.path, b.path)],
+    ["versioning", "", (b) => b.state],
+    ["object lock", "", (b) => (b.object_lock ? "yes" : "no")],
+    ["noncurrent versions", "n", (b) => number(b.noncurrent_versions)],
+    ["their size", "n", (b) => bytes(b.noncurrent_bytes)],
+    ["delete markers", "n", (b) => number(b.delete_markers)],
+  ]),
+  ...ifCut(buckets, bucket_count, "pohmelfs versioning list"),
+  remark(`In the whole cluster: ${bytes(noncurrent_bytes)} in ${counted(noncurrent_versions, "noncurrent version")}.`),
+];
+
 const pastLink = (text, snapshot, path) => link(readable(text), `#snapshots/${snapshot.number}${inUrl(path)}`);
 
 const snapshotsView = ({ snapshots, snapshot_count, schedule_late }) => [
@@ -102,11 +116,11 @@ function pastView({ snapshot, path, entries, next }) {
   ];
 }
 
-// Shows one of the three views. `address` is the rest of the URL of the page.
+// Shows one of these views. `address` is the rest of the URL of the page.
 function openHoldings(name, address) {
   const [place, path] = [$(`view-${name}`), address.replace(/[&#]/g, encodeURIComponent)];
   const [, snapshot, within = "/"] = path.match(/^\/(\d+)(\/.*)?$/) ?? [];
-  const render = { quotas: quotasView, trash: trashView, snapshots: snapshotsView }[name];
+  const render = { quotas: quotasView, trash: trashView, versions: versionsView, snapshots: snapshotsView }[name];
   if (name === "snapshots" && snapshot) load(place, `/snapshot?number=${snapshot}&path=${within}`, pastView);
   else load(place, "/holdings", (holdings) => render(holdings, path));
 }

@@ -38,13 +38,13 @@ async function refreshCluster() {
 }
 
 function route() {
-  const [, name = "overview", path = "/"] = location.hash.match(/^#(files|snapshots|trash|quotas|clients|work)(\/.*)?$/) ?? [];
+  const [, name = "overview", path = "/"] = location.hash.match(/^#(files|snapshots|trash|quotas|versions|clients|work)(\/.*)?$/) ?? [];
   view = name;
   for (const section of document.querySelectorAll("section")) section.hidden = section.id !== `view-${view}`;
   for (const tab of $("tabs").children) tab.setAttribute("aria-current", tab.hash === `#${view}`);
   if (view === "overview") historyFeed.refresh();
   else if (view === "files") openPath(path);
-  else if (["snapshots", "trash", "quotas"].includes(view)) openHoldings(view, path);
+  else if (["snapshots", "trash", "quotas", "versions"].includes(view)) openHoldings(view, path);
   if (["overview", "clients", "work"].includes(view)) activityFeed.refresh();
   if (view === "clients") openSessions();
   if (view === "work") offerLackingFiles();

@@ -47,7 +47,7 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
                 } nav #tabs {
                     a href="#overview" { "Overview" } a href="#files" { "Files" }
                     a href="#snapshots" { "Snapshots" } a href="#trash" { "Trash" } a href="#quotas" { "Quotas" }
-                    a href="#clients" { "Clients" } a href="#work" { "Work" }
+                    a href="#versions" { "Versions" } a href="#clients" { "Clients" } a href="#work" { "Work" }
                 } }
                 main {
                     div #stale .reason .bad role="alert" {}
@@ -94,6 +94,7 @@ fn views() -> Markup {
         section #view-snapshots hidden {}
         section #view-trash hidden {}
         section #view-quotas hidden {}
+        section #view-versions hidden {}
         section #view-clients hidden {
             div .heading { h2 { "Clients" } span data-feed="activity" {} }
             div #client-table {}

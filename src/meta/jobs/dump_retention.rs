@@ -15,7 +15,7 @@ use super::runner::{Next, Worker};
 use super::status_board::Line;
 use super::stopwatch::Stopwatch;
 use crate::dumps::grace;
-use crate::namespace::{BackupStep, Backups, Completed, Op, releasable};
+use crate::namespace::{BackupStep, Backups, Completed, Op, releasable, versions_piece_ms};
 use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::{FilesOrder, Level, RewriteStep, Timestamp};
@@ -76,7 +76,8 @@ impl Retention {
             Ok((Backups::read(view)?.is_some(), grace, releasable(view, now, completed)?))
         })?;
         let piece_ms = grace.map_or(PIECE_MS, |_| PIECE_MS.min(self.grace_ms / GRACE_PIECES));
-        if let Some(ms) = watch.lap(runtime::now(), counts.then_some(piece_ms)) {
+        let for_versions = self.reader.read(|view, _| versions_piece_ms(view, piece_ms, watch.is_new))?;
+        if let Some(ms) = watch.lap(runtime::now(), for_versions.or(counts.then_some(piece_ms))) {
             self.proposer.commit(Op::Backup(BackupStep::Ran { ms })).await?;
         }
         let op = match (until, grace) {

@@ -1,4 +1,4 @@
-//! Counts the running time for the two stored clocks: that of the trash, and that of dumps and snapshots.
+//! Counts the running time for the stored clocks: of the trash, of dumps and snapshots, and of versions.
 //!
 //! Holds: no moment is counted twice.
 
@@ -13,11 +13,13 @@ pub(super) const LOOK_MS_MAX: u64 = 5_000;
 pub(super) struct Stopwatch {
     looked: Instant,
     ran: Duration,
+    /// True until it has given a piece.
+    pub(super) is_new: bool,
 }
 
 impl Stopwatch {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { looked: now, ran: Duration::ZERO }
+        Self { looked: now, ran: Duration::ZERO, is_new: true }
     }
 
     /// The milliseconds to commit now, if they reach `due_in_ms`. Without that, the clock stands still.
@@ -28,6 +30,9 @@ impl Stopwatch {
             self.ran = ran;
             return None;
         }
+        self.is_new = false;
+        // With short pieces, the lost fractions would add up to hours in a year.
+        self.ran = Duration::from_nanos((ran.subsec_nanos() % 1_000_000).into());
         u64::try_from(ran.as_millis()).ok()
     }
 }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::balance;
 use super::rules::{self, MemberView, Step, Stranger, View};
+use crate::namespace;
 use crate::peers::Peers;
 use crate::raft::{Change, Consensus, ConsensusError};
 use crate::reads::linearizer::Linearizer;
@@ -154,6 +155,13 @@ impl Membership {
         }
         if let Some(sites) = self.reader.sites()? {
             balance::check(&view, &sites, &change).map_err(RpcError::unbalanced)?;
+        }
+        if matches!(change, Change::Remove(node) if rules::is_weaker_without(&view, node))
+            && self.reader.read(|state, _| namespace::has_locked_versions(state))?
+        {
+            let reason = "versions of S3 objects are locked, and the metadata would survive fewer lost servers: \
+                          add another voter first, or use `pohmelfs cluster replace`";
+            return Err(RpcError::Refused { reason: reason.into() });
         }
         self.carry_out(&view, change).await
     }

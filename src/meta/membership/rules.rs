@@ -189,6 +189,13 @@ pub(super) fn may_remove(view: &View, node: NodeId) -> Decision {
     view.can_go_on(Some(node), None).map(|()| Step::Go)
 }
 
+/// True if the metadata would survive fewer lost servers without `node`. A silent voter protects nothing, and
+/// the fourth or sixth one adds nothing to a majority.
+pub(super) fn is_weaker_without(view: &View, node: NodeId) -> bool {
+    let answering = Vec::from_iter(view.voters().filter(|(_, seen)| seen.answers).map(|(voter, _)| voter));
+    answering.contains(&node) && (answering.len() == 2 || !answering.len().is_multiple_of(2))
+}
+
 /// Whether the learner `new` may take the place of the voter `old`.
 pub(super) fn may_replace(view: &View, old: NodeId, new: NodeId) -> Decision {
     if old == new {
@@ -272,6 +279,17 @@ mod tests {
 
     fn silent(view: View, node: u64) -> View {
         but(view, node, |seen| seen.answers = false)
+    }
+
+    #[test]
+    fn only_a_silent_or_a_spare_voter_leaves_the_metadata_as_safe() {
+        let is_weaker = |count: u64, silent: u64| {
+            let voter = |id| MemberView { is_voter: true, answers: id != silent, ..MemberView::default() };
+            let members = (1..=count).map(|id| (NodeId(id), voter(id))).collect();
+            is_weaker_without(&View { members, ..View::default() }, NodeId(1))
+        };
+        assert_eq!([2, 3, 4, 5].map(|count| is_weaker(count, 0)), [true, true, false, true]);
+        assert!(!is_weaker(3, 1) && is_weaker(4, 2));
     }
 
     #[test]

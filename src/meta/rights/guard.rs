@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::locks;
 use crate::membership::execute::Membership;
 use crate::namespace::{self, Opener, Tenancy, Verdict, View, ViewError};
 use crate::net::Proof;
@@ -128,6 +129,15 @@ impl Guard {
         }
         let of_tenant = key.is_confined().then(|| Need::of_tenant(request)).flatten();
         of_tenant.unwrap_or_else(|| Need::of_meta(request)).check(key)?;
+        if locks::is_of_gateway(request) {
+            Need::Admin.check(key)?;
+        }
+        if key.role == KeyRole::Admin && locks::endangers_blocks(request) {
+            self.linearizer.linearize(deadline).await?;
+            if self.reader.read(|view, _| namespace::has_locked_versions(view))? {
+                return Err(Denial::Forbidden.of(key, locks::NEEDS_SERVER));
+            }
+        }
         if key.role != KeyRole::Client {
             return Ok(mark_opener(request, key.serial));
         }

@@ -22,9 +22,9 @@ use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::{FsError, KeySerial, Level, RightsStep, SigningKey};
 use crate::updates::proposer::Proposer;
-use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
 use crate::wire::rights::{RightsRequest, Trust};
+use crate::wire::{Role, RpcError};
 
 /// Time between two looks at the revoked keys and the signing key.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
@@ -74,6 +74,12 @@ impl Trustee {
         let mut trust = self.trust()?;
         if *request != RightsRequest::Signing || caller.proof == Proof::Keyless {
             trust.signing = None;
+        }
+        if caller.role == Role::Data
+            && caller.program.levels.has(Level::VERSIONS)
+            && self.reader.read(|view, _| namespace::has_locked_versions(view))?
+        {
+            return Ok(MetaReply::TrustUnderLocks(Box::new(trust)));
         }
         Ok(MetaReply::Trust(Box::new(trust)))
     }

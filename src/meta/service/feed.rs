@@ -20,6 +20,14 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The least time between two looks of a waiting reader, however busy other watched trees are.
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 
+/// For whom a reader asks.
+#[derive(Clone, Copy)]
+pub(super) enum Audience {
+    User,
+    AllUsers,
+    Auditor,
+}
+
 /// The unclosed files that the reply to a request names.
 #[derive(Clone, Copy)]
 pub(super) enum Reminder {
@@ -80,7 +88,7 @@ impl Service {
         &self,
         caller: &PeerInfo,
         mut query: FeedQuery,
-        is_for_all_users: bool,
+        audience: Audience,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
         let until = runtime::now() + WAIT_MAX.min(deadline.saturating_duration_since(runtime::now()) / 2);
@@ -89,18 +97,25 @@ impl Service {
         let mut backlog = self.state.backlog();
         loop {
             let looked = runtime::now();
-            let visibility = self.reader.read_at(|at, view, _| Visibility::of(view, at, key, &query))?;
-            match visibility
-                .map(|visibility| if is_for_all_users { visibility.for_all_users() } else { visibility })
-                .and_then(|visibility| visibility.answer(|from, to| backlog.borrow().read(from, to)))
-            {
-                Ok(FeedAnswer::Page { changes, next, has_more: false })
-                    if changes.is_empty() && query.waits && looked < until =>
-                {
-                    query.since = Some(next);
+            let visibility = self.reader.read_at(|at, view, _| match audience {
+                Audience::User => Visibility::of(view, at, key, &query),
+                Audience::AllUsers => {
+                    Ok(Visibility::of(view, at, key, &query)?.map(Visibility::for_all_users))
+                }
+                Audience::Auditor => Visibility::of_audit(view, at, &query),
+            })?;
+            let answer = visibility
+                .and_then(|visibility| visibility.answer(|from, to| backlog.borrow().read(from, to)));
+            let waits = query.waits && looked < until;
+            query.since = Some(match answer {
+                Ok(FeedAnswer::Page { changes, next, has_more: false }) if changes.is_empty() && waits => {
+                    next
+                }
+                Ok(FeedAnswer::Audited { entries, next, has_more: false }) if entries.is_empty() && waits => {
+                    next
                 }
                 answer => return Ok(MetaReply::Feed(answer)),
-            }
+            });
             // After a timeout, the last look moves the cursor past entries without events.
             drop(runtime::timeout_at(until, backlog.changed()).await);
             runtime::sleep_until(looked + LOOK_PAUSE).await;

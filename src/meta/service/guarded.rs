@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Service, encode, feed, level_of, space};
+use super::{Service, audit, encode, feed, level_of, space};
 use crate::admission;
 use crate::coherence::tenants::Bound;
 use crate::net::{PeerInfo, Proof, Reply};
@@ -21,10 +21,11 @@ impl Service {
     pub(super) async fn meta(
         self: &Arc<Self>,
         caller: &PeerInfo,
-        bytes: Bytes,
+        mut bytes: Bytes,
         deadline: Instant,
     ) -> Result<Reply, RpcError> {
         let (mut request, tokens) = detach(&bytes)?;
+        let via = audit::take_via(caller, &mut request, &mut bytes)?;
         if request != MetaRequest::Status {
             admission::admit(caller.cluster, &self.reader, &self.consensus, &self.peer_health)?;
             self.admit_by_place(caller, &request)?;
@@ -41,6 +42,7 @@ impl Service {
         if caller.program.levels.last < Level::SITES {
             Box::pin(self.admit_older(caller, &request, deadline)).await?;
         }
+        let bytes = self.attribute((caller, via), &mut request, bytes, deadline).await?;
         let reply = self.answer(caller, request, bytes, deadline).await?;
         let (reply, unclosed) = feed::unwrapped(reply)?;
         let mut frame = self.signed(pass, space::as_known_to(caller, reply), deadline).await?;

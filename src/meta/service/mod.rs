@@ -8,6 +8,7 @@
 //! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
 //! batching (`proposer`), how the leader watches over others (`leader`, `leading`).
 
+mod audit;
 mod background;
 mod blocks;
 mod dumps;
@@ -33,6 +34,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 pub use self::entrance::Entrance;
+use self::feed::Audience::{AllUsers, Auditor, User};
 use super::check::Checks;
 use super::coherence::{Coherence, delegations};
 use super::data_servers::{DataServers, bounded};
@@ -61,8 +63,8 @@ use crate::net::PeerInfo;
 use crate::runtime::{self, Instant};
 use crate::types::machines::{Setting, Settings};
 use crate::types::{
-    ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Query, StoragePolicyOf, Tier,
-    codec,
+    BlockId, ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Query,
+    StoragePolicyOf, Tier, codec,
 };
 use crate::wire::background::BackgroundRequest::{SetPacking, SetRateAuto};
 use crate::wire::dump::BackupRequest;
@@ -266,6 +268,7 @@ impl Service {
         bytes: Bytes,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
+        let newest = || self.newest_blocks(&[], deadline);
         match request {
             MetaRequest::Query { cred, query, epoch, reading } => {
                 self.query(caller, &cred, &query, epoch, &reading, deadline).await
@@ -277,15 +280,11 @@ impl Service {
             MetaRequest::Space { cred, query } => Box::pin(self.space(&cred, query, deadline)).await,
             MetaRequest::Progress => Ok(MetaReply::Progress(self.progress())),
             MetaRequest::Check => self.check(deadline).await,
-            MetaRequest::Blocks { node, after, limit } => {
-                self.newest_blocks(&[], deadline).await?.blocks(node, after, limit)
-            }
+            MetaRequest::Blocks { node, after, limit } => newest().await?.blocks(node, after, limit),
             MetaRequest::Fates { blocks } => self.newest_blocks(&blocks, deadline).await?.fates(&blocks),
-            MetaRequest::Homes { node, blocks: ids } => {
-                self.newest_blocks(&ids, deadline).await?.homes(node, &ids)
-            }
+            MetaRequest::Homes { node, blocks } => self.homes(node, &blocks, deadline).await,
             MetaRequest::ReclaimList { node, after, limit } => {
-                self.newest_blocks(&[], deadline).await?.reclaim_list(node, after, limit).await
+                newest().await?.reclaim_list(node, after, limit).await
             }
             MetaRequest::Replaced { node, address } => Ok(self.replaced(node, address)),
             MetaRequest::FilesFree => Ok(self.files_free()),
@@ -301,8 +300,9 @@ impl Service {
             MetaRequest::Past { cred, query } => Box::pin(self.past(caller, &cred, &query, deadline)).await,
             MetaRequest::Policy(id) => self.untiered_policy(id, deadline).await,
             MetaRequest::TieredPolicy(id) => self.policy(id, deadline).await.map(MetaReply::TieredPolicy),
-            MetaRequest::Feed(query) => Box::pin(self.feed(caller, query, false, deadline)).await,
-            MetaRequest::FeedOfUsers(query) => Box::pin(self.feed(caller, query, true, deadline)).await,
+            MetaRequest::Feed(query) => Box::pin(self.feed(caller, query, User, deadline)).await,
+            MetaRequest::FeedOfUsers(query) => Box::pin(self.feed(caller, query, AllUsers, deadline)).await,
+            MetaRequest::Audit(query) => Box::pin(self.feed(caller, query, Auditor, deadline)).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
             | MetaRequest::Renew(_)
@@ -321,6 +321,8 @@ impl Service {
             | MetaRequest::Records(_)
             | MetaRequest::Watch { .. }
             | MetaRequest::Change(_)
+            | MetaRequest::Attributed(..)
+            | MetaRequest::NoteOrder(..)
             | MetaRequest::Report(_)
             | MetaRequest::Order(_)
             | MetaRequest::Peek(_)
@@ -336,6 +338,10 @@ impl Service {
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
             MetaRequest::Background(request) => Box::pin(self.background(request, deadline)).await,
         }
+    }
+
+    async fn homes(&self, node: NodeId, ids: &[BlockId], deadline: Instant) -> Result<MetaReply, RpcError> {
+        self.newest_blocks(ids, deadline).await?.homes(node, ids)
     }
 
     fn progress(&self) -> u64 {
@@ -413,9 +419,10 @@ impl Service {
                     // the new leader at once. Keep waiting for other requests, because a request that changes
                     // the members may itself have caused the change of leader.
                     let answer = match request {
-                        MetaRequest::Update(_) | MetaRequest::Change(_) | MetaRequest::Claims(_) => {
-                            while_leading(&self.consensus, leader, asked).await
-                        }
+                        MetaRequest::Update(_)
+                        | MetaRequest::Change(_)
+                        | MetaRequest::Attributed(..)
+                        | MetaRequest::Claims(_) => while_leading(&self.consensus, leader, asked).await,
                         _ if is_optional => while_leading(&self.consensus, leader, asked).await,
                         _ => asked.await,
                     };
@@ -487,13 +494,17 @@ impl Service {
         if self.cluster().is_none() {
             return Err(RpcError::NotReady { reason: "the cluster is being founded".into() });
         }
+        let (request, origin) = match request {
+            MetaRequest::Attributed(origin, inner) => (self.forwarded(&inner)?, Some(origin)),
+            other => (other, None),
+        };
         let reminder = feed::Reminder::of(&request);
         let reply = match request {
             MetaRequest::Update(update) => {
-                let (result, epoch) = self.update(&leader, update, None).await?;
+                let (result, epoch) = self.update(&leader, update, None, origin).await?;
                 Ok(MetaReply::Updated { result, epoch })
             }
-            MetaRequest::Change(change) => self.update_of_holder(&leader, change).await,
+            MetaRequest::Change(change) => self.update_of_holder(&leader, change, origin).await,
             MetaRequest::Records(asked) => {
                 self.allow_records(&asked.holder)?;
                 Ok(MetaReply::Records(
@@ -571,6 +582,7 @@ impl Service {
             MetaRequest::Background(SetRateAuto) => self.set_rate_auto().await,
             MetaRequest::Background(SetPacking(after_ms)) => self.set_packing(after_ms).await,
             MetaRequest::MakeRoom => self.coordinator().make_room().await.map(MetaReply::MakingRoom),
+            MetaRequest::NoteOrder(origin, order) => self.note_order(origin, order).await,
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
             MetaRequest::Report(report) => self.recovery()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
@@ -615,6 +627,7 @@ fn level_of(request: &MetaRequest) -> Level {
             | SitesRequest::Exception(_),
         ) => Level::SITES,
         MetaRequest::Feed(_) => Level::FEED,
+        MetaRequest::Audit(_) | MetaRequest::NoteOrder(..) => Level::AUDIT,
         MetaRequest::FeedOfUsers(_) => Level::DEPENDENTS,
         MetaRequest::Renew(_) => Level::MANY_CLIENTS,
         MetaRequest::RegisterFast { .. } | MetaRequest::SetTier(_) => Level::TIERS,

@@ -93,6 +93,11 @@ impl Service {
         allows_one_site: bool,
     ) -> Result<Ordered, RpcError> {
         let verdict = match (self.look_at_sites(leader)?, &order) {
+            (Some(_), SiteOrder::Off) if self.read(|view, _| namespace::has_locked_versions(view))? => Err(
+                "versions of S3 objects are locked, so both sites must keep them: wait for the end of the \
+                     locks. For a site that is lost, use `pohmelfs cluster sites give-up`"
+                    .into(),
+            ),
             (Some(look), _) => {
                 let is_lost = |site: &Site| look.contacts[site.index()] == Contact::Lost;
                 let lost = Vec::from_iter(Site::BOTH.into_iter().filter(is_lost));

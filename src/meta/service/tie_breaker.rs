@@ -33,6 +33,7 @@ fn belongs_in_a_site(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::Owner(_)
         | MetaRequest::Feed(_)
         | MetaRequest::FeedOfUsers(_)
+        | MetaRequest::Audit(_)
         | MetaRequest::Sites(SitesRequest::Waive(_)) => true,
         _ => role == Role::Data,
     }

@@ -9,6 +9,7 @@
 //!
 //! Not here: the order of updates (`proposer`), their meaning (`namespace`).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
 use crate::runtime;
+use crate::types::audit::Origin;
 use crate::types::sessions::SessionUpdate;
 use crate::types::{Cred, Epoch, FsError, Level, Query, Update, UpdateResult};
 use crate::updates::prepare::client_op;
@@ -49,6 +51,7 @@ impl Service {
         leader: &Leader,
         mut request: UpdateRequest,
         own: Own<'_>,
+        origin: Option<Arc<Origin>>,
     ) -> Result<(UpdateResult, Epoch), RpcError> {
         if let Err(refusal) = self.admit_update(leader, &mut request)? {
             return Ok((Err(refusal), self.map()?.epoch));
@@ -63,7 +66,7 @@ impl Service {
             return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
         }
         let needs_sites = acknowledges_change(&request.update);
-        let result = self.commit_update(request, &mut clearance).await?;
+        let result = self.commit_update(request, origin, &mut clearance).await?;
         drop(clearance);
         if needs_sites && self.consensus.may_have_sites() {
             Box::pin(self.consensus.wait_in_sites()).await?;
@@ -103,11 +106,13 @@ impl Service {
     async fn commit_update(
         &self,
         request: UpdateRequest,
+        origin: Option<Arc<Origin>>,
         clearance: &mut Clearance,
     ) -> Result<UpdateResult, RpcError> {
         let ttl_ms_max = self.ttl_ms_max(&request.update)?;
+        let origin = if origin.is_some() && self.is_audited()? { origin } else { None };
         let result =
-            self.proposer.submit_in_turn(client_op(request, ttl_ms_max), clearance.turn.take()).await?;
+            self.proposer.submit_from(origin, client_op(request, ttl_ms_max), clearance.turn.take()).await?;
         self.coherence.after_commit(clearance, &result).await;
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
@@ -120,6 +125,7 @@ impl Service {
         &self,
         leader: &Leader,
         request: ChangeRequest,
+        origin: Option<Arc<Origin>>,
     ) -> Result<MetaReply, RpcError> {
         let ChangeRequest { update, holder, own, mut then } = request;
         if own.len() > ChangeRequest::OWN_MAX || then.len() > ChangeRequest::THEN_MAX {
@@ -133,7 +139,7 @@ impl Service {
         // If this client may not have leases, treat it like a client that keeps no records.
         let has_leases = self.allow_records(&holder).is_ok();
         let own = has_leases.then_some((holder.client, own.as_slice()));
-        let (result, epoch) = self.update(leader, update, own).await?;
+        let (result, epoch) = self.update(leader, update, own, origin).await?;
         // The update is done, so a failure to read the new records is not an error.
         //
         // Passing the current `epoch` makes `lease` leave the groups of data servers out of the reply. The

@@ -1,4 +1,4 @@
-//! Makes the reports on quotas, the trash and snapshots, for the page and the metrics.
+//! Makes the reports on quotas, the trash, snapshots and versions, for the page and the metrics.
 //!
 //! Holds: the state is read page by page, so no report keeps the log from being applied.
 
@@ -10,11 +10,15 @@ use std::time::Duration;
 use super::lookup::{lookup, unavailable};
 use super::reports::{entry, json};
 use super::{MetaStatusSource, Observed};
+use crate::types::object_versions::{VersionedBuckets, VersionsQuery};
+use crate::types::objects::Answer;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::space::{ItemId, Quota, SpaceAnswer, SpaceQuery, Trashed};
-use crate::types::{Cookie, Cred, FsError, InodeId, Name, Query, QueryReply};
-use crate::wire::status::holdings::{Holdings, PastFiles, QuotaStatus, Removal, SnapshotStatus, TrashStatus};
+use crate::types::{Cookie, Cred, FsError, InodeId, Name, Query, QueryReply, ROOT_INODE};
+use crate::wire::status::holdings::{
+    BucketStatus, Holdings, PastFiles, QuotaStatus, Removal, SnapshotStatus, TrashStatus,
+};
 use crate::wire::status::{StatusError, percent_encode};
 use crate::wire::{PageTopic, RpcError};
 use crate::{namespace, runtime};
@@ -46,7 +50,8 @@ impl Cache {
         let holdings = read.await?;
         let (text, until) =
             (json(&holdings)?, runtime::now() + REUSE_MAX.min(began.elapsed() * REUSE_FACTOR));
-        let is_long = holdings.quota_count.max(holdings.snapshot_count) > u64::from(ROWS_MAX);
+        let is_long = holdings.quota_count.max(holdings.snapshot_count).max(holdings.bucket_count)
+            > u64::from(ROWS_MAX);
         *last = is_long.then(|| (text.clone(), until));
         Ok(text)
     }
@@ -101,6 +106,7 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
     let snapshots = snapshots(parts, Which::All).await?;
     let schedule_late = schedule_late(parts).await?;
     let backups = backups(parts, &snapshots).await?;
+    let versions = versions(parts).await?;
     Ok(Holdings {
         backups: Snapshot::last_backups(&backups).iter().map(|(dir, at)| (dir.0, at.secs())).collect(),
         quota_count,
@@ -112,7 +118,40 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
         snapshot_count: snapshots.len() as u64,
         snapshots: snapshots.iter().take(ROWS_MAX.into()).map(snapshot_status).collect(),
         schedule_late,
+        ..versions
     })
+}
+
+/// The part of the report that is about buckets with versions.
+async fn versions(parts: &Observed) -> Result<Holdings, StatusError> {
+    let (mut all, mut cursor) = (Holdings::default(), Some(None));
+    while let Some(after) = cursor {
+        runtime::yield_now().await;
+        let query = Query::Versions(ROOT_INODE, Box::new(VersionsQuery::Buckets(after)));
+        let reply = parts.reader.read(|view, _| namespace::query(view, &Cred::root(), &query));
+        // A cluster that is not founded, or is being restored, has no buckets to show.
+        let Ok(reply) = reply.map_err(unavailable)? else { break };
+        let (page, _): Answer<VersionedBuckets> = reply.objects().map_err(|_| mismatch())?;
+        for bucket in page.buckets {
+            let totals = bucket.versioning.totals;
+            all.bucket_count += 1;
+            all.noncurrent_versions += totals.noncurrent;
+            all.noncurrent_bytes = all.noncurrent_bytes.saturating_add(totals.noncurrent_bytes);
+            all.delete_markers += totals.markers;
+            all.buckets.push(BucketStatus {
+                path: format!("/{}", percent_encode(&bucket.path)),
+                state: bucket.versioning.state.word().into(),
+                object_lock: bucket.versioning.has_lock,
+                noncurrent_versions: totals.noncurrent,
+                noncurrent_bytes: totals.noncurrent_bytes,
+                delete_markers: totals.markers,
+            });
+        }
+        all.buckets.sort_by_key(|bucket| Reverse(bucket.noncurrent_bytes));
+        all.buckets.truncate(ROWS_MAX.into());
+        cursor = page.next.map(Some);
+    }
+    Ok(all)
 }
 
 /// The snapshots that were sent or received, except those that a restore has brought.

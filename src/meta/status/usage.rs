@@ -6,15 +6,19 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use serde::de::DeserializeOwned;
+
 use crate::config::resources;
 use crate::namespace::ViewError;
+use crate::types::object_versions::{VersionListing, VersionPage, VersionedBuckets, VersionsQuery};
+use crate::types::objects::Answer;
 use crate::types::{
     Attr, ClusterMap, Cookie, ExtentSource, FileKind, FsResult, GroupId, InodeId, Listed, Query, QueryReply,
 };
 use crate::wire::status::{LackingFile, Share, Usage, percent_encode};
 
 /// Entries or extents that are read under one lock.
-const PAGE_LEN: u32 = 128;
+const PAGE_LEN: u16 = 128;
 /// Approximate limit of the memory, in bytes, that a walk uses for paths, names and ids.
 const MEMORY_MAX: usize = 64 << 20;
 /// Bytes that one item in a table takes, without its text.
@@ -72,6 +76,13 @@ pub(super) fn sum_below(
     {
         walk.page(directory)?;
     }
+    let mut cursor = Some(None);
+    while let Some(after) = cursor
+        && let Some(page) = walk.versions::<VersionedBuckets>(inode, VersionsQuery::Buckets(after))?
+    {
+        page.buckets.iter().try_for_each(|bucket| walk.history(bucket.dir, &percent_encode(&bucket.path)))?;
+        cursor = page.next.map(Some);
+    }
     let mut usage = Usage { owners: walk.owners.into_values().collect(), ..walk.usage };
     for shares in [&mut usage.entries, &mut usage.owners] {
         shares.sort_by_key(|share| Reverse((share.used, share.inode_count)));
@@ -106,7 +117,7 @@ impl Walk<'_> {
     }
 
     fn page(&mut self, directory: Pending) -> Result<(), ViewError> {
-        let query = Query::List { inode: directory.inode, after: directory.after, limit: PAGE_LEN };
+        let query = Query::List { inode: directory.inode, after: directory.after, limit: PAGE_LEN.into() };
         let Some(QueryReply::Listed { entries, end }) = self.query(&query)? else { return Ok(()) };
         entries.iter().try_for_each(|listed| self.visit(&directory, listed))?;
         if let Some(last) = entries.last().filter(|_| !end) {
@@ -130,19 +141,59 @@ impl Walk<'_> {
             self.usage.entries.push(share(name()));
             self.usage.entries.len() - 1
         });
-        let owner = self.owners.entry(attr.uid).or_insert_with(|| {
-            self.memory += ITEM_LEN;
-            share(attr.uid.to_string())
-        });
-        for share in [&mut self.usage.total, &mut self.usage.entries[entry], owner] {
-            share.used = share.used.saturating_add(attr.used);
-            share.inode_count += 1;
-        }
         if attr.kind == FileKind::Dir {
             let below = Pending { inode: attr.inode, after: Cookie(0), path: path(), entry: Some(entry) };
             self.memory += ITEM_LEN + below.path.len();
             self.pending.push_back(below);
-        } else if let Some(replica_count) = self.fewest_replicas(attr)? {
+        }
+        self.count(attr, Some(entry), path)
+    }
+
+    fn versions<T: DeserializeOwned>(
+        &mut self,
+        dir: InodeId,
+        query: VersionsQuery,
+    ) -> Result<Option<T>, ViewError> {
+        let Some(reply) = self.query(&Query::Versions(dir, Box::new(query)))? else { return Ok(None) };
+        reply.objects::<Answer<T>>().map(|(answer, _)| Some(answer)).map_err(|reason| ViewError { reason })
+    }
+
+    /// Counts the noncurrent versions and markers of the bucket that lies at `below` from the top.
+    fn history(&mut self, bucket: InodeId, below: &str) -> Result<(), ViewError> {
+        let first = below.split('/').next();
+        let entry = self.usage.entries.iter().position(|entry| Some(entry.name.as_str()) == first);
+        let dir = format!("{}/{below}", self.usage.total.name.trim_end_matches('/'));
+        let mut next = Some(VersionListing::all());
+        while let Some(listing) = next.take()
+            && let query = VersionsQuery::List(VersionListing { limit: PAGE_LEN, ..listing })
+            && let Some(page) = self.versions::<VersionPage>(bucket, query)?
+        {
+            for (key, version) in page.nameless() {
+                let dir = dir.trim_end_matches('/');
+                let path = || format!("{dir}/{} (version {})", percent_encode(key), version.id);
+                self.count(&version.attr, entry, path)?;
+            }
+            next = VersionListing::behind(&page);
+        }
+        Ok(())
+    }
+
+    fn count(
+        &mut self,
+        attr: &Attr,
+        entry: Option<usize>,
+        path: impl Fn() -> String,
+    ) -> Result<(), ViewError> {
+        let owner = self.owners.entry(attr.uid).or_insert_with(|| {
+            self.memory += ITEM_LEN;
+            share(attr.uid.to_string())
+        });
+        let entry = entry.and_then(|index| self.usage.entries.get_mut(index));
+        for share in [&mut self.usage.total, owner].into_iter().chain(entry) {
+            share.used = share.used.saturating_add(attr.used);
+            share.inode_count += 1;
+        }
+        if let Some(replica_count) = self.fewest_replicas(attr)? {
             self.usage.lacking_count += 1;
             self.usage.lacking.push(LackingFile { replica_count, path: path() });
             self.usage.lacking.sort();
@@ -157,7 +208,7 @@ impl Walk<'_> {
         let may_lack = attr.kind == FileKind::File && attr.used > 0 && !self.short_groups.is_empty();
         let (mut next, mut fewest) = (may_lack.then_some(0), None);
         while let Some(offset) = next {
-            let query = Query::Extents { inode: attr.inode, offset, len: u64::MAX, limit: PAGE_LEN };
+            let query = Query::Extents { inode: attr.inode, offset, len: u64::MAX, limit: PAGE_LEN.into() };
             let Some(QueryReply::Extents { extents, end, .. }) = self.query(&query)? else { break };
             let counts = extents.iter().filter_map(|extent| match &extent.source {
                 ExtentSource::Block { block, .. } => self.short_groups.get(&block.group).copied(),

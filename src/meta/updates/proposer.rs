@@ -20,6 +20,7 @@ use crate::namespace::{self, Command, Op, Reply, View};
 use crate::raft::{Consensus, ConsensusError};
 use crate::runtime::{self, Instant, Tasks};
 use crate::state::State;
+use crate::types::audit::{AuditStep, Origin};
 use crate::types::{Level, NodeAddress, Timestamp, codec};
 use crate::wire::RpcError;
 
@@ -41,6 +42,8 @@ struct Waiter {
     /// Keeps other clients from getting leases on what the operation touches. It is released when the outcome
     /// is known, even if the caller has gone away.
     turn: Option<Box<dyn Send>>,
+    /// It enters the log as a command of its own, right before the operation.
+    origin: Option<Arc<Origin>>,
 }
 
 impl Waiter {
@@ -106,10 +109,20 @@ impl Proposer {
         op: Op,
         turn: Option<impl Send + 'static>,
     ) -> Result<Reply, RpcError> {
+        self.submit_from(None, op, turn).await
+    }
+
+    /// As [`Proposer::submit_in_turn`]. Give an `origin` only during an audit, which proves the format level.
+    pub(crate) async fn submit_from(
+        &self,
+        origin: Option<Arc<Origin>>,
+        op: Op,
+        turn: Option<impl Send + 'static>,
+    ) -> Result<Reply, RpcError> {
         let turn = turn.map(|turn| Box::new(turn) as Box<dyn Send>);
         self.state.read(|view| check_level(view, &op))?;
         let (reply, answered) = oneshot::channel();
-        self.queue.try_send(Item { op, waiter: Waiter { reply, turn } }).map_err(|e| match e {
+        self.queue.try_send(Item { op, waiter: Waiter { reply, turn, origin } }).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => RpcError::Busy { peer: self.own_address.clone() },
             mpsc::error::TrySendError::Closed(_) => RpcError::Stopping,
         })?;
@@ -195,11 +208,17 @@ fn fill(prepare: &mut Prepare, queued: &mut Vec<Item>) -> (Vec<Command>, Waiters
     let mut bytes = 0;
     let fit = queued.iter().take_while(|item| {
         let fits = bytes < ENTRY_BYTES_MAX;
-        bytes += item.op.weight();
+        bytes += item.op.weight() + item.waiter.origin.as_deref().map_or(0, Origin::weight);
         fits
     });
     let count = fit.count();
-    queued.drain(..count).map(|Item { op, waiter }| (prepare.command(op), waiter)).unzip()
+    let (mut commands, mut waiters) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    for Item { op, waiter } in queued.drain(..count) {
+        let origin = waiter.origin.clone().map(|origin| Op::Audit(AuditStep::Origin(origin)));
+        commands.extend(origin.into_iter().chain([op]).map(|op| prepare.command(op)));
+        waiters.push(waiter);
+    }
+    (commands, waiters)
 }
 
 /// The newest time that the namespace has given out. A read error is ignored here: the same error stops this
@@ -218,16 +237,19 @@ async fn propose(
 }
 
 fn answer_waiters(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters) {
+    let count = waiters.len() + waiters.iter().filter(|waiter| waiter.origin.is_some()).count();
     match outcome {
         // A reply is lost if the client's connection has broken. The client then asks another server under
         // the same request id.
-        Ok(replies) if replies.len() == waiters.len() => {
-            for (reply, waiter) in replies.into_iter().zip(waiters) {
-                waiter.answer(Ok(reply));
+        Ok(replies) if replies.len() == count => {
+            let mut replies = replies.into_iter();
+            for waiter in waiters {
+                let reply = replies.nth(usize::from(waiter.origin.is_some()));
+                waiter.answer(reply.ok_or(RpcError::LeaderLost));
             }
         }
         Ok(replies) => {
-            let reason = format!("{} replies to {} commands", replies.len(), waiters.len());
+            let reason = format!("{} replies to {count} commands", replies.len());
             logs::error!(%reason, "a log entry did not get one reply for each command");
             answer_all(waiters, &RpcError::Internal { reason });
         }

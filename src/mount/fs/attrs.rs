@@ -41,6 +41,11 @@ impl ForOwner<'_> {
     /// True if the cluster refused the change because the inode has another owner now. This call then
     /// switches to the caller's own rights, and the change should be sent once more.
     fn is_overtaken(&mut self, error: &ClientError) -> bool {
+        // Below format level 3, the cluster does not rely on the checks of the kernel.
+        if self.cred.is_vouched() && matches!(error.fs(), Some(FsError::Denied | FsError::NotOwner)) {
+            self.cred = Cred::root();
+            return true;
+        }
         let is_overtaken = self.is_owner && error.fs() == Some(FsError::NotOwner);
         if is_overtaken {
             (self.cred, self.is_owner) = (caller::cred(self.caller), false);
@@ -114,10 +119,22 @@ impl MountFs {
     /// Credentials for a change of an extended attribute. Only the owner may change access lists; for all
     /// other attributes the kernel has checked the caller.
     fn for_xattr<'c>(&self, caller: &'c Caller, inode: InodeId, name: &[u8]) -> ForOwner<'c> {
-        if name == ACCESS_LIST || name == DEFAULT_LIST {
+        if (name == ACCESS_LIST || name == DEFAULT_LIST) && caller.uid != 0 {
             return self.for_owner(caller, inode, None);
         }
-        ForOwner { caller, cred: self.client().cred().clone(), is_owner: false }
+        self.for_checked(caller)
+    }
+
+    /// Credentials for a change that the kernel has allowed whoever the owner is. They name the caller, for
+    /// an audit.
+    fn for_checked<'c>(&self, caller: &'c Caller) -> ForOwner<'c> {
+        let vouches = self.acting.is_none() && caller.uid != 0;
+        let cred = if vouches {
+            Cred::vouched(caller.uid, caller.gid, Vec::new())
+        } else {
+            self.client().cred().clone()
+        };
+        ForOwner { caller, cred, is_owner: false }
     }
 
     /// True if the change gives the inode to another user, and may be sent as root. Two conditions must hold:
@@ -253,10 +270,16 @@ impl MountFs {
             // `None`), or if the caller has opened the file for writing.
             let by_handle = self.acting.is_none() || handle.is_some();
             change(caller::cred(&caller::without_privileges(caller, kills)), by_handle).await
-        } else if self.gives_away(&caller, inode, set.uid).await.map_err(|e| errno(&e))? {
-            change(Cred::root(), false).await
         } else {
             let mut by = self.for_owner(&caller, inode, set.gid);
+            let touch =
+                SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
+            let gives_away = self.gives_away(&caller, inode, set.uid).await.map_err(|e| errno(&e))?;
+            if gives_away && self.acting.is_some() {
+                by.cred = Cred::root();
+            } else if gives_away || (by.cred.uid != caller.uid && (caller.uid == 0 || set == touch)) {
+                by = self.for_checked(&caller);
+            }
             loop {
                 match change(by.cred.clone(), false).await {
                     Err(e) if by.is_overtaken(&e) => {}
@@ -347,10 +370,16 @@ impl MountFs {
                 flushed => flushed.map_err(|e| errno(&e))?,
             }
         }
-        let mut by = self.for_xattr(&caller, inode, &name);
+        // The cluster lets root keep setgid.
+        let may_kill = name == ACCESS_LIST && kills != Some(false);
+        let mut by = if may_kill {
+            self.for_owner(&caller, inode, None)
+        } else {
+            self.for_xattr(&caller, inode, &name)
+        };
         let set = loop {
             let mut cred = by.cred.clone();
-            if kills.unwrap_or_else(|| !caller::cred(&caller).in_group(cred.gid)) {
+            if may_kill && kills.unwrap_or_else(|| !caller::cred(&caller).in_group(cred.gid)) {
                 (cred.gid, cred.groups) = (caller::NOBODY, Vec::new());
             }
             let client = self.shared.client.with_cred(cred);

@@ -1,7 +1,7 @@
 //! The process that sent a request: who owns the files it makes, and whether it is being killed.
 //!
 //! The kernel checks what the process may do before it sends a request (decision 0023). So the mount asks the
-//! cluster as root, and needs the caller only as the owner of new files. A cluster below format level 3 also
+//! cluster as root, and needs the caller only as an owner or an author. A cluster below format level 3 also
 //! checks whether the caller may make a file. For that check, the mount reads the caller's supplementary
 //! groups from `/proc`. It reads them each time, because a process may change them between two calls, as a
 //! file server does for each of its users. With a key that is bound to users, the mount asks with the

@@ -30,12 +30,12 @@ pub(super) mod flag {
     pub(in crate::fs) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
 }
 
-/// The errno for an error. Errors of connections and servers also go to the log, because the errno says too
-/// little about them.
+/// The errno for an error. Errors of connections, servers and seals also go to the log, because the errno
+/// says too little about them.
 pub(super) fn errno(error: &ClientError) -> Errno {
     // Programs may repeat a failing call without end, so not every failure is logged.
     static FAILURES: Failures = Failures::new();
-    if error.fs().is_none()
+    if (error.fs().is_none() || error.is_sealed())
         && let Some(failures) = FAILURES.failed(error)
     {
         logs::warn!(%error, failures, "operation failed");

@@ -39,6 +39,7 @@ mod many_groups;
 mod names;
 mod open_files;
 mod opening;
+mod sealings;
 mod snapshots;
 mod space;
 mod syncfs;
@@ -161,6 +162,8 @@ struct Shared {
     kernel: Arc<KernelCache>,
     inodes: Arc<OpenInodes>,
     files: Arc<Handles<OpenFile>>,
+    /// Each open for writing holds this shared, from its look at the seals until it is in `files`.
+    opening_writers: tokio::sync::RwLock<()>,
     create_races: CreateRaces,
     removers: Removers,
     fence: Arc<Fence>,
@@ -219,8 +222,7 @@ impl Shared {
             Arc::new(Entries::new(&common, &page_cache, &owner_cache, &search_rights, &access_times));
         let inotify = Arc::new(Inotify::new(&common));
         let dirs = Directories::new(&common, &page_cache, &syncer, &access_times, &entries, &inotify);
-        let space = Arc::new(Space::new(&common));
-        let timeouts = Arc::new(Timeouts::new(&common));
+        let (space, timeouts) = (Arc::new(Space::new(&common)), Arc::new(Timeouts::new(&common)));
         let snapshots = Snapshots::new(&common, &pinned_reads, &entries, &space, &timeouts);
         let control = Control::new(&common);
         let Common { options, maps_users, client, notifier, kernel, inodes, files, .. } = common;
@@ -233,6 +235,7 @@ impl Shared {
             kernel,
             inodes,
             files,
+            opening_writers: tokio::sync::RwLock::default(),
             create_races: CreateRaces::default(),
             removers: Removers::default(),
             fence,
@@ -405,7 +408,7 @@ impl MountFs {
             Op::Rename { name, new_parent, new_name, flags } => {
                 Box::pin(self.rename(caller, inode, name, kernel.inode(new_parent), new_name, flags))
             }
-            Op::Link { target, name } => Box::pin(self.link(kernel.inode(target), inode, name)),
+            Op::Link { target, name } => Box::pin(self.link(caller, kernel.inode(target), inode, name)),
             Op::Open { flags, kill_suid_sgid } => {
                 Box::pin(self.open(caller::without_privileges(caller, kill_suid_sgid), inode, flags))
             }

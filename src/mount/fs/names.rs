@@ -103,17 +103,25 @@ impl MountFs {
         Ok(Answer::data(target))
     }
 
-    pub(super) async fn link(&self, inode: InodeId, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
+    pub(super) async fn link(
+        &self,
+        caller: Caller,
+        inode: InodeId,
+        parent: InodeId,
+        of: Bytes,
+    ) -> Result<Answer, Errno> {
         let name = name(&of)?;
         check_link_source(&self.shared.client, self.acting.as_ref(), inode).await?;
         self.client().store_before(|| Update::Link(Link { inode, parent, name: name.clone() })).await;
-        let linked = self.client().link_at(inode, parent, name).await;
+        let name = &name;
+        let link = |client: Client| async move { client.link_at(inode, parent, name.clone()).await };
+        let linked = self.as_caller(&caller, link).await;
         let attr = linked.map_err(|e| errno(&e))?;
         Ok(Answer::Entry(self.shared.entries.entry(&self.shared.entries.with_own_writes(attr).await?)))
     }
 
-    /// Makes a call that may remove a name in the name of `caller`, so that the trash knows the remover.
-    async fn as_remover<T, F: Future<Output = Result<T, ClientError>>>(
+    /// Makes a call in the name of `caller`, so that the trash and an audit know who it was.
+    async fn as_caller<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         caller: &Caller,
         call: impl Fn(Client) -> F,
@@ -152,7 +160,7 @@ impl MountFs {
                 client.unlink_at(parent, name.clone()).await.map(drop)
             }
         };
-        self.as_remover(by, remove).await.map(|()| Answer::Done).map_err(|e| errno(&e))
+        self.as_caller(by, remove).await.map(|()| Answer::Done).map_err(|e| errno(&e))
     }
 
     pub(super) async fn rename(
@@ -178,7 +186,7 @@ impl MountFs {
             self.client_of_maker(&caller).rename_with_whiteout_at(rename).await
         } else {
             let rename = &rename;
-            self.as_remover(&caller, |client| async move { client.rename_at(rename.clone()).await }).await
+            self.as_caller(&caller, |client| async move { client.rename_at(rename.clone()).await }).await
         };
         match renamed {
             Ok(_) => Ok(Answer::Done),

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::RwLockReadGuard;
 
 use super::convert::{errno, flag};
 use super::names::node;
@@ -103,6 +104,19 @@ impl MountFs {
         Ok(Opening { fs: self, file, done: false })
     }
 
+    /// Makes the answer to a sealing wait for an open for writing: see `sealings`.
+    async fn delay_sealings(&self, flags: u32) -> Option<RwLockReadGuard<'_, ()>> {
+        if is_writable(flags) { Some(self.shared.opening_writers.read().await) } else { None }
+    }
+
+    async fn refuse_sealed(&self, inode: InodeId, flags: u32) -> Result<(), Errno> {
+        // A finished seal refuses the truncation, which saves the question.
+        if is_writable(flags) && (flags & flag::TRUNCATE == 0 || self.shared.client.knows_sealing()) {
+            self.shared.client.refuse_sealed(inode).await.map_err(|e| errno(&e))?;
+        }
+        Ok(())
+    }
+
     /// The credentials for writes through a file that `caller` opens. A key that is bound to users cannot ask
     /// as root, so it needs all groups of the caller to reach the place of a conflict copy.
     fn writer(&self, caller: &Caller, mode: u32) -> Cred {
@@ -119,6 +133,8 @@ impl MountFs {
         let opening = self.begin(inode).await?;
         let attr = self.attr_to_open(inode, flags).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
+        let _delay = self.delay_sealings(flags).await;
+        self.refuse_sealed(inode, flags).await?;
         let cred = self.writer(&caller, attr.mode);
         let kernel = self.shared.inodes.kernel(inode).unwrap_or_default();
         if flags & flag::TRUNCATE != 0 {
@@ -174,6 +190,11 @@ impl MountFs {
         let make = MakeNode { exclusive, ..node(parent, &of, FileKind::File, mode, umask)? };
         let client = self.client_of_maker(&caller);
         let will_buffer = is_writable(flags) && flags & flag::UNBUFFERED == 0;
+        let _delay = self.delay_sealings(flags).await;
+        // The cluster does not hear of a create in a directory that is still delegated.
+        if self.shared.client.knows_sealing() {
+            self.refuse_sealed(parent, flags).await?;
+        }
         let mut repeats = 0..CREATE_REPEATS_MAX;
         let (opening, attr, cred) = loop {
             let make = make.clone();
@@ -210,6 +231,7 @@ impl MountFs {
         let client = self.shared.client.with_cred(rights);
         let attr = client.access_to_open(inode, wanted(flags)).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
+        self.refuse_sealed(inode, flags).await?;
         Ok((opening, used))
     }
 
@@ -223,6 +245,7 @@ impl MountFs {
         umask: u32,
         flags: u32,
     ) -> Result<Answer, Errno> {
+        self.refuse_sealed(parent, flags & !flag::TRUNCATE).await?;
         let linkable = flags & flag::EXCLUSIVE == 0;
         let make = MakeUnnamed { parent, mode: mode & MODE_BITS, umask, linkable };
         let made = self.client_of_maker(&caller).make_unnamed_shared(make).await;

@@ -1,6 +1,7 @@
 //! Operations of a mount over a cluster in memory: cases that the kernel does not send, and orders of events
 //! that a test cannot make the kernel produce.
 
+mod authors;
 mod full_disks;
 mod grants;
 
@@ -89,11 +90,11 @@ async fn a_file_that_may_not_be_linked_gets_no_name() {
     let fake = Fake::start(1, 0).await;
     let fs = mounted(&fake).await;
     let (sealed, _) = made(fs.tmpfile(root(), ROOT_INODE, 0o100_666, 0o027, READ_WRITE | EXCLUSIVE).await);
-    let linked = fs.link(sealed, ROOT_INODE, "a".into()).await;
+    let linked = fs.link(root(), sealed, ROOT_INODE, "a".into()).await;
     assert_eq!(linked, Err(Errno::NOENT));
     let (free, handle) = made(fs.tmpfile(root(), ROOT_INODE, 0o100_666, 0o027, READ_WRITE).await);
     overwrite(&fs, handle, "text").await.unwrap();
-    match fs.link(free, ROOT_INODE, "a".into()).await {
+    match fs.link(root(), free, ROOT_INODE, "a".into()).await {
         Ok(Answer::Entry(entry)) => {
             assert_eq!((entry.attr.mode, entry.attr.nlink, entry.attr.size), (0o640, 1, 4));
         }
@@ -665,7 +666,7 @@ async fn a_file_that_is_being_written_shows_blocks_in_all_attributes() {
     write().await;
     assert_eq!(blocks(fs.getattr(inode).await), written);
     assert_eq!(blocks(fs.lookup(ROOT_INODE, "a".into()).await), written);
-    assert_eq!(blocks(fs.link(inode, ROOT_INODE, "b".into()).await), written);
+    assert_eq!(blocks(fs.link(root(), inode, ROOT_INODE, "b".into()).await), written);
     assert_eq!(blocks(fs.create(root(), ROOT_INODE, "a".into(), 0o100_644, 0, READ_WRITE).await), written);
     let mode = KernelSet { mode: Some(0o600), ..KernelSet::default() };
     assert_eq!(blocks(fs.setattr(root(), inode, mode).await), written);

@@ -10,17 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use super::call::Call;
 use super::public::{self, Listed};
-use crate::bucket::{Acl, Bucket, Described, Key, Look, STRANGER, is_outdated, mode_of_any_copy, rights_of};
+use crate::bucket::{
+    Acl, Bucket, Described, Key, Look, Made, STRANGER, is_outdated, mode_of_any_copy, rights_of,
+};
 use crate::client::backup::CLOSED_BY_ACL;
 use crate::client::{Client, ClientError};
-use crate::head;
 use crate::protocol::acl::{self, Grants, Readers};
 use crate::protocol::body::Body;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::settings::{self, Setting};
+use crate::types::object_versions::Amendment;
 use crate::types::objects::Source;
-use crate::types::{Access, Attr, Cred, FsError, InodeId, Name, ROOT_INODE, SetAttr, XattrMode};
+use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE};
+use crate::{amendments, head};
 
 /// The mode, owner and group before the ACL `private`.
 #[derive(Serialize, Deserialize)]
@@ -28,16 +31,6 @@ struct Closed(u32, u32, u32);
 
 impl Setting for Closed {
     const NAME: &'static str = CLOSED_BY_ACL;
-}
-
-/// The object or the bucket, and the look that has found it.
-async fn subject(call: &Call<'_>) -> Result<(Attr, Look)> {
-    if call.request.key.is_empty() {
-        let (dir, trail) = call.bucket()?.own(&[]).await?;
-        return Ok((dir, Look { key: Key::default(), trail }));
-    }
-    let look = call.look(&[head::PUBLIC], false).await?;
-    Ok((look.object()?.0.clone(), look))
 }
 
 async fn is_public(call: &Call<'_>, look: &Look) -> Result<bool> {
@@ -49,23 +42,24 @@ async fn is_public(call: &Call<'_>, look: &Look) -> Result<bool> {
 }
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let (attr, look) = subject(call).await?;
-    Ok(Response::xml(&mut grants(call, attr.uid, &look).await?.document(attr.uid)))
+    let (attr, look) = call.subject_look(&[head::PUBLIC]).await?;
+    Ok(look.with_version(Response::xml(&mut grants(call, &attr, &look).await?.document(attr.uid))))
 }
 
-async fn grants(call: &Call<'_>, owner: u32, look: &Look) -> Result<Grants> {
-    let (is_bucket, path) =
-        (call.request.key.is_empty(), [&call.bucket()?.path[..], &look.key.names].concat());
+async fn grants(call: &Call<'_>, attr: &Attr, look: &Look) -> Result<Grants> {
+    let bucket = call.bucket()?.path;
+    let path = [&bucket[..], &look.key.names].concat();
     let of = |uid, gid| {
-        permissions(call.client.with_cred(Cred { uid, gid, groups: Vec::new() }), &path, is_bucket)
+        let client = call.client.with_cred(Cred { uid, gid, groups: Vec::new() });
+        permissions(Bucket { client, path: bucket.clone() }, look)
     };
     let common = of(STRANGER, STRANGER).await?;
     let mut grants = Grants { all_write: common.contains("WRITE"), ..Grants::default() };
     if common.contains("READ") {
         grants.readers = if is_public(call, look).await? { Readers::Public } else { Readers::Signed };
     }
-    for (uid, gid) in named_on(&call.client.with_cred(Cred::root()), &path).await? {
-        if uid == 0 || uid == owner {
+    for (uid, gid) in named_on(&call.client.with_cred(Cred::root()), &path, attr).await? {
+        if uid == 0 || uid == attr.uid {
             continue;
         }
         let id = if uid == STRANGER { format!("group:{gid}") } else { uid.to_string() };
@@ -76,12 +70,15 @@ async fn grants(call: &Call<'_>, owner: u32, look: &Look) -> Result<Grants> {
     Ok(grants)
 }
 
-/// A caller for each user and each group that the inodes of a path name.
-async fn named_on(root: &Client, path: &[Name]) -> Result<BTreeSet<(u32, u32)>> {
+/// A caller for each user and each group that `end` and the directories of its path name.
+async fn named_on(root: &Client, path: &[Name], end: &Attr) -> Result<BTreeSet<(u32, u32)>> {
     const USER_TAG: u8 = 2;
     const GROUP_TAG: u8 = 8;
     let mut named = BTreeSet::new();
-    for step in root.find_object(ROOT_INODE, path, &[], false).await?.steps {
+    let mut steps = root.find_object(ROOT_INODE, path, &[], false).await?.steps;
+    steps.truncate(path.len());
+    steps.push(end.clone());
+    for step in steps {
         named.extend([(step.uid, STRANGER), (STRANGER, step.gid)]);
         let list = rights_of(root, &step).await?.list.unwrap_or_default();
         // After its version, a list has entries of 8 bytes: tag (2), rights (2), id (4).
@@ -94,15 +91,15 @@ async fn named_on(root: &Client, path: &[Name]) -> Result<BTreeSet<(u32, u32)>> 
     Ok(named)
 }
 
-/// What the user of `client` may do with the end of a path. In S3, only a bucket has the permission to write.
-async fn permissions(client: Client, path: &[Name], is_bucket: bool) -> Result<BTreeSet<&'static str>> {
-    let trail = match client.find_object(ROOT_INODE, path, &[], false).await {
-        Err(ClientError::Fs(FsError::Denied)) => return Ok(BTreeSet::new()),
-        trail => trail?,
+/// What the user of `bucket` may do with the subject of a look. In S3, only a bucket can be written.
+async fn permissions(bucket: Bucket, look: &Look) -> Result<BTreeSet<&'static str>> {
+    let theirs = match bucket.look_at(look.key.clone(), look.asked, &[], false).await {
+        Err(Error { code: Code::AccessDenied, .. }) => return Ok(BTreeSet::new()),
+        theirs => theirs?,
     };
-    let mut permissions = BTreeSet::from_iter(trail.may_read.then_some("READ"));
-    if is_bucket && let Some(bucket) = trail.steps.get(path.len()) {
-        permissions.extend(may_change(&client, bucket.inode).await?.then_some("WRITE"));
+    let mut permissions = BTreeSet::from_iter(theirs.trail.may_read.then_some("READ"));
+    if look.key.names.is_empty() {
+        permissions.extend(may_change(&bucket.client, theirs.bucket().inode).await?.then_some("WRITE"));
     }
     Ok(permissions)
 }
@@ -116,7 +113,8 @@ pub(super) async fn may_change(client: &Client, dir: InodeId) -> Result<bool> {
 
 /// Sets the ACL that a header names.
 pub(super) async fn set(call: &Call<'_>) -> Result<Response> {
-    let (acl, (attr, look)) = (Acl::named(call.request.header(head::ACL)), subject(call).await?);
+    let (acl, (attr, look)) =
+        (Acl::named(call.request.header(head::ACL)), call.subject_look(&[head::PUBLIC]).await?);
     match acl {
         Acl::Private => close(call, &attr).await?,
         Acl::Public => Code::AccessDenied.unless(
@@ -132,13 +130,13 @@ pub(super) async fn set(call: &Call<'_>) -> Result<Response> {
 /// goes on only after that status.
 pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
     let document = call.document(body, acl::ROOT).await?;
-    let (attr, look) = subject(call).await?;
+    let (attr, look) = call.subject_look(&[head::PUBLIC]).await?;
     let wanted = Grants::parse(&document, attr.uid)?;
     if wanted == Grants::default() {
         close(call, &attr).await?;
         return set_public(call, &attr, &look, false).await;
     }
-    let shown = Box::pin(grants(call, attr.uid, &look)).await?;
+    let shown = Box::pin(grants(call, &attr, &look)).await?;
     if wanted.readers == Readers::Public && shown.readers != Readers::Public {
         call.require_public()?;
     }
@@ -171,7 +169,7 @@ async fn set_public(call: &Call<'_>, attr: &Attr, look: &Look, opens: bool) -> R
             (false, false) => root.set_note(attr.inode, head::PUBLIC, Bytes::new()).await?,
         }
     }
-    Ok(Response::empty(200))
+    Ok(look.with_version(Response::empty(200)))
 }
 
 /// Takes all permissions from group and others.
@@ -190,7 +188,8 @@ async fn reopen(call: &Call<'_>, attr: &Attr, key: &Key, unwanted: u32) -> Resul
     let mode = mode_before_private(call, attr).await?.map_or(attr.mode, |mode| mode & !unwanted);
     let path = [&call.bucket()?.path[..], &key.names].concat();
     let steps = call.client.find_object(ROOT_INODE, &path, &[], false).await?.steps;
-    let is_open = mode & 0o004 != 0 && steps.iter().take(path.len()).all(|dir| dir.mode & 0o001 != 0);
+    let is_open = mode & 0o004 != 0
+        && steps.iter().take(path.len()).all(|dir| dir.kind != FileKind::Dir || dir.mode & 0o001 != 0);
     if is_open && mode != attr.mode {
         set_mode(call, attr, mode).await?;
         settings::remove::<Closed>(&call.client, attr).await?;
@@ -248,30 +247,29 @@ impl Withheld {
     }
 
     /// Gives the bits to a public object, or else keeps them for [`reopen`]. Returns the new attributes.
-    pub(super) async fn pass_to(self, call: &Call<'_>, made: Attr) -> Result<Attr> {
-        if self.bits == 0 || made.mode & 0o77 != 0 || call.require_owner(&made).is_err() {
+    pub(super) async fn pass_to(self, call: &Call<'_>, made: Made) -> Result<Made> {
+        let attr = &made.attr;
+        if self.bits == 0 || attr.mode & 0o77 != 0 || call.require_owner(attr).is_err() {
             return Ok(made);
         }
-        let (root, mode) = (call.client.with_cred(Cred::root()), made.mode | self.bits);
-        let changed = if self.acl == Acl::Public {
-            let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
-            call.client.setattr_at(made.inode, set, false).await
+        let (root, mode) = (call.client.with_cred(Cred::root()), attr.mode | self.bits);
+        let (sender, amendment) = if self.acl == Acl::Public {
+            (&call.client, Amendment::Mode(attr.inode, mode))
         } else {
-            let bytes = settings::encode(&made, &Closed(mode, made.uid, made.gid))?;
-            match Box::pin(root.setxattr_at(made.inode, Closed::NAME, bytes, XattrMode::Any)).await {
-                Ok(()) => Box::pin(root.getattr(made.inode)).await,
-                Err(error) => Err(error),
-            }
+            (&root, settings::amendment(attr, &Closed(mode, attr.uid, attr.gid))?)
+        };
+        let changed = match amendments::send(sender, amendment).await {
+            Ok(()) => Box::pin(root.getattr(attr.inode)).await,
+            Err(error) => Err(error),
         };
         match changed {
             // Another request has replaced the object already.
             Err(error) if is_outdated(&error) => Ok(made),
-            changed => Ok(changed?),
+            changed => Ok(Made { attr: changed?, ..made }),
         }
     }
 }
 
 async fn set_mode(call: &Call<'_>, attr: &Attr, mode: u32) -> Result<()> {
-    let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
-    Ok(call.client.setattr_at(attr.inode, set, false).await.map(drop)?)
+    Ok(amendments::send(&call.client, Amendment::Mode(attr.inode, mode)).await?)
 }

@@ -4,17 +4,18 @@ use std::net::Ipv4Addr;
 
 use super::call::Call;
 use super::listings::Entries;
-use super::{acls, parts, public};
-use crate::bucket::{self, Acl, Bucket, is_object};
+use super::{acls, parts, public, versioning};
+use crate::bucket::{self, Acl, Bucket, Look, is_object};
 use crate::client::ClientError;
 use crate::protocol::body::Body;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
-use crate::types::objects::{Clearing, Note, ObjectUpdate};
+use crate::types::object_versions::Amendment;
+use crate::types::objects::{Clearing, Note};
 use crate::types::space::{Account, Limit};
 use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Unlink};
-use crate::{empty_prefixes, head};
+use crate::{amendments, empty_prefixes, head};
 
 /// Most buckets in a page, as in S3.
 const PAGE_MAX: usize = 10_000;
@@ -60,6 +61,11 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
 /// it: rclone sends this request before an upload, with the ACL that is meant for the objects.
 pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
     let (bucket, name) = (call.bucket()?, &call.request.bucket);
+    let lock =
+        call.request.header("x-amz-bucket-object-lock-enabled").unwrap_or("false").to_ascii_lowercase();
+    let with_lock: bool = lock
+        .parse()
+        .map_err(|_| Code::InvalidArgument.because("x-amz-bucket-object-lock-enabled is true or false"))?;
     if body.announced_len != Some(0) {
         let wishes = call.document(body, "CreateBucketConfiguration").await?;
         if let Some(wish) = wishes.children.iter().find(|wish| !wish.children.is_empty()) {
@@ -85,12 +91,19 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
         Code::InvalidBucketName
             .because("the name of a new bucket has 3 to 63 small letters, digits, dots and hyphens")
     };
-    match bucket.own(&[]).await {
+    match bucket.own_look(&[]).await {
         Err(Error { code: Code::NoSuchBucket | Code::AccessDenied, .. }) => Err(refusal),
-        Ok((dir, _)) if !is_the_callers(call, &dir).await? => Err(refusal),
+        Ok(look) if !is_the_callers(call, look.bucket()).await? => Err(refusal),
         found => {
-            let (dir, _) = found?;
-            if call.acl() == Acl::Public && !public::is_listed(call, &dir).await? {
+            let look = found?;
+            if with_lock && !look.has_lock() {
+                Code::BucketAlreadyOwnedByYou.unless(
+                    is_new,
+                    "the bucket exists without object lock: enable its versioning, and then the lock",
+                )?;
+                Box::pin(lock_or_remove(call, look.bucket().inode)).await?;
+            }
+            if call.acl() == Acl::Public && !public::is_listed(call, look.bucket()).await? {
                 Code::BucketAlreadyOwnedByYou
                     .unless(is_new, "the bucket exists and keeps its ACL: PutBucketAcl changes that")?;
                 Box::pin(acls::set(call)).await?;
@@ -98,6 +111,16 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
             Ok(Response::empty(200).with("location", call.request.uri.path()))
         }
     }
+}
+
+/// Gives a new bucket its object lock. If that fails, no bucket stays that could be taken for a locked one.
+async fn lock_or_remove(call: &Call<'_>, dir: InodeId) -> Result<()> {
+    let Err(refusal) = versioning::outcome(call.client.seal_bucket(dir, true).await) else { return Ok(()) };
+    let name = Unlink { parent: top(call).await?, name: bucket::name(&call.request.bucket)?, dir: true };
+    if let Err(error) = remove(call, dir, name, Clearing::Bucket).await {
+        logs::warn!(bucket = %dir, %error, "a new bucket stays, although its object lock has failed");
+    }
+    Err(refusal)
 }
 
 /// True for a bucket that the caller owns, or was given: by its access key, a group or an access list.
@@ -109,8 +132,12 @@ async fn is_the_callers(call: &Call<'_>, dir: &Attr) -> Result<bool> {
 }
 
 pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
-    let (Attr { inode: dir, .. }, trail) = call.bucket()?.own(&[]).await?;
-    let root = call.client.with_cred(Cred::root());
+    let Look { trail, versioning, .. } = call.bucket()?.own_look(&[]).await?;
+    Code::BucketNotEmpty.unless(
+        versioning.is_none_or(|it| it.totals.noncurrent == 0 && it.totals.markers == 0),
+        "the bucket has versions or delete markers: delete each by its id",
+    )?;
+    let (dir, root) = (trail.steps[0].inode, call.client.with_cred(Cred::root()));
     let name = Unlink { parent: top(call).await?, name: bucket::name(&call.request.bucket)?, dir: true };
     // A key for one bucket is no admin's, even if it acts as root. `InBucket` spares settings for root too,
     // but never removes a directory that was put as a key.
@@ -161,23 +188,15 @@ async fn remove(
     if root.quota(Account::Dir(dir)).await?.limit != Limit::default() {
         return Err(FsError::Exists.into());
     }
-    match call.client.change_object(ObjectUpdate::Clear(name.clone(), clearing)).await {
+    match amendments::send(&call.client, Amendment::Clear(name.clone(), clearing)).await {
         // The format level is below 5.
         Err(error) if error.is_unknown_to_servers() => call.client.rmdir_at(name.parent, name.name).await,
         removed => removed,
     }
 }
 
-/// Takes only what a GET returns: a configuration without a status.
-pub(super) async fn put_versioning(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    if !call.document(body, "VersioningConfiguration").await?.children.is_empty() {
-        return Err(Error::not_offered("versioning"));
-    }
-    call.subject(&[]).await.map(|_| Response::empty(200))
-}
-
-/// A setting that no bucket has.
-pub(super) async fn unset(call: &Call<'_>, root: &'static str) -> Result<Response> {
+/// GetBucketLocation and HeadBucket.
+pub(super) async fn location(call: &Call<'_>) -> Result<Response> {
     public::admit_listing(call, &call.subject(&[]).await?.0).await?;
-    Ok(Response::xml(&mut Xml::new(root)).with("x-amz-bucket-region", REGION))
+    Ok(Response::xml(&mut Xml::new("LocationConstraint")).with("x-amz-bucket-region", REGION))
 }

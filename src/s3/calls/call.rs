@@ -12,6 +12,8 @@ use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::request::Request;
 use crate::protocol::xml::Element;
+use crate::protocol::{lock, version_id};
+use crate::types::object_versions::{ObjectLock, VersionId};
 use crate::types::objects::{AccessKey, Note, Trail};
 use crate::types::{Attr, FileKind};
 use crate::{empty_prefixes, head};
@@ -84,8 +86,33 @@ impl Call<'_> {
         Conditions::of(self.request, "")
     }
 
+    /// The version that the request is about.
+    pub(super) fn version(&self) -> Result<Option<VersionId>> {
+        let Some(id) = self.request.param("versionId").map(version_id::parse).transpose()? else {
+            return Ok(None);
+        };
+        let has = |name: &str| self.request.param(name).is_some();
+        let takes_one = match self.request.method.as_str() {
+            "PUT" => ["acl", "legal-hold", "retention", "tagging"].into_iter().any(has),
+            method => method != "POST" && !has("uploadId"),
+        };
+        Code::InvalidArgument
+            .unless(takes_one || id == VersionId::Null, "this operation takes no version id")?;
+        Ok(takes_one.then_some(id))
+    }
+
+    /// The lock of what the request makes.
+    pub(super) fn lock(&self) -> Result<ObjectLock> {
+        lock::in_headers(|name| self.request.header(name))
+    }
+
+    /// The id of the access key, if the request asks to bypass governance.
+    pub(super) fn bypass(&self) -> Result<Option<String>> {
+        Ok(lock::bypasses(self.request)?.then(|| self.access.id.clone()))
+    }
+
     pub(super) async fn look(&self, notes: &[Note], with_extents: bool) -> Result<Look> {
-        self.bucket()?.look(Key::new(&self.request.key)?, notes, with_extents).await
+        self.bucket()?.look_at(Key::new(&self.request.key)?, self.version()?, notes, with_extents).await
     }
 
     /// Looks at the key, and fails if a put would. So no bytes are stored in vain.
@@ -113,11 +140,16 @@ impl Call<'_> {
 
     /// The object, or the bucket if the request has no key.
     pub(super) async fn subject(&self, notes: &[Note]) -> Result<(Attr, Trail)> {
+        self.subject_look(notes).await.map(|(attr, look)| (attr, look.trail))
+    }
+
+    /// As [`Call::subject`], with the look that has found it.
+    pub(super) async fn subject_look(&self, notes: &[Note]) -> Result<(Attr, Look)> {
         if self.request.key.is_empty() {
-            return self.bucket()?.own(notes).await;
+            return self.bucket()?.own_look(notes).await.map(|look| (look.bucket().clone(), look));
         }
         let look = self.look(notes, false).await?;
-        Ok((look.object()?.0.clone(), look.trail))
+        Ok((look.object()?.0.clone(), look))
     }
 
     pub(super) async fn document(&self, body: &mut Body<'_>, root: &str) -> Result<Element> {

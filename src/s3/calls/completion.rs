@@ -11,12 +11,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::acls::Withheld;
 use super::call::{AT_ONCE, Call};
 use super::parts::Unfinished;
-use crate::bucket::{Acl, Bucket, Described, Look};
+use crate::bucket::{Acl, Bucket, Described, Look, Made};
 use crate::client::{ClientError, Draft};
 use crate::head::{self, Head, Parts, checksum_type};
 use crate::protocol::body::Body;
 use crate::protocol::checksum::{Algorithm, Summing};
 use crate::protocol::error::{Code, Error, Result};
+use crate::protocol::lock;
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
 use crate::types::objects::{Note, Source};
@@ -31,48 +32,51 @@ const PART_LEN_MIN: u64 = 5 << 20;
 pub(super) async fn complete(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
     let (request, stated) = (call.request, body.take_stated());
     let document = call.document(body, "CompleteMultipartUpload").await?;
-    let (attr, head) = match Box::pin(join(call, &document, stated)).await {
+    let (made, head) = match Box::pin(join(call, &document, stated)).await {
         Ok(made) => made,
         // An earlier attempt may have succeeded, even on another gateway and at this moment.
-        Err(error) => match call.look(&[], false).await?.object() {
-            Ok((attr, head)) if !head.upload.is_empty() && head.upload == request.text("uploadId") => {
-                (attr.clone(), head)
-            }
-            _ => return Err(error),
-        },
+        Err(error) => call.look(&[], false).await?.made_by(request.text("uploadId")).ok_or(error)?,
     };
     let mut xml = Xml::new("CompleteMultipartUploadResult");
     xml.add("Location", call.url()).add("Bucket", &request.bucket).add("Key", &request.key);
-    Ok(Response::xml(head.add_checksum(xml.add("ETag", head.etag(&attr)))))
+    Ok(made.with_version(Response::xml(head.add_checksum(xml.add("ETag", head.etag(&made.attr))))))
 }
 
 async fn join(
     call: &Call<'_>,
     document: &Element,
     stated: Option<(Algorithm, String)>,
-) -> Result<(Attr, Head)> {
+) -> Result<(Made, Head)> {
     let unfinished = Unfinished::of(call).await?;
     let found = listed_parts(&unfinished, document).await?;
     let kind = call.request.header("x-amz-checksum-type").filter(|kind| !kind.is_empty());
     let (mut head, parts) = describe(&unfinished, &found, stated, kind)?;
     let acl = Acl::named(head.headers.remove(head::ACL).as_deref());
+    let lock = lock::take_from(&mut head.headers)?;
     let size: u64 = parts.iter().map(|(len, _)| len).sum();
     let has_size = call.request.number::<u64>("x-amz-mp-object-size")?.is_none_or(|stated| stated == size);
     Code::InvalidRequest.unless(has_size, "x-amz-mp-object-size is not the length of the parts")?;
 
     let look = call.target().await?;
+    // A gateway that has died behind its put has left the parts. A second put would add a version.
+    if let Some(done) =
+        look.made_by(&head.upload).filter(|(_, old)| look.versioning.is_some() && old.stamp == head.stamp)
+    {
+        return Box::pin(unfinished.remove()).await.map(|()| done);
+    }
     let notes = vec![
         (Note::Tags, head::encode(&unfinished.upload.tags)?),
         (Note::Head, head::encode(&head)?),
         (Note::Parts, head::encode(&parts)?),
     ];
-    let described = Described { notes, sources: sources_of(&found)?, acl };
+    let described =
+        Described { notes, sources: sources_of(&found)?, acl, lock, upload: Some(head.upload.clone()) };
     let withheld = Box::pin(Withheld::of(call, &look, &described, None)).await?;
     let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
     let (bucket, conditions) =
         (Bucket { client: unfinished.client.clone(), ..call.bucket()? }, call.conditions());
     let draft = bucket.client.draft_of(ranges.clone(), &look.dirs()).await;
-    let attr = if matches!(draft, Err(ClientError::Fs(FsError::Quota))) {
+    let made = if matches!(draft, Err(ClientError::Fs(FsError::Quota))) {
         match Box::pin(bucket.put_in_place(look.clone(), &conditions, ranges.clone(), described.clone()))
             .await
         {
@@ -80,16 +84,16 @@ async fn join(
                 let draft = Box::pin(in_place_of(&unfinished, &look, ranges)).await?;
                 bucket.put(look, &conditions, draft, described).await?
             }
-            attr => attr?,
+            made => made?,
         }
     } else {
         bucket.put(look, &conditions, draft?, described).await?
     };
-    let attr = withheld.pass_to(call, attr).await?;
+    let made = withheld.pass_to(call, made).await?;
     if let Err(error) = Box::pin(unfinished.remove()).await {
         logs::warn!(upload = %unfinished.id, %error, "the parts of a completed upload stay until it expires");
     }
-    Ok((attr, head))
+    Ok((made, head))
 }
 
 /// The rights of the files from which parts were copied.

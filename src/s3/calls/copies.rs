@@ -21,7 +21,9 @@ use crate::protocol::conditions::{self, Conditions};
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::request::{Request, decode};
 use crate::protocol::response::{Response, xml_time};
+use crate::protocol::version_id;
 use crate::protocol::xml::Xml;
+use crate::types::object_versions::VersionId;
 use crate::types::objects::Note;
 use crate::types::{Attr, FsError};
 
@@ -29,22 +31,24 @@ pub(super) const SOURCE: &str = "x-amz-copy-source";
 
 /// Looks at the source, and checks the conditions on it.
 async fn source(call: &Call<'_>) -> Result<Look> {
-    let text = call.request.header(SOURCE).unwrap_or_default().trim_end_matches("?versionId=null");
-    if text.contains("?versionId=") {
-        return Err(Error::not_offered("versions"));
-    }
+    let text = call.request.header(SOURCE).unwrap_or_default();
+    let (text, version) = match text.rsplit_once("?versionId=") {
+        Some((path, id)) => (path, Some(version_id::parse(id)?)),
+        None => (text, None),
+    };
     // In this header a plus is a space. But some clients leave a real plus as it is.
-    let look = match find(call, &text.replace('+', " ")).await {
-        Ok(look) if look.existing().is_none() && text.contains('+') => find(call, text).await?,
-        Err(Error { code: Code::NoSuchBucket, .. }) => find(call, text).await?,
+    let look = match find(call, &text.replace('+', " "), version).await {
+        Ok(look) if look.existing().is_none() && text.contains('+') => find(call, text, version).await?,
+        Err(Error { code: Code::NoSuchBucket, .. }) => find(call, text, version).await?,
         look => look?,
     };
+    Code::InvalidRequest.unless(version.and(look.marker()).is_none(), "a delete marker cannot be copied")?;
     let (attr, head) = look.object()?;
     Conditions::of(call.request, "x-amz-copy-source-").require(&head.etag(attr), attr.mtime)?;
     Ok(look)
 }
 
-async fn find(call: &Call<'_>, encoded: &str) -> Result<Look> {
+async fn find(call: &Call<'_>, encoded: &str, version: Option<VersionId>) -> Result<Look> {
     let path = decode(encoded)?;
     let both = path.strip_prefix('/').unwrap_or(&path).split_once('/');
     let (bucket, key) = both.ok_or_else(|| Code::InvalidArgument.because("the source must be BUCKET/KEY"))?;
@@ -52,7 +56,7 @@ async fn find(call: &Call<'_>, encoded: &str) -> Result<Look> {
     let own = call.request.bucket.as_str();
     let is_own = call.access.bucket.is_some() && own.replace('+', " ") == bucket;
     let bucket = call.bucket_called(if is_own { own } else { bucket })?;
-    bucket.look(Key::new(key)?, &[Note::Tags, Note::Parts], false).await
+    bucket.look_at(Key::new(key)?, version, &[Note::Tags, Note::Parts], false).await
 }
 
 fn replaces(request: &Request, directive: &str) -> Result<bool> {
@@ -67,9 +71,15 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
     let (mut parts, whole) = (head::note::<Parts>(&source.trail, Note::Parts)?, 0..size_of(attr));
     Code::InvalidArgument.unless(whole.is_empty() || !look.key.is_dir, DIRECTORY_IS_EMPTY)?;
     let algorithm = request.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
+    let lock = call.lock()?;
+    look.admit_lock(lock)?;
+    // A version is restored by a copy onto its own key.
+    let has_effect = source.asked.is_some()
+        || algorithm.is_some()
+        || request.header("x-amz-server-side-encryption").is_some();
     if replaces(request, "x-amz-metadata-directive")? {
         head.headers = head::headers_of(request)?;
-    } else if algorithm.is_none() && look.key.names == source.key.names && look.parent() == source.parent() {
+    } else if !has_effect && look.key.names == source.key.names && look.parent() == source.parent() {
         return Err(Code::InvalidRequest.because("a copy of an object onto itself must replace its metadata"));
     }
     let tags = if replaces(request, "x-amz-tagging-directive")? {
@@ -81,13 +91,23 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         (head, parts) =
             (Head::new(sums(call, attr, whole.clone(), algorithm).await?, head.headers), Parts::new());
     }
+    let has_md5 = head.has_md5();
     head.upload.clear();
+    if !has_md5 {
+        head = if look.versioning.is_some() { head.pinned(attr) } else { Head { stamp: None, ..head } };
+    }
     let notes = vec![
         (Note::Tags, head::encode(&tags)?),
         (Note::Head, head::encode(&head)?),
         (Note::Parts, head::encode(&parts)?),
     ];
-    let described = Described { notes, sources: vec![rights_of(&call.client, attr).await?], acl: call.acl() };
+    let described = Described {
+        notes,
+        sources: vec![rights_of(&call.client, attr).await?],
+        acl: call.acl(),
+        lock,
+        upload: None,
+    };
     let withheld = Box::pin(Withheld::of(call, &look, &described, Some(attr))).await?;
     let (bucket, conditions, ranges) =
         (call.bucket()?, call.conditions(), vec![(attr.clone(), whole.clone())]);
@@ -102,7 +122,8 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         }
         draft => bucket.put(look, &conditions, draft?, described).await?,
     };
-    Ok(result("CopyObjectResult", &withheld.pass_to(call, made).await?, &head))
+    let made = withheld.pass_to(call, made).await?;
+    Ok(made.with_version(result("CopyObjectResult", &source, &made.attr, &head)))
 }
 
 pub(super) async fn part(call: &Call<'_>) -> Result<Response> {
@@ -120,15 +141,16 @@ pub(super) async fn part(call: &Call<'_>) -> Result<Response> {
     let head = Head::of_copied_part(sums, &rights_of(&call.client, attr).await?)?;
     let (ranges, dirs) = (vec![(attr.clone(), range)], [unfinished.dir.inode]);
     let draft = unfinished.client.draft_of(ranges, &dirs).await?;
-    Ok(result("CopyPartResult", &unfinished.put_part(name, draft, &head).await?, &head))
+    Ok(result("CopyPartResult", &source, &unfinished.put_part(name, draft, &head).await?, &head))
 }
 
-fn result(root: &'static str, made: &Attr, head: &Head) -> Response {
+fn result(root: &'static str, source: &Look, made: &Attr, head: &Head) -> Response {
     Response::xml(
         head.add_checksum(
             Xml::new(root).add("ETag", head.etag(made)).add("LastModified", xml_time(made.mtime)),
         ),
     )
+    .with_some("x-amz-copy-source-version-id", source.version_id())
 }
 
 async fn sums(call: &Call<'_>, attr: &Attr, range: Range<u64>, algorithm: Option<Algorithm>) -> Result<Sums> {

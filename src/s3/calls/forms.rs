@@ -48,8 +48,8 @@ pub(super) async fn post(call: &Call<'_>, body: &mut Body<'_>, fields: &Fields) 
     };
     let redirect = field("success_action_redirect").or(field("redirect"));
     request::header("success_action_redirect", redirect.unwrap_or_default())?;
-    let (attr, head) = Box::pin(writes::store(call, body, &tags)).await?;
-    let etag = head.etag(&attr);
+    let (made, head) = Box::pin(writes::store(call, body, &tags)).await?;
+    let etag = head.etag(&made.attr);
     let mut location = format!("{}/{}", call.url().trim_end_matches('/'), encode_path(&request.key));
     let response = match (redirect, field("success_action_status")) {
         (Some(url), _) => {
@@ -67,5 +67,5 @@ pub(super) async fn post(call: &Call<'_>, body: &mut Body<'_>, fields: &Fields) 
         (None, Some("200")) => Response::empty(200),
         (None, _) => Response::empty(204),
     };
-    Ok(head.with_checksum(response.with("etag", etag).with("location", location)))
+    Ok(head.with_checksum(made.with_version(response).with("etag", etag).with("location", location)))
 }

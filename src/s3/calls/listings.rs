@@ -1,4 +1,4 @@
-//! ListObjects in both versions, and ListObjectVersions.
+//! ListObjects in both versions.
 //!
 //! Holds: keys come in the order of their bytes. With the delimiter `/`, no subdirectory is read.
 
@@ -11,10 +11,11 @@ use crate::bucket::{Key, is_object, size_of};
 use crate::client::Client;
 use crate::head::{self, Head};
 use crate::protocol::error::{Code, Result};
+use crate::protocol::request::Request;
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
 use crate::types::objects::{KEY_LEN_MAX, ListedKey, Listing, Note, PAGE_MAX};
-use crate::types::{FileKind, FsError, InodeId};
+use crate::types::{Attr, FileKind, FsError, InodeId};
 
 /// Entries that are fetched beyond the wanted ones, because some may be no objects.
 const SPARE: usize = 16;
@@ -88,8 +89,11 @@ pub(super) fn rolled_up<'k>(key: &'k str, prefix: &str, delimiter: &str) -> Opti
     key.get(..prefix.len() + at + delimiter.len())
 }
 
-/// Up to `count` objects and common prefixes after `marker`. A common prefix has no entry.
-async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Result<Vec<(String, Option<ListedKey>)>> {
+/// A key with its entry, or a common prefix without one.
+pub(super) type Item = (String, Option<ListedKey>);
+
+/// Up to `count` objects and common prefixes after `marker`.
+pub(super) async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Result<Vec<Item>> {
     let (prefix, delimiter) = (call.request.text("prefix"), call.request.text("delimiter"));
     let (above, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
     let key = if above.is_empty() { Some(Key::default()) } else { Key::new(above).ok() };
@@ -127,9 +131,8 @@ async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Result<Vec<(Stri
 
 pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let request = call.request;
-    let (is_second, of_versions) = (request.text("list-type") == "2", request.param("versions").is_some());
+    let is_second = request.text("list-type") == "2";
     let marker = match request.text("continuation-token") {
-        _ if of_versions => Some(request.text("key-marker").to_owned()),
         _ if !is_second => Some(request.text("marker").to_owned()),
         "" => Some(request.text("start-after").to_owned()),
         token => {
@@ -145,14 +148,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let next = items.last().filter(|_| goes_on).map(|(key, _)| key.as_str());
 
     let shown = |key: &str| request.shown(key);
-    let mut xml = Xml::new(if of_versions { "ListVersionsResult" } else { "ListBucketResult" });
-    xml.add("Name", &request.bucket).add("Prefix", shown(request.text("prefix"))).add("MaxKeys", count);
-    xml.add_all("Delimiter", request.param("delimiter").filter(|text| !text.is_empty()).map(shown));
-    xml.add_all("EncodingType", request.param("encoding-type")).add("IsTruncated", next.is_some());
-    if of_versions {
-        xml.add("KeyMarker", shown(&marker)).add_all("NextKeyMarker", next.map(shown));
-        xml.add_all("NextVersionIdMarker", next.map(|_| "null"));
-    } else if is_second {
+    let mut xml = begin("ListBucketResult", request, count, next.is_some());
+    if is_second {
         xml.add("KeyCount", items.len()).add_all("StartAfter", request.param("start-after").map(shown));
         xml.add_all("ContinuationToken", request.param("continuation-token"));
         xml.add_all("NextContinuationToken", next.map(|key| BASE64URL_NOPAD.encode(key.as_bytes())));
@@ -162,20 +159,29 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let with_owner = !is_second || request.text("fetch-owner").eq_ignore_ascii_case("true");
     for (key, entry) in &items {
         let Some(ListedKey { attr, head, .. }) = entry else { continue };
-        if of_versions {
-            xml.open("Version").add("VersionId", "null").add("IsLatest", true);
-        } else {
-            xml.open("Contents");
-        }
-        xml.add("Key", shown(key)).add("LastModified", xml_time(attr.mtime));
-        xml.add("ETag", Head::listed(head).etag(attr)).add("Size", size_of(attr));
-        if with_owner {
-            xml.add_user("Owner", attr.uid);
-        }
-        xml.add("StorageClass", "STANDARD").close();
+        describe(xml.open("Contents").add("Key", shown(key)), attr, head, with_owner);
+        xml.close();
     }
     for (prefix, _) in items.iter().filter(|(_, entry)| entry.is_none()) {
         xml.open("CommonPrefixes").add("Prefix", shown(prefix)).close();
     }
     Ok(Response::xml(&mut xml))
+}
+
+/// What the answers of all listings begin with.
+pub(super) fn begin(root: &'static str, request: &Request, count: usize, goes_on: bool) -> Xml {
+    let (mut xml, shown) = (Xml::new(root), |key: &str| request.shown(key));
+    xml.add("Name", &request.bucket).add("Prefix", shown(request.text("prefix"))).add("MaxKeys", count);
+    xml.add_all("Delimiter", request.param("delimiter").filter(|text| !text.is_empty()).map(shown));
+    xml.add_all("EncodingType", request.param("encoding-type")).add("IsTruncated", goes_on);
+    xml
+}
+
+pub(super) fn describe(xml: &mut Xml, attr: &Attr, head: &[u8], with_owner: bool) {
+    xml.add("LastModified", xml_time(attr.mtime));
+    xml.add("ETag", Head::listed(head).etag(attr)).add("Size", size_of(attr));
+    if with_owner {
+        xml.add_user("Owner", attr.uid);
+    }
+    xml.add("StorageClass", "STANDARD");
 }

@@ -9,16 +9,21 @@ pub(crate) mod call;
 mod completion;
 mod copies;
 pub(crate) mod cors;
+pub(crate) mod encryption;
 pub(crate) mod expiry;
 pub(crate) mod forms;
 mod lifecycle;
 mod listings;
+mod locks;
+mod old_versions;
 pub(crate) mod parts;
 pub(crate) mod public;
 mod reads;
 mod tags;
 mod transfers;
 mod uploads;
+mod version_listings;
+mod versioning;
 mod writes;
 
 use futures::FutureExt;
@@ -30,6 +35,7 @@ use crate::protocol::body::Body;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::form::Fields;
+use crate::protocol::lock;
 use crate::protocol::request::Request;
 use crate::protocol::response::Response;
 
@@ -65,13 +71,13 @@ const REFUSED: [&str; 11] = [
     "mfa",
     "object-lock-",
     "rename-",
-    "server-side-encryption",
+    "server-side-encryption-",
     "source-expected-bucket-owner",
     "website-",
     "write-offset-",
 ];
 /// The values that S3 defines for a header, or for a parameter. Each may also be empty.
-const CHOICES: [(&str, &[&str]); 8] = [
+const CHOICES: [(&str, &[&str]); 7] = [
     ("x-amz-checksum-mode", &["ENABLED", "enabled", "Enabled"]),
     ("x-amz-checksum-type", &["COMPOSITE", "FULL_OBJECT"]),
     ("x-amz-object-ownership", &["BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter"]),
@@ -79,7 +85,6 @@ const CHOICES: [(&str, &[&str]); 8] = [
     ("encoding-type", &["url"]),
     ("fetch-owner", &["true", "false", "True", "False"]),
     ("list-type", &["1", "2"]),
-    ("version-id-marker", &["null"]),
 ];
 
 pub(crate) fn route<'c>(
@@ -94,12 +99,15 @@ pub(crate) fn route<'c>(
         (true, "GET", []) if request.bucket.is_empty() => buckets::list(call).boxed(),
         (true, "PUT", []) => buckets::create(call, body).boxed(),
         (true, "DELETE", []) => buckets::delete(call).boxed(),
-        (true, "HEAD", []) | (true, "GET", ["location"]) => {
-            buckets::unset(call, "LocationConstraint").boxed()
-        }
-        (true, "GET", ["versioning"]) => buckets::unset(call, "VersioningConfiguration").boxed(),
-        (true, "PUT", ["versioning"]) => buckets::put_versioning(call, body).boxed(),
-        (true, "GET", [] | ["versions"]) => listings::list(call).boxed(),
+        (true, "HEAD", []) | (true, "GET", ["location"]) => buckets::location(call).boxed(),
+        (true, "GET", ["versioning"]) => versioning::get(call).boxed(),
+        (true, "PUT", ["versioning"]) => versioning::put(call, body).boxed(),
+        (true, "GET", []) => listings::list(call).boxed(),
+        (true, "GET", ["versions"]) => version_listings::list(call).boxed(),
+        (true, "GET", ["object-lock"]) => locks::get_configuration(call).boxed(),
+        (true, "PUT", ["object-lock"]) => locks::put_configuration(call, body).boxed(),
+        (false, "GET", ["retention" | "legal-hold"]) => locks::get(call).boxed(),
+        (false, "PUT", ["retention" | "legal-hold"]) => locks::put(call, body).boxed(),
         (true, "GET", ["uploads"]) => uploads::list(call).boxed(),
         (true, "POST", ["delete"]) => writes::delete_many(call, body).boxed(),
         (true, "GET", ["cors"]) => cors::get(call).boxed(),
@@ -110,6 +118,7 @@ pub(crate) fn route<'c>(
         (true, "GET", ["lifecycle"]) => lifecycle::get(call).boxed(),
         (true, "PUT", ["lifecycle"]) => lifecycle::put(call, body).boxed(),
         (true, "DELETE", ["lifecycle"]) => lifecycle::delete(call).boxed(),
+        (true, "GET" | "PUT" | "DELETE", ["encryption"]) => encryption::of_bucket(call, body).boxed(),
         (_, "GET", ["tagging"]) => tags::get(call).boxed(),
         (_, "PUT" | "DELETE", ["tagging"]) => tags::set(call, body).boxed(),
         (_, "GET", ["acl"]) => acls::get(call).boxed(),
@@ -142,11 +151,12 @@ pub(crate) async fn run_anonymous(call: &Call<'_>) -> Result<Response> {
     // A link could otherwise turn any public file into a page.
     let overrides = request.query.keys().any(|name| name.starts_with("response-"));
     Code::InvalidRequest.unless(!overrides, "only a signed request may choose the headers of its answer")?;
-    require_offered(request).and(require_valid(request))?;
-    let wants_bytes = !chosen.iter().any(|name| *name == "versionId" || OF_OBJECTS.contains(name));
+    require_offered(request).and(require_valid(request)).and(encryption::admit(call))?;
+    let wants_bytes = request.param("versionId").is_none_or(|id| id == "null")
+        && !chosen.iter().any(|name| OF_OBJECTS.contains(name));
     let answer = match (request.key.is_empty(), request.method.as_str()) {
         (true, "GET") if chosen.is_empty() => listings::list(call).boxed().await,
-        (true, "HEAD") if chosen.is_empty() => buckets::unset(call, "LocationConstraint").boxed().await,
+        (true, "HEAD") if chosen.is_empty() => buckets::location(call).boxed().await,
         (false, "GET" | "HEAD") if wants_bytes => reads::get(call).boxed().await,
         _ => call.bucket()?.look(Key::default(), &[], false).await.and(Err(public::refusal())),
     };
@@ -161,7 +171,7 @@ fn only_reads(request: &Request) -> bool {
 fn chosen(request: &Request) -> Vec<&str> {
     let is_plain = |name: &str| {
         name.to_ascii_lowercase().starts_with("x-")
-            || (name == "versionId" && request.text(name) == "null" && !request.key.is_empty())
+            || (name == "versionId" && !request.key.is_empty())
             || (only_reads(request) && (OF_READS.contains(&name) || name.starts_with("response-")))
     };
     request.query.keys().map(String::as_str).filter(|name| !is_plain(name)).collect()
@@ -170,10 +180,11 @@ fn chosen(request: &Request) -> Vec<&str> {
 fn admit(call: &Call<'_>) -> Result<()> {
     Code::AccessDenied
         .unless(only_reads(call.request) || !call.access.read_only, "this access key may only read")?;
+    call.version()?;
     if call.acl() == Acl::Public {
         call.require_public()?;
     }
-    require_offered(call.request).and(require_valid(call.request))
+    require_offered(call.request).and(require_valid(call.request)).and(encryption::admit(call))
 }
 
 fn require_valid(request: &Request) -> Result<()> {
@@ -197,10 +208,11 @@ fn require_offered(request: &Request) -> Result<()> {
         let is_offered = match name.as_str().strip_prefix("x-amz-") {
             None | Some("checksum-mode" | "checksum-type" | "checksum-algorithm") => true,
             Some("acl") => matches!(value, "" | "private" | "public-read" | "bucket-owner-full-control"),
+            Some("server-side-encryption-bucket-key-enabled") => value.eq_ignore_ascii_case("false"),
             Some("bucket-namespace") => value == "global",
             Some("storage-class") => matches!(value, "" | "STANDARD"),
-            Some("bucket-object-lock-enabled") => value.eq_ignore_ascii_case("false"),
             Some(rest) if rest.starts_with("checksum-") => Algorithm::named(name.as_str()).is_ok(),
+            Some(_) if lock::HEADERS.contains(&name.as_str()) => !request.key.is_empty(),
             Some(rest) => !REFUSED.iter().any(|start| rest.starts_with(start)),
         };
         if !is_offered {

@@ -59,6 +59,10 @@ pub(super) async fn admit_listing(call: &Call<'_>, bucket: &Attr) -> Result<()> 
 
 /// Checks that the caller may get an object, or learn that there is none.
 pub(super) async fn admit_read(call: &Call<'_>, look: &Look) -> Result<()> {
+    // Whoever replaces or deletes a public object means to withdraw it.
+    if call.is_anonymous && look.asked.is_some() {
+        return Err(refusal());
+    }
     if !call.is_anonymous || look.is_public() {
         return Ok(());
     }

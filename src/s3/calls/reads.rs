@@ -15,11 +15,11 @@ use super::transfers::Outflow;
 use crate::bucket::{Key, LOOKS_MAX, Look, is_outdated, size_of};
 use crate::client::Survey;
 use crate::head::{self, Head, KEPT, Pairs, Parts};
-use crate::protocol::conditions;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::request::{self, Request};
 use crate::protocol::response::{Payload, Response, header_time};
 use crate::protocol::xml::Xml;
+use crate::protocol::{conditions, lock};
 use crate::runtime;
 use crate::types::objects::Note;
 use crate::types::{Attr, Extent, ExtentSource, FsError};
@@ -47,8 +47,10 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         };
         let attr = survey.as_ref().map_or(attr, Survey::attr);
         let etag = head.etag(attr);
-        let response =
-            Response::empty(200).with("etag", &etag).with("last-modified", header_time(attr.mtime));
+        let response = look
+            .with_version(Response::empty(200))
+            .with("etag", &etag)
+            .with("last-modified", header_time(attr.mtime));
         if !call.conditions().is_modified(&etag, attr.mtime)? {
             return Ok(Response { status: 304, ..response }
                 .with_some("cache-control", head.headers.get("cache-control")));
@@ -60,6 +62,9 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
             .with("accept-ranges", "bytes")
             .with_some("x-amz-tagging-count", Some(tag_count).filter(|count| *count > 0));
         response = head.headers.iter().fold(response, |response, (name, value)| response.with(name, value));
+        if let Some(version) = look.version.as_ref().filter(|_| !call.is_anonymous) {
+            response = lock::with_headers(response, &version.lock);
+        }
         for (name, value) in &request.query {
             if let Some(name) = name.strip_prefix("response-").filter(|name| KEPT.contains(name)) {
                 let (name, value) = request::header(name, value)?;
@@ -83,7 +88,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 /// Sets the content type of an object that has none. A file that a mount wrote gets it from its name. An
 /// upload does not, or its sender could pass a page by a form that allows no type.
 fn with_type(response: Response, head: &Head, key: &Key) -> Response {
-    let is_untyped = head.stamp.is_none() && !key.is_dir && !head.headers.contains_key("content-type");
+    let is_untyped = !head.has_md5() && !key.is_dir && !head.headers.contains_key("content-type");
     let name = key.names.last().filter(|_| is_untyped);
     let guess = name.and_then(|name| mime_guess::from_path(name.to_string()).first_raw());
     response
@@ -204,5 +209,5 @@ pub(super) async fn attributes(call: &Call<'_>) -> Result<Response> {
             xml.close();
         }
     }
-    Ok(Response::xml(&mut xml).with("last-modified", header_time(attr.mtime)))
+    Ok(look.with_version(Response::xml(&mut xml)).with("last-modified", header_time(attr.mtime)))
 }

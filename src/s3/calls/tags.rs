@@ -34,14 +34,15 @@ fn checked(request: &Request, tags: Pairs) -> Result<Pairs> {
 }
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let tags: Pairs = head::note(&call.subject(&[Note::Tags]).await?.1, Note::Tags)?;
+    let (_, look) = call.subject_look(&[Note::Tags]).await?;
+    let tags: Pairs = head::note(&look.trail, Note::Tags)?;
     Code::NoSuchTagSet.unless(!tags.is_empty() || !call.request.key.is_empty(), "the bucket has no tags")?;
     let mut xml = Xml::new("Tagging");
     xml.open("TagSet");
     for (key, value) in tags {
         xml.open("Tag").add("Key", key).add("Value", value).close();
     }
-    Ok(Response::xml(&mut xml))
+    Ok(look.with_version(Response::xml(&mut xml)))
 }
 
 /// Replaces or deletes the tags.
@@ -49,7 +50,7 @@ pub(super) async fn set(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response
     let puts = call.request.method == "PUT";
     let tags =
         if puts { in_document(call.request, &call.document(body, "Tagging").await?)? } else { Pairs::new() };
-    let bytes = head::encode(&tags)?;
-    call.bucket()?.set_note(call.subject(&[]).await?.0.inode, Note::Tags, bytes).await?;
-    Ok(Response::empty(if puts && !call.request.key.is_empty() { 200 } else { 204 }))
+    let (attr, look) = call.subject_look(&[]).await?;
+    call.bucket()?.set_note(attr.inode, Note::Tags, head::encode(&tags)?).await?;
+    Ok(look.with_version(Response::empty(if puts && !call.request.key.is_empty() { 200 } else { 204 })))
 }

@@ -15,9 +15,12 @@ use crate::head::{self, Head, Pairs, Upload, checksum_type};
 use crate::protocol::body::Body;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::error::{Code, Result};
+use crate::protocol::lock;
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
+use crate::runtime;
 use crate::types::Cred;
+use crate::types::object_versions::{LockMode, ObjectLock, Refusal};
 
 pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
     let request = call.request;
@@ -30,7 +33,13 @@ pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
     };
     let (mut headers, tags) = (head::headers_of(request)?, tags::in_header(request)?);
     headers.extend(call.acl().name().map(|acl| (head::ACL.to_owned(), acl.to_owned())));
-    let look = call.target().await?;
+    let (lock, look) = (call.lock()?, call.target().await?);
+    look.admit_lock(lock)?;
+    require_within_limit(call, lock).await?;
+    for name in lock::HEADERS {
+        let value = request.header(name).filter(|value| !value.is_empty());
+        headers.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    }
     Code::InvalidArgument.unless(!look.key.is_dir, DIRECTORY_IS_EMPTY)?;
     let upload = Upload { key: request.key.clone(), algorithm, is_composite, headers, tags };
     let id = parts::begin(&call.client, look.bucket(), &upload).await?;
@@ -38,6 +47,14 @@ pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
     Ok(Response::xml(xml.add("Bucket", &request.bucket).add("Key", &request.key).add("UploadId", id))
         .with_some("x-amz-checksum-algorithm", algorithm.map(Algorithm::name))
         .with_some("x-amz-checksum-type", algorithm.map(|_| checksum_type(is_composite))))
+}
+
+/// Spares the parts of an upload whose retention is too long by whole days. The completion checks it exactly.
+async fn require_within_limit(call: &Call<'_>, lock: ObjectLock) -> Result<()> {
+    let Some(retention) = lock.retention.filter(|it| it.mode == LockMode::Compliance) else { return Ok(()) };
+    let days_max = call.client.lock_rules().await?.compliance_days_max;
+    let days = (retention.until.secs() - runtime::wall_clock().secs()) / (24 * 60 * 60);
+    if days <= i64::from(days_max) { Ok(()) } else { Err(Refusal::OverLimit(days_max).into()) }
 }
 
 pub(super) async fn put_part(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {

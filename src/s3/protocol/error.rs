@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::client::ClientError;
 use crate::types::FsError;
+use crate::types::object_versions::Refusal;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
@@ -23,15 +24,19 @@ macro_rules! codes {
 
 codes! {
     400: AuthorizationHeaderMalformed AuthorizationQueryParametersError BadDigest EntityTooLarge
-        EntityTooSmall IncompleteBody InvalidArgument InvalidBucketName InvalidDigest InvalidPart
-        InvalidPartOrder InvalidPolicyDocument InvalidRequest InvalidTag InvalidURI KeyTooLongError
-        MalformedPOSTRequest MalformedPolicy MalformedTrailerError MalformedXML MaxMessageLengthExceeded
-        MaxPostPreDataLengthExceededError MetadataTooLarge RequestTimeout XAmzContentSHA256Mismatch;
+        EntityTooSmall IllegalVersioningConfigurationException IncompleteBody InvalidArgument
+        InvalidBucketName InvalidDigest InvalidPart InvalidPartOrder InvalidPolicyDocument InvalidRequest
+        InvalidRetentionPeriod InvalidTag InvalidURI KeyTooLongError MalformedPOSTRequest MalformedPolicy
+        MalformedTrailerError MalformedXML MaxMessageLengthExceeded MaxPostPreDataLengthExceededError
+        MetadataTooLarge RequestTimeout XAmzContentSHA256Mismatch;
     403: AccessDenied AccessForbidden InvalidAccessKeyId QuotaExceeded RequestTimeTooSkewed
         SignatureDoesNotMatch;
     404: NoSuchBucket NoSuchBucketPolicy NoSuchCORSConfiguration NoSuchKey NoSuchLifecycleConfiguration
-        NoSuchTagSet NoSuchUpload;
-    409: BucketAlreadyExists BucketAlreadyOwnedByYou BucketNotEmpty ConditionalRequestConflict KeyConflict;
+        NoSuchObjectLockConfiguration NoSuchTagSet NoSuchUpload NoSuchVersion
+        ObjectLockConfigurationNotFoundError;
+    405: MethodNotAllowed;
+    409: BucketAlreadyExists BucketAlreadyOwnedByYou BucketNotEmpty ConditionalRequestConflict
+        InvalidBucketState KeyConflict;
     411: MissingContentLength;
     412: PreconditionFailed;
     416: InvalidRange;
@@ -43,7 +48,7 @@ codes! {
 
 impl Code {
     pub(crate) fn because(self, message: impl Into<String>) -> Error {
-        Error { code: self, message: message.into(), missed: None }
+        Error { code: self, message: message.into(), missed: None, headers: Vec::new() }
     }
 
     /// This error, unless `holds`.
@@ -58,9 +63,16 @@ pub(crate) struct Error {
     pub(crate) message: String,
     /// A range that misses its object, and the size of the object.
     pub(crate) missed: Option<Box<(String, u64)>>,
+    pub(crate) headers: Vec<(&'static str, String)>,
 }
 
 impl Error {
+    /// Adds a header to the answer.
+    pub(crate) fn with(mut self, name: &'static str, value: impl fmt::Display) -> Self {
+        self.headers.push((name, value.to_string()));
+        self
+    }
+
     pub(crate) fn not_offered(what: impl fmt::Display) -> Self {
         Code::NotImplemented.because(format!("this gateway does not offer {what}"))
     }
@@ -85,6 +97,8 @@ impl From<ClientError> for Error {
             }
             ClientError::Fs(refusal) => return refusal.into(),
             ClientError::BlockLost { .. } | ClientError::Protocol(_) => Code::InternalError,
+            // The key lies in a bucket with versions, which the request has not named as its bucket.
+            _ if matches!(error.fs(), Some(FsError::NotOwner)) => Code::AccessDenied,
             _ => Code::ServiceUnavailable,
         };
         code.because(error.to_string())
@@ -110,5 +124,22 @@ impl From<FsError> for Error {
             _ => Code::InternalError,
         };
         code.because(error.to_string())
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal {
+            Refusal::NotVersioned | Refusal::LockNeedsVersioning => Code::InvalidBucketState,
+            Refusal::NoSuchKey => Code::NoSuchKey,
+            Refusal::NoSuchVersion => Code::NoSuchVersion,
+            Refusal::IsMarker => Code::MethodNotAllowed,
+            Refusal::NoObjectLock => Code::InvalidRequest,
+            Refusal::Locked => Code::AccessDenied,
+            Refusal::PastDate => Code::InvalidArgument,
+            Refusal::BadPeriod | Refusal::OverLimit(_) => Code::InvalidRetentionPeriod,
+            Refusal::Collision => Code::KeyConflict,
+        };
+        code.because(refusal.to_string())
     }
 }

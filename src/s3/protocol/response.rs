@@ -47,7 +47,11 @@ impl Response {
         if let Some((range, size)) = error.missed.as_deref() {
             xml.add("RangeRequested", range).add("ActualObjectSize", size);
         }
-        Self { status: error.code.status(), ..Self::xml(&mut xml) }
+        let response = Self { status: error.code.status(), ..Self::xml(&mut xml) };
+        error
+            .headers
+            .iter()
+            .fold(response, |response, (name, value)| response.with(name, value))
             .with_some("content-range", error.missed.as_deref().map(|(_, size)| format!("bytes */{size}")))
     }
 

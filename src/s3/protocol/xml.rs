@@ -75,6 +75,31 @@ impl Element {
     pub(crate) fn required(&self, name: &str) -> Result<&str> {
         self.get(name).ok_or_else(|| malformed(format!("{} lacks {name}", self.name)))
     }
+
+    /// The children with these names, if the element has nothing else, and none of them twice.
+    pub(crate) fn only<const N: usize>(&self, names: [&str; N]) -> Result<[Option<&Self>; N]> {
+        let mut found = [None; N];
+        for child in self.elements()? {
+            let at = names.iter().position(|name| *name == child.name);
+            let at = at.ok_or_else(|| Error::not_offered(format!("{:.64} in {}", child.name, self.name)))?;
+            if found[at].replace(child).is_some() {
+                return Err(malformed(format!("{} has {} twice", self.name, child.name)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The children, if there is no text between them.
+    pub(crate) fn elements(&self) -> Result<&[Self]> {
+        let all = self.text.trim().is_empty().then_some(&self.children[..]);
+        all.ok_or_else(|| malformed(format!("{} has text outside of its elements", self.name)))
+    }
+}
+
+/// The text of an element without children; empty if the element is missing.
+pub(crate) fn text_of(element: Option<&Element>) -> Result<&str> {
+    let Some(Element { name, text, children }) = element else { return Ok("") };
+    if children.is_empty() { Ok(text) } else { Err(malformed(format!("{name} must be a text"))) }
 }
 
 /// A document that is being written.

@@ -130,6 +130,7 @@ impl Script {
             UpdateReply::Owner(outcome) => format!("{outcome:?}"),
             UpdateReply::Resumed(resumed) => format!("{resumed:?}"),
             UpdateReply::LocksClaimed(held) => format!("{held:?}"),
+            UpdateReply::Versions(ruling) => format!("{ruling:?}"),
             UpdateReply::RoomIsLent => "room is lent".into(),
             UpdateReply::Lent(amount) => format!("{amount:?}"),
             UpdateReply::Snapshot(snapshot) => format!("snapshot {}", snapshot.number),

@@ -123,6 +123,10 @@ impl Attempts {
                     add("Snapshot (to force, hold or schedule)".into(), sample);
                     continue;
                 }
+                Update::Feed(inner) if variant(inner) == "Audit" => {
+                    add("Feed (to audit)".into(), sample);
+                    continue;
+                }
                 Update::Session(inner) if variant(inner) == "Evict" => {
                     add("Session (to evict)".into(), sample);
                     continue;

@@ -188,6 +188,8 @@ async fn snapshots_trash_and_quotas_are_shown(browser: &mut Browser, cluster: &C
 
     browser.click("Quotas").await;
     browser.has_column("#view-quotas", "full", &["95 %"]).await;
+    browser.click("Versions").await;
+    browser.shows("#view-versions", "0 noncurrent versions").await;
     browser.click("Trash").await;
     browser.has_column("#view-trash", "inodes", &["2"]).await;
     browser.click("Show command").await;

@@ -9,6 +9,7 @@ use crate::namespace::contents::routes::Routes;
 use crate::namespace::space::{self, Candidate};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, read};
+use crate::namespace::store::version_records::is_in_history;
 use crate::namespace::{Txn, View, ViewError, reclaim_queue, snapshots};
 use crate::types::space::ItemId;
 use crate::types::{BlockId, ClusterMap, DataNode, Extent, ExtentSource, GroupId, InodeId, NodeState};
@@ -102,7 +103,11 @@ fn usage_of(
 ) -> Result<TrashUsage, ViewError> {
     let file = txn.named(inode)?;
     let mut usage = TrashUsage { item, inode, uid: file.uid, bytes: 0, shared: Vec::new() };
-    if file.nlink > 0 || file.used == 0 || snapshots::may_keep(txn, inode)? {
+    if file.nlink > 0
+        || file.used == 0
+        || is_in_history(&txn.records, inode)?
+        || snapshots::may_keep(txn, inode)?
+    {
         return Ok(usage);
     }
     let sample = short.sample(&txn.records, inode, file.size)?;

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use crate::namespace::contents::extents::is_usable;
 use crate::namespace::contents::routes::Routes;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, Reclaim, Record};
@@ -78,6 +79,7 @@ pub(in crate::namespace) fn abandon(txn: &mut Txn<'_>, blocks: &[Unreferenced]) 
     for &Unreferenced { block, group } in blocks {
         // The id of a shard has no record, even if its block is in use.
         if block.shard_number().is_none()
+            && is_usable(&txn.records, block)?
             && block_refs(&txn.records, &[block])? == [BlockUse::Unknown { session_alive: true }]
             && txn.records.get(&keys::group(group))?.is_some()
         {
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
     use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{Op, reclaim_queue};
-    use crate::types::{Checksum, Extent, ExtentSource, FsError, GroupId, Publish, Update};
+    use crate::types::{Checksum, Extent, ExtentSource, FsError, GroupId, Level, Publish, Update};
 
     #[test]
     fn a_block_is_either_published_or_abandoned() {
@@ -112,6 +114,13 @@ mod tests {
         bench.command(Op::Abandon(blocks.into())).unwrap();
         assert_eq!(reclaim_queue(&bench.view, None, 9).unwrap(), blocks[..1]);
         assert_eq!(bench.update(publish(failed)), Err(FsError::BadExtent));
+
+        bench.command(Op::RaiseLevel(Level::VERSIONS)).unwrap();
+        for block in [used.shard(0), BlockId { index: used.index + (1 << 48), ..used }] {
+            assert_eq!(bench.update(publish(block)), Err(FsError::BadExtent));
+            bench.command(Op::Abandon(vec![Unreferenced { block, group }])).unwrap();
+        }
+        assert_eq!(reclaim_queue(&bench.view, None, 9).unwrap(), blocks[..1]);
     }
 
     #[test]

@@ -8,8 +8,8 @@ use crate::namespace::dentry::HashRule;
 use crate::namespace::holders::inode_lists;
 use crate::namespace::inodes::backrefs;
 use crate::namespace::ops::xattr_record::XATTR_COUNT_MAX;
-use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, Orphan, Record, Slot, Superblock, read};
+use crate::namespace::store::{keys, version_records};
 use crate::namespace::{ViewError, space};
 use crate::types::sorter::Sorted;
 use crate::types::{FileKind, InodeId, ROOT_INODE};
@@ -125,7 +125,9 @@ fn directory(
 fn orphan(check: &Checker<'_>, id: InodeId, inode: &Inode) -> Result<(), ViewError> {
     let orphan = read::<Orphan>(check.view, &keys::orphan(id))?;
     // A file in the trash has the record only while it counts in a quota.
-    let is_orphan = inode.nlink == 0 && (orphan.is_some() || !space::is_in_trash(check.view, id)?);
+    let is_orphan = inode.nlink == 0
+        && version_records::versioned(check.view, id)?.is_none()
+        && (orphan.is_some() || !space::is_in_trash(check.view, id)?);
     let (nlink, article) = (inode.nlink, if is_orphan { "no" } else { "an" });
     hold!(check, orphan.is_some() == is_orphan, "inode {id} has nlink {nlink} and {article} orphan record");
     let agrees = orphan.is_some_and(|orphan| orphan.freeing) == inode.freeing;

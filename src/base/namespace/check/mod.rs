@@ -9,7 +9,8 @@
 //!   it.
 //! - Link counts and directory sizes are exact.
 //! - Every directory is in the tree below the root, has one dentry and knows its parent.
-//! - An inode without a dentry is an orphan, or in the trash.
+//! - An inode without a dentry is an orphan, in the trash, or in the history of a bucket.
+//! - The versions of a key are linked in their order, and only the current one has a name.
 //! - Extents do not overlap, lie within their file and agree with their block.
 //! - Reference counts and totals are exact.
 //! - Held locks do not conflict, and a request waits for a lock only while something is in its way.
@@ -17,6 +18,7 @@
 
 mod contents;
 mod dentries;
+mod histories;
 mod inodes;
 mod sessions;
 #[cfg(test)]
@@ -70,6 +72,7 @@ fn verify(check: &Checker<'_>) -> Result<u64, ViewError> {
     }
     inodes::verify(check, &superblock)?;
     sorted::verify(check)?;
+    histories::verify(check)?;
     snapshots::verify(check)?;
     let block_count = contents::verify(check, &superblock)?;
     sessions::verify(check, &superblock)?;

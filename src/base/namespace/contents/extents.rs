@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use super::staged;
-use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, Reclaim, Record, Session, StoredExtent, read};
 use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::store::{keys, level_record};
 use crate::namespace::txn::{Overlay, Step};
 use crate::namespace::{View, ViewError};
 use crate::types::{
-    BLOCK_LEN_MAX, BlockId, BlockRef, Extent, ExtentSource, FsError, GroupId, INLINE_LEN_MAX, InodeId,
+    BLOCK_LEN_MAX, BlockId, BlockRef, Extent, ExtentSource, FsError, GroupId, INLINE_LEN_MAX, InodeId, Level,
     SessionId,
 };
 
@@ -388,11 +388,17 @@ pub(in crate::namespace) fn admit(
         known.agrees(block)
     } else {
         block.id.session == session
+            && is_usable(records, block.id)?
             && records.get(&keys::group(group))?.is_some()
             && records.get(&keys::reclaim(block.id))?.is_none()
             && !was_reclaimed(records, block.id)?
     };
     if good || !records.is_authoritative { Ok(()) } else { Err(FsError::BadExtent.into()) }
+}
+
+/// False for an id whose deletion would delete the shards of another block, which may be locked.
+pub(in crate::namespace) fn is_usable(view: &dyn View, id: BlockId) -> Result<bool, ViewError> {
+    Ok(!id.is_ambiguous() || level_record::level(view)?.0 < Level::VERSIONS)
 }
 
 /// True if a block was reclaimed. This is recorded only while the session that wrote the block is open.

@@ -247,27 +247,6 @@ fn a_count_ends_without_its_client_and_serves_no_other_update() {
     assert_eq!(bench.attr(a).used, 180 - 1 - 30);
 }
 
-/// A new cluster with the state of `dumped`.
-fn restored(dumped: &Bench) -> Bench {
-    let mut bench = Bench { view: Default::default(), ..*dumped };
-    let (mut tally, mut packed, floor) = (Tally::default(), bytes::BytesMut::new(), 1 << 20);
-    for (key, value) in &dumped.view.records {
-        tally.add(key, value);
-        pack_record(&mut packed, key, value);
-    }
-    let dump = DumpStamp { cluster: ClusterId(1), index: LogIndex(1), taken: dumped.now, tally };
-    for op in [
-        Op::Found { cluster: ClusterId(2), hash_seed: 7, layout: Layout::default() },
-        Op::RaiseLevel(Level::NEWEST),
-        Op::Restore(RestoreStep::Begin { dump, floor }),
-        Op::Restore(RestoreStep::Part { dump: tally.hash, number: 0, records: packed.freeze() }),
-        Op::Restore(RestoreStep::End { dump: tally.hash, floor }),
-    ] {
-        bench.command(op).unwrap();
-    }
-    bench
-}
-
 #[test]
 fn a_restored_cluster_ends_a_long_edit_as_the_dumped_one_does() {
     let mut phases = Vec::new();
@@ -283,7 +262,7 @@ fn a_restored_cluster_ends_a_long_edit_as_the_dumped_one_does() {
         let reply = if story % 3 == 0 { bench.update(update) } else { send(&mut bench, &update) };
         bench.commands(&Vec::from_iter((0..story % 3 * story).map(|_| Op::ContinueEdit(a))));
         bench.update(Update::Unlink(Unlink { parent: ROOT_INODE, name: name("b"), dir: false })).unwrap();
-        let (shown, mut copy) = (contents(&bench.view, a), restored(&bench));
+        let (shown, mut copy) = (contents(&bench.view, a), bench.restored());
         assert!(reply.is_ok() || shown == old, "story {story}");
         assert_eq!(check(&copy.view).unwrap(), [""; 0], "story {story}");
         phases.extend(in_progress(&copy.view).unwrap().into_iter().map(|(_, phase)| phase));

@@ -63,16 +63,7 @@ pub(super) fn events_of(
         let Some(way) = to(txn, backref.0)? else { continue };
         for name in backrefs::at(&txn.records, id, backref)? {
             let (file, at) = ((id, inode.kind), Some((way.clone(), name)));
-            events.push(Event {
-                kind,
-                session,
-                file,
-                at,
-                from: None,
-                replaced: None,
-                lives_on: false,
-                permissions: None,
-            });
+            events.push(Event { at, ..txn.events.event(kind, session, file) });
         }
     }
     Ok(events)

@@ -49,6 +49,20 @@ fn weight_of_ancestor(dir: &Ancestor) -> usize {
     size_of::<Ancestor>() + dir.name.as_ref().map_or(2 * OVERHEAD, weight_of_name) + acl
 }
 
+/// The bytes that an audit adds to an event. Lets the event share its origin with the one before it.
+fn weight_of_audit(event: &mut Event, last: Option<&Event>) -> usize {
+    let Some(stamp) = event.stamp.as_deref_mut() else { return 0 };
+    let mut len = OVERHEAD + size_of_val(stamp);
+    match (&mut stamp.1.origin, last.and_then(|last| last.stamp.as_ref()?.1.origin.as_ref())) {
+        (Some(origin), Some(shared)) if *origin == *shared => *origin = shared.clone(),
+        (Some(origin), _) => len += 8 * OVERHEAD + size_of_val(&**origin) + origin.weight(),
+        (None, _) => {}
+    }
+    let Some((way, deed)) = event.deed.as_deref() else { return len };
+    len += way.iter().flat_map(|way| way.iter()).map(weight_of_ancestor).sum::<usize>();
+    len + 5 * OVERHEAD + size_of_val(deed) + deed.weight()
+}
+
 impl Backlog {
     /// The backlog of a state that has reached `applied` without this process applying the log.
     #[must_use]
@@ -63,6 +77,7 @@ impl Backlog {
             let last = self.events.back().and_then(|(_, last, _)| last.at.as_ref());
             // Half of the queue may be spare room.
             let mut len = 2 * size_of::<Entry>() + size_of::<Event>() + OVERHEAD;
+            len += weight_of_audit(&mut event, self.events.back().map(|(_, last, _)| &**last));
             len +=
                 event.permissions.iter().flat_map(|both| both.iter()).map(weight_of_ancestor).sum::<usize>();
             for (way, name) in event.at.iter_mut().chain(&mut event.from) {

@@ -12,6 +12,7 @@ use crate::namespace::store::level_record;
 use crate::namespace::store::records::{Record, Superblock, read, records};
 use crate::namespace::store::view::page;
 use crate::namespace::{Txn, View, ViewError};
+use crate::types::audit::Actor;
 use crate::types::feed::{ChangeKind, SessionPromise};
 use crate::types::{InodeId, Level, RequestId, SessionId, UpdateReply};
 
@@ -22,7 +23,10 @@ const UNCLOSED_MAX: u32 = 16_384;
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Closer(pub(in crate::namespace) u32);
 
-records! { Closer = "closer"; }
+records! { Closer = "closer"; Actor = "writer of an unclosed file"; }
+
+/// The record of an unclosed file whose last write no audit has seen. An [`Actor`] is longer.
+const NO_WRITER: &[u8] = &[1];
 
 fn closer_key(session: SessionId) -> Vec<u8> {
     [&[FEED, 2][..], &session.0.to_be_bytes()].concat()
@@ -72,7 +76,9 @@ pub(crate) fn are_owed(view: &dyn View, session: SessionId) -> Result<bool, View
 pub(crate) fn pass_on(txn: &mut Txn<'_>, from: SessionId, to: SessionId) -> Result<(), ViewError> {
     let Some(Closer(count)) = read(&txn.records, &closer_key(from))? else { return Ok(()) };
     for file in files_of(&txn.records, from, count)? {
-        if expect(txn, to, file)? {
+        if let Some(writer) = txn.records.get(&file_key(from, file))?
+            && expect_of(txn, to, file, writer)?
+        {
             txn.records.delete(&file_key(from, file))?;
         }
     }
@@ -81,14 +87,22 @@ pub(crate) fn pass_on(txn: &mut Txn<'_>, from: SessionId, to: SessionId) -> Resu
 
 /// Notes that a session writes a watched file. False if no close will be reported.
 pub(super) fn expect(txn: &Txn<'_>, session: SessionId, file: InodeId) -> Result<bool, ViewError> {
+    let writer = txn.events.stamp.as_ref().map_or(Bytes::from_static(NO_WRITER), |(_, actor)| actor.encode());
+    expect_of(txn, session, file, writer)
+}
+
+fn expect_of(txn: &Txn<'_>, session: SessionId, file: InodeId, writer: Bytes) -> Result<bool, ViewError> {
     let Some(Closer(count)) = read(&txn.records, &closer_key(session))? else { return Ok(false) };
     let key = file_key(session, file);
-    if txn.records.get(&key)?.is_none() {
+    let known = txn.records.get(&key)?;
+    if known.is_none() {
         if count >= UNCLOSED_MAX {
             return Ok(false);
         }
-        txn.records.put_bytes(&key, Bytes::from_static(&[1]))?;
         txn.records.put(&closer_key(session), &Closer(count + 1))?;
+    }
+    if known.as_ref() != Some(&writer) {
+        txn.records.put_bytes(&key, writer)?;
     }
     Ok(true)
 }
@@ -98,10 +112,16 @@ pub(super) fn close(txn: &mut Txn<'_>, session: SessionId, files: &[InodeId]) ->
     let Closer(mut count) = read(&txn.records, &closer_key(session))?.unwrap_or_default();
     for &file in files {
         let key = file_key(session, file);
-        if txn.records.get(&key)?.is_some() {
+        if let Some(writer) = txn.records.get(&key)? {
             txn.records.delete(&key)?;
             count = count.saturating_sub(1);
-            let events = ancestors::events_of(txn, session, file, ChangeKind::Written)?;
+            let mut events = ancestors::events_of(txn, session, file, ChangeKind::Written)?;
+            let now = txn.founded()?.newest;
+            if marks::audit(&txn.records, now)?.is_some() {
+                // The sender of this command need not be the writer: think of an eviction.
+                let actor = if writer == NO_WRITER { Actor::default() } else { Actor::decode(&writer)? };
+                events.iter_mut().for_each(|event| event.stamp = Some(Box::new((now, actor.clone()))));
+            }
             txn.events.made.extend(events);
         }
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::namespace::command::Caller;
 use crate::namespace::inodes::{access, backrefs};
 use crate::namespace::store::keys::{self, FEED, Range};
-use crate::namespace::store::records::{Record, read, records};
+use crate::namespace::store::records::{Record, Superblock, read, records};
 use crate::namespace::store::view::page;
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
@@ -16,6 +16,7 @@ use crate::types::{Access, FsError, InodeId, Timestamp};
 
 const SUMMARY: [u8; 2] = [FEED, 0];
 const MARKS: [u8; 2] = [FEED, 1];
+const AUDIT: [u8; 2] = [FEED, 5];
 /// Each mark looks at so many others, so ended marks go faster than new ones come.
 pub(super) const SWEPT: usize = 16;
 
@@ -52,6 +53,26 @@ pub(super) fn last_until(view: &dyn View) -> Result<Option<Timestamp>, ViewError
 /// The mark of a directory, unless it has ended.
 pub(super) fn of(view: &dyn View, dir: InodeId, now: Timestamp) -> Result<Option<Mark>, ViewError> {
     Ok(read::<Mark>(view, &key(dir))?.filter(|mark| now < mark.until))
+}
+
+/// The mark that all audits share, unless it has ended.
+pub(super) fn audit(view: &dyn View, now: Timestamp) -> Result<Option<Mark>, ViewError> {
+    Ok(read::<Mark>(view, &AUDIT)?.filter(|mark| now < mark.until))
+}
+
+/// True while commands need their origins.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn is_audited(view: &dyn View) -> Result<bool, ViewError> {
+    let Some(mark) = read::<Mark>(view, &AUDIT)? else { return Ok(false) };
+    Ok(read::<Superblock>(view, keys::SUPERBLOCK)?.is_some_and(|all| all.newest < mark.until))
+}
+
+pub(super) fn set_audit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId) -> Step<()> {
+    set(txn, caller, dir)?;
+    let since = audit(&txn.records, caller.at)?.map_or(caller.at, |mark| mark.since);
+    Ok(txn.records.put(&AUDIT, &Mark { since, until: caller.at.plus_millis(MARK_MS) })?)
 }
 
 /// Fails with `Busy` while the crawl of names runs: without it, files have no paths.

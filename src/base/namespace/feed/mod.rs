@@ -11,22 +11,27 @@
 //! 3c 00                      when the last mark ends
 //! 3c 01 dir:8                mark of a watched directory
 //! 3c 02 session:8            session that reports its closes
-//! 3c 03 session:8 inode:8    watched file that this session has written and not closed
+//! 3c 03 session:8 inode:8    watched file that this session has written and not closed; in an audit, by whom
 //! 3c 04 dir:8                pin of a directory that is the root of a mount or of a key
+//! 3c 05                      mark of all audits
 //! ```
 //!
-//! Reading order: `marks`, `ancestors`, `closes`, `observe`; for readers `backlog` and `visibility`.
+//! Reading order: `marks`, `ancestors`, `closes`, `deeds`, `observe`; for readers `backlog` and `visibility`.
 
 mod ancestors;
 mod backlog;
 pub(super) mod closes;
+pub(super) mod deeds;
 pub(super) mod marks;
 mod observe;
 pub(super) mod pins;
+#[cfg(test)]
+mod tests;
 mod visibility;
 
 pub use backlog::Backlog;
 pub use closes::unclosed;
+pub use marks::is_audited;
 pub(super) use observe::observed;
 pub use visibility::Visibility;
 
@@ -39,6 +44,7 @@ use crate::types::{FsError, UpdateReply};
 pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &FeedUpdate) -> Step<UpdateReply> {
     match update {
         FeedUpdate::Mark(dir) => marks::set(txn, caller, *dir)?,
+        FeedUpdate::Audit(dir) => marks::set_audit(txn, caller, *dir)?,
         FeedUpdate::Pin(dir) => pins::set(txn, caller, *dir)?,
         FeedUpdate::Closed(files) if files.len() > CLOSED_MAX => return Err(FsError::Invalid.into()),
         FeedUpdate::Closed(files) => closes::close(txn, caller.session, files)?,

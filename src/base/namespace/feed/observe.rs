@@ -6,11 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{ancestors, closes, marks};
+use super::{ancestors, closes, deeds, marks};
+use crate::namespace::command::Caller;
 use crate::namespace::store::records::Inode;
 use crate::namespace::txn::events::{Ancestor, Event, Site};
 use crate::namespace::txn::{Step, Stop};
 use crate::namespace::{Touched, Txn, ViewError};
+use crate::types::audit::{Actor, Deed, DeedKind};
 use crate::types::feed::ChangeKind::{
     self, Changed, Created, Exchanged, Modified, Removed, Renamed, Written,
 };
@@ -35,14 +37,20 @@ struct Observer<'a, 'v> {
 /// Calls `run`, which carries out `update`, and records the events of the update.
 pub(crate) fn observed(
     txn: &mut Txn<'_>,
-    session: SessionId,
+    caller: &Caller<'_>,
     update: &Update,
     run: &mut dyn FnMut(&mut Txn<'_>) -> Step<UpdateReply>,
 ) -> Step<UpdateReply> {
-    if marks::last_until(&txn.records)? <= Some(txn.founded()?.newest) {
+    let now = txn.founded()?.newest;
+    if marks::last_until(&txn.records)? <= Some(now) {
         return run(txn);
     }
-    let mut observer = Observer { txn, session, update };
+    if marks::audit(&txn.records, now)?.is_some() {
+        // A mount sends the user that cannot exist for a root that lacks a capability.
+        let uid = if caller.cred.uid == u32::MAX { 0 } else { caller.cred.uid };
+        txn.events.stamp = Some((now, Actor { uid: Some(uid), origin: txn.events.origin.clone() }));
+    }
+    let mut observer = Observer { txn, session: caller.session, update };
     let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
     for (dir, name) in Touched::by(update).names.into_iter().filter(|name| seen.insert(name.clone())) {
         names.push(observer.look(dir, name)?);
@@ -60,6 +68,9 @@ pub(crate) fn observed(
         && observer.txn.any_inode(id)?.is_some_and(|inode| inode.version != version)
     {
         observer.follow_subject(id, before)?;
+    }
+    if let (Ok(reply), true) = (&reply, txn.events.stamp.is_some()) {
+        deeds::follow(txn, update, reply)?;
     }
     reply
 }
@@ -92,16 +103,8 @@ impl Observer<'_, '_> {
                 Some((loser, _)) => self.txn.any_inode(loser)?.is_some_and(|inode| inode.nlink > 0),
                 None => false,
             };
-            self.txn.events.made.push(Event {
-                kind,
-                session: self.session,
-                file,
-                at,
-                from,
-                replaced,
-                lives_on,
-                permissions: None,
-            });
+            let event = self.txn.events.event(kind, self.session, file);
+            self.txn.events.made.push(Event { at, from, replaced, lives_on, ..event });
         }
         Ok(())
     }
@@ -122,9 +125,13 @@ impl Observer<'_, '_> {
         }
         for name in names {
             let mut made = self.follow_name(name)?;
-            // A put also makes names in its new directories.
-            let Payload::Object(put) = self.update.describe().payload else { continue };
-            for name in &put.below {
+            // A put, or a version that comes back, also makes names in its new directories.
+            let rest = match self.update.describe().payload {
+                Payload::Object(put) => &put.below,
+                Payload::Deletion(delete) => &delete.seen.below,
+                _ => continue,
+            };
+            for name in rest {
                 let Some(dir) = made else { break };
                 let below = Earlier { target: None, ..self.look(dir, name.clone())? };
                 made = self.follow_name(below)?;
@@ -162,6 +169,11 @@ impl Observer<'_, '_> {
         let after = self.txn.any_inode(id)?.and_then(|inode| permissions_of(id, inode));
         if after.is_some() {
             self.txn.events.ways.clear();
+            if let Some((now, _)) = self.txn.events.stamp
+                && marks::of(&self.txn.records, id, now)?.is_some()
+            {
+                deeds::tell_of(self.txn, id, Deed::new(DeedKind::TopChanged, String::new()))?;
+            }
         }
         let mut events = ancestors::events_of(self.txn, self.session, id, Changed)?;
         if let Some(event) = events.first_mut().filter(|_| before != after) {

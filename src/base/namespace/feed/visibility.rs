@@ -9,10 +9,14 @@
 use super::backlog::Stretch;
 use super::marks::{self, LIST};
 use crate::namespace::inodes::{access, lookup};
-use crate::namespace::txn::events::{Ancestor, Event, Site};
+use crate::namespace::txn::events::{Ancestor, Ancestry, Event, Site};
 use crate::namespace::txn::{Step, for_caller};
 use crate::namespace::{Verdict, View, ViewError, confined_keys, judge};
-use crate::types::feed::{ChangeKind, Cursor, FeedAnswer, FeedQuery, Position, Reported, ReportedName};
+use crate::types::audit::{Deed, DeedKind};
+use crate::types::feed::{
+    Audited, ChangeKind, Cursor, Fact, FeedAnswer, FeedQuery, Position, Reported, ReportedName,
+};
+use crate::types::objects::UPLOADS;
 use crate::types::{Access, Cred, FsError, FsResult, InodeId, KeyInfo, KeyUsers, LogIndex, ROOT_INODE, Use};
 
 /// An answer ends after about so many bytes: a second on the slowest link.
@@ -32,6 +36,17 @@ pub struct Visibility {
     /// `None` if the directory has no mark, or the reader's cursor belongs to another one.
     since: Option<Cursor>,
     is_removed: bool,
+    /// For an audit: what its cursors add to the mark of the directory.
+    audit: Option<u64>,
+}
+
+fn names_in(change: &Reported) -> impl Iterator<Item = &[u8]> {
+    let names = change.from.iter().chain([&change.at]).flat_map(|at| at.dirs.iter().chain([&at.name]));
+    names.map(|name| name.as_bytes())
+}
+
+fn len_of(change: &Reported) -> usize {
+    CHANGE_LEN + names_in(change).map(|name| 1 + name.len()).sum::<usize>()
 }
 
 impl Visibility {
@@ -46,6 +61,24 @@ impl Visibility {
         query: &FeedQuery,
     ) -> Result<FsResult<Self>, ViewError> {
         for_caller(Self::judge(view, at, key.filter(|key| key.is_confined()), query))
+    }
+
+    /// Like [`Visibility::of`], for an audit. Its cursors also belong to the mark of the audits, because
+    /// events from outside that mark lack actors and deeds.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    pub fn of_audit(view: &dyn View, at: LogIndex, query: &FeedQuery) -> Result<FsResult<Self>, ViewError> {
+        for_caller(Self::judge_audit(view, at, query))
+    }
+
+    fn judge_audit(view: &dyn View, at: LogIndex, query: &FeedQuery) -> Step<Self> {
+        let audit =
+            marks::audit(view, lookup::superblock(view)?.newest)?.map(|mark| mark.since.0.cast_unsigned());
+        let since =
+            query.since.map(|since| Cursor { mark: since.mark.wrapping_sub(audit.unwrap_or(0)), ..since });
+        let judged = Self::judge(view, at, None, &FeedQuery { since, ..query.clone() })?;
+        Ok(Self { since: audit.and(judged.since), audit, ..judged })
     }
 
     fn judge(view: &dyn View, at: LogIndex, key: Option<&KeyInfo>, query: &FeedQuery) -> Step<Self> {
@@ -79,6 +112,7 @@ impl Visibility {
             at,
             since,
             is_removed: inode.is_none_or(|inode| inode.nlink == 0),
+            audit: None,
         })
     }
 
@@ -97,24 +131,67 @@ impl Visibility {
         let Some(Stretch { events, mut end, mut has_more }) = read(since.next, self.at) else {
             return Ok(FeedAnswer::Forgotten);
         };
-        let (mut changes, mut len) = (Vec::new(), 0);
+        let since = Cursor { mark: since.mark.wrapping_add(self.audit.unwrap_or(0)), ..since };
+        let (mut changes, mut entries, mut len) = (Vec::new(), Vec::new(), 0);
         for ((index, number), event, _) in events {
             if len >= PAGE_LEN {
                 (end, has_more) = ((index, number), true);
                 break;
             }
-            let Some(change) = self.show(&event, Cursor { next: (index, number + 1), ..since }) else {
-                continue;
-            };
-            let names =
-                change.from.iter().chain([&change.at]).flat_map(|at| at.dirs.iter().chain([&at.name]));
-            len += CHANGE_LEN + names.map(|name| 1 + name.as_bytes().len()).sum::<usize>();
-            changes.push(change);
+            let cursor = Cursor { next: (index, number + 1), ..since };
+            if self.audit.is_some() {
+                let Some((entry, entry_len)) = self.audited(&event, cursor) else { continue };
+                len += entry_len;
+                entries.push(entry);
+            } else if let Some(change) = self.show(&event, cursor) {
+                len += len_of(&change);
+                changes.push(change);
+            }
         }
-        if self.is_removed && changes.is_empty() && end.0 > self.at.0 {
+        if self.is_removed && len == 0 && end.0 > self.at.0 {
             return Err(FsError::NotFound);
         }
-        Ok(FeedAnswer::Page { changes, next: Cursor { next: end, ..since }, has_more })
+        let next = Cursor { next: end, ..since };
+        Ok(match self.audit {
+            Some(_) => FeedAnswer::Audited { entries, next, has_more },
+            None => FeedAnswer::Page { changes, next, has_more },
+        })
+    }
+
+    /// An event as an audit gets it, with about its bytes.
+    fn audited(&self, event: &Event, cursor: Cursor) -> Option<(Audited, usize)> {
+        let stamp = event.stamp.as_deref().cloned().unwrap_or_default();
+        let origin = stamp.1.origin.as_deref();
+        let (len, fact) = if let Some((way, deed)) = event.deed.as_deref() {
+            let deed = self.deed(way.as_ref(), deed)?;
+            (CHANGE_LEN + deed.weight(), Fact::Deed(deed, cursor))
+        } else {
+            let change = self.show(event, cursor)?;
+            // Only a gateway's parts are left out. Others could hide their changes in such a directory.
+            let is_part = names_in(&change).any(|name| name == UPLOADS.as_bytes());
+            if is_part && origin.is_some_and(|origin| origin.via.is_some()) {
+                return None;
+            }
+            (len_of(&change), Fact::Change(change))
+        };
+        let len = len + origin.map_or(0, |origin| origin.weight());
+        Some((Audited { fact, stamp }, len))
+    }
+
+    /// A deed with its path from the watched directory. Each audit gets all orders.
+    fn deed(&self, way: Option<&Ancestry>, deed: &Deed) -> Option<Deed> {
+        let below = way.and_then(|way| Some(&way[way.iter().position(|dir| dir.id == self.dir)? + 1..]));
+        let path = below.and_then(|below| {
+            let dirs = below.iter().map(|dir| Some(dir.name.as_ref()?.as_bytes()));
+            let names: Vec<&[u8]> = dirs.chain(deed.path.as_deref().map(Some)).collect::<Option<_>>()?;
+            Some(names.join(&b'/'))
+        });
+        let is_shown = match deed.kind {
+            DeedKind::Order => true,
+            DeedKind::TopChanged => below.is_some_and(<[Ancestor]>::is_empty),
+            _ => path.is_some(),
+        };
+        is_shown.then(|| Deed { path: path.map(Into::into), ..deed.clone() })
     }
 
     fn may(&self, dir: &Ancestor, wanted: Access) -> bool {

@@ -1,9 +1,10 @@
 //! What operations and queries share about an inode: how it is read (`lookup`), who may use it (`access`),
-//! which names it has (`backrefs`), which storage policy it inherits (`policies`), and its S3 metadata
-//! (`object_notes`).
+//! which names it has (`backrefs`), which storage policy it inherits (`policies`), its S3 metadata
+//! (`object_notes`), and whether it belongs to a bucket with versions (`seals`).
 
 pub(super) mod access;
 pub(super) mod backrefs;
 pub(super) mod lookup;
 pub(super) mod object_notes;
 pub(super) mod policies;
+pub(super) mod seals;

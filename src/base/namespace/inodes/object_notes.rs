@@ -9,8 +9,8 @@ use bytes::Bytes;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::Inode;
 use crate::namespace::{Txn, View, ViewError};
-use crate::types::objects::Note;
-use crate::types::{InodeId, XATTR_SHORT_LEN_MAX as PIECE_LEN};
+use crate::types::objects::{EMPTIED, Note, flags_in};
+use crate::types::{FileKind, InodeId, XATTR_SHORT_LEN_MAX as PIECE_LEN};
 
 /// The names of all pieces begin with this.
 pub(in crate::namespace) const PREFIX: &[u8] = b"system.s3.";
@@ -79,4 +79,21 @@ pub(in crate::namespace) fn outdate(txn: &mut Txn<'_>, id: InodeId) -> Result<()
         remove(txn, id, Note::Parts)?;
     }
     Ok(())
+}
+
+/// True if the inode at the end of a key shows as an object. A directory does if it was put, or while it is
+/// empty and no removal has emptied it.
+pub(in crate::namespace) fn is_object(
+    view: &dyn View,
+    ends_with_slash: bool,
+    id: InodeId,
+    inode: &Inode,
+) -> Result<bool, ViewError> {
+    if !ends_with_slash {
+        return Ok(inode.kind == FileKind::File);
+    }
+    let note = |note| get(view, id, inode, note);
+    Ok(inode.is_dir()
+        && (!note(Note::Head)?.is_empty()
+            || (inode.size == 0 && flags_in(&note(Note::Implied)?) & EMPTIED == 0)))
 }

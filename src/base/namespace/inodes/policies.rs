@@ -7,7 +7,7 @@
 //! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter lets the
 //! directory with the safest policy adopt such files, and all that have several names.
 //!
-//! Holds: unless a file is an orphan, the directory that it follows contains one of its names.
+//! Holds: a file with names follows a directory that contains one. A noncurrent version follows its bucket.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -6,9 +6,9 @@
 use std::ops::ControlFlow;
 
 use crate::namespace::inodes::lookup;
-use crate::namespace::store::keys;
 use crate::namespace::store::records::{Record, records};
 use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::store::{keys, object_locks};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError, dentry};
 use crate::types::objects::{AccessKey, AccessKeyUpdate};
@@ -16,7 +16,7 @@ use crate::types::{FsError, InodeId, Name, QueryReply, ROOT_INODE, UpdateReply, 
 
 records! { AccessKey = "access key"; }
 
-fn all(view: &dyn View) -> Result<Vec<AccessKey>, ViewError> {
+pub(in crate::namespace) fn all(view: &dyn View) -> Result<Vec<AccessKey>, ViewError> {
     let mut all = Vec::new();
     scan(view, &keys::all_access_keys(), |_, value| {
         all.push(AccessKey::decode(value)?);
@@ -70,7 +70,9 @@ pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<Update
             txn.records.put(&keys::access_key(&key.name), &**key)?;
         }
         AccessKeyUpdate::Revoke(word) => {
-            txn.records.delete(&keys::access_key(&called(word).ok_or(FsError::NotFound)?.name))?;
+            let key = called(word).ok_or(FsError::NotFound)?;
+            txn.records.delete(&keys::access_key(&key.name))?;
+            txn.records.delete(&object_locks::bypass_key(&key.id))?;
         }
     }
     Ok(UpdateReply::Done)

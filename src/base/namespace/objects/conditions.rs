@@ -17,12 +17,18 @@ pub(super) fn expected(
         Some((_, entry)) => Some((entry.inode, txn.named(entry.inode)?)),
         None => None,
     };
-    let holds = match (expect, &found) {
+    require(expect, found.as_ref())?;
+    Ok(found)
+}
+
+/// EBUSY unless what was found meets the condition.
+pub(in crate::namespace) fn require(expect: Expect, found: Option<&(InodeId, Inode)>) -> Result<(), FsError> {
+    let holds = match (expect, found) {
         (Expect::Any, _) | (Expect::Absent, None) => true,
         (_, Some((id, inode))) => {
             expect == Expect::Unchanged(*id, inode.version) && inode.claims().next().is_none()
         }
         (Expect::Unchanged(..), None) => false,
     };
-    if holds { Ok(found) } else { Err(FsError::Busy.into()) }
+    if holds { Ok(()) } else { Err(FsError::Busy) }
 }

@@ -7,8 +7,8 @@
 //! for listings (`dentry/sorted`).
 
 pub(super) mod access_keys;
-mod conditions;
-mod removals;
+pub(super) mod conditions;
+pub(super) mod removals;
 mod rights;
 #[cfg(test)]
 mod tests;

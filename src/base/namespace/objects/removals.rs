@@ -16,13 +16,13 @@ use crate::namespace::ops::level::is_reached;
 use crate::namespace::ops::xattr_record::XATTR_COUNT_MAX;
 use crate::namespace::store::records::Inode;
 use crate::namespace::store::view::scan;
-use crate::namespace::store::{acl, keys};
+use crate::namespace::store::{acl, keys, version_records};
 use crate::namespace::txn::{Step, Stop};
 use crate::namespace::{Txn, View, ViewError, ops, snapshots, space};
 use crate::types::objects::{Clearing, EMPTIED, Expect, IMPLIED, Note, UMASK, flags_in};
 use crate::types::{Cred, FsError, InodeId, Level, StoragePolicy, Unlink};
 
-pub(super) fn remove(
+pub(in crate::namespace) fn remove(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     names: &[Unlink],
@@ -119,9 +119,10 @@ pub(super) fn clear(txn: &mut Txn<'_>, caller: &Caller<'_>, name: &Unlink, clear
     if stays { Err(FsError::Exists.into()) } else { ops::unlink::unlink(txn, caller, name).map(drop) }
 }
 
-/// True if the directory `id` has settings, or if something depends on it.
+/// True if the directory `id` has settings or is a version, or if something depends on it.
 fn must_stay(txn: &mut Txn<'_>, caller: &Caller<'_>, name: &Unlink, id: InodeId) -> Step<bool> {
     Ok(has_settings(txn, caller, name.parent, id)?
+        || version_records::versioned(&txn.records, id)?.is_some()
         || (is_reached(txn, Level::DEPENDENTS)?
             && (pins::is_held(&txn.records, id, caller.at)?
                 || access_keys::lead_to(&txn.records, &name.name, id)?)))

@@ -17,8 +17,8 @@ use crate::types::objects::{
     Body, DEPTH_MAX, Expect, IMPLIED, NOTES_LEN_MAX, Note, ObjectUpdate, Put, SOURCES_MAX, Source,
 };
 use crate::types::{
-    Access, Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, Link, MakeNode, Name,
-    Publish, Unlink, UpdateReply,
+    Access, Attr, Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, Link, MakeNode,
+    Name, Publish, Unlink, UpdateReply,
 };
 
 /// Names that one command sorts, within a few milliseconds.
@@ -26,8 +26,10 @@ const SORT_STEP: u32 = 1024;
 
 pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &ObjectUpdate) -> Step<UpdateReply> {
     match update {
-        ObjectUpdate::Put(asked) => return put_from(txn, caller, asked, &[]),
-        ObjectUpdate::Copy(asked, sources) => return put_from(txn, caller, asked, sources),
+        ObjectUpdate::Put(asked) => return put_from(txn, caller, asked, &[]).map(UpdateReply::Attr),
+        ObjectUpdate::Copy(asked, sources) => {
+            return put_from(txn, caller, asked, sources).map(UpdateReply::Attr);
+        }
         ObjectUpdate::Remove { names, expect, unless_last } => {
             removals::remove(txn, caller, names, *expect, *unless_last)?
         }
@@ -71,7 +73,12 @@ fn set_notes(txn: &mut Txn<'_>, id: InodeId, notes: &[(Note, Bytes)]) -> Step<()
     Ok(())
 }
 
-fn put_from(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Put, sources: &[Source]) -> Step<UpdateReply> {
+pub(in crate::namespace) fn put_from(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    asked: &Put,
+    sources: &[Source],
+) -> Step<Attr> {
     if sources.len() > SOURCES_MAX || (asked.body == Body::Dir && !sources.is_empty()) {
         return Err(FsError::Invalid.into());
     }
@@ -79,7 +86,7 @@ fn put_from(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Put, sources: &[Sour
     for source in sources {
         txn.with_inode(id, |copy| rights::narrow(copy, source))?;
     }
-    Ok(UpdateReply::Attr(txn.named(id)?.attr(id)))
+    Ok(txn.named(id)?.attr(id))
 }
 
 fn put(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {

@@ -9,14 +9,20 @@
 use super::{level, nodes, orphans};
 use crate::namespace::contents::dump_history::Backups;
 use crate::namespace::contents::dump_retention::{self, Dumps};
-use crate::namespace::store::keys;
+use crate::namespace::store::{keys, object_locks};
 use crate::namespace::txn::Step;
 use crate::namespace::{BackupStep, Txn, ViewError};
 use crate::types::{Level, Timestamp, UpdateReply};
 
 pub(crate) fn backup(txn: &mut Txn<'_>, at: Timestamp, step: &BackupStep) -> Step<UpdateReply> {
     match step {
-        BackupStep::Ran { ms } => change(txn, |backups| backups.run(*ms, at))?,
+        BackupStep::Ran { ms } => {
+            change(txn, |backups| backups.run(*ms, at))?;
+            if let Some((clock, ended)) = object_locks::advanced(&txn.records, at, *ms)? {
+                txn.records.put(object_locks::CLOCK, &clock)?;
+                txn.records.delete_range(&ended, usize::MAX)?;
+            }
+        }
         BackupStep::DumpEnded { dump, is_complete } => dump_ends(txn, at, *dump, *is_complete)?,
         BackupStep::ForgetRetained { until, below } => dump_retention::release(&txn.records, *until, *below)?,
         BackupStep::ForgetOrphans(inodes) => return orphans::forget(txn, inodes),

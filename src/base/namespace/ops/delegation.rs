@@ -10,6 +10,7 @@ use crate::namespace::contents::routes::Routes;
 use crate::namespace::holders::inode_lists::{self, Right};
 use crate::namespace::holders::{reserved_ids, writers};
 use crate::namespace::inodes::access;
+use crate::namespace::inodes::seals::Tree;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Delegation, Inode, read};
 use crate::namespace::txn::{Step, Stop};
@@ -155,6 +156,7 @@ fn take(
             && txn.any_inode(*id)?.is_some_and(can_be_delegated)
             && standing(txn, *id)?.is_none()
             && !edits::is_locked(&txn.records, *id)?
+            && !Tree(txn).is_sealed(*id)?
             // A write may have to wait for the holder of a lapsed lock, and would hold up its whole batch.
             && locks::lapsed::in_force(&txn.records, *id)?.is_empty()
         {

@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use crate::namespace::{Command, Memo, MemoryView, Op, Reply, Txn, apply, query};
 use crate::types::{
-    Attr, Capacity, ClusterId, Cred, DomainLabel, Extent, ExtentSource, FileKind, Found, FsError, Group,
-    GroupId, InodeId, Layout, MakeNode, Name, NodeAddress, NodeId, NodeSpec, OpenSession, Publish, Query,
-    QueryReply, ROOT_INODE, RequestId, SessionId, Timestamp, Update, UpdateReply,
+    Attr, Capacity, ClusterId, Cred, DomainLabel, DumpStamp, Extent, ExtentSource, FileKind, Found, FsError,
+    Group, GroupId, InodeId, Layout, Level, LogIndex, MakeNode, Name, NodeAddress, NodeId, NodeSpec,
+    OpenSession, Publish, Query, QueryReply, ROOT_INODE, RequestId, RestoreStep, SessionId, Tally, Timestamp,
+    Update, UpdateReply, pack_record,
 };
 
 /// When the cluster of a test is founded, in nanoseconds since 1970.
@@ -51,6 +52,27 @@ impl Bench {
             bench.update(open),
             Ok(UpdateReply::Session { session: SessionId(1), ttl_ms: 9_000 })
         ));
+        bench
+    }
+
+    /// A new cluster with the state of this one.
+    pub(crate) fn restored(&self) -> Self {
+        let mut bench = Self { view: MemoryView::default(), ..*self };
+        let (mut tally, mut packed, floor) = (Tally::default(), bytes::BytesMut::new(), 1 << 20);
+        for (key, value) in &self.view.records {
+            tally.add(key, value);
+            pack_record(&mut packed, key, value);
+        }
+        let dump = DumpStamp { cluster: ClusterId(1), index: LogIndex(1), taken: self.now, tally };
+        for op in [
+            Op::Found { cluster: ClusterId(2), hash_seed: 7, layout: Layout::default() },
+            Op::RaiseLevel(Level::NEWEST),
+            Op::Restore(RestoreStep::Begin { dump, floor }),
+            Op::Restore(RestoreStep::Part { dump: tally.hash, number: 0, records: packed.freeze() }),
+            Op::Restore(RestoreStep::End { dump: tally.hash, floor }),
+        ] {
+            bench.command(op).unwrap();
+        }
         bench
     }
 

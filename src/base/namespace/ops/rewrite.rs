@@ -15,9 +15,9 @@ use crate::namespace::contents::dump_history::Backups;
 use crate::namespace::contents::dump_retention;
 use crate::namespace::contents::extents::{self, Edit};
 use crate::namespace::contents::routes::Routes;
-use crate::namespace::inodes::policies::{self, NO_DIR};
-use crate::namespace::store::keys;
+use crate::namespace::inodes::policies::{self, NO_DIR, losses_max};
 use crate::namespace::store::records::{Reclaim, Record, Slot, read, records};
+use crate::namespace::store::{keys, version_records};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError, edits};
 use crate::types::{
@@ -74,6 +74,8 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     let (mut before, mut is_void) = ((NO_DIR, 0), false);
     let (dumps, backups) = (dump_retention::Dumps::read(&txn.records)?, Backups::read(&txn.records)?);
     let takes_parts = level::is_reached(txn, Level::INLINE_WRITES)?;
+    let cluster = txn.founded()?.layout;
+    let losses = |block: BlockRef| losses_max(block.group.class(), cluster);
     for &SwapPiece { inode, clone_count: counted, offset, len, was, block_offset } in pieces {
         let new = extents::checked(
             &Extent { offset, len, source: ExtentSource::Block { block, block_offset } },
@@ -87,6 +89,9 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
             || edits::is_locked(&txn.records, inode)?;
         let Some(file) = txn.any_inode(inode)?.filter(|file| !file.freeing).cloned() else { continue };
         for old in unchanged(&txn.records, inode, &new, was, takes_parts)? {
+            // The version may have been locked after the plan was made.
+            is_void |= matches!(old.source, ExtentSource::Block { block, .. } if losses(named) < losses(block))
+                && version_records::is_locked(&txn.records, inode)?;
             if let ExtentSource::Block { block, .. } = old.source
                 && dumps.need(&file, block.id, at, backups.as_ref())
             {

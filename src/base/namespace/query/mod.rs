@@ -12,6 +12,7 @@ pub(super) mod holder_search;
 pub(super) mod inspect;
 mod mount_queries;
 mod object_queries;
+mod version_queries;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -90,6 +91,8 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
         }
         Query::Ahead { pages, files } => Ok(ahead(view, cred, pages, files)?),
         Query::Object(dir, query) => self::object_queries::answer(view, cred, *dir, query),
+        Query::Versions(dir, query) => self::object_queries::about_versions(view, cred, *dir, query),
+        Query::Seal { inode, or_below } => self::object_queries::about_seal(view, *inode, *or_below),
         // Only a server answers this, with `access_keys`.
         Query::AccessKeys => Err(FsError::Unsupported.into()),
         Query::StatFs => totals(view).map(QueryReply::Totals),

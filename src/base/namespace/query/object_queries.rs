@@ -7,17 +7,21 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use serde::Serialize;
 
+use super::version_queries;
 use crate::namespace::contents::extents;
 use crate::namespace::contents::routes::Routes;
 use crate::namespace::dentry::sorted::{self, Progress, Target, UNSORTED_MAX};
 use crate::namespace::inodes::lookup::{dentries, hash_rule, named, usable_dir};
-use crate::namespace::inodes::{access, object_notes};
-use crate::namespace::store::keys;
+use crate::namespace::inodes::{access, object_notes, seals};
+use crate::namespace::ops::rights::Opener;
 use crate::namespace::store::records::{Inode, Record};
 use crate::namespace::store::view::scan;
+use crate::namespace::store::{keys, object_locks};
 use crate::namespace::txn::Step;
-use crate::namespace::{View, dentry};
+use crate::namespace::{View, dentry, space};
+use crate::types::object_versions::{FindKey, FoundKey, VersionsQuery};
 use crate::types::objects::{
     Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note, ObjectQuery,
     PAGE_MAX, Trail, UPLOADS, flags_in,
@@ -33,13 +37,52 @@ const NOTES_MAX: usize = 8;
 const SEARCHED_MAX: u32 = 16_384;
 
 pub(crate) fn answer(view: &dyn View, cred: &Cred, dir: InodeId, query: &ObjectQuery) -> Step<QueryReply> {
-    let reply = match query {
-        ObjectQuery::Find { path, notes, extents } => {
-            QueryReply::of_objects(&find(view, cred, dir, path, notes, *extents)?)
+    match query {
+        ObjectQuery::Find { path, notes, extents } => encoded(&find(view, cred, dir, path, notes, *extents)?),
+        ObjectQuery::List(listing) => encoded(&list(view, cred, dir, listing)?),
+    }
+}
+
+pub(crate) fn about_versions(
+    view: &dyn View,
+    cred: &Cred,
+    dir: InodeId,
+    query: &VersionsQuery,
+) -> Step<QueryReply> {
+    match query {
+        VersionsQuery::Buckets(after) => {
+            encoded(&(space::versioned_buckets(view, cred, dir, *after)?, Vec::new()))
         }
-        ObjectQuery::List(listing) => QueryReply::of_objects(&list(view, cred, dir, listing)?),
-    };
-    Ok(reply.map_err(|_| FsError::TooBig)?)
+        VersionsQuery::Allowances => encoded(&(seals::allowed_paths(view)?, Vec::new())),
+        VersionsQuery::Find(asked) => encoded(&find_key(view, cred, dir, asked)?),
+        VersionsQuery::Owns(key, session) => {
+            let owns = |opener: Opener| opener == Opener::Keyless || opener == Opener::Key(*key);
+            encoded(&(Opener::of(view, *session)?.map(owns), Vec::new()))
+        }
+        VersionsQuery::LockRules => encoded(&(object_locks::rules(view)?, Vec::new())),
+        VersionsQuery::List(listing) => {
+            encoded(&(version_queries::list(view, cred, dir, listing)?, Vec::new()))
+        }
+    }
+}
+
+pub(crate) fn about_seal(view: &dyn View, inode: InodeId, or_below: bool) -> Step<QueryReply> {
+    Ok(QueryReply::of_objects(&seals::info(view, inode, or_below)?).map_err(|_| FsError::TooBig)?)
+}
+
+fn encoded<T: Serialize>(answer: &Answer<T>) -> Step<QueryReply> {
+    Ok(QueryReply::of_objects(answer).map_err(|_| FsError::TooBig)?)
+}
+
+fn find_key(view: &dyn View, cred: &Cred, start: InodeId, asked: &FindKey) -> Step<Answer<FoundKey>> {
+    let path = [&asked.bucket[..], &asked.names[..]].concat();
+    let (trail, claims) = find(view, cred, start, &path, &asked.notes, asked.extents)?;
+    let mut found = version_queries::find(view, asked, trail)?;
+    if let Some(version) = found.version.as_ref().filter(|_| asked.version.is_some()) {
+        let id = version.attr.inode;
+        describe(view, cred, (id, &named(view, id)?), &asked.notes, asked.extents, &mut found.trail)?;
+    }
+    Ok((found, claims))
 }
 
 fn find(
@@ -65,10 +108,23 @@ fn find(
         (id, inode) = (entry.inode, named(view, entry.inode)?);
         trail.steps.push(inode.attr(id));
     }
-    trail.may_read = access::may(&inode, cred, Access::READ);
+    describe(view, cred, (id, &inode), wanted, with_extents, &mut trail)?;
+    Ok((trail, Vec::from_iter(inode.shown_claim(id))))
+}
+
+/// Gives a trail the notes and extents of an inode, if the caller may read it.
+fn describe(
+    view: &dyn View,
+    cred: &Cred,
+    (id, inode): (InodeId, &Inode),
+    wanted: &[Note],
+    with_extents: bool,
+    trail: &mut Trail,
+) -> Step<()> {
+    (trail.may_read, trail.notes, trail.extents) = (access::may(inode, cred, Access::READ), Vec::new(), None);
     if trail.may_read {
         for note in wanted {
-            trail.notes.push((*note, object_notes::get(view, id, &inode, *note)?));
+            trail.notes.push((*note, object_notes::get(view, id, inode, *note)?));
         }
         if with_extents && inode.kind == FileKind::File {
             let (mut found, more) = extents::touching(view, id, 0, inode.size, EXTENTS_MAX)?;
@@ -76,7 +132,7 @@ fn find(
             trail.extents = (!more).then_some(found);
         }
     }
-    Ok((trail, Vec::from_iter(inode.shown_claim(id))))
+    Ok(())
 }
 
 /// Keys with their inodes.

@@ -7,7 +7,7 @@
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
 //!               reclaim queue, revoked keys, policies, retained blocks, backrefs, snapshots,
-//!               sorted names, access keys, packs and their policy
+//!               sorted names, access keys, packs and their policy, versions and locks of objects
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, delegations, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
@@ -174,6 +174,13 @@ pub fn is_dumped_sites(key: &[u8]) -> bool {
     key == super::store::site_records::SITES
 }
 
+/// True for the record of a bucket that keeps versions.
+#[doc(hidden)]
+#[must_use]
+pub fn is_dumped_bucket(key: &[u8]) -> bool {
+    key.starts_with(&[keys::VERSIONS, super::store::version_records::BUCKET])
+}
+
 /// The block that this record of a dump describes, with the number of its references. Its group has the right
 /// class, but may have been split.
 #[doc(hidden)]
@@ -267,6 +274,7 @@ impl Fate {
             Some(keys::SORTED) if key.len() == 9 => Progress::decode(value).map(|_| Self::Kept),
             Some(keys::SORTED) if key.len() > 9 => Target::decode(value).map(|_| Self::Kept),
             Some(keys::EDITS) => super::edits::records::validate(key, value).map(|()| Self::Kept),
+            Some(keys::VERSIONS) => super::store::version_records::validate(key, value).map(|()| Self::Kept),
             Some(keys::ACCESS_KEY) => AccessKey::decode(value).map(|_| Self::Kept),
             Some(keys::REVOKED) => one().and_then(|_| Revoked::decode(value)).map(|_| Self::Kept),
             _ if key == keys::HEALTHY || key == keys::SIGNING || key == keys::BACKUPS => Ok(Self::Dropped),

@@ -13,7 +13,7 @@ use std::collections::btree_map::Entry;
 use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Reason, SMALL_MAX, block_of, choose};
-use super::search::has_data;
+use super::search::is_worth_a_scan;
 use super::shared::SharedUse;
 use super::tier_and_class::Target;
 use crate::namespace::contents::{dump_retention, extents, pending};
@@ -21,6 +21,7 @@ use crate::namespace::edits::Edited;
 use crate::namespace::inodes::lookup::inode_of;
 use crate::namespace::inodes::policies::Policies;
 use crate::namespace::ops::rewrite::clone_count;
+use crate::namespace::store::version_records;
 use crate::namespace::{View, ViewError};
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, InodeId, Timestamp};
 
@@ -105,13 +106,17 @@ impl FileScan {
     /// # Errors
     /// When the view cannot be read.
     pub fn begin(view: &dyn View, inode: InodeId, now: Timestamp) -> Result<Looked, ViewError> {
-        let Some(file) = inode_of(view, inode)?.filter(has_data) else { return Ok(Looked::Nothing) };
+        let file = match inode_of(view, inode)? {
+            Some(file) if is_worth_a_scan(view, inode, &file)? => file,
+            _ => return Ok(Looked::Nothing),
+        };
         let mut policies = Policies::new(view)?;
         let Some(policy) = policies.of_dir(file.parent)? else { return Ok(Looked::Unadopted) };
         let fast_width =
             if policy.tier.is_some() { crate::namespace::servers::tiers::fast_width(view)? } else { 0 };
-        let [target, packed] =
-            [Target::of, Target::of_packed].map(|of| of(&file, policy, policies.cluster, fast_width, now));
+        let is_locked = version_records::is_locked(view, inode)?;
+        let [target, packed] = [Target::of, Target::of_packed]
+            .map(|of| Target { is_locked, ..of(&file, policy, policies.cluster, fast_width, now) });
         // A pack becomes an ordinary shared block when a distant file clones from it.
         let may_be_packed = file.size <= SMALL_MAX && pending::packing(view)?.is_chosen;
         Ok(Looked::File(Self {

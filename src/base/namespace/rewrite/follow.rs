@@ -16,6 +16,7 @@ use crate::namespace::contents::pending::{
 use crate::namespace::inodes::policies;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, Inode, Record, StoredExtent, read};
+use crate::namespace::store::version_records::is_in_history;
 use crate::namespace::store::view::page;
 use crate::namespace::txn::{Before, Overlay, Step, Stop};
 use crate::namespace::{Command, Op, Txn, View, ViewError};
@@ -182,7 +183,11 @@ impl Effects {
             let (Some(old), Some(new)) = (old, txn.any_inode(*id)?) else { continue };
             if new.is_dir() && old.parent != new.parent {
                 self.moves.push([old.parent, new.parent]);
-            } else if has_data(new) && facts(old) != facts(new) && self.written.binary_search(id).is_err() {
+            } else if has_data(new)
+                && facts(old) != facts(new)
+                && self.written.binary_search(id).is_err()
+                && (new.nlink > 0 || is_in_history(&txn.records, *id)?)
+            {
                 self.retargeted.push(*id);
             }
         }

@@ -14,9 +14,9 @@ use crate::namespace::contents::{dump_retention, extents};
 use crate::namespace::edits::Edited;
 use crate::namespace::inodes::policies::Policies;
 use crate::namespace::servers::tiers;
-use crate::namespace::store::keys;
 use crate::namespace::store::records::Inode;
 use crate::namespace::store::view::page;
+use crate::namespace::store::{keys, version_records};
 use crate::namespace::{View, ViewError, snapshots};
 use crate::types::pending::Queue;
 use crate::types::{BlockId, ClusterMap, Extent, ExtentSource, FileKind, InodeId, StorageClass, Timestamp};
@@ -89,7 +89,14 @@ impl PackScan {
             }
             // The directory of a removed file may be gone.
             let policy = policies.of_dir(file.parent)?.unwrap_or_default();
-            let target = Target::of_packed(&file, policy, policies.cluster, fast_width, self.now);
+            let mut target = Target::of_packed(&file, policy, policies.cluster, fast_width, self.now);
+            target.is_locked = version_records::is_locked(view, id)?;
+            // Its neighbours may leave the pack, so a locked file moves on within the class that it has.
+            for block in extents.iter().filter_map(block_of) {
+                if target.pins(block) {
+                    target.class = block.group.class();
+                }
+            }
             let keys = extents.iter().map(|extent| keys::extent(id, extent.end()));
             let moves_singly = extents.len() > 1 && snapshots::may_keep_swapped(view, keys)?;
             for (block, from, len) in extents.iter().filter_map(place) {

@@ -42,9 +42,17 @@ impl Target {
             .is_some_and(|block| losses(block.group.class()) < losses(self.class).min(losses(self.also)))
     }
 
+    /// True if a lock keeps the file's bytes in `block`, which is safer than a new one would be.
+    pub(super) fn pins(&self, block: &BlockRef) -> bool {
+        self.is_locked && losses_max(self.class, self.cluster) < losses_max(block.group.class(), self.cluster)
+    }
+
     /// The reason to rewrite a block of which `live` bytes are in use. The length of the block is not checked
     /// here.
     pub(super) fn flaw(&self, block: &BlockRef, live: u64) -> Option<Reason> {
+        if self.pins(block) {
+            return None;
+        }
         if ![Some(self.class), Some(self.also), self.fast].contains(&Some(block.group.class())) {
             return Some(Reason::Class);
         }
@@ -61,10 +69,11 @@ pub(super) fn is_wasteful(block_len: u32, live: u64) -> bool {
 /// bytes of its block are in use. Inline and packed extents have none, and join any new block. The caller
 /// must leave out reserved zeros and extents in other shared blocks.
 pub(super) fn choose(
-    extents: Vec<(Extent, Option<u64>)>,
+    mut extents: Vec<(Extent, Option<u64>)>,
     target: &Target,
     is_busy: bool,
 ) -> Option<(Reason, Vec<Extent>)> {
+    extents.retain(|(extent, _)| !block_of(extent).is_some_and(|block| target.pins(block)));
     let flaw = |(extent, live): &(Extent, Option<u64>)| {
         let (block, live) = block_of(extent).zip(*live)?;
         target.flaw(block, live).or((block.len > target.block_len).then_some(Reason::Length))

@@ -7,7 +7,8 @@ use crate::namespace::inodes::lookup::named;
 use crate::namespace::inodes::policies::{NO_DIR, Policies, safety};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, Inode, Record, Slot};
-use crate::namespace::store::view::scan;
+use crate::namespace::store::version_records::is_in_history;
+use crate::namespace::store::view::{page, scan};
 use crate::namespace::{Change, View, ViewError};
 use crate::types::{Cookie, FileKind, INLINE_LEN_MAX, InodeId, RewriteStep};
 
@@ -80,8 +81,8 @@ impl Changed {
         }
         let is_relinked = (old.parent, old.nlink) != (new.parent, new.nlink);
         // No directory has adopted a file whose bytes were in the metadata until now.
-        let needs_adoption = new.nlink > 1 && !has_data(old);
-        if has_data(new) && (is_relinked || needs_adoption || old.mtime != new.mtime) {
+        let needs_adoption = new.nlink > 1 && (old.nlink == 0 || !has_data(old));
+        if new.nlink > 0 && has_data(new) && (is_relinked || needs_adoption || old.mtime != new.mtime) {
             self.files.insert(id);
             if needs_adoption || (is_relinked && new.parent == NO_DIR) {
                 self.relinked.insert(id);
@@ -99,10 +100,15 @@ pub fn have_same_policy(view: &dyn View, from: InodeId, to: InodeId) -> Result<b
     Ok(policies.of_dir(from)?.zip(policies.of_dir(to)?).is_some_and(|(from, to)| from == to))
 }
 
-/// True for a file that has a name and may have blocks or many inline bytes.
+/// True for a file that may have blocks or many inline bytes.
 pub(super) fn has_data(inode: &Inode) -> bool {
     let inline_max = if inode.home.is_some() { 0 } else { INLINE_LEN_MAX as u64 };
-    inode.kind == FileKind::File && inode.nlink > 0 && inode.used > inline_max
+    inode.kind == FileKind::File && inode.used > inline_max
+}
+
+/// True for a file with data that is meant to stay: it has a name, or is a noncurrent version.
+pub(super) fn is_worth_a_scan(view: &dyn View, id: InodeId, inode: &Inode) -> Result<bool, ViewError> {
+    Ok(has_data(inode) && (inode.nlink > 0 || is_in_history(view, id)?))
 }
 
 /// Reads one page of inodes. Returns the files in it that are worth a scan, and the inode after which the
@@ -111,14 +117,13 @@ pub(super) fn has_data(inode: &Inode) -> bool {
 /// # Errors
 /// When the view cannot be read.
 pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Option<InodeId>), ViewError> {
-    let (mut files, mut count, mut last) = (Vec::new(), 0, after);
-    scan(view, &keys::all_inodes().behind(&keys::inode(after)), |key, value| {
+    let (mut files, mut last) = (Vec::new(), after);
+    let inodes = page(view, &keys::all_inodes().behind(&keys::inode(after)), PAGE)?;
+    for (key, value) in &inodes {
         last = InodeId(keys::first(key).unwrap_or(u64::MAX));
-        files.extend(has_data(&Inode::decode(value)?).then_some(last));
-        count += 1;
-        Ok(if count < PAGE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-    })?;
-    Ok((files, (count == PAGE).then_some(last)))
+        files.extend(is_worth_a_scan(view, last, &Inode::decode(value)?)?.then_some(last));
+    }
+    Ok((files, (inodes.len() == PAGE).then_some(last)))
 }
 
 /// Reads one page of dentries, and looks for files that should follow the policy of the directory that lists

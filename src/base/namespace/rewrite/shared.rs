@@ -135,6 +135,7 @@ fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
     let mut rewrites = BTreeMap::new();
     for run in runs {
         let target = run.iter().map(|found| found.target).max_by_key(Target::rank)?;
+        let target = Target { is_locked: run.iter().any(|found| found.target.is_locked), ..target };
         let Some(reason) = target.flaw(&block, live.into()) else { continue };
         let (class, shared) = (target.class, Some((block.id, refs)));
         let owner = class.code().and(run.iter().map(|found| found.inode).min());

@@ -1,6 +1,7 @@
 //! Packs, and the queues of pending work. The tests visit only queued ranges, as the rewriter does.
 
 mod busy_files;
+mod locked;
 
 use std::collections::BTreeMap;
 

@@ -25,6 +25,8 @@ pub(super) struct Target {
     /// When the file will be coded or leave the fast tier, if that is still to come.
     pub(super) cold_at: Option<Timestamp>,
     pub(super) cluster: Layout,
+    /// The file is a locked version of an object, whose bytes never move to a less safe class.
+    pub(super) is_locked: bool,
 }
 
 impl Target {
@@ -81,6 +83,7 @@ impl Target {
             is_len_chosen: policy.block_len.is_some(),
             cold_at,
             cluster,
+            is_locked: false,
         }
     }
 

@@ -12,6 +12,7 @@ use super::ops::nodes::{self, live, put_sites};
 use super::ops::session::end_waiver;
 use super::servers::tiers;
 use super::store::keys::{self, MACHINES, Range};
+use super::store::object_locks::has_locked_versions;
 use super::store::site_records::{SITES, WAIVER, Waived, is_returned_by, sites, waiver_key, waivers};
 use super::txn::Step;
 use super::{Txn, ViewError, clients, session_alive, sessions};
@@ -100,7 +101,9 @@ fn obey(txn: &mut Txn<'_>, at: Timestamp, mut sites: Sites, order: &SiteOrder) -
             put_sites(txn, &sites)?;
         }
         &SiteOrder::Prefer(preferred) => put_sites(txn, &Sites { preferred, ..sites })?,
-        SiteOrder::Off if sites.only().is_none() => convert_back(txn, sites)?,
+        SiteOrder::Off if sites.only().is_none() && !has_locked_versions(&txn.records)? => {
+            convert_back(txn, sites)?;
+        }
         &SiteOrder::TakeOver(site) if sites.only() != Some(site) => {
             if !sites.has_all(site) {
                 // Their unpublished blocks may be in the lost site only.

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::namespace::ops::fixture::{Bench, node_spec};
+use crate::namespace::store::object_locks::{HOLDS, LockCount};
+use crate::namespace::store::records::Record;
 use crate::namespace::{self, Op};
 use crate::types::sites::Site::{First, Second};
 use crate::types::sites::{Place, Waiver};
@@ -140,4 +142,13 @@ fn a_new_data_server_needs_a_site() {
         assert_eq!(story.0.command(Op::RegisterData(spec)).is_ok(), site.is_some(), "{node}");
         assert_eq!(story.sites().site_of(node), site, "{node}");
     }
+}
+
+#[test]
+fn both_sites_stay_while_a_version_is_locked() {
+    let mut story = Story::in_step();
+    story.0.view.records.insert(HOLDS.to_vec(), LockCount(1).encode());
+    story.0.command(Op::Sites(SiteStep::Order(SiteOrder::Off))).unwrap_err();
+    story.0.view.records.remove(HOLDS);
+    assert!(story.order(SiteOrder::Off));
 }

@@ -33,6 +33,7 @@ mod walk;
 
 pub use answers::{all, answer, answer_with, chore, in_the_way, is_delayed, schedules};
 pub use catalog::Catalog;
+pub(super) use rebuilds::meets_rebuild;
 pub(super) use records::{TAGS, has_any, is_scheduled};
 pub(super) use save::{may_keep_swapped, saving};
 #[cfg(test)]

@@ -94,6 +94,13 @@ fn with_all_above(txn: &mut Txn<'_>, mut next: Vec<InodeId>) -> Result<BTreeSet<
     Ok(all)
 }
 
+/// True if a rebuild runs at, above or below `dir`.
+pub(in crate::namespace) fn meets_rebuild(txn: &mut Txn<'_>, dir: InodeId) -> Result<bool, ViewError> {
+    let tops = Vec::from_iter(living(&txn.records)?.iter().map(|rebuild| rebuild.dir));
+    let above = with_all_above(txn, vec![dir])?;
+    Ok(tops.iter().any(|top| above.contains(top)) || with_all_above(txn, tops)?.contains(&dir))
+}
+
 /// True if the snapshot of `dir` that is `due` would show half a rebuild, and may still wait for its end.
 /// Only root and the directory's owner can make it wait.
 pub(super) fn delays(

@@ -20,10 +20,10 @@ use crate::types::space::{
 use crate::types::{Access, Cred, FileKind, FsError, FsResult, InodeId, ROOT_INODE};
 
 /// A page ends when its paths have this many bytes.
-const PATHS_LEN_MAX: usize = 256 << 10;
-/// A page of the trash ends after this many directories. The way to each may have to be read from the disk,
+pub(super) const PATHS_LEN_MAX: usize = 256 << 10;
+/// A page ends after this many directories. The way to each may have to be read from the disk,
 /// and updates wait meanwhile.
-const PAGE_DIRS_MAX: usize = 128;
+pub(super) const PAGE_DIRS_MAX: usize = 128;
 
 /// What the leader needs to know to choose its next step.
 #[derive(Clone, Copy, Debug)]
@@ -267,7 +267,7 @@ fn are_in_line(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// The names of living or trashed directories in reverse order, each followed by a slash.
-fn path_of(
+pub(super) fn path_of(
     txn: &mut Txn<'_>,
     known: &mut BTreeMap<InodeId, Vec<u8>>,
     way: &[InodeId],

@@ -4,6 +4,7 @@ use super::attributes;
 use super::records::{self, LOOSE, Loose, Sums, key};
 use crate::namespace::inodes::policies::NO_DIR;
 use crate::namespace::store::records::{Inode, read};
+use crate::namespace::store::version_records::is_in_history;
 use crate::namespace::store::view::corrupt;
 use crate::namespace::txn::Before;
 use crate::namespace::{Txn, View, ViewError};
@@ -30,18 +31,21 @@ impl Charge {
     /// The charge of an inode that has not changed since the last accounting.
     pub(super) fn stored(view: &dyn View, id: InodeId, inode: Inode) -> Result<Option<Self>, ViewError> {
         let loose = if inode.nlink == 0 { read(view, &key(LOOSE, id.0))? } else { None };
-        Ok(Self::of(id, &attributes::add(view, id, inode)?, loose))
+        let is_version = inode.nlink == 0 && is_in_history(view, id)?;
+        Ok(Self::of(id, &attributes::add(view, id, inode)?, loose, is_version))
     }
 
-    /// `inode.used` includes the attributes that count.
-    pub(super) fn of(id: InodeId, inode: &Inode, loose: Option<Loose>) -> Option<Self> {
-        let (dir, sums) = if inode.nlink == 0 {
+    /// `inode.used` includes the attributes that count. `is_version` is true for a noncurrent version or a
+    /// marker, which counts like a file at the top of its bucket.
+    pub(super) fn of(id: InodeId, inode: &Inode, loose: Option<Loose>, is_version: bool) -> Option<Self> {
+        let (dir, sums) = if inode.nlink == 0 && !is_version {
             let used = inode.used.checked_sub(loose?.uncounted).filter(|used| *used > 0)?;
             (loose?.dir, Sums { used: used.into(), ..Sums::default() })
         } else if inode.is_dir() {
             (place(id, inode), Sums { used: inode.used.into(), dirs: 1, ..Sums::default() })
         } else {
-            (place(id, inode), Sums { used: inode.used.into(), size: inode.size.into(), files: 1, dirs: 0 })
+            let dir = if is_version { Some(inode.parent) } else { place(id, inode) };
+            (dir, Sums { used: inode.used.into(), size: inode.size.into(), files: 1, dirs: 0 })
         };
         Some(Self { dir, owner: (inode.uid, inode.gid), sums })
     }

@@ -7,10 +7,11 @@
 //! Holds: a cluster without quotas and trash pays one cached read for each change.
 //!
 //! Reading order: `records`, `attributes`, `charges`, `cross_quota_links`, `sums`, `quotas`, `markers`,
-//! `trash`, `answers`, `verify`.
+//! `trash`, `answers`, `buckets`, `verify`.
 
 mod answers;
 mod attributes;
+mod buckets;
 mod charges;
 mod cross_quota_links;
 mod markers;
@@ -27,6 +28,8 @@ mod trash;
 mod verify;
 
 pub use answers::{Outlook, answer, outlook};
+pub use buckets::noncurrent_bytes;
+pub(super) use buckets::versioned_buckets;
 pub use quotas::is_crowded_by;
 pub(super) use quotas::session_ended;
 pub(super) use records::{TAGS, is_governed, is_in_trash, survives_restore};
@@ -71,7 +74,7 @@ pub(super) fn accounted(
         let (moves, followed) = txn.noting_writes(|txn| sums::Moves::of(txn, &before, &state));
         let moves = moves?;
         let refusal = match author {
-            Author::Waiting(caller, update) if state.has_limits() => {
+            Author::Waiting(caller, update) if state.has_limits() && !quotas::is_exempt(&before, update) => {
                 quotas::refusal(&txn.records, &moves, caller, update)?
             }
             Author::Checked(caller, _) if state.has_limits() => {

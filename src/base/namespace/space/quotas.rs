@@ -12,9 +12,11 @@ use super::records::{
 use super::sums::{self, Moves};
 use super::{charges, cross_quota_links};
 use crate::namespace::command::Caller;
+use crate::namespace::store::keys;
 use crate::namespace::store::records::read;
-use crate::namespace::txn::{Overlay, Step};
+use crate::namespace::txn::{Before, Overlay, Step};
 use crate::namespace::{Txn, View, ViewError};
+use crate::types::object_versions::VersionsUpdate;
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
 use crate::types::{FsError, InodeId, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
@@ -122,6 +124,17 @@ fn overdraft_after(
     }
     let open = read::<Overdraft>(view, &overdraft_key(account))?.filter(|open| caller.at < open.until);
     Ok(open.and_then(|open| Some(Overdraft { bytes: open.bytes.checked_sub(bytes)?, ..open })))
+}
+
+/// True for the deletion of an object or a version, which must work at a full quota although it may add a
+/// marker, or the directories of the previous version. A marker that hides nothing needs room, because there
+/// is no end to those.
+pub(super) fn is_exempt(before: &Before, update: &Update) -> bool {
+    let Update::Versions(update) = update else { return false };
+    let VersionsUpdate::Delete(delete) = &**update else { return false };
+    // An object is a name, or the notes of a directory.
+    let mut changed = before.records.iter().filter(|(_, old)| old.is_some());
+    delete.version.is_some() || changed.any(|(key, _)| matches!(key[0], keys::DENTRY | keys::XATTR))
 }
 
 /// The answer to an update with these moves, if the quotas refuse it.

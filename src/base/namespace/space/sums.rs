@@ -13,6 +13,7 @@ use super::records::{self, LOOSE, Loose, SUMS, State, Sums, account_key, key};
 use crate::namespace::inodes::backrefs;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, Record, Slot, read};
+use crate::namespace::store::version_records::{is_in_history, is_in_history_by};
 use crate::namespace::txn::{Before, Overlay};
 use crate::namespace::{Txn, View, ViewError};
 use crate::types::space::{Account, SpaceUpdate};
@@ -33,6 +34,21 @@ fn namings(records: &Overlay<'_>, before: &Before) -> Result<Vec<(InodeId, Inode
         }
     }
     Ok(all)
+}
+
+/// Whether an inode is a noncurrent version or a marker, before and after a change.
+fn in_history(
+    records: &Overlay<'_>,
+    before: &Before,
+    id: InodeId,
+    inodes: [Option<&Inode>; 2],
+) -> Result<(bool, bool), ViewError> {
+    let had = |key: &[u8]| match before.records.get(key) {
+        Some(old) => Ok(old.is_some()),
+        None => records.get(key).map(|now| now.is_some()),
+    };
+    let [was_nameless, is_nameless] = inodes.map(|inode| inode.is_some_and(|inode| inode.nlink == 0));
+    Ok((was_nameless && is_in_history_by(id, had)?, is_nameless && is_in_history(records, id)?))
 }
 
 /// Differences of sums that are not stored yet.
@@ -70,9 +86,10 @@ impl Moves {
             if old.is_some_and(Inode::is_dir) && places[0] != places[1] {
                 trees.insert(id, places);
             }
-            let (was_loose, is_loose) = moves.follow_loose(txn, id, old, now)?;
-            let lost = old.and_then(|old| Charge::of(id, old, was_loose));
-            let gained = now.and_then(|now| Charge::of(id, now, is_loose));
+            let (was_version, is_version) = in_history(&txn.records, before, id, [old, now])?;
+            let (was_loose, is_loose) = moves.follow_loose(txn, id, old, now.filter(|_| !is_version))?;
+            let lost = old.and_then(|old| Charge::of(id, old, was_loose, was_version));
+            let gained = now.and_then(|now| Charge::of(id, now, is_loose, is_version));
             if let (true, Some(old), Some(now)) = (has_accounts, old, now) {
                 if backrefs::has_several(old) || backrefs::has_several(now) {
                     let named = match &mut named {

@@ -1,7 +1,8 @@
 //! The trash: each removed name becomes an item, and an inode becomes an orphan only after its last item.
 //!
-//! Holds: an inode without a name is either an orphan or has items. An item remembers its directory by id, so
-//! a removed tree stays a tree. It expires only by both the wall clock and the running time (decision 0017).
+//! Holds: an inode without a name is an orphan, has items, or is in the history of a bucket. An item
+//! remembers its directory by id, so a removed tree stays a tree. It expires only by both the wall clock and
+//! the running time (decision 0017).
 //! From format level 5 on, a removed directory stays as long as it has items, whatever its own rule says.
 
 use std::cmp::Reverse;
@@ -16,6 +17,7 @@ use crate::namespace::command::Caller;
 use crate::namespace::inodes::{access, object_notes};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Entry, Inode, Orphan, Record, Slot, read};
+use crate::namespace::store::version_records::is_in_history;
 use crate::namespace::txn::{Before, Overlay, Step};
 use crate::namespace::{Txn, View, ViewError, dentry};
 use crate::types::objects::{Note, ObjectUpdate, UPLOADS};
@@ -77,7 +79,10 @@ pub(super) fn follow(
         }
     }
     for (_, dir, entry, origin) in removed {
-        keep(txn, before, caller, (dir, entry), origin)?;
+        // A history takes the place of the trash. Only the way to older items stays.
+        if !matches!(update, Update::Versions(_)) || first_in(&txn.records, entry.inode)?.is_some() {
+            keep(txn, before, caller, (dir, entry), origin)?;
+        }
     }
     for (&id, old) in &before.inodes {
         let (Some(old), Some(&Inode { nlink: 0, used, .. })) = (old, txn.any_inode(id)?) else { continue };
@@ -97,7 +102,8 @@ fn origin(caller: &Caller<'_>, update: &Update, is_replaced: bool) -> Origin {
         _ => (0, if is_replaced { Cause::Work } else { Cause::Removal }),
     };
     // One removal by a client of S3 may go through several gateways.
-    let program = (!matches!(update, Update::Object(_))).then_some((caller.session, process));
+    let program =
+        (!matches!(update, Update::Object(_) | Update::Versions(_))).then_some((caller.session, process));
     Origin { program, cause, is_marker: false }
 }
 
@@ -226,7 +232,11 @@ pub(super) fn take(txn: &mut Txn<'_>, id: ItemId, at: Timestamp) -> Result<(), V
 /// Stores `kept` with the inode's present bytes. An inode with neither names nor items becomes an orphan,
 /// which the leader frees once nobody has it open.
 fn settle(txn: &mut Txn<'_>, id: InodeId, kept: TrashedInode, at: Timestamp) -> Result<(), ViewError> {
-    let nameless = txn.any_inode(id)?.filter(|inode| inode.nlink == 0).map(|inode| inode.used);
+    let mut nameless = txn.any_inode(id)?.filter(|inode| inode.nlink == 0).map(|inode| inode.used);
+    // A version may have an item for a hard link of earlier times. Its history holds it as a name would.
+    if nameless.is_some() && is_in_history(&txn.records, id)? {
+        nameless = None;
+    }
     let bytes = nameless.filter(|_| kept.item_count > 0).unwrap_or(0);
     // Huge reserved ranges may overflow the total. It wraps, so that it is right again when they are gone.
     State::change(&txn.records, |State { trash, .. }| {
@@ -377,6 +387,9 @@ pub(super) fn restore(
         return Err(FsError::NotFound.into());
     }
     access::require_change(&dir, caller.rights)?;
+    if inode.nlink == 0 && is_in_history(&txn.records, id)? {
+        return Err(FsError::NotOwner.into());
+    }
     if txn.child(parent, name)?.is_some() {
         return Err(FsError::Exists.into());
     }

@@ -52,10 +52,11 @@
 //! 4b                                inodes that a session has claimed or taken (`holders/inode_lists`)
 //! 4e, 4f                            packs, and the rewriter's pending work (`pending`, `staged`)
 //! 55 end:8                          session that has reserved inode ids (`reserved_ids`)
+//! 58                                versions and locks of objects (`version_records`)
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
-//! the code that stores the view. Holds: a key is never longer than 9 + 256 bytes.
+//! the code that stores the view. Holds: a key is never longer than 19 + 1,024 bytes.
 //!
 //! Extents are keyed by their end because a view scans only forward: the first key above an offset belongs to
 //! the first extent that reaches beyond this offset, however long the extent is.
@@ -255,6 +256,7 @@ pub(in crate::namespace) const WRITER: u8 = 31;
 pub(in crate::namespace) const EDITS: u8 = 74;
 pub(in crate::namespace) const HELD: u8 = 75;
 pub(in crate::namespace) const RESERVED_IDS: u8 = 85;
+pub(in crate::namespace) const VERSIONS: u8 = 88;
 
 pub(in crate::namespace) fn backref(file: InodeId, dir: InodeId, hint: u16) -> Vec<u8> {
     [&two(BACKREF, file.0, dir.0)[..], &hint.to_be_bytes()].concat()

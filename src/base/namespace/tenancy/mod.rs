@@ -100,7 +100,9 @@ impl<'v> Tenancy<'v> {
     /// True if the key may have the records from which `query` is answered.
     pub fn allows_records(&mut self, query: &Query) -> Result<bool, ViewError> {
         let uses = query.all_uses();
-        Ok(!uses.is_empty() && !matches!(query, Query::Object(..)) && self.allows(&uses)?)
+        Ok(!uses.is_empty()
+            && !matches!(query, Query::Object(..) | Query::Versions(..) | Query::Seal { .. })
+            && self.allows(&uses)?)
     }
 
     /// Leaves out the queries whose records the key may not have.

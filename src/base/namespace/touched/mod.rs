@@ -41,6 +41,10 @@ impl Touched {
         let mut targets = reach.targets;
         match payload {
             Payload::Plain(_) | Payload::Sessions(_) | Payload::Extents(_) | Payload::Object(_) => {}
+            Payload::Deletion(delete) => {
+                names.extend(delete.seen.names.iter().map(|seen| (seen.parent, seen.name.clone())));
+                targets = true;
+            }
             Payload::Unlinks(unlinks) => {
                 names.extend(unlinks.iter().map(|unlink| (unlink.parent, unlink.name.clone())));
                 targets = true;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::namespace::store::acl::Extended;
+use crate::types::audit::{Deed, Origin, Stamp};
 use crate::types::feed::ChangeKind;
 use crate::types::{FileKind, InodeId, Name, SessionId, Timestamp};
 
@@ -42,6 +43,10 @@ pub struct Event {
     pub(in crate::namespace) lives_on: bool,
     /// A directory before and after a change of its permissions.
     pub(in crate::namespace) permissions: Option<Box<[Ancestor; 2]>>,
+    /// When and by whom, if an audit runs.
+    pub(in crate::namespace) stamp: Option<Box<Stamp>>,
+    /// A deed, and the way to the directory at which its path begins. Beside it, only `stamp` counts.
+    pub(in crate::namespace) deed: Option<Box<(Option<Ancestry>, Deed)>>,
 }
 
 /// What a run of commands keeps for the feed.
@@ -50,4 +55,38 @@ pub(in crate::namespace) struct Events {
     pub(in crate::namespace) made: Vec<Event>,
     /// The ways to directories, until the command ends or changes a directory.
     pub(in crate::namespace) ways: BTreeMap<InodeId, Option<Ancestry>>,
+    /// The origins of this command and of the next one.
+    pub(in crate::namespace) origin: Option<Arc<Origin>>,
+    pub(in crate::namespace) next_origin: Option<Arc<Origin>>,
+    /// The stamp of the update that runs now, during an audit.
+    pub(in crate::namespace) stamp: Option<Stamp>,
+}
+
+impl Events {
+    pub(in crate::namespace) fn begin_command(&mut self) {
+        self.ways.clear();
+        (self.origin, self.stamp) = (self.next_origin.take(), None);
+    }
+
+    /// An event of the update that runs now, as yet without names.
+    pub(in crate::namespace) fn event(
+        &self,
+        kind: ChangeKind,
+        session: SessionId,
+        file: (InodeId, FileKind),
+    ) -> Event {
+        let stamp = self.stamp.clone().map(Box::new);
+        Event {
+            kind,
+            session,
+            file,
+            at: None,
+            from: None,
+            replaced: None,
+            lives_on: false,
+            permissions: None,
+            stamp,
+            deed: None,
+        }
+    }
 }

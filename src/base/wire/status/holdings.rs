@@ -1,9 +1,10 @@
-//! Reports on quotas, the trash and snapshots. Paths are percent-encoded; times are seconds since 1970.
+//! Reports on quotas, the trash, snapshots and versions. Paths are percent-encoded; times are seconds since
+//! 1970.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Quotas, the totals of the trash, and snapshots.
+/// Quotas, the totals of the trash, snapshots, and buckets with versions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Holdings {
@@ -27,6 +28,34 @@ pub struct Holdings {
     pub schedule_late: u64,
     /// The inode of each directory with a backup, and the time of its newest sent or received snapshot.
     pub backups: Vec<(u64, i64)>,
+    /// The buckets whose noncurrent versions are largest, at most 1,000.
+    pub buckets: Vec<BucketStatus>,
+    /// The number of all buckets that keep versions.
+    pub bucket_count: u64,
+    /// Their noncurrent versions.
+    pub noncurrent_versions: u64,
+    /// The bytes of those.
+    pub noncurrent_bytes: u64,
+    /// Their delete markers.
+    pub delete_markers: u64,
+}
+
+/// One S3 bucket that keeps versions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct BucketStatus {
+    /// The path of its directory.
+    pub path: String,
+    /// `enabled` or `suspended`.
+    pub state: String,
+    /// True if object lock is enabled.
+    pub object_lock: bool,
+    /// Its noncurrent versions.
+    pub noncurrent_versions: u64,
+    /// Their bytes.
+    pub noncurrent_bytes: u64,
+    /// Its delete markers.
+    pub delete_markers: u64,
 }
 
 /// One quota.

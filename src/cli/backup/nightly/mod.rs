@@ -30,7 +30,7 @@ use self::remote::{Remote, Transport};
 use self::retention::Keep;
 use self::ssh::Ssh;
 use self::streams::Streams;
-use super::common::{INCOMPLETE, outcome, summary};
+use super::common::{INCOMPLETE, outcome, summary, warn_of_versions};
 use crate::cli::connect::connect;
 use crate::cli::interrupt::unless_interrupted;
 use crate::cli::{Failure, Global, local_paths, text};
@@ -129,6 +129,7 @@ async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Res
     let mut job = Job::new(client, dir, args.target(global).await?);
     let work = Box::pin(async {
         job.begin(global).await?;
+        warn_of_versions(client, dir, &args.dir).await?;
         if let Some(mount_points) = mount_points {
             mount_points.remember(client, dir).await?;
         }

@@ -626,7 +626,9 @@ const fn is_about_records(query: &Query) -> bool {
             | Query::TestLock { .. }
             | Query::LockWaits { .. }
             | Query::Cuts { .. }
+            | Query::Seal { .. }
             | Query::Object(..)
+            | Query::Versions(..)
             | Query::AccessKeys
     )
 }

@@ -42,7 +42,7 @@ impl Touching {
             ..Self::default()
         };
         match update.describe().payload {
-            Payload::Unlinks(_) | Payload::Resend(_) => return None,
+            Payload::Unlinks(_) | Payload::Deletion(_) | Payload::Resend(_) => return None,
             // The reply to this update contains the new attributes anyway, so `then` needs no query.
             Payload::Reads(_) => return Some(Self { only_attrs: true, ..touching }),
             // When a holder takes inodes, it fetches their records with a separate request.

@@ -22,7 +22,7 @@ use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off, unexpected};
 use crate::error::ClientError;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, FsError, Update, UpdateReply, UpdateResult};
+use crate::types::{Cred, FsError, Level, Update, UpdateReply, UpdateResult};
 use crate::wire::message::{MetaReply, RecordsReply};
 use crate::wire::{Applied, RpcError};
 
@@ -106,12 +106,19 @@ impl Updates {
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
+        pending.origin.take_if(|_| self.connection.servers.any_connected_lacks(Level::AUDIT));
         loop {
             let reply = self.connection.exchange(deadline, AttemptLimit::Short, pending).await;
             if reply.as_ref().is_err_and(|e| e.is_denial()) && pending.is_refused_in_doubt(FsError::Denied) {
                 continue;
             }
             let reply = reply.map_err(ClientError::from);
+            // An older server knows no origins, and so its cluster has no audit.
+            if reply.as_ref().is_err_and(ClientError::is_unknown_to_servers)
+                && pending.origin.take_if(|_| self.connection.servers.any_lacks(Level::AUDIT)).is_some()
+            {
+                continue;
+            }
             // No further attempt could settle an earlier one that has no answer.
             if reply.as_ref().is_err_and(ClientError::is_unknown_to_servers)
                 && pending.is_inline_publish()

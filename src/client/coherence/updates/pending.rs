@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
+use crate::runtime;
+use crate::types::audit::{Origin, Via};
 use crate::types::{
     Cred, Delivery, FsError, ROOT_INODE, RequestId, SetAttr, SetAttrs, Update, UpdateReply, UpdateResult,
     codec,
@@ -21,6 +23,24 @@ use crate::wire::message::{MetaRequest, RecordsReply, UpdateRequest};
 use crate::coherence::leases::{RecordCache, Updating};
 use crate::connection::metadata::retry::Watch;
 use crate::connection::metadata::session::Session;
+
+runtime::task_local! {
+    static ORIGIN: Option<Arc<Origin>>;
+}
+
+/// Runs `work`, whose updates tell an audit for whom they are sent. It needs an admin's key.
+pub fn on_behalf<F: Future>(via: Via, work: F) -> impl Future<Output = F::Output> {
+    ORIGIN.scope(Some(Arc::new(Origin { via: Some(via), ..Origin::default() })), work)
+}
+
+/// Lets `work` take the present [`on_behalf`] along into another task.
+pub(crate) fn on_same_behalf<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    ORIGIN.scope(origin(), work)
+}
+
+fn origin() -> Option<Arc<Origin>> {
+    ORIGIN.try_with(Clone::clone).ok().flatten()
+}
 
 /// What is known about the effect of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +86,8 @@ pub(crate) struct PendingUpdate {
     sets_root: bool,
     /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
+    /// See [`on_behalf`].
+    pub(crate) origin: Option<Arc<Origin>>,
     settle: mpsc::UnboundedSender<PendingUpdate>,
 }
 
@@ -101,6 +123,7 @@ impl PendingUpdate {
             refusal: None,
             sets_root,
             updating: None,
+            origin: origin(),
             settle: settle.clone(),
         }
     }
@@ -194,7 +217,7 @@ impl PendingUpdate {
 
 impl Watch for PendingUpdate {
     fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
-        match (&self.request, &self.updating) {
+        let bytes = match (&self.request, &self.updating) {
             (Some(MetaRequest::Update(request)), Some(updating))
                 if !self.given_up && self.refusal.is_none() =>
             {
@@ -203,6 +226,10 @@ impl Watch for PendingUpdate {
             (Some(request), _) => codec::encode(request),
             // This never happens: only `drop` sets `request` to `None`.
             (None, _) => Ok(Vec::new()),
+        }?;
+        match &self.origin {
+            Some(origin) => codec::encode(&MetaRequest::Attributed(origin.clone(), bytes.into())),
+            None => Ok(bytes),
         }
     }
 
@@ -241,6 +268,7 @@ impl Drop for PendingUpdate {
                 refusal: None,
                 sets_root: self.sets_root,
                 updating: self.updating.take(),
+                origin: None,
                 settle: self.settle.clone(),
             };
             if !self.given_up {

@@ -468,6 +468,12 @@ impl MetaServers {
         self.list().iter().filter_map(|s| s.of_peer(Channel::peer_program)).any(|of| !of.levels.has(level))
     }
 
+    /// Like [`Self::any_lacks`], but a server that has gone since its last hello does not count.
+    pub(crate) fn any_connected_lacks(&self, level: Level) -> bool {
+        let program = |channel: &Channel| channel.peer_program().filter(|_| channel.is_connected());
+        self.list().iter().filter_map(|s| s.of_peer(program)).any(|of| !of.levels.has(level))
+    }
+
     /// The current list of servers.
     pub(crate) fn list(&self) -> Arc<Vec<Arc<MetaServer>>> {
         self.list.read().clone()

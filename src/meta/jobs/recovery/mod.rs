@@ -13,6 +13,7 @@
 //! Not here: the choice of moves (`placement`), and copying (`data`).
 
 mod census;
+mod locked_data;
 mod maintenance;
 mod orders;
 mod policies;
@@ -216,6 +217,11 @@ impl Recovery {
                 }));
             }
         };
+        if let Some(reason) = locked_data::objection(order, &map, &facts)
+            && self.reader.read(|view, _| namespace::has_locked_versions(view))?
+        {
+            return Ok(Ordered::Refused(reason));
+        }
         if !(self.regroup(map.epoch, &groups).await? && self.commit(step).await?) {
             return Ok(Ordered::Later);
         }

@@ -209,6 +209,10 @@ impl Recovery {
                 Ok(namespace::query(view, &Cred::root(), &Query::List { inode, after, limit: PAGE })?.ok())
             })?;
             let Some(QueryReply::Listed { entries, end }) = listed else { continue };
+            if after == Cookie(0) {
+                let more = self.reader.read(|view, _| namespace::space::noncurrent_bytes(view, inode))?;
+                used = used.saturating_add(more);
+            }
             pending.extend(entries.last().filter(|_| !end).map(|last| (inode, last.cookie)));
             for attr in entries.iter().map(|entry| &entry.seen.attr) {
                 if attr.kind == FileKind::Dir {

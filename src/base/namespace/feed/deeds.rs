@@ -1,0 +1,146 @@
+//! The events that only an audit gets: orders, tags, settings of buckets, versions and their locks.
+//!
+//! Holds: an update gives a deed only if it has succeeded.
+
+use bytes::Bytes;
+
+use super::{ancestors, marks};
+use crate::namespace::txn::events::{Ancestry, Event};
+use crate::namespace::{Txn, ViewError};
+use crate::types::audit::{Actor, AuditStep, Deed, DeedKind, detail};
+use crate::types::feed::ChangeKind;
+use crate::types::object_versions::{Amendment, LockChange, Outcome, Retention, VersionsUpdate};
+use crate::types::objects::{Note, ObjectUpdate};
+use crate::types::seals::{SealProgress, SealUpdate};
+use crate::types::{FileKind, InodeId, Need, ROOT_INODE, SessionId, Timestamp, Update, UpdateReply};
+
+pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &AuditStep) -> Result<UpdateReply, ViewError> {
+    match step {
+        AuditStep::Origin(origin) => txn.events.next_origin = Some(origin.clone()),
+        AuditStep::Order(origin, text) if marks::audit(&txn.records, at)?.is_some() => {
+            txn.events.stamp = Some((at, Actor { uid: None, origin: Some(origin.clone()) }));
+            tell(txn, None, Deed::new(DeedKind::Order, text.clone()));
+        }
+        AuditStep::Order(..) => {}
+    }
+    Ok(UpdateReply::Done)
+}
+
+/// Tells the deeds of an update that has given `reply`.
+pub(super) fn follow(txn: &mut Txn<'_>, update: &Update, reply: &UpdateReply) -> Result<(), ViewError> {
+    let description = update.describe();
+    let outcome = match reply {
+        UpdateReply::Versions(ruling) => match &**ruling {
+            Ok(Outcome::Seal(progress)) if *progress != SealProgress::Done => return Ok(()),
+            Ok(outcome) => outcome,
+            Err(_) => return Ok(()),
+        },
+        _ => &Outcome::Done,
+    };
+    match update {
+        // An audit renews its mark all the time.
+        Update::Feed(_) => Ok(()),
+        Update::Versions(update) if is_trial(update) => Ok(()),
+        _ if matches!(description.need, Need::Admin) || matches!(update, Update::Snapshot(_)) => {
+            let dir = update.subject().or(description.reach.read.map(|(dir, _)| dir));
+            let way = dir.map(|dir| ancestors::to(txn, dir)).transpose()?.flatten();
+            tell(txn, way, Deed::new(DeedKind::Order, detail(update)));
+            Ok(())
+        }
+        Update::Versions(update) => of_versions(txn, update, outcome),
+        Update::Object(update) => match **update {
+            ObjectUpdate::Note(inode, note, _) => of_note(txn, inode, note),
+            _ => Ok(()),
+        },
+        _ => Ok(()),
+    }
+}
+
+const fn is_trial(update: &VersionsUpdate) -> bool {
+    matches!(update, VersionsUpdate::Seal(SealUpdate::End { is_trial: true, .. }))
+}
+
+fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) -> Result<(), ViewError> {
+    let bypassing = |id: &Option<String>| if id.is_some() { ", asking to bypass governance" } else { "" };
+    let (kind, key, version, text) = match (update, outcome) {
+        (VersionsUpdate::Put(new), Outcome::Put(_, version)) => {
+            let hold = (new.lock.hold == Some(true)).then(|| "legal hold".to_owned());
+            let locks = Vec::from_iter(new.lock.retention.map(in_words).into_iter().chain(hold));
+            (DeedKind::VersionAdded, &new.key, Some(*version), locks.join(", "))
+        }
+        (VersionsUpdate::Delete(delete), Outcome::Deleted { version, .. }) if delete.version.is_none() => {
+            (DeedKind::MarkerAdded, &delete.key, Some(*version), String::new())
+        }
+        (VersionsUpdate::Delete(delete), Outcome::Deleted { version, is_marker }) => {
+            let what = if *is_marker { "a marker" } else { "an object" };
+            (
+                DeedKind::VersionDeleted,
+                &delete.key,
+                Some(*version),
+                [what, bypassing(&delete.bypass)].concat(),
+            )
+        }
+        (VersionsUpdate::Lock { key, version, change: LockChange::Hold(is_on), .. }, _) => {
+            (DeedKind::HoldSet, key, *version, if *is_on { "on" } else { "off" }.to_owned())
+        }
+        (
+            VersionsUpdate::Lock {
+                key, version, change: LockChange::Retention { retention, bypass }, ..
+            },
+            _,
+        ) => (
+            DeedKind::RetentionSet,
+            key,
+            *version,
+            retention.map_or("none".to_owned(), in_words) + bypassing(bypass),
+        ),
+        (VersionsUpdate::Amend(Amendment::Note(inode, note, _)), _) => return of_note(txn, *inode, *note),
+        (VersionsUpdate::Seal(SealUpdate::Step { dir, is_suspended, .. }), _) => {
+            let text = if *is_suspended { "versioning suspended" } else { "versioning enabled" };
+            return tell_of(txn, *dir, Deed::new(DeedKind::BucketSet, text.to_owned()));
+        }
+        (VersionsUpdate::ConfigureLock(dir, default), _) => {
+            let default =
+                default.map_or("none".to_owned(), |rule| format!("{:?} for {:?}", rule.mode, rule.period));
+            return tell_of(
+                txn,
+                *dir,
+                Deed::new(DeedKind::BucketSet, format!("object lock, default: {default}")),
+            );
+        }
+        _ => return Ok(()),
+    };
+    let (path, version) = (Some(key.key.clone()), version.map(|version| version.to_string()));
+    tell_of(txn, key.bucket, Deed { kind, path, version, detail: text })
+}
+
+fn in_words(retention: Retention) -> String {
+    format!("{:?} until {} (Unix time)", retention.mode, retention.until.secs())
+}
+
+fn of_note(txn: &mut Txn<'_>, inode: InodeId, note: Note) -> Result<(), ViewError> {
+    match note {
+        Note::Tags => tell_of(txn, inode, Deed::new(DeedKind::TagsSet, String::new())),
+        Note::Cors => tell_of(txn, inode, Deed::new(DeedKind::BucketSet, "CORS rules".into())),
+        Note::Head | Note::Parts | Note::Implied | Note::Upload | Note::Settled => Ok(()),
+    }
+}
+
+/// Tells a deed in a directory, or under each name of a file, as far as these are watched.
+pub(super) fn tell_of(txn: &mut Txn<'_>, inode: InodeId, deed: Deed) -> Result<(), ViewError> {
+    if let Some(way) = ancestors::to(txn, inode)? {
+        tell(txn, Some(way), deed);
+        return Ok(());
+    }
+    let named = ancestors::events_of(txn, SessionId(0), inode, ChangeKind::Changed)?;
+    for (way, name) in named.into_iter().filter_map(|event| event.at) {
+        tell(txn, Some(way), Deed { path: Some(Bytes::copy_from_slice(name.as_bytes())), ..deed.clone() });
+    }
+    Ok(())
+}
+
+/// The event has no site, so ordinary readers pass over it.
+fn tell(txn: &mut Txn<'_>, way: Option<Ancestry>, deed: Deed) {
+    let event = txn.events.event(ChangeKind::Changed, SessionId(0), (ROOT_INODE, FileKind::Dir));
+    txn.events.made.push(Event { deed: Some(Box::new((way, deed))), ..event });
+}

@@ -1,0 +1,173 @@
+//! `pohmelfs versioning`: where S3 buckets may keep versions, what these cost, and how long locks may be.
+//!
+//! Not here: enabling versioning and setting locks, which clients of S3 do.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::connect::connect;
+use super::{Failure, Global, text};
+use crate::client::{Client, ClientOptions};
+use crate::types::object_versions::{LockMode, LockRules, VersionedBucket, VersionsUpdate};
+use crate::types::{Cred, ROOT_INODE};
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs versioning allow /backups
+  pohmelfs versioning list
+
+A bucket with versions is read-only for everything but S3.")]
+pub(super) struct VersioningArgs {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Command {
+    /// Let S3 clients enable versioning at and below a directory
+    #[command(after_help = "Examples:\n  pohmelfs versioning allow /backups")]
+    Allow(Dir),
+    /// Take back `allow`; buckets that have versioning keep it
+    #[command(after_help = "Examples:\n  pohmelfs versioning forbid /backups")]
+    Forbid(Dir),
+    /// Show where versioning is allowed, and each bucket's history
+    #[command(visible_alias = "ls", after_help = "Examples:\n  pohmelfs versioning list --json")]
+    List,
+    /// Make a bucket without history and locks ordinary again
+    #[command(after_help = "Examples:\n  pohmelfs versioning end /backups/old")]
+    End(Dir),
+    /// Show or set the longest retention in compliance mode
+    #[command(after_help = "Examples:\n  pohmelfs versioning limit 90d\n\nAt first the limit is 10 years.")]
+    Limit {
+        /// From 1d to 100y
+        #[arg(value_parser = days)]
+        period: Option<u32>,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+struct Dir {
+    /// A directory of the cluster
+    dir: PathBuf,
+}
+
+fn days(period: &str) -> Result<u32, String> {
+    const DAY_SECS: u64 = 86_400;
+    let secs = text::period(period)?.as_secs();
+    let days = u32::try_from(secs.div_ceil(DAY_SECS)).ok();
+    days.filter(|days| secs >= DAY_SECS && *days <= LockRules::DAYS_MAX)
+        .ok_or_else(|| "give a period from 1d to 100y".to_owned())
+}
+
+/// The result for people, and as JSON.
+type Report = (String, Value);
+
+pub(super) async fn run(global: &Global, args: &VersioningArgs) -> Result<ExitCode, Failure> {
+    let client = connect(global, ClientOptions::default()).await?;
+    // The key decides, so that an admin sees the buckets of all users.
+    let report = Box::pin(dispatch(&client.with_cred(Cred::root()), &args.command)).await;
+    client.close().await;
+    let (words, value) = report?;
+    let said = if args.json { format!("{value:#}\n") } else { format!("{}\n", words.trim_end()) };
+    text::end(text::print(&said), ExitCode::SUCCESS)
+}
+
+async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure> {
+    let (Dir { dir }, allows) = match command {
+        Command::List => return list(client).await,
+        Command::Limit { period } => return limit(client, *period).await,
+        Command::Allow(dir) => (dir, Some(true)),
+        Command::Forbid(dir) => (dir, Some(false)),
+        Command::End(dir) => (dir, None),
+    };
+    let (inode, path) = (client.stat(dir).await?.inode, text::shown(dir.as_os_str().as_encoded_bytes()));
+    let outcome = match allows {
+        Some(is_allowed) => client.allow_versioning(inode, is_allowed).await?,
+        None => client.end_versioning(inode).await?,
+    };
+    outcome.map_err(|why| Failure::new(format!("{path}: {why}")))?;
+    let words = match allows {
+        Some(true) => {
+            format!("Buckets at and below {path} may get versioning, and are then read-only on mounts.")
+        }
+        Some(false) => allowed_text(&client.versioning_allowances().await?),
+        None => format!("{path} is an ordinary directory."),
+    };
+    Ok((words, json!({ "path": path })))
+}
+
+async fn limit(client: &Client, days: Option<u32>) -> Result<Report, Failure> {
+    if let Some(days) = days {
+        client.change_versions(VersionsUpdate::LimitCompliance(days)).await?.map_err(Failure::new)?;
+    }
+    let days = client.lock_rules().await?.compliance_days_max;
+    Ok((
+        format!("New retentions in compliance mode last at most {days}d."),
+        json!({ "compliance_days_max": days }),
+    ))
+}
+
+fn allowed_text(paths: &[String]) -> String {
+    if paths.is_empty() {
+        return "Versioning may be enabled nowhere: `pohmelfs versioning allow DIR` changes that.".into();
+    }
+    format!("Versioning may be enabled at and below: {}", text::shown(paths.join(", ").as_bytes()))
+}
+
+async fn list(client: &Client) -> Result<Report, Failure> {
+    let (limit_text, mut value) = limit(client, None).await?;
+    let allowed = client.versioning_allowances().await?;
+    let buckets = client.versioned_buckets(ROOT_INODE).await?.buckets;
+    let (rows, values): (Vec<_>, Vec<_>) = buckets.iter().map(described).unzip();
+    let header = ["bucket", "versioning", "lock", "noncurrent", "size", "markers"];
+    let table = if rows.is_empty() { String::new() } else { text::figures(header, rows.into_iter()) };
+    let words = format!("{}\n{limit_text}\n\n{table}", allowed_text(&allowed));
+    value["allowed"] = allowed.into();
+    value["buckets"] = values.into();
+    Ok((words, value))
+}
+
+fn described(VersionedBucket { path, versioning, .. }: &VersionedBucket) -> ([String; 6], Value) {
+    let (path, state, totals) =
+        ([b"/".as_slice(), path].concat(), versioning.state.word(), versioning.totals);
+    let default = versioning.default_retention.map(|default| {
+        let mode = if default.mode == LockMode::Compliance { "compliance" } else { "governance" };
+        (mode, default.period.days())
+    });
+    let mut value = json!({
+        "state": state, "object_lock": versioning.has_lock,
+        "default_retention": default.map(|(mode, days)| json!({ "mode": mode, "days": days })),
+        "noncurrent": totals.noncurrent, "noncurrent_bytes": totals.noncurrent_bytes,
+        "markers": totals.markers,
+    });
+    text::put_path(&mut value, &path);
+    let lock = match default {
+        Some((mode, days)) => format!("{mode} {days}d"),
+        None if versioning.has_lock => "on".into(),
+        None => "off".into(),
+    };
+    let [noncurrent, markers] = [totals.noncurrent, totals.markers].map(|count| count.to_string());
+    let size = text::size(totals.noncurrent_bytes, false);
+    ([text::shown(&path), state.into(), lock, noncurrent, size, markers], value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::object_versions::Period;
+
+    #[test]
+    fn a_limit_in_years_admits_a_default_of_as_many_years() {
+        for years in [1, 4, 10, 100] {
+            assert_eq!(days(&format!("{years}Y")), Ok(Period::Years(years).days()));
+        }
+        assert!(["30", "0d", "23h", "6M", "101y"].into_iter().all(|period| days(period).is_err()));
+    }
+}
