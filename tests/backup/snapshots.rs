@@ -1,5 +1,5 @@
 //! A snapshot keeps its bytes through erasure coding, an overwrite, and the restore of a dump. The trash,
-//! the quotas and packs survive that restore too.
+//! the quotas and packs survive that restore too, and nightly backups go on.
 
 use pohmelfs_kit::{Cluster, Shape, content_of, until};
 use serde_json::Value;
@@ -53,4 +53,33 @@ async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
     run(&cluster, &["fs", "clone", "/d@s", "/then"]).unwrap();
     assert!(client.read("/then/f").await.unwrap() == old);
     assert_eq!(cluster.check().await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_after_a_restore_prune_only_what_the_dump_knew() {
+    let mut cluster = Cluster::of(Shape { meta: 1, ..Shape::default() }).await;
+    cluster.at_newest_level().await;
+    let backup = |cluster: &Cluster, disk: &str, keep: &str| {
+        let to = format!("--to={}", cluster.root().join(disk).display());
+        let told = run(cluster, &["backup", "/d", &to, "--full-every=1", "--keep-last", keep, "--json"]);
+        serde_json::from_str::<Value>(&told.unwrap()).unwrap()
+    };
+    let name = |told: Value| told["snapshot"].as_str().unwrap().to_owned();
+    run(&cluster, &["fs", "mkdir", "/d"]).unwrap();
+    let [older, dumped, other] = ["disk", "disk", "other"].map(|disk| name(backup(&cluster, disk, "9")));
+    let file = cluster.root().join("dump");
+    dump(&cluster, &file);
+    backup(&cluster, "disk", "9");
+    lose_all_metadata(&mut cluster).await;
+    restore(&cluster, &file);
+    cluster.ready().await;
+
+    let first = name(backup(&cluster, "disk", "9"));
+    let left = run(&cluster, &["snapshot", "ls", "/d", "--json"]).unwrap();
+    assert_eq!(
+        [&dumped, &other, &first].map(|name| left.contains(name.as_str())),
+        [false, true, true],
+        "{left}"
+    );
+    assert_eq!(backup(&cluster, "disk", "1")["pruned"], serde_json::json!([older, dumped, first]));
 }

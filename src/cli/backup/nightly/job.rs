@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::future::join;
 
+use super::former::Former;
 use super::night::{self, Fault, Survey, tag_of};
 use super::remote::Remote;
 use super::retention::Keep;
@@ -41,6 +42,7 @@ pub(super) struct Job<'a> {
     target: Target,
     locker: Option<Client>,
     tag: u32,
+    former: Former,
     /// The snapshots of the source, the oldest first.
     ours: Vec<Snapshot>,
     theirs: Survey,
@@ -63,6 +65,7 @@ impl<'a> Job<'a> {
             target,
             locker: None,
             tag: 0,
+            former: Former::default(),
             ours: Vec::new(),
             theirs: Survey::default(),
             is_target_full: false,
@@ -76,7 +79,15 @@ impl<'a> Job<'a> {
         if self.theirs.above.as_ref().is_some_and(|(id, dirs)| *id == cluster.0 && dirs.contains(&self.dir)) {
             return Err(Fault::new(super::INSIDE));
         }
-        self.tag = crc32c::crc32c(format!("{cluster} {} {}", self.dir.0, self.theirs.identity).as_bytes());
+        let pair = format!("{} {}", self.dir.0, self.theirs.identity);
+        let tag_in = |cluster: &str| crc32c::crc32c(format!("{cluster} {pair}").as_bytes());
+        self.tag = tag_in(&cluster.to_string());
+        let is_foreign = |name: &str| tag_of(name).is_some_and(|tag| tag != self.tag);
+        if self.ours.iter().any(|one| is_foreign(&one.name))
+            || self.theirs.nights.iter().any(|one| is_foreign(&one.origin.name))
+        {
+            self.former = Box::pin(Former::read(global, self.client, self.dir, tag_in)).await?;
+        }
         if !matches!(&self.target, Target::Streams(streams) if !streams.is_unguarded) {
             Box::pin(self.lock(global)).await?;
             self.survey().await?;
@@ -225,9 +236,12 @@ impl<'a> Job<'a> {
         self.survey().await?;
         let complete = self.nights().into_iter().rfind(|one| !one.is_incomplete()).map(|one| one.id);
         let arrived = self.common().map_or(0, |(base, _)| base.number);
-        for old in
-            self.own_nights().filter(|old| old.number < arrived && Some(old.id) != complete && !old.is_held)
-        {
+        for old in &self.ours {
+            let is_own = tag_of(&old.name) == Some(self.tag) || self.former.has_tag_of(&old.name);
+            if !is_own || old.number >= arrived || Some(old.id) == complete || old.is_held {
+                continue;
+            }
+            Box::pin(self.former.remember(self.client, self.dir, &Origin::from(old))).await?;
             self.client.remove_snapshot(old).await.map_err(|error| error.at(&old.name))?;
         }
         Ok(Saved { copy, base: base.map(|base| base.name), progress, lacks_attributes })
@@ -312,7 +326,7 @@ impl<'a> Job<'a> {
                 && self.original(&one.origin).is_some()
         });
         let own = all.iter().enumerate().filter(|(at, one)| {
-            let is_inherited = one.is_received && Some(*at) <= restored;
+            let is_inherited = one.is_received && (Some(*at) <= restored || self.former.covers(&one.origin));
             tag_of(&one.origin.name).is_some_and(|tag| tag == self.tag || is_inherited)
         });
         own.map(|(_, one)| &one.origin).collect()

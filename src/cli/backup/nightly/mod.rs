@@ -4,6 +4,7 @@
 //! which `serve` answers, in this process or behind `ssh`.
 
 mod address;
+mod former;
 mod frames;
 mod job;
 mod mount_points;
