@@ -82,7 +82,8 @@ p send /src@two --since one >step
 echo "1048576 changed bytes: a stream of $(stat -c %s step)"
 [ "$(stat -c %s step)" -lt 1060000 ]
 p receive --verify full step
-p receive --unpack local full step
+unpacked=$(p receive --unpack local full step)
+grep ": $(find local -printf '%i\n' | sort -u | wc -l) inodes" <<<"$unpacked"
 same local two
 fails 'went away' bash -o pipefail -c "'$program' send /src@one | true"
 head -c 9M full >again.partial

@@ -138,9 +138,7 @@ async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
 async fn unpack(files: &[PathBuf], target: &Path, args: &ReceiveArgs) -> Result<ExitCode, Failure> {
     let (progress, mut damage) = (Progress::default(), None);
     let mut unpacker = Unpacker::new(target, &progress).map_err(|e| about(target, e))?;
-    let mut count = 0;
     for file in files {
-        count += 1;
         (unpacker, damage) =
             showing(&progress, unpacker.salvage(&mut open(file).await?)).await.map_err(|e| about(file, e))?;
         let Some(Damage { cause, partial }) = &damage else { continue };
@@ -156,9 +154,7 @@ async fn unpack(files: &[PathBuf], target: &Path, args: &ReceiveArgs) -> Result<
     let copy = unpacker.finish().await.map_err(|e| about(target, e))?;
     let json = args.json.then(|| json!({ "snapshot": copy.name, "damaged": damage.is_some() }));
     let extent = if damage.is_some() { " up to the damage" } else { "" };
-    // The totals count a file once for each stream that changes it.
-    let sum = if count > 1 { format!("; sum of the changes in {count} streams") } else { String::new() };
-    done(json, &format!("unpacked {}{extent}{sum}", copy.name), &progress)?;
+    done(json, &format!("unpacked {}{extent}", copy.name), &progress)?;
     Ok(if damage.is_some() { INCOMPLETE.into() } else { outcome(&copy) })
 }
 

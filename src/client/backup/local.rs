@@ -30,6 +30,8 @@ pub(super) struct LocalTree {
     undo: Option<Undo>,
     /// The attributes that the top gets at the end.
     last: Option<Attributes>,
+    /// The inodes in the tree, with its top. `progress` counts one for each stream that changes it.
+    inode_count: u64,
     progress: Progress,
 }
 
@@ -58,6 +60,7 @@ impl LocalTree {
             top,
             undo: Some(if is_new { Undo::Remove(dir.into()) } else { restore }),
             last: None,
+            inode_count: 1,
             progress,
         })
     }
@@ -86,10 +89,11 @@ impl LocalTree {
         }
         fs::syncfs(&self.top)?;
         self.undo = None;
+        self.progress.set_inodes(self.inode_count);
         Ok(())
     }
 
-    fn step(&self, step: &Step, mut data: Bytes) -> io::Result<()> {
+    fn step(&mut self, step: &Step, mut data: Bytes) -> io::Result<()> {
         let (dir, name) = self.spot(&step.path)?;
         if matches!(
             step.action,
@@ -98,7 +102,10 @@ impl LocalTree {
             unlock(&dir, b".")?;
         }
         match &step.action {
-            Action::Make { kind, rdev, content } => make(&dir, name, *kind, *rdev, content),
+            Action::Make { kind, rdev, content } => {
+                self.inode_count += 1;
+                make(&dir, name, *kind, *rdev, content)
+            }
             Action::MoveFrom(from) => {
                 let (from_dir, from) = self.spot(from)?;
                 unlock(&from_dir, b".")?;
@@ -109,7 +116,10 @@ impl LocalTree {
                 let (from_dir, from) = self.spot(from)?;
                 Ok(fs::linkat(from_dir, from, dir, name, AtFlags::empty())?)
             }
-            Action::Remove => remove(&dir, name),
+            Action::Remove => {
+                self.inode_count = self.inode_count.saturating_sub(remove(&dir, name)?);
+                Ok(())
+            }
             Action::Write(ranges) => {
                 let file = open_file(&dir, name)?;
                 for range in ranges {
@@ -187,7 +197,7 @@ impl LocalTree {
     }
 
     fn take_back(&self, undo: Undo) -> io::Result<()> {
-        names_in(&self.top)?.iter().try_for_each(|name| remove(&self.top, name))?;
+        names_in(&self.top)?.iter().try_for_each(|name| remove(&self.top, name).map(drop))?;
         Ok(match undo {
             Undo::Remove(dir) => fs::rmdir(dir),
             Undo::Restore(mode, uid) => {
@@ -279,24 +289,27 @@ fn names_in(dir: &OwnedFd) -> io::Result<Vec<Vec<u8>>> {
     Ok(names.filter(|name| !matches!(name.as_deref(), Ok(b"." | b".."))).collect::<Result<_, _>>()?)
 }
 
-/// Removes a tree without recursion, because a stream chooses the depth.
-fn remove(dir: &OwnedFd, name: &[u8]) -> io::Result<()> {
+/// Removes a tree without recursion, because a stream chooses the depth. Returns how many inodes are gone.
+fn remove(dir: &OwnedFd, name: &[u8]) -> io::Result<u64> {
+    let mut count = 0;
     let (mut dir, mut left, mut above) = (dir.try_clone()?, vec![name.to_vec()], Vec::new());
     loop {
         if let Some(name) = left.pop() {
+            let is_last_name = fs::statat(&dir, &name[..], NO_FOLLOW)?.st_nlink == 1;
             match fs::unlinkat(&dir, &name[..], AtFlags::empty()) {
                 Err(Errno::ISDIR) => {
                     unlock(&dir, &name)?;
                     dir = open_dir(&dir, &name)?;
                     above.push((name, std::mem::replace(&mut left, names_in(&dir)?)));
                 }
-                removed => removed?,
+                removed => count += removed.map(|()| u64::from(is_last_name))?,
             }
         } else if let Some((name, rest)) = above.pop() {
             (dir, left) = (open_dir(&dir, b"..")?, rest);
             fs::unlinkat(&dir, &name[..], AtFlags::REMOVEDIR)?;
+            count += 1;
         } else {
-            return Ok(());
+            return Ok(count);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::types::FileKind;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Totals {
-    /// Files, directories and other inodes that were made or changed.
+    /// Files, directories and other inodes that were made or changed. After unpacking, those of the result.
     pub inodes: u64,
     /// Bytes of files that were sent, received or shared.
     pub bytes: u64,
@@ -94,6 +94,10 @@ impl Progress {
 
     pub(super) fn count_inode(&self, step: &Step) {
         self.totals.lock().inodes += u64::from(matches!(step.action, Action::Set(_)));
+    }
+
+    pub(super) fn set_inodes(&self, count: u64) {
+        self.totals.lock().inodes = count;
     }
 
     pub(super) fn count(&self, step: &Step) {
