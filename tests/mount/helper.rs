@@ -66,7 +66,8 @@ async fn options_of_a_mount_change_while_it_is_used() {
     })
     .await;
     assert_eq!(fs::write(mount.path("file"), "more").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
-    assert!(remount("rw,remount").await.status.success());
+    let output = remount("rw,remount,timeout=7").await;
+    assert!(output.status.success() && told(output).contains("does not change timeout:"));
     fs::write(mount.path("file"), "more").unwrap();
 
     // Remounting with `sync` takes effect: a write is published before the close.

@@ -245,7 +245,17 @@ fn change_options(
 ) -> Result<ExitCode, Failure> {
     helper::enter(args.namespace.as_deref())?;
     remount(dir, &given.fuse, given.sync).map_err(Failure::new)?;
-    let Some(mounted) = table::at(dir).filter(|_| given.fuse.read_only) else {
+    // This is no error, because mount(8) passes on all options of fstab, whether they have changed or not.
+    let (list, mounted) = (args.options.join(","), table::at(dir));
+    let mut fixed = options::fixed_in(&list);
+    fixed.retain(|name| mounted.as_ref().is_none_or(|mounted| !mounted.has(name)));
+    if !fixed.is_empty() {
+        let names = fixed.join(", ");
+        super::text::complain(&format!(
+            "a remount does not change {names}: for that, unmount and mount again"
+        ));
+    }
+    let Some(mounted) = mounted.filter(|_| given.fuse.read_only) else {
         return Ok(ExitCode::SUCCESS);
     };
     super::tool(global, async {

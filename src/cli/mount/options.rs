@@ -145,6 +145,34 @@ const PASSED_OVER: &[&str] = &[
     "subtype",
 ];
 
+/// The options that a remount applies, and `relatime`, which mount(8) passes on from the table of mounts.
+const OF_REMOUNT: &[&str] = &[
+    "remount",
+    "ro",
+    "rw",
+    "suid",
+    "nosuid",
+    "dev",
+    "nodev",
+    "exec",
+    "noexec",
+    "symfollow",
+    "nosymfollow",
+    "sync",
+    "async",
+    "relatime",
+];
+
+fn is_passed_over(name: &str) -> bool {
+    PASSED_OVER.contains(&name) || name.starts_with("x-") || name.starts_with("comment")
+}
+
+/// The names of the options in a list that a remount cannot change.
+pub(super) fn fixed_in(list: &str) -> Vec<&str> {
+    let names = list.split(',').filter_map(|option| option.trim().split('=').next());
+    names.filter(|name| !name.is_empty() && !OF_REMOUNT.contains(name) && !is_passed_over(name)).collect()
+}
+
 /// Parses a list of options. Of two contradicting options the last one counts, as in mount(8). With `sloppy`,
 /// unknown options are ignored.
 ///
@@ -206,10 +234,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "dirsync" => (given.dir_sync, given.write_back) = (true, Some(false)),
             "key" => given.key = Some(PathBuf::from(value("a file")?)),
             "log" => given.log_file = Some(PathBuf::from(value("a file")?)),
-            _ if PASSED_OVER.contains(&name)
-                || name.starts_with("x-")
-                || name.starts_with("comment")
-                || sloppy => {}
+            _ if is_passed_over(name) || sloppy => {}
             _ => return Err(format!("unknown option -o {name}: `pohmelfs mount --help` lists the options")),
         }
     }
@@ -331,6 +356,12 @@ mod tests {
         for list in ["dirsync", "dirsync,writeback", "writeback,dirsync"] {
             assert_eq!(parse(list, false).unwrap().write_back, Some(false), "{list}");
         }
+    }
+
+    #[test]
+    fn a_remount_names_only_the_options_that_it_cannot_change() {
+        let list = "suid,remount,ro,relatime,user_id=0,_netdev,x-a=b,,timeout=5, noatime";
+        assert_eq!(fixed_in(list), ["timeout", "noatime"]);
     }
 
     #[test]

@@ -43,7 +43,9 @@ impl MountEntry {
     }
 
     /// True if the filesystem has this option.
-    pub(super) fn has(&self, option: &str) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has(&self, option: &str) -> bool {
         self.options.split(',').any(|own| own == option)
     }
 }
