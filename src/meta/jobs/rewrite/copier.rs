@@ -30,6 +30,9 @@ use crate::wire::RpcError;
 use crate::wire::compose::Destination;
 use crate::work_division::RewriteRequest;
 
+/// What rewrites wait for while one site goes on alone.
+pub(super) const ABSENT_SITE: &str = "the return of the absent site";
+
 /// A server that has to fetch the bytes composes a block only if its [`Pacer::load`] is lower by this much.
 const FETCH_LOAD: u32 = 150;
 /// For the rate limit, a block counts as at least this long, because even a small one costs a few fsyncs.
@@ -187,11 +190,7 @@ impl Copier<'_> {
     ) -> Result<Result<Option<Destination>, Outcome>, RpcError> {
         if self.tools.reader.sites()?.is_some_and(|sites| sites.only().is_some()) {
             let helps = frees && self.is_space_short && rewrite.class.code().is_none();
-            return Ok(if helps {
-                Ok(None)
-            } else {
-                Err(Outcome::Waits("the return of the absent site".into()))
-            });
+            return Ok(if helps { Ok(None) } else { Err(Outcome::Waits(ABSENT_SITE.into())) });
         }
         let chosen = self.destinations.choose(rewrite, source, freed);
         Ok(chosen.map(Some).ok_or_else(|| self.waits_for_servers(rewrite.class)))

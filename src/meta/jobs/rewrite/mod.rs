@@ -33,7 +33,7 @@ pub(crate) use self::assignment::Assignment;
 use self::assignment::SILENCE_MAX;
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::copier::Tools;
-use self::copier::{Copier, Outcome};
+use self::copier::{ABSENT_SITE, Copier, Outcome};
 use self::destager::Destager;
 use self::destinations::Destinations;
 pub(crate) use self::exposed::Exposed;
@@ -253,6 +253,13 @@ impl Rewriter {
         let worthwhile = space_shortage::worthwhile(servers, layout, self.tools.reader.sites()?.as_deref());
         let least = if is_awaited { Some(Waste::Little) } else { worthwhile };
         self.is_space_short = least.is_some();
+        if self.progress.waits_for == ABSENT_SITE
+            && self.tools.reader.sites()?.is_none_or(|sites| sites.only().is_none())
+        {
+            // The site is back, and only a crawl finds the work that has waited for it.
+            self.progress.waits_for.clear();
+            self.finder.scan_queue.crawl_now(runtime::now());
+        }
         self.finder.search(changed, least).await?;
         let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));
         if seen != self.seen {

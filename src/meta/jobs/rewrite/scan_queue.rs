@@ -106,6 +106,12 @@ impl ScanQueue {
         }
     }
 
+    /// Makes a crawl due without the delay and the rest.
+    pub(super) fn crawl_now(&mut self, now: Instant) {
+        self.crawl_at = Some(now);
+        self.end_rest(now);
+    }
+
     pub(super) const fn cancel_crawl(&mut self) {
         self.crawl_at = None;
     }
@@ -170,5 +176,7 @@ mod tests {
         scan_queue.crawled(3 * SECOND, start);
         scan_queue.want_crawl(start);
         assert_eq!(begins(&mut scan_queue), [300]);
+        scan_queue.crawl_now(start);
+        assert_eq!(begins(&mut scan_queue), [0]);
     }
 }
