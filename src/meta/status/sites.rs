@@ -8,10 +8,11 @@ use std::time::Duration;
 use chrono::DateTime;
 use indicatif::{HumanBytes, HumanDuration};
 
+use crate::types::NodeId;
 use crate::types::sites::{Place, Site, SiteState, Sites};
 use crate::wire::sites::SitesView;
 use crate::wire::status::sites::{SiteStatus, SitesHealth, SitesStatus};
-use crate::wire::status::{ClusterStatus, Health, HealthReason};
+use crate::wire::status::{ClusterStatus, DataNodeStatus, Health, HealthReason};
 
 /// What the loss of a whole site would do.
 #[derive(Debug, Default)]
@@ -38,7 +39,10 @@ pub(super) fn add(
     risks: Option<&SiteRisks>,
 ) -> SitesStatus {
     let (state, summary, hint) = view.zip(risks).map_or_else(unknown, |(view, risks)| describe(view, risks));
-    if let Some(hint) = hint {
+    if let Some(mut hint) = hint {
+        if let Some(alone) = sites.only().filter(|_| state == SitesHealth::Only) {
+            hint += &fold_absence(status, sites, alone.other());
+        }
         let health = if state == SitesHealth::Halted { Health::Down } else { Health::Degraded };
         // A lost site is the cause of many other reasons, so it comes before them.
         let at = status.reasons.partition_point(|reason| reason.health > health);
@@ -64,6 +68,36 @@ pub(super) fn add(
         sites: Site::BOTH.map(|site| SiteStatus { name: name(site), nodes: nodes(Place::In(site)) }).into(),
         tie_breakers: nodes(Place::TieBreaker),
     }
+}
+
+/// If no server of the site `absent` answers, takes out the reasons that only follow from that. Returns the
+/// risks among them, as sentences for the site's advice.
+fn fold_absence(status: &mut ClusterStatus, sites: &Sites, absent: Site) -> String {
+    let is_there = |node: NodeId| sites.site_of(node) == Some(absent);
+    let meta = status.meta.iter().filter(|m| is_there(m.node));
+    let data = status.data.iter().filter(|d| is_there(d.node));
+    if meta.clone().any(|m| m.reachable) || data.clone().any(DataNodeStatus::answers) {
+        return String::new();
+    }
+    let mut starts = vec!["no group has all of its data servers".to_owned()];
+    for server in meta {
+        let name = if server.name.is_empty() { server.node.to_string() } else { server.name.clone() };
+        starts.push(format!("metadata server {name} does not answer:"));
+    }
+    starts.extend(data.map(|server| format!("data server {} is {}", server.name, server.state)));
+    let mut risks = String::new();
+    status.reasons.retain(|HealthReason { health, what, .. }| {
+        if *health == Health::Down {
+            return true;
+        }
+        if what.starts_with("the loss of ") {
+            risks += &format!(". Meanwhile, {what}");
+            return false;
+        }
+        !what.ends_with("the return of the absent site")
+            && !starts.iter().any(|start| what.starts_with(start.as_str()))
+    });
+    risks
 }
 
 /// A state, its summary, and advice unless all is well.
@@ -152,7 +186,7 @@ fn rest(view: &SitesView) -> String {
 mod tests {
     use super::*;
     use crate::types::sites::SitePlan;
-    use crate::types::{DomainLabel, NodeId, Timestamp};
+    use crate::types::{DomainLabel, Timestamp};
 
     fn view(state: SiteState, halted: Option<Site>) -> SitesView {
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
@@ -191,6 +225,31 @@ mod tests {
             let said =
                 [status.health == Health::Ok, status.reasons.is_empty(), sites.summary.contains("in step")];
             assert_eq!(said, [wanted == SitesHealth::InStep; 3]);
+        }
+    }
+
+    #[test]
+    fn a_lost_site_hides_only_its_own_servers_and_only_while_all_are_silent() {
+        let places = [(1, Site::First), (2, Site::Second), (3, Site::Second)];
+        let places = places.map(|(node, site)| (NodeId(node), Place::In(site))).into();
+        let names = ["a", "b"].map(|name| DomainLabel(name.into()));
+        let sites = Sites::new(SitePlan { names, places, preferred: None });
+        let said = ["data server d1 is down", "data server d2 is down", "the loss of d4 would harm"];
+        for (third, count, risks) in [("down", 1, ". Meanwhile, the loss of d4 would harm"), ("up", 3, "")] {
+            let data = [(1, "down"), (2, "down"), (3, third)].map(|(node, state)| DataNodeStatus {
+                node: NodeId(node),
+                name: format!("d{node}"),
+                state: state.into(),
+                ..DataNodeStatus::default()
+            });
+            let reasons = said.map(|what| HealthReason {
+                health: Health::Degraded,
+                what: what.into(),
+                hint: String::new(),
+            });
+            let mut status = ClusterStatus { data: data.into(), reasons: reasons.to_vec(), ..sound() };
+            assert_eq!(fold_absence(&mut status, &sites, Site::Second), risks);
+            assert_eq!(status.reasons, reasons[..count]);
         }
     }
 

@@ -211,6 +211,13 @@ fn an_absent_site_keeps_its_share_until_it_is_given_up() {
     // Without sites, repair would begin in this time.
     world.pass(8000);
     assert!(!has_share(&mut world).contains(&false), "repair has replaced the absent site");
+    let reasons = world.status().reasons;
+    let is_echo =
+        |what: &str| ["does not answer", " is down", "no group has"].iter().any(|part| what.contains(*part));
+    assert!(
+        !reasons.iter().any(|reason| is_echo(&reason.what)),
+        "the site's reason says it all: {reasons:?}"
+    );
     world.assert_refused(about_sites(SiteOrder::Off), "give-up b");
     world.order(about_sites(SiteOrder::GiveUp(B)));
     assert_eq!(world.view(), None);
