@@ -9,11 +9,11 @@
 //! use, with its shared libraries. A static program would need a second build of everything.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{Read, Seek, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex};
 use std::time::{Duration, Instant};
@@ -22,69 +22,70 @@ use serde_json::Value;
 
 /// Longest wait for any step: several times as long as a slow machine needs.
 const PATIENCE: Duration = Duration::from_secs(180);
+/// Longest wait for a command that shows the state or tidies up.
+const GLANCE: Duration = Duration::from_secs(30);
+/// No command of the story runs after this time, so the test fails by itself before nextest kills it.
+const STORY_MAX: Duration = Duration::from_secs(1000);
+static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
 const NODES: [&str; 6] = ["meta-1", "meta-2", "meta-3", "data-1", "data-2", "data-3"];
 
 /// Prints progress directly to stderr: output that the test harness captures is lost if a hanging run is
 /// killed.
 fn tell(what: &str) {
-    static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let _ = writeln!(std::io::stderr(), "{:7.1} s  {what}", BEGAN.elapsed().as_secs_f64());
 }
 
-/// Runs `command` with `input` until it ends. If it takes too long, kills it, and panics with its output.
-fn bounded(command: &mut Command, input: &[u8]) -> Output {
-    let shown = format!("{:?} {:?}", command.get_program(), command.get_args().collect::<Vec<_>>());
-    let mut child = command
+/// Runs `command` with `input`. After `limit`, kills it, and fails with its output so far. `on_hang` runs
+/// before the kill.
+fn within(limit: Duration, command: &mut Command, input: &[u8], on_hang: fn()) -> Result<Output, String> {
+    // Files, not pipes: any process that outlives the command could keep a pipe open.
+    let mut stdin = tempfile::tempfile().unwrap();
+    stdin.write_all(input).unwrap();
+    stdin.rewind().unwrap();
+    let files = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+    let said = || files.each_ref().map(|file| std::fs::read(file.path()).unwrap());
+    command
         .process_group(0)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap_or_else(|e| panic!("{shown}: {e}"));
-    let mut stdin = child.stdin.take().unwrap();
-    let (stdout, stderr) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
-    let until = Instant::now() + 2 * PATIENCE;
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            // The write fails if the command has failed and closed its input. The exit code reports that
-            // failure.
-            let _ = stdin.write_all(input);
-        });
-        let stdout = scope.spawn(move || read_all(stdout));
-        let stderr = scope.spawn(move || read_all(stderr));
-        let status = loop {
-            match child.try_wait().unwrap() {
-                Some(status) => break Some(status),
-                None if Instant::now() > until => {
-                    // Kills the whole process group, because a plug-in of Docker would keep the pipes open.
-                    let group = rustix::process::Pid::from_child(&child);
-                    rustix::process::kill_process_group(group, rustix::process::Signal::KILL).unwrap();
-                    child.wait().unwrap();
-                    break None;
-                }
-                None => std::thread::sleep(Duration::from_millis(5)),
-            }
-        };
-        let (stdout, stderr) = (stdout.join().unwrap(), stderr.join().unwrap());
-        let Some(status) = status else {
-            let containers = Command::new("docker").args(["ps", "-a"]).output().map(|o| o.stdout);
-            let story = format!(
-                "{shown} did not end; it said:\n{}\n{}\n{}",
-                String::from_utf8_lossy(&stdout),
-                String::from_utf8_lossy(&stderr),
-                String::from_utf8_lossy(&containers.unwrap_or_default())
-            );
-            tell(&story);
-            panic!("{story}");
-        };
-        Output { status, stdout, stderr }
+        .stdin(stdin)
+        .stdout(files[0].reopen().unwrap())
+        .stderr(files[1].reopen().unwrap());
+    let mut child = command.spawn().map_err(|e| format!("{command:?}: {e}"))?;
+    let until = Instant::now() + limit;
+    while Instant::now() < until {
+        if let Some(status) = child.try_wait().unwrap() {
+            let [stdout, stderr] = said();
+            return Ok(Output { status, stdout, stderr });
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    on_hang();
+    let group = rustix::process::Pid::from_child(&child);
+    let killed = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
+    // A process that waits for a mount may not die.
+    std::thread::spawn(move || child.wait());
+    let said = String::from_utf8_lossy(&said().concat()).into_owned();
+    Err(format!("{command:?} did not end in {limit:?} (kill: {killed:?}); it said:\n{said}"))
+}
+
+/// Runs a command of the story. If it hangs, shows what each process waits for, and panics.
+fn bounded(command: &mut Command, input: &[u8]) -> Output {
+    let limit = (2 * PATIENCE).min(STORY_MAX.saturating_sub(BEGAN.elapsed()));
+    let processes = || tell(&glance(Command::new("ps").args(["-eHo", "pid,stat,etime,wchan:24,comm"])));
+    within(limit, command, input, processes).unwrap_or_else(|story| {
+        tell(&story);
+        panic!("{story}")
     })
 }
 
-fn read_all(mut from: impl Read) -> Vec<u8> {
-    let mut all = Vec::new();
-    from.read_to_end(&mut all).unwrap();
-    all
+/// All that a command says. A failure is only told, because a second panic would abort the test.
+fn glance(command: &mut Command) -> String {
+    match within(GLANCE, command, b"", || ()) {
+        Ok(out) => String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned(),
+        Err(story) => {
+            tell(&story);
+            String::new()
+        }
+    }
 }
 
 fn run(program: &str, args: &[&str]) -> Output {
@@ -100,9 +101,8 @@ fn done(program: &str, args: &[&str]) -> String {
 /// The command that reads compose files on this machine, or why there is none.
 fn compose_command() -> Result<Vec<&'static str>, &'static str> {
     let answers = |args: &[&str]| {
-        let (program, rest) = args.split_first().unwrap();
-        let out = Command::new(program).args(rest).stdin(Stdio::null()).output();
-        out.is_ok_and(|o| o.status.success())
+        // Through `env`, a missing program is an exit code.
+        run("env", args).status.success()
     };
     if !answers(&["docker", "version"]) {
         return Err("no Docker engine answers");
@@ -136,8 +136,9 @@ impl Project {
         if own_image {
             let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/image");
             let program = env!("CARGO_BIN_EXE_pohmelfs");
-            let built = Command::new(script).args(["--program", program, &image]).status().unwrap();
-            assert!(built.success(), "scripts/image failed");
+            // The script calls cargo, which may wait for the lock of another cargo, or for the network.
+            tell("making the image");
+            done(script.to_str().unwrap(), &["--program", program, &image]);
         }
         // All ports are held at the same time, so that they differ, and are released before the containers
         // take them.
@@ -151,11 +152,11 @@ impl Project {
     }
 
     fn compose(&self, args: &[&str]) {
-        let out = self.compose_output(args);
+        let out = bounded(&mut self.command(args), b"");
         assert!(out.status.success(), "compose {args:?} failed: {}", String::from_utf8_lossy(&out.stderr));
     }
 
-    fn compose_output(&self, args: &[&str]) -> Output {
+    fn command(&self, args: &[&str]) -> Command {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docker-compose.yml");
         let mut command = Command::new(self.compose[0]);
         command.args(&self.compose[1..]).arg("-p").arg(&self.name).arg("-f").arg(file).args(args);
@@ -165,7 +166,7 @@ impl Project {
             command.env(format!("{prefix}_HTTP"), self.ports[node].to_string());
             command.env(format!("{prefix}_PORT"), self.client_ports[node].to_string());
         }
-        bounded(&mut command, b"")
+        command
     }
 
     fn container(&self, node: &str) -> String {
@@ -180,7 +181,8 @@ impl Project {
 
     /// Status code and body of a page that a node serves.
     fn http(&self, node: &str, target: &str) -> Option<(u16, String)> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.ports[node])).ok()?;
+        let address = SocketAddr::from(([127, 0, 0, 1], self.ports[node]));
+        let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
         write!(stream, "GET {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
         let mut answer = String::new();
@@ -209,8 +211,7 @@ impl Project {
             }
             std::thread::sleep(Duration::from_millis(200));
         }
-        let logs = self.compose_output(&["logs", "--no-color", "--tail=15"]);
-        panic!("waited for: {what}\nlast: {last:#?}\n{}", String::from_utf8_lossy(&logs.stdout));
+        panic!("waited for: {what}\nlast: {last:#?}");
     }
 
     fn await_all_well(&self) {
@@ -233,7 +234,8 @@ impl Project {
     /// Runs `pohmelfs` in a container of its own, which the faults of this test do not touch.
     fn tool(&self, args: &[&str], input: &[u8]) -> Output {
         let (network, keys) = (self.network(), format!("{}_keys:/keys:ro", self.name));
-        let mut all = vec!["run", "--rm", "-i", "--network", &network, "-v", &keys, &self.image];
+        let mut all =
+            vec!["run", "--rm", "-i", "--label", &self.name, "--network", &network, "-v", &keys, &self.image];
         all.extend(["--key", "/keys/admin.key"]);
         all.extend(args);
         bounded(Command::new("docker").args(all), input)
@@ -242,15 +244,32 @@ impl Project {
 
 impl Drop for Project {
     fn drop(&mut self) {
-        // A paused container cannot be stopped.
-        for node in NODES {
-            run("docker", &["unpause", &self.container(node)]);
+        let docker = |args: &[&str]| glance(Command::new("docker").args(args));
+        if std::thread::panicking() {
+            tell(&docker(&["ps", "-a", "--no-trunc", "--filter", &format!("ancestor={}", self.image)]));
+            tell(&glance(&mut self.command(&["logs", "--no-color", "--tail=30"])));
+            tell(&format!("{:#}", NODES[..3].iter().find_map(|node| self.cluster(node)).unwrap_or_default()));
         }
-        self.compose_output(&["down", "-v", "--remove-orphans", "-t", "5"]);
+        tell("taking it down");
+        // By force, because a container may be paused, or have outlived its `docker run`.
+        for key in ["", "com.docker.compose.project="] {
+            let listed = docker(&["ps", "-aq", "--filter", &format!("label={key}{}", self.name)]);
+            let ids = listed.lines().filter(|id| id.bytes().all(|byte| byte.is_ascii_hexdigit()));
+            glance(Command::new("docker").args(["rm", "-fv"]).args(ids));
+        }
+        glance(&mut self.command(&["down", "-v", "--remove-orphans", "-t", "5"]));
         if self.own_image {
-            run("docker", &["rmi", "-f", &self.image]);
+            docker(&["rmi", "-f", &self.image]);
         }
     }
+}
+
+#[test]
+fn commands_are_bounded_even_if_their_children_live_on() {
+    let sh = |limit, script: &str| within(limit, Command::new("sh").args(["-c", script]), b"text", || ());
+    assert!(sh(Duration::ZERO, "sleep 999").unwrap_err().contains("did not end"));
+    let outlived = sh(PATIENCE, "cat; tail -f /dev/null --pid=$PPID &");
+    assert_eq!(outlived.unwrap().stdout, b"text");
 }
 
 /// Contents of file `index`. The sizes vary, so that a file is stored inline, in one block, or in several.
@@ -380,11 +399,20 @@ fn use_from_the_host(project: &Project) {
     }
     let (folder, log) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
     let dir = folder.path().to_str().unwrap();
-    on_host(&["mount", dir, "--log-file", log.path().to_str().unwrap()], b"");
-    let copied = std::fs::read(format!("{dir}/from-host"))
-        .and_then(|bytes| std::fs::write(format!("{dir}/copy"), bytes));
-    on_host(&["umount", dir], b"");
-    copied.unwrap();
+    tell("mounting on the host");
+    let used = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        on_host(&["mount", dir, "--log-file", log.path().to_str().unwrap()], b"");
+        // In another process, because a call on a mount has no time limit.
+        done("dd", &[&format!("if={dir}/from-host"), &format!("of={dir}/copy"), "bs=1M"]);
+        on_host(&["umount", dir], b"");
+    }));
+    if let Err(panic) = used {
+        tell(&glance(Command::new("tail").arg("-n50").arg(log.path())));
+        tell(&glance(Command::new("umount").args(["-cifl", dir])));
+        // Removing the folder would enter the mount, if that is still there.
+        std::mem::forget(folder);
+        std::panic::resume_unwind(panic);
+    }
     assert!(in_container("/copy") == contents(4));
 }
 
@@ -395,9 +423,12 @@ fn faults(project: &Project, progress: &(Mutex<Progress>, Condvar)) {
         let (state, changed) = progress;
         let state = state.lock().unwrap();
         let goal = state.acknowledged.len() + 3;
-        let (_state, waited) =
+        let (state, waited) =
             changed.wait_timeout_while(state, PATIENCE, |s| s.acknowledged.len() < goal).unwrap();
-        assert!(!waited.timed_out(), "the load does not go on: {what}");
+        let failure = state.failures.last().cloned();
+        // A panic under the lock would make the load panic too.
+        drop(state);
+        assert!(!waited.timed_out(), "the load does not go on: {what}; its last failure: {failure:?}");
     };
     let strikes_data_servers = crate::short_or_full(false, true);
     go_on("all well");
