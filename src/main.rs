@@ -6,9 +6,15 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// `scripts/bench` looks for this text in the program's file. Only `scripts/static` sets the variable. No
+/// `cfg` could replace it, because another cargo command may turn on features of our other crates alone.
+const BUILD_MARK: &str = match option_env!("BUILT_FOR_PACKAGES") {
+    Some(_) => concat!("pohmelfs built as ", env!("BUILT_AS"), ",packaged;"),
+    None => concat!("pohmelfs built as ", env!("BUILT_AS"), ";"),
+};
+
 fn main() -> std::process::ExitCode {
-    // `scripts/bench results` looks for this text in the program's file.
-    std::hint::black_box(concat!("pohmelfs built as ", env!("BUILT_AS"), ";"));
+    std::hint::black_box(BUILD_MARK);
     #[cfg(target_env = "gnu")]
     if cfg!(target_feature = "crt-static") {
         look_names_up_without_modules();

@@ -95,6 +95,11 @@ impl Link {
         far
     }
 
+    /// The sentence for the method of a table whose mounts are behind this link.
+    pub fn describe(&self) -> String {
+        format!("A round trip between mount and servers takes {:.2} ms.", self.round_trip_ms())
+    }
+
     /// The real round trip, with the wake-ups of the threads: until the far end refuses a connection.
     pub fn round_trip_ms(&self) -> f64 {
         let refusal = || TcpStream::connect((FAR_HOST, 1)).unwrap_err().kind();

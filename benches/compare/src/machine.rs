@@ -10,6 +10,8 @@ use tokio::runtime::Runtime;
 
 /// The address of the servers, in the suite's own network. MooseFS refuses 127.0.0.1.
 pub const HOST: &str = "10.99.0.1";
+/// The top of the repository.
+pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 pub const MIB: usize = 1 << 20;
 
 /// Runs a future to its end. The suites themselves block, because they use mounts and child processes.

@@ -7,6 +7,7 @@
 
 mod calls;
 mod chart;
+mod gluster;
 mod isolation;
 mod link;
 mod machine;
@@ -42,6 +43,7 @@ fn run(plan: &Plan) -> Result<(), String> {
     if let Some(name) = &plan.inside {
         return measure(plan, suites::named(name)?);
     }
+    results::check_program(&plan.program)?;
     if plan.suites.iter().any(|name| name == "results") {
         return results::run(plan);
     }

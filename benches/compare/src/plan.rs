@@ -14,13 +14,13 @@ use crate::machine::sh;
 #[command(bin_name = "scripts/bench")]
 pub struct Plan {
     /// results, meta, pauses, power, cpu, data, scale, keys, s3, memory, servers, size, namespace, clients,
-    /// quotas, snapshots, compaction, backup, copy, everyday, mount, turns, link
+    /// quotas, snapshots, compaction, backup, copy, everyday, databases, sites, mount, turns, link
     #[arg(required = true)]
     pub suites: Vec<String>,
     /// One run at small sizes: shows that a suite works, not how fast the product is
     #[arg(long)]
     pub quick: bool,
-    /// Let `results` write docs/results.md. Needs release builds, all peers and an idle machine
+    /// Let `results` write docs/results.md and the README's figures. Needs all peers and an idle machine
     #[arg(long)]
     pub write: bool,
     /// Measure only these parts of a suite
@@ -29,10 +29,10 @@ pub struct Plan {
     /// Leave out the columns of the suite mount that begin with these words, or MooseFS in scale
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
     pub without: Vec<String>,
-    /// The build to measure
+    /// The program to measure, which must be the one that scripts/package ships
     #[arg(long, env = "POHMELFS_BIN", value_parser = existing)]
     pub program: PathBuf,
-    /// Another build, which gets columns of its own
+    /// Another build of any kind, which gets columns of its own
     #[arg(long, value_name = "PROGRAM", value_parser = existing)]
     against: Option<PathBuf>,
     /// A directory on the disk to use. The program works in a new directory there, and deletes only that one

@@ -23,7 +23,7 @@ pub struct Side {
 
 impl Side {
     /// Both commands get the mount point as their last argument.
-    fn new(column: &str, mount: Command, mut unmount: Command, link: Option<&Link>) -> Self {
+    pub fn new(column: &str, mount: Command, mut unmount: Command, link: Option<&Link>) -> Self {
         let (root, mut mount) = (new_dir(), link.map(|link| link.behind(&mount)).unwrap_or(mount));
         output(mount.arg(&root));
         unmount.arg(&root);

@@ -1,8 +1,10 @@
-//! `scripts/bench results`: runs some suites at fixed sizes, and makes `docs/results.md` and its chart.
+//! `scripts/bench results`: runs some suites at fixed sizes, and makes `docs/results.md`, its chart, and the
+//! README's headline figures.
 //!
 //! Holds: nothing else writes figures into the docs. A part is kept for a later run only if it has ended, and
 //! was measured under the conditions of [`refusals`].
 
+mod headline;
 mod page;
 mod refusals;
 
@@ -14,20 +16,22 @@ use std::time::Duration;
 use clap::Parser;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::machine::{self, output, sh, shell};
+use crate::machine::{self, ROOT, output, sh, shell};
 use crate::plan::Plan;
 use crate::suites::scale;
 use crate::table::{Table, median};
 use crate::{isolation, ours};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 /// Each part, with its suite, and with the sizes that `results.md.in` states.
-const PARTS: [(&str, &str, &str); 12] = [
+const PARTS: [(&str, &str, &str); 15] = [
     ("scale", "scale", "--millis 7000"),
     ("near", "everyday --only near", ""),
     ("cpu", "cpu", ""),
     ("far", "everyday --only far", ""),
     ("shared", "everyday --only shared", ""),
+    ("databases", "databases --only near", ""),
+    ("databases-far", "databases --only far", ""),
+    ("sites", "sites", ""),
     ("meta", "meta --callers 1,64", "--millis 2000"),
     ("pauses", "pauses", ""),
     ("power", "power", ""),
@@ -36,14 +40,32 @@ const PARTS: [(&str, &str, &str); 12] = [
     ("size", "size --only lookups,start,wipe,creates", "--runs 3 --inodes 3000000 --millis 2000"),
     ("backup", "backup --only nightly", "--runs 3 --inodes 10000 --mebibytes 256"),
 ];
-const TOOLS: [&str; 9] =
-    ["mfsmaster", "mfschunkserver", "mfsmount", "etcd", "weed", "minio", "curl", "tc", "pgrep"];
-/// Each peer, with the command that prints its version.
-const PEERS: [(&str, &str); 4] = [
+const TOOLS: [&str; 15] = [
+    "mfsmaster",
+    "mfschunkserver",
+    "mfsmount",
+    "glusterd",
+    "gluster",
+    "glusterfs",
+    "initdb",
+    "pgbench",
+    "python3",
+    "etcd",
+    "weed",
+    "minio",
+    "curl",
+    "tc",
+    "pgrep",
+];
+/// Each peer and database, with the command that prints its version.
+const PEERS: [(&str, &str); 7] = [
     ("MooseFS", "mfsmaster -v"),
+    ("GlusterFS", "glusterfs --version"),
     ("etcd", "etcd --version"),
     ("SeaweedFS", "weed version"),
     ("MinIO", "minio --version"),
+    ("PostgreSQL", "initdb --version"),
+    ("SQLite", "python3 -c 'import sqlite3; print(sqlite3.sqlite_version)'"),
 ];
 
 pub fn run(plan: &Plan) -> Result<(), String> {
@@ -64,13 +86,17 @@ pub fn run(plan: &Plan) -> Result<(), String> {
     let chart = scale::chart(&["POHMELFS".into(), "MooseFS".into()], |row, column| {
         median(&page::figures(&parts, "scale", row, column))
     });
+    let template = at(&path("benches/compare/headline.md.in"), fs::read_to_string)?;
+    let section = headline::fill(&template.replace("{cores}", &machine::cores().to_string()), &parts);
     if plan.write {
+        let readme = headline::place(&at(&path("README.md"), fs::read_to_string)?, &section)?;
+        at(&path("README.md"), |path| fs::write(path, readme))?;
         at(&path("docs/images/scale.svg"), |path| fs::write(path, chart))?;
         at(&path("docs/results.md"), |path| fs::write(path, &text))?;
     } else {
         println!("A draft: build, sizes, runs and idleness may differ from what it says.\n");
     }
-    print!("{text}");
+    print!("{text}\n# For the README\n\n{section}");
     Ok(())
 }
 
@@ -95,11 +121,14 @@ fn check_options(plan: &Plan) -> Result<(), String> {
     unknown.map_or(Ok(()), |part| Err(format!("results has no part {part}; its parts are {names:?}")))
 }
 
-fn check_setup(plan: &Plan) -> Result<(), String> {
+/// Refuses any program but the one that `scripts/package` ships.
+pub fn check_program(program: &Path) -> Result<(), String> {
     let mark = r#"LC_ALL=C grep -aoE 'pohmelfs built as [^;]*' "$1" || echo unmarked"#;
-    let mark = output(shell(mark).arg(&plan.program));
+    refusals::shipped(output(shell(mark).arg(program)).trim_start_matches("pohmelfs built as "))
+}
+
+fn check_setup(plan: &Plan) -> Result<(), String> {
     let checks = [
-        refusals::release("the program", mark.trim_start_matches("pohmelfs built as ")),
         refusals::release("the load", env!("BUILT_AS")),
         refusals::peers(&Vec::from_iter(TOOLS.into_iter().filter(|tool| !machine::is_installed(tool)))),
         refusals::variables(std::env::vars_os().map(|(name, _)| name.to_string_lossy().into())),

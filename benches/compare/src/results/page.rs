@@ -22,7 +22,11 @@ pub fn figures(parts: &Parts, part: &str, row: &str, column: &str) -> Vec<f64> {
     cells.find(|cell| is_row(&cell.0) && cell.1 == column).map_or(Vec::new(), |cell| sorted(&cell.2))
 }
 
-fn braced(text: &str) -> Option<&str> {
+pub fn cells(line: &str) -> Vec<&str> {
+    line.split('|').map(str::trim).filter(|cell| !cell.is_empty()).collect()
+}
+
+pub fn braced(text: &str) -> Option<&str> {
     text.strip_prefix('{')?.strip_suffix('}')
 }
 
@@ -30,7 +34,7 @@ fn braced(text: &str) -> Option<&str> {
 pub fn fill(template: &str, parts: &Parts, is_published: bool) -> Result<String, String> {
     let (mut page, mut part, mut columns) = (String::new(), "", Vec::new());
     for line in template.lines() {
-        let cells = Vec::from_iter(line.split('|').map(str::trim).filter(|cell| !cell.is_empty()));
+        let cells = cells(line);
         if let Some(name) = braced(line) {
             page += parts.get(name).map_or("", |(_, method, _)| method);
         } else if let Some(name) = cells.first().copied().and_then(braced) {

@@ -13,6 +13,17 @@ pub fn release(what: &str, built_as: &str) -> Result<(), String> {
     }
 }
 
+/// `built_as` is the mark that `src/main.rs` leaves in the program.
+pub fn shipped(built_as: &str) -> Result<(), String> {
+    match built_as.strip_suffix(",packaged") {
+        Some(profile) => release("the program", profile),
+        None => Err(format!(
+            "the program ({built_as}) is not the one that scripts/package ships: \
+             name none, or one that scripts/static has built"
+        )),
+    }
+}
+
 pub fn peers(missing: &[&str]) -> Result<(), String> {
     if missing.is_empty() { Ok(()) } else { Err(format!("not in PATH: {}", missing.join(", "))) }
 }
@@ -65,6 +76,14 @@ mod tests {
         assert!(release("it", "release,opt-level=3").is_ok());
         for other in ["", "profiling,opt-level=3", "release,opt-level=0", "release,opt-level=3,assertions"] {
             assert!(release("it", other).is_err(), "{other}");
+        }
+    }
+
+    #[test]
+    fn only_the_program_of_the_packages_is_measured() {
+        assert!(shipped("release,opt-level=2,packaged").is_ok());
+        for other in ["unmarked", "release,opt-level=2", "debug,opt-level=0,assertions,packaged"] {
+            assert!(shipped(other).is_err(), "{other}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The work on mounts that the page of results shows: our modes beside MooseFS.
+//! The work on mounts that the page of results shows: our modes beside MooseFS and GlusterFS.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -9,6 +9,7 @@ use pohmelfs_kit::LONG;
 
 use super::files::Run;
 use crate::calls::rate;
+use crate::gluster::Gluster;
 use crate::link::Link;
 use crate::machine::seconds;
 use crate::ours::Ours;
@@ -20,11 +21,14 @@ pub const PARTS: [&str; 3] = ["near", "far", "shared"];
 const MODES: [&str; 2] = ["writeback", "nowriteback"];
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
+    let gluster = Gluster::start();
     let (ours, time) = (Ours::start(plan, &plan.builds()[0], 3, 3), plan.time(1_500));
     let moose = Moose::describe(&mut String::new()).then(|| Moose::start(None, [None; 3]));
     let mount = |link: Option<&Link>| {
-        let sides = MODES.map(|mode| Side::ours(&ours, mode, mode, link));
-        Vec::from_iter(sides.into_iter().chain(moose.iter().map(|moose| moose.mount(link))))
+        let mut sides = Vec::from(MODES.map(|mode| Side::ours(&ours, mode, mode, link)));
+        sides.extend(moose.iter().map(|moose| moose.mount(link)));
+        sides.extend(gluster.iter().map(|gluster| gluster.mount(link)));
+        sides
     };
     let measure = |part: &str| {
         if part == "shared" {
@@ -34,9 +38,7 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         let mut sides = mount(link.as_ref());
         sides.extend(link.is_none().then(|| Side::ours(&ours, "pagecache", "writeback,pagecache", None)));
         let mut table = Table::new(match &link {
-            Some(link) => {
-                format!("A round trip between mount and servers takes {:.2} ms.", link.round_trip_ms())
-            }
+            Some(link) => link.describe(),
             None => format!("The mounts of POHMELFS use the FUSE transport `{}`.", sides[0].transport(&ours)),
         });
         for _ in 0..plan.runs(3) {

@@ -6,6 +6,7 @@ mod compaction;
 mod copy;
 mod cpu;
 mod data;
+mod databases;
 mod everyday;
 mod files;
 mod meta;
@@ -17,6 +18,7 @@ mod quotas;
 mod s3;
 pub mod scale;
 mod servers;
+mod sites;
 mod size;
 mod snapshots;
 mod turns;
@@ -57,6 +59,8 @@ pub const ALL: &[Suite] = &[
     Suite::new("backup", backup::measure, &["nightly", "streams"]).with_root(),
     Suite::new("copy", copy::measure, &[]).with_root(),
     Suite::new("everyday", everyday::measure, &everyday::PARTS).with_root(),
+    Suite::new("databases", databases::measure, &databases::PARTS).with_root(),
+    Suite::new("sites", sites::measure, &[]).with_root(),
     Suite::new("mount", mounts::mount, &files::PARTS).with_root(),
     Suite::new("turns", turns::measure, &[]).with_root(),
     Suite::new("link", mounts::link, &files::PARTS).with_root(),
