@@ -26,7 +26,7 @@ cargo fmt --all --check
 
 step scripts
 if has shellcheck; then
-    shellcheck scripts/* .ci/run tests/kubernetes/*.sh tests/package/* tests/shares/* packaging/*-generator packaging/{activate,rotate-dumps} packaging/debian/p*
+    shellcheck scripts/* .ci/run tests/kubernetes/*.sh tests/package/*.sh benches/compare/src/suites/*.sh tests/shares/* packaging/*-generator packaging/{activate,rotate-dumps} packaging/debian/p*
 else
     echo "skipped: no shellcheck" >&2
 fi

@@ -12,7 +12,7 @@ Follows docs/start.md as a new user would, on machines that have only a package.
 purges the package, and checks that the files of the cluster stay.
 
 With OLDER, the program or the Debian package of an earlier release, it upgrades a running cluster of that
-release instead, under writers that hold locks.
+release instead, under writers and SQLite databases that hold locks.
 
 POHMELFS_BIN names the new program. Exit code 77 means that the test cannot run on this machine.
 TEXT
@@ -27,6 +27,7 @@ if [ $$ != 1 ]; then
     esac
     skip() { echo "skipped: it needs $*"; exit 77; }
     for tool in dpkg-deb rpmbuild apt ip tc pgrep /usr/lib/systemd/systemd; do command -v "$tool" >/dev/null || skip "$tool"; done
+    [ $# = 0 ] || /usr/bin/python3 -c 'import sqlite3' || skip "Python with sqlite3"
     { [ -e /dev/fuse ] && [ -L /bin ] && unshare --mount --net true; } || skip "root, /dev/fuse and a merged /usr"
     POHMELFS_BIN=${POHMELFS_BIN:-$("$root/scripts/static")}
     export POHMELFS_BIN

@@ -1,7 +1,9 @@
 # shellcheck shell=bash disable=SC2016
-# A part of run.sh. The package upgrades a cluster of the last release, while a program writes on each machine.
+# A part of run.sh. The package upgrades a cluster of the last release, while a script and three SQLite
+# databases write and hold locks on each machine.
 
-: "${work:?a directory}"
+: "${work:?a directory}" "${root:?the repository}"
+cp "$root/tests/package/database.py" "$work/packages/"
 hosts=(host1 host2 host3)
 
 # Saves files by renaming, and appends their numbers to a file that stays open and locked. Any failed call ends it.
@@ -17,21 +19,22 @@ for n in {1..20000}; do
 done
 false
 TEXT
-has_saved() { [ "$(wc -l <"$work/$1/root/saved")" -ge "$2" ]; } # HOST COUNT
+has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; } # FILE COUNT
 writers_go_on() {
-    local host
-    for host in "${hosts[@]}"; do await has_saved "$host" $(($(wc -l <"$work/$host/root/saved") + 10)); done
+    local ledger
+    for ledger in "$work"/host{1,2,3}/root/{saved,committed}; do await has_lines "$ledger" $(($(wc -l <"$ledger") + 10)); done
 }
 # Each machine asks, because a writer's own mount might refuse without asking the cluster.
 locks_are_held() {
     local host
     for host in "${hosts[@]}"; do
         on "$host" 'for log in /mnt/host{1,2,3}/log; do test "$(flock --nonblock -E 9 "$log" true; echo $?)" = 9; done'
+        on "$host" 'python3 database.py locked /mnt/host{1,2,3}-databases'
     done
 }
 
-step "a cluster of the last release, with a writer on each machine"
-for host in "${hosts[@]}"; do on "$host" 'dpkg -i before/*.deb; pohmelfs version; touch /root/saved'; done
+step "a cluster of the last release, with a writer and databases on each machine"
+for host in "${hosts[@]}"; do on "$host" 'dpkg -i before/*.deb; pohmelfs version; touch /root/{saved,committed}'; done
 on host1 'cd; pohmelfs keys init --hosts host1,host2,host3'
 for host in "${hosts[@]}"; do
     cp "$work/host1/root/pohmelfs-keys/$host.key" "$work/$host/root/"
@@ -43,12 +46,17 @@ for host in "${hosts[@]}"; do
     on "$host" 'pohmelfs mount /mnt'
     on "$host" '. writer' &
     writers+=($!)
+    on "$host" 'python3 database.py write "/mnt/$HOSTNAME-databases" /root' &
+    writers+=($!)
 done
 writers_go_on
+locks_are_held
 
 for host in "${hosts[@]}"; do
     step "the package replaces the mount and the servers of $host"
+    older=$(on "$host" 'cksum /usr/bin/pohmelfs')
     on "$host" 'dpkg -i pohmelfs_*.deb >/tmp/upgraded; grep "/mnt is served by" /tmp/upgraded'
+    [ "$(on "$host" 'cksum /usr/bin/pohmelfs')" != "$older" ]
     await is_healthy
     await on "$host" 'test -z "$(find /proc/[0-9]*/exe -lname "*/pohmelfs* (deleted)")"'
     writers_go_on
@@ -60,12 +68,13 @@ on host1 'pohmelfs cluster upgrade --key /root/pohmelfs-keys/admin.key'
 writers_go_on
 locks_are_held
 
-step "no call has failed, and every file is whole"
+step "no call has failed, and every file and database is whole"
 for host in "${hosts[@]}"; do touch "$work/$host/root/stop"; done
 for writer in "${writers[@]}"; do wait "$writer"; done
 for host in "${hosts[@]}"; do
     on "$host" 'pohmelfs fs get -r "/$HOSTNAME" /tmp; cd "/tmp/$HOSTNAME"; cmp log /root/saved
         while read -r n; do dd if=/packages/file bs=20k skip=$((n % 400)) count=1 status=none | cmp - "$n"; done <log
         echo "$HOSTNAME has saved $(wc -l <log) files"'
+    on "$host" 'pohmelfs fs get -r "/$HOSTNAME-databases" /tmp; python3 database.py check "/tmp/$HOSTNAME-databases" /root'
 done
 on host1 'pohmelfs check --deep --key /root/pohmelfs-keys/admin.key'
