@@ -217,7 +217,7 @@ Examples:
     Restore(restore::RestoreArgs),
     /// Probe a server over HTTP; exit code 0 if it is ready
     Health(health::HealthArgs),
-    /// Benchmark a running cluster with temporary files
+    /// Measure a cluster's disks, links and speed
     Bench(bench::BenchArgs),
     /// Watch over a directory of a data server. The data server starts this command itself
     #[command(hide = true)]

@@ -171,6 +171,7 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         | DataRequest::RebuildShard { .. }
         | DataRequest::AcceptState
         | DataRequest::Ping
+        | DataRequest::Probe(_)
         | DataRequest::Status => None,
     };
     lacking

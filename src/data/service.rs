@@ -116,6 +116,7 @@ async fn answer(
             return Ok((DataReply::Bytes, Box::pin(shards::rebuild(core, block, shard)).await?));
         }
         DataRequest::Ping => DataReply::Pong,
+        DataRequest::Probe(asked) => Box::pin(probe(core, asked)).await?,
         DataRequest::PutChunk { block, index, from } => {
             let bytes = match from {
                 Some(from) => Box::pin(fetch_chunk(core, from, block, index)).await?,
@@ -166,6 +167,11 @@ async fn answer(
         }
     };
     Ok((reply, Bytes::new()))
+}
+
+async fn probe(core: &Core, asked: crate::wire::probe::Probe) -> Result<DataReply, RpcError> {
+    let (map, disks) = (core.map(), core.with_store("time flushes", BlockStore::time_flushes));
+    crate::net::probe::answer(asked, &map, core.server.key(), disks).await.map(DataReply::Probed)
 }
 
 fn stat(core: &Core, caller: Role, id: BlockId) -> DataReply {

@@ -1,5 +1,6 @@
 //! What an operator sees of a server process: exit codes, messages, signals, health.
 
+mod bench;
 mod joining;
 mod machine;
 mod sites;

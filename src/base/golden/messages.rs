@@ -9,6 +9,7 @@ use crate::wire::dump::{BackupRequest, DumpReply, DumpRequest, RestoreProgress, 
 use crate::wire::frame::{Flags, Header};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::*;
+use crate::wire::probe::{Busy, Flushes, LinkSpeed, Member, Probe, Probed};
 use crate::wire::traffic::RequestKind;
 use crate::wire::{Class, Greeting, Hello, Program, Role, RpcError, VersionRange};
 
@@ -21,6 +22,20 @@ where
     let samples = of(name, values);
     covers(name, source, &samples);
     check(file, samples);
+}
+
+fn probes() -> [Probe; 5] {
+    let [meta, data] = [Member::Meta(NodeId(1)), Member::Data(NodeId(2))].map(Probe::Link);
+    [meta, data, Probe::Disks, Probe::Echo { bytes: "e".into(), reply_len: 3 }, Probe::Busy]
+}
+
+fn probed() -> [Probed; 3] {
+    let flushes = Flushes { device: 1, median_micros: 2, max_micros: 3 };
+    [
+        Probed::Busy(Busy { processors: [(1, 2)].into(), threads: [(3, 4)].into(), disks: [(5, 6)].into() }),
+        Probed::Disks(vec![("/a".into(), Ok(flushes)), ("/b".into(), Err("e".into()))]),
+        Probed::Link(LinkSpeed { round_trip_micros: 1, send_rate: 2, receive_rate: 3 }),
+    ]
 }
 
 #[test]
@@ -161,6 +176,7 @@ fn golden_meta_messages() {
             super::snapshots::flushes_below(),
             super::background::requests(),
             vec![MetaRequest::Progress],
+            probes().map(MetaRequest::Probe).to_vec(),
             vec![MetaRequest::MakeRoom],
             super::machines::requests(),
             vec![super::sessions::renewal()],
@@ -238,6 +254,7 @@ fn golden_meta_messages() {
             vec![super::sessions::renewed()],
             super::sites::replies(),
             vec![MetaReply::TrustUnderLocks(Box::default())],
+            probed().map(MetaReply::Probed).to_vec(),
         ]
         .concat(),
     );
@@ -351,6 +368,7 @@ fn golden_data_messages() {
         DataRequest::Ping,
         DataRequest::Import { block: block() },
         DataRequest::RebuildShard { block: block(), shard: block() },
+        DataRequest::Probe(Probe::Busy),
     ];
     for request in &requests {
         let is_write =
@@ -386,6 +404,7 @@ fn golden_data_messages() {
         }),
         DataReply::Relayed(vec![NodeId(300)]),
         DataReply::Pong,
+        DataReply::Probed(Probed::Echo("e".into())),
     ];
     freeze("DataReply", "data_reply", "src/base/wire/data.rs", replies);
 }

@@ -127,6 +127,9 @@ impl Level {
     /// From this level on, the feed of changes can name their authors.
     #[doc(hidden)]
     pub const AUDIT: Self = Self(7);
+    /// Programs that know this level answer the probes of `pohmelfs bench`, at any level of their cluster.
+    #[doc(hidden)]
+    pub const PROBES: Self = Self(7);
     /// From this level on, mounts report their fences.
     #[doc(hidden)]
     pub const FENCES: Self = Self(7);

@@ -93,6 +93,9 @@ pub enum DataRequest {
     /// Compute a shard of a coded block, for its keeper in the other site. Answered by `Bytes`.
     #[doc(hidden)]
     RebuildShard { block: BlockRef, shard: BlockRef },
+    /// Measure something on the server that is asked.
+    #[doc(hidden)]
+    Probe(super::probe::Probe),
 }
 
 /// State of one replica.
@@ -145,4 +148,7 @@ pub enum DataReply {
     /// To `Ping`.
     #[doc(hidden)]
     Pong,
+    /// To `Probe`.
+    #[doc(hidden)]
+    Probed(super::probe::Probed),
 }

@@ -25,26 +25,7 @@ pub use super::renewal::KeepAlive;
 use super::rights::{RightsRequest, Trust};
 pub use super::topic::Topic;
 
-/// Kinds of frames. Each range of numbers belongs to one kind of sender.
-pub mod kind {
-    /// A [`super::MetaRequest`] to any metadata server.
-    pub const META: u16 = 0x100;
-    /// As [`META`], for a request for records from a client whose leases hold. A follower answers it from its
-    /// own state, or declines with an empty reply.
-    #[doc(hidden)]
-    pub const LEASED: u16 = 0x101;
-    /// Consensus messages between metadata servers have the kinds from this number up to [`RAFT_LAST`].
-    pub const RAFT_FIRST: u16 = 0x200;
-    /// The highest kind that a consensus message can have.
-    pub const RAFT_LAST: u16 = 0x27f;
-    /// A [`super::PeerRequest`] from one metadata server to another.
-    pub const PEER: u16 = 0x280;
-    /// A request by which metadata servers divide the leader's work.
-    #[doc(hidden)]
-    pub const DIVISION: u16 = 0x281;
-    /// A [`super::DataRequest`] to a data server.
-    pub const DATA: u16 = 0x300;
-}
+pub mod kind;
 
 /// An update, with the numbers by which the server recognizes a resend and applies the update only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,6 +252,9 @@ pub enum MetaRequest {
     /// A server has received this order during an audit.
     #[doc(hidden)]
     NoteOrder(std::sync::Arc<crate::types::audit::Origin>, String),
+    /// Measure something on the server that is asked.
+    #[doc(hidden)]
+    Probe(super::probe::Probe),
 }
 
 impl MetaRequest {
@@ -631,6 +615,9 @@ pub enum MetaReply {
     /// As `Trust`, for a data server, while versions of objects are locked.
     #[doc(hidden)]
     TrustUnderLocks(Box<super::rights::Trust>),
+    /// To `Probe`.
+    #[doc(hidden)]
+    Probed(super::probe::Probed),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -23,6 +23,8 @@ pub mod metric;
 pub mod needs;
 pub mod owners;
 mod peers;
+#[doc(hidden)]
+pub mod probe;
 mod program;
 pub mod recovery;
 #[doc(hidden)]

@@ -103,6 +103,7 @@ impl Need {
             MetaRequest::Attributed(..) | MetaRequest::Audit(_) => Self::Admin,
             MetaRequest::Check
             | MetaRequest::Progress
+            | MetaRequest::Probe(_)
             | MetaRequest::Blocks { .. }
             | MetaRequest::Fates { .. }
             | MetaRequest::Members(_)
@@ -211,6 +212,7 @@ impl Need {
             | DataRequest::Verify { .. }
             | DataRequest::List { .. }
             | DataRequest::AcceptState
+            | DataRequest::Probe(_)
             | DataRequest::Disk { .. }
             | DataRequest::Directory { .. } => Self::Admin,
         }
@@ -228,9 +230,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
             let runs = blocks.chunk_by(|a, b| a.block.session == b.block.session);
             runs.map(|run| run[0].block.session).collect()
         }
-        MetaRequest::Sites(SitesRequest::Waive(waiver) | SitesRequest::Return(waiver)) => {
-            vec![waiver.session]
-        }
+        MetaRequest::Sites(SitesRequest::Waive(own) | SitesRequest::Return(own)) => vec![own.session],
         MetaRequest::KeepAlive(keep_alive) => vec![keep_alive.session],
         MetaRequest::Renew(renewal) => vec![renewal.keep_alive.session],
         MetaRequest::Lease(lease) => Vec::from_iter((lease.session != SessionId(0)).then_some(lease.session)),
@@ -265,6 +265,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Page(_)
         | MetaRequest::Check
         | MetaRequest::Progress
+        | MetaRequest::Probe(_)
         | MetaRequest::Blocks { .. }
         | MetaRequest::Fates { .. }
         | MetaRequest::Members(_)

@@ -43,14 +43,14 @@ struct DataLine {
     bytes_per_second: f64,
 }
 
-fn size(text: &str) -> Result<u64, String> {
+pub(super) fn size(text: &str) -> Result<u64, String> {
     let wanted = || "give a number above 0, followed by K, M, G or T if needed, for instance 64M".to_owned();
     units::bytes(text).filter(|size| (1..=1 << 44).contains(size)).ok_or_else(wanted)
 }
 
 pub(super) async fn run(global: &Global, args: &DataArgs) -> Result<(), Failure> {
     let client = super::connect(global, "pohmelfs bench data").await?;
-    let lines = super::in_own_directory(&client, async |dir| measure(&client, &dir, args).await).await;
+    let lines = super::in_own_directory(&client, "/", async |dir| measure(&client, &dir, args).await).await;
     client.close().await;
     show(&lines?, args.json)
 }
@@ -92,13 +92,13 @@ async fn measure(client: &Client, dir: &str, args: &DataArgs) -> Result<Vec<Data
 
 /// A source of bytes that cannot be compressed. It uses xorshift64, eight bytes at a time, so that making the
 /// bytes costs less than sending them.
-struct Noise {
+pub(super) struct Noise {
     state: u64,
     left: u64,
 }
 
 impl Noise {
-    fn new(seed: u64, len: u64) -> Self {
+    pub(super) fn new(seed: u64, len: u64) -> Self {
         Self { state: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1, left: len }
     }
 }
@@ -124,7 +124,7 @@ impl AsyncRead for Noise {
 }
 
 /// Discards everything written to it.
-struct Nowhere;
+pub(super) struct Nowhere;
 
 impl AsyncWrite for Nowhere {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {

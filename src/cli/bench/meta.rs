@@ -64,7 +64,7 @@ pub(super) struct MetaArgs {
     json: bool,
 }
 
-fn length(word: &str) -> Result<Duration, &'static str> {
+pub(super) fn length(word: &str) -> Result<Duration, &'static str> {
     let allowed = Duration::from_millis(50)..=Duration::from_secs(600);
     text::seconds(word)
         .ok()
@@ -84,7 +84,8 @@ pub(super) async fn run(global: &Global, args: &MetaArgs) -> Result<(), Failure>
         }
         clients.push(client);
     }
-    let lines = super::in_own_directory(&clients[0], async |dir| measure(&clients, &dir, args).await).await;
+    let lines =
+        super::in_own_directory(&clients[0], "/", async |dir| measure(&clients, &dir, args).await).await;
     for client in clients {
         client.close().await;
     }
@@ -135,14 +136,14 @@ async fn make_names(
 }
 
 #[derive(Clone)]
-struct Workplace {
+pub(super) struct Workplace {
     client: Client,
     caller: usize,
     parent: InodeId,
 }
 
 /// A place for each caller: a directory of its own below `dir`, or `dir` itself if shared.
-async fn places(
+pub(super) async fn places(
     clients: &[Client],
     dir: &str,
     callers: usize,
@@ -158,7 +159,7 @@ async fn places(
 }
 
 /// Runs each caller in a task of its own, and merges their samples.
-async fn together<F>(callers: impl Iterator<Item = F>) -> Result<Samples, ClientError>
+pub(super) async fn together<F>(callers: impl Iterator<Item = F>) -> Result<Samples, ClientError>
 where
     F: Future<Output = Result<Samples, ClientError>> + Send + 'static,
 {
@@ -168,11 +169,7 @@ where
         task.await.unwrap_or_else(|| Ok(Samples::default()))
     }))
     .await?;
-    let mut samples = Samples::default();
-    for one in results {
-        samples.extend(one);
-    }
-    Ok(samples)
+    Ok(Samples::merged(results))
 }
 
 /// The time of one measurement, without the warm-up. An operation counts only if it lies within this time.
@@ -197,7 +194,11 @@ impl Window {
 }
 
 /// Creates `each` files in every one of the `places`.
-async fn fill(places: &[Workplace], each: u64, made: &indicatif::ProgressBar) -> Result<(), ClientError> {
+pub(super) async fn fill(
+    places: &[Workplace],
+    each: u64,
+    made: &indicatif::ProgressBar,
+) -> Result<(), ClientError> {
     let names = (0..each).flat_map(|number| places.iter().map(move |place| Ok((place, number))));
     stream::iter(names)
         .try_for_each_concurrent(FILLERS, async |(place, number)| {
@@ -210,32 +211,31 @@ async fn fill(places: &[Workplace], each: u64, made: &indicatif::ProgressBar) ->
         .await
 }
 
-async fn creates(place: Workplace, time: Duration) -> Result<Samples, ClientError> {
+pub(super) async fn creates(place: Workplace, time: Duration) -> Result<Samples, ClientError> {
+    let Workplace { client, caller, parent } = &place;
+    repeat(time, |number| client.create_at(*parent, name(*caller, number), 0o600, true)).await
+}
+
+/// Looks up random names that exist in `place`; `each` is the number of these names.
+pub(super) async fn lookups(place: Workplace, each: u64, time: Duration) -> Result<Samples, ClientError> {
+    let Workplace { client, caller, parent } = &place;
+    repeat(time, |_| async move { client.lookup(*parent, &name(*caller, runtime::random_below(each))).await })
+        .await
+}
+
+/// Makes one call after the other, each with its number, for a warm-up and then for `time`.
+pub(super) async fn repeat<T, F>(time: Duration, call: impl Fn(u64) -> F) -> Result<Samples, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
     let (window, mut samples, mut number) = (Window::of(time), Samples::default(), 0);
     loop {
         let from = runtime::now();
         if from >= window.end {
             return Ok(samples);
         }
-        place.client.create_at(place.parent, name(place.caller, number), 0o600, true).await?;
+        call(number).await?;
         number += 1;
-        let to = runtime::now();
-        if window.counts(from, to) {
-            samples.push(to - from);
-        }
-    }
-}
-
-/// Looks up random names that exist in `place`; `each` is the number of these names.
-async fn lookups(place: Workplace, each: u64, time: Duration) -> Result<Samples, ClientError> {
-    let (window, mut samples) = (Window::of(time), Samples::default());
-    loop {
-        let from = runtime::now();
-        if from >= window.end {
-            return Ok(samples);
-        }
-        let number = runtime::random_below(each);
-        place.client.lookup(place.parent, &name(place.caller, number)).await?;
         let to = runtime::now();
         if window.counts(from, to) {
             samples.push(to - from);

@@ -4,8 +4,11 @@
 //! or Ctrl-C.
 //! Not here: comparisons with other systems (`scripts/bench`).
 
+mod bounds;
 mod data;
+mod hardware;
 mod meta;
+mod overview;
 mod samples;
 
 use std::process::ExitCode;
@@ -23,11 +26,14 @@ use crate::types::FsError;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
+  pohmelfs bench
   pohmelfs bench meta --callers 16
   pohmelfs bench data --size 256M")]
 pub(super) struct BenchArgs {
     #[command(subcommand)]
-    what: What,
+    what: Option<What>,
+    #[command(flatten)]
+    overview: overview::OverviewArgs,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -40,8 +46,13 @@ enum What {
 
 pub(super) async fn run(global: &Global, args: &BenchArgs) -> Result<ExitCode, Failure> {
     match &args.what {
-        What::Meta(args) => meta::run(global, args).await?,
-        What::Data(args) => data::run(global, args).await?,
+        None => Box::pin(overview::run(global, &args.overview)).await?,
+        // The rule that clap has for this would refuse `bench --cluster ADDRESS meta` too.
+        Some(_) if args.overview != overview::OverviewArgs::default() => {
+            return Err(Failure::usage("give the flags of `meta` or `data` after that word"));
+        }
+        Some(What::Meta(args)) => meta::run(global, args).await?,
+        Some(What::Data(args)) => data::run(global, args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -69,10 +80,13 @@ async fn connect(global: &Global, label: &str) -> Result<Client, Failure> {
 /// Makes a directory for a bench, runs the bench, and removes the directory even if the bench failed.
 async fn in_own_directory<R>(
     client: &Client,
+    parent: &str,
     bench: impl AsyncFnOnce(String) -> Result<R, ClientError>,
 ) -> Result<R, Failure> {
-    let dir = format!("/bench-{:016x}", runtime::random_u64());
-    client.mkdir(&dir, 0o700).await.map_err(Failure::new)?;
+    let dir = format!("{}/bench-{:016x}", parent.trim_end_matches('/'), runtime::random_u64());
+    client.mkdir(&dir, 0o700).await.map_err(|e| {
+        Failure::new(format!("{e}; `pohmelfs bench --dir PATH` measures in another directory"))
+    })?;
     let outcome = unless_interrupted(bench(dir.clone())).await;
     if outcome.is_err() {
         text::note(&format!("pohmelfs: removing {dir} and the files in it; Ctrl-C leaves them there\n"));

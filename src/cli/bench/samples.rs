@@ -35,9 +35,9 @@ impl Samples {
         self.micros.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
     }
 
-    /// Adds the samples of another caller.
-    pub(super) fn extend(&mut self, other: Self) {
-        self.micros.extend(other.micros);
+    /// The samples of several callers as one.
+    pub(super) fn merged(all: Vec<Self>) -> Self {
+        Self { micros: all.into_iter().flat_map(|one| one.micros).collect() }
     }
 
     /// Computes the figures.

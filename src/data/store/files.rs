@@ -185,6 +185,15 @@ impl Files {
         written.and(self.remove(folder, &path))
     }
 
+    /// Times flushes of a temporary file, and removes it.
+    pub(super) fn time_flushes(&self) -> io::Result<crate::wire::probe::Flushes> {
+        let path =
+            self.folders[0].path.join(format!("flushes-{:x}{TEMP_SUFFIX}", crate::runtime::random_u64()));
+        let device = self.disk.space(&self.path)?.device;
+        let timed = crate::net::probe::flushes(&*self.create(0, &path)?, device);
+        self.remove(0, &path).and(timed)
+    }
+
     fn create(&self, folder: usize, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         self.listings.change(folder, [None, Some(path)], || self.disk.create(path))
     }

@@ -11,6 +11,7 @@ use super::directory::{BLOCK_PATIENCE, Outcomes};
 use super::format::{fanout, file_len};
 use crate::runtime::Instant;
 use crate::types::{BLOCK_LEN_MAX, PAGE_LEN};
+use crate::wire::probe::Probed;
 
 /// The time between two probes of a directory in which no write fails.
 const PERIOD: Duration = Duration::from_secs(300);
@@ -48,6 +49,19 @@ impl BlockStore {
                 }
             }
         }
+    }
+
+    /// Times flushes in one directory after the other, for `pohmelfs bench`.
+    pub(crate) fn time_flushes(&self) -> Probed {
+        let timed = self.directories.iter().filter(|directory| !directory.is_removed()).map(|directory| {
+            let flushes = if directory.takes_writes() {
+                directory.with_files(BLOCK_PATIENCE, |files| files.time_flushes()).map_err(|e| e.to_string())
+            } else {
+                Err("it takes no writes: see `pohmelfs status`".to_owned())
+            };
+            (directory.path.display().to_string(), flushes)
+        });
+        Probed::Disks(timed.collect())
     }
 
     /// What the probes have found out about the directory at `path`.

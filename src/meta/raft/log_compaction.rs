@@ -124,6 +124,11 @@ impl Consensus {
         self.shared.log.flaw()
     }
 
+    /// Times flushes on the disk of the log.
+    pub(crate) async fn time_flushes(&self) -> crate::wire::probe::Probed {
+        self.shared.log.time_flushes().await
+    }
+
     /// Tells this node the sum of the reserves of all metadata servers that share its disk, in bytes.
     pub fn share_disk(&self, reserve: u64) {
         self.shared.disk_reserve.store(reserve, Ordering::Relaxed);

@@ -58,6 +58,7 @@ fn order_in(request: &MetaRequest) -> Option<String> {
         | MetaRequest::Attributed(..)
         | MetaRequest::Check
         | MetaRequest::Progress
+        | MetaRequest::Probe(_)
         | MetaRequest::Blocks { .. }
         | MetaRequest::Fates { .. }
         | MetaRequest::Backup(_)

@@ -70,6 +70,7 @@ use crate::wire::background::BackgroundRequest::{SetPacking, SetRateAuto};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
+use crate::wire::rights::RightsRequest;
 use crate::wire::sites::SitesRequest::{self, Map};
 use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, Program, RpcError};
@@ -279,6 +280,7 @@ impl Service {
             MetaRequest::Page(topic) => Ok(report_reply(self.status()?.page(topic).await)),
             MetaRequest::Space { cred, query } => Box::pin(self.space(&cred, query, deadline)).await,
             MetaRequest::Progress => Ok(MetaReply::Progress(self.progress())),
+            MetaRequest::Probe(probe) => Box::pin(self.probe(probe)).await,
             MetaRequest::Check => self.check(deadline).await,
             MetaRequest::Blocks { node, after, limit } => newest().await?.blocks(node, after, limit),
             MetaRequest::Fates { blocks } => self.newest_blocks(&blocks, deadline).await?.fates(&blocks),
@@ -288,9 +290,7 @@ impl Service {
             }
             MetaRequest::Replaced { node, address } => Ok(self.replaced(node, address)),
             MetaRequest::FilesFree => Ok(self.files_free()),
-            MetaRequest::Rights(ask) if !ask.changes() => {
-                Box::pin(self.trustee.tell(caller, &ask, deadline)).await
-            }
+            MetaRequest::Rights(ask) if !ask.changes() => self.trust(caller, &ask, deadline).await,
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
             MetaRequest::Sites(Map { newer_than }) => self.sites_map(newer_than, deadline).await,
@@ -342,6 +342,15 @@ impl Service {
 
     async fn homes(&self, node: NodeId, ids: &[BlockId], deadline: Instant) -> Result<MetaReply, RpcError> {
         self.newest_blocks(ids, deadline).await?.homes(node, ids)
+    }
+
+    async fn trust(&self, to: &PeerInfo, ask: &RightsRequest, by: Instant) -> Result<MetaReply, RpcError> {
+        Box::pin(self.trustee.tell(to, ask, by)).await
+    }
+
+    async fn probe(&self, probe: crate::wire::probe::Probe) -> Result<MetaReply, RpcError> {
+        let (map, disks) = (self.map()?, self.consensus.time_flushes());
+        crate::net::probe::answer(probe, &map, self.peers.key(), disks).await.map(MetaReply::Probed)
     }
 
     fn progress(&self) -> u64 {

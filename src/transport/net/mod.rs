@@ -25,6 +25,9 @@ mod local;
 mod meter;
 mod outbox;
 mod pipe;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod probe;
 mod request_limits;
 mod serve;
 mod server;

@@ -12,6 +12,8 @@ mod adaptive_timeout;
 mod addresses;
 mod backoff;
 mod buffers;
+#[cfg(feature = "server")]
+pub(crate) mod busy;
 #[doc(hidden)]
 pub mod cache;
 pub mod disk;

@@ -19,6 +19,7 @@ use super::scan::{SUFFIX_NEW, Segment};
 use super::{Log, Shared};
 use crate::runtime::disk::{self, DiskFile};
 use crate::runtime::{self, Failures, Instant};
+use crate::wire::probe::{Flushes, Probed};
 
 /// Time between two looks.
 const LOOK: Duration = Duration::from_secs(3);
@@ -61,6 +62,14 @@ impl Log {
             Some(waited) => Some(format!("has waited {} s for its disk", waited.as_secs())),
             None => findings.failure.as_ref().map(|failure| format!("is not safe on its disk: {failure}")),
         }
+    }
+
+    /// Times flushes beside the log, for `pohmelfs bench`.
+    pub(in super::super) async fn time_flushes(&self) -> Probed {
+        let shared = self.handle.shared.clone();
+        let dir = shared.dir.display().to_string();
+        let timed = runtime::blocking("time flushes", move || time_flushes(&shared)).await;
+        Probed::Disks(vec![(dir, timed.map_err(|error| error.to_string()))])
     }
 
     /// Lets the next looks read all records from the disk.
@@ -142,6 +151,14 @@ fn lost_copies(shared: &Shared) -> io::Result<Vec<(Arc<Segment>, PathBuf)>> {
     let oldest = shared.state.lock().segments.front().map_or(0, |segment| segment.number);
     lost.retain(|(segment, _)| segment.number >= oldest);
     Ok(lost)
+}
+
+/// After a crash, the next start removes the file because of its suffix.
+fn time_flushes(shared: &Shared) -> io::Result<Flushes> {
+    let path = shared.dir.join(format!("flushes-{:x}.{SUFFIX_NEW}", runtime::random_u64()));
+    let device = shared.disk.space(&shared.dir)?.device;
+    let timed = crate::net::probe::flushes(&*shared.disk.create(&path)?, device);
+    shared.disk.unlink(&path).and(timed)
 }
 
 /// A full disk is no failure here: the status knows the free space.
