@@ -85,14 +85,18 @@ impl Service {
         self.linearize(deadline).await?;
         self.counts.queries.fetch_add(1, Ordering::Relaxed);
         let key = if let Proof::Key(key) = &caller.proof { Some(&**key) } else { None };
-        self.read(|view, epoch| {
-            let result = if matches!(query, PastQuery::List { name: Some(_), .. }) {
-                namespace::snapshots::answer_with(&mut self.catalog.lock(), view, key, cred, query)?
-            } else {
-                namespace::snapshots::answer(view, key, cred, query)?
-            };
-            Ok(MetaReply::Past { result, epoch })
-        })
+        if matches!(query, PastQuery::List { name: Some(_), .. }) {
+            // This read changes the catalog, so it is not broken off and repeated.
+            return self.read(|view, epoch| {
+                let result =
+                    namespace::snapshots::answer_with(&mut self.catalog.lock(), view, key, cred, query)?;
+                Ok(MetaReply::Past { result, epoch })
+            });
+        }
+        let answer = self.reader.read_async(|_, view, epoch| {
+            Ok(MetaReply::Past { result: namespace::snapshots::answer(view, key, cred, query)?, epoch })
+        });
+        answer.await
     }
 
     /// Answers a query for a client that does not recall delegations itself. If the query touches inodes that

@@ -20,7 +20,8 @@ impl Service {
             return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });
         }
         self.linearize(deadline).await?;
-        self.read(|view, _| namespace::space::answer(view, cred, query)).map(MetaReply::Space)
+        let answer = self.reader.read_async(|_, view, _| namespace::space::answer(view, cred, query.clone()));
+        answer.await.map(MetaReply::Space)
     }
 }
 

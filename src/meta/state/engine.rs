@@ -216,9 +216,20 @@ impl Engine {
     /// Calls `each` for the records with `from <= key < to`. A key that a batch changes meanwhile has its old
     /// or its new value.
     pub(super) fn scan(&self, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), ViewError> {
+        self.scan_through(from, to, None, each)
+    }
+
+    /// As [`Engine::scan`], with `pages` in place of the cache of the tables.
+    pub(super) fn scan_through(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        pages: Option<&dyn Pages>,
+        each: Each<'_>,
+    ) -> Result<(), ViewError> {
         let (mut next, mut tombstones) = (Some(Key::from(from)), self.gaps.begin_scan());
         while let Some(from) = next.take().filter(|from| from[..] < *to) {
-            let scanned = self.scan_all(from, to, &mut |(key, value)| {
+            let scanned = self.scan_all(from, to, pages, &mut |(key, value)| {
                 if let Some(value) = value {
                     tombstones.end(key);
                     return each(key, value);
@@ -237,9 +248,13 @@ impl Engine {
         &self,
         mut from: Key,
         to: &[u8],
+        pages: Option<&dyn Pages>,
         each: &mut dyn FnMut(Record<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let below = self.base.as_ref().map(|base| base.sections.cursor(&base.tables.cache, &from, Some(to)));
+        let below = self
+            .base
+            .as_ref()
+            .map(|base| base.sections.cursor(pages.unwrap_or(&base.tables.cache), &from, Some(to)));
         let mut below = below.transpose()?;
         let mut pass = |newer: Option<Record<'_>>| match &mut below {
             Some(below) => below.merge(newer, &mut |record| Ok(each(record))),

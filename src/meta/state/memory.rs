@@ -14,6 +14,7 @@ use super::core::Core;
 use super::engine::Engine;
 use super::memtable::Memtable;
 use super::record::Stamp;
+use super::table::Pages;
 use crate::namespace::{Change, Key, View, ViewError};
 
 /// Entries that the applier copies from the memtable at a time during a scan. Most scans want one or two, so
@@ -60,6 +61,21 @@ impl Memory {
         Ok(known.get_or_init(|| value).clone())
     }
 
+    /// As [`View::scan`], with `pages` in place of the cache of the tables.
+    pub(super) fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        pages: Option<&dyn Pages>,
+        each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ViewError> {
+        if from >= to {
+            return Ok(());
+        }
+        let memtable = self.memtable.range(Key::from(from)..Key::from(to));
+        merge_scan(memtable, self.engine()?, (from, to), pages, each).map(|_| ())
+    }
+
     pub(super) fn engine(&self) -> Result<&Arc<Engine>, ViewError> {
         self.engine.as_ref().ok_or_else(|| ViewError { reason: "the state is shut down".into() })
     }
@@ -92,13 +108,7 @@ impl View for ReadView<'_> {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
-        if from >= to {
-            return Ok(());
-        }
-        let memtable = self.memory.memtable.range(Key::from(from)..Key::from(to));
-        merge_scan(memtable, self.memory.engine()?, (from, to), each)
-            .map(|_| ())
-            .inspect_err(|e| self.core.damaged(&e.reason))
+        self.memory.scan(from, to, None, each).inspect_err(|e| self.core.damaged(&e.reason))
     }
 }
 
@@ -158,7 +168,7 @@ impl View for ApplyView<'_> {
             let next = if chunk.len() == chunk_len { chunk.pop() } else { None };
             let end = next.map_or_else(|| to.clone(), |(key, _)| key);
             let entries = chunk.iter().map(|(key, value)| (key, value));
-            let flow = merge_scan(entries, &engine, (&from[..], &end[..]), each)
+            let flow = merge_scan(entries, &engine, (&from[..], &end[..]), None, each)
                 .inspect_err(|e| self.core.damaged(&e.reason))?;
             if flow.is_break() {
                 break;
@@ -176,6 +186,7 @@ fn merge_scan<'a>(
     memtable: impl Iterator<Item = (&'a Key, &'a Option<Bytes>)>,
     engine: &Engine,
     (from, to): (&[u8], &[u8]),
+    pages: Option<&dyn Pages>,
     each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, ViewError> {
     let mut memtable = memtable.peekable();
@@ -189,7 +200,7 @@ fn merge_scan<'a>(
         stored.map_or(ControlFlow::Continue(()), |value| each(key, &Bytes::copy_from_slice(value)))
     };
     let mut flow = ControlFlow::Continue(());
-    engine.scan(from, to, &mut |key, value| {
+    engine.scan_through(from, to, pages, &mut |key, value| {
         flow = up_to(key, Some(value));
         flow
     })?;

@@ -26,6 +26,7 @@ use super::filter::{FILTER_LEN, Filter, Probe};
 use super::page::{Page, PageWriter, Record};
 use super::snapshot::{Fault, RECORD_HEAD_LEN};
 use crate::StoreError;
+use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::types::codec;
 
@@ -52,7 +53,13 @@ impl Pointer {
     }
 
     fn read(self, file: &dyn DiskFile) -> Result<Vec<u8>, Fault> {
-        self.check(file.read_at(self.at, self.len)?)
+        let read = match file.try_read_at(self.at, self.len) {
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                runtime::block_in_place(|| file.read_at(self.at, self.len))
+            }
+            read => read,
+        };
+        self.check(read?)
     }
 
     fn check(self, bytes: Vec<u8>) -> Result<Vec<u8>, Fault> {
@@ -88,6 +95,11 @@ impl Folder {
 /// Gives the pages of tables, usually through a cache.
 pub(super) trait Pages {
     fn page(&self, table: &Arc<Table>, pointer: Pointer) -> Result<Page, StoreError>;
+
+    /// The top level of the index.
+    fn top<'t>(&self, table: &'t Arc<Table>) -> Result<&'t [(Bytes, Pointer)], StoreError> {
+        table.top()
+    }
 }
 
 /// An open table.
@@ -173,8 +185,12 @@ impl Table {
 
     /// The page, if the kernel has it in memory. Any fault is left to [`Table::read_page`].
     pub(super) fn try_read_page(&self, pointer: Pointer) -> Option<Page> {
-        let bytes = self.file.read().try_read_at(pointer.at, pointer.len).ok();
-        Page::unpack(bytes.filter(|bytes| xxh3_64(bytes) == pointer.checksum)?.into()).ok()
+        Page::unpack(self.try_read(pointer)?.into()).ok()
+    }
+
+    fn try_read(&self, pointer: Pointer) -> Option<Vec<u8>> {
+        let bytes = self.file.read().try_read_at(pointer.at, pointer.len).ok()?;
+        pointer.check(bytes).ok()
     }
 
     /// Asks the disk for a page, and does not wait for it.
@@ -182,7 +198,16 @@ impl Table {
         self.file.read().prefetch(pointer.at, pointer.len);
     }
 
-    fn top(&self) -> Result<&[(Bytes, Pointer)], StoreError> {
+    /// As [`Table::top`], if that needs no wait for the disk.
+    pub(super) fn try_top(&self) -> Option<&[(Bytes, Pointer)]> {
+        if let Some(top) = self.top.get() {
+            return Some(top);
+        }
+        let top = codec::decode(&self.try_read(self.name.top)?).ok()?;
+        Some(self.top.get_or_init(|| top))
+    }
+
+    pub(super) fn top(&self) -> Result<&[(Bytes, Pointer)], StoreError> {
         if let Some(top) = self.top.get() {
             return Ok(top);
         }
@@ -191,16 +216,15 @@ impl Table {
         Ok(self.top.get_or_init(|| top))
     }
 
-    /// The filter and the pointer in record `slot` of an index page.
-    fn entry<'a>(&self, index: &'a Page, slot: usize) -> Result<(&'a [u8; FILTER_LEN], Pointer), StoreError> {
-        let entry = index.record(slot).and_then(|(_, value)| value?.split_first_chunk());
-        let entry = entry.and_then(|(filter, pointer)| Some((filter, codec::decode(pointer).ok()?)));
-        entry.ok_or_else(|| self.failed("an index page is malformed"))
+    /// The pointer in record `slot` of an index page.
+    fn pointer(&self, index: &Page, slot: usize) -> Result<Pointer, StoreError> {
+        let pointer = index.record(slot).and_then(|(_, value)| codec::decode(value?.get(FILTER_LEN..)?).ok());
+        pointer.ok_or_else(|| self.failed("an index page is malformed"))
     }
 
     /// The number of the index page for `key`, that page, and the slot in it.
     fn locate(self: &Arc<Self>, pages: &dyn Pages, key: &[u8]) -> Result<(usize, Page, usize), StoreError> {
-        let top = self.top()?;
+        let top = pages.top(self)?;
         let number = top.partition_point(|(first, _)| first[..] <= *key).saturating_sub(1);
         let index = pages.page(self, top.get(number).ok_or_else(|| self.failed("it has no pages"))?.1)?;
         let slot = index.seek(key);
@@ -216,10 +240,11 @@ impl Table {
         probe: Probe,
     ) -> Result<Option<Option<Bytes>>, StoreError> {
         let (_, index, slot) = self.locate(pages, key)?;
-        let (filter, pointer) = self.entry(&index, slot)?;
-        if !probe.passes(filter) {
+        let filter = index.record(slot).and_then(|(_, value)| value?.get(..FILTER_LEN));
+        if filter.is_some_and(|filter| !probe.passes(filter)) {
             return Ok(None);
         }
+        let pointer = self.pointer(&index, slot)?;
         Ok(pages.page(self, pointer)?.find(key, probe).map(|(_, value)| value.map(Bytes::copy_from_slice)))
     }
 
@@ -242,7 +267,7 @@ impl<'a> TableCursor<'a> {
     /// Returns a cursor at the first record whose key is not below `from`.
     pub(super) fn seek(table: &'a Arc<Table>, pages: &dyn Pages, from: &[u8]) -> Result<Self, StoreError> {
         let (index_number, index, slot) = table.locate(pages, from)?;
-        let page = pages.page(table, table.entry(&index, slot)?.1)?;
+        let page = pages.page(table, table.pointer(&index, slot)?)?;
         let mut cursor = Self { table, index_number, index, slot, at: page.seek(from), page };
         cursor.turn_page(pages).map(|()| cursor)
     }
@@ -266,7 +291,7 @@ impl<'a> TableCursor<'a> {
             let Some((_, next)) = self.table.top()?.get(self.index_number) else { return Ok(()) };
             (self.index, self.slot) = (pages.page(self.table, *next)?, 0);
         }
-        (self.page, self.at) = (pages.page(self.table, self.table.entry(&self.index, self.slot)?.1)?, 0);
+        (self.page, self.at) = (pages.page(self.table, self.table.pointer(&self.index, self.slot)?)?, 0);
         Ok(())
     }
 }

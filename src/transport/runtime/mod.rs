@@ -54,7 +54,7 @@ pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes,
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;
 #[doc(hidden)]
-pub use task::Boxed;
+pub use task::{Boxed, block_in_place};
 pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now};
 #[doc(hidden)]
 pub use throughput::Throughput;

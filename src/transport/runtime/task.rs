@@ -20,6 +20,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -295,6 +296,16 @@ async fn blocking_erased(name: &'static str, f: Box<dyn FnOnce() -> Outcome + Se
     }
 }
 
+/// Runs `f`, which waits for a disk, while another thread takes over the other tasks of this one. The calling
+/// task stands still, so prefer [`blocking`]. A runtime of one thread, as in a simulation, only calls `f`.
+pub fn block_in_place<T>(f: impl FnOnce() -> T) -> T {
+    if Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        tokio::task::block_in_place(f)
+    } else {
+        f()
+    }
+}
+
 /// Lets every other runnable task run first.
 pub async fn yield_now() {
     tokio::task::yield_now().await;
@@ -328,6 +339,16 @@ mod tests {
     use std::sync::atomic::{AtomicBool, AtomicUsize};
 
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_one_blocks_in_place() {
+        let waiter = spawn("waiter", async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            let _other = spawn("other", async move { sender.send(7).unwrap() });
+            block_in_place(|| receiver.recv_timeout(Duration::from_secs(50)))
+        });
+        assert_eq!(waiter.await, Some(Ok(7)));
+    }
 
     #[tokio::test]
     async fn a_stop_reaches_all_tasks_and_waits_for_their_end() {

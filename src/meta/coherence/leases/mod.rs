@@ -301,7 +301,7 @@ impl LeaseManager {
         self.consensus.old_leases_over().await;
         let mut turn = self.take_turn(&touched, own).await;
         if touched.targets {
-            let targets = self.reader.read(|view, _| touched.find_targets(view))?;
+            let targets = self.reader.read_async(|_, view, _| touched.find_targets(view)).await?;
             self.table.lock().mark_more(&mut turn.marks, targets, own);
         }
         let void_until = self.collect(&turn.marks.inodes).await;

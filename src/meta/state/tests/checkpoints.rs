@@ -492,3 +492,30 @@ async fn a_read_that_misses_all_caches_gets_the_records_and_reports_no_damage() 
         assert!(has_all.await && state.status().failure.is_none());
     }
 }
+
+/// An emptied file stands for a disk that has not answered yet: a read in place would report damage.
+#[tokio::test]
+async fn a_scan_that_misses_a_top_or_a_page_begins_again() {
+    let (dir, (model, _)) = (TempDir::new().unwrap(), grown(100));
+    let state = State::open(config(dir.path())).unwrap();
+    state.set_mirrored(false);
+    let path = checkpoint(&state, &model).0[0].tables[0].path();
+    let bytes = fs::read(&path).unwrap();
+    for missed in ["the top", "a page"] {
+        state.core().tables.cache.keep_only(&[].into());
+        fs::write(&path, b"").unwrap();
+        let has_missed = AtomicBool::new(false);
+        let found = state.read_async(|_, view| {
+            let mut found = BTreeMap::new();
+            let scanned = view.scan(b"", &[u8::MAX; 64], &mut |key, value| {
+                found.insert(Bytes::copy_from_slice(key), value.clone());
+                ControlFlow::Continue(())
+            });
+            has_missed.fetch_or(scanned.is_err(), Ordering::Relaxed);
+            fs::write(&path, &bytes).unwrap();
+            found
+        });
+        assert!(found.await.eq(&model.records), "{missed}");
+        assert!(has_missed.load(Ordering::Relaxed) && state.status().failure.is_none(), "{missed}");
+    }
+}
