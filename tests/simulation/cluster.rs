@@ -88,8 +88,8 @@ pub struct Cluster {
     pub shared: Shared,
     /// The standing of each metadata server: voter, learner and so on.
     pub roll: Roll,
-    /// Hosts of metadata servers that may be added.
-    newcomers: Vec<HostId>,
+    /// Hosts of the first servers, and then of the metadata servers that may be added.
+    servers: Vec<HostId>,
     /// Hosts that are not in service yet, or no longer.
     idle: BTreeSet<HostId>,
     /// The host of the leader that each `StrikeLeader` event hit, by the number of the event.
@@ -124,7 +124,7 @@ impl Cluster {
             at: Duration::ZERO,
             shared,
             roll: Roll::new((0..META).map(|i| (node_of(i), i))),
-            newcomers: Vec::new(),
+            servers: (0..META + DATA).collect(),
             idle: BTreeSet::new(),
             struck: BTreeMap::new(),
             restarts: BTreeMap::new(),
@@ -136,11 +136,11 @@ impl Cluster {
 
     /// Adds a host with an empty disk, for a metadata server that may join; [`Cluster::enlist`] starts it.
     pub fn newcomer(&mut self) -> HostId {
-        let (host, node) = (self.hosts.len(), node_of(META + self.newcomers.len()));
+        let (host, node) = (self.hosts.len(), node_of(self.servers.len() - DATA));
         let program = meta_program(host, node, self.shared.clone());
         self.hosts.push(Host::new(&self.network, &name_of(node), program));
         self.roll.newcomer(node, host);
-        self.newcomers.push(host);
+        self.servers.push(host);
         self.idle.insert(host);
         host
     }
@@ -152,7 +152,7 @@ impl Cluster {
 
     /// Hosts of servers, whether in service or not.
     pub fn servers(&self) -> Vec<HostId> {
-        (0..META + DATA).chain(self.newcomers.iter().copied()).collect()
+        self.servers.clone()
     }
 
     /// Puts a host into service and starts it.
@@ -288,14 +288,16 @@ impl Cluster {
 
     /// Status of all running metadata servers.
     pub fn looks(&self) -> Vec<Look> {
-        let sources = self.shared.sources.lock().clone();
-        let running = sources.into_iter().filter(|(host, _)| self.hosts[*host].is_running());
-        let asked = running.filter_map(|(host, source)| {
-            let status = self.hosts[host].ask(async move { source.server().await })?;
+        let sources = self.shared.sources.lock();
+        let mut looks = Vec::with_capacity(sources.len());
+        for (&host, source) in &*sources {
+            let Some(status) = self.hosts[host].ask(source.server()) else { continue };
             let (name, on_sublease) = (self.hosts[host].name.clone(), answers_on_sublease(&status));
-            Some(Look { host, node: status.node, name, on_sublease, meta: status.meta? })
-        });
-        asked.collect()
+            if let Some(meta) = status.meta {
+                looks.push(Look { host, node: status.node, name, on_sublease, meta });
+            }
+        }
+        looks
     }
 
     /// The leader of the newest term.
@@ -306,12 +308,15 @@ impl Cluster {
 
     /// Restarts the servers that gave up.
     fn supervise(&mut self) {
-        for id in self.servers() {
-            if self.hosts[id].is_running() && self.hosts[id].has_ended() && !self.restarts.contains_key(&id) {
+        for &id in &self.servers {
+            if self.hosts[id].has_ended() && !self.restarts.contains_key(&id) {
                 self.shared.sources.lock().remove(&id);
                 self.hosts[id].kill();
                 self.restarts.insert(id, self.at + RESTART_AFTER);
             }
+        }
+        if self.restarts.is_empty() {
+            return;
         }
         let due: Vec<HostId> =
             self.restarts.iter().filter(|(_, at)| **at <= self.at).map(|(id, _)| *id).collect();

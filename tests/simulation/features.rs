@@ -79,6 +79,8 @@ pub enum Feature {
     Crowd,
     /// Raft snapshots are so frequent that faults strike them, and a short absence needs one.
     ShortLogs,
+    /// A bucket is sealed beside a writer, and gets versions and locks (`versions`).
+    Versions,
 }
 
 use Feature::*;
@@ -117,11 +119,15 @@ const CHANCES: &[(Feature, f64)] = &[
     (LongEdits, 0.3),
     (Crowd, 0.2),
     (ShortLogs, 0.35),
+    (Versions, 0.75),
 ];
+
+/// Lower seeds lack [`Versions`]: tests and `scripts/simulate --broken` rely on the course of their runs.
+const VERSIONS_FROM: u64 = FULL_FROM + 500;
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Delegations`].
-const UNRECORDED: [Feature; 5] = [Quotas, Snapshots, Objects, Copies, Mirror];
+const UNRECORDED: [Feature; 6] = [Quotas, Snapshots, Objects, Copies, Mirror, Versions];
 /// These need a format level that the older server does not know.
 const NEWER: [Feature; 8] = [Packs, Tiers, Newcomers, Keys, Delegations, Rewrites, Moves, Sharers];
 
@@ -136,6 +142,7 @@ impl Features {
         let (mut dice, mut drawn) = (StdRng::seed_from_u64(seed ^ STREAM), Self::default());
         for &(feature, chance) in CHANCES {
             let fits = (seed >= FULL_FROM || feature == Newcomers)
+                && (seed >= VERSIONS_FROM || feature != Versions)
                 && !(drawn.has(OlderServer) && NEWER.contains(&feature))
                 && !((drawn.has(Moves) || drawn.has(Tiers)) && feature == NewDisk)
                 && (drawn.has(Delegations) || !UNRECORDED.contains(&feature));

@@ -3,6 +3,7 @@
 //! Holds: all hosts share one thread. They take turns to advance by one tick, so no host receives a message
 //! before the simulated time at which it was sent.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
@@ -43,6 +44,8 @@ pub struct Host {
     pub is_paused: bool,
     is_asleep: bool,
     is_full: bool,
+    /// True if the program has ended and left no task. Only a question can spawn a new one.
+    is_spent: Cell<bool>,
     /// How far the host's clock must jump before the program continues: the time that passed during a pause,
     /// or that a fast clock has gained.
     lag: Duration,
@@ -62,6 +65,7 @@ impl Host {
             is_paused: false,
             is_asleep: false,
             is_full: false,
+            is_spent: Cell::new(false),
             lag: Duration::ZERO,
             network: network.clone(),
             program,
@@ -103,6 +107,7 @@ impl Host {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let program = runtime.spawn((self.program)(self.disk.clone()));
         self.running = Some((runtime, program));
+        self.is_spent.set(false);
         self.is_paused = false;
         self.lag = Duration::ZERO;
     }
@@ -117,7 +122,9 @@ impl Host {
             self.lag += TICK;
             self.skew += i64::try_from(TICK.as_nanos()).unwrap();
         }
-        if self.is_paused || (program.is_finished() && runtime.metrics().num_alive_tasks() == 0) {
+        let is_spent = self.is_spent.get_mut();
+        *is_spent = *is_spent || (program.is_finished() && runtime.metrics().num_alive_tasks() == 0);
+        if self.is_paused || *is_spent {
             self.lag += TICK;
             return;
         }
@@ -141,6 +148,7 @@ impl Host {
     pub fn ask<T>(&self, question: impl Future<Output = T>) -> Option<T> {
         let (runtime, _) = self.running.as_ref().filter(|_| !self.is_paused)?;
         self.network.run_as(self.id);
+        self.is_spent.set(false);
         Some(runtime.block_on(question))
     }
 

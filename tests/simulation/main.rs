@@ -62,6 +62,7 @@ mod sync_stories;
 mod tenant_stories;
 mod tiers;
 mod timer_stories;
+mod versions;
 mod walk_stories;
 mod writer_stories;
 
@@ -328,9 +329,10 @@ fn first_seed_with(feature: Feature) -> u64 {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    // A seed above `FULL_FROM` runs with keys. The full form of the test adds one below it, and one
-    // with two sites.
-    let more = std::env::var_os("POHMELFS_FULL").map(|_| [18, sites::run::ALL_FROM]);
+    // A seed above `FULL_FROM` runs with keys. The full form of the test adds one below it, one with
+    // versions, and one with two sites.
+    let more =
+        std::env::var_os("POHMELFS_FULL").map(|_| [18, first_seed_with(Versions), sites::run::ALL_FROM]);
     for seed in more.into_iter().flatten().chain([first_seed_with(Keys)]) {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));

@@ -327,6 +327,11 @@ impl Roll {
         book.orders.iter().filter(|given| !given.is_over).filter_map(|given| given.operator).collect()
     }
 
+    /// True if all orders are finished.
+    pub fn is_settled(&self) -> bool {
+        self.0.lock().orders.iter().all(|given| given.is_over)
+    }
+
     /// Unfinished orders, as text.
     pub fn open(&self) -> Vec<String> {
         let book = self.0.lock();

@@ -34,7 +34,7 @@ use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
     delegation_outage, disasters, editors, large_files, lease_stories, lockers, members, mirror, moves,
-    rewrites, rights, sharers, sleepers, slowness, sublessees,
+    rewrites, rights, sharers, sleepers, slowness, sublessees, versions,
 };
 
 /// Time between two checks of the metadata servers' status.
@@ -178,14 +178,7 @@ pub fn run(plan: &Plan) -> Verdict {
     pohmelfs::namespace::edits::lower_bounds(if plan.has(LongEdits) { 1 } else { usize::MAX });
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.has(Rewrites);
-    let mut running = Running {
-        cluster: Cluster::new(has_moves, plan.features.clone()),
-        watch: Watch::default(),
-        prober: Prober::default(),
-        verdict: Verdict::default(),
-        trace: DefaultHasher::new(),
-        looked: Duration::ZERO,
-    };
+    let mut running = Running::new(Cluster::new(has_moves, plan.features.clone()));
     let work = work_of(plan, &running.cluster);
     for host in 0..running.cluster.hosts.len() {
         running.cluster.start(host);
@@ -231,6 +224,10 @@ pub fn run(plan: &Plan) -> Verdict {
     }
     if plan.has(Lockers) {
         running.ask("judge of the lockers", move || locks.clone().judge());
+    }
+    if plan.has(Versions) {
+        let versions = running.versions.clone();
+        running.ask("judge of the versions", move || Box::pin(versions.clone().judge()));
     }
     running.judge(&work);
     if plan.has(Newcomers) {
@@ -282,12 +279,25 @@ struct Running {
     cluster: Cluster,
     watch: Watch,
     prober: Prober,
+    versions: versions::Versions,
     verdict: Verdict,
     trace: DefaultHasher,
     looked: Duration,
 }
 
 impl Running {
+    fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            watch: Watch::default(),
+            prober: Prober::default(),
+            versions: versions::Versions::default(),
+            verdict: Verdict::default(),
+            trace: DefaultHasher::new(),
+            looked: Duration::ZERO,
+        }
+    }
+
     /// Runs the cluster until `is_done` returns true or the time `limit` has passed. Checks the status of the
     /// servers meanwhile. Returns the last result of `is_done`.
     fn go_on(&mut self, limit: Duration, is_done: impl Fn() -> bool) -> bool {
@@ -326,7 +336,7 @@ impl Running {
                 .push(format!("clients hang: calls are still open {QUIET_WITHIN:?} after all was mended"));
         }
         let roll = self.cluster.roll.clone();
-        self.go_on(QUIET_WITHIN, || roll.open().is_empty());
+        self.go_on(QUIET_WITHIN, || roll.is_settled());
         self.verdict
             .broken
             .extend(roll.open().iter().map(|order| format!("all is mended, and it is not done: {order}")));
@@ -480,6 +490,8 @@ impl Running {
             "mirror",
             move || async move { Box::pin(mirror::run(span)).await.broken }
         );
+        let (versions, locks_stay) = (self.versions.clone(), !plan.has(Newcomers));
+        begin_if!(plan.has(Versions), "versions", move || Box::pin(versions.clone().run(span, locks_stay)));
         stories
     }
 
