@@ -55,7 +55,7 @@ mod threads;
 mod top;
 mod trash;
 mod versioning;
-mod watch;
+pub(crate) mod watch;
 mod watchdog;
 mod wrap;
 

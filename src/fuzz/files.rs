@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::frozen;
 use crate::cli::dump::file as dump_file;
-use crate::config::{DataConfig, MetaConfig, Source, load_data, load_meta};
+use crate::config::{DataConfig, Founding, MetaConfig, Source, load_data, load_meta};
 use crate::data::store::fuzz as store;
 use crate::meta::identity;
 use crate::meta::raft::log::fuzz as log;
@@ -75,7 +76,10 @@ pub(super) fn view_record(input: &[u8]) {
 }
 
 pub(super) fn view_record_seeds() -> Vec<Vec<u8>> {
-    state::record_seeds()
+    // The index of a sorted run has a key of nine bytes. The target adds the checksum.
+    let samples =
+        frozen::bytes(&["layers"]).into_iter().map(|all| [&[9][..], &all[..all.len() - 4]].concat());
+    samples.chain(state::record_seeds()).collect()
 }
 
 pub(super) fn block_file(input: &[u8]) {
@@ -113,6 +117,9 @@ pub(super) fn config(input: &[u8]) {
     if let Err(e) = load_meta(&source) {
         assert!(!e.to_string().is_empty());
     }
+    if let Err(e) = Founding::load(&source) {
+        assert!(!e.to_string().is_empty());
+    }
     if let Err(e) = load_data(&source) {
         assert!(!e.to_string().is_empty());
     }
@@ -134,5 +141,7 @@ pub(super) fn config_seeds() -> Vec<Vec<u8>> {
     };
     let meta = serde_json::to_value(MetaConfig::example()).unwrap_or_default();
     let data = serde_json::to_value(DataConfig::example()).unwrap_or_default();
-    vec![scalars(meta), scalars(data)]
+    let sites = "[founding.sites]\nnames = ['a', 'b']\nfirst = [1]\nsecond = [2]\ntie_breaker = 3\n\
+                 prefer = 'a'\n";
+    vec![scalars(meta), scalars(data), sites.into()]
 }

@@ -10,11 +10,13 @@
 //! Only the feature `fuzz` builds this folder, and the `fuzz` modules of the other crates.
 
 mod files;
+mod frozen;
 mod keys;
 mod tokens;
 mod wire;
 mod world;
 
+use crate::cli::watch::log_file;
 use crate::client::backup::samples;
 use crate::s3::fuzz as s3;
 
@@ -44,6 +46,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_rules", run: s3::rules, seeds: s3::rules_seeds },
     Target { name: "s3_locks", run: s3::locks, seeds: s3::locks_seeds },
     Target { name: "s3_ages", run: s3::ages, seeds: s3::ages_seeds },
+    Target { name: "s3_notes", run: s3::notes, seeds: s3::notes_seeds },
+    Target { name: "audit_log", run: log_file::fuzz, seeds: log_file::fuzz_seeds },
     Target { name: "rpc_error", run: wire::rpc_error, seeds: wire::rpc_error_seeds },
     Target { name: "meta_request", run: world::request, seeds: world::request_seeds },
     Target { name: "meta_reply", run: wire::meta_reply, seeds: wire::meta_reply_seeds },

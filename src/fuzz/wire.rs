@@ -7,11 +7,15 @@ use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::frozen;
 use crate::meta::raft::fuzz as raft;
+use crate::types::object_versions::{FoundKey, LockRules, VersionPage, VersionedBuckets};
+use crate::types::seals::SealInfo;
 use crate::types::*;
 use crate::wire::frame::{Decoder, Flags, HEADER_LEN, Header, KIND_HELLO, widest};
 use crate::wire::message::*;
-use crate::wire::status::{ClusterStatus, ServerStatus};
+use crate::wire::status::ServerStatus;
+use crate::wire::status::sites::{ClusterReport, SitesStatus};
 use crate::wire::{Applied, Class, Greeting, Hello, Role, RpcError};
 
 /// Decodes a `T`, encodes it again, and checks that it decodes to the same value.
@@ -123,11 +127,14 @@ pub(super) fn rpc_error_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// Replies of a metadata server.
+/// Replies of a metadata server, and the answers inside them.
 pub(super) fn meta_reply(input: &[u8]) {
+    drop((again::<UpdateReply>(input), again::<QueryReply>(input), again::<SealInfo>(input)));
+    drop((again::<FoundKey>(input), again::<VersionPage>(input)));
+    drop((again::<VersionedBuckets>(input), again::<LockRules>(input)));
     match again::<MetaReply>(input) {
         Some(MetaReply::Status(json)) => {
-            drop(serde_json::from_str::<ClusterStatus>(&json));
+            drop(serde_json::from_str::<ClusterReport>(&json));
             drop(serde_json::from_str::<ServerStatus>(&json));
         }
         Some(MetaReply::Registered { map, .. }) => {
@@ -142,7 +149,8 @@ pub(super) fn meta_reply_seeds() -> Vec<Vec<u8>> {
     let epoch = Epoch(3);
     let id = BlockId { session: SessionId(4), index: 2 };
     let block = BlockRef { id, group: GroupId(1), len: 5, checksum: Checksum(6) };
-    encoded([
+    let report = ClusterReport { sites: Some(SitesStatus::default()), ..ClusterReport::default() };
+    let replies = encoded([
         MetaReply::Updated { result: Err(FsError::Exists), epoch },
         MetaReply::Answered {
             result: Ok(QueryReply::Target(bytes::Bytes::from_static(b"target"))),
@@ -156,8 +164,10 @@ pub(super) fn meta_reply_seeds() -> Vec<Vec<u8>> {
         },
         MetaReply::Blocks { blocks: vec![block], next: Some(id) },
         MetaReply::Fates(vec![BlockFate::Garbage, BlockFate::Pending]),
-        MetaReply::Status(serde_json::to_string(&ClusterStatus::default()).unwrap_or_default()),
-    ])
+        MetaReply::Status(serde_json::to_string(&report).unwrap_or_default()),
+    ]);
+    [replies, frozen::bytes(&["meta_reply", "update_reply", "query_reply", "object_versions", "seals"])]
+        .concat()
 }
 
 /// Requests to a data server, and its replies.
@@ -181,7 +191,7 @@ pub(super) fn data_message_seeds() -> Vec<Vec<u8>> {
         DataReply::Verified(vec![ReplicaState::Good, ReplicaState::Corrupt]),
         DataReply::List { blocks: vec![(id, 5, Checksum(6))], capacity: Capacity::default() },
     ]);
-    [requests, replies].concat()
+    [requests, replies, frozen::bytes(&["data_request", "data_reply"])].concat()
 }
 
 pub(super) fn consensus(input: &[u8]) {
@@ -189,5 +199,7 @@ pub(super) fn consensus(input: &[u8]) {
 }
 
 pub(super) fn consensus_seeds() -> Vec<Vec<u8>> {
-    raft::message_seeds()
+    // A length beyond the input makes all of it the meta part.
+    let samples = frozen::bytes(&["consensus"]).into_iter().map(|meta| [vec![u8::MAX; 2], meta].concat());
+    samples.chain(raft::message_seeds()).collect()
 }

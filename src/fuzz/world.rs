@@ -5,8 +5,16 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
+use super::frozen;
 use super::wire::{again, encoded};
 use crate::namespace::{self, Command, MemoryView, Op, Reply, Txn};
+use crate::types::feed::FeedUpdate;
+use crate::types::object_versions::{
+    Delete, FindKey, LockChange, LockMode, ObjectKey, ObjectLock, PutVersion, Retention, SeenPath, VersionId,
+    VersionListing, VersionsQuery, VersionsUpdate,
+};
+use crate::types::objects::{Body, Expect, Put};
+use crate::types::seals::SealUpdate;
 use crate::types::*;
 use crate::wire::message::{KeepAlive, MetaRequest, PeerRequest, Reading, UpdateRequest};
 
@@ -14,6 +22,8 @@ use crate::wire::message::{KeepAlive, MetaRequest, PeerRequest, Reading, UpdateR
 const T0: i64 = 1_700_000_000_000_000_000;
 /// The session that is open in the namespace.
 const SESSION: SessionId = SessionId(1);
+/// The directory that [`newest_story`] seals.
+const BUCKET: InodeId = InodeId(5);
 
 fn do_all(view: &mut MemoryView, commands: &[Command]) -> Vec<Reply> {
     let mut txn = Txn::new(&*view);
@@ -125,6 +135,66 @@ fn story() -> Vec<(Cred, Update)> {
     all
 }
 
+/// Updates that need the newest format level, in an order in which they succeed.
+fn newest_story() -> Vec<Update> {
+    let (key, now) = (ObjectKey::new(BUCKET, &[name("k")], false), Timestamp(T0));
+    let extents = vec![Extent { offset: 0, len: 2, source: ExtentSource::Inline(Bytes::from_static(b"ab")) }];
+    let put = |retention| {
+        let (expect, body) = (Expect::Any, Body::Extents(extents.clone()));
+        let put =
+            Put { parent: BUCKET, name: name("k"), below: vec![], expect, body, umask: 0, notes: vec![] };
+        let lock = ObjectLock { retention, hold: None };
+        VersionsUpdate::Put(PutVersion { key: key.clone(), put, sources: Vec::new(), lock, now })
+    };
+    let names = vec![Unlink { parent: BUCKET, name: name("k"), dir: false }];
+    let seen = SeenPath { names, ..SeenPath::default() };
+    let versions = [
+        VersionsUpdate::Seal(SealUpdate::Allow(ROOT_INODE, true)),
+        VersionsUpdate::Seal(SealUpdate::Step { dir: BUCKET, is_suspended: true, waits_for_mounts: false }),
+        put(None),
+        VersionsUpdate::Seal(SealUpdate::Step { dir: BUCKET, is_suspended: false, waits_for_mounts: false }),
+        VersionsUpdate::ConfigureLock(BUCKET, None),
+        VersionsUpdate::LimitCompliance(30),
+        put(Some(Retention { mode: LockMode::Compliance, until: now.plus_millis(60_000) })),
+        VersionsUpdate::Lock { key: key.clone(), version: None, change: LockChange::Hold(true), now },
+        VersionsUpdate::Delete(Delete { key, version: None, expect: Expect::Any, bypass: None, now, seen }),
+        VersionsUpdate::Seal(SealUpdate::Step {
+            dir: InodeId(3),
+            is_suspended: false,
+            waits_for_mounts: true,
+        }),
+    ];
+    let inline = Publish { inode: InodeId(2), extents, grow_to: None, append: false, mtime: None };
+    let mut all = Vec::from_iter(story().into_iter().take(4).map(|(_, update)| update));
+    all.push(make(ROOT_INODE, "bucket", FileKind::Dir, b""));
+    all.extend([Update::Feed(FeedUpdate::Audit(ROOT_INODE)), Update::PublishInline(inline)]);
+    all.extend(versions.map(|update| Update::Versions(Box::new(update))));
+    all
+}
+
+/// An update of each variant, and those that fit the newest namespace.
+fn further_updates() -> Vec<(Cred, Update)> {
+    let mut versions = frozen::values::<VersionsUpdate>("object_versions", "VersionsUpdate");
+    versions.extend(frozen::values("seals", "SealUpdate").into_iter().map(VersionsUpdate::Seal));
+    let mut all = [newest_story(), frozen::values("update", "Update")].concat();
+    all.extend(versions.into_iter().map(|update| Update::Versions(Box::new(update))));
+    all.into_iter().map(|update| (Cred::root(), update)).collect()
+}
+
+/// The queries about the bucket of [`newest_story`].
+fn version_queries() -> Vec<Query> {
+    let (bucket, names, version) = (vec![name("bucket")], vec![name("k")], Some(VersionId::Null));
+    let all = [
+        (ROOT_INODE, VersionsQuery::Find(FindKey { bucket, names, version, ..FindKey::default() })),
+        (BUCKET, VersionsQuery::List(VersionListing::all())),
+        (ROOT_INODE, VersionsQuery::Buckets(None)),
+        (ROOT_INODE, VersionsQuery::LockRules),
+        (ROOT_INODE, VersionsQuery::Allowances),
+        (ROOT_INODE, VersionsQuery::Owns(KeySerial(1), SESSION)),
+    ];
+    all.into_iter().map(|(dir, query)| Query::Versions(dir, Box::new(query))).collect()
+}
+
 fn founding() -> Vec<Command> {
     let spec = |id: u64| NodeSpec {
         node: NodeId(id),
@@ -152,9 +222,9 @@ fn founding() -> Vec<Command> {
     ops.into_iter().map(|op| command(0, op)).collect()
 }
 
-/// Two namespaces: one just founded, with a session, and one after the updates of [`story`].
-fn worlds() -> &'static [MemoryView; 2] {
-    static WORLDS: OnceLock<[MemoryView; 2]> = OnceLock::new();
+/// Three namespaces: just founded with a session, after [`story`], and after [`newest_story`].
+fn worlds() -> &'static [MemoryView; 3] {
+    static WORLDS: OnceLock<[MemoryView; 3]> = OnceLock::new();
     WORLDS.get_or_init(|| {
         let mut empty = MemoryView::default();
         do_all(&mut empty, &founding());
@@ -164,7 +234,12 @@ fn worlds() -> &'static [MemoryView; 2] {
         // The last update is from a user without the permission.
         let refused: Vec<_> = replies.iter().enumerate().filter(|(_, reply)| reply.is_err()).collect();
         assert_eq!(refused, [(replies.len() - 1, &Err(FsError::Denied))], "the story makes sense");
-        [empty, full]
+        let (mut newest, mut commands) = (empty.clone(), vec![command(0, Op::RaiseLevel(Level::NEWEST))]);
+        commands.extend((1..).zip(newest_story()).map(|(number, what)| update(number, &Cred::root(), what)));
+        let replies = do_all(&mut newest, &commands);
+        let has_locks = namespace::has_locked_versions(&newest).expect("a view in memory can be read");
+        assert!(has_locks && replies.iter().all(Result::is_ok), "{replies:?}");
+        [empty, full, newest]
     })
 }
 
@@ -180,10 +255,13 @@ pub(super) fn request(input: &[u8]) {
     }
     match again::<MetaRequest>(input) {
         Some(MetaRequest::Query { cred, query, .. }) => {
-            let answer = namespace::query(&worlds()[1], &cred, &query).expect("a view in memory can be read");
-            codec::encode(&answer).expect("an answer can be sent");
+            for world in &worlds()[1..] {
+                let answer = namespace::query(world, &cred, &query).expect("a view in memory can be read");
+                codec::encode(&answer).expect("an answer can be sent");
+            }
         }
-        Some(MetaRequest::Update(UpdateRequest { cred, update, .. })) => one_update(&cred, update),
+        Some(MetaRequest::Update(UpdateRequest { cred, update, .. })) => one_update(&cred, &update),
+        Some(MetaRequest::Attributed(_, inner)) => drop(again::<MetaRequest>(&inner)),
         Some(MetaRequest::Fates { blocks }) => {
             namespace::block_refs(&worlds()[1], &blocks).expect("a view in memory can be read");
         }
@@ -191,10 +269,12 @@ pub(super) fn request(input: &[u8]) {
     }
 }
 
-fn one_update(cred: &Cred, what: Update) {
-    let mut view = worlds()[1].clone();
-    do_all(&mut view, &[update(1000, cred, what)]);
-    must_be_whole(&view);
+fn one_update(cred: &Cred, what: &Update) {
+    for world in &worlds()[1..] {
+        let mut view = world.clone();
+        do_all(&mut view, &[update(1000, cred, what.clone())]);
+        must_be_whole(&view);
+    }
 }
 
 pub(super) fn request_seeds() -> Vec<Vec<u8>> {
@@ -211,13 +291,15 @@ pub(super) fn request_seeds() -> Vec<Vec<u8>> {
         Query::StatFs,
         Query::Map { newer_than: Epoch(0) },
     ];
+    let queries =
+        queries.into_iter().chain(version_queries()).chain(frozen::values::<Query>("query", "Query"));
     let queries = queries.map(|query| MetaRequest::Query {
         cred: Cred::root(),
         query,
         epoch: Epoch(1),
         reading: Reading::Exact,
     });
-    let updates = (1..).zip(story()).map(|(number, (cred, update))| {
+    let updates = (1..).zip([story(), further_updates()].concat()).map(|(number, (cred, update))| {
         let (request, lowest_unanswered) = (RequestId(number), RequestId(1));
         MetaRequest::Update(UpdateRequest { session: SESSION, request, lowest_unanswered, cred, update })
     });
@@ -227,9 +309,10 @@ pub(super) fn request_seeds() -> Vec<Vec<u8>> {
         MetaRequest::Fates { blocks: vec![id] },
         MetaRequest::Blocks { node: Some(NodeId(11)), after: Some(id), limit: 3 },
     ];
-    let mut seeds = encoded(queries.into_iter().chain(updates).chain(others));
+    let mut seeds = encoded(queries.chain(updates).chain(others));
     let inner = seeds.first().cloned().unwrap_or_default();
     seeds.extend(encoded([PeerRequest::Forward(inner.into())]));
+    seeds.extend(frozen::bytes(&["meta_request", "peer_request"]));
     seeds
 }
 
@@ -239,7 +322,7 @@ pub(super) fn commands(input: &[u8]) {
 }
 
 pub(super) fn commands_seeds() -> Vec<Vec<u8>> {
-    encoded([founding()])
+    encoded(frozen::values("op", "Op").into_iter().map(|op| vec![command(0, op)]).chain([founding()]))
 }
 
 /// Any updates of clients, in any order: each gets a reply, and all invariants hold afterwards.
@@ -260,14 +343,29 @@ pub(super) fn updates(input: &[u8]) {
 pub(super) fn updates_seeds() -> Vec<Vec<u8>> {
     let story = story();
     let windows = story.windows(3).map(<[_]>::to_vec).collect::<Vec<_>>();
-    encoded([story]).into_iter().chain(encoded(windows)).collect()
+    [encoded([story]), encoded(windows), encoded(further_updates().chunks(3))].concat()
 }
 
 /// Records of a damaged or foreign view: reading them may give errors, but must not panic.
 pub(super) fn records(input: &[u8]) {
     let Ok(records) = codec::decode::<BTreeMap<Vec<u8>, Bytes>>(input) else { return };
-    let mut view = worlds()[1].clone();
+    for (key, value) in &records {
+        drop((namespace::dump_record(key, value), namespace::dumped_lineage(key, value)));
+        drop((namespace::dumped_block(key, value), namespace::dumped_retention(key, value)));
+    }
+    for world in &worlds()[1..] {
+        read_with(world.clone(), records.clone());
+    }
+}
+
+fn read_with(mut view: MemoryView, records: BTreeMap<Vec<u8>, Bytes>) {
     view.records.extend(records);
+    drop((namespace::sites::sites(&view), namespace::sites::waivers(&view, 100)));
+    // The frozen keys have session 6 and inode 14.
+    let waiver = sites::Waiver { session: SessionId(6), entered: Epoch(1) };
+    drop(namespace::sites::is_returned_by(&view, waiver));
+    drop((namespace::clients::fences(&view), namespace::clients::contests(&view, 100)));
+    drop(namespace::yielded_claims(&view, InodeId(14)));
     drop(namespace::check(&view));
     drop(namespace::map(&view));
     drop(namespace::superblock(&view));
@@ -276,6 +374,9 @@ pub(super) fn records(input: &[u8]) {
     drop(namespace::blocks(&view, None, 100));
     drop(namespace::reclaim_queue(&view, None, 100));
     let root = Cred::root();
+    for query in version_queries() {
+        drop(namespace::query(&view, &root, &query));
+    }
     for inode in [ROOT_INODE, InodeId(2), InodeId(3), InodeId(4)] {
         for query in [
             Query::GetAttr { inode },
@@ -291,8 +392,17 @@ pub(super) fn records(input: &[u8]) {
 }
 
 pub(super) fn records_seeds() -> Vec<Vec<u8>> {
-    let all = worlds()[1].records.iter().map(|(key, value)| BTreeMap::from([(key, value)]));
+    let all = worlds()[1]
+        .records
+        .iter()
+        .chain(&worlds()[2].records)
+        .map(|(key, value)| BTreeMap::from([(key, value)]));
     let mut seeds = encoded(all);
-    seeds.extend(encoded([&worlds()[1].records]));
+    seeds.extend(encoded([&worlds()[1].records, &worlds()[2].records]));
+    let values = [frozen::named("records"), frozen::named("values")].concat();
+    for (table, key) in [frozen::named("keys"), frozen::named("site_keys")].concat() {
+        let fitting = values.iter().filter(|(of, _)| of.starts_with(&table));
+        seeds.extend(encoded(fitting.map(|(_, value)| BTreeMap::from([(&key, value)]))));
+    }
     seeds
 }

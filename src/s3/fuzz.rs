@@ -6,8 +6,11 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 
 use crate::bucket::Key;
-use crate::head;
+use crate::calls::lifecycle::Lifecycle;
+use crate::calls::{encryption, versioning};
+use crate::head::{self, Head, Upload};
 use crate::object_age::Ages;
+use crate::protocol::checksum::Algorithm;
 use crate::protocol::chunks::Chunks;
 use crate::protocol::conditions::{self, Conditions};
 use crate::protocol::form::{Fields, Form};
@@ -15,7 +18,7 @@ use crate::protocol::form_policy::FormPolicy;
 use crate::protocol::request::Request;
 use crate::protocol::signature::{Chain, FormSignature, Signature};
 use crate::protocol::xml::{Element, Xml};
-use crate::protocol::{bucket_policy, lifecycle, lock};
+use crate::protocol::{bucket_policy, lifecycle, lock, version_id};
 use crate::types::object_versions::{DefaultRetention, LockMode, Period, Retention};
 use crate::types::{Timestamp, codec};
 
@@ -41,6 +44,9 @@ pub fn request(input: &[u8]) {
     let _ = (
         request.restore_headers(),
         head::headers_of(&request),
+        lock::in_headers(|name| request.header(name)),
+        lock::bypasses(&request),
+        request.param("versionId").map(version_id::parse),
         Conditions::of(&request, "").require("e", Timestamp(0)),
     );
 }
@@ -59,7 +65,11 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
          &X-Amz-SignedHeaders=host&X-Amz-Signature=00&x-amz-meta-a=b\nhost: b.localhost:9\nrange: bytes=-3\n\
          if-modified-since: Thu, 01 Jan 1970 00:00:00 GMT"
     );
-    vec![in_header.into(), in_query.into()]
+    let locked = "/b/k?versionId=000000000000000000000000000004f2\nhost: h\n\
+                  x-amz-object-lock-mode: COMPLIANCE\nx-amz-object-lock-legal-hold: ON\n\
+                  x-amz-object-lock-retain-until-date: 2100-01-31T12:00:00Z\n\
+                  x-amz-bypass-governance-retention: true";
+    vec![in_header.into(), in_query.into(), locked.into()]
 }
 
 /// A chunked body means the same however the network cuts it.
@@ -88,6 +98,8 @@ pub fn chunks_seeds() -> Vec<Vec<u8>> {
 
 /// A document is read or refused, and any text stays text in an answer.
 pub fn xml(input: &[u8]) {
+    drop(Element::parse(input, versioning::ROOT).map(|top| versioning::wanted_state(&top)));
+    drop(Element::parse(input, encryption::ROOT).map(|top| encryption::check_default(&top)));
     assert!(Element::parse(input, "Delete").ok().is_none_or(|top| top.name == "Delete"));
     let text = String::from_utf8_lossy(input).replace('\0', "");
     let again = Element::parse(Xml::new("A").add("Key", &text).finish().as_bytes(), "A").ok();
@@ -98,7 +110,18 @@ pub fn xml(input: &[u8]) {
 #[must_use]
 pub fn xml_seeds() -> Vec<Vec<u8>> {
     let written = Xml::new("Delete").open("Object").add("Key", "<a&\n>").finish();
-    vec![written.into(), "<Delete><!-- a --><Quiet/><s:Key b='c'><![CDATA[<]]>&#x41;</s:Key></Delete>".into()]
+    let versions = Xml::new(versioning::ROOT).add("Status", "Enabled").add("MfaDelete", "Disabled").finish();
+    let cipher = Xml::new(encryption::ROOT)
+        .open("Rule")
+        .open("ApplyServerSideEncryptionByDefault")
+        .add("SSEAlgorithm", "AES256")
+        .finish();
+    vec![
+        written.into(),
+        versions.into(),
+        cipher.into(),
+        "<Delete><!-- a --><Quiet/><s:Key b='c'><![CDATA[<]]>&#x41;</s:Key></Delete>".into(),
+    ]
 }
 
 /// A form means the same however the network cuts it, and no input has a valid signature.
@@ -246,4 +269,35 @@ pub fn ages(input: &[u8]) {
 #[must_use]
 pub fn ages_seeds() -> Vec<Vec<u8>> {
     vec![[0, 1, 1].repeat(4), [0, 2, 1, 200, 1, 7].repeat(7)]
+}
+
+/// What a gateway has stored in the cluster is refused, or can be used and stored again.
+pub fn notes(input: &[u8]) {
+    if let Ok(head) = codec::decode::<Head>(input) {
+        drop((head.checksum_text(), head.source_of_part(), head.seen()));
+        assert!(codec::encode(&head).is_ok());
+    }
+    if let Ok(mut upload) = codec::decode::<Upload>(input) {
+        assert!(codec::encode(&upload).is_ok());
+        drop(lock::take_from(&mut upload.headers));
+    }
+    if let Ok(rules) = codec::decode::<Lifecycle>(input) {
+        assert!(codec::encode(&rules).is_ok());
+    }
+}
+
+/// Inputs for [`notes`].
+#[must_use]
+pub fn notes_seeds() -> Vec<Vec<u8>> {
+    let lock = lock::HEADERS.into_iter().zip(["GOVERNANCE", "2100-01-31T12:00:00Z", "ON"]);
+    let headers = lock.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let (start, rule) = ((1_u32, 2_u32, Duration::from_secs(9)), lifecycle::Rule::default());
+    let more = lifecycle::More { noncurrent_days: Some(7), ..Default::default() };
+    let all = [
+        codec::encode(&Head { checksum: Some((Algorithm::Xxh64, vec![7; 8])), ..Head::default() }),
+        codec::encode(&Upload { algorithm: Some(Algorithm::Sha512), headers, ..Upload::default() }),
+        codec::encode(&(start, vec![&rule])),
+        codec::encode(&(start, Vec::<lifecycle::Rule>::new(), vec![(&rule, &more)])),
+    ];
+    all.into_iter().flatten().collect()
 }

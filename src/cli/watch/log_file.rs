@@ -183,6 +183,23 @@ impl LogFile {
     }
 }
 
+/// Reads the input as a bookmark, and as a line of the log.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz(input: &[u8]) {
+    let of_line = cursor_in(input).map(|cursor| Bookmark { inode: 1, len: 2, cursor });
+    if let Some(bookmark) = Bookmark::parse(input).or(of_line) {
+        assert!(Bookmark::parse(bookmark.text().as_bytes()) == Some(bookmark));
+    }
+}
+
+/// Valid inputs of [`fuzz`].
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz_seeds() -> Vec<Vec<u8>> {
+    let line = b"{\"event\":\"gap\",\"cursor\":\"18c5-4f2-1\"}\n";
+    let cursor = cursor_in(line).expect("the line has a cursor");
+    vec![line.to_vec(), Bookmark { inode: 7, len: 300, cursor }.text().into_bytes()]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

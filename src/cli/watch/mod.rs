@@ -1,7 +1,7 @@
 //! `pohmelfs watch`: prints the changes below a directory, one on each line.
 
 mod lines;
-mod log_file;
+pub(crate) mod log_file;
 
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;

@@ -1,5 +1,7 @@
 //! Consensus messages of peers, made of a fuzzer's bytes. See `src/fuzz`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
@@ -13,7 +15,7 @@ use super::messages::{
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::Position;
-use crate::types::LogIndex;
+use crate::types::{LogIndex, NodeId};
 use crate::work_division::{Assigned, Division, Leases, Subleased};
 
 /// Decodes `meta` as a `T`. A decoded message must survive being encoded and decoded again.
@@ -52,6 +54,7 @@ pub fn message(input: &[u8]) {
     again::<SnapshotStep>(meta);
     again::<Fetch>(meta);
     again::<Fetched>(meta);
+    again::<BTreeSet<NodeId>>(meta);
     again::<SnapshotEnd>(meta);
     again::<SnapshotTurn>(meta);
     drop(read_position(&Position { index: LogIndex(1), raft: Bytes::copy_from_slice(meta) }));

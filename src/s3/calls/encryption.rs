@@ -11,7 +11,7 @@ use crate::protocol::xml::{Element, Xml, text_of};
 
 const HEADER: &str = "x-amz-server-side-encryption";
 const AES: &str = "AES256";
-const ROOT: &str = "ServerSideEncryptionConfiguration";
+pub(crate) const ROOT: &str = "ServerSideEncryptionConfiguration";
 const DEFAULT: &str = "ApplyServerSideEncryptionByDefault";
 
 /// Checks the algorithm for which a request asks.
@@ -46,7 +46,7 @@ pub(super) async fn of_bucket(call: &Call<'_>, body: &mut Body<'_>) -> Result<Re
     check_default(&call.document(body, ROOT).await?).map(|()| Response::empty(200))
 }
 
-fn check_default(document: &Element) -> Result<()> {
+pub(crate) fn check_default(document: &Element) -> Result<()> {
     let lacking = || Code::MalformedXML.because(format!("the configuration needs a Rule with {DEFAULT}"));
     let [rule] = document.only(["Rule"])?;
     // A bucket key only saves calls to a KMS.

@@ -16,7 +16,7 @@ use crate::runtime;
 use crate::settings::{self, Setting};
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Lifecycle {
+pub(crate) struct Lifecycle {
     /// The rules remove only what this user and group may remove.
     pub(super) uid: u32,
     pub(super) gid: u32,

@@ -12,7 +12,7 @@ pub(crate) mod cors;
 pub(crate) mod encryption;
 pub(crate) mod expiry;
 pub(crate) mod forms;
-mod lifecycle;
+pub(crate) mod lifecycle;
 mod listings;
 mod locks;
 mod old_versions;
@@ -23,7 +23,7 @@ mod tags;
 mod transfers;
 mod uploads;
 mod version_listings;
-mod versioning;
+pub(crate) mod versioning;
 mod writes;
 
 use futures::FutureExt;

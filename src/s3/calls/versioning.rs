@@ -10,7 +10,7 @@ use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
 use crate::types::object_versions::BucketState;
 
-const ROOT: &str = "VersioningConfiguration";
+pub(crate) const ROOT: &str = "VersioningConfiguration";
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let (_, look) = call.subject_look(&[]).await?;
@@ -49,7 +49,7 @@ pub(super) fn outcome(
 }
 
 /// `None` for the document that an ordinary bucket shows.
-fn wanted_state(document: &Element) -> Result<Option<BucketState>> {
+pub(crate) fn wanted_state(document: &Element) -> Result<Option<BucketState>> {
     let mut state = None;
     for field in &document.children {
         match (field.name.as_str(), field.text.trim()) {
