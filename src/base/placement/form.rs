@@ -1,5 +1,5 @@
 //! Forms groups, with two aims. Every data server that is up should belong to enough *whole* groups (all
-//! members up). No two members of a group should share a failure domain. With sites, each group is
+//! stayers up). No two members of a group should share a failure domain. With sites, each group is
 //! divided evenly between them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::facts::domain_count;
 use super::topology::{Topology, is_silent};
 use crate::types::sites::{Site, Sites};
-use crate::types::{ClusterMap, DataNode, Group, NodeId, StorageClass, Tier};
+use crate::types::{ClusterMap, DataNode, Group, GroupId, NodeId, StorageClass, Tier};
 
 /// One call forms at most this many groups, so that each change of the map stays a small record. The next
 /// call forms more.
@@ -15,7 +15,7 @@ const NEW_GROUPS_MAX: usize = 64;
 
 /// The groups that `map` lacks, numbered from the first free id on; empty if it has all it needs.
 ///
-/// A group is *whole* if all its members are up. If a block has N replicas, each server that takes blocks
+/// A group is *whole* if all its stayers are up. If a block has N replicas, each server that takes blocks
 /// should belong to N whole groups, or to as many as can be formed. This has two benefits when a server is
 /// lost. Some whole groups remain, if enough other servers are up. And the other replicas of the lost blocks
 /// lie on several servers, so repair runs in parallel.
@@ -59,28 +59,44 @@ pub fn form_groups_across(
     class: StorageClass,
     may_join: impl Fn(NodeId) -> bool,
 ) -> Vec<Group> {
+    find_lack(map, sites, class, may_join).groups
+}
+
+/// What a class lacks.
+#[derive(Default)]
+pub(super) struct Lack {
+    pub groups: Vec<Group>,
+    /// The existing groups that count for their stayers. It may be empty if no group is lacking.
+    pub whole: BTreeSet<GroupId>,
+}
+
+pub(super) fn find_lack(
+    map: &ClusterMap,
+    sites: Option<&Sites>,
+    class: StorageClass,
+    may_join: impl Fn(NodeId) -> bool,
+) -> Lack {
     let (replica_count, topology) = (map.width(class), Topology::new(map, sites));
     let up = pool(&topology, replica_count / 2, may_join);
     if up.len() < replica_count {
-        return Vec::new();
+        return Lack::default();
     }
-    let distinct: BTreeSet<_> = up.iter().map(|n| &n.domain).collect();
     // With fewer domains than replicas, some members must share a domain. Members are then spread over the
     // domains as evenly as possible.
-    let domains_wanted = distinct.len().min(replica_count);
+    let domains_wanted = domain_count(map, up.iter().map(|n| &n.node)).min(replica_count);
 
     // A group that was formed in fewer domains no longer counts towards the groups that a server should have.
     let counts = |group: &&Group| domain_count(map, map.stayers(group)) >= domains_wanted;
     let is_up: BTreeSet<NodeId> = up.iter().map(|n| n.node).collect();
     let is_whole = |group: &&Group| {
-        group.members.len() >= replica_count && group.members.iter().all(|m| is_up.contains(m))
+        group.members.len() >= replica_count && map.stayers(group).iter().all(|m| is_up.contains(m))
     };
     let whole = map.groups_of(class).filter(is_whole).filter(counts);
     let whole = whole.filter(|group| suits_sites(&topology, class, map.stayers(group)));
     let wanted = wanted_per_node(up.len(), replica_count);
     let (mut groups, mut served_count) = (Vec::<BTreeSet<NodeId>>::new(), 0);
     let mut group_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for stayers in whole.map(|group| map.stayers(group)) {
+    for stayers in whole.clone().map(|group| map.stayers(group)) {
         for node in stayers {
             let count = group_counts.entry(*node).or_default();
             *count += 1;
@@ -89,7 +105,7 @@ pub fn form_groups_across(
         // Stop as soon as every server has enough groups: a large cluster has far more groups than the check
         // needs to see.
         if served_count == up.len() {
-            return Vec::new();
+            return Lack::default();
         }
         groups.push(stayers.iter().copied().collect());
     }
@@ -123,7 +139,7 @@ pub fn form_groups_across(
             }
         }
     }
-    new
+    Lack { groups: new, whole: whole.map(|group| group.group).collect() }
 }
 
 /// True if `members` are divided evenly between the sites, and those of a fast group share no machine.

@@ -20,6 +20,7 @@ mod moves;
 mod older_clients;
 mod quorum;
 mod returned_servers;
+mod reuse;
 mod tiers;
 mod topology;
 
@@ -41,7 +42,7 @@ pub use quorum::{Quorum, has_spread_groups, is_in_site, spans_domains, survives_
 #[doc(hidden)]
 pub use returned_servers::{Places, reinstate};
 #[doc(hidden)]
-pub use tiers::wanted_classes;
+pub use reuse::{Shortage, forms_at_once};
 #[doc(hidden)]
 pub use topology::{by_site, is_absent, places_by_site, site_of, survives_a_site};
 

@@ -165,7 +165,7 @@ pub fn newcomers<'g>(map: &ClusterMap, group: &'g Group) -> &'g [NodeId] {
 
 /// Makes `old` a leaver and `new` the last stayer. In a coded group, `new` is not put last, but gets the
 /// position of `old`.
-fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>) -> Group {
+pub(super) fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>) -> Group {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
     let place = stayers.iter().position(|node| Some(*node) == old).filter(|_| is_coded(group));
     let mut stayers: Vec<NodeId> = stayers.iter().copied().filter(|node| Some(*node) != old).collect();

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::facts::{Facts, Space, domain_count};
-use super::form::form_groups_across;
+use super::form::{Lack, find_lack};
 use super::topology::Topology;
 use crate::types::sites::Sites;
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass, Tier};
@@ -55,10 +55,14 @@ impl Facts {
     #[doc(hidden)]
     #[must_use]
     pub fn new_groups_in(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> Vec<Group> {
+        self.lack(map, sites, class).groups
+    }
+
+    pub(super) fn lack(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> Lack {
         if sites.is_none() && class.tier() == Tier::Fast && self.fast_domain_count(map) < map.width(class) {
-            return Vec::new();
+            return Lack::default();
         }
-        form_groups_across(map, sites, class, |node| {
+        find_lack(map, sites, class, |node| {
             self.tier(node) == class.tier()
                 && (self.takers.contains_key(&node)
                     || map.data.get(&node).is_some_and(|server| self.awaits(server)))
@@ -85,7 +89,7 @@ impl Facts {
 /// The classes that should have groups. A directory may inherit its tier from one place and its number of
 /// replicas from another, so once the fast tier is used, each number gets a fast class.
 #[must_use]
-pub fn wanted_classes(map: &ClusterMap) -> BTreeSet<StorageClass> {
+pub(super) fn wanted_classes(map: &ClusterMap) -> BTreeSet<StorageClass> {
     let classes = map.classes();
     let replicated = classes.iter().filter(|class| map.has_fast_groups() && class.code().is_none());
     let fast =

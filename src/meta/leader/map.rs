@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::namespace::{self, View, ViewError};
 use crate::placement;
-use crate::types::{ClusterMap, Group, StorageClass};
+use crate::types::{ClusterMap, Group, Level, StorageClass};
 
 #[derive(Default)]
 pub(super) struct MapTable {
@@ -29,9 +29,16 @@ impl MapTable {
         let map = Arc::new(namespace::map(view)?);
         let fast = namespace::tiers::fast_servers(view)?;
         let (sites, drains) = (namespace::sites::sites(view)?, namespace::orders(view)?.drains);
-        let lacking = placement::form_groups_across(&map, sites.as_ref(), StorageClass::DEFAULT, |node| {
-            !fast.contains(&node) && !drains.contains_key(&node)
-        });
+        let mut lacking =
+            placement::form_groups_across(&map, sites.as_ref(), StorageClass::DEFAULT, |node| {
+                !fast.contains(&node) && !drains.contains_key(&node)
+            });
+        // Reuse needs the sizes of the groups, so it is left to `jobs/recovery`.
+        if !placement::forms_at_once(&map, sites.as_ref(), &lacking)
+            && namespace::level(view)?.0 >= Level::UPKEEP
+        {
+            lacking.clear();
+        }
         self.known = epoch.map(|_| (map.clone(), lacking));
         Ok(map)
     }

@@ -41,7 +41,7 @@ use self::table::Table;
 use super::runner::{Next, Worker};
 use super::status_board::{Board, Line};
 use crate::namespace::{self, Op};
-use crate::placement::{self, Facts, Plan};
+use crate::placement::{self, Facts, Plan, Shortage};
 use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::sites::{SiteState, Sites};
@@ -340,18 +340,15 @@ impl Recovery {
         *self.unused.lock() =
             counted.filter(|class| census.as_ref().is_some_and(|c| !c.is_used(*class))).collect();
         let mut plan = if may_plan { self.plan(&map, sites, &facts) } else { Plan::default() };
+        let shortage = Shortage::of(&map, sites, &facts);
+        let may_supply = may_plan || (knows_all && !shortage.needs_sizes());
+        let formed = if may_supply { self.supply(&shortage, &mut plan) } else { Vec::new() };
         let (ended, drained) = {
             let mut table = self.table.lock();
             *self.moves.lock() = progress::of_moves(&map, &facts, &plan, &table);
             table.expect(&map, &plan.moves);
             (table.ended(&map), table.drained(&map, &facts))
         };
-        // The groups of the default class are not formed here but in the module `leader`, because data
-        // servers of older releases may join them.
-        let classes = placement::wanted_classes(&map)
-            .into_iter()
-            .filter(|class| knows_all && *class != StorageClass::DEFAULT);
-        let formed: Vec<_> = classes.flat_map(|class| facts.new_groups_in(&map, sites, class)).collect();
         let took = began.elapsed();
         if let Some(node) = drained {
             if self.commit(RecoveryStep::Remove { epoch: map.epoch, node }).await? {
@@ -397,6 +394,15 @@ impl Recovery {
         }
     }
 
+    /// Adds the moves of reused groups to `plan`, and returns the new groups.
+    fn supply(&self, shortage: &Shortage<'_>, plan: &mut Plan) -> Vec<Group> {
+        let (mut reused, formed) = shortage.supply(&self.absences.lock().places);
+        // A repair goes first. If the group is still lacking then, the next round supplies it.
+        reused.retain(|group| plan.moves.iter().all(|moved| moved.group != group.group));
+        plan.moves.extend(reused);
+        formed
+    }
+
     fn has_work(&self, map: &ClusterMap, sites: Option<&Sites>, facts: &Facts) -> bool {
         // A group with too few running members is a problem only if it has blocks. A census is needed to find
         // out whether it has any.
@@ -408,6 +414,7 @@ impl Recovery {
             || map.groups.keys().any(is_short)
             || self.table.lock().has_moves()
             || !facts.jobs_in(map, sites).is_empty()
+            || Shortage::of(map, sites, facts).needs_sizes()
     }
 
     fn inputs(&self, map: &ClusterMap, facts: &Facts) -> Result<Inputs, RpcError> {
