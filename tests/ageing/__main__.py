@@ -14,6 +14,7 @@ from .cluster import AGEING, Cluster
 from .faults import Faults
 from .gauges import Gauges
 from .load import STEPS_PER_SECOND, User
+from .services import Services
 from .timeline import DAY, Failure, Timeline, eventually
 
 RECLAIM_DAYS = 75
@@ -27,6 +28,7 @@ class Run:
         self.cluster = Cluster(out, AGEING)
         self.users = [User(self.cluster, mount, self.timeline, seed) for mount in self.cluster.mounts]
         self.admin = Admin(self.cluster, self.users, self.timeline)
+        self.services = Services(self.cluster, self.timeline)
         self.faults = Faults(self.cluster, self.timeline, seed)
         self.gauges = Gauges(self.cluster, self.users, self.timeline, out)
         self.load_days = float("inf")
@@ -35,6 +37,7 @@ class Run:
         self.cluster.start()
         self.gauges.step()
         self.admin.set_up()
+        self.services.start()
         for user in self.users:
             user.move_in()
 
@@ -43,6 +46,7 @@ class Run:
         self.timeline.repeat("samples", DAY, self.gauges.step)
         self.timeline.repeat("backups", 4 * DAY, self.admin.back_up)
         self.timeline.repeat("snapshots", 7 * DAY, self.admin.rotate_snapshot)
+        self.timeline.repeat("objects", DAY / 5, self.services.step)
         self.timeline.repeat("faults", min(5 * DAY, seconds / 16), self.faults.step)
         for user in self.users:
             self.timeline.repeat(f"the user of {user.mount.name}", 1 / STEPS_PER_SECOND, user.step)
@@ -74,19 +78,14 @@ class Run:
         is_judged = self.minutes >= verdict.JUDGED_MINUTES
         if is_judged and 60 * self.minutes <= self.load_days * DAY < float("inf"):
             failures += verdict.growth([sample for sample in samples if sample["day"] <= self.load_days])
+            failures += verdict.unexercised(samples)
+        failures += verdict.excess(samples)
         lines = [
             f"{count:>15,} {what.replace('_', ' ')}" for what, count in sorted(self.timeline.counts.items())
         ]
-        if samples:
-            first, last = samples[0][verdict.GROUPS], samples[-1][verdict.GROUPS]
-            lines.append(
-                f"KNOWN: placement groups are never removed, and grew from {first:.0f} to {last:.0f}"
-            )
-            kept = samples[-1].get("quarantine/quarantine", 0)
-            lines.append(f"NOT JUDGED: lapsed sessions and {kept:.0f} MiB in quarantine last 24 real hours")
-        growth = "nothing else keeps growing" if is_judged else "the run was too short to judge growth"
+        growth = "nothing keeps growing" if is_judged else "the run was too short to judge growth"
         lines += [f"FAILED: {failure}" for failure in failures] or [
-            f"PASSED: every fsynced byte was right; all other space is back; {growth}"
+            f"PASSED: every fsynced byte was right; all space outside the quarantine is back; {growth}"
         ]
         print(*lines, sep="\n")
         (self.out / "report.txt").write_text("\n".join(lines) + "\n")
@@ -104,7 +103,7 @@ def main() -> int:
     minutes, seed, out = int(sys.argv[1]), int(sys.argv[2]), Path(sys.argv[3]).resolve()
     print(f"{minutes} minutes with seed {seed}; results are in {out}")
     run = Run(minutes, seed, out)
-    for phase in (run.start, run.age, run.admin.audit, run.empty, run.stop):
+    for phase in (run.start, run.age, run.admin.audit, run.services.finish, run.empty, run.stop):
         if not run.timeline.failures:
             run.timeline.say(phase.__name__)
             run.timeline.attempt(phase.__name__, phase)

@@ -77,6 +77,7 @@ class Cluster:
         make_network()
         self.hosts = [Machine(number) for number in range(1, shape.hosts + 1)]
         self.mounts = [Mount(number, self.state, self.logs, shape.mount_options) for number in (1, 2)]
+        self.services: list[Process] = []
         self.disks = [self.state / name for name in (*shape.disks, shape.fast_disk) if name]
 
     def start(self) -> None:
@@ -126,7 +127,7 @@ class Cluster:
 
     def processes(self) -> list[Process]:
         machines = self.hosts + [mount.machine for mount in self.mounts]
-        return [process for machine in machines for process in machine.processes]
+        return [process for machine in machines for process in machine.processes] + self.services
 
     def run(self, words: str, *more: str | Path) -> str:
         """Runs the program once. Only `words` is split at spaces."""

@@ -14,10 +14,21 @@ from .cluster import VETERANS, Cluster
 from .load import User
 from .machines import sizes_below
 from .timeline import DAY, Timeline
-from .verdict import PACE, Sample
+from .verdict import FAULTS, LAPSED_SESSIONS, PACE, Sample
 
 # Prefixes of keys, from src/base/namespace/store/keys.rs.
 REPLY, ENDED_DELEGATION, LAPSED = b"\x09", b"\x22", b"\x3d\x01"
+GROUP = b"\x0c"
+PARTS = {
+    b"\x3c\x03": "unclosed audited files",
+    b"\x3d\x07": "lock claims",
+    b"\x46\x04": "waivers",
+    b"\x4f\x04": "staged writes",
+    b"\x58\x01": "object versions",
+    b"\x58\x02": "versioned keys",
+    b"\x58\x03": "versioned inodes",
+}
+"""These are judged apart, so that the rest of their tables cannot hide them."""
 
 
 def keys_in(dump: Path) -> Iterator[bytes]:
@@ -45,13 +56,14 @@ class Gauges:
         values: defaultdict[str, float] = defaultdict(float)
         for name, value in (*self._processes(), *self._records(), *self._disks(), *self._latency()):
             values[name] += value
+        values[FAULTS] = len(self.timeline.fault_days)
         self.samples.append({"day": self.timeline.day(), **values})
         with self.file.open("a") as file:
             print(json.dumps(self.samples[-1]), file=file)
 
     def _processes(self) -> Iterator[tuple[str, float]]:
         pids = {process.name: process.pid() for process in self.cluster.processes()}
-        for name in VETERANS:
+        for name in (*VETERANS, *(service.name for service in self.cluster.services)):
             proc = Path(f"/proc/{pids[name]}")
             status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
             yield f"memory/{name}", sum(int(status[key].split()[0]) for key in ("RssAnon", "VmSwap")) / 1024
@@ -70,7 +82,12 @@ class Gauges:
         sessions = [key.removeprefix(LAPSED) for key in keys if key.startswith(LAPSED)]
         of_lapsed = (LAPSED, ENDED_DELEGATION, *(REPLY + session for session in sessions))
         for key in keys:
-            yield "lapsed/of lapsed sessions" if key.startswith(of_lapsed) else f"table/{key[0]:02x}", 1
+            if key.startswith(GROUP):
+                yield f"groups/class {key[1]:02x}", 1
+            elif key.startswith(of_lapsed):
+                yield LAPSED_SESSIONS if key.startswith(LAPSED) else "lapsed/their records", 1
+            else:
+                yield f"table/{PARTS.get(key[:2], key[:1].hex())}", 1
         yield "records/all", len(keys)
 
     def _disks(self) -> Iterator[tuple[str, float]]:

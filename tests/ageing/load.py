@@ -51,6 +51,7 @@ class User:
             self.move: 10,
             self.read: 15,
             self.build: 5,
+            self.commit: 5,
             self.restore_from_trash: 1,
             self.fill_quota: 1,
         }
@@ -78,6 +79,25 @@ class User:
             fcntl.flock(lock, fcntl.LOCK_EX)
             files.write(self.root / path, patch, at)
         self.files[path] = old[:at] + patch + old[at + len(patch) :]
+
+    def commit(self) -> None:
+        """Locks, writes and syncs like a database, so that the mount claims the locks and writes inline."""
+        path = self._pick()
+        data = bytearray(self.files[path])
+        with (self.root / path).open("r+b") as file:
+            for how in (fcntl.LOCK_EX, fcntl.LOCK_UN) * 12:
+                fcntl.lockf(file, how)
+            for _ in range(12):
+                at = self.random.randrange(len(data))
+                patch = self.random.randbytes(min(len(data) - at, KIB))
+                fcntl.lockf(file, fcntl.LOCK_EX)
+                file.seek(at)
+                file.write(patch)
+                file.flush()
+                os.fsync(file)
+                fcntl.lockf(file, fcntl.LOCK_UN)
+                data[at : at + len(patch)] = patch
+        self.files[path] = bytes(data)
 
     def truncate_and_append(self) -> None:
         path = self._pick()

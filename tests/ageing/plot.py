@@ -6,7 +6,7 @@ from pathlib import Path
 import matplotlib
 from matplotlib.figure import Figure
 
-from .verdict import GROUPS, Sample
+from .verdict import Sample
 
 PANELS = {
     "Anonymous memory, MiB": ("memory",),
@@ -14,7 +14,7 @@ PANELS = {
     "Blocks on all disks, MiB": ("blocks", "quarantine"),
     "Other disk space, MiB": ("disk",),
     "Metadata records": ("records", "lapsed"),
-    "Placement groups": (GROUPS,),
+    "Placement groups": ("groups",),
     "Latency of create and fsync, ms": ("latency",),
     "CPU, % of a core": ("cpu",),
 }
@@ -30,7 +30,7 @@ def draw(samples: Sequence[Sample], fault_days: Sequence[float], load_days: floa
         axes = figure.add_subplot(len(PANELS) // 2, 2, index + 1)
         for name in names:
             kind, _, label = name.partition("/")
-            if kind in kinds or name in kinds:
+            if kind in kinds:
                 shown = [sample for sample in samples if name in sample or kind != "latency"]
                 values = [sample.get(name, 0) for sample in shown]
                 axes.plot([sample["day"] for sample in shown], values, label=label, linewidth=1)

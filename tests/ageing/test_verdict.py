@@ -32,6 +32,20 @@ def test_a_rising_load_excuses_a_fuller_trash_but_no_descriptors() -> None:
     assert [line.split()[0] for line in verdict.growth(samples)] == ["descriptors/x"]
 
 
+@pytest.mark.parametrize(
+    ("name", "sound", "leaking"), [("groups/x", 24, 35), ("quarantine/x", 48, 300), ("lapsed/x", 88, 360)]
+)
+def test_what_faults_leave_has_a_limit(name: str, sound: int, leaking: int) -> None:
+    for value, count in ((sound, 0), (leaking, 1)):
+        assert len(list(verdict.excess([{"day": 360, verdict.FAULTS: 72, name: value}] * 2))) == count
+
+
+def test_new_kinds_of_records_must_appear_and_go() -> None:
+    sample = dict.fromkeys((*verdict.EXERCISED, "table/waivers", verdict.LAPSED_SESSIONS), 1.0)
+    assert list(verdict.unexercised([{}])) and not list(verdict.unexercised([{}, sample]))
+    assert len(list(verdict.leftovers({}, sample))) == len(sample)
+
+
 def test_one_block_or_inode_is_a_leftover() -> None:
     new = {"table/02": 1.0}
     assert not list(verdict.leftovers(new, new))

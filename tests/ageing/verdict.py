@@ -25,18 +25,26 @@ NOISE = {
 PACE = "load/creates"
 FOLLOW_PACE = ("blocks", "backups", "records", "table")
 """Trash and snapshots keep less while a busy machine slows the load down, and more again afterwards."""
-GROUPS = "table/0c"
-"""Known to grow: a server that returns after its repair gets new placement groups, and none is removed."""
+FAULTS = "load/faults"
+LAPSED_SESSIONS = "lapsed/sessions"
+LIMITS = {
+    "groups": (7 * 3 + 6, 0),  # servers times width, and one step of forming on four machines (decision 0094)
+    "quarantine": (32, 2),
+    "lapsed": (64, 3),
+}
+"""An amount, plus one for each fault so far: quarantine and lapsed sessions last 24 real hours."""
+EXERCISED = ("table/staged writes", "table/lock claims", "table/object versions")
 LASTING_TABLES = {
     "09": 32,  # the last replies to the mounts
-    "0c": math.inf,  # see GROUPS
     "0e": math.inf,  # a bit for each freed block of an open session; `check` finds those of ended ones
     "1c": 2,  # the last dumps, and the running time
     "1f": 2,  # the mounts have written
     "23": 1,  # the state of snapshots
     "30": 1,  # the state of sums
     "31": 3,  # the sums of the root, its user and its group
+    "3c": 5,  # the marks of the audit, which last an hour, and the mounts that report their closes
     "4b": 2,  # the mounts' empty lists of held inodes
+    "58": 3,  # the running time, the empty list of seals, and where versioning is allowed
 }
 """How many records an emptied cluster may have beyond those of a new one."""
 
@@ -53,7 +61,7 @@ def growth(samples: Sequence[Sample]) -> Iterator[str]:
     speedups = [max(1, later / earlier) if earlier else 1 for earlier, later in pairwise(paces)]
     for name in sorted({name for sample in samples for name in sample}):
         kind = name.partition("/")[0]
-        if kind not in NOISE or name == GROUPS:
+        if kind not in NOISE:
             continue
         # A leak moves the lower quartile, but the peak after a fault does not.
         levels = [values[len(values) // 4] for values in quarters(samples, name)]
@@ -63,11 +71,30 @@ def growth(samples: Sequence[Sample]) -> Iterator[str]:
             yield f"{name} keeps growing: {', '.join(f'{level:.1f}' for level in levels)}"
 
 
+def excess(samples: Sequence[Sample]) -> Iterator[str]:
+    """Names each value that has ever exceeded its limit."""
+    named = set()
+    for sample in samples:
+        for name, value in sample.items():
+            amount, per_fault = LIMITS.get(name.partition("/")[0], (math.inf, 0))
+            if value > (limit := amount + per_fault * sample.get(FAULTS, 0)) and name not in named:
+                named.add(name)
+                yield f"{name} is {value:.0f} on day {sample['day']:.0f}, and its limit is {limit:.0f}"
+
+
+def unexercised(samples: Sequence[Sample]) -> Iterator[str]:
+    for name in EXERCISED:
+        if not any(name in sample for sample in samples):
+            yield f"{name} was always empty, so the load has not tested it"
+
+
 def leftovers(new: Sample, emptied: Sample) -> Iterator[str]:
     """Names the blocks and records that an emptied cluster has beyond those of a new one."""
     for name, value in sorted(emptied.items()):
         kind, _, what = name.partition("/")
         if kind == "blocks":
             yield f"{value:.3f} MiB of blocks in the {what}"
+        elif name == LAPSED_SESSIONS:
+            yield f"{value:.0f} lapsed sessions"
         elif kind == "table" and value > new.get(name, 0) + LASTING_TABLES.get(what, 0):
             yield f"{value:.0f} records in table {what}"

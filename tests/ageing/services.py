@@ -1,0 +1,90 @@
+"""An S3 gateway whose object versions only a lifecycle rule removes, and the writer of an audit log."""
+
+import itertools
+import json
+import os
+import signal
+from typing import Any
+
+import boto3  # type: ignore[import-untyped]
+from botocore.config import Config  # type: ignore[import-untyped]
+from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[import-untyped]
+
+from .cluster import Cluster
+from .machines import Process
+from .timeline import DAY, Failure, Timeline, eventually
+
+ADDRESS = "127.0.0.1:9000"
+"""In the network namespace of the test."""
+RULE = {
+    "Status": "Enabled",
+    "Filter": {},
+    "Expiration": {"Days": 2},
+    "NoncurrentVersionExpiration": {"NoncurrentDays": 2},
+}
+
+
+class Services:
+    def __init__(self, cluster: Cluster, timeline: Timeline) -> None:
+        self.cluster, self.timeline = cluster, timeline
+        self.audit_log = cluster.state / "audit.jsonl"
+        self.serials = itertools.count()
+        self.key: dict[str, str] = {}
+
+    def start(self) -> None:
+        os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+        [self.key] = self.cluster.rows("keys s3 add ageing")
+        self.cluster.insist("versioning allow /")
+        for name, words in {
+            "gateway": ("s3", f"--listen={ADDRESS}", f"--lifecycle-day={DAY}s"),
+            "audit": ("watch", "/", f"--audit-log={self.audit_log}"),
+        }.items():
+            self.cluster.services.append(
+                Process(self.cluster.logs / f"{name}.log", self.cluster.program, *words)
+            )
+            self.cluster.services[-1].start()
+        self._call("create_bucket")
+        self._call("put_bucket_versioning", VersioningConfiguration={"Status": "Enabled"})
+        self._call("put_bucket_lifecycle_configuration", LifecycleConfiguration={"Rules": [RULE]})
+
+    def step(self) -> None:
+        """Each key gets three versions, and is never used again."""
+        self._call("put_object", Key=str(next(self.serials) // 3), Body=os.urandom(20_000))
+        self.timeline.count("object versions")
+
+    def finish(self) -> None:
+        # This fails until the rule has removed the last version and marker.
+        self._call("delete_bucket")
+        while self.cluster.services:
+            self.cluster.services.pop().stop(signal.SIGTERM)
+        self.cluster.run("keys s3 revoke ageing")
+        with self.audit_log.open() as log:
+            events = [json.loads(line) for line in log]
+        self.timeline.count("audit records", len(events))
+        gap_count = sum(event["event"] == "gap" for event in events)
+        self.timeline.count("audit gaps", gap_count)
+        added = [event["version_id"] for event in events if event["event"] == "version_added"]
+        if len(set(added)) < len(added):
+            raise Failure(f"{self.audit_log} has a version twice")
+        if len(added) < (1 if gap_count else self.timeline.counts["object versions"]):
+            raise Failure(f"{self.audit_log} has only {len(added)} versions")
+
+    def _call(self, name: str, **arguments: Any) -> None:
+        def attempt() -> None:
+            # Threads do not share descriptors here, so no connection outlives its call.
+            client = boto3.client(
+                "s3",
+                "us-east-1",
+                endpoint_url=f"http://{ADDRESS}",
+                aws_access_key_id=self.key["id"],
+                aws_secret_access_key=self.key["secret"],
+                config=Config(proxies={}),
+            )
+            try:
+                getattr(client, name)(Bucket="versions", **arguments)
+            except (BotoCoreError, ClientError) as error:
+                raise Failure(f"{name}: {error}") from error
+            finally:
+                client.close()
+
+        eventually(attempt)
