@@ -17,7 +17,7 @@ use super::format::Head;
 use super::pages::PagedFile;
 use crate::types::BlockId;
 
-/// The most open files of a directory: 2 GiB of full blocks, whose tables take 2 MiB.
+/// The most open files of a directory: 2 GiB of full blocks, whose tables take up to 4 MiB.
 const FILES_MAX: u64 = 512;
 /// A directory gets one in so many of the process's descriptors, so that many disks leave most of them free.
 const DESCRIPTOR_SHARE: u64 = 256;

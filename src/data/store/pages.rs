@@ -8,6 +8,7 @@
 //! That is why files with and without a table have the same format version.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 
@@ -56,6 +57,19 @@ fn place_of(start: u32, end: u32) -> (usize, usize) {
     (HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize)
 }
 
+/// The offset in the file, and the length, of the page table.
+fn table_place(block: &StoredBlock) -> (usize, usize) {
+    (HEAD_LEN + block.len as usize, page_table_len(block.len as usize))
+}
+
+/// The bytes of the page table that lie in the same pages of the file as the rows of `sectors`. The table of
+/// a full block spans two pages, and the disk should read only the one that is needed.
+fn table_part(block: &StoredBlock, sectors: &Range<usize>) -> Range<usize> {
+    let ((at, len), page) = (table_place(block), PAGE_LEN as usize);
+    let (from, to) = (at + sectors.start * ROW_LEN, at + sectors.end * ROW_LEN);
+    (from - from % page).saturating_sub(at)..len.min(to.next_multiple_of(page) - at)
+}
+
 fn read_place(file: &dyn DiskFile, (at, len): (usize, usize)) -> Option<Vec<u8>> {
     file.read_at(at as u64, len).ok().filter(|bytes| bytes.len() == len)
 }
@@ -67,28 +81,39 @@ fn read_place(file: &dyn DiskFile, (at, len): (usize, usize)) -> Option<Vec<u8>>
 pub(super) struct PagedFile {
     file: Box<dyn DiskFile>,
     head: Head,
-    /// Each read verifies the rows that it uses.
-    table: Vec<u8>,
+    /// The [`table_part`] of the first read, with its offset. Each read verifies the rows that it uses.
+    part: (usize, Vec<u8>),
+    /// The whole table, once a read has needed other rows.
+    table: OnceLock<Option<Vec<u8>>>,
 }
 
 impl PagedFile {
-    /// Reads header and table. Bytes `start..end` will be read first.
+    /// Reads the header, and the part of the table for bytes `start..end`, which will be read first.
     pub(super) fn load(file: Box<dyn DiskFile>, block: &StoredBlock, start: u32, end: u32) -> Option<Self> {
-        let table = (HEAD_LEN + block.len as usize, page_table_len(block.len as usize));
+        let part = table_part(block, &sectors_of(start, end));
+        let rows = (table_place(block).0 + part.start, part.len());
         file.expect_random_reads();
         // The disk works on these two while it reads the header.
-        for (at, len) in [table, place_of(start, end)] {
+        for (at, len) in [rows, place_of(start, end)] {
             file.prefetch(at as u64, len);
         }
         let head = Head::decode(&read_place(&*file, (0, HEAD_LEN))?, block).ok()?;
-        let table = read_place(&*file, table)?;
-        Some(Self { file, head, table })
+        let part = (part.start, read_place(&*file, rows)?);
+        Some(Self { file, head, part, table: OnceLock::new() })
     }
 
-    /// Bytes `start..end` of the block, with one call to the disk.
+    fn rows(&self, sectors: &Range<usize>) -> Option<&[u8]> {
+        let ((at, part), from, to) = (&self.part, sectors.start * ROW_LEN, sectors.end * ROW_LEN);
+        from.checked_sub(*at).and_then(|skip| part.get(skip..to - at)).or_else(|| {
+            let table = self.table.get_or_init(|| read_place(&*self.file, table_place(&self.head.block)));
+            table.as_ref()?.get(from..to)
+        })
+    }
+
+    /// Bytes `start..end` of the block, usually with one call to the disk.
     pub(super) fn read(&self, start: u32, end: u32) -> Option<(Head, Bytes)> {
         let sectors = sectors_of(start, end);
-        let rows = self.table.get(sectors.start * ROW_LEN..sectors.end * ROW_LEN)?;
+        let rows = self.rows(&sectors)?;
         let sums = verified(rows, &self.head.sectors[sectors])?;
         let wanted = &sums[(start % SECTOR_LEN / PAGE_LEN) as usize..];
         let pages = read_place(&*self.file, place_of(start, end))?;

@@ -35,6 +35,23 @@ fn a_further_short_read_of_a_block_is_one_call_to_the_disk() {
 }
 
 #[test]
+fn the_other_page_of_a_table_is_read_once_and_only_if_needed() {
+    // A page of the file ends within the second row of the table.
+    let (disk, block, len) = (plain_disk(), id(1, 1), 74 * 4096 - 512 - 100);
+    let (store, data) = (open(&disk, config(Spread::Mirror(2), 2)).unwrap(), bytes_of(block, len));
+    put(&store, block, &data).unwrap();
+    for sectors in [[0_u32, 0, 1, 3], [3, 2, 0, 1]] {
+        store.look_after(0);
+        let calls = sectors.map(|sector| {
+            let (before, start) = (disk.calls(), sector << 16);
+            assert_eq!(store.get(block, start..start + 4096).unwrap(), data[start as usize..][..4096]);
+            disk.calls() - before
+        });
+        assert_eq!(calls[1..], [1, 2, 1]);
+    }
+}
+
+#[test]
 fn an_open_file_hides_neither_damage_nor_loss() {
     let (disk, store, block) = with_open_block();
     let file = block_file(&disk, "/a");
