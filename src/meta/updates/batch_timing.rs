@@ -21,8 +21,8 @@ const IN_FLIGHT_MAX: usize = 4;
 /// A fraction, as (numerator, denominator). If N operations were recently in flight at the same time, the
 /// next entry waits until this fraction of N is queued.
 const COMPANY: (usize, usize) = (7, 8);
-/// No entry waits unless so many operations were in flight together. Two are usually a lone caller and a
-/// background job, which does not come back.
+/// No entry waits unless so many operations were queued or in flight together. Two are usually a lone caller
+/// and a background job, which does not come back.
 const COMPANY_MIN: usize = 3;
 /// Longest time that an entry waits for more operations. The timer of the runtime may fire up to a
 /// millisecond late.
@@ -49,6 +49,8 @@ pub(crate) struct Pace {
     ops_in_flight: usize,
     /// The number of operations that were recently in flight at the same time.
     around: usize,
+    /// True from a moment with [`COMPANY_MIN`] operations until one has waited alone in vain.
+    has_company: bool,
     /// How long the last entry took.
     round: Duration,
     /// When the queue began to wait for more operations.
@@ -58,6 +60,7 @@ pub(crate) struct Pace {
 impl Pace {
     /// What to do with `queued` operations at `now`.
     pub(crate) fn next(&mut self, queued: usize, now: Instant) -> Next {
+        self.has_company |= self.ops_in_flight + queued >= COMPANY_MIN;
         if queued == 0 || self.entries_in_flight >= IN_FLIGHT_MAX {
             return Next::Stays;
         }
@@ -68,7 +71,7 @@ impl Pace {
         }
         let (part, whole) = COMPANY;
         let is_most = queued >= ENTRY_OPS_MAX || queued * whole >= self.around * part;
-        if is_most || self.around < COMPANY_MIN || self.round < ROUND_MIN {
+        if is_most || !self.has_company || self.round < ROUND_MIN {
             return Next::Leaves;
         }
         let until = *self.since.get_or_insert(now) + PATIENCE;
@@ -76,7 +79,7 @@ impl Pace {
             return Next::StaysUntil(until);
         }
         // The wait is over: stop expecting the callers that have not come back.
-        self.around = queued;
+        (self.around, self.has_company) = (queued, queued > 1);
         Next::Leaves
     }
 
@@ -84,6 +87,7 @@ impl Pace {
     pub(crate) fn left(&mut self, ops: usize) {
         self.entries_in_flight += 1;
         self.ops_in_flight += ops;
+        self.has_company |= self.ops_in_flight >= COMPANY_MIN;
         // `around` is the number of operations that the next entry expects. It shrinks slowly, so that
         // callers that were late once are still expected.
         self.around = self.ops_in_flight.max(self.around - self.around / 16);
@@ -146,6 +150,20 @@ mod tests {
         pace.left(2);
         pace.done(2, SLOW);
         assert_eq!(pace.next(1, runtime::now()), Next::Leaves);
+    }
+
+    /// Three callers that are out of step have only two operations in flight, and one in the queue.
+    #[test]
+    fn three_callers_wait_for_each_other_until_one_is_alone() {
+        let (mut pace, now) = (Pace::default(), runtime::now());
+        (0..2).for_each(|_| pace.left(1));
+        assert_eq!(pace.next(1, now), Next::Stays);
+        (0..2).for_each(|_| pace.done(1, SLOW));
+        assert_eq!(pace.next(1, now), Next::StaysUntil(now + PATIENCE));
+        assert_eq!(pace.next(1, now + PATIENCE), Next::Leaves);
+        pace.left(2);
+        pace.done(2, SLOW);
+        assert_eq!(pace.next(1, now + SLOW), Next::Leaves);
     }
 
     /// Callers that went away cost the others only one useless wait.
