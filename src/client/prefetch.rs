@@ -104,6 +104,8 @@ struct Run {
     coming: VecDeque<(InodeId, u64)>,
     /// Fetched entries, with their cost.
     unused: BTreeMap<InodeId, i64>,
+    /// Entries that the client has lost before their use. The run is past their pages.
+    lost: Vec<InodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -243,6 +245,26 @@ impl Prefetcher {
         let progress = run.dirs.entry(dir).or_default();
         progress.seen = Some(now);
         (progress.after, progress.finished) = after.map_or((0, Some(now)), |after| (after.0, None));
+    }
+
+    /// Notes that the client no longer has the fetched entries.
+    pub(crate) fn lose_unused(&self) {
+        let run = &mut *self.run.lock();
+        run.lost = run.unused.keys().copied().collect();
+    }
+
+    /// The lost entries that fit into the window. They cost no credit, because they are paid for.
+    pub(crate) fn take_lost(&self, window: &mut Window) -> Vec<InodeId> {
+        let (mut run, mut entries) = (self.run.lock(), Vec::new());
+        while !window.is_spent()
+            && let Some(entry) = run.lost.pop()
+        {
+            if let Some(cost) = run.unused.get(&entry) {
+                window.left -= cost;
+                entries.push(entry);
+            }
+        }
+        entries
     }
 
     /// Notes the directories that a walk would enter next, with their sizes.

@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use pohmelfs::client::{Client, OpenOptions, Reader};
 use pohmelfs::runtime;
-use pohmelfs::types::{Attr, Cookie, FileKind, InodeId, Name, ROOT_INODE, Rename, RenameMode, SetAttr};
+use pohmelfs::types::{
+    Attr, Cookie, FileKind, FilesOrder, InodeId, Name, Policy, ROOT_INODE, Rename, RenameMode, SetAttr,
+};
+use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs::wire::recovery::{Order, Ordered};
 
 use super::delegation_stories::{mkdir, name};
 use super::stage::{SHORT, Stage};
@@ -150,6 +154,47 @@ fn a_walk_of_any_kind_needs_few_requests() {
     });
     println!("requests for records, and log entries, for {ENTRY_COUNT} entries: {counts:?}");
     assert!(counts.iter().all(|(_, asked, entries)| (1..ENTRY_COUNT / 12).contains(&(asked + entries))));
+}
+
+/// A new map ends the delegation. The files that were taken ahead must not cost a take each afterwards.
+#[test]
+fn a_removal_needs_few_requests_after_a_new_cluster_map() {
+    let mut stage = Stage::new(5, [SHORT; 3]);
+    stage.set_round_trip(2);
+    let maker = mount(&mut stage);
+    let (dir, other) = stage.run(async move {
+        let dirs = (fill(&maker, ROOT_INODE, "flat", 300).await, fill(&maker, ROOT_INODE, "other", 0).await);
+        maker.close().await;
+        dirs
+    });
+    let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
+    let (client, before) = (mount(&mut stage), applied(&stage));
+    stage.run(async move {
+        for n in 0..300 {
+            if n == 100 {
+                assert!(client.write_back_use().delegated > 150, "{:?}", client.write_back_use());
+                change_map(&client, other).await;
+            }
+            let entry = name(&format!("{n}"));
+            find(&client, dir, entry.clone()).await;
+            client.unlink_at(dir, entry).await.unwrap();
+        }
+        client.close().await;
+    });
+    let count = applied(&stage) - before;
+    assert!(count < 50, "{count} log entries");
+}
+
+/// Gives `dir` a policy, and waits until the new map has ended the client's delegation.
+async fn change_map(client: &Client, dir: InodeId) {
+    let new = Policy { block_len: Some(Policy::BLOCK_LEN_MIN), ..Policy::default() };
+    let order = MetaRequest::Order(Order::Files(FilesOrder::Policy { dir, old: Policy::default(), new }));
+    let reply = client.request(&order, Duration::from_secs(5)).await.unwrap();
+    assert!(matches!(reply, MetaReply::Ordered(Ordered::Done)), "{reply:?}");
+    client.refresh_map().await.unwrap();
+    while client.write_back_use().delegated > 0 {
+        runtime::sleep(Duration::from_millis(10)).await;
+    }
 }
 
 /// The unlinks pass over the subdirectories, which must not cost a take each afterwards.

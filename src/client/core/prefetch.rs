@@ -148,7 +148,7 @@ impl Core {
         let mut path = self.path_of(dir);
         path.retain(|above| *above != ROOT_INODE);
         let is_quick = self.delegations.misses_quickly();
-        let Some(window) = self.miss(prefetcher, path).filter(|_| is_quick) else { return Vec::new() };
+        let Some(mut window) = self.miss(prefetcher, path).filter(|_| is_quick) else { return Vec::new() };
         let _turn = prefetcher.turn.lock().await;
         let with_dirs = prefetcher.includes_dirs(&window, is_dir);
         let cost = |attr: &Attr, _| {
@@ -158,7 +158,10 @@ impl Core {
             (is_wanted && self.delegations.is_untried(attr.inode))
                 .then_some(1 + record_count / RECORDS_PER_CREDIT)
         };
-        self.explore(prefetcher, window, cost).await
+        let mut wanted = prefetcher.take_lost(&mut window);
+        wanted.retain(|inode| self.delegations.is_untried(*inode));
+        wanted.extend(self.explore(prefetcher, window, cost).await);
+        wanted
     }
 
     /// If an update changes an existing inode for the first time: the directory of that inode, and whether

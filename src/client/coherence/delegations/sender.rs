@@ -135,6 +135,7 @@ impl Sender {
         }
         let dirs = self.delegations.unstored_dirs(&self.records);
         self.delegations.state.write().lose(&mut self.delegations.losses.write(), &dirs, reason);
+        self.delegations.prefetcher.lose_unused();
         self.delegations.progress.notify_waiters();
     }
 
@@ -184,6 +185,7 @@ impl Sender {
             let unanswered = if applied == Applied::No { 0 } else { entries.len() };
             Box::pin(resend_log(&self.delegations, &self.updates, &self.transfers, unanswered)).await?;
             self.delegations.state.write().drop_delegation();
+            self.delegations.prefetcher.lose_unused();
             self.delegations.progress.notify_waiters();
             return Ok(());
         }
@@ -200,7 +202,10 @@ impl Sender {
                     state.heuristics.released(*inode, runtime::now());
                 }
                 (Logged::Change { .. }, Some(delegation)) => delegation.busy = runtime::now(),
-                (Logged::End, delegation) => *delegation = None,
+                (Logged::End, delegation) => {
+                    *delegation = None;
+                    self.delegations.prefetcher.lose_unused();
+                }
                 _ => {}
             }
         }
