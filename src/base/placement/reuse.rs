@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::choose::{Demand, choose_in_sites};
 use super::facts::{Facts, GAP_MAX, Space};
 use super::form::{Lack, find_lack};
 use super::moves::with_stayer;
@@ -34,8 +35,14 @@ pub fn forms_at_once(map: &ClusterMap, sites: Option<&Sites>, lacking: &[Group])
             has_spread_groups(map, class)
         }
     };
+    // A new leader may need minutes to count the blocks, which is too long for writers without any group.
+    let ends_stall = || {
+        first.members.iter().filter_map(|node| map.data.get(node)).all(|server| server.state.takes_blocks())
+            && choose_in_sites(map, sites, Demand { class, write_rule: None }, 0, 0, &[]).is_none()
+    };
     map.groups_of(class).count() <= server_count * map.width(class)
         || (sites.is_none() && class.code().is_none() && changes_quorum())
+        || (class == StorageClass::DEFAULT && ends_stall())
 }
 
 /// The groups that all classes lack, except those of the default class that are formed at once. `meta/leader`

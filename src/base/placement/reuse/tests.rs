@@ -148,3 +148,14 @@ fn the_loss_or_return_of_the_second_domain_moves_no_old_blocks() {
         assert_eq!(world.supply().0, []);
     }
 }
+
+#[test]
+fn writers_without_any_group_do_not_wait_for_a_reuse() {
+    let mut world = World::repaired("a b c d e");
+    for (node, is_stalled) in [(101, false), (102, true)] {
+        world.stop(NodeId(node));
+        let lacking = world.facts.new_groups(&world.map, world.class);
+        assert!(!lacking.is_empty());
+        assert_eq!(forms_at_once(&world.map, None, &lacking), is_stalled);
+    }
+}
