@@ -60,10 +60,10 @@ struct Dir {
 
 fn days(period: &str) -> Result<u32, String> {
     const DAY_SECS: u64 = 86_400;
-    let secs = text::period(period)?.as_secs();
+    let advice = || "give a period from 1d to 100y, with its unit".to_owned();
+    let secs = text::period(period).map_err(|_| advice())?.as_secs();
     let days = u32::try_from(secs.div_ceil(DAY_SECS)).ok();
-    days.filter(|days| secs >= DAY_SECS && *days <= LockRules::DAYS_MAX)
-        .ok_or_else(|| "give a period from 1d to 100y".to_owned())
+    days.filter(|days| secs >= DAY_SECS && *days <= LockRules::DAYS_MAX).ok_or_else(advice)
 }
 
 /// The result for people, and as JSON.

@@ -221,11 +221,12 @@ impl Client {
             by_depth[dir.depth].push(dir);
         }
         drop(running);
-        for dirs in by_depth.into_iter().rev() {
+        for (depth, dirs) in by_depth.into_iter().enumerate().rev() {
             let dirs = dirs.into_iter().map(|dir| Unlink { parent: dir.parent, name: dir.name, dir: true });
             let Outcome { count, failed } = self.remove_names(dirs.collect(), &removal).await;
             removed.dir_count += count;
-            first_error = first_error.or(failed.map(|(name, e)| e.at(path.join(name.to_string()))));
+            let shown = |name: String| if depth == 0 { path.to_path_buf() } else { path.join(name) };
+            first_error = first_error.or(failed.map(|(name, e)| e.at(shown(name.to_string()))));
         }
         match first_error {
             Some(e) => Err(e.at(path)),
