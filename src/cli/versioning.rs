@@ -89,10 +89,10 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure>
     };
     let (inode, path) = (client.stat(dir).await?.inode, text::shown(dir.as_os_str().as_encoded_bytes()));
     let outcome = match allows {
-        Some(is_allowed) => client.allow_versioning(inode, is_allowed).await?,
-        None => client.end_versioning(inode).await?,
+        Some(is_allowed) => client.allow_versioning(inode, is_allowed).await,
+        None => client.end_versioning(inode).await,
     };
-    outcome.map_err(|why| Failure::new(format!("{path}: {why}")))?;
+    outcome.map_err(|error| error.at(dir))?.map_err(|why| Failure::new(format!("{path}: {why}")))?;
     let words = match allows {
         Some(true) => {
             format!("Buckets at and below {path} may get versioning, and are then read-only on mounts.")
@@ -162,6 +162,17 @@ fn described(VersionedBucket { path, versioning, .. }: &VersionedBucket) -> ([St
 mod tests {
     use super::*;
     use crate::types::object_versions::Period;
+
+    #[tokio::test]
+    async fn the_refusal_of_a_file_names_its_path() {
+        let fake = pohmelfs_meta::testing::Fake::start(1, 0).await;
+        let client = fake.client().await;
+        client.put(&b"1"[..], "/plain", Default::default()).await.unwrap();
+        for command in [Command::Allow, Command::Forbid] {
+            let failure = dispatch(&client, &command(Dir { dir: "/plain".into() })).await.unwrap_err();
+            assert!(failure.to_string().contains("/plain"), "{failure}");
+        }
+    }
 
     #[test]
     fn a_limit_in_years_admits_a_default_of_as_many_years() {

@@ -103,6 +103,9 @@ class Failovers(unittest.TestCase):
         for model in models:
             model.compare_all()
         self.cluster.run("check")
+        self.cluster.run("fs", "mkdir", "/scratch")
+        self.cluster.run("policy", "set", "/scratch", "--replicas=2")
+        self.catch_up()
         self.logger.terminate()
         self.logger.wait()
         self.judge([json.loads(line) for line in self.log.read_text().split("\n")[:-1]], models)
@@ -110,6 +113,8 @@ class Failovers(unittest.TestCase):
     def judge(self, lines: list[Any], models: list[Model]) -> None:
         self.assertEqual([line for line in lines if line["event"] == "gap"], [])
         self.assertIn("admin", [line["key"] for line in lines if line["event"] == "order"])
+        orders = [line["detail"] for line in lines if line["event"] == "order"]
+        self.assertEqual(sum(order.endswith(" for /scratch") for order in orders), 1, orders)
         found, creators, written = defaultdict(list), {}, set()
         for line in below("shared", lines):
             self.assertTrue(line["time"] and line["host"], line)

@@ -41,6 +41,12 @@ class Versions(VersionsCase):
         (top / "a").write_bytes(b"ordinary")
         self.assertEqual(bucket.get(Key="a"), b"ordinary")
 
+    def test_a_write_through_an_outer_bucket_is_told_what_to_do(self) -> None:
+        self.versioned()
+        outer = client(self.url, self.access_key("--path", "/"))
+        with self.assertRaisesRegex(outer.exceptions.ClientError, "AccessDenied.*whose --path"):
+            outer.put_object(Bucket=self.top[1:], Key="versioned/a", Body=b"a")
+
     def test_a_hard_link_from_outside_is_named_and_nothing_is_frozen(self) -> None:
         bucket = self.create("linked")
         bucket.put("inside")

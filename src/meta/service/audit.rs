@@ -3,23 +3,64 @@
 //! Holds: key and address come from the connection, whatever the request states. An order never fails for
 //! the sake of the audit, because it may be what brings the majority back.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{Service, encode};
-use crate::namespace::{Op, feed};
+use crate::namespace::{Op, clients, feed};
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
 use crate::types::audit::{AuditStep, DETAIL_LEN_MAX, Origin, Via, detail};
-use crate::types::{Level, Need, RestoreStep, Update, codec};
+use crate::types::{FilesOrder, InodeId, Level, Need, RestoreStep, Update, codec};
 use crate::wire::RpcError;
 use crate::wire::dump::DumpRequest;
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
+use crate::wire::recovery::Order;
+use crate::wire::sites::SitesRequest;
 
 /// How long an order waits for its place in the audit: about one election.
 const NOTE_MAX: Duration = Duration::from_secs(2);
+
+/// The sender and the bytes of an order.
+type Sent = (Arc<Origin>, Bytes);
+
+/// The logged orders that were answered with "later". Their senders repeat them, which is no new order.
+#[derive(Debug, Default)]
+pub(super) struct Postponed(VecDeque<(Sent, Instant)>);
+
+impl Postponed {
+    /// More than operators send at once. An order that is forgotten only gets another line.
+    const COUNT_MAX: usize = 16;
+    /// A sender that is silent for so long has given up.
+    const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+    pub(super) fn add(&mut self, sent: Sent, now: Instant) {
+        self.0.push_front((sent, now + Self::PAUSE_MAX));
+        self.0.truncate(Self::COUNT_MAX);
+    }
+
+    fn take(&mut self, sent: &Sent, now: Instant) -> bool {
+        let index = self.0.iter().position(|(known, until)| known == sent && now < *until);
+        index.and_then(|index| self.0.remove(index)).is_some()
+    }
+}
+
+const fn is_update(request: &MetaRequest) -> bool {
+    matches!(request, MetaRequest::Update(_) | MetaRequest::Change(_))
+}
+
+/// The directory whose policy or tier a request sets.
+const fn dir_of(request: &MetaRequest) -> Option<InodeId> {
+    match request {
+        MetaRequest::Order(Order::Files(FilesOrder::Policy { dir, .. }))
+        | MetaRequest::Sites(SitesRequest::Exception(FilesOrder::Policy { dir, .. })) => Some(*dir),
+        MetaRequest::SetTier(order) => Some(order.dir),
+        _ => None,
+    }
+}
 
 fn origin_of(caller: &PeerInfo, via: Option<Via>) -> Arc<Origin> {
     let key = if let Proof::Key(key) = &caller.proof { Some((key.serial, key.name.clone())) } else { None };
@@ -73,26 +114,49 @@ impl Service {
         self.state.read(feed::is_audited).map_err(|e| RpcError::StoreFailed { reason: e.to_string() })
     }
 
-    /// Logs an order, and wraps an update with its origin. Returns the bytes to forward in place of `bytes`.
-    pub(super) async fn attribute(
+    /// Logs a request if it is a new order. Returns an order that needs no other line if it is postponed.
+    pub(super) async fn log_order(
         self: &Arc<Self>,
+        caller: &PeerInfo,
+        request: &MetaRequest,
+        bytes: &Bytes,
+        deadline: Instant,
+    ) -> Option<Sent> {
+        let mut order = order_in(request)?;
+        let origin = origin_of(caller, None);
+        let sent = (origin.clone(), bytes.clone());
+        if self.postponed.lock().take(&sent, runtime::now()) {
+            return Some(sent);
+        }
+        match dir_of(request).map_or(Ok(None), |dir| self.state.read(|view| clients::path_of(view, dir))) {
+            // The path goes last, so that a long one cannot push the order out of the line.
+            Ok(Some(path)) => order = detail(&format_args!("{order} for {}", String::from_utf8_lossy(&path))),
+            Ok(None) => {}
+            Err(error) => logs::warn!(%error, "an order is logged without its path"),
+        }
+        let key = origin.key.as_ref().map(|(serial, name)| format!("{name} ({serial})"));
+        logs::info!(key = key.as_deref(), from = %origin.address, ?order, "order received");
+        // `apply` tells of an update, exactly once.
+        if !is_update(request)
+            && let Err(error) = Box::pin(self.pass_order(origin, order, deadline)).await
+        {
+            logs::warn!(%error, "the audit log may lack this order");
+            return None;
+        }
+        Some(sent)
+    }
+
+    /// Wraps an update with its origin. Returns the bytes to forward in place of `bytes`.
+    pub(super) fn attribute(
+        &self,
         (caller, via): (&PeerInfo, Option<Via>),
         request: &mut MetaRequest,
         mut bytes: Bytes,
-        deadline: Instant,
     ) -> Result<Bytes, RpcError> {
-        let is_update = matches!(request, MetaRequest::Update(_) | MetaRequest::Change(_));
-        if let Some(order) = order_in(request) {
-            let origin = origin_of(caller, None);
-            let key = origin.key.as_ref().map(|(serial, name)| format!("{name} ({serial})"));
-            logs::info!(key = key.as_deref(), from = %origin.address, ?order, "order received");
-            // `apply` tells of an update, exactly once.
-            if !is_update && let Err(error) = Box::pin(self.pass_order(origin, order, deadline)).await {
-                logs::warn!(%error, "the audit log may lack this order");
-            }
-        }
         // A follower may not know yet that an audit has begun.
-        if is_update && (if self.leads() { self.is_audited()? } else { self.level()? >= Level::AUDIT }) {
+        if is_update(request)
+            && (if self.leads() { self.is_audited()? } else { self.level()? >= Level::AUDIT })
+        {
             *request = MetaRequest::Attributed(origin_of(caller, via), bytes);
             bytes = encode(&*request)?.into();
         } else if matches!(request, MetaRequest::Attributed(..)) {
@@ -129,6 +193,20 @@ mod tests {
     use super::*;
     use crate::types::KeySerial;
     use crate::wire::rights::RightsRequest;
+
+    #[tokio::test]
+    async fn only_the_prompt_repetition_of_a_postponed_order_is_not_new() {
+        let sent = |label: &str, order: &'static str| {
+            (Arc::new(Origin { label: label.into(), ..Origin::default() }), Bytes::from(order))
+        };
+        let (mut postponed, now, own) = (Postponed::default(), runtime::now(), sent("a", "policy"));
+        postponed.add(own.clone(), now);
+        assert!(!postponed.take(&sent("b", "policy"), now));
+        assert!(!postponed.take(&sent("a", "drain"), now));
+        assert!(!postponed.take(&own, now + Postponed::PAUSE_MAX));
+        assert!(postponed.take(&own, now));
+        assert!(!postponed.take(&own, now));
+    }
 
     #[test]
     fn orders_are_logged_and_questions_are_not() {

@@ -11,10 +11,11 @@ use crate::admission;
 use crate::coherence::tenants::Bound;
 use crate::net::{PeerInfo, Proof, Reply};
 use crate::rights::guard::{Admitted, Pass};
-use crate::runtime::Instant;
+use crate::runtime::{self, Instant};
 use crate::types::{KeyUsers, Level, Token, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::recovery::Ordered;
 use crate::wire::rights::detach;
 
 impl Service {
@@ -42,8 +43,12 @@ impl Service {
         if caller.program.levels.last < Level::SITES {
             Box::pin(self.admit_older(caller, &request, deadline)).await?;
         }
-        let bytes = self.attribute((caller, via), &mut request, bytes, deadline).await?;
+        let order = self.log_order(caller, &request, &bytes, deadline).await;
+        let bytes = self.attribute((caller, via), &mut request, bytes)?;
         let reply = self.answer(caller, request, bytes, deadline).await?;
+        if let (Some(order), MetaReply::Ordered(Ordered::Later)) = (order, &reply) {
+            self.postponed.lock().add(order, runtime::now());
+        }
         let (reply, unclosed) = feed::unwrapped(reply)?;
         let mut frame = self.signed(pass, space::as_known_to(caller, reply), deadline).await?;
         if let Some(files) = unclosed.filter(|_| caller.program.levels.has(Level::FEED)) {

@@ -90,6 +90,7 @@ pub struct Service {
     pub(super) program: Program,
     bounds: Bounds,
     votes: Mutex<super::shared_settings::Votes>,
+    postponed: Mutex<audit::Postponed>,
     /// The sites that the configuration gives a new cluster.
     pub(super) first_sites: std::sync::OnceLock<crate::types::sites::SitePlan>,
     pub(super) consensus: Consensus,
@@ -181,6 +182,7 @@ impl Service {
             own,
             program,
             bounds,
+            postponed: Mutex::default(),
             votes: Mutex::default(),
             first_sites: std::sync::OnceLock::new(),
             checks: Checks::default(),

@@ -98,6 +98,13 @@ impl From<ClientError> for Error {
             ClientError::Fs(refusal) => return refusal.into(),
             ClientError::BlockLost { .. } | ClientError::Protocol(_) => Code::InternalError,
             // The key lies in a bucket with versions, which the request has not named as its bucket.
+            _ if error.is_sealed() => {
+                return Code::AccessDenied.because(
+                    "this object lies in another bucket, which keeps versions: change it through that \
+                     bucket, with an access key whose --path is the directory right above it. \
+                     `pohmelfs versioning list` shows the bucket's path",
+                );
+            }
             _ if matches!(error.fs(), Some(FsError::NotOwner)) => Code::AccessDenied,
             _ => Code::ServiceUnavailable,
         };
