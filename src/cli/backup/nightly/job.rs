@@ -81,8 +81,9 @@ impl<'a> Job<'a> {
         }
         let pair = format!("{} {}", self.dir.0, self.theirs.identity);
         let tag_in = |cluster: &str| crc32c::crc32c(format!("{cluster} {pair}").as_bytes());
-        self.tag = tag_in(&cluster.to_string());
-        let is_foreign = |name: &str| tag_of(name).is_some_and(|tag| tag != self.tag);
+        let own_tag = tag_in(&cluster.to_string());
+        self.tag = own_tag;
+        let is_foreign = |name: &str| tag_of(name).is_some_and(|tag| tag != own_tag);
         if self.ours.iter().any(|one| is_foreign(&one.name))
             || self.theirs.nights.iter().any(|one| is_foreign(&one.origin.name))
         {
