@@ -108,6 +108,7 @@ fn a_retention_needs_both_its_running_time_and_its_date() {
     let mut vault = Vault::new();
     vault.put(until(Compliance, 20)).unwrap();
     (vault.at, vault.now) = (time(365 * DAY), time(365 * DAY));
+    vault.bench.now = vault.at;
     // Neither a piece from before the lock nor an extension under the wrong clock ends it.
     vault.run(1, 60_000);
     vault.retain(until(Compliance, 365 * DAY + 1)).unwrap();

@@ -34,7 +34,7 @@ impl Bucket {
         for key in older {
             bucket.send(Update::Object(Box::new(ObjectUpdate::Put(bucket.putting(key, "old").put)))).unwrap();
         }
-        bucket.change(VersionsUpdate::Seal(SealUpdate::Allow(dir, true))).unwrap().unwrap();
+        bucket.change(VersionsUpdate::Seal(SealUpdate::Allow(ROOT_INODE, true))).unwrap().unwrap();
         bucket.set_suspended(false);
         bucket
     }

@@ -42,17 +42,21 @@ fn lock(world: &mut World, bucket: InodeId, inode: InodeId) {
 #[test]
 fn a_locked_version_leaves_a_thinned_pack_within_its_class() {
     let (mut world, files) = World::with_files(100);
-    assert_eq!(world.settle(), [100_000]);
-    let dir = world.dir("bucket", replicas(1));
-    world.move_to("0", dir);
-    world.move_to("1", dir);
+    let safer = replicas(4).class();
+    let group = *safer.group_ids().start();
+    world.bench.command(Op::PutGroups(vec![Group { group, members: vec![NodeId(11)] }])).unwrap();
+    let pack = world.visit().remove(0);
+    let id = BlockId { session: world.bench.session, index: 0 };
+    for swap in pack.swaps(BlockRef { id, group, len: pack.len, checksum: Checksum(0) }) {
+        world.bench.command(Op::Rewrite(swap)).unwrap();
+    }
     world.remove(2..100);
-    lock(&mut world, dir, files[0]);
+    lock(&mut world, ROOT_INODE, files[0]);
     let plans = world.plan(0);
     let class_of = |file: InodeId| {
         plans.iter().find(|plan| plan.parts.iter().any(|part| part.inode == file)).unwrap().class
     };
-    assert_eq!([files[0], files[1]].map(class_of), [StorageClass::DEFAULT, replicas(1).class()]);
+    assert_eq!([files[0], files[1]].map(class_of), [safer, StorageClass::DEFAULT]);
 }
 
 #[test]
