@@ -230,6 +230,8 @@ class Compliance(unittest.TestCase):
             self.assertEqual(self.cluster.attempt(*order.split()).returncode, 1, order)
         for order in ["workers pause repair", "workers pause catch_up", "keys revoke 127.0.0.1"]:
             self.assertIn("are locked", self.cluster.attempt(*order.split()).stderr, order)
+        self.cluster.run("keys", "client", "stolen")
+        self.cluster.run("keys", "revoke", "stolen")
         self.cluster.run("fs", "put", f"{self.cluster.dir}/clock.so", "/top/witness")
         self.cluster.run("policy", "set", "/top", "--replicas=1")
         until("the conversion of an ordinary file", lambda: self.replica_counts("/top/witness") == {1})

@@ -2,6 +2,7 @@
 //!
 //! Holds: only `revoke` and `s3` need the cluster; no command prints a private key.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -12,7 +13,7 @@ use serde_json::json;
 use super::folder::{ADMIN, DAYS, Entry, FOLDER, Folder};
 use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, status, text};
-use crate::client::ClientOptions;
+use crate::client::{Client, ClientOptions};
 use crate::config::Host;
 use crate::config::sites::SiteFlags;
 use crate::runtime::wall_clock;
@@ -328,8 +329,20 @@ async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failu
             "this command uses that key itself: make another admin's key with `pohmelfs keys client NAME --admin`, and give the new key with --key",
         ));
     }
-    let client = connect(global, ClientOptions::default()).await?;
-    let revoked = client.revoke_key(serial).await;
+    let mut client = connect(global, ClientOptions::default()).await?;
+    let mut revoked = client.revoke_key(serial).await;
+    // While versions are locked, the cluster refuses admins, because it cannot tell whether a serial is a
+    // server's. The holder of the authority can tell, and a stolen key must not wait.
+    if revoked.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+        && let Some((folder, index)) = &listed
+        && folder.entries[*index].key.role != KeyRole::Server
+        && let Some(admin) = global.key()?.filter(|key| key.info().role == KeyRole::Admin)
+    {
+        client.close().await;
+        let key = folder.as_server(&admin.info())?;
+        client = Client::connect_with_key(&global.servers()?, ClientOptions::default(), Some(key)).await?;
+        revoked = client.revoke_key(serial).await;
+    }
     // Servers of an earlier release refuse the question, and have no access keys.
     let has_secrets = revoked.is_ok()
         && client

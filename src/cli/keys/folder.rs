@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::own::forbid_core_files;
 use crate::cli::Failure;
 use crate::config::Host;
-use crate::net::{Authority, read_secret};
+use crate::net::{Authority, Key, read_secret};
 use crate::runtime;
 use crate::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
 
@@ -167,6 +167,13 @@ impl Folder {
         self.save()?;
         write_secret(&file, text.as_bytes(), None)?;
         Ok(file)
+    }
+
+    /// The key `holder` with a server's role. It stays in memory, and has the same name and serial.
+    pub(super) fn as_server(&self, holder: &KeyInfo) -> Result<Key, Failure> {
+        let mut info = holder.clone();
+        info.role = KeyRole::Server;
+        Ok(self.authority.key(&info)?)
     }
 
     pub(super) fn save(&self) -> Result<(), Failure> {
