@@ -84,7 +84,8 @@ fn a_slow_site_has_every_synced_byte_and_goes_on_within_15_seconds() {
 fn after_a_cut_the_preferred_site_goes_on_alone_and_may_burn_once_they_are_in_step() {
     let mut world = World::new(1, Shape::FIVE);
     world.start_writers(&[Inline, Block, Packed, Coded]);
-    let loser = world.client(A, IMPATIENT);
+    // Only the tie-breaker can name the winner, so the call needs the time to try all servers.
+    let loser = world.client(A, 4 * IMPATIENT);
     // The cut comes before the lead has moved.
     world.order(about_sites(SiteOrder::Prefer(Some(B))));
     let since = world.at;
