@@ -114,7 +114,7 @@ class Failovers(unittest.TestCase):
         self.assertEqual([line for line in lines if line["event"] == "gap"], [])
         self.assertIn("admin", [line["key"] for line in lines if line["event"] == "order"])
         orders = [line["detail"] for line in lines if line["event"] == "order"]
-        self.assertEqual(sum(order.endswith(" for /scratch") for order in orders), 1, orders)
+        self.assertEqual(sum(order.endswith(' path="/scratch"') for order in orders), 1, orders)
         found, creators, written = defaultdict(list), {}, set()
         for line in below("shared", lines):
             self.assertTrue(line["time"] and line["host"], line)

@@ -1,6 +1,5 @@
 //! Who has made a change, and what an audit tells beside the changes of files (decision 0093).
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,16 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{KeySerial, Timestamp};
 
-/// The longest description of an order or a setting, in bytes. It is meant for people.
+/// The longest description of an order or a setting, in bytes.
 pub const DETAIL_LEN_MAX: usize = 1024;
-
-/// Describes an order or a setting. The `Debug` of no request shows a secret.
-#[must_use]
-pub fn detail(value: &dyn Debug) -> String {
-    let mut text = format!("{value:?}");
-    text.truncate(text.floor_char_boundary(DETAIL_LEN_MAX));
-    text
-}
 
 /// For whom an S3 gateway acts, by its own word. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ mod name;
 pub mod object_versions;
 #[doc(hidden)]
 pub mod objects;
+pub(crate) mod order_text;
 mod params;
 #[doc(hidden)]
 pub mod past;

@@ -21,6 +21,8 @@ pub mod members;
 pub mod message;
 pub mod metric;
 pub mod needs;
+#[doc(hidden)]
+pub mod order_text;
 pub mod owners;
 mod peers;
 #[doc(hidden)]

@@ -13,11 +13,11 @@ use super::{Service, encode};
 use crate::namespace::{Op, clients, feed};
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
-use crate::types::audit::{AuditStep, DETAIL_LEN_MAX, Origin, Via, detail};
-use crate::types::{FilesOrder, InodeId, Level, Need, RestoreStep, Update, codec};
+use crate::types::audit::{AuditStep, DETAIL_LEN_MAX, Origin, Via};
+use crate::types::{FilesOrder, InodeId, Level, Need, codec};
 use crate::wire::RpcError;
-use crate::wire::dump::DumpRequest;
-use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::order_text::{order_in, with_path};
 use crate::wire::recovery::Order;
 use crate::wire::sites::SitesRequest;
 
@@ -87,28 +87,6 @@ pub(super) fn take_via(
     Ok(via)
 }
 
-/// Describes a request if it is an operator's order. Questions are none, nor are the later steps of an order.
-fn order_in(request: &MetaRequest) -> Option<String> {
-    match request {
-        _ if !matches!(Need::of_meta(request), Need::Admin) => None,
-        MetaRequest::Update(sent) | MetaRequest::Change(ChangeRequest { update: sent, .. }) => {
-            (!matches!(sent.update, Update::Feed(_))).then(|| detail(&sent.update))
-        }
-        MetaRequest::Query { .. }
-        | MetaRequest::Audit(_)
-        | MetaRequest::Attributed(..)
-        | MetaRequest::Check
-        | MetaRequest::Progress
-        | MetaRequest::Probe(_)
-        | MetaRequest::Blocks { .. }
-        | MetaRequest::Fates { .. }
-        | MetaRequest::Backup(_)
-        | MetaRequest::Dump(DumpRequest::Block { .. } | DumpRequest::End { .. })
-        | MetaRequest::Restore(RestoreStep::Part { .. }) => None,
-        order => Some(detail(order)),
-    }
-}
-
 impl Service {
     pub(super) fn is_audited(&self) -> Result<bool, RpcError> {
         self.state.read(feed::is_audited).map_err(|e| RpcError::StoreFailed { reason: e.to_string() })
@@ -129,8 +107,7 @@ impl Service {
             return Some(sent);
         }
         match dir_of(request).map_or(Ok(None), |dir| self.state.read(|view| clients::path_of(view, dir))) {
-            // The path goes last, so that a long one cannot push the order out of the line.
-            Ok(Some(path)) => order = detail(&format_args!("{order} for {}", String::from_utf8_lossy(&path))),
+            Ok(Some(path)) => order = with_path(&order, &path),
             Ok(None) => {}
             Err(error) => logs::warn!(%error, "an order is logged without its path"),
         }
@@ -191,8 +168,6 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::KeySerial;
-    use crate::wire::rights::RightsRequest;
 
     #[tokio::test]
     async fn only_the_prompt_repetition_of_a_postponed_order_is_not_new() {
@@ -206,17 +181,5 @@ mod tests {
         assert!(!postponed.take(&own, now + Postponed::PAUSE_MAX));
         assert!(postponed.take(&own, now));
         assert!(!postponed.take(&own, now));
-    }
-
-    #[test]
-    fn orders_are_logged_and_questions_are_not() {
-        let revoke = MetaRequest::Rights(RightsRequest::Revoke(KeySerial(7)));
-        for order in [revoke, MetaRequest::Dump(DumpRequest::Begin)] {
-            assert_eq!(order_in(&order), Some(format!("{order:?}")));
-        }
-        let block = MetaRequest::Dump(DumpRequest::Block { dump: 1, number: 2 });
-        for other in [block, MetaRequest::Status, MetaRequest::Progress] {
-            assert_eq!(order_in(&other), None);
-        }
     }
 }

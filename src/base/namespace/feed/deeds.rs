@@ -7,12 +7,14 @@ use bytes::Bytes;
 use super::{ancestors, marks};
 use crate::namespace::txn::events::{Ancestry, Event};
 use crate::namespace::{Txn, ViewError};
-use crate::types::audit::{Actor, AuditStep, Deed, DeedKind, detail};
+use crate::types::audit::{Actor, AuditStep, Deed, DeedKind};
 use crate::types::feed::ChangeKind;
-use crate::types::object_versions::{Amendment, LockChange, Outcome, Retention, VersionsUpdate};
+use crate::types::object_versions::{Amendment, LockChange, Outcome, Period, Retention, VersionsUpdate};
 use crate::types::objects::{Note, ObjectUpdate};
 use crate::types::seals::{SealProgress, SealUpdate};
-use crate::types::{FileKind, InodeId, Need, ROOT_INODE, SessionId, Timestamp, Update, UpdateReply};
+use crate::types::{
+    FileKind, InodeId, Need, ROOT_INODE, SessionId, Timestamp, Update, UpdateReply, order_text,
+};
 
 pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &AuditStep) -> Result<UpdateReply, ViewError> {
     match step {
@@ -44,7 +46,7 @@ pub(super) fn follow(txn: &mut Txn<'_>, update: &Update, reply: &UpdateReply) ->
         _ if matches!(description.need, Need::Admin) || matches!(update, Update::Snapshot(_)) => {
             let dir = update.subject().or(description.reach.read.map(|(dir, _)| dir));
             let way = dir.map(|dir| ancestors::to(txn, dir)).transpose()?.flatten();
-            tell(txn, way, Deed::new(DeedKind::Order, detail(update)));
+            tell(txn, way, Deed::new(DeedKind::Order, order_text::of_update(update)));
             Ok(())
         }
         Update::Versions(update) => of_versions(txn, update, outcome),
@@ -100,8 +102,10 @@ fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) ->
             return tell_of(txn, *dir, Deed::new(DeedKind::BucketSet, text.to_owned()));
         }
         (VersionsUpdate::ConfigureLock(dir, default), _) => {
-            let default =
-                default.map_or("none".to_owned(), |rule| format!("{:?} for {:?}", rule.mode, rule.period));
+            let default = default.map_or("none".to_owned(), |rule| match rule.period {
+                Period::Days(days) => format!("{:?} for {days}d", rule.mode),
+                Period::Years(years) => format!("{:?} for {years}y", rule.mode),
+            });
             return tell_of(
                 txn,
                 *dir,
