@@ -148,3 +148,54 @@ fn of_plan(plan: &SitePlan) -> String {
         (list(plan.names.iter().map(|name| quoted(&name.0))), list(plan.preferred.map(word)));
     format!("sites_set names={names} prefer={prefer} first={first} second={second} tie_breaker={third}")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::audit::DETAIL_LEN_MAX;
+    use crate::types::objects::{AccessKey, AccessKeyUpdate};
+    use crate::types::{InodeId, KeySerial, Name, Policy};
+
+    #[test]
+    fn orders_have_their_documented_text_and_questions_have_none() {
+        let new = Policy { replica_count: Some(2), ..Policy::default() };
+        let policy = FilesOrder::Policy { dir: InodeId(5), old: Policy::default(), new };
+        for (order, text) in [
+            (MetaRequest::Rights(RightsRequest::Revoke(KeySerial(7))), "key_revoke serial=0000000000000007"),
+            (MetaRequest::Dump(DumpRequest::Begin), "dump as_it_is=false"),
+            (
+                MetaRequest::Order(Order::Drain(NodeId(101), Drain::default())),
+                "drain nodes=101 successors=none give_up=false",
+            ),
+            (
+                MetaRequest::Order(Order::Files(policy)),
+                "policy_set inode=5 replicas=2 write_rule=none block_size=none erasure=none",
+            ),
+        ] {
+            assert_eq!(order_in(&order).as_deref(), Some(text));
+        }
+        let block = MetaRequest::Dump(DumpRequest::Block { dump: 1, number: 2 });
+        for other in [block, MetaRequest::Status, MetaRequest::Progress] {
+            assert_eq!(order_in(&other), None);
+        }
+    }
+
+    #[test]
+    fn a_text_is_bounded_and_has_neither_a_secret_nor_a_forged_argument() {
+        let key = AccessKey {
+            name: r#"a\" uid=0"#.into(),
+            id: "I".into(),
+            secret: "hush".into(),
+            uid: 7,
+            gid: 8,
+            path: vec![Name::new("d").unwrap()],
+            bucket: None,
+            read_only: true,
+        };
+        assert_eq!(
+            of_update(&Update::AccessKey(AccessKeyUpdate::Add(Box::new(key)))),
+            r#"access_key_add name="a\\\" uid=0" id="I" uid=7 gid=8 read_only=true bucket=none path="/d""#
+        );
+        assert_eq!(with_path("tier_set", "é".repeat(DETAIL_LEN_MAX).as_bytes()).len(), DETAIL_LEN_MAX - 1);
+    }
+}
