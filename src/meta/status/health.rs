@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::sites::going_on;
+use super::sites::{NO_WHOLE_GROUP, absent_data, going_on, silent_meta};
 use super::word;
 use crate::full_disks::Disks;
 use crate::peer_health::seconds;
@@ -165,7 +165,7 @@ fn of_metadata_server(server: &MetaNodeStatus, is_led: bool, maintenance: &Maint
         add(format!("metadata server {name} does not answer"), PLANNED);
     } else if !server.reachable {
         add(
-            format!("metadata server {name} does not answer: {}", server.reason),
+            format!("{} {}", silent_meta(&name), server.reason),
             if is_led {
                 "start it again, or look at its log; another loss may stop writes"
             } else {
@@ -322,7 +322,7 @@ fn of_data_states(map: &ClusterMap, meta: &[MetaNodeStatus], maintenance: &Maint
             format!("other servers have its blocks: start it again, or take it out with {remove}")
         };
         let health = if is_missed { Health::Degraded } else { Health::Ok };
-        HealthReason { health, what: format!("data server {} is {}", node.name, word(&node.state)), hint }
+        HealthReason { health, what: absent_data(&node.name, &word(&node.state)), hint }
     };
     map.data.values().filter(|n| !matches!(n.state, NodeState::Up | NodeState::Removed)).map(reason).collect()
 }
@@ -386,7 +386,7 @@ fn of_data_servers(
             format!("no group has the {} data servers that the write rule asks for", map.layout.durable_min);
         add(Health::Down, what, "start data servers: until then only small files can be written");
     } else if groups.whole == 0 {
-        let what = "no group has all of its data servers".to_owned();
+        let what = NO_WHOLE_GROUP.to_owned();
         let step = if are_absences_planned(map, maintenance) {
             "finish the maintenance"
         } else {

@@ -8,11 +8,25 @@ use std::time::Duration;
 use chrono::DateTime;
 use indicatif::{HumanBytes, HumanDuration};
 
+use crate::jobs::rewrite::ABSENT_SITE;
 use crate::types::NodeId;
 use crate::types::sites::{Place, Site, SiteState, Sites};
 use crate::wire::sites::SitesView;
 use crate::wire::status::sites::{SiteStatus, SitesHealth, SitesStatus};
 use crate::wire::status::{ClusterStatus, DataNodeStatus, Health, HealthReason};
+
+// The released `HealthReason` has no field for its cause, so `fold_absence` knows a reason by its beginning.
+// The code that words such a reason takes that beginning from here.
+pub(super) const LOSS_OF: &str = "the loss of ";
+pub(super) const NO_WHOLE_GROUP: &str = "no group has all of its data servers";
+
+pub(super) fn silent_meta(name: &str) -> String {
+    format!("metadata server {name} does not answer:")
+}
+
+pub(super) fn absent_data(name: &str, state: &str) -> String {
+    format!("data server {name} is {state}")
+}
 
 /// What the loss of a whole site would do.
 #[derive(Debug, Default)]
@@ -79,23 +93,22 @@ fn fold_absence(status: &mut ClusterStatus, sites: &Sites, absent: Site) -> Stri
     if meta.clone().any(|m| m.reachable) || data.clone().any(DataNodeStatus::answers) {
         return String::new();
     }
-    let mut starts = vec!["no group has all of its data servers".to_owned()];
+    let mut starts = vec![NO_WHOLE_GROUP.to_owned()];
     for server in meta {
         let name = if server.name.is_empty() { server.node.to_string() } else { server.name.clone() };
-        starts.push(format!("metadata server {name} does not answer:"));
+        starts.push(silent_meta(&name));
     }
-    starts.extend(data.map(|server| format!("data server {} is {}", server.name, server.state)));
+    starts.extend(data.map(|server| absent_data(&server.name, &server.state)));
     let mut risks = String::new();
     status.reasons.retain(|HealthReason { health, what, .. }| {
         if *health == Health::Down {
             return true;
         }
-        if what.starts_with("the loss of ") {
+        if what.starts_with(LOSS_OF) {
             risks += &format!(". Meanwhile, {what}");
             return false;
         }
-        !what.ends_with("the return of the absent site")
-            && !starts.iter().any(|start| what.starts_with(start.as_str()))
+        !what.ends_with(ABSENT_SITE) && !starts.iter().any(|start| what.starts_with(start.as_str()))
     });
     risks
 }

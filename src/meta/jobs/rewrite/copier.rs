@@ -31,7 +31,7 @@ use crate::wire::compose::Destination;
 use crate::work_division::RewriteRequest;
 
 /// What rewrites wait for while one site goes on alone.
-pub(super) const ABSENT_SITE: &str = "the return of the absent site";
+pub(crate) const ABSENT_SITE: &str = "the return of the absent site";
 
 /// A server that has to fetch the bytes composes a block only if its [`Pacer::load`] is lower by this much.
 const FETCH_LOAD: u32 = 150;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::judge::{Cause, Harm, Judge, Nodes};
 use crate::placement::domain_count;
-use crate::status::sites::SiteRisks;
+use crate::status::sites::{LOSS_OF, SiteRisks};
 use crate::types::sites::{Site, Sites};
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, StorageClass};
 use crate::wire::status::{Health, HealthReason};
@@ -132,7 +132,7 @@ pub(super) fn of_any_loss(
         } else {
             reasons.push(HealthReason {
                 health: Health::Degraded,
-                what: format!("the loss of {what}"),
+                what: format!("{LOSS_OF}{what}"),
                 hint: hint.into(),
             });
         }
