@@ -145,11 +145,11 @@ fn to_json(view: &SitesView, told: &ClusterReport) -> serde_json::Value {
     json!({
         "state": state,
         "survives_a_site": is_safe(view, told),
-        "since": sites.since,
+        "since": sites.since.secs(),
         "ahead": ahead,
         "preferred": preferred,
         "sites": both,
-        "tie_breaker": servers(Place::TieBreaker),
+        "tie_breakers": servers(Place::TieBreaker),
         "bytes_left": view.bytes_left,
         "seconds_left": view.seconds_left,
     })
