@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use super::coordinator::Coordinator;
 use super::destinations::Destinations;
 use super::exposed::Exposed;
+use super::held_ranges::HeldRanges;
 use super::pacer::Pacer;
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::data_servers::DataServers;
@@ -94,7 +95,8 @@ impl Tools {
 /// How a rewrite has ended.
 pub(super) enum Outcome {
     Done,
-    /// The files, a policy or the operator's orders have changed since the rewrite was planned.
+    /// The files, a policy or the operator's orders have changed since the rewrite was planned, or a mount
+    /// holds the files.
     Outdated,
     /// The rewrite cannot be done now; the text says what it waits for.
     Waits(String),
@@ -113,6 +115,7 @@ pub(super) struct Copier<'a> {
     pub(super) is_space_short: bool,
     /// Packs do not give way to clients, because they must keep up with them.
     pub(super) writes_packs: bool,
+    pub(super) held: Arc<HeldRanges>,
     /// The storage classes in which a block could not be stored. True if not even by borrowing.
     pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, bool>>,
 }
@@ -145,6 +148,9 @@ impl Copier<'_> {
         }
         if self.refusing.lock().get(&class).is_some_and(|all| *all || !frees) {
             return Ok(self.waits_for_servers(class));
+        }
+        if self.waits_for_holders(&rewrite)? {
+            return Ok(Outcome::Outdated);
         }
         self.own_pacer.set_rate(orders.rate_max);
         ticket.begin(self.charge(&rewrite));
@@ -203,14 +209,27 @@ impl Copier<'_> {
         Ok(rewrite.sources().any(|block| grace.covers(block.id)))
     }
 
+    fn delegations(&self, rewrite: &Rewrite) -> Result<Vec<Claim>, RpcError> {
+        let files = BTreeSet::from_iter(rewrite.parts.iter().map(|part| part.inode));
+        self.tools.reader.read(|view, _| {
+            files.iter().filter_map(|file| namespace::delegation_on(view, *file).transpose()).collect()
+        })
+    }
+
+    /// True if `rewrite` is a pack that is not worth a recall yet. Its range stays queued.
+    fn waits_for_holders(&self, rewrite: &Rewrite) -> Result<bool, RpcError> {
+        if !self.writes_packs || rewrite.adds_safety || self.is_space_short {
+            return Ok(false);
+        }
+        let files = Vec::from_iter(self.delegations(rewrite)?.iter().map(|claim| claim.inode));
+        Ok(self.held.defers(&files, runtime::now()))
+    }
+
     /// Recalls the files of `rewrite` from their holders, which are mounts in the write-back mode. False if
     /// some files are still delegated after the wait.
     async fn is_released(&self, rewrite: &Rewrite) -> Result<bool, RpcError> {
-        let files = BTreeSet::from_iter(rewrite.parts.iter().map(|part| part.inode));
         for _ in 0..LOOKS_MAX {
-            let delegations: Vec<Claim> = self.tools.reader.read(|view, _| {
-                files.iter().filter_map(|file| namespace::delegation_on(view, *file).transpose()).collect()
-            })?;
+            let delegations = self.delegations(rewrite)?;
             if delegations.is_empty() {
                 return Ok(true);
             }

@@ -15,6 +15,7 @@ mod destinations;
 mod dirty_cursor;
 mod exposed;
 mod finder;
+mod held_ranges;
 mod pacer;
 mod packer;
 mod scan_queue;
@@ -364,6 +365,7 @@ impl Rewriter {
             own_pacer,
             is_space_short,
             writes_packs,
+            held: packer.held.clone(),
             refusing,
         };
         let goes_on = || began.elapsed() < ROUND_MAX && !tools.coordinator.shortage.lock().is_asked;

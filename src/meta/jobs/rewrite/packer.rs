@@ -5,10 +5,12 @@
 //! Not here: the rules (`namespace/rewrite/packs`), and copying (`copier`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::coordinator::Coordinator;
 use super::dirty_cursor::DirtyCursor;
+use super::held_ranges::HeldRanges;
 use crate::config::resources;
 use crate::namespace::pending;
 use crate::namespace::rewrite::{PackScan, Rewrite, replicas_for_packs};
@@ -29,13 +31,20 @@ pub(super) struct Packer {
     coordinator: Coordinator,
     delay: Duration,
     cursor: DirtyCursor,
+    pub(super) held: Arc<HeldRanges>,
     /// What the packs wait for, and the time of the next attempt.
     setback: Option<(String, Instant)>,
 }
 
 impl Packer {
-    pub(super) const fn new(coordinator: Coordinator, delay: Duration) -> Self {
-        Self { coordinator, delay, cursor: DirtyCursor::new(Queue::Packs), setback: None }
+    pub(super) fn new(coordinator: Coordinator, delay: Duration) -> Self {
+        Self {
+            coordinator,
+            delay,
+            cursor: DirtyCursor::new(Queue::Packs),
+            held: Arc::default(),
+            setback: None,
+        }
     }
 
     pub(super) fn wait_for(&mut self, needed: String) {
@@ -79,7 +88,9 @@ impl Packer {
             let queued = reader.read(|view, _| pending::dirty_ranges(view, Queue::Packs, range, 1))?.pop();
             ranges.insert(range, queued.filter(|(next, _)| *next == range).unwrap_or_default().1);
         }
-        ranges.extend(self.cursor.due(reader, delay, age_ms, limit.saturating_sub(ranges.len()).max(1))?);
+        let mut next = self.cursor.due(reader, delay, age_ms, limit.saturating_sub(ranges.len()).max(1))?;
+        next.retain(|(range, _)| is_space_short || !self.held.is_waiting(*range, runtime::now()));
+        ranges.extend(next);
         if ranges.is_empty() {
             return Ok(enqueues.then(Vec::new));
         }
@@ -94,6 +105,9 @@ impl Packer {
             });
             let kept = (cold_at.is_some() || !found.is_empty()).into();
             visits.push(Visit { range, after: dirty.visited, kept, due });
+            if found.is_empty() {
+                self.held.forget(range);
+            }
             plans.extend(found);
             runtime::sleep(began.elapsed()).await;
         }
