@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, OpenOptions, Reader};
+use pohmelfs::client::{Client, OpenOptions, Place, Reader};
 use pohmelfs::runtime;
 use pohmelfs::types::{
     Attr, Cookie, FileKind, FilesOrder, InodeId, Name, Policy, ROOT_INODE, Rename, RenameMode, SetAttr,
 };
+use pohmelfs::wire::background::BackgroundRequest;
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
 
@@ -183,6 +184,47 @@ fn a_removal_needs_few_requests_after_a_new_cluster_map() {
     });
     let count = applied(&stage) - before;
     assert!(count < 50, "{count} log entries");
+}
+
+/// The packer leaves alone the files that a removal has taken ahead, and packs the remaining one later.
+#[test]
+fn a_removal_needs_few_requests_while_its_files_are_due_for_packing() {
+    const COUNT: u64 = 400;
+    let mut stage = Stage::new(6, [SHORT; 3]);
+    stage.start_data_servers();
+    stage.set_round_trip(2);
+    let maker = mount(&mut stage);
+    let (dir, kept) = stage.run(async move {
+        let dir = fill(&maker, ROOT_INODE, "flat", 0).await;
+        for n in 0..=COUNT {
+            write(&maker, dir, &format!("{n}"), &[7; 200]).await;
+        }
+        let kept = find(&maker, dir, name(&format!("{COUNT}"))).await.inode;
+        maker.close().await;
+        (dir, kept)
+    });
+    let (client, admin) = (mount(&mut stage), stage.client(0));
+    stage.run(async move {
+        for n in 0..COUNT {
+            if n == 100 {
+                let order = MetaRequest::Background(BackgroundRequest::SetPacking(Some(0)));
+                let reply = admin.request(&order, Duration::from_secs(5)).await.unwrap();
+                assert!(matches!(reply, MetaReply::Ordered(Ordered::Done)), "{reply:?}");
+            }
+            let entry = name(&format!("{n}"));
+            find(&client, dir, entry.clone()).await;
+            client.unlink_at(dir, entry).await.unwrap();
+            // The packer comes within two seconds.
+            runtime::sleep(Duration::from_millis(10)).await;
+        }
+        let usage = client.write_back_use();
+        let sent_singly = COUNT.saturating_sub(usage.changes);
+        assert!(usage.recalled == 0 && sent_singly < 30, "{usage:?}");
+        client.close().await;
+        while !matches!(admin.locate(kept).await.unwrap().1[0].place, Place::Block { .. }) {
+            runtime::sleep(Duration::from_millis(500)).await;
+        }
+    });
 }
 
 /// Gives `dir` a policy, and waits until the new map has ended the client's delegation.

@@ -42,3 +42,21 @@ impl HeldRanges {
         self.0.lock().remove(&range);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_stays_delegated_is_recalled() {
+        let (held, start) = (HeldRanges::default(), crate::runtime::now());
+        assert!(!held.defers(&[], start));
+        for (turn, files, waits) in
+            [(0, [2, 3], true), (0, [2, 3], true), (1, [4, 5], true), (2, [3, 4], false)]
+        {
+            let now = start + PATIENCE * turn;
+            assert_eq!(held.defers(&files.map(InodeId), now), waits);
+            assert_eq!(held.is_waiting(0, now), waits);
+        }
+    }
+}
