@@ -40,9 +40,22 @@ pub fn forms_at_once(map: &ClusterMap, sites: Option<&Sites>, lacking: &[Group])
         first.members.iter().filter_map(|node| map.data.get(node)).all(|server| server.state.takes_blocks())
             && choose_in_sites(map, sites, Demand { class, write_rule: None }, 0, 0, &[]).is_none()
     };
+    let is_urgent = || {
+        (sites.is_none() && class.code().is_none() && changes_quorum())
+            || (class == StorageClass::DEFAULT && ends_stall())
+    };
     map.groups_of(class).count() <= server_count * map.width(class)
-        || (sites.is_none() && class.code().is_none() && changes_quorum())
-        || (class == StorageClass::DEFAULT && ends_stall())
+        || (!is_premature(map, sites, first) && is_urgent())
+}
+
+/// True if the replicas of `group` lie in one domain while the write quorum still demands two. Writers could
+/// not use the group, and each short silence of the other domain would leave some more behind.
+fn is_premature(map: &ClusterMap, sites: Option<&Sites>, group: &Group) -> bool {
+    let class = group.group.class();
+    sites.is_none()
+        && class.code().is_none()
+        && !spans_domains(group.members.iter().filter_map(|node| map.data.get(node)))
+        && Quorum::of(map, class, Demand { class, write_rule: None }.durable_min(map)).spans_domains
 }
 
 /// The groups that all classes lack, except those of the default class that are formed at once. `meta/leader`
@@ -129,10 +142,11 @@ impl<'a> Shortage<'a> {
         counts
     }
 
-    /// Drops the coded groups that no writer would choose, and the groups that only serve servers from which
+    /// Drops the groups that no writer would choose, and the groups that only serve servers from which
     /// a rebalance would take them again.
     fn drop_useless(&self, class: StorageClass, lack: &mut Lack) {
         let map = self.map;
+        lack.groups.retain(|group| !is_premature(map, self.sites, group));
         if class.code().is_some() && has_spread_groups(map, class) {
             lack.groups.retain(|group| survives_a_domain(map, class, &group.members));
         }
