@@ -5,9 +5,21 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::placement::testing::{map_of, set_state, two_sites};
 use crate::placement::{Size, plan_in, survives_a_site};
-use crate::types::GroupId;
+use crate::types::{DataNode, Drain, GroupId};
 
 const ROOMY: Space = Space { total: 1 << 40, free: 1 << 40, stored: 0 };
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Server,
+    /// Two servers of one room.
+    Machine,
+    /// A room returns before it counts as down.
+    Silence,
+    Replacement,
+    Drain,
+    Room,
+}
 
 struct World {
     map: ClusterMap,
@@ -71,18 +83,67 @@ impl World {
         for _ in 0..1000 {
             self.map.groups.values_mut().for_each(|group| group.members.truncate(width));
             let mut step = self.facts.new_groups_in(&self.map, self.sites.as_ref(), self.class);
+            if reuses && !forms_at_once(&self.map, self.sites.as_ref(), &step) {
+                let (moves, formed) = self.supply();
+                step = [moves, formed].concat();
+            }
             if step.is_empty() {
                 step = plan_in(&self.map, &self.facts, self.sites.as_ref()).moves;
                 if step.is_empty() {
                     return;
                 }
-            } else if reuses && !forms_at_once(&self.map, self.sites.as_ref(), &step) {
-                let (moves, formed) = self.supply();
-                step = [moves, formed].concat();
             }
             step.into_iter().for_each(|group| self.put(group));
         }
         panic!("the rounds do not end");
+    }
+
+    fn switch(&mut self, nodes: &[NodeId], state: NodeState) {
+        for &node in nodes {
+            set_state(&mut self.map, node, state);
+            self.facts.lost.remove(&node);
+            self.facts.takers.remove(&node);
+            self.facts.takers.extend((state == NodeState::Up).then_some((node, ROOMY)));
+        }
+        self.settle(true);
+    }
+
+    /// Puts a new server into the room of `old`, which is drained or lost.
+    fn replace(&mut self, old: NodeId, drains: bool) {
+        if drains {
+            self.facts.takers.remove(&old);
+            self.facts.orders.drains.insert(old, Drain::default());
+        } else {
+            self.stop(old);
+            self.facts.lost.insert(old);
+        }
+        self.settle(true);
+        let node = NodeId(101 + self.map.data.len() as u64);
+        let server = DataNode { node, ..self.map.data[&old].clone() };
+        self.map.data.insert(node, server);
+        self.switch(&[node], NodeState::Up);
+        assert!(self.map.groups.values().all(|group| !group.members.contains(&old)));
+        self.facts.orders.drains.clear();
+        self.switch(&[old], NodeState::Removed);
+    }
+
+    /// Goes through a fault at `node`. A long one lasts until it is repaired.
+    fn suffer(&mut self, fault: Fault, node: NodeId, is_long: bool) {
+        let mut nodes = Vec::from_iter(self.facts.takers.keys().copied());
+        nodes.retain(|other| self.map.data[other].domain == self.map.data[&node].domain);
+        match fault {
+            Fault::Replacement | Fault::Drain => return self.replace(node, fault == Fault::Drain),
+            Fault::Server => nodes = vec![node],
+            Fault::Machine => nodes.truncate(2),
+            Fault::Silence | Fault::Room => {}
+        }
+        self.switch(&nodes, NodeState::Suspect);
+        if fault != Fault::Silence {
+            self.switch(&nodes, NodeState::Down);
+            self.facts.lost.extend(nodes.iter().copied().filter(|_| is_long));
+            self.settle(true);
+        }
+        self.switch(&nodes, NodeState::Up);
     }
 
     /// False as soon as the groups exceed their bound. Two of three faults last until they are repaired.
@@ -120,6 +181,42 @@ fn groups_level_off_under_endless_faults_only_with_reuse() {
             assert_eq!(World::new(domains, class).stays_bounded(reuses), reuses, "{class} on {domains}");
         }
     }
+}
+
+/// Only an outage that leaves one room with enough servers for a group may exceed the bound.
+#[test]
+fn groups_level_off_under_faults_of_all_kinds() {
+    let all = [Fault::Server, Fault::Machine, Fault::Silence, Fault::Replacement, Fault::Drain, Fault::Room];
+    for (domains, class, faults, per_outage) in [
+        ("a a a b b b c c c", StorageClass::DEFAULT, &all[..], 0),
+        ("a a b b c c d d", "2+1".parse().unwrap(), &all[..], 0),
+        ("a a b b", StorageClass::DEFAULT, &all[..], 0),
+        ("a a a a b b b b", StorageClass::DEFAULT, &all[..5], 0),
+        ("a a a b b b", StorageClass::DEFAULT, &all[..], 12),
+    ] {
+        let mut world = World::new(domains, class);
+        let count = world.map.data.len();
+        let mut bound = 2 * count * world.map.width(class);
+        world.settle(true);
+        for turn in 0..200_u64 {
+            let dice = xxhash_rust::xxh3::xxh3_64(&turn.to_le_bytes()).to_le_bytes().map(usize::from);
+            let fault = faults[dice[0] % faults.len()];
+            let node = *world.facts.takers.keys().nth(dice[1] % count).unwrap();
+            world.suffer(fault, node, turn % 3 < 2);
+            bound += if fault == Fault::Room { per_outage } else { 0 };
+            assert!(world.map.groups.len() <= bound, "{class} on {domains}: {fault:?} in turn {turn}");
+        }
+    }
+}
+
+#[test]
+fn a_silent_second_domain_neither_adds_nor_moves_groups() {
+    let mut world = World::repaired("b a a a");
+    let before = world.map.groups.clone();
+    world.switch(&[NodeId(101)], NodeState::Suspect);
+    assert_eq!(world.map.groups, before);
+    world.switch(&[NodeId(101)], NodeState::Down);
+    assert_eq!(world.map.groups.len(), before.len() + 1);
 }
 
 #[test]
