@@ -410,7 +410,7 @@ impl State {
                 memory.stamp.clone(),
                 memory.memtable.bytes(),
                 memory.memtable.record_count(),
-                engine.map_or(0, |e| e.runs.cache_bytes()) + core.tables.cache.len(),
+                engine.map_or(0, |e| e.runs.cache_bytes()) + core.tables.cache_bytes(),
             )
         };
         StateStatus {

@@ -1,7 +1,8 @@
 //! An SSTable (sorted string table): an immutable file of pages with ascending keys.
 //!
 //! The index has two levels, and only the short top level stays in memory. A lookup reads one index page, and
-//! reads the page of records only if that page's Bloom filter may contain the key.
+//! reads the page of records only if that page's Bloom filter may contain the key. A table that this process
+//! has written may also have a [`TableFilter`], which answers for most absent keys without any page.
 //!
 //! Holds: checksums lead from the [`TableName`] to each page, so damage gives an error and never a wrong
 //! record. The file stays open, so a reader may outlast its name. Opening reads nothing.
@@ -22,7 +23,7 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::filter::{FILTER_LEN, Filter, Probe};
+use super::filter::{FILTER_LEN, Filter, Probe, TableFilter};
 use super::page::{Page, PageWriter, Record};
 use super::snapshot::{Fault, RECORD_HEAD_LEN};
 use crate::StoreError;
@@ -108,6 +109,7 @@ pub(super) struct Table {
     folder: Arc<Folder>,
     file: RwLock<Box<dyn DiskFile>>,
     top: OnceLock<Vec<(Bytes, Pointer)>>,
+    filter: Option<TableFilter>,
 }
 
 impl Table {
@@ -120,7 +122,11 @@ impl Table {
                 _ => Fault::Io(error),
             })
         })?;
-        Ok(Self { name, folder: folder.clone(), file: RwLock::new(file), top: OnceLock::new() })
+        Ok(Self { name, folder: folder.clone(), file: RwLock::new(file), top: OnceLock::new(), filter: None })
+    }
+
+    pub(super) fn with_filter(self, filter: Option<TableFilter>) -> Self {
+        Self { filter, ..self }
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -239,6 +245,9 @@ impl Table {
         key: &[u8],
         probe: Probe,
     ) -> Result<Option<Option<Bytes>>, StoreError> {
+        if self.filter.as_ref().is_some_and(|filter| filter.lacks(probe)) {
+            return Ok(None);
+        }
         let (_, index, slot) = self.locate(pages, key)?;
         let filter = index.record(slot).and_then(|(_, value)| value?.get(..FILTER_LEN));
         if filter.is_some_and(|filter| !probe.passes(filter)) {
@@ -300,6 +309,8 @@ impl<'a> TableCursor<'a> {
 #[derive(Default)]
 pub(super) struct TableWriter {
     pub weight: u64,
+    /// The hashes of all keys.
+    pub probes: Vec<Probe>,
     records: PageWriter,
     index: PageWriter,
     top: Vec<(Bytes, Pointer)>,
@@ -309,6 +320,7 @@ pub(super) struct TableWriter {
 impl TableWriter {
     pub(super) fn add(&mut self, record: Record<'_>) {
         self.weight += weight(record);
+        self.probes.push(Probe::of(record.0));
         self.records.add(record);
         if let Some(page) = self.records.full.pop() {
             self.put_records(&page);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::cache::PageCache;
+use super::filter::{FilterBudget, TableFilter};
 use super::snapshot::Fault;
 use super::table::{Folder, MIRROR, SUFFIX, Table, TableWriter};
 use crate::StoreError;
@@ -18,6 +19,8 @@ use crate::runtime::disk::Disk;
 const SECTION_LEN_MAX: u64 = 16 << 20;
 /// The limit of a section on a simulated disk, where few records should make many sections.
 const SIMULATED_SECTION_LEN_MAX: u64 = 16 << 10;
+/// The filters of whole tables get the cache divided by this number, and the pages the rest.
+const FILTERS_SHARE: u64 = 16;
 
 /// Whether a table must survive its process.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,6 +34,7 @@ pub(super) struct Tables {
     pub folder: Arc<Folder>,
     /// The cache for requests.
     pub cache: PageCache,
+    pub filters: Arc<FilterBudget>,
     /// True if no other server could replace a damaged table, so that each one is stored twice.
     pub is_mirrored: AtomicBool,
     next: AtomicU64,
@@ -40,8 +44,9 @@ impl Tables {
     /// The tables of the state in `state_dir`. Changes nothing.
     pub(super) fn at(disk: &Arc<dyn Disk>, state_dir: &Path, cache_len: u64) -> Result<Self, StoreError> {
         let folder = Folder { disk: disk.clone(), dir: state_dir.join("tables"), is_suspect: false.into() };
-        let (folder, cache) = (Arc::new(folder), PageCache::new(cache_len));
-        let this = Self { folder, cache, is_mirrored: false.into(), next: 0.into() };
+        let (folder, cache) = (Arc::new(folder), PageCache::new(cache_len - cache_len / FILTERS_SHARE));
+        let filters = Arc::new(FilterBudget::new(cache_len / FILTERS_SHARE));
+        let this = Self { folder, cache, filters, is_mirrored: false.into(), next: 0.into() };
         let files = this.files()?;
         let next = files.last().map_or(0, |(id, _)| id.saturating_add(1));
         let is_mirrored = files.iter().any(|(id, path)| *path == this.folder.path(*id, MIRROR));
@@ -51,6 +56,11 @@ impl Tables {
     /// Gives new tables other ids than those of `other`, so that one cache can have pages of both.
     pub(super) fn number_after(&self, other: &Self) {
         self.next.fetch_max(other.next.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    /// The memory of the cached pages and of the filters.
+    pub(super) fn cache_bytes(&self) -> u64 {
+        self.cache.len() + self.filters.used_bytes()
     }
 
     pub(super) fn section_len_max(&self) -> u64 {
@@ -84,6 +94,7 @@ impl Tables {
 
     /// Stores a table. Its name becomes durable with [`Tables::secure`].
     pub(super) fn write(&self, writer: TableWriter, lifetime: Lifetime) -> Result<Arc<Table>, StoreError> {
+        let filter = TableFilter::of(&writer.probes, &self.filters);
         let (name, bytes) = writer.finish(self.next.fetch_add(1, Ordering::Relaxed))?;
         let path = self.folder.path(name.id, SUFFIX);
         let file = self.folder.disk.create(&path).map_err(|e| self.failed(&e))?;
@@ -93,7 +104,7 @@ impl Tables {
             Lifetime::Durable => file.sync().map_err(|e| self.failed(&e))?,
             Lifetime::Temporary => self.remove(name.id)?,
         }
-        Ok(Arc::new(table))
+        Ok(Arc::new(table.with_filter(filter)))
     }
 
     /// Makes sure that all copies of `tables` have durable names.
