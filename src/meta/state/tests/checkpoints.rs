@@ -1,10 +1,13 @@
 //! Checkpoints: what they hold, what they cost, crashes, damage, and their way to a follower.
 
+use std::cell::Cell;
+
 use super::places::without_threads;
 use super::*;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
+use crate::state::page::Page;
 use crate::state::section::Sections;
-use crate::state::table::{MIRROR, SUFFIX};
+use crate::state::table::{MIRROR, Pages, Pointer, SUFFIX, Table};
 use crate::state::transfer::Step;
 
 fn in_memory() -> (Arc<MemoryDisk>, TestFolder) {
@@ -240,6 +243,41 @@ fn the_space_of_overwritten_records_comes_back_in_steps() {
         assert!(!due(&sections) && is_compact(sections));
         assert_is_tidy(&place, &state);
         assert!(state.core().engine().unwrap().runs.store.disk_bytes() < 1000);
+    });
+}
+
+/// Counts the pages that lookups ask for, whether a cache has them or not.
+struct CountedPages(Cell<usize>);
+
+impl Pages for CountedPages {
+    fn page(&self, table: &Arc<Table>, pointer: Pointer) -> Result<Page, StoreError> {
+        self.0.set(self.0.get() + 1);
+        table.read_page(pointer)
+    }
+}
+
+#[test]
+fn absent_keys_seldom_need_a_page_as_far_as_the_cache_has_room_for_filters() {
+    without_threads(|| {
+        let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
+        for (cache_bytes, expected) in [(1 << 20, 0..100), (0, 2000..4000)] {
+            let ((_, place), mut model) = (in_memory(), Model::new());
+            let state = State::open(StateConfig { cache_bytes, ..place.config() }).unwrap();
+            model.change((0..400).map(|number| (key(number), Some(vec![1; 20].into()))).collect());
+            checkpoint(&state, &model);
+            model.change((0..45).map(|number| (key(number), None)).collect());
+            let (sections, pages) = (checkpoint(&state, &model), CountedPages(Cell::new(0)));
+            assert_eq!(sections.tables().count(), 2, "the tombstones have a table of their own");
+            assert!((1000..2000).all(|number| sections.get(&pages, &key(number)).unwrap().is_none()));
+            assert!(expected.contains(&pages.0.get()), "{} pages", pages.0.get());
+            for key in (0..400).map(key) {
+                assert_eq!(sections.get(&pages, &key).unwrap().as_ref(), model.records.get(&key));
+            }
+            drop(sections);
+            model.change(model.records.keys().map(|key| (key.clone(), None)).collect());
+            checkpoint(&state, &model);
+            assert_eq!(state.core().tables.filters.used_bytes(), 0);
+        }
     });
 }
 
