@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::core::Core;
-use super::memory::ReadView;
+use super::memory::{ReadView, is_single};
 use super::page::Page;
 use super::table::{Pages, Pointer, Table};
 use crate::StoreError;
@@ -102,7 +102,7 @@ impl Pages for Attempt<'_> {
 
 impl View for Attempt<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        if key.len() == 1 {
+        if is_single(key) {
             return self.view.get(key);
         }
         let (key, memory) = (&Key::from(key), self.view.memory);

@@ -22,6 +22,24 @@ use crate::namespace::{Change, Key, View, ViewError};
 const SCAN_CHUNK_MIN: usize = 4;
 const SCAN_CHUNK_MAX: usize = 256;
 
+/// True for keys of one or two bytes, whose records stay in memory. Nearly every request asks for some of
+/// them: the superblock, the format level, and whether there are quotas, snapshots, seals or an audit.
+pub(super) const fn is_single(key: &[u8]) -> bool {
+    matches!(key.len(), 1 | 2)
+}
+
+/// A slot for each second byte of a key, and a last one for the key that has none.
+type Row = Vec<OnceLock<Option<Bytes>>>;
+
+fn empty_row() -> Row {
+    vec![OnceLock::new(); 257]
+}
+
+/// The row and the slot of a key for which [`is_single`] holds.
+fn place_of(key: &[u8]) -> (usize, usize) {
+    (usize::from(key[0]), key.get(1).map_or(256, |second| usize::from(*second)))
+}
+
 /// The part of the state that readers lock.
 pub(super) struct Memory {
     /// None after shutdown.
@@ -30,9 +48,8 @@ pub(super) struct Memory {
     pub memtable: Memtable,
     /// The stamp of the state that readers see.
     pub stamp: Stamp,
-    /// The records whose key is one byte, once they were read or changed. Nearly every request asks for some
-    /// of them: the superblock, the format level, and whether there are quotas or snapshots.
-    singles: Box<[OnceLock<Option<Bytes>>; 256]>,
+    /// The records for which [`is_single`] holds, once they were read or changed. Each first byte has a row.
+    singles: Box<[OnceLock<Row>; 256]>,
 }
 
 impl Memory {
@@ -43,21 +60,23 @@ impl Memory {
 
     /// Makes `changes` visible, which lead to `stamp`.
     pub(super) fn add(&mut self, changes: &[Change], stamp: Stamp) {
-        for change in changes {
-            if let [tag] = change.key[..] {
-                self.singles[usize::from(tag)] = OnceLock::from(change.new.clone());
-            }
+        for change in changes.iter().filter(|change| is_single(&change.key)) {
+            let (row, slot) = place_of(&change.key);
+            let mut slots = self.singles[row].take().unwrap_or_else(empty_row);
+            slots[slot] = OnceLock::from(change.new.clone());
+            self.singles[row] = OnceLock::from(slots);
         }
         self.memtable.add(changes);
         self.stamp = stamp;
     }
 
-    fn single(&self, tag: u8, core: &Core) -> Result<Option<Bytes>, ViewError> {
-        let (engine, known) = (self.engine()?, &self.singles[usize::from(tag)]);
+    fn single(&self, key: &[u8], core: &Core) -> Result<Option<Bytes>, ViewError> {
+        let (row, slot) = place_of(key);
+        let (engine, known) = (self.engine()?, &self.singles[row].get_or_init(empty_row)[slot]);
         if let Some(value) = known.get() {
             return Ok(value.clone());
         }
-        let value = engine.get(&Key::from([tag])).inspect_err(|e| core.damaged(&e.reason))?;
+        let value = engine.get(&Key::from(key)).inspect_err(|e| core.damaged(&e.reason))?;
         Ok(known.get_or_init(|| value).clone())
     }
 
@@ -92,8 +111,8 @@ pub(super) struct ReadView<'a> {
 
 impl View for ReadView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        if let [tag] = *key {
-            return self.memory.single(tag, self.core);
+        if is_single(key) {
+            return self.memory.single(key, self.core);
         }
         let key = &Key::from(key);
         if let Some(value) = self.memory.memtable.get(key) {
@@ -140,8 +159,8 @@ impl ApplyView<'_> {
 
 impl View for ApplyView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        if let [tag] = *key {
-            return self.core.memory.read().single(tag, self.core);
+        if is_single(key) {
+            return self.core.memory.read().single(key, self.core);
         }
         let key = &Key::from(key);
         self.get_or(key, |engine| engine.get(key)).inspect_err(|e| self.core.damaged(&e.reason))

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::memory::ApplyView;
+use super::memory::{ApplyView, is_single};
 use super::page::Page;
 use super::table::{Pages, Pointer, Table};
 use crate::StoreError;
@@ -60,7 +60,7 @@ impl Pages for Trial<'_> {
 
 impl View for Trial<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        if key.len() == 1 {
+        if is_single(key) {
             return self.view.get(key);
         }
         let key = &Key::from(key);
