@@ -282,6 +282,30 @@ fn absent_keys_seldom_need_a_page_as_far_as_the_cache_has_room_for_filters() {
 }
 
 #[test]
+fn a_key_of_one_or_two_bytes_is_read_once_and_follows_its_changes() {
+    without_threads(|| {
+        let ((disk, place), mut model) = (in_memory(), Model::new());
+        let open = || State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
+        let keys = [vec![99_u8], vec![99, 0], vec![99, 255], vec![100, 0]].map(Bytes::from);
+        model.change(keys[..3].iter().map(|key| (key.clone(), Some(key.clone()))).collect());
+        checkpoint(&open(), &model);
+        let state = open();
+        let reads = |model: &Model| {
+            let before = disk.calls();
+            for key in &keys {
+                assert_eq!(state.read(|view| view.get(key)).unwrap().as_ref(), model.records.get(key));
+            }
+            disk.calls() - before
+        };
+        assert!(reads(&model) > 0);
+        assert_eq!(reads(&model), 0);
+        model.change([(keys[1].clone(), None), (keys[3].clone(), Some(Bytes::new()))].into());
+        checkpoint(&state, &model);
+        assert_eq!(reads(&model), 0);
+    });
+}
+
+#[test]
 fn a_scan_does_not_pass_the_same_deleted_keys_again() {
     without_threads(|| {
         let ((disk, place), (mut model, _)) = (in_memory(), grown(5000));
