@@ -1,7 +1,7 @@
 //! The operations of S3, and which of them a request means.
 //!
 //! Holds: a parameter or a header that asks for something which is not offered gets 501. It is never
-//! ignored: `DELETE /bucket?website` would otherwise delete the bucket.
+//! ignored: `DELETE /bucket?website` would otherwise delete the bucket. Only `HINTS` in a read are.
 
 mod acls;
 mod buckets;
@@ -59,6 +59,8 @@ const OF_READS: [&str; 17] = [
     "upload-id-marker",
     "version-id-marker",
 ];
+/// With these, clients such as `mc` ask any server for more fields. They accept an answer without them.
+const HINTS: [&str; 2] = ["metadata", "withUpdatedAt"];
 /// The parameters with which a GET asks for something else than the bytes of an object.
 const OF_OBJECTS: [&str; 7] =
     ["acl", "attributes", "legal-hold", "retention", "tagging", "torrent", "uploadId"];
@@ -172,6 +174,7 @@ fn chosen(request: &Request) -> Vec<&str> {
     let is_plain = |name: &str| {
         name.to_ascii_lowercase().starts_with("x-")
             || (name == "versionId" && !request.key.is_empty())
+            || (only_reads(request) && HINTS.contains(&name))
             || (only_reads(request) && (OF_READS.contains(&name) || name.starts_with("response-")))
     };
     request.query.keys().map(String::as_str).filter(|name| !is_plain(name)).collect()
