@@ -95,6 +95,14 @@ class Requests(Case):
         self.assertEqual(code(Signed("PUT", "/b", {"host": f"{self.bucket}.localhost:1"}).send()), "200")
         self.assertEqual([self.get(key) for key in self.keys()], [BODY, BODY])
 
+    def test_only_reads_ignore_the_hints_of_minio(self) -> None:
+        for expected, method, query in [
+            ("200", "GET", "list-type=2&metadata=true"),
+            ("NoSuchLifecycleConfiguration", "GET", "lifecycle=&withUpdatedAt=true"),
+            ("NotImplemented", "DELETE", "metadata=true"),
+        ]:
+            self.assertEqual(code(Signed(method, f"/{self.bucket}?{query}").send(b"")), expected, query)
+
     def test_bad_keys_headers_and_documents(self) -> None:
         top = f"/{self.bucket}"
         for key in ["../a", "a/%2e%2e/b", "a//b", "./a", "a%00", ".s3-uploads/a", "d/.snapshot/a", "full/"]:
