@@ -19,6 +19,10 @@ use super::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions, Cursor, Watch, WatchItem};
 use crate::runtime;
 use crate::types::Cred;
+use crate::wire::RpcError;
+
+/// Some outages fail each call at once, and each failure prints a line.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -51,6 +55,14 @@ pub(super) struct WatchArgs {
 impl WatchArgs {
     const fn is_audit(&self) -> bool {
         self.actors || self.audit_log.is_some()
+    }
+
+    /// A client never follows a restored cluster, which has a new id. An audit must not seem to run while it
+    /// records nothing, so it ends then, and its service starts it again.
+    fn waits_out(&self, error: &ClientError) -> bool {
+        let is_other_cluster =
+            matches!(error, ClientError::Rpc { last, .. } if matches!(**last, RpcError::WrongCluster { .. }));
+        error.is_outage() && !(self.is_audit() && is_other_cluster)
     }
 
     fn log_failure(&self, error: &io::Error) -> Failure {
@@ -107,8 +119,9 @@ async fn follow(client: &Client, args: &WatchArgs, mut log: Option<LogFile>) -> 
         let from = watch.cursor();
         let lines: String = match next_lines(&mut watch, args).await {
             Ok(lines) => lines.iter().map(form).collect(),
-            Err(error) if error.is_outage() => {
+            Err(error) if args.waits_out(&error) => {
                 text::complain(&format!("{error}; still trying"));
+                runtime::sleep(RETRY_PAUSE).await;
                 continue;
             }
             Err(error) if error.is_not_found() => return Err(Failure::new(format!("{top} was removed"))),
