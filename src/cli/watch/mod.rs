@@ -150,3 +150,25 @@ async fn next_lines(watch: &mut Watch, args: &WatchArgs) -> Result<Vec<Line>, Cl
     }
     Ok(lines)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ClusterId;
+    use crate::wire::Applied;
+
+    #[test]
+    fn an_audit_waits_for_a_leader_but_ends_after_a_restore() {
+        let restored = RpcError::WrongCluster { caller: ClusterId(1), server: ClusterId(2) };
+        let errors = [RpcError::NoLeader, restored].map(|last| ClientError::Rpc {
+            last: Box::new(last),
+            attempts: 1,
+            after: Duration::ZERO,
+            applied: Applied::No,
+        });
+        for actors in [false, true] {
+            let args = WatchArgs { path: "/".into(), json: false, since: None, actors, audit_log: None };
+            assert_eq!(errors.each_ref().map(|error| args.waits_out(error)), [true, !actors]);
+        }
+    }
+}
