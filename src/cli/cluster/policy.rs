@@ -19,7 +19,7 @@ use crate::config::units;
 use crate::placement::{Exposure, exposure};
 use crate::types::pending::PackingStatus;
 use crate::types::{
-    CodingTime, Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE,
+    CodingTime, Cred, Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE,
     StorageClass, StoragePolicy, StoragePolicyOf, Tier, TierOrder, TierRule,
 };
 use crate::wire::background::{BackgroundReply, BackgroundRequest};
@@ -245,7 +245,26 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
     {
         text::complain(&format!("warning: {what}; {hint}"));
     }
+    if new.is_some() && codes_less_safely(policy.effective().policy, map.layout) {
+        warn_of_locks(&client.with_cred(Cred::root()), attr.inode).await?;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// True if cold files survive fewer lost servers than they did with their replicas.
+fn codes_less_safely(policy: Policy, cluster: Layout) -> bool {
+    let Some((class, CodingTime::AfterMs(_))) = policy.coding() else { return false };
+    class.code().is_some_and(|code| code.parity_count + 1 < policy.layout(cluster).replica_count)
+}
+
+async fn warn_of_locks(client: &Client, dir: InodeId) -> Result<(), Failure> {
+    if client.versioned_buckets(dir).await?.buckets.iter().any(|bucket| bucket.versioning.has_lock) {
+        text::complain(
+            "warning: locked versions of S3 objects keep their replicas, because this code survives fewer \
+             lost servers; choose more parity shards, or code new versions with --code-on-write",
+        );
+    }
+    Ok(())
 }
 
 /// More replicas leave the write rule as it is. With two, a rule of 1 is usual: writes outlast one server.
