@@ -560,4 +560,16 @@ mod tests {
         );
         assert!(check_one_site(Some(1), true, true).is_ok() && check_one_site(Some(1), false, false).is_ok());
     }
+
+    #[test]
+    fn a_late_code_with_few_parity_shards_is_less_safe_than_replicas() {
+        let cluster = Layout { replica_count: 3, durable_min: 2, block_len: 1 };
+        let late = CodingTime::AfterMs(1);
+        for (parity_count, time, expected) in
+            [(1, late, true), (2, late, false), (1, CodingTime::OnWrite, false)]
+        {
+            let erasure = StorageClass::coded(2, parity_count).map(|class| Erasure::on(class, time));
+            assert_eq!(codes_less_safely(Policy { erasure, ..Policy::default() }, cluster), expected);
+        }
+    }
 }
