@@ -208,7 +208,8 @@ impl Recovery {
                 if without_blocks.err().as_ref() != Some(&reason) {
                     reason += &self.reader.read(|view, _| {
                         let trash = namespace::space::outlook(view)?.trash.bytes;
-                        Ok(orders::keepers(namespace::snapshots::all(view)?, trash))
+                        let has_locks = namespace::has_locked_versions(view)?;
+                        Ok(orders::keepers(namespace::snapshots::all(view)?, trash, has_locks))
                     })?;
                 }
                 return Ok(Ordered::Refused(match census {

@@ -84,8 +84,8 @@ pub(super) fn explain(
     }
 }
 
-/// What to add to a refusal that is due to stored blocks: the snapshots and the trash, if they keep some.
-pub(super) fn keepers(mut snapshots: Vec<Snapshot>, trash_len: u64) -> String {
+/// What to add to a refusal that is due to stored blocks: the locks, snapshots and trash that keep some.
+pub(super) fn keepers(mut snapshots: Vec<Snapshot>, trash_len: u64, has_locks: bool) -> String {
     const NAMED_MAX: usize = 3;
     snapshots.retain(|snapshot| snapshot.kept_bytes > 0);
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.kept_bytes));
@@ -95,10 +95,15 @@ pub(super) fn keepers(mut snapshots: Vec<Snapshot>, trash_len: u64) -> String {
     let more = snapshots.len().saturating_sub(NAMED_MAX);
     keepers.extend((more > 0).then(|| format!("{more} more snapshots (see `pohmelfs snapshot ls`)")));
     keepers.extend((trash_len > 0).then(|| format!("the trash ({})", HumanBytes(trash_len))));
+    let locks = if has_locks {
+        ". Locked versions of S3 objects follow no policy that survives fewer lost servers"
+    } else {
+        ""
+    };
     if keepers.is_empty() {
-        return String::new();
+        return locks.into();
     }
-    format!(". Removed and overwritten bytes still count in {}", keepers.join(", "))
+    format!("{locks}. Removed and overwritten bytes still count in {}", keepers.join(", "))
 }
 
 fn add_class(map: &ClusterMap, sites: Option<&Sites>, facts: &Facts, class: StorageClass) -> Verdict {
@@ -267,8 +272,8 @@ mod tests {
                 ("/a".into(), format!("s{kept_bytes}"), kept_bytes);
             snapshot
         };
-        assert_eq!(keepers(vec![snapshot(0)], 0), "");
-        let said = keepers([1, 4, 0, 2, 3].map(snapshot).into(), 9);
+        assert_eq!(keepers(vec![snapshot(0)], 0, false), "");
+        let said = keepers([1, 4, 0, 2, 3].map(snapshot).into(), 9, false);
         assert!(said.contains("in the snapshot /a@s4 (4 B), ") && !said.contains("@s1"), "{said}");
         assert!(said.contains("1 more snapshots") && said.ends_with("the trash (9 B)"), "{said}");
     }
