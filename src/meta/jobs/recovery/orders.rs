@@ -277,4 +277,11 @@ mod tests {
         assert!(said.contains("in the snapshot /a@s4 (4 B), ") && !said.contains("@s1"), "{said}");
         assert!(said.contains("1 more snapshots") && said.ends_with("the trash (9 B)"), "{said}");
     }
+
+    #[test]
+    fn a_refusal_names_locked_versions() {
+        for trash_len in [0, 9] {
+            assert!(keepers(Vec::new(), trash_len, true).contains("Locked versions"));
+        }
+    }
 }
