@@ -82,7 +82,10 @@ pub(super) async fn run(global: &Global, args: &VersioningArgs) -> Result<ExitCo
 async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure> {
     let (Dir { dir }, allows) = match command {
         Command::List => return list(client).await,
-        Command::Limit { period } => return limit(client, *period).await,
+        Command::Limit { period } => {
+            let buckets = client.versioned_buckets(ROOT_INODE).await?.buckets;
+            return limit(client, *period, &buckets).await;
+        }
         Command::Allow(dir) => (dir, Some(true)),
         Command::Forbid(dir) => (dir, Some(false)),
         Command::End(dir) => (dir, None),
@@ -103,15 +106,22 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure>
     Ok((words, json!({ "path": path })))
 }
 
-async fn limit(client: &Client, days: Option<u32>) -> Result<Report, Failure> {
+async fn limit(client: &Client, days: Option<u32>, buckets: &[VersionedBucket]) -> Result<Report, Failure> {
     if let Some(days) = days {
         client.change_versions(VersionsUpdate::LimitCompliance(days)).await?.map_err(Failure::new)?;
     }
     let days = client.lock_rules().await?.compliance_days_max;
-    Ok((
-        format!("New retentions in compliance mode last at most {days}d."),
-        json!({ "compliance_days_max": days }),
-    ))
+    let mut lines = vec![format!("New retentions in compliance mode last at most {days}d.")];
+    lines.extend(buckets.iter().filter_map(|bucket| limit_warning(bucket, days)));
+    Ok((lines.join("\n"), json!({ "compliance_days_max": days })))
+}
+
+fn limit_warning(bucket: &VersionedBucket, days_max: u32) -> Option<String> {
+    let default = bucket.versioning.default_retention?;
+    let (path, days) = (text::shown(&bucket.path), default.period.days());
+    (default.mode == LockMode::Compliance && days > days_max).then(|| {
+        format!("Uploads to /{path} fail with its default of {days}d: shorten it, or raise the limit.")
+    })
 }
 
 fn allowed_text(paths: &[String]) -> String {
@@ -122,9 +132,9 @@ fn allowed_text(paths: &[String]) -> String {
 }
 
 async fn list(client: &Client) -> Result<Report, Failure> {
-    let (limit_text, mut value) = limit(client, None).await?;
-    let allowed = client.versioning_allowances().await?;
     let buckets = client.versioned_buckets(ROOT_INODE).await?.buckets;
+    let (limit_text, mut value) = limit(client, None, &buckets).await?;
+    let allowed = client.versioning_allowances().await?;
     let (rows, values): (Vec<_>, Vec<_>) = buckets.iter().map(described).unzip();
     let header = ["bucket", "versioning", "lock", "noncurrent", "size", "markers"];
     let table = if rows.is_empty() { String::new() } else { text::figures(header, rows.into_iter()) };
