@@ -171,7 +171,7 @@ fn described(VersionedBucket { path, versioning, .. }: &VersionedBucket) -> ([St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::object_versions::Period;
+    use crate::types::object_versions::{BucketState, DefaultRetention, Period, Versioning};
 
     #[tokio::test]
     async fn the_refusal_of_a_file_names_its_path() {
@@ -190,5 +190,19 @@ mod tests {
             assert_eq!(days(&format!("{years}Y")), Ok(Period::Years(years).days()));
         }
         assert!(["30", "0d", "23h", "6M", "101y"].into_iter().all(|period| days(period).is_err()));
+    }
+
+    #[test]
+    fn only_a_longer_default_in_compliance_mode_gets_a_warning() {
+        for (mode, days, warns) in [
+            (LockMode::Compliance, 8, true),
+            (LockMode::Compliance, 7, false),
+            (LockMode::Governance, 8, false),
+        ] {
+            let default_retention = Some(DefaultRetention { mode, period: Period::Days(days) });
+            let versioning = Versioning { default_retention, ..Versioning::new(BucketState::Enabled) };
+            let bucket = VersionedBucket { dir: ROOT_INODE, path: b"a".to_vec(), versioning };
+            assert_eq!(limit_warning(&bucket, 7).is_some(), warns);
+        }
     }
 }
