@@ -97,7 +97,9 @@ enum Shape {
 impl Run {
     async fn large_file(&mut self, dir: &str, size: Option<u64>) -> Result<(), ClientError> {
         let (client, path) = (&self.client.clone(), &format!("{dir}/large"));
-        let room = client.statfs().await?.free / 10;
+        let (inode, mut totals) = (client.stat(dir).await?.inode, client.statfs().await?);
+        client.narrow_to_quotas(inode, &mut totals, &mut None).await?;
+        let room = totals.free / 10;
         let size = size.unwrap_or(room.clamp(1 << 20, 1 << 30));
         if size > room {
             let note = "the large file: it would take over a tenth of the free space; give a smaller --size";
