@@ -21,6 +21,13 @@ async fn a_bench_reports_what_its_key_may_measure_and_leaves_nothing() {
     let left = std::process::Command::new("find").arg(cluster.root()).args(["-name", "flushes-*"]).output();
     assert!(left.unwrap().stdout.is_empty());
     assert_eq!(cluster.command(&["bench", "--json", "meta"]).status.code(), Some(2));
+
+    // A quota limits the large file as the free space does.
+    assert!(cluster.command(&["quota", "set", "/", "--bytes", "100M"]).status.success());
+    let args = ["bench", "--seconds", "50ms", "--size", "11M"];
+    let out = cluster.program().envs(cluster.variables_for(KeyRole::Client)).args(args).output().unwrap();
+    assert!(out.status.success(), "{out:?}");
+    assert!(String::from_utf8_lossy(&out.stdout).contains("Not measured: the large file"), "{out:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
