@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::sites::{NO_WHOLE_GROUP, absent_data, going_on, silent_meta};
+use super::sites::{NO_WHOLE_GROUP, absent_data, going_on, lagging_meta, silent_meta, unready_meta};
 use super::word;
 use crate::full_disks::Disks;
 use crate::peer_health::seconds;
@@ -183,12 +183,12 @@ fn of_metadata_server(server: &MetaNodeStatus, is_led: bool, maintenance: &Maint
         );
     } else if let Some(lag) = server.lag.filter(|lag| server.is_voter() && *lag > PROMOTE_LAG_MAX) {
         add(
-            format!("metadata server {name} lacks {lag} log entries"),
+            format!("{} {lag} log entries", lagging_meta(&name)),
             "keep the others running until this server has caught up: if one stops, writes wait for it",
         );
     } else if is_led && server.is_voter() && !server.reason.is_empty() {
         add(
-            format!("metadata server {name} is not ready: {}", server.reason),
+            unready_meta(&name, &server.reason),
             "keep the others running: this server cannot take over. If that lasts, look at its log and its disk; if its \
              files are damaged, make a dump before you restart it",
         );

@@ -1,5 +1,6 @@
 //! Whether one metadata server can do its work, and if not, what it waits for.
 
+use super::sites::UNHEARD;
 use crate::admission::REMOVED;
 use crate::namespace::{RestoringInfo, SuperblockInfo};
 use crate::peer_health::{Called, DOUBLE};
@@ -56,9 +57,7 @@ pub(super) fn unheard(called: &Called, own: &str) -> String {
     }
     let elsewhere: Vec<&str> = called.addresses.iter().map(|a| a.0.as_str()).filter(|a| *a != own).collect();
     if elsewhere.is_empty() {
-        return format!(
-            "no leader speaks to this server: check that a majority of the metadata servers runs, and that they reach it at {own}"
-        );
+        return format!("{UNHEARD} a majority of the metadata servers runs, and that they reach it at {own}");
     }
     format!(
         "no leader speaks to this server: the others call it at {}, but it serves at {own}. Start it there; or write the new address into `peers` of the \

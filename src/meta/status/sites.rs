@@ -19,9 +19,18 @@ use crate::wire::status::{ClusterStatus, DataNodeStatus, Health, HealthReason};
 // The code that words such a reason takes that beginning from here.
 pub(super) const LOSS_OF: &str = "the loss of ";
 pub(super) const NO_WHOLE_GROUP: &str = "no group has all of its data servers";
+pub(super) const UNHEARD: &str = "no leader speaks to this server: check that";
 
 pub(super) fn silent_meta(name: &str) -> String {
     format!("metadata server {name} does not answer:")
+}
+
+pub(super) fn lagging_meta(name: &str) -> String {
+    format!("metadata server {name} lacks")
+}
+
+pub(super) fn unready_meta(name: &str, reason: &str) -> String {
+    format!("metadata server {name} is not ready: {reason}")
 }
 
 pub(super) fn absent_data(name: &str, state: &str) -> String {
@@ -54,8 +63,8 @@ pub(super) fn add(
 ) -> SitesStatus {
     let (state, summary, hint) = view.zip(risks).map_or_else(unknown, |(view, risks)| describe(view, risks));
     if let Some(mut hint) = hint {
-        if let Some(alone) = sites.only().filter(|_| state == SitesHealth::Only) {
-            hint += &fold_absence(status, sites, alone.other());
+        if let Some((alone, view)) = sites.only().zip(view).filter(|_| state == SitesHealth::Only) {
+            hint += &fold_absence(status, sites, alone.other(), &view.silent);
         }
         let health = if state == SitesHealth::Halted { Health::Down } else { Health::Degraded };
         // A lost site is the cause of many other reasons, so it comes before them.
@@ -84,19 +93,22 @@ pub(super) fn add(
     }
 }
 
-/// If no server of the site `absent` answers, takes out the reasons that only follow from that. Returns the
-/// risks among them, as sentences for the site's advice.
-fn fold_absence(status: &mut ClusterStatus, sites: &Sites, absent: Site) -> String {
+/// If no server of the site `absent` answers the leader, takes out the reasons that only follow from that.
+/// Returns the risks among them, as sentences for the site's advice. `silent` is the leader's list: while the
+/// link is broken, the tie-breaker still reaches both sites.
+fn fold_absence(status: &mut ClusterStatus, sites: &Sites, absent: Site, silent: &[NodeId]) -> String {
     let is_there = |node: NodeId| sites.site_of(node) == Some(absent);
     let meta = status.meta.iter().filter(|m| is_there(m.node));
     let data = status.data.iter().filter(|d| is_there(d.node));
-    if meta.clone().any(|m| m.reachable) || data.clone().any(DataNodeStatus::answers) {
+    if meta.clone().any(|m| m.reachable && !silent.contains(&m.node))
+        || data.clone().any(DataNodeStatus::answers)
+    {
         return String::new();
     }
     let mut starts = vec![NO_WHOLE_GROUP.to_owned()];
     for server in meta {
         let name = if server.name.is_empty() { server.node.to_string() } else { server.name.clone() };
-        starts.push(silent_meta(&name));
+        starts.extend([silent_meta(&name), lagging_meta(&name), unready_meta(&name, UNHEARD)]);
     }
     starts.extend(data.map(|server| absent_data(&server.name, &server.state)));
     let mut risks = String::new();
@@ -261,7 +273,7 @@ mod tests {
                 hint: String::new(),
             });
             let mut status = ClusterStatus { data: data.into(), reasons: reasons.to_vec(), ..sound() };
-            assert_eq!(fold_absence(&mut status, &sites, Site::Second), risks);
+            assert_eq!(fold_absence(&mut status, &sites, Site::Second, &[]), risks);
             assert_eq!(status.reasons, reasons[..count]);
         }
     }
