@@ -212,6 +212,7 @@ mod tests {
     use super::*;
     use crate::types::sites::SitePlan;
     use crate::types::{DomainLabel, Timestamp};
+    use crate::wire::status::MetaNodeStatus;
 
     fn view(state: SiteState, halted: Option<Site>) -> SitesView {
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
@@ -275,6 +276,26 @@ mod tests {
             let mut status = ClusterStatus { data: data.into(), reasons: reasons.to_vec(), ..sound() };
             assert_eq!(fold_absence(&mut status, &sites, Site::Second, &[]), risks);
             assert_eq!(status.reasons, reasons[..count]);
+        }
+    }
+
+    #[test]
+    fn a_site_that_answers_only_the_tie_breaker_is_one_reason() {
+        let plan = SitePlan {
+            names: ["a", "b"].map(|name| DomainLabel(name.into())),
+            places: [(NodeId(2), Place::In(Site::Second))].into(),
+            preferred: None,
+        };
+        let mut view = view(SiteState::InStep, None);
+        view.sites = Sites { state: SiteState::Only(Site::First), ..Sites::new(plan) };
+        let said = [unready_meta("2", "its disk fails"), unready_meta("2", UNHEARD), lagging_meta("2")];
+        let reasons = said.map(|what| HealthReason { health: Health::Degraded, what, hint: String::new() });
+        for (silent, count) in [(vec![NodeId(2)], 1), (Vec::new(), 3)] {
+            view.silent = silent;
+            let meta = vec![MetaNodeStatus { node: NodeId(2), reachable: true, ..MetaNodeStatus::default() }];
+            let mut status = ClusterStatus { meta, reasons: reasons.to_vec(), ..sound() };
+            add(&mut status, &view.sites, Some(&view), Some(&SiteRisks::default()));
+            assert_eq!(status.reasons[1..], reasons[..count]);
         }
     }
 
