@@ -245,7 +245,8 @@ fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
         writeln!(
             out,
             "{} unreadable blocks are in no file that this user may list. If that is root, they belong to removed files \
-             that are still open, or are retained for dumps until two more runs of `pohmelfs dump FILE`",
+             that are still open, or are retained for dumps until two more runs of `pohmelfs dump FILE`. A dead \
+             client keeps its files open for a day, or until `pohmelfs clients evict ID`",
             holders.untraced_count
         )?;
     }
