@@ -195,7 +195,9 @@ async fn a_drain_that_retained_blocks_prevent_says_how_to_free_them() {
     status_says(&cluster, "retained for dumps").await;
     let drain = async || run(&cluster, &["cluster", "drain", "data-4", "--no-wait"]);
     until("the refusal to name the dumps", async || match drain().await.unwrap_err() {
-        said if said.contains("two more runs of `pohmelfs dump FILE`") => Ok(()),
+        said if said.contains("two more runs of `pohmelfs dump FILE`") && said.contains("clients evict") => {
+            Ok(())
+        }
         said => Err(said),
     })
     .await;
