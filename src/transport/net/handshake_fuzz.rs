@@ -49,5 +49,6 @@ pub fn recorded(key: &Key) -> Vec<Vec<u8>> {
             ends[to].process_new_packets().expect("the key is valid");
         }
     }
+    assert!(!ends.iter().any(|end| end.is_handshaking()), "the server has asked for another key share");
     sent
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{cipher_suite, kx_group};
+use rustls::crypto::ring::cipher_suite;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -143,9 +143,7 @@ fn provider() -> Arc<CryptoProvider> {
     let (aes, chacha) =
         (cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
     let cipher_suites = if has_aes() { vec![aes, chacha] } else { vec![chacha, aes] };
-    // rustls prefers P-384, which costs more than the rest of a handshake.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP384R1, kx_group::SECP256R1];
-    Arc::new(CryptoProvider { cipher_suites, kx_groups, ..rustls::crypto::ring::default_provider() })
+    Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() })
 }
 
 fn has_aes() -> bool {
