@@ -33,7 +33,7 @@ use super::runner::{self, Job};
 use super::store::{BlockStore, StoreError};
 use super::worker::{Woken, Worker};
 use crate::runtime::{self, Backoff, Instant, StopSignal};
-use crate::types::{BlockId, ClusterId, Unreferenced};
+use crate::types::{BLOCK_LEN_MAX, BlockId, Capacity, ClusterId, Unreferenced};
 use crate::wire::RpcError;
 use crate::wire::message::{BlockFate, Grace, Kept, MetaReply, MetaRequest};
 
@@ -47,6 +47,8 @@ const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Least time between two looks at the reclaim queue. It grows while heartbeats say that the queue has blocks
 /// and passes delete nothing: the blocks may all wait for another server to delete its replicas.
 const QUIET: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
+/// A server is nearly full if it has room for fewer full blocks than this.
+const ROOM_BLOCKS_MIN: u64 = 16;
 
 /// The blocks that are gone after a removal, and how many of them were stored here.
 type Gone = (Vec<BlockId>, u64);
@@ -62,6 +64,13 @@ struct Reclaim {
     swept: Option<(Option<ClusterId>, Instant)>,
     quiet: Duration,
     quiet_until: Instant,
+}
+
+/// What is `left` of a pause of the length `quiet` on a server with this capacity. A nearly full server takes
+/// only the shortest pause, because writers get ENOSPC once the queue has stood still for a few seconds.
+fn pause_left(quiet: Duration, left: Duration, capacity: Capacity) -> Duration {
+    let is_nearly_full = capacity.free < ROOM_BLOCKS_MIN * u64::from(BLOCK_LEN_MAX);
+    if is_nearly_full { (left + QUIET.min).saturating_sub(quiet) } else { left }
 }
 
 impl Job for Reclaim {
@@ -80,7 +89,12 @@ impl Job for Reclaim {
     async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
         let began = runtime::now();
         if began < self.quiet_until {
-            return Ok(self.quiet_until - began);
+            let store = core.store.clone();
+            let capacity = runtime::blocking("capacity", move || store.capacity()).await;
+            let left = pause_left(self.quiet, self.quiet_until - began, capacity);
+            if !left.is_zero() {
+                return Ok(left);
+            }
         }
         let outcome = self.delete(core).await;
         core.reclaim.set_left(0);
