@@ -393,3 +393,17 @@ async fn remove(
     }
     Ok((gone, count))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nearly_full_server_takes_only_the_shortest_pause() {
+        let secs = Duration::from_secs;
+        for (free, left, expected) in [(1 << 30, 14, 14), (1 << 20, 14, 0), (0, 15, 1)] {
+            let capacity = Capacity { total: 1 << 40, free, block_count: 1 };
+            assert_eq!(pause_left(secs(15), secs(left), capacity), secs(expected));
+        }
+    }
+}
