@@ -61,19 +61,27 @@ pub(super) async fn run(global: &Global, args: &OverviewArgs) -> Result<(), Fail
     let key = global.key()?;
     let status = status::ask(&status::channels(&global.servers()?, key.as_ref())).await?;
     let client = Box::pin(super::connect(global, "pohmelfs bench")).await?;
+    let parent = args.dir.as_deref().unwrap_or("/");
+    if let Err(error) = client.stat(format!("{}/", parent.trim_end_matches('/'))).await
+        && error.fs().is_some()
+    {
+        client.close().await;
+        return Err(Failure::new(format!(
+            "{error}; --dir takes a directory of the cluster, not a path on a mount"
+        )));
+    }
     let map = client.map();
     let hardware =
         progress::waiting("disks and links", Box::pin(Hardware::measure(&map, key.as_ref()))).await;
     let (report, time) =
         (Report { hardware, rows: Vec::new() }, args.seconds.unwrap_or(Duration::from_secs(3)));
     let mut run = Run { client: client.clone(), status, time, report };
-    let outcome =
-        Box::pin(super::in_own_directory(&client, args.dir.as_deref().unwrap_or("/"), async |dir| {
-            Box::pin(run.large_file(&dir, args.size)).await?;
-            Box::pin(run.synced_writes(&dir)).await?;
-            Box::pin(run.names(&dir)).await
-        }))
-        .await;
+    let outcome = Box::pin(super::in_own_directory(&client, parent, async |dir| {
+        Box::pin(run.large_file(&dir, args.size)).await?;
+        Box::pin(run.synced_writes(&dir)).await?;
+        Box::pin(run.names(&dir)).await
+    }))
+    .await;
     client.close().await;
     outcome.and(show(&run.report, args.json))
 }
