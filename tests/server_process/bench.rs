@@ -21,6 +21,8 @@ async fn a_bench_reports_what_its_key_may_measure_and_leaves_nothing() {
     let left = std::process::Command::new("find").arg(cluster.root()).args(["-name", "flushes-*"]).output();
     assert!(left.unwrap().stdout.is_empty());
     assert_eq!(cluster.command(&["bench", "--json", "meta"]).status.code(), Some(2));
+    let out = cluster.command(&["bench", "--dir", "/none"]);
+    assert!(!out.status.success() && out.stdout.is_empty(), "{out:?}");
 
     // A quota limits the large file as the free space does.
     assert!(cluster.command(&["quota", "set", "/", "--bytes", "100M"]).status.success());
