@@ -130,6 +130,7 @@ impl Run {
     async fn synced_writes(&mut self, dir: &str) -> Result<(), ClientError> {
         let (client, time, page) = (&self.client.clone(), self.time, &Bytes::from(vec![1_u8; SMALL_LEN]));
         let table = client.open(format!("{dir}/table"), OpenOptions::writing()).await?;
+        table.mark_as_scratch();
         let file = &table;
         let writes = meta::repeat(time, |number| {
             Box::pin(async move {
@@ -147,6 +148,7 @@ impl Run {
                     Box::pin(async move {
                         let options = OpenOptions { create_new: true, ..OpenOptions::writing() };
                         let file = client.open(format!("{own}/{number}"), options).await?;
+                        file.mark_as_scratch();
                         file.write_at(0, page.clone()).await?;
                         file.sync().await?;
                         file.close().await

@@ -129,13 +129,15 @@ struct Inner {
     own_changes: Lock<Option<OwnChanges>>,
     /// How many updates were sent. Changes only while `state` is locked.
     sent_count: AtomicU64,
+    /// See [`File::mark_as_scratch`].
+    is_scratch: Lock<bool>,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
         let state = self.state.get_mut();
         self.client.core.transfers.count_dirty(state.counted, 0);
-        if state.dirty.len() > 0 || !state.pending.is_empty() {
+        if (state.dirty.len() > 0 || !state.pending.is_empty()) && !*self.is_scratch.get_mut() {
             logs::warn!(inode = self.inode.0, "file dropped without flush: what was not flushed is lost");
         }
     }
@@ -228,6 +230,7 @@ impl Client {
             lost_before: self.core.delegations.lost_count(),
             own_changes: Lock::default(),
             sent_count: AtomicU64::new(0),
+            is_scratch: Lock::new(false),
         };
         if let Some(version) = version {
             OwnChanges::saw(&mut inner.own_changes.lock(), version);
@@ -237,6 +240,12 @@ impl Client {
 }
 
 impl File {
+    /// Says that nobody needs the bytes, so that dropping the file without a flush logs no warning.
+    #[doc(hidden)]
+    pub fn mark_as_scratch(&self) {
+        *self.0.is_scratch.lock() = true;
+    }
+
     /// The inode of the file.
     #[must_use]
     pub fn inode(&self) -> InodeId {
