@@ -133,11 +133,7 @@ impl RetireArgs {
             })?;
         }
         if let Some(left) = staying_voters(&status, &old).find(|m| m.reachable && !old.meta.is_empty()) {
-            text::note(&format!(
-                "running programs know the remaining metadata servers. For later starts, take {host} out of --cluster and \
-                 fstab; on the other machines, `pohmelfs init --join {} --start` updates the configuration\n",
-                left.address
-            ));
+            note_new_voters(host, &left.address);
         }
         let outcome = if old.nodes().is_empty() { Ordered::Already } else { Ordered::Done };
         if self.waiting.no_wait && !old.data.is_empty() {
@@ -151,8 +147,20 @@ impl RetireArgs {
         for data in &old.data {
             await_removal(operator, data.node, deadline).await?;
         }
-        tell(&outcome, &format!("{host} is retired: stop its service, and wipe the machine"), json)
+        tell(&outcome, &retired_text(host), json)
     }
+}
+
+pub(in crate::cli) fn retired_text(host: &str) -> String {
+    format!("{host} is retired: stop its service, and wipe the machine")
+}
+
+/// Says what to update after `host` has lost its metadata server. `voter` is the address of one that stays.
+pub(in crate::cli) fn note_new_voters(host: &str, voter: &str) {
+    text::note(&format!(
+        "running programs know the remaining metadata servers. For later starts, take {host} out of --cluster and \
+         fstab; on the other machines, `pohmelfs init --join {voter} --start` updates the configuration\n"
+    ));
 }
 
 fn staying_voters<'s>(

@@ -14,7 +14,7 @@ use super::process::why_not_ready;
 use super::roles::{Roles, Wishes};
 use super::{disks, files, systemd};
 use crate::cli::cluster::Operator;
-use crate::cli::cluster::hosts::{RetireArgs, Servers};
+use crate::cli::cluster::hosts::{RetireArgs, Servers, note_new_voters, retired_text};
 use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, Global, text};
 use crate::config::draft::{Draft, are_on};
@@ -131,6 +131,7 @@ impl Join<'_> {
         }
         if let Some(meta) = meta {
             cluster.add_meta(meta, votes, outgoing).await?;
+            outgoing.map_or(Ok(()), |_| self.report_passed_vote(meta, has_rest))?;
         }
         let code = match retired {
             Some(old) => RetireArgs::for_successor(old, &host).run(&mut cluster.operator, false).await?,
@@ -140,6 +141,13 @@ impl Join<'_> {
             cluster.store_voters(&draft.path, &Vec::from_iter(old_meta().map(|meta| meta.node))).await?;
         }
         Ok(code)
+    }
+
+    /// Says what `cluster retire` would, which no longer finds a voter that `new` has replaced.
+    fn report_passed_vote(&self, new: &MetaConfig, has_rest: bool) -> Result<(), Failure> {
+        let Some(old) = &self.args.replace else { return Ok(()) };
+        note_new_voters(old, &new.address().0);
+        if has_rest { Ok(()) } else { text::print(&(retired_text(old) + "\n")) }
     }
 
     fn is_meta_only(&self) -> bool {
