@@ -14,7 +14,20 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Connects with `options`, but uses the label and the rights of this process instead of those in `options`.
 pub(super) async fn connect(global: &Global, options: ClientOptions) -> Result<Client, Failure> {
     let ClientOptions { label, cred, .. } = ClientOptions::of_process();
-    let options = ClientOptions { label, cred, ..options };
+    open(global, ClientOptions { label, cred, ..options }).await
+}
+
+/// As [`connect`], for a command that keeps running. `pohmelfs clients` shows its `role`.
+pub(super) async fn connect_as(
+    global: &Global,
+    role: &str,
+    options: ClientOptions,
+) -> Result<Client, Failure> {
+    let options = ClientOptions { cred: ClientOptions::of_process().cred, ..options };
+    open(global, options.of_program(&format!("pohmelfs {role}"))).await
+}
+
+async fn open(global: &Global, options: ClientOptions) -> Result<Client, Failure> {
     let servers = global.servers()?;
     let mut connecting = std::pin::pin!(Client::connect_with_key(&servers, options, global.key()?));
     // Nothing is lost when the sleep ends first: `connecting` is awaited again below.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use super::connect::connect;
+use super::connect::connect_as;
 use super::keys::own::forbid_core_files;
 use super::signals::Stop;
 use super::{Failure, Global, logging, run_to_end, status, text};
@@ -133,7 +133,7 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
         blocks_in_flight: 4,
         ..ClientOptions::default()
     };
-    let client = connect(global, options).await?;
+    let client = connect_as(global, "s3", options).await?;
     client.let_blocks_in_flight_grow();
     let served = async {
         let keys = client.access_keys().await.map_err(|error| match () {

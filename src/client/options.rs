@@ -102,6 +102,13 @@ impl ClientOptions {
         };
         Self { label: label_of(&program), cred, ..Self::default() }
     }
+
+    /// These options with a label that names `program`, the process id and the host.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_program(self, program: &str) -> Self {
+        Self { label: label_of(program), ..self }
+    }
 }
 
 /// How a file is opened.

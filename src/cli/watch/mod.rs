@@ -13,7 +13,7 @@ use clap::Args;
 
 use self::lines::Line;
 use self::log_file::LogFile;
-use super::connect::connect;
+use super::connect::connect_as;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions, Cursor, Watch, WatchItem};
@@ -83,7 +83,8 @@ impl WatchArgs {
 
 pub(super) async fn run(global: &Global, args: &WatchArgs) -> Result<ExitCode, Failure> {
     let log = args.audit_log.as_deref().map(LogFile::open).transpose().map_err(|e| args.log_failure(&e))?;
-    let client = connect(global, ClientOptions::default()).await?;
+    let role = if args.is_audit() { "audit" } else { "watch" };
+    let client = connect_as(global, role, ClientOptions::default()).await?;
     // Changes that nobody would read are lost.
     let ended = tokio::select! {
         ended = Box::pin(follow(&client, args, log)) => ended,
