@@ -115,6 +115,7 @@ class Failovers(unittest.TestCase):
         self.assertIn("admin", [line["key"] for line in lines if line["event"] == "order"])
         orders = [line["detail"] for line in lines if line["event"] == "order"]
         self.assertEqual(sum(order.endswith(' path="/scratch"') for order in orders), 1, orders)
+        self.assertTrue(any((line.get("client") or "").startswith("pohmelfs s3 ") for line in lines))
         found, creators, written = defaultdict(list), {}, set()
         for line in below("shared", lines):
             self.assertTrue(line["time"] and line["host"], line)
