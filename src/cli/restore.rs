@@ -259,8 +259,10 @@ impl Cluster {
                 if what.ends_with("open sessions") && !what.contains(',') =>
             {
                 Err(Failure::new(format!(
-                    "the cluster is not empty ({what}); nothing was changed. Stop the mounts and gateways that `pohmelfs \
-                     clients` lists, and run this command again"
+                    "the cluster is not empty ({what}); nothing was changed. Stop the clients that `pohmelfs clients` \
+                     lists, and run this command again. A gateway of the section [s3] stops only with its service: in \
+                     that case stop the service on all machines, move the directories of the metadata servers away, \
+                     and only then start them again"
                 )))
             }
             MetaReply::Restore(Err(refusal)) => Err(Failure::new(refusal)),
