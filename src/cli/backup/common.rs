@@ -76,9 +76,10 @@ pub(super) fn warn_of_left_out(progress: &Progress) {
     let totals = progress.totals();
     if totals.left_out > 0 {
         text::complain(&format!(
-            "{} owners, modes, extended attributes or headers of S3 were left out: they need root, a key \
-             for all files, and a filesystem that stores them",
-            totals.left_out
+            "{} owners, modes, extended attributes or headers of S3 were left out. Headers of S3 are kept \
+             only in a cluster, with a key for all files. The others need a filesystem that stores them, and \
+             the right to set them",
+            totals.left_out,
         ));
     }
 }
