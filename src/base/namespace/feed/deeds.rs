@@ -119,7 +119,30 @@ fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) ->
 }
 
 fn in_words(retention: Retention) -> String {
-    format!("{:?} until {} (Unix time)", retention.mode, retention.until.secs())
+    format!("{:?} until {}", retention.mode, rfc3339(retention.until))
+}
+
+/// The form of an audit's field `time`. Clients link this crate, so it does without a calendar library.
+fn rfc3339(at: Timestamp) -> String {
+    let leap_days = |year: i64| i64::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0));
+    let (mut year, mut month, mut day) = (1970, 1, at.secs().div_euclid(86_400));
+    while day < 0 {
+        year -= 1;
+        day += 365 + leap_days(year);
+    }
+    while day >= 365 + leap_days(year) {
+        day -= 365 + leap_days(year);
+        year += 1;
+    }
+    for len in [31, 28 + leap_days(year), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
+        if day < len {
+            break;
+        }
+        (month, day) = (month + 1, day - len);
+    }
+    let secs = at.secs().rem_euclid(86_400);
+    let (hour, minute, second, micros) = (secs / 3600, secs / 60 % 60, secs % 60, at.nanos() / 1000);
+    format!("{year}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z", day + 1)
 }
 
 fn of_note(txn: &mut Txn<'_>, inode: InodeId, note: Note) -> Result<(), ViewError> {
