@@ -171,3 +171,23 @@ fn tell(txn: &mut Txn<'_>, way: Option<Ancestry>, deed: Deed) {
     let event = txn.events.event(ChangeKind::Changed, SessionId(0), (ROOT_INODE, FileKind::Dir));
     txn.events.made.push(Event { deed: Some(Box::new((way, deed))), ..event });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::object_versions::LockMode;
+
+    #[test]
+    fn a_retention_has_a_date_of_the_calendar() {
+        for (secs, date) in [
+            (-1, "1969-12-31T23:59:59"),
+            (951_782_400, "2000-02-29T00:00:00"),
+            (1_861_919_999, "2028-12-31T23:59:59"),
+            (4_107_542_400, "2100-03-01T00:00:00"),
+        ] {
+            let retention =
+                Retention { mode: LockMode::Compliance, until: Timestamp::from_parts(secs, 7_000) };
+            assert_eq!(in_words(retention), format!("Compliance until {date}.000007Z"));
+        }
+    }
+}
