@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::check::write_off::{self, WriteOffArgs};
 use super::connect::connect;
 use super::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
@@ -50,6 +51,14 @@ enum Command {
         #[arg(value_parser = days)]
         period: Option<u32>,
     },
+    /// Delete locked versions whose bytes are lost
+    #[command(after_help = "\
+Examples:
+  pohmelfs versioning write-off /vault
+  pohmelfs versioning write-off /vault --gone 101,102 --yes
+
+Without --yes, the command only lists the versions.")]
+    WriteOff(WriteOffArgs),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -82,6 +91,7 @@ pub(super) async fn run(global: &Global, args: &VersioningArgs) -> Result<ExitCo
 async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure> {
     let (Dir { dir }, allows) = match command {
         Command::List => return list(client).await,
+        Command::WriteOff(args) => return Box::pin(write_off::run(client, args)).await,
         Command::Limit { period } => {
             let buckets = client.versioned_buckets(ROOT_INODE).await?.buckets;
             return limit(client, *period, &buckets).await;

@@ -57,9 +57,10 @@ fn all_updates() -> Vec<VersionsUpdate> {
     let lock = |change| VersionsUpdate::Lock { key: key(), version: Some(VersionId::Null), change, now };
     let xattr = SetXattr { inode: DIR, name: "n".into(), value: "v".into(), mode: XattrMode::Any };
     let default = DefaultRetention { mode: LockMode::Compliance, period: Period::Years(2) };
+    let delete = Delete { key: key(), version: Some(ID), expect, bypass: bypass(), now, seen };
     vec![
         VersionsUpdate::Put(PutVersion { key: key(), put, sources, lock: LOCK, now }),
-        VersionsUpdate::Delete(Delete { key: key(), version: Some(ID), expect, bypass: bypass(), now, seen }),
+        VersionsUpdate::Delete(delete.clone()),
         VersionsUpdate::Amend(Amendment::Note(DIR, Note::Tags, "t".into())),
         VersionsUpdate::Amend(Amendment::Clear(unlink, Clearing::Bucket)),
         VersionsUpdate::Amend(Amendment::Mode(DIR, 0o700)),
@@ -71,6 +72,7 @@ fn all_updates() -> Vec<VersionsUpdate> {
         VersionsUpdate::LimitCompliance(30),
         VersionsUpdate::AllowBypass("i".into()),
         VersionsUpdate::Seal(SealUpdate::Abort(DIR)),
+        VersionsUpdate::WriteOff(delete),
     ]
 }
 

@@ -301,6 +301,9 @@ pub enum VersionsUpdate {
     AllowBypass(String),
     /// The outcome is `Seal`.
     Seal(super::seals::SealUpdate),
+    /// Deletes a version in spite of its retention. The sender vouches that bytes of it are lost, and needs a
+    /// server's key. A gateway never sends this. The outcome is `Deleted`.
+    WriteOff(Delete),
 }
 
 /// What a [`VersionsUpdate`] has done. New variants go to the end.

@@ -33,7 +33,7 @@ pub(crate) fn bounded(mut text: String) -> String {
     text
 }
 
-/// Describes an update that needs an admin's key, or concerns a snapshot.
+/// Describes an update that needs an admin's or a server's key, or concerns a snapshot.
 pub(crate) fn of_update(update: &Update) -> String {
     bounded(match update {
         Update::SetLabel(set) => format!("label_set label={}", quoted(&set.label)),
@@ -73,6 +73,10 @@ pub(crate) fn of_update(update: &Update) -> String {
             VersionsUpdate::Seal(SealUpdate::Allow(dir, false)) => format!("versioning_forbid inode={dir}"),
             VersionsUpdate::Seal(SealUpdate::End { dir, .. }) => format!("versioning_end inode={dir}"),
             VersionsUpdate::LimitCompliance(days) => format!("versioning_limit days={days}"),
+            VersionsUpdate::WriteOff(lost) => {
+                let (bucket, key) = (lost.key.bucket, quoted(String::from_utf8_lossy(&lost.key.key)));
+                format!("versioning_write_off inode={bucket} version={} key={key}", list(lost.version))
+            }
             VersionsUpdate::AllowBypass(id) => format!("access_key_bypass id={}", quoted(id)),
             _ => OTHER.into(),
         },

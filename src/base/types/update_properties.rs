@@ -383,10 +383,11 @@ const fn of_versions(update: &VersionsUpdate) -> Description<'_> {
 
     let (space, need, reach, payload) = match update {
         VersionsUpdate::Put(new) => (Grows, WholeWrite, puts(&new.put), Payload::Object(&new.put)),
-        VersionsUpdate::Delete(delete) => {
+        VersionsUpdate::Delete(delete) | VersionsUpdate::WriteOff(delete) => {
             let heir = if let Some(heir) = delete.seen.heir { changes(heir) } else { NOTHING };
             let space = if delete.version.is_some() { Stays } else { Grows };
-            (space, WholeWrite, Reach { makes: true, ..heir }, Payload::Deletion(delete))
+            let need = if matches!(update, VersionsUpdate::WriteOff(_)) { Need::Server } else { WholeWrite };
+            (space, need, Reach { makes: true, ..heir }, Payload::Deletion(delete))
         }
         VersionsUpdate::Seal(update) => match update {
             SealUpdate::Allow(dir, _) => (Stays, Need::Admin, reads(*dir, Use::Checked), Plain(0)),

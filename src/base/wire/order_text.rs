@@ -18,10 +18,11 @@ use crate::types::{CodingTime, Drain, FilesOrder, Need, NodeId, RestoreStep, Tie
 #[must_use]
 pub fn order_in(request: &MetaRequest) -> Option<String> {
     Some(bounded(match request {
-        _ if !matches!(Need::of_meta(request), Need::Admin) => return None,
         MetaRequest::Update(sent) | MetaRequest::Change(ChangeRequest { update: sent, .. }) => {
-            return (!matches!(sent.update, Update::Feed(_))).then(|| of_update(&sent.update));
+            let is_order = matches!(Need::of_meta(request), Need::Admin | Need::Server);
+            return (is_order && !matches!(sent.update, Update::Feed(_))).then(|| of_update(&sent.update));
         }
+        _ if !matches!(Need::of_meta(request), Need::Admin) => return None,
         MetaRequest::Query { .. }
         | MetaRequest::Audit(_)
         | MetaRequest::Attributed(..)

@@ -104,7 +104,7 @@ async fn lacking(
     Ok(blocks.iter().filter(|block| !is_readable(**block, &good)).map(|block| block.id).collect())
 }
 
-fn is_readable(block: BlockRef, good: &BTreeSet<BlockId>) -> bool {
+pub(super) fn is_readable(block: BlockRef, good: &BTreeSet<BlockId>) -> bool {
     match block.code() {
         Some(_) => {
             block.shards().filter(|shard| good.contains(&shard.id)).count() >= block.group.class().needed()

@@ -43,6 +43,8 @@ pub(super) struct Holders {
     pub(super) files: BTreeMap<Harm, Vec<Vec<u8>>>,
     /// Removed or earlier files with bytes that cannot be read, each with the path that it had.
     pub(super) kept: Vec<(Keeper, Vec<u8>)>,
+    /// True if a version of an object cannot be read, be it current or not.
+    pub(super) has_versions: bool,
     /// The number of blocks that cannot be read, and for which nothing was found.
     pub(super) untraced_count: usize,
 }
@@ -110,13 +112,17 @@ impl Search<'_> {
 
     async fn versions(&mut self) -> Result<(), ClientError> {
         for bucket in self.client.versioned_buckets(ROOT_INODE).await?.buckets {
+            let top = [&b"/"[..], &bucket.path, b"/"].concat();
+            let unreadable = self.found.files.get(&Harm::Unreadable);
+            self.found.has_versions |= unreadable.into_iter().flatten().any(|path| path.starts_with(&top));
             let mut next = Some(VersionListing::all());
             while let Some(listing) = next.take()
                 && let Some(page) = unless_hidden(self.client.list_versions(bucket.dir, listing).await)?
             {
                 for (key, version) in page.nameless() {
                     if self.harm_of(None, version.attr.inode).await? == Some(Harm::Unreadable) {
-                        self.keep(Keeper::History(version.id), [&b"/"[..], &bucket.path, b"/", key].concat());
+                        self.keep(Keeper::History(version.id), [&top[..], key].concat());
+                        self.found.has_versions = true;
                     }
                 }
                 next = VersionListing::behind(&page);

@@ -8,6 +8,7 @@
 pub(super) mod affected;
 mod files;
 mod shards;
+pub(super) mod write_off;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -238,8 +239,12 @@ fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
              and run `pohmelfs trash empty PATH` and `pohmelfs snapshot rm DIR@NAME`"
         )?;
     }
-    if holders.kept.iter().any(|(keeper, _)| matches!(keeper, Keeper::History(_))) {
-        writeln!(out, "to give up a version, delete it by its id through S3, once no lock holds it")?;
+    if holders.has_versions {
+        writeln!(
+            out,
+            "to give up a version, delete it by its id through S3, or if a retention forbids that, run \
+             `pohmelfs versioning write-off BUCKET`"
+        )?;
     }
     if holders.untraced_count > 0 {
         writeln!(

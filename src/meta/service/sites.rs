@@ -20,7 +20,7 @@ use crate::wire::{Applied, RpcError};
 
 /// True for the updates that a mere reader never sends.
 pub(super) fn is_change(update: &Update) -> bool {
-    matches!(Need::of_update(update), Need::Write | Need::WholeWrite)
+    matches!(Need::of_update(update), Need::Write | Need::WholeWrite | Need::Server)
         && !matches!(update, Update::Accessed(_))
 }
 

@@ -49,7 +49,7 @@ pub(super) fn count_lost(
             "{count} groups miss a server, and their running servers fail to fetch blocks that they lack"
         ),
         hint: "bring back the missing servers or disks, and wipe none of them: `pohmelfs check` names the \
-               files that cannot be read"
+               files that cannot be read, and says how to give up locked versions"
             .into(),
     })
 }

@@ -49,6 +49,10 @@ pub(super) fn follow(txn: &mut Txn<'_>, update: &Update, reply: &UpdateReply) ->
             tell(txn, way, Deed::new(DeedKind::Order, order_text::of_update(update)));
             Ok(())
         }
+        Update::Versions(change) if matches!(**change, VersionsUpdate::WriteOff(_)) => {
+            tell(txn, None, Deed::new(DeedKind::Order, order_text::of_update(update)));
+            of_versions(txn, change, outcome)
+        }
         Update::Versions(update) => of_versions(txn, update, outcome),
         Update::Object(update) => match **update {
             ObjectUpdate::Note(inode, note, _) => of_note(txn, inode, note),
@@ -81,6 +85,9 @@ fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) ->
                 Some(*version),
                 [what, bypassing(&delete.bypass)].concat(),
             )
+        }
+        (VersionsUpdate::WriteOff(lost), _) => {
+            (DeedKind::VersionDeleted, &lost.key, lost.version, "an object, written off".to_owned())
         }
         (VersionsUpdate::Lock { key, version, change: LockChange::Hold(is_on), .. }, _) => {
             (DeedKind::HoldSet, key, *version, if *is_on { "on" } else { "off" }.to_owned())

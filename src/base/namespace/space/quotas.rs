@@ -131,7 +131,7 @@ fn overdraft_after(
 /// is no end to those.
 pub(super) fn is_exempt(before: &Before, update: &Update) -> bool {
     let Update::Versions(update) = update else { return false };
-    let VersionsUpdate::Delete(delete) = &**update else { return false };
+    let (VersionsUpdate::Delete(delete) | VersionsUpdate::WriteOff(delete)) = &**update else { return false };
     // An object is a name, or the notes of a directory.
     let mut changed = before.records.iter().filter(|(_, old)| old.is_some());
     delete.version.is_some() || changed.any(|(key, _)| matches!(key[0], keys::DENTRY | keys::XATTR))

@@ -112,6 +112,14 @@ pub(super) fn delete(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Delete) -> 
     Ok(Outcome::Deleted { version, is_marker: entry.is_marker })
 }
 
+/// Deletes a version in spite of its retention. If the deletion is refused, the retention comes back.
+pub(super) fn write_off(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Delete) -> Ruled<Outcome> {
+    let version = asked.version.ok_or(Refusal::NoSuchVersion)?;
+    let (_, id, versioned) = version_to_lock(txn, caller, &asked.key, Some(version))?;
+    locks::end_retention(txn, id, versioned)?;
+    delete(txn, caller, asked)
+}
+
 /// The bucket, the inode and the record of a version whose lock is to change.
 pub(super) fn version_to_lock(
     txn: &mut Txn<'_>,

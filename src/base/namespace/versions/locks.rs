@@ -119,6 +119,14 @@ pub(super) fn change(
     Ok(txn.records.put(&version_records::key(VERSIONED, id), &version)?)
 }
 
+/// Ends the retention of a version that is being written off. Its legal hold stays.
+pub(super) fn end_retention(txn: &Txn<'_>, id: InodeId, mut version: Versioned) -> Result<(), ViewError> {
+    count(txn, &version.lock, -1)?;
+    (version.lock.shown.retention, version.lock.due_ms) = (None, 0);
+    count(txn, &version.lock, 1)?;
+    txn.records.put(&version_records::key(VERSIONED, id), &version)
+}
+
 /// Enables object lock in a bucket of the caller, and sets its default.
 pub(super) fn configure(
     txn: &mut Txn<'_>,

@@ -47,6 +47,7 @@ fn run(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &VersionsUpdate) -> Ruled
     match update {
         VersionsUpdate::Put(put) => return changes::put(txn, caller, put),
         VersionsUpdate::Delete(delete) => return changes::delete(txn, caller, delete),
+        VersionsUpdate::WriteOff(lost) => return changes::write_off(txn, caller, lost),
         VersionsUpdate::Seal(update) => return sealing::update(txn, caller, update).map(Outcome::Seal),
         VersionsUpdate::Amend(amendment) => amendments::amend(txn, caller, amendment)?,
         VersionsUpdate::Lock { key, version, change, now } => {

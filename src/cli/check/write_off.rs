@@ -1,0 +1,237 @@
+//! `pohmelfs versioning write-off`: deletes the versions that have lost bytes, in spite of their retentions.
+//!
+//! Holds: a version goes only if a read of it has failed, and all data servers together lack the block. A
+//! server or a disk that does not answer proves nothing. The metadata servers check only the key, because a
+//! server's key defeats a lock anyway (decision 0095).
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::Args;
+use futures::{StreamExt, stream};
+use serde_json::{Value, json};
+
+use super::affected::is_readable;
+use super::{PAGE, VERIFY_TIMEOUT, verify};
+use crate::cli::{Failure, progress, text};
+use crate::client::{Client, ClientError};
+use crate::runtime;
+use crate::types::object_versions::{
+    Delete, FindKey, ObjectKey, ObjectVersion, SeenPath, VersionListing, VersionedBucket, VersionsUpdate,
+};
+use crate::types::objects::Expect;
+use crate::types::{BlockRef, Extent, ExtentSource, FsError, InodeId, Name, NodeId, NodeState, ROOT_INODE};
+use crate::wire::message::{DataReply, DataRequest, ReplicaState};
+use crate::wire::status::{DirectoryStatus, ServerStatus};
+
+/// Versions that are examined at a time. The read of a lost block may wait for its whole timeout.
+const AT_ONCE: usize = 32;
+
+#[derive(Clone, Debug, Args)]
+pub(in crate::cli) struct WriteOffArgs {
+    /// The directory of a bucket with object lock
+    bucket: PathBuf,
+    /// The ids of the data servers that are down, and whose disks will never return
+    #[arg(long, value_name = "IDS", value_delimiter = ',')]
+    gone: Vec<u64>,
+    /// Delete the versions for good, with their readable parts; needs a server's key
+    #[arg(long)]
+    yes: bool,
+}
+
+/// A version, and a block of it that could not be read.
+struct Lost {
+    key: ObjectKey,
+    version: ObjectVersion,
+    block: BlockRef,
+}
+
+/// Returns the result for people, and as JSON.
+pub(in crate::cli) async fn run(client: &Client, args: &WriteOffArgs) -> Result<(String, Value), Failure> {
+    let dir = client.stat(&args.bucket).await?.inode;
+    let buckets = client.versioned_buckets(ROOT_INODE).await?.buckets;
+    let Some(bucket) = buckets.iter().find(|bucket| bucket.dir == dir && bucket.versioning.has_lock) else {
+        return Err(Failure::new("name a bucket with object lock: `pohmelfs versioning list` shows them"));
+    };
+    let servers = witnesses(client, &args.gone).await?;
+    let (mut lines, mut values) = (Vec::new(), Vec::new());
+    for lost in Box::pin(search(client, &servers, dir)).await? {
+        let (path, id) =
+            ([&b"/"[..], &bucket.path[..], &b"/"[..], &lost.key.key[..]].concat(), lost.version.id);
+        let line = format!("{} in the version {id}", text::shown(&path));
+        if args.yes {
+            let stopped = |why: Failure| {
+                Failure::new(format!("{line}: {why} ({} versions were written off before)", values.len()))
+            };
+            let servers = witnesses(client, &args.gone).await.map_err(stopped)?;
+            Box::pin(delete(client, &servers, bucket, &lost)).await.map_err(stopped)?;
+        }
+        let mut value = json!({ "version_id": id.to_string() });
+        text::put_path(&mut value, &path);
+        values.push(value);
+        lines.push(line);
+    }
+    lines.push(match (values.len(), args.yes) {
+        (0, _) => "No version is known to have lost bytes. `pohmelfs check --deep` finds new damage.".into(),
+        (count, true) => format!("{count} versions are written off."),
+        (count, false) => format!("{count} versions have lost bytes. To delete them for good, add --yes."),
+    });
+    Ok((lines.join("\n"), json!({ "versions": values, "written_off": args.yes })))
+}
+
+/// The data servers that may have a block. Fails unless each of them answers for all its disks.
+async fn witnesses(client: &Client, gone: &[u64]) -> Result<Vec<NodeId>, Failure> {
+    let (map, mut servers) = (client.refresh_map().await?, Vec::new());
+    for server in map.data.values() {
+        let node = server.node;
+        let refusal = |why: String| Failure::new(format!("data server {node} may have the bytes: {why}"));
+        if must_answer(server.state, gone.contains(&node.0)).map_err(|why| refusal(why.into()))? {
+            require_disks(&disks(client, node).await.map_err(refusal)?).map_err(refusal)?;
+            servers.push(node);
+        }
+    }
+    Ok(servers)
+}
+
+/// A drain does not count as the operator's word, because an admin's key can order it.
+const fn must_answer(state: NodeState, is_called_gone: bool) -> Result<bool, &'static str> {
+    match (state, is_called_gone) {
+        (NodeState::Removed, _) | (NodeState::Down, true) => Ok(false),
+        (NodeState::Down, false) => Err("start it, or name it with --gone if its disks will never return"),
+        (_, true) => Err("it is not down, so leave it out of --gone"),
+        (_, false) => Ok(true),
+    }
+}
+
+async fn disks(client: &Client, node: NodeId) -> Result<Vec<DirectoryStatus>, String> {
+    match client.ask_data(node, &DataRequest::Status, VERIFY_TIMEOUT).await.map_err(|e| e.to_string())? {
+        DataReply::Status(json) => {
+            let status: ServerStatus = serde_json::from_str(&json).map_err(|e| e.to_string())?;
+            status.data.map(|data| data.directories).ok_or_else(|| "its status lists no disks".to_owned())
+        }
+        other => Err(format!("unexpected answer {other:?}")),
+    }
+}
+
+fn require_disks(disks: &[DirectoryStatus]) -> Result<(), String> {
+    for DirectoryStatus { path, state, .. } in disks {
+        if !["ok", "full", "read-only"].into_iter().any(|word| state.starts_with(word)) {
+            return Err(format!("bring its disk {path} back ({state}), or run `pohmelfs disk replace`"));
+        }
+    }
+    Ok(())
+}
+
+async fn search(client: &Client, servers: &[NodeId], bucket: InodeId) -> Result<Vec<Lost>, Failure> {
+    let (mut found, mut next) = (Vec::new(), Some(VersionListing::all()));
+    let bar = progress::things(None, "versions searched");
+    while let Some(listing) = next {
+        let page = client.list_versions(bucket, listing).await?;
+        next = VersionListing::behind(&page);
+        let versions = page.entries.into_iter().filter_map(|entry| Some((entry.key, entry.version?)));
+        let mut verdicts = stream::iter(versions)
+            .map(|(key, version)| examine(client, servers, ObjectKey { bucket, key }, version))
+            .buffer_unordered(AT_ONCE);
+        while let Some(verdict) = verdicts.next().await {
+            found.extend(verdict?);
+            bar.inc(1);
+        }
+    }
+    bar.finish_and_clear();
+    found.sort_by(|a: &Lost, b: &Lost| a.key.key.cmp(&b.key.key));
+    Ok(found)
+}
+
+/// Only a read decides, because it combines the intact parts of damaged replicas.
+async fn examine(
+    client: &Client,
+    servers: &[NodeId],
+    key: ObjectKey,
+    version: ObjectVersion,
+) -> Result<Option<Lost>, Failure> {
+    if version.is_marker || key.is_dir() {
+        return Ok(None);
+    }
+    let parts = parts_of(client, version.attr.inode).await?;
+    let blocks = Vec::from_iter(parts.iter().map(|(_, block)| *block));
+    let doubtful = lacking(client, servers, &blocks, false).await?;
+    for (extent, block) in parts.into_iter().filter(|(_, block)| doubtful.contains(block)) {
+        let survey = client.survey_object(version.attr.inode).await?;
+        match Box::pin(survey.get(extent.offset..extent.end(), tokio::io::sink())).await {
+            Err(ClientError::BlockLost { .. }) => return Ok(Some(Lost { key, version, block })),
+            read => read?,
+        }
+    }
+    Ok(None)
+}
+
+/// The extents of a version that lie in blocks. A version that was deleted meanwhile has none.
+async fn parts_of(client: &Client, inode: InodeId) -> Result<Vec<(Extent, BlockRef)>, ClientError> {
+    let (mut parts, mut next) = (Vec::new(), Some(0));
+    while let Some(offset) = next {
+        let page = match client.extents_page(inode, offset, u64::MAX - offset).await {
+            Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => return Ok(Vec::new()),
+            page => page?,
+        };
+        next = page.extents.last().filter(|_| !page.end).map(Extent::end);
+        for extent in page.extents {
+            if let ExtentSource::Block { block, .. } = extent.source {
+                parts.push((extent, block));
+            }
+        }
+    }
+    Ok(parts)
+}
+
+/// Those of `blocks` of which `servers` have no good replica, or too few shards. Servers outside a block's
+/// group are asked too, because they may not have handed it over yet.
+async fn lacking(
+    client: &Client,
+    servers: &[NodeId],
+    blocks: &[BlockRef],
+    deep: bool,
+) -> Result<Vec<BlockRef>, Failure> {
+    let (mut left, mut good) = (blocks.to_vec(), BTreeSet::new());
+    for &node in servers {
+        let whole = left.iter().copied().filter(|block| block.code().is_none());
+        let parts = Vec::from_iter(whole.chain(left.iter().flat_map(|block| block.shards())));
+        for asked in parts.chunks(PAGE as usize) {
+            let answer = verify(client, node, asked, deep).await;
+            let states = answer.map_err(|why| Failure::new(format!("data server {node}: {why}")))?;
+            let there = asked.iter().zip(states).filter(|(_, state)| *state == ReplicaState::Good);
+            good.extend(there.map(|(part, _)| part.id));
+        }
+        left.retain(|block| !is_readable(*block, &good));
+    }
+    Ok(left)
+}
+
+/// Asks for the block once more, because the search may have taken long.
+async fn delete(
+    client: &Client,
+    servers: &[NodeId],
+    bucket: &VersionedBucket,
+    lost: &Lost,
+) -> Result<(), Failure> {
+    if lost.version.lock.hold == Some(true) {
+        return Err(Failure::new("lift its legal hold through S3 first"));
+    }
+    if lacking(client, servers, &[lost.block], true).await?.is_empty()
+        || !parts_of(client, lost.version.attr.inode)
+            .await?
+            .iter()
+            .any(|(_, block)| block.id == lost.block.id)
+    {
+        return Err(Failure::new("its block is back or has been replaced, so repeat the command"));
+    }
+    let path = bucket.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    let path = path.map(Name::new).collect::<Result<Vec<_>, _>>().map_err(Failure::new)?;
+    let (depth, names, version) =
+        (path.len(), lost.key.names().map_err(Failure::new)?, Some(lost.version.id));
+    let find = FindKey { bucket: path, names: names.clone(), version, ..FindKey::default() };
+    let found = client.find_key(find).await?;
+    let seen = SeenPath::new(found.trail.steps.get(depth..).unwrap_or_default(), &names, found.heir, false);
+    let (key, now) = (lost.key.clone(), runtime::wall_clock());
+    let order = Delete { key, version, expect: Expect::Any, bypass: None, now, seen };
+    client.change_versions(VersionsUpdate::WriteOff(order)).await?.map(drop).map_err(Failure::new)
+}
