@@ -235,3 +235,71 @@ async fn delete(
     let order = Delete { key, version, expect: Expect::Any, bypass: None, now, seen };
     client.change_versions(VersionsUpdate::WriteOff(order)).await?.map(drop).map_err(Failure::new)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use pohmelfs_meta::testing::{Fake, Fault};
+
+    use super::*;
+    use crate::types::Cred;
+    use crate::types::object_versions::{LockChange, LockMode, Retention};
+
+    /// The bucket `/b`. Its objects are in compliance mode, and only `large` has a block.
+    async fn vault(client: &Client) -> VersionedBucket {
+        let dir = client.mkdir("/b", 0o777).await.unwrap().inode;
+        client.put(&[7u8; 10_000][..], "/b/large", Default::default()).await.unwrap();
+        client.put(&b"1"[..], "/b/small", Default::default()).await.unwrap();
+        client.allow_versioning(ROOT_INODE, true).await.unwrap().unwrap();
+        client.seal_bucket(dir, true).await.unwrap().unwrap();
+        for name in ["large", "small"] {
+            let (key, now) = (ObjectKey { bucket: dir, key: name.into() }, runtime::wall_clock());
+            let retention = Some(Retention { mode: LockMode::Compliance, until: now.plus_millis(3_600_000) });
+            let change = LockChange::Retention { retention, bypass: None };
+            let lock = VersionsUpdate::Lock { key, version: None, change, now };
+            client.change_versions(lock).await.unwrap().unwrap();
+        }
+        client.versioned_buckets(ROOT_INODE).await.unwrap().buckets.remove(0)
+    }
+
+    #[tokio::test]
+    async fn a_locked_version_goes_only_if_every_server_says_that_it_lacks_a_block() {
+        let (fake, servers) = (Fake::start(1, 2).await, [NodeId(101), NodeId(102)]);
+        let client = fake.client().await.with_cred(Cred::root());
+        let bucket = Box::pin(vault(&client)).await;
+        let reader = fake.client_within(Duration::from_secs(2)).await.with_cred(Cred::root());
+        let last = &fake.data[&servers[1]];
+        fake.data[&servers[0]].set(Fault::Loses);
+        assert!(search(&reader, &servers, bucket.dir).await.unwrap().is_empty());
+        assert!(search(&client, &[], bucket.dir).await.unwrap().is_empty(), "a read succeeds");
+        last.set(Fault::Refuses);
+        assert!(search(&reader, &servers, bucket.dir).await.is_err());
+        last.set(Fault::Loses);
+        let lost = search(&reader, &servers, bucket.dir).await.unwrap();
+        assert_eq!(lost.len(), 1);
+        for (fault, goes) in [(Fault::Refuses, false), (Fault::Late(1), false), (Fault::Loses, true)] {
+            last.set(fault);
+            let deleted = Box::pin(delete(&client, &servers, &bucket, &lost[0])).await;
+            assert_eq!(deleted.is_ok(), goes, "{deleted:?}");
+            assert_eq!(client.stat("/b/large").await.is_err(), goes);
+        }
+        client.stat("/b/small").await.unwrap();
+        assert_eq!(fake.violations(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn an_absent_server_or_disk_proves_nothing() {
+        assert!(must_answer(NodeState::Down, false).is_err());
+        assert_eq!(must_answer(NodeState::Down, true), Ok(false));
+        for state in [NodeState::Up, NodeState::Suspect, NodeState::Draining] {
+            assert_eq!([false, true].map(|is_gone| must_answer(state, is_gone).ok()), [Some(true), None]);
+        }
+        for (state, answers) in
+            [("ok, draining", true), ("failed: EIO", false), ("missing", false), ("silent", false)]
+        {
+            let disk = DirectoryStatus { state: state.into(), ..DirectoryStatus::default() };
+            assert_eq!(require_disks(&[disk]).is_ok(), answers);
+        }
+    }
+}

@@ -147,10 +147,10 @@ fn versions_and_holds_are_told_and_a_refused_deletion_is_not() {
     let put = PutVersion { key: key.clone(), put, sources: Vec::new(), lock: ObjectLock::default(), now };
     let names = vec![Unlink { parent: bucket, name: name("k"), dir: true }];
     let seen = SeenPath { names, ..SeenPath::default() };
-    let delete =
-        VersionsUpdate::Delete(Delete { key: key.clone(), version, expect, bypass: None, now, seen });
+    let asked = Delete { key: key.clone(), version, expect, bypass: None, now, seen };
+    let delete = VersionsUpdate::Delete(asked.clone());
     let hold = |on| VersionsUpdate::Lock { key: key.clone(), version, change: LockChange::Hold(on), now };
-    for update in [VersionsUpdate::Put(put), hold(true), delete.clone(), hold(false), delete] {
+    for update in [VersionsUpdate::Put(put.clone()), hold(true), delete.clone(), hold(false), delete] {
         server.send("s3", 5, Update::Versions(Box::new(update)));
     }
     let told = [
@@ -163,4 +163,9 @@ fn versions_and_holds_are_told_and_a_refused_deletion_is_not() {
         "version_deleted /b/k",
     ];
     assert_eq!(server.read(), told.map(|line| format!("{line} 5 s3")));
+    for update in [VersionsUpdate::Put(put), VersionsUpdate::WriteOff(asked)] {
+        server.send("cli", 0, Update::Versions(Box::new(update)));
+    }
+    let told = server.read();
+    assert_eq!(told[told.len() - 2..], ["order / 0 cli", "version_deleted /b/k 0 cli"]);
 }

@@ -13,7 +13,7 @@ use crate::types::object_versions::*;
 use crate::types::objects::{Answer, Body, Expect, Note, ObjectUpdate, Put};
 use crate::types::seals::{SealProgress, SealUpdate};
 use crate::types::{
-    Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, MakeNode, Query, ROOT_INODE, Update,
+    Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, MakeNode, Need, Query, ROOT_INODE, Update,
     UpdateReply,
 };
 
@@ -376,4 +376,27 @@ fn a_page_reads_only_its_own_entries_and_goes_on_behind_a_deleted_one() {
     let (page, read) = bucket.page(VersionListing { delimiter: "/".into(), ..short }).unwrap();
     assert!(page.end && read < 30, "{read}");
     assert_eq!(bucket.keys("", "", "d/a\0").unwrap(), ["e"]);
+}
+
+#[test]
+fn a_write_off_needs_a_servers_key_and_passes_a_retention_but_no_hold() {
+    let mut bucket = Bucket::new(&[]);
+    bucket.change(VersionsUpdate::ConfigureLock(bucket.dir, None)).unwrap().unwrap();
+    bucket.put("d/a", "older");
+    let (version, key, now) = (Some(bucket.put("d/a", "lost")), bucket.key("d/a"), bucket.bench.now);
+    let lock = |change| VersionsUpdate::Lock { key: key.clone(), version, change, now };
+    let retention = Some(Retention { mode: LockMode::Compliance, until: now.plus_millis(3_600_000) });
+    bucket.change(lock(LockChange::Retention { retention, bypass: None })).unwrap().unwrap();
+    bucket.change(lock(LockChange::Hold(true))).unwrap().unwrap();
+    let order = VersionsUpdate::WriteOff(bucket.deleting("d/a", version));
+    assert!(matches!(Update::Versions(Box::new(order.clone())).describe().need, Need::Server));
+    assert_eq!(bucket.change(order.clone()), Ok(Err(Refusal::Locked)));
+    bucket.change(lock(LockChange::Hold(false))).unwrap().unwrap();
+    let unnamed = VersionsUpdate::WriteOff(bucket.deleting("d/a", None));
+    assert_eq!(bucket.change(unnamed), Ok(Err(Refusal::NoSuchVersion)));
+    let of_gateway = VersionsUpdate::Delete(bucket.deleting("d/a", version));
+    assert_eq!(bucket.change(of_gateway), Ok(Err(Refusal::Locked)));
+    bucket.change(order).unwrap().unwrap();
+    assert_eq!(bucket.head("d/a", None), Some(Bytes::from("older")));
+    assert!(!crate::namespace::has_locked_versions(&bucket.bench.view).unwrap());
 }
