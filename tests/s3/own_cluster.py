@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import socket
 import struct
@@ -27,7 +28,7 @@ class OwnCluster(contextlib.ExitStack):
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("POHMELFS_")}
         self.env["POHMELFS_KEYS"] = str(self.dir / "keys")
         self.run("keys", "init", "--hosts=127.0.0.1")
-        self.env |= {"POHMELFS_CLUSTER": ",".join(self.addresses), "POHMELFS_KEY": self._key("admin")}
+        self.env |= {"POHMELFS_CLUSTER": ",".join(self.addresses), "POHMELFS_KEY": self.key("admin")}
         source = Path(__file__).parent.parent / "kit/clock.c"
         subprocess.run(["cc", "-shared", "-fPIC", source, "-ldl", "-o", self.dir / "clock.so"], check=True)
         self.metas: dict[int, subprocess.Popen[str]] = {}
@@ -49,7 +50,7 @@ class OwnCluster(contextlib.ExitStack):
         holder.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{holder.getsockname()[1]}"
 
-    def _key(self, name: str) -> str:
+    def key(self, name: str) -> str:
         return f"{self.dir}/keys/{name}.key"
 
     def _configure(self, node: int) -> None:
@@ -61,7 +62,7 @@ class OwnCluster(contextlib.ExitStack):
             name = "meta-{node}"
             listen = "{self.addresses[node - 1]}"
             directory = "{self.dir}/meta-{node}"
-            key_file = "{self._key("127.0.0.1")}"
+            key_file = "{self.key("127.0.0.1")}"
             peers = [{", ".join(peers)}]
             timers.rewrite_ms = "500ms"
             [data]
@@ -69,7 +70,7 @@ class OwnCluster(contextlib.ExitStack):
             name = "data-{node}"
             listen = "127.0.0.1:0"
             directories = ["{self.dir}/data-{node}"]
-            key_file = "{self._key("127.0.0.1")}"
+            key_file = "{self.key("127.0.0.1")}"
             meta_servers = {json.dumps(self.addresses)}
             reserve_bytes = "4MiB"
         """)
@@ -117,7 +118,7 @@ class OwnCluster(contextlib.ExitStack):
         path = Path(tempfile.mkdtemp(dir=self.dir))
         self.callback(subprocess.run, ["umount", "--lazy", *NO_FOLLOWING, path])
         words = ["--foreground", "-o", ",".join(["separate", "nosupervisor", *options]), str(path)]
-        self.start("mount", *words, POHMELFS_KEY=self._key(key))
+        self.start("mount", *words, POHMELFS_KEY=self.key(key))
         until("the mount", path.is_mount)
         return path
 
@@ -138,6 +139,13 @@ class OwnCluster(contextlib.ExitStack):
         # The server has mapped the file, so it must not be truncated.
         with (self.dir / f"clock-{node}").open("r+b") as file:
             file.write(struct.pack("q", days * 86_400 * 10**9))
+
+    def damage(self, part: bytes) -> None:
+        """Overwrites `part` with zeros wherever a data server has stored it."""
+        for path in self.dir.glob("data-*/**/*"):
+            with contextlib.suppress(IsADirectoryError, FileNotFoundError), path.open("r+b") as file:
+                for found in re.finditer(re.escape(part), file.read()):
+                    os.pwrite(file.fileno(), bytes(len(part)), found.start())
 
     def dump_and_restore(self) -> None:
         """The caller has stopped all clients."""

@@ -131,6 +131,7 @@ class Compliance(unittest.TestCase):
             self.use_s3,
             self.use_a_mount,
             self.use_the_admin_key,
+            self.write_off_lost_versions,
             self.lower_the_redundancy,
             self.expire_by_a_rule,
             self.fill_the_disks,
@@ -224,6 +225,26 @@ class Compliance(unittest.TestCase):
         for order in ["versioning forbid /top", "versioning limit 1d", "trash empty /"]:
             self.assertIn(self.cluster.attempt(*order.split()).returncode, [0, 1], order)
         self.cluster.run("versioning", "limit", "10y")
+
+    def write_off_lost_versions(self) -> None:
+        """The lost versions lie on top of intact ones."""
+        cluster, vault, body = self.cluster, self.vault, os.urandom(200_000)
+        lost = [vault.put(key, body, **locked("COMPLIANCE", days=30)) for key in ["kept/a", "kept/deleted"]]
+        until("all replicas", lambda: cluster.attempt("check").returncode == 0)
+        cluster.damage(body[:32])
+        self.assertEqual(cluster.attempt("check", "--deep").returncode, 1)
+        order, listed = ["versioning", "write-off", "/top/vault", "--json"], vault.listed()
+        as_server = [*order, "--key", cluster.key("127.0.0.1")]
+        found = json.loads(cluster.run(*as_server))["versions"]
+        self.assertEqual([entry["version_id"] for entry in found], [entry["VersionId"] for entry in lost])
+        self.assertIn("only a server's key", cluster.attempt(*order, "--yes").stderr)
+        self.assertIn("is not down", cluster.attempt(*as_server, "--yes", "--gone=101").stderr)
+        vault.call(HOLD, **lost[0], LegalHold={"Status": "ON"})
+        self.assertIn("legal hold", cluster.attempt(*as_server, "--yes").stderr)
+        vault.call(HOLD, **lost[0], LegalHold={"Status": "OFF"})
+        self.assertEqual(vault.listed(), listed)
+        self.assertEqual(json.loads(cluster.run(*as_server, "--yes"))["versions"], found)
+        until("the end of the lost blocks", lambda: cluster.attempt("check", "--deep").returncode == 0)
 
     def lower_the_redundancy(self) -> None:
         for order in ["policy set --replicas=1", "cluster remove data-1 --no-wait", "cluster remove meta-3"]:
