@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::health::name_of;
+use super::sites::{meta_behind, unreached_meta};
 use crate::types::{GroupId, NodeId};
 use crate::wire::sites::SitesView;
 use crate::wire::status::{Health, HealthReason, MetaNodeStatus, ServerStatus};
@@ -77,7 +78,7 @@ pub(super) fn reasons(meta: &[MetaNodeStatus], all: &All) -> Vec<HealthReason> {
         for (other, secs) in observations.behind.iter().filter_map(|(node, secs)| Some((voter(*node)?, secs)))
         {
             add(
-                format!("metadata server {} has been behind the leader for {secs} s", name_of(other)),
+                format!("{} for {secs} s", meta_behind(&name_of(other))),
                 &format!(
                     "keep the others running: if one stops, writes wait for this server. If its lag does not fall, \
                      look at its disk, at its link to {seer}, and at the logs of both"
@@ -86,7 +87,7 @@ pub(super) fn reasons(meta: &[MetaNodeStatus], all: &All) -> Vec<HealthReason> {
         }
         for other in observations.unreached.iter().filter_map(|node| voter(*node)) {
             add(
-                format!("metadata server {seer} gets no answer from {}, which runs", name_of(other)),
+                unreached_meta(&seer, &name_of(other)),
                 "repair the network between the two, or the address in `peers`: they could not elect a leader together",
             );
         }

@@ -13,7 +13,7 @@ use crate::types::NodeId;
 use crate::types::sites::{Place, Site, SiteState, Sites};
 use crate::wire::sites::SitesView;
 use crate::wire::status::sites::{SiteStatus, SitesHealth, SitesStatus};
-use crate::wire::status::{ClusterStatus, DataNodeStatus, Health, HealthReason};
+use crate::wire::status::{ClusterStatus, DataNodeStatus, Health, HealthReason, MetaNodeStatus};
 
 // The released `HealthReason` has no field for its cause, so `fold_absence` knows a reason by its beginning.
 // The code that words such a reason takes that beginning from here.
@@ -27,6 +27,14 @@ pub(super) fn silent_meta(name: &str) -> String {
 
 pub(super) fn lagging_meta(name: &str) -> String {
     format!("metadata server {name} lacks")
+}
+
+pub(super) fn meta_behind(name: &str) -> String {
+    format!("metadata server {name} has been behind the leader")
+}
+
+pub(super) fn unreached_meta(seer: &str, name: &str) -> String {
+    format!("metadata server {seer} gets no answer from {name}, which runs")
 }
 
 pub(super) fn unready_meta(name: &str, reason: &str) -> String {
@@ -105,10 +113,19 @@ fn fold_absence(status: &mut ClusterStatus, sites: &Sites, absent: Site, silent:
     {
         return String::new();
     }
+    let name_of = |m: &MetaNodeStatus| if m.name.is_empty() { m.node.to_string() } else { m.name.clone() };
     let mut starts = vec![NO_WHOLE_GROUP.to_owned()];
-    for server in meta {
-        let name = if server.name.is_empty() { server.node.to_string() } else { server.name.clone() };
-        starts.extend([silent_meta(&name), lagging_meta(&name), unready_meta(&name, UNHEARD)]);
+    for name in meta.map(name_of) {
+        starts.extend([
+            silent_meta(&name),
+            lagging_meta(&name),
+            meta_behind(&name),
+            unready_meta(&name, UNHEARD),
+        ]);
+        for other in status.meta.iter().filter(|m| sites.site_of(m.node) == Some(absent.other())).map(name_of)
+        {
+            starts.extend([unreached_meta(&name, &other), unreached_meta(&other, &name)]);
+        }
     }
     starts.extend(data.map(|server| absent_data(&server.name, &server.state)));
     let mut risks = String::new();
@@ -212,7 +229,6 @@ mod tests {
     use super::*;
     use crate::types::sites::SitePlan;
     use crate::types::{DomainLabel, Timestamp};
-    use crate::wire::status::MetaNodeStatus;
 
     fn view(state: SiteState, halted: Option<Site>) -> SitesView {
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
