@@ -299,16 +299,25 @@ mod tests {
     fn a_site_that_answers_only_the_tie_breaker_is_one_reason() {
         let plan = SitePlan {
             names: ["a", "b"].map(|name| DomainLabel(name.into())),
-            places: [(NodeId(2), Place::In(Site::Second))].into(),
+            places: [(NodeId(1), Place::In(Site::First)), (NodeId(2), Place::In(Site::Second))].into(),
             preferred: None,
         };
         let mut view = view(SiteState::InStep, None);
         view.sites = Sites { state: SiteState::Only(Site::First), ..Sites::new(plan) };
-        let said = [unready_meta("2", "its disk fails"), unready_meta("2", UNHEARD), lagging_meta("2")];
+        let said = [
+            unready_meta("2", "its disk fails"),
+            unreached_meta("3", "2"),
+            unready_meta("2", UNHEARD),
+            lagging_meta("2"),
+            meta_behind("2"),
+            unreached_meta("1", "2"),
+            unreached_meta("2", "1"),
+        ];
         let reasons = said.map(|what| HealthReason { health: Health::Degraded, what, hint: String::new() });
-        for (silent, count) in [(vec![NodeId(2)], 1), (Vec::new(), 3)] {
+        for (silent, count) in [(vec![NodeId(2)], 2), (Vec::new(), reasons.len())] {
             view.silent = silent;
-            let meta = vec![MetaNodeStatus { node: NodeId(2), reachable: true, ..MetaNodeStatus::default() }];
+            let server = |node| MetaNodeStatus { node, reachable: true, ..MetaNodeStatus::default() };
+            let meta = Vec::from([1, 2, 3].map(NodeId).map(server));
             let mut status = ClusterStatus { meta, reasons: reasons.to_vec(), ..sound() };
             add(&mut status, &view.sites, Some(&view), Some(&SiteRisks::default()));
             assert_eq!(status.reasons[1..], reasons[..count]);
