@@ -46,6 +46,12 @@ struct Lost {
     block: BlockRef,
 }
 
+impl Lost {
+    const fn is_held(&self) -> bool {
+        matches!(self.version.lock.hold, Some(true))
+    }
+}
+
 /// Returns the result for people, and as JSON.
 pub(in crate::cli) async fn run(client: &Client, args: &WriteOffArgs) -> Result<(String, Value), Failure> {
     let dir = client.stat(&args.bucket).await?.inode;
@@ -55,7 +61,10 @@ pub(in crate::cli) async fn run(client: &Client, args: &WriteOffArgs) -> Result<
     };
     let servers = witnesses(client, &args.gone).await?;
     let (mut lines, mut values) = (Vec::new(), Vec::new());
-    for lost in Box::pin(search(client, &servers, dir)).await? {
+    let mut found = Box::pin(search(client, &servers, dir)).await?;
+    // Versions with a legal hold come first, so that a hold stops the command before it deletes anything.
+    found.sort_by_key(|lost| !lost.is_held());
+    for lost in found {
         let (path, id) =
             ([&b"/"[..], &bucket.path[..], &b"/"[..], &lost.key.key[..]].concat(), lost.version.id);
         let line = format!("{} in the version {id}", text::shown(&path));
@@ -69,7 +78,7 @@ pub(in crate::cli) async fn run(client: &Client, args: &WriteOffArgs) -> Result<
         let mut value = json!({ "version_id": id.to_string() });
         text::put_path(&mut value, &path);
         values.push(value);
-        lines.push(line);
+        lines.push(if lost.is_held() { format!("{line} (legal hold)") } else { line });
     }
     lines.push(match (values.len(), args.yes) {
         (0, _) => "No version is known to have lost bytes. `pohmelfs check --deep` finds new damage.".into(),
@@ -213,7 +222,7 @@ async fn delete(
     bucket: &VersionedBucket,
     lost: &Lost,
 ) -> Result<(), Failure> {
-    if lost.version.lock.hold == Some(true) {
+    if lost.is_held() {
         return Err(Failure::new("lift its legal hold through S3 first"));
     }
     if lacking(client, servers, &[lost.block], true).await?.is_empty()
