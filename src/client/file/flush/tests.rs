@@ -136,6 +136,20 @@ async fn a_flush_reports_the_failure_that_a_later_one_has_taken() {
     assert_eq!(first.await.unwrap_err().fs(), Some(FsError::NoSpace));
 }
 
+/// Writes the pages 1 and 2. The cluster applies one of their publishes, and answers neither.
+async fn leave_two_publishes_unanswered(fake: &Fake, file: &File) {
+    let mut first = Some(Fault::Forgetful);
+    *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
+    // If both writes came before the first sync, they would share one publish.
+    put(file, 1, 7).await;
+    let answers = futures::join!(file.sync(), async {
+        put(file, 2, 7).await;
+        file.sync().await
+    });
+    assert!(matches!(answers, (Err(_), Err(_))), "{answers:?}");
+    assert_eq!(file.0.state.lock().await.outstanding.len(), 2, "{answers:?}");
+}
+
 #[tokio::test]
 async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_never_lost_silently() {
     for is_claimed in [true, false] {
@@ -149,13 +163,7 @@ async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_ne
             file.write_coherently(client.cred(), 0, vec![0].into()).await.unwrap();
         }
         put_synced(&file, 0, 0).await;
-        let mut first = Some(Fault::Forgetful);
-        *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
-        let unanswered = async |page| {
-            put(&file, page, 7).await;
-            file.sync().await.unwrap_err();
-        };
-        futures::join!(unanswered(1), unanswered(2));
+        leave_two_publishes_unanswered(&fake, &file).await;
         // The cluster corrects the time of a wrong clock, so the writer does not recognize its own mtime.
         file.0.state.lock().await.sent_mtimes.fill(None);
         fake.expire_sessions();
@@ -176,14 +184,7 @@ async fn an_outage_between_two_publishes_is_a_conflict_only_if_another_client_wr
         let file = client.share(theirs.inode()).await.unwrap();
         other.close().await;
         put_synced(&file, 0, 0).await;
-        let mut first = Some(Fault::Forgetful);
-        *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
-        let unanswered = async |page| {
-            put(&file, page, 7).await;
-            file.sync().await.unwrap_err();
-        };
-        futures::join!(unanswered(1), unanswered(2));
-        assert_eq!(file.0.state.lock().await.outstanding.len(), 2);
+        leave_two_publishes_unanswered(&fake, &file).await;
         fake.expire_sessions();
         *fake.world.dice.lock() = None;
         if has_rival {
