@@ -1,4 +1,10 @@
 //! The `pohmelfs` binary. All code is in the library, so that tests call the same functions as the program.
+#![allow(unexpected_cfgs, reason = "`getrandom_backend` belongs to the crate getrandom")]
+
+// With a static glibc, that crate would read a descriptor of /dev/urandom, which it opens once. Some threads
+// of a mount have their own table of descriptors, in which that number is closed or names another file.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static", not(getrandom_backend = "linux_getrandom")))]
+compile_error!(r#"use scripts/static, or add --cfg getrandom_backend="linux_getrandom" to RUSTFLAGS"#);
 
 /// Servers allocate small records from several threads all the time: with the system's allocator, allocation
 /// took a fifth of their processor time (creates from 256 callers). Why without huge pages (`no_thp`):
