@@ -98,7 +98,8 @@ impl Service {
         let Some(sites) = sites else { return Ok(None) };
         let (now, times) = (runtime::now(), leader.times());
         let servers = || map.data.values().filter(|server| server.state != NodeState::Removed);
-        let mut has_disk = [false; 2];
+        let (mut has_disk, mut silences) = ([false; 2], [Duration::ZERO; 2]);
+        let of_voters = Site::BOTH.map(|site| self.consensus.site_silence(&sites, site));
         let heard = Site::BOTH.map(|site| {
             // Fast servers alone cannot take the blocks of a site.
             let there =
@@ -107,8 +108,10 @@ impl Service {
                 there().map(|server| leader.data_silence(server.node, now)).min().unwrap_or_default();
             let is_up = there().any(|server| server.state.answers());
             has_disk[site.index()] = there().any(|s| s.state != NodeState::Down && s.capacity.total > 0);
-            Contact::of(of_data.max(self.consensus.site_silence(&sites, site)), is_up, times)
+            silences[site.index()] = of_data.max(of_voters[site.index()]);
+            Contact::of(silences[site.index()], is_up, times)
         });
+        let heard = transitions::confirmed(heard, silences, of_voters, Contact::patience(times));
         let contacts = transitions::with_disks(&sites, heard, has_disk);
         let mut voters = self.consensus.voter_silence();
         voters.retain(|_, silence| *silence >= times.suspect_after);

@@ -36,6 +36,24 @@ impl Contact {
     }
 }
 
+/// Beside a lost site, the other one is doubtful until a voter there has answered after the loss. A site that
+/// has just died may itself be why the other one is silent, and must not be chosen to go on alone.
+pub(crate) fn confirmed(
+    heard: [Contact; 2],
+    silences: [Duration; 2],
+    of_voters: [Duration; 2],
+    patience: Duration,
+) -> [Contact; 2] {
+    Site::BOTH.map(|site| {
+        let lost_for = silences[site.other().index()].checked_sub(patience);
+        let is_stale = lost_for.is_some_and(|span| of_voters[site.index()] > span);
+        match heard[site.index()] {
+            Contact::Answers if is_stale => Contact::Doubtful,
+            contact => contact,
+        }
+    })
+}
+
 /// A site in which no disk takes blocks would stop all writers, so it counts as lost if the other one can go
 /// on. Otherwise it does not, because a halt would also refuse the changes that need no block.
 pub(crate) fn with_disks(sites: &Sites, heard: [Contact; 2], has_disk: [bool; 2]) -> [Contact; 2] {
@@ -96,6 +114,14 @@ mod tests {
     use super::*;
     use crate::types::DomainLabel;
     use crate::types::sites::SitePlan;
+
+    #[test]
+    fn a_site_must_answer_after_the_loss_of_the_other() {
+        let ms = Duration::from_millis;
+        let first = |own, other| confirmed([Answers, Lost], [ms(own), other], [ms(own), ms(0)], ms(2_000))[0];
+        assert_eq!([first(850, ms(2_100)), first(1_050, ms(2_300))], [Contact::Doubtful; 2]);
+        assert_eq!([first(0, ms(2_000)), first(50, ms(2_100)), first(850, Duration::MAX)], [Answers; 3]);
+    }
 
     #[test]
     fn a_site_without_a_working_disk_is_left_behind_but_causes_no_halt() {
