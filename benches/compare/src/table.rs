@@ -100,7 +100,14 @@ fn ratio(of: &[f64], to: &[f64]) -> String {
 pub fn number(figure: f64) -> String {
     match figure.abs() {
         size if !size.is_finite() => "-".into(),
-        0.0 | 100.0.. => format!("{figure:.0}"),
+        0.0 => "0".into(),
+        999.5.. => {
+            let mut digits = format!("{figure:.0}");
+            let first = 1 + usize::from(figure < 0.0);
+            (first..digits.len() - 2).rev().step_by(3).for_each(|at| digits.insert(at, ','));
+            digits
+        }
+        100.0.. => format!("{figure:.0}"),
         10.0.. => format!("{figure:.1}"),
         0.1.. => format!("{figure:.2}"),
         _ => format!("{figure:.3}"),
@@ -131,6 +138,12 @@ pub fn highest(figures: &[f64]) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn thousands_are_grouped_and_zero_has_no_sign() {
+        let figures = [-0.0, 999.4, 999.6, -123_456.0, 1_234_567.0];
+        assert_eq!(figures.map(number), ["0", "999", "1,000", "-123,456", "1,234,567"]);
+    }
 
     #[test]
     fn the_median_is_the_middle_of_the_figures_that_exist() {
