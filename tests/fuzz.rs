@@ -1,14 +1,12 @@
 //! Runs every decoder with valid, mutated and random input, on any machine and in bounded time.
 //! `scripts/fuzz` goes further with libFuzzer.
 //!
-//! `POHMELFS_FUZZ_SEED` repeats a run, `POHMELFS_FUZZ_ROUNDS` makes it longer, `POHMELFS_FUZZ_CORPUS` names a
-//! directory to which the valid inputs are written.
+//! `POHMELFS_FUZZ_SEED` repeats a run, and `POHMELFS_FUZZ_ROUNDS` makes it longer.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::env;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use pohmelfs::fuzz::{TARGETS, Target};
 use rand::rngs::StdRng;
@@ -114,28 +112,7 @@ decoders! {
 }
 
 #[test]
-fn every_decoder_has_a_test_in_this_file_and_a_libfuzzer_target() {
+fn every_decoder_has_a_test_in_this_file() {
     let all: Vec<&str> = TARGETS.iter().map(|t| t.name).collect();
     assert_eq!(all, NAMES);
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz");
-    let manifest = fs::read_to_string(folder.join("Cargo.toml")).unwrap();
-    for name in all {
-        let file = fs::read_to_string(folder.join(format!("fuzz_targets/{name}.rs"))).unwrap();
-        assert!(file.contains(&format!("fuzz::run(\"{name}\"")), "{name}.rs runs another decoder");
-        assert!(manifest.contains(&format!("name = \"{name}\"")), "{name} is not in fuzz/Cargo.toml");
-    }
-}
-
-#[test]
-fn valid_inputs_are_written_where_asked() {
-    let asked = env::var_os("POHMELFS_FUZZ_CORPUS").map(PathBuf::from);
-    let temporary = tempfile::tempdir().unwrap();
-    let corpus = asked.unwrap_or_else(|| temporary.path().to_owned());
-    for target in TARGETS {
-        let folder = corpus.join(target.name);
-        fs::create_dir_all(&folder).unwrap();
-        for (i, seed) in (target.seeds)().iter().enumerate() {
-            fs::write(folder.join(format!("valid-{i:03}")), seed).unwrap();
-        }
-    }
 }

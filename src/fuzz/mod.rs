@@ -23,7 +23,7 @@ use crate::s3::fuzz as s3;
 /// One decoder, or several related ones.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// The name, here and under `fuzz/`.
+    /// The name that `scripts/fuzz` takes.
     pub name: &'static str,
     /// Decodes an input.
     pub run: fn(&[u8]),
@@ -68,12 +68,3 @@ pub const TARGETS: &[Target] = &[
     Target { name: "identity", run: files::identity, seeds: files::identity_seeds },
     Target { name: "config", run: files::config, seeds: files::config_seeds },
 ];
-
-/// Feeds `input` to the decoder called `name`.
-///
-/// # Panics
-/// When there is no such decoder, or the input violates one of the rules above.
-pub fn run(name: &str, input: &[u8]) {
-    let target = TARGETS.iter().find(|t| t.name == name);
-    (target.unwrap_or_else(|| panic!("no decoder is called {name}")).run)(input);
-}

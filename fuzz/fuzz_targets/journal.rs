@@ -1,4 +1,0 @@
-//! See `pohmelfs::fuzz`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|input: &[u8]| pohmelfs::fuzz::run("journal", input));
