@@ -33,7 +33,7 @@ class Services:
 
     def start(self) -> None:
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
-        [self.key] = self.cluster.rows("keys s3 add ageing")
+        self.key = json.loads(self.cluster.insist("keys s3 add ageing --json"))
         self.cluster.insist("versioning allow /")
         for name, words in {
             "gateway": ("s3", f"--listen={ADDRESS}", f"--lifecycle-day={DAY}s"),
