@@ -14,7 +14,7 @@ from .cluster import VETERANS, Cluster
 from .load import User
 from .machines import sizes_below
 from .timeline import DAY, Timeline
-from .verdict import FAULTS, LAPSED_SESSIONS, PACE, Sample
+from .verdict import FAULTS, PACE, Sample
 
 # Prefixes of keys, from src/base/namespace/store/keys.rs.
 REPLY, ENDED_DELEGATION, LAPSED = b"\x09", b"\x22", b"\x3d\x01"
@@ -85,7 +85,7 @@ class Gauges:
             if key.startswith(GROUP):
                 yield f"groups/class {key[1]:02x}", 1
             elif key.startswith(of_lapsed):
-                yield LAPSED_SESSIONS if key.startswith(LAPSED) else "lapsed/their records", 1
+                yield "lapsed/sessions" if key.startswith(LAPSED) else "lapsed/their records", 1
             else:
                 yield f"table/{PARTS.get(key[:2], key[:1].hex())}", 1
         yield "records/all", len(keys)

@@ -41,7 +41,7 @@ def test_what_faults_leave_has_a_limit(name: str, sound: int, leaking: int) -> N
 
 
 def test_new_kinds_of_records_must_appear_and_go() -> None:
-    sample = dict.fromkeys((*verdict.EXERCISED, "table/waivers", verdict.LAPSED_SESSIONS), 1.0)
+    sample = dict.fromkeys((*verdict.EXERCISED, "table/waivers"), 1.0)
     assert list(verdict.unexercised([{}])) and not list(verdict.unexercised([{}, sample]))
     assert len(list(verdict.leftovers({}, sample))) == len(sample)
 

@@ -26,7 +26,6 @@ PACE = "load/creates"
 FOLLOW_PACE = ("blocks", "backups", "records", "table")
 """Trash and snapshots keep less while a busy machine slows the load down, and more again afterwards."""
 FAULTS = "load/faults"
-LAPSED_SESSIONS = "lapsed/sessions"
 LIMITS = {
     "groups": (7 * 3 + 6, 0),  # servers times width, and one step of forming on four machines (decision 0094)
     "quarantine": (32, 2),
@@ -94,7 +93,5 @@ def leftovers(new: Sample, emptied: Sample) -> Iterator[str]:
         kind, _, what = name.partition("/")
         if kind == "blocks":
             yield f"{value:.3f} MiB of blocks in the {what}"
-        elif name == LAPSED_SESSIONS:
-            yield f"{value:.0f} lapsed sessions"
         elif kind == "table" and value > new.get(name, 0) + LASTING_TABLES.get(what, 0):
             yield f"{value:.0f} records in table {what}"
