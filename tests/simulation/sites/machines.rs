@@ -45,6 +45,8 @@ pub struct Shape {
     pub has_sites: bool,
     pub has_fast_tier: bool,
     pub has_keys: bool,
+    /// If true, the data servers of `meta-1` run on [`SPARE`], so that they can fail without a voter.
+    pub has_data_apart: bool,
     /// If true, short timers and logs save simulated time. Otherwise they have their defaults.
     pub is_hasty: bool,
 }
@@ -56,6 +58,7 @@ impl Shape {
         has_sites: true,
         has_fast_tier: false,
         has_keys: false,
+        has_data_apart: false,
         is_hasty: true,
     };
     pub const THREE: Self = Self { each: 1, ..Self::FIVE };
@@ -118,13 +121,18 @@ impl Shape {
         config
     }
 
+    /// The host that runs the data servers of `machine`.
+    fn data_host(self, machine: HostId) -> HostId {
+        if self.has_data_apart && machine == 0 { SPARE } else { machine }
+    }
+
     fn data_configs(self, host: HostId) -> Vec<DataConfig> {
-        let number = node_of(host).0;
+        let (number, at) = (node_of(host).0, node_of(self.data_host(host)).0);
         let config = |(base, kind): (u64, &str)| DataConfig {
             node: base + number,
             name: format!("{kind}-{number}"),
-            listen: format!("10.0.0.{number}:{}", 7000 + base),
-            advertise: format!("meta-{number}:{}", 7000 + base),
+            listen: format!("10.0.0.{at}:{}", 7000 + base),
+            advertise: format!("meta-{at}:{}", 7000 + base),
             http_listen: String::new(),
             http_advertise: String::new(),
             meta_servers: self.addresses().into_iter().map(|address| address.0).collect(),
@@ -143,7 +151,8 @@ impl Shape {
     pub fn program(self, host: HostId, sources: Sources) -> Program {
         Box::new(move |disk| {
             let mut servers = Vec::new();
-            for config in self.data_configs(host) {
+            let machines = (0..SPARE).filter(|machine| self.data_host(*machine) == host);
+            for config in machines.flat_map(|machine| self.data_configs(machine)) {
                 let starting = DataServer::start_with_key(disk.clone(), config, keys::of(KeyRole::Server));
                 let data = async move {
                     let _server = starting.await.unwrap();

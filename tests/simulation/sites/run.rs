@@ -202,6 +202,7 @@ impl Plan {
             has_sites: dice.random_bool(0.8),
             has_fast_tier: dice.random_bool(0.2),
             has_keys: dice.random_bool(0.25),
+            has_data_apart: false,
             is_hasty: dice.random_bool(0.8),
         };
         let kinds = Vec::from_iter(Kind::ALL.into_iter().filter(|kind| match kind {

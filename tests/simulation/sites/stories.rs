@@ -139,6 +139,25 @@ fn without_the_tie_breaker_a_cut_or_a_fire_stops_calls_and_loses_nothing() {
     world.verify(B);
 }
 
+/// Site a counts as lost after 2 s without its data server. Site b is then dead, but not yet suspected.
+#[test]
+fn a_site_that_has_just_died_is_not_chosen_to_go_on_alone() {
+    for millis in [1200, 1400, 1600] {
+        let mut world = World::new(1, Shape { has_data_apart: true, ..Shape::THREE });
+        world.write(B, "/before", 50_000);
+        world.until("site a to lead", |world| (world.leader == 0).then_some(()));
+        world.power_off(&[SPARE]);
+        world.pass(millis);
+        world.wipe(B);
+        world.pass(2000);
+        world.start(&[SPARE]);
+        let view = world.await_view("a choice", |view| view.is_some_and(|view| view.sites.only().is_some()));
+        assert_eq!(view.unwrap().sites.state, Only(A), "site b has died {millis} ms after the data server");
+        world.write(A, "/after", 50_000);
+        world.verify(A);
+    }
+}
+
 #[test]
 fn the_sites_are_not_in_step_before_the_changes_are_copied() {
     let mut world = World::with_b_behind();

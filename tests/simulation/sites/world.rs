@@ -83,7 +83,8 @@ impl World {
             admin: None,
             kinds,
         };
-        world.start(&Vec::from_iter(shape.founders().chain(CLIENTS).chain([OUTSIDE])));
+        let servers = shape.founders().chain(shape.has_data_apart.then_some(SPARE));
+        world.start(&Vec::from_iter(servers.chain(CLIENTS).chain([OUTSIDE])));
         let count = usize::from(shape.each) * if shape.has_fast_tier { 4 } else { 2 };
         let admin = world.run(OUTSIDE, "the start of all data servers", async move {
             let admin = workload::connect("operator", &shape.addresses()).await;
