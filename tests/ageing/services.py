@@ -35,15 +35,10 @@ class Services:
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         self.key = json.loads(self.cluster.insist("keys s3 add ageing --json"))
         self.cluster.insist("versioning allow /")
-        for name, words in {
-            "gateway": ("s3", f"--listen={ADDRESS}", f"--lifecycle-day={DAY}s"),
-            "audit": ("watch", "/", f"--audit-log={self.audit_log}"),
-        }.items():
-            self.cluster.services.append(
-                Process(self.cluster.logs / f"{name}.log", self.cluster.program, *words)
-            )
-            self.cluster.services[-1].start()
+        self._start("gateway", "s3", f"--listen={ADDRESS}", f"--lifecycle-day={DAY}s")
         self._call("create_bucket")
+        # The events of all files would fill the servers' backlogs for two hours, and look like a leak.
+        self._start("audit", "watch", "/versions", f"--audit-log={self.audit_log}")
         self._call("put_bucket_versioning", VersioningConfiguration={"Status": "Enabled"})
         self._call("put_bucket_lifecycle_configuration", LifecycleConfiguration={"Rules": [RULE]})
 
@@ -55,8 +50,10 @@ class Services:
     def finish(self) -> None:
         # This fails until the rule has removed the last version and marker.
         self._call("delete_bucket")
-        while self.cluster.services:
-            self.cluster.services.pop().stop(signal.SIGTERM)
+        audit, gateway = self.cluster.services.pop(), self.cluster.services.pop()
+        # The audit ends by itself when its directory is removed.
+        audit.discard(signal.SIGTERM)
+        gateway.stop(signal.SIGTERM)
         self.cluster.run("keys s3 revoke ageing")
         with self.audit_log.open() as log:
             events = [json.loads(line) for line in log]
@@ -68,6 +65,10 @@ class Services:
             raise Failure(f"{self.audit_log} has a version twice")
         if len(added) < (1 if gap_count else self.timeline.counts["object versions"]):
             raise Failure(f"{self.audit_log} has only {len(added)} versions")
+
+    def _start(self, name: str, *words: str) -> None:
+        self.cluster.services.append(Process(self.cluster.logs / f"{name}.log", self.cluster.program, *words))
+        self.cluster.services[-1].start()
 
     def _call(self, name: str, **arguments: Any) -> None:
         def attempt() -> None:
