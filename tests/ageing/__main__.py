@@ -46,6 +46,7 @@ class Run:
         self.timeline.repeat("samples", DAY, self.gauges.step)
         self.timeline.repeat("backups", 4 * DAY, self.admin.back_up)
         self.timeline.repeat("snapshots", 7 * DAY, self.admin.rotate_snapshot)
+        self.timeline.repeat("evictions", 2 * DAY, self.admin.evict_lapsed)
         self.timeline.repeat("objects", DAY / 5, self.services.step)
         self.timeline.repeat("faults", min(5 * DAY, seconds / 16), self.faults.step)
         for user in self.users:

@@ -18,6 +18,8 @@ RULES = (
     f"trash set /site --keep {6 * DAY}s",
     f"snapshot schedule /site/home --every {DAY}s --keep 7",
 )
+LAPSED_DAYS = 7
+"""A client whose session stays lapsed for so long is dead. A mount that was cut off returns sooner."""
 
 
 class Admin:
@@ -26,6 +28,7 @@ class Admin:
         self.root = cluster.mounts[0].path
         self.backups = cluster.state / "backups"
         self.snapshot: tuple[str, dict[Path, bytes]] | None = None
+        self.lapsed_since: dict[int, float] = {}
 
     def set_up(self) -> None:
         quotas = [f"quota-{mount.name}" for mount in self.cluster.mounts]
@@ -42,9 +45,14 @@ class Admin:
 
     def evict_lapsed(self) -> None:
         """A lapsed session keeps removed files for 24 hours, and no setting shortens that time."""
-        for client in self.cluster.rows("clients")[0]["clients"]:
-            if client["state"] == "lapsed":
-                self.cluster.run(f"clients evict {client['id']}")
+        today = self.timeline.day()
+        clients = self.cluster.rows("clients")[0]["clients"]
+        lapsed = [client["id"] for client in clients if client["state"] == "lapsed"]
+        self.lapsed_since = {client: self.lapsed_since.get(client, today) for client in lapsed}
+        for client, since in self.lapsed_since.items():
+            if today - since >= LAPSED_DAYS:
+                self.cluster.insist(f"clients evict {client}")
+                self.timeline.count("lapsed sessions evicted")
 
     def rotate_snapshot(self) -> None:
         """Compares the last snapshot with the files of its time, and takes the next one."""
