@@ -31,6 +31,9 @@ if [ $$ != 1 ]; then
     { [ -e /dev/fuse ] && [ -L /bin ] && unshare --mount --net true; } || skip "root, /dev/fuse and a merged /usr"
     POHMELFS_BIN=${POHMELFS_BIN:-$("$root/scripts/static")}
     export POHMELFS_BIN
+    # The packages take licence notices from the sources of the crates, and the namespaces have no network.
+    PATH=$PATH:$HOME/.cargo/bin cargo fetch --quiet --locked --manifest-path "$root/Cargo.toml" \
+        --target "$(uname -m)-unknown-linux-gnu"
     own=$(findmnt --first-only --noheadings --types cgroup2 --output TARGET) || skip "cgroup2"
     cgroup=$(mktemp -d -p "$own$(sed -n 's/^0:://p' /proc/self/cgroup)" pohmelfs-XXXXXX) || skip "a control group"
     work=$(mktemp -d)
