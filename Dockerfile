@@ -8,7 +8,7 @@ RUN RUSTFLAGS='-C target-feature=+crt-static --cfg getrandom_backend="linux_getr
  && cp "target/$(uname -m)-unknown-linux-gnu/release/pohmelfs" /pohmelfs \
  && strip /pohmelfs \
  && mkdir -p /image/usr/bin /image/sbin \
- && scripts/notices /image/usr/share/doc/pohmelfs \
+ && scripts/helpers/notices /image/usr/share/doc/pohmelfs \
  && mkdir -m 1777 /image/tmp /image/data /image/keys \
  && ln -s /pohmelfs /image/usr/bin/pohmelfs \
  && ln -s /pohmelfs /image/sbin/umount.fuse.pohmelfs

@@ -112,11 +112,14 @@ fn with_mount<F: Filesystem>(
 /// of calls that this worker has already made in this measurement.
 fn rates(time: Duration, call: impl Fn(usize, u64) + Sync) -> Vec<String> {
     let rate = |workers: usize| {
-        let (stop, total) = (AtomicBool::new(false), AtomicU64::new(0));
+        let stop = AtomicBool::new(false);
+        let total = AtomicU64::new(0);
         let began = Instant::now();
         std::thread::scope(|scope| {
             for worker in 0..workers {
-                let (call, stop, total) = (&call, &stop, &total);
+                let call = &call;
+                let stop = &stop;
+                let total = &total;
                 scope.spawn(move || {
                     let mut calls = 0;
                     while !stop.load(Ordering::Relaxed) {
@@ -151,7 +154,8 @@ fn stat(dir: &Path, worker: usize, call: u64) {
 }
 
 fn rename(dir: &Path, worker: usize, call: u64) {
-    let (from, to) = (dir.join(format!("{worker}/1")), dir.join(format!("{worker}/renamed")));
+    let from = dir.join(format!("{worker}/1"));
+    let to = dir.join(format!("{worker}/renamed"));
     let renamed = if call.is_multiple_of(2) { fs::rename(from, to) } else { fs::rename(to, from) };
     renamed.unwrap();
 }

@@ -72,7 +72,8 @@ fn on_cpu() -> Option<u64> {
 }
 
 fn measure(what: &str, count: u64, work: impl FnOnce()) {
-    let (start, cpu) = (Instant::now(), on_cpu());
+    let start = Instant::now();
+    let cpu = on_cpu();
     work();
     let rate = |nanos: f64| {
         format!("{:.0}/s ({:.2} us each)", count as f64 * 1e9 / nanos, nanos / 1e3 / count as f64)

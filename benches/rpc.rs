@@ -40,7 +40,8 @@ async fn rate(channel: &Channel, callers: usize, kind: u16, meta: usize, payload
     let began = now();
     let workers: Vec<_> = (0..callers)
         .map(|_| {
-            let (channel, payload) = (channel.clone(), payload.clone());
+            let channel = channel.clone();
+            let payload = payload.clone();
             spawn("bench-caller", async move {
                 let mut count = 0u64;
                 while now() < until {

@@ -35,10 +35,13 @@ fn own(file: &str, after: &str, index: usize) -> Outcome<f64> {
 
 fn measure<T>(what: &str, count: usize, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
     let processor = || -> Outcome<f64> { Ok((own("stat", ")", 11)? + own("stat", ")", 12)?) / 100.0) };
-    let (began, before) = (Instant::now(), processor()?);
+    let began = Instant::now();
+    let before = processor()?;
     let result = work()?;
-    let (took, used) = (began.elapsed().as_secs_f64(), processor()? - before);
-    let (each, resident) = (used * 1e6 / count as f64, own("status", "VmRSS:", 0)? / 1024.0);
+    let took = began.elapsed().as_secs_f64();
+    let used = processor()? - before;
+    let each = used * 1e6 / count as f64;
+    let resident = own("status", "VmRSS:", 0)? / 1024.0;
     println!(
         "{what:<34} {took:7.2} s, processor {used:7.2} s, {each:6.2} us each, resident {resident:5.0} MiB"
     );
@@ -73,7 +76,8 @@ impl Load {
     }
 
     fn make(&mut self, parent: InodeId, number: usize, kind: FileKind) -> Outcome<Op> {
-        let (name, content) = (Name::new(format!("file-{number:08}.dat"))?, Bytes::new());
+        let name = Name::new(format!("file-{number:08}.dat"))?;
+        let content = Bytes::new();
         let node = MakeNode { parent, name, kind, mode: 0o755, umask: 0, rdev: 0, content, exclusive: true };
         Ok(self.op(Update::Make(node)))
     }
@@ -131,7 +135,8 @@ fn main() -> Outcome {
     let dir = tempfile::tempdir()?;
     let config =
         StateConfig { cache_bytes: 4 << 30, sled_cache_bytes: 64 << 20, ..StateConfig::new(dir.path()) };
-    let (mut state, mut load) = (State::open(config.clone())?, Load::default());
+    let mut state = State::open(config.clone())?;
+    let mut load = Load::default();
     let found = Op::Found { cluster: ClusterId(1), hash_seed: 7, layout: Layout::default() };
     let open = load.op(Update::OpenSession(OpenSession { ttl_ms: 10_000, label: "bench".into() }));
     load.apply(&state, vec![found, Op::RaiseLevel(Level::PACKED), open])?;
@@ -149,8 +154,8 @@ fn main() -> Outcome {
         for (what, step) in
             [("creates in ten directories", load.dirs.len().div_ceil(10)), ("creates in all", 1)]
         {
-            let (dirs, first) =
-                (Vec::from_iter(load.dirs.iter().copied().step_by(step)), load.requests as usize);
+            let dirs = Vec::from_iter(load.dirs.iter().copied().step_by(step));
+            let first = load.requests as usize;
             measure(what, CALLS, || {
                 load.create(&state, &dirs, first..first + CALLS).and_then(|()| settle(&state))
             })?;

@@ -1,4 +1,5 @@
-//! Runs the decoder that `POHMELFS_DECODER` names under libFuzzer. See `pohmelfs::fuzz` and `scripts/fuzz`.
+//! Runs the decoder that `POHMELFS_DECODER` names under libFuzzer. See `pohmelfs::fuzz` and
+//! `scripts/suites/fuzz`.
 //!
 //! If `POHMELFS_FUZZ_CORPUS` names a directory, the decoder's valid inputs are written there first.
 #![no_main]
@@ -12,7 +13,7 @@ use pohmelfs::fuzz::{TARGETS, Target};
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = env::var("POHMELFS_DECODER").unwrap_or_default();
     let target = TARGETS.iter().find(|target| target.name == name);
-    target.unwrap_or_else(|| fail("set POHMELFS_DECODER to a name from `scripts/fuzz --list`"))
+    target.unwrap_or_else(|| fail("set POHMELFS_DECODER to a name from `scripts/suites/fuzz --list`"))
 });
 
 fn fail(reason: &str) -> ! {

@@ -218,3 +218,19 @@ tests:
       - expr: count(ALERTS{alertname="PohmelfsSitesNotInStep", alertstate="firing"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_cluster_findings{job="pohmelfs", instance="a", code="audit-log-behind"}', values: 0+0x20 1+0x20}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsAuditLogBehind, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsAuditLogBehind", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_cluster_findings{job="pohmelfs", instance="a", code="audit-log-stopped"}', values: 0+0x20 1+0x20}
+    alert_rule_test: [{eval_time: 20m, alertname: PohmelfsAuditLogStopped, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PohmelfsAuditLogStopped", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 1}]

@@ -1,4 +1,4 @@
-# An example for Prometheus (docs/monitoring.md). The targets are those of `scripts/cluster start`: replace them by the
+# An example for Prometheus (docs/reference/monitoring.md). The targets are those of `scripts/cluster start`: replace them by the
 # HTTP addresses of all your servers, as `pohmelfs status` shows them.
 global:
   scrape_interval: 15s

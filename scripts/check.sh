@@ -26,7 +26,8 @@ cargo fmt --all --check
 
 step scripts
 if has shellcheck; then
-    shellcheck scripts/* .ci/run tests/kubernetes/*.sh tests/package/*.sh benches/compare/src/suites/*.sh tests/shares/* packaging/*-generator packaging/{activate,rotate-dumps} packaging/debian/p*
+    find scripts -type f -exec shellcheck {} +
+    shellcheck .ci/run tests/kubernetes/*.sh tests/{guide,package}/*.sh benches/compare/src/suites/*.sh tests/shares/* packaging/*-generator packaging/{activate,rotate-dumps} packaging/debian/p*
 else
     echo "skipped: no shellcheck" >&2
 fi
@@ -38,7 +39,7 @@ cat tests/simulation/broken/*.patch | git apply --check || { echo "a broken buil
 [ "${1:-}" != --no-build ] || exit 0
 
 step lints
-# The development build runs clippy (scripts/rustc-for-tests), and cargo repeats the warnings of finished crates.
+# The development build runs clippy (scripts/helpers/rustc-for-tests), and cargo repeats the warnings of finished crates.
 messages=$(scripts/dev build --all-targets --quiet --color never 2>&1) || { echo "$messages" >&2; exit 1; }
 if grep -q '^warning' <<<"$messages"; then echo "$messages" >&2; exit 1; fi
 # Lint the client alone, as other programs embed it.

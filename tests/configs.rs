@@ -124,8 +124,8 @@ fn local_servers_do_not_get_in_each_others_way() {
     assert_eq!(taken.len(), count);
 }
 
-/// The examples that `docs/configuration.md` shows: pairs of a key's dotted path and a value in TOML. For a
-/// key that is not listed, the page shows `Key::example`, which often is the default.
+/// The examples that `docs/reference/configuration.md` shows: pairs of a key's dotted path and a value in
+/// TOML. For a key that is not listed, the page shows `Key::example`, which often is the default.
 type Examples = [(&'static str, &'static str)];
 
 const META_EXAMPLES: &Examples = &[
@@ -186,7 +186,7 @@ const SIZES: &[(u64, &str)] = &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "K
 const TIMES: &[(u64, &str)] =
     &[(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms")];
 
-/// A server accepts a configuration that uses all examples of `docs/configuration.md` together.
+/// A server accepts a configuration that uses all examples of `docs/reference/configuration.md` together.
 #[test]
 fn the_examples_on_the_configuration_page_are_valid() {
     let with = |role: &str, examples: &Examples| {
@@ -201,15 +201,17 @@ fn the_examples_on_the_configuration_page_are_valid() {
     load_data(&with("data", DATA_EXAMPLES)).unwrap();
 }
 
-/// `docs/configuration.md` lists every key. Run this test with `POHMELFS_DOCS=write` to update the page.
+/// `docs/reference/configuration.md` lists every key. Run this test with `POHMELFS_DOCS=write` to update the
+/// page.
 #[test]
 fn the_configuration_page_lists_every_key() {
     const MARK: &str = "<!-- keys: written by tests/configs.rs -->\n";
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md");
     let text = std::fs::read_to_string(&page).unwrap();
     let (before, now) = text.split_once(MARK).unwrap();
     let mut wanted = String::new();
-    let (mut meta, mut data) = (Vec::new(), Vec::new());
+    let mut meta = Vec::new();
+    let mut data = Vec::new();
     rows("", &meta_keys(), META_EXAMPLES, &mut meta);
     rows("", &data_keys(), DATA_EXAMPLES, &mut data);
     let (both, meta): (Vec<_>, Vec<_>) = meta.into_iter().partition(|row| data.contains(row));
@@ -224,7 +226,7 @@ fn the_configuration_page_lists_every_key() {
     } else {
         assert!(
             now == wanted,
-            "docs/configuration.md is out of date: run this test with POHMELFS_DOCS=write"
+            "docs/reference/configuration.md is out of date: run this test with POHMELFS_DOCS=write"
         );
     }
 }

@@ -158,7 +158,8 @@ fn all_dependencies_are_allowed() {
 /// them. Any other dependency belongs in the feature `server`.
 #[test]
 fn the_client_alone_has_few_dependencies() {
-    let (mut folders, mut needed) = (vec![".".to_owned()], BTreeSet::new());
+    let mut folders = vec![".".to_owned()];
+    let mut needed = BTreeSet::new();
     let workspace: toml::Table = include_str!("../Cargo.toml").parse().unwrap();
     while let Some(folder) = folders.pop() {
         let path = format!("{}/{folder}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));

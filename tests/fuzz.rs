@@ -1,5 +1,5 @@
 //! Runs every decoder with valid, mutated and random input, on any machine and in bounded time.
-//! `scripts/fuzz` goes further with libFuzzer.
+//! `scripts/suites/fuzz` goes further with libFuzzer.
 //!
 //! `POHMELFS_FUZZ_SEED` repeats a run, and `POHMELFS_FUZZ_ROUNDS` makes it longer.
 

@@ -1,4 +1,4 @@
-//! docs/protocol.md agrees with the code: constants, positions of variants, codes of errors.
+//! docs/internals/protocol.md agrees with the code: constants, positions of variants, codes of errors.
 //!
 //! Positions are read from the sources, because the compiler does not tell the order of an enum's variants.
 //! Not here: the frozen bytes of each type (`src/base/golden/mod.rs`).
@@ -24,11 +24,11 @@ fn read(path: &str) -> String {
 }
 
 fn document() -> String {
-    read("docs/protocol.md")
+    read("docs/internals/protocol.md")
 }
 
 fn says(document: &str, line: &str) {
-    assert!(document.lines().any(|l| l.contains(line)), "docs/protocol.md lacks: {line}");
+    assert!(document.lines().any(|l| l.contains(line)), "docs/internals/protocol.md lacks: {line}");
 }
 
 /// Names of the variants of the enum `name` in a source file, in order.
@@ -58,9 +58,12 @@ fn table(document: &str, head: &str) -> Vec<(String, String)> {
 #[test]
 fn positions_of_variants_are_those_of_the_sources() {
     let document = document();
-    let (message, update) = (read("src/base/wire/message.rs"), read("src/base/types/update.rs"));
-    let (members, data) = (read("src/base/wire/members.rs"), read("src/base/wire/data.rs"));
-    let (dump, steps) = (read("src/base/wire/dump.rs"), read("src/base/types/dump.rs"));
+    let message = read("src/base/wire/message.rs");
+    let update = read("src/base/types/update.rs");
+    let members = read("src/base/wire/members.rs");
+    let data = read("src/base/wire/data.rs");
+    let dump = read("src/base/wire/dump.rs");
+    let steps = read("src/base/types/dump.rs");
     let enums = [
         (&message, "MetaRequest"),
         (&message, "MetaReply"),
@@ -126,7 +129,8 @@ fn documented_error_codes_and_classes_match_the_sources() {
     let peer = NodeAddress::default;
     let reason = String::new;
     let block = BlockId { session: SessionId(1), index: 1 };
-    let (after, applied) = (Duration::ZERO, Applied::No);
+    let after = Duration::ZERO;
+    let applied = Applied::No;
     let ours = VersionRange::OURS;
     let exchange = [
         RpcError::Unreachable { peer: peer(), reason: reason() },

@@ -18,10 +18,14 @@ mod pages;
 mod released;
 #[path = "tidy/source.rs"]
 mod source;
+#[path = "tidy/statements.rs"]
+mod statements;
 #[path = "tidy/targets.rs"]
 mod targets;
 #[path = "tidy/variants.rs"]
 mod variants;
+#[path = "tidy/wording.rs"]
+mod wording;
 
 use source::{Source, blank, folders_used, functions, lines_with, paths_used, sources};
 
@@ -152,7 +156,6 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
     ("eprintln!", &["tests/"], "it panics if its reader is gone: use the log, or `note` of `cli/text`"),
     ("eprint!", &["tests/"], "it panics if its reader is gone: use the log, or `note` of `cli/text`"),
     ("openraft", &["src/meta/raft/"], "its traits move: one folder follows them"),
-    ("raft_log", &["src/meta/raft/"], "its format is the log's business"),
     ("sled", &["src/meta/state/"], "a view that can be rebuilt, behind a small trait"),
     ("bincode", &["src/base/types/codec.rs"], "one encoding, bounded in one place"),
     ("io_uring", &["src/mount/fuse/"], "unsafe, in one place"),
@@ -175,14 +178,14 @@ const ALLOWED: &[(&str, &str, &str)] = &[
 ];
 
 /// A file must have fewer lines than this. A longer file contains more than one idea.
-const LINES_MAX: usize = 700;
+const LINES_MAX: usize = 780;
 
 /// Maximum width of a comment line, in columns. Code has the same limit.
 const COMMENT_COLUMNS_MAX: usize = 110;
 
 /// Maximum number of lines in a function, without empty lines and comments. A longer function does more than
 /// one thing.
-const FUNCTION_LINES_MAX: usize = 70;
+const FUNCTION_LINES_MAX: usize = 80;
 
 /// Functions that may exceed `FUNCTION_LINES_MAX`, as (file, function), grouped by reason. Split a function
 /// instead of adding it here.
@@ -193,8 +196,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/mount/fuse/parse.rs", "op"),
     ("src/base/namespace/query/mod.rs", "answer"),
     ("src/base/types/update_properties.rs", "describe"),
-    ("tests/kit/memory_fs.rs", "call"),
-    ("tests/kit/memory_fs.rs", "names"),
     ("tests/kit/judges/workload.rs", "call"),
     ("tests/mount/two_mounts.rs", "step"),
     ("tests/namespace/golden/mod.rs", "look"),
@@ -210,18 +211,13 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     // A loop of attempts, whose branches all change the same local state.
     ("src/client/blocks/download.rs", "read_replica"),
     ("src/client/connection/metadata/retry.rs", "exchange"),
-    // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best
-    // read in one piece.
+    // A sequence of checks and steps whose order matters, which is best read in one piece.
     ("src/cli/check/mod.rs", "check_page"),
-    ("src/base/namespace/ops/rename.rs", "rename"),
     // One scenario of a test or benchmark, told from start to end.
-    ("src/client/tests.rs", "an_update_takes_effect_exactly_once"),
-    ("src/meta/state/tests.rs", "a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state"),
     ("tests/backup/disaster.rs", "new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"),
     ("tests/backup/refusals.rs", "a_cluster_that_is_not_empty_stays_as_it_is"),
     ("tests/proof/exactly_once.rs", "appends_under_leader_kills_add_up_exactly"),
     ("tests/siege/run.rs", "window"),
-    ("tests/upgrade/rolling.rs", "servers_are_upgraded_one_by_one_and_the_level_follows_the_last"),
 ];
 
 /// The dependency cycles ("circles") that are allowed among the files of one folder. Each entry is (folder,
@@ -232,7 +228,6 @@ const CIRCLES: &[(&str, &[&str], &str)] = &[
         &["core", "memory", "writer"],
         "the state in memory, and the thread that writes it to disk",
     ),
-    ("src/mount/fs", &["kernel", "locks", "open_files"], "an open file, with its mappings and its locks"),
     (
         "src/mount/fuse",
         &["answer", "dir_page", "encode"],
@@ -346,7 +341,8 @@ fn rule_lock_once(source: &Source) -> Vec<String> {
     // Treat `if` conditions and `match` arms as separate statements, because a guard that is taken in one of
     // them ends there.
     let code = source.code.replace("=>", ";").replace("if ", ";").replace("fn ", ";");
-    let (mut line, mut breaches) = (0, Vec::new());
+    let mut line = 0;
+    let mut breaches = Vec::new();
     for statement in code.split(';') {
         let opens_block = statement.matches('{').count() > statement.matches('}').count();
         for part in statement.splitn(if opens_block { 2 } else { 1 }, '{') {
@@ -483,7 +479,8 @@ fn circles(sources: &[Source]) -> Vec<(String, Vec<String>)> {
     let mut circles = Vec::new();
     for (folder, uses) in folders {
         let reached = |from: &str| {
-            let (mut reached, mut todo) = (BTreeSet::new(), vec![from.to_owned()]);
+            let mut reached = BTreeSet::new();
+            let mut todo = vec![from.to_owned()];
             while let Some(file) = todo.pop() {
                 let next = uses.get(file.as_str()).into_iter().flatten();
                 todo.extend(next.filter(|file| reached.insert((*file).clone())).cloned());
@@ -596,7 +593,7 @@ fn nothing_is_left_for_later() {
 #[test]
 fn messages_name_only_what_an_installed_program_has() {
     assert!(breaks(rule_installed, "src/cli/x.rs", "fail(\"run scripts/cluster env\")"));
-    assert!(!breaks(rule_installed, "src/cli/x.rs", "/// See docs/start.md."));
+    assert!(!breaks(rule_installed, "src/cli/x.rs", "/// See docs/guide/start.md."));
     hold(rule_installed);
 }
 

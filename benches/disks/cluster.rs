@@ -144,7 +144,8 @@ impl Cluster {
             ..DataConfig::example()
         };
         config.timers.scrub_ms = scrub.as_millis().try_into().unwrap();
-        let (disks, source) = (Arc::new(self.disks[server].clone()), self.sources[server].clone());
+        let disks = Arc::new(self.disks[server].clone());
+        let source = self.sources[server].clone();
         self.power_on(server, async move {
             let server = DataServer::start_with_key(disks, config, None).await.unwrap();
             *source.lock() = Some(server.status_source());

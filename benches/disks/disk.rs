@@ -224,12 +224,14 @@ impl DiskFile for File {
     }
 
     fn read_into(&self, room: &mut [u8], offset: u64, _: Way) -> io::Result<usize> {
-        let (mut skip, mut done) = (usize::try_from(offset).unwrap(), 0);
+        let mut skip = usize::try_from(offset).unwrap();
+        let mut done = 0;
         for piece in &self.contents.lock().pieces {
             let rest = piece.get(skip..).unwrap_or_default();
             let len = rest.len().min(room.len() - done);
             room[done..][..len].copy_from_slice(&rest[..len]);
-            (skip, done) = (skip.saturating_sub(piece.len()), done + len);
+            skip = skip.saturating_sub(piece.len());
+            done += len;
         }
         if is_in_blocks(&self.path) && !std::mem::replace(&mut self.contents.lock().was_read, true) {
             self.disks.0.lock().spindles[disk_of(&self.path).unwrap()].read_count += 1;

@@ -1,5 +1,6 @@
 //! Background work at the size of real disks: the real servers on modelled disks, at two small sizes, and the
-//! straight line through both. `scripts/bench-disks` runs it, and docs/large-disks.md has the method.
+//! straight line through both. `scripts/bench-disks` runs it, and benches/README.md has the
+//! method.
 #![allow(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
 mod cluster;
@@ -206,7 +207,8 @@ impl Size {
     /// The cluster after all files were coded, and the time until the last replica was deleted.
     fn coded(&self) -> &(Image, Point) {
         self.coded.get_or_init(|| {
-            let (mut cluster, count) = (self.working(&self.replicas), FILES as u64 * self.blocks);
+            let mut cluster = self.working(&self.replicas);
+            let count = FILES as u64 * self.blocks;
             let new = policy(StorageClass::coded(4, 2).map(|class| Erasure::On { class, cold_ms: 0 }));
             let end = written(&cluster) + 6 * count;
             cluster.order(Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old: policy(None), new }));
@@ -289,13 +291,15 @@ fn copying(cluster: &mut Cluster, is_done: impl Fn(&Cluster) -> bool) -> f64 {
 }
 
 fn dead_disk(mut cluster: Cluster) -> Point {
-    let (all, len) = (stored(&cluster, 0), cluster.disks[VICTIM].0.lock().spindles[DISKS / 2].block_len);
+    let all = stored(&cluster, 0);
+    let len = cluster.disks[VICTIM].0.lock().spindles[DISKS / 2].block_len;
     cluster.disks[VICTIM].0.lock().spindles[DISKS / 2].is_dead = true;
     Point::new(len, copying(&mut cluster, |cluster| stored(cluster, 0) >= all))
 }
 
 fn dead_server(mut cluster: Cluster) -> Point {
-    let (all, len) = (stored(&cluster, 0), cluster.sum(VICTIM, |disk| disk.block_len));
+    let all = stored(&cluster, 0);
+    let len = cluster.sum(VICTIM, |disk| disk.block_len);
     cluster.power_off(VICTIM, 0);
     Point::new(len, copying(&mut cluster, |cluster| stored(cluster, VICTIM + 1) >= all))
 }

@@ -30,7 +30,8 @@ impl OpenFile {
         call: impl FnOnce(File) -> F,
     ) -> PyResult<T> {
         let parts = self.0.get()?;
-        let (call, path) = (call(parts.file.clone()), parts.path.clone());
+        let call = call(parts.file.clone());
+        let path = parts.path.clone();
         parts.session.wait(py, async move { call.await.map_err(|e| e.at(path)) })
     }
 }

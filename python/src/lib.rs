@@ -17,8 +17,8 @@ fn umask() -> u32 {
     pohmelfs::runtime::umask()
 }
 
-/// The permission bits of a copy in the group `new_gid`, by the rule of all copiers. `has_list` is true if the
-/// original has an access list, and `inherits_list` if the copy gets one from its directory.
+/// The permission bits of a copy in the group `new_gid`, by the rule of all copiers. `has_list` is true if
+/// the original has an access list, and `inherits_list` if the copy gets one from its directory.
 #[pyo3::pyfunction]
 fn rights_of_copy(mode: u32, gid: u32, new_gid: u32, has_list: bool, inherits_list: bool) -> u32 {
     // An empty list stands for one that was not read, and may keep anybody out.

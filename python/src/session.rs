@@ -32,7 +32,7 @@ impl<T> OfProcess<T> {
     }
 
     pub fn get(&self) -> PyResult<&T> {
-        let value = self.value.as_ref().filter(|_| self.pid == std::process::id());
+        let value = if self.pid == std::process::id() { self.value.as_ref() } else { None };
         value.ok_or_else(|| PyOSError::new_err("the parent process opened this file: open it again"))
     }
 }

@@ -115,7 +115,8 @@ pub struct Upload(Transfer<mpsc::Sender<Part>>);
 
 impl Upload {
     pub fn start(session: Arc<Session>, path: PathBuf, options: PutOptions) -> Self {
-        let (client, (sender, parts)) = (session.client.clone(), mpsc::channel(1));
+        let client = session.client.clone();
+        let (sender, parts) = mpsc::channel(1);
         let source = Source { parts, rest: Some(Bytes::new()), size: 0, holes: Vec::new() };
         Self(Running::start(
             session,
@@ -127,7 +128,8 @@ impl Upload {
     fn send(&self, py: Python<'_>, part: Part) -> PyResult<()> {
         let (running, session) = self.0.get()?.clone();
         session.wait(py, async move {
-            let (is_last, mut running) = (matches!(part, Part::End), running.lock().await);
+            let is_last = matches!(part, Part::End);
+            let mut running = running.lock().await;
             // The channel closes early if the put has failed.
             if running.channel.send(part).await.is_err() || is_last { running.result().await } else { Ok(()) }
         })
@@ -160,7 +162,8 @@ pub struct Download(Transfer<mpsc::Receiver<Part>>);
 
 impl Download {
     pub fn start(session: Arc<Session>, path: PathBuf) -> Self {
-        let (client, (sender, parts)) = (session.client.clone(), mpsc::channel(1));
+        let client = session.client.clone();
+        let (sender, parts) = mpsc::channel(1);
         Self(Running::start(session, parts, async move { client.get(path, Target(sender)).await.map(drop) }))
     }
 }

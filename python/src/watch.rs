@@ -44,9 +44,11 @@ impl Feed {
     ) -> PyResult<Self> {
         let since = since.map(|text| text.parse::<Cursor>()).transpose();
         let since = since.map_err(|e| PyValueError::new_err(e.to_string()))?;
-        let (client, path) = (session.client.clone(), top.clone());
+        let client = session.client.clone();
+        let path = top.clone();
         let watch = session.wait(py, async move { client.watch(path, since).await })?;
-        let (start, state) = (watch.cursor(), Arc::new(Mutex::new((watch, None))));
+        let start = watch.cursor();
+        let state = Arc::new(Mutex::new((watch, None)));
         Ok(Self(OfProcess::new(Parts { state, top, start, session })))
     }
 }
@@ -60,7 +62,8 @@ impl Feed {
     /// `None` if nothing has come in time.
     fn take(&self, py: Python<'_>, timeout: Duration) -> PyResult<Option<Fields>> {
         let Parts { state, top, session, .. } = self.0.get()?;
-        let (shared, path) = (state.clone(), top.clone());
+        let shared = state.clone();
+        let path = top.clone();
         session.wait(py, async move {
             let mut state = shared.lock().await;
             if state.1.is_none() {

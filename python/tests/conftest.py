@@ -1,4 +1,4 @@
-"""The tests use the installed package, and the cluster that scripts/test-python starts."""
+"""The tests use the installed package, and the cluster that scripts/suites/python starts."""
 
 import uuid
 

@@ -27,7 +27,7 @@ def command(*words):
 def test_the_programs_of_the_manual_work(fs, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("sales.csv").write_text("town,amount\nOslo,3\n")
-    for program in re.findall(r"```python\n(.*?)```", (ROOT / "docs/python.md").read_text(), re.S):
+    for program in re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/python.md").read_text(), re.S):
         exec(program.replace("host1:7000,host2:7000", fs.cluster), {})
     assert command("cat", "/data/sales.csv") == Path("sales.csv").read_bytes()
 

@@ -20,6 +20,7 @@ use crate::types::{FsError, NodeAddress, SessionId};
 use crate::wire::PageTopic;
 use crate::wire::message::MetaRequest;
 use crate::wire::status::clients::{Clients, LockStatus, Locks, SessionStatus};
+use crate::wire::status::states::{ListedLockState, SessionState};
 
 /// Pause between two looks whether an evicted session has ended.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
@@ -104,7 +105,8 @@ pub(super) async fn run(global: &Global, args: &ClientsArgs) -> Result<ExitCode,
         let rows = report.clients.iter().map(|client| client_row(client, report.at));
         text::print(&status::table(&header, rows, &["version", "age", "pid"], status::terminal_width()))?;
         for client in report.clients.iter().filter(|client| client.fence_count > 0) {
-            let (id, pids) = (client.id, listed(&client.fenced_pids));
+            let id = client.id;
+            let pids = listed(&client.fenced_pids);
             let whom = if pids.is_empty() { "the holders".into() } else { format!("PID {pids}") };
             text::print(&format!("client {id} has lost locks: end {whom} there; see `pohmelfs locks`\n"))?;
         }
@@ -146,13 +148,17 @@ async fn evict(global: &Global, id: u64, barred: Duration) -> Result<ExitCode, F
         Some(FsError::NotFound) => Failure::new(format!("no client has the ID {id}: see `pohmelfs clients`")),
         _ => Failure::new(error),
     })?;
-    let (channels, began, mut has_told) = (channels(global)?, runtime::now(), false);
+    let channels = channels(global)?;
+    let began = runtime::now();
+    let mut has_told = false;
     loop {
         let report: Clients =
             status::report(&channels, MetaRequest::Page(PageTopic::Clients)).await.map_err(|failure| {
                 Failure::new(format!("the eviction is ordered, but its end is unknown: {failure}"))
             })?;
-        let Some(open) = report.clients.iter().find(|one| one.id == id && one.state == "evicting") else {
+        let Some(open) =
+            report.clients.iter().find(|one| one.id == id && one.state() == Some(SessionState::Evicting))
+        else {
             note_namesakes(&report.clients, id);
             break;
         };
@@ -171,7 +177,8 @@ async fn evict(global: &Global, id: u64, barred: Duration) -> Result<ExitCode, F
 fn note_namesakes(clients: &[SessionStatus], id: u64) {
     let Some(barred) = clients.iter().find(|one| one.id == id && one.barred_until.is_some()) else { return };
     let is_namesake = |one: &&SessionStatus| {
-        one.state == "active" && (&one.name, &one.key_serial) == (&barred.name, &barred.key_serial)
+        one.state() == Some(SessionState::Active)
+            && (&one.name, &one.key_serial) == (&barred.name, &barred.key_serial)
     };
     for other in clients.iter().filter(is_namesake).map(|one| one.id) {
         text::note(&format!(
@@ -192,7 +199,7 @@ pub(super) async fn locks(global: &Global, args: &LocksArgs) -> Result<ExitCode,
         let rows = report.locks.iter().map(lock_row);
         text::print(&status::table(&header, rows, &["key", "bytes"], status::terminal_width()))?;
     }
-    if !args.json && report.locks.iter().any(|lock| lock.state == "fenced") {
+    if !args.json && report.locks.iter().any(|lock| lock.state() == Some(ListedLockState::Fenced)) {
         text::note("a fenced lock is lost: end its processes, or make them unlock or close the file\n");
     }
     if !report.complete {

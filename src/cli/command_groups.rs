@@ -4,7 +4,7 @@
 
 use clap::Command;
 
-const GROUPS: &[(&str, &[&str])] = &[
+pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Set up a cluster", &["try", "init", "keys", "config"]),
     ("Run servers", &["serve", "meta", "data", "s3", "csi"]),
     ("Use files", &["mount", "umount", "fs", "warm", "watch"]),
@@ -17,7 +17,8 @@ const GROUPS: &[(&str, &[&str])] = &[
 
 /// Gives `program`, which must be built, a help with the commands in groups.
 pub(super) fn grouped(program: Command) -> Command {
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or_default();
     let line = |name: &&str| {
         let about = program.find_subcommand(name)?.get_about()?;

@@ -3,13 +3,32 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use clap::Args;
+
 use super::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
+use crate::config::units;
 use crate::runtime;
 
 /// After this long without an answer, the command tells a person at a terminal what it waits for. Elections
 /// take less time.
 const QUIET: Duration = Duration::from_secs(2);
+
+// A doc comment here would become the help text of the commands that have this flag.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct RateLimit {
+    /// Copy at most this much per second, such as 10M or 100Mbit. All files share the limit
+    #[arg(long, value_name = "RATE", value_parser = units::rate, allow_hyphen_values = true)]
+    limit: Option<u64>,
+}
+
+impl RateLimit {
+    pub(super) fn apply(self, client: &Client) {
+        if let Some(rate) = self.limit {
+            client.limit_rate(rate);
+        }
+    }
+}
 
 /// Connects with `options`, but uses the label and the rights of this process instead of those in `options`.
 pub(super) async fn connect(global: &Global, options: ClientOptions) -> Result<Client, Failure> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use pohmelfs_csi::{Controller, Node, Plugin, prepare_mount_point};
+use pohmelfs_csi::{Controller, NodeService, Plugin, prepare_mount_point};
 
 use super::connect::connect;
 use super::signals::Stop;
@@ -76,7 +76,7 @@ struct Driver {
 pub(super) fn run(global: &Global, args: CsiArgs) -> Result<ExitCode, Failure> {
     let (node, driver) = match args.part {
         Part::Controller(driver) => (None, driver),
-        Part::Node { driver, name, mount } => (Some(Node::new(name, mount, &driver.root)), driver),
+        Part::Node { driver, name, mount } => (Some(NodeService::new(name, mount, &driver.root)), driver),
         Part::Mount { dir, options } => return Err(mount(global, &dir, &options)),
     };
     logging::start(global, "info").map_err(Failure::usage)?;
@@ -84,7 +84,7 @@ pub(super) fn run(global: &Global, args: CsiArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Serves the node service, or else the controller.
-async fn serve(global: &Global, driver: Driver, node: Option<Node>) -> Result<ExitCode, Failure> {
+async fn serve(global: &Global, driver: Driver, node: Option<NodeService>) -> Result<ExitCode, Failure> {
     let mut stop = Stop::listen()?;
     let options = ClientOptions { connect_timeout: CLUSTER_WAIT, ..ClientOptions::default() };
     let client = match node {
@@ -116,8 +116,8 @@ fn mount(global: &Global, dir: &Path, options: &[String]) -> Failure {
     let error = prepare_mount_point(dir).and_then(|()| std::env::current_exe()).map_or_else(
         |error| error,
         |program| {
-            let (mut command, own) =
-                (Command::new(program), format!("separate,connect_timeout={}", CLUSTER_WAIT.as_secs()));
+            let mut command = Command::new(program);
+            let own = format!("separate,connect_timeout={}", CLUSTER_WAIT.as_secs());
             command.args(["mount", "--foreground", "-o", &own, "-o", &options.join(",")]);
             command.arg(format!("--log-format={:?}", global.log_format)).arg("--").arg(dir);
             command.envs(global.cluster.iter().map(|servers| ("POHMELFS_CLUSTER", servers)));

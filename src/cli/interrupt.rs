@@ -12,12 +12,28 @@ use super::Failure;
 /// without a message.
 pub(super) async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
     let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
-    let (mut int, mut term) = (on(SignalKind::interrupt())?, on(SignalKind::terminate())?);
+    let mut int = on(SignalKind::interrupt())?;
+    let mut term = on(SignalKind::terminate())?;
     // A signal drops `work` unfinished. The caller then cleans up what `work` has left behind.
     tokio::select! {
         done = work => Ok(done),
         _ = int.recv() => Err(Failure::by_signal(SignalKind::interrupt())),
         _ = term.recv() => Err(Failure::by_signal(SignalKind::terminate())),
+    }
+}
+
+/// Ends the process by the signal that has caused `failure`, if any. A service manager takes that for an
+/// orderly stop, but not an exit code. The first process of a container outlives this call.
+#[allow(unsafe_code, reason = "rustix has no safe way to handle signals")]
+pub(super) fn raise_again(failure: &Failure) {
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        if failure.code == Failure::by_signal(kind).code {
+            // SAFETY: both calls take only numbers, and the default action runs no code of this program.
+            unsafe {
+                libc::signal(kind.as_raw_value(), libc::SIG_DFL);
+                libc::raise(kind.as_raw_value());
+            }
+        }
     }
 }
 

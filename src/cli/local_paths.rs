@@ -115,9 +115,11 @@ fn local<'m>(path: &Path, cwd: &Path, mounts: &'m [MountEntry]) -> Option<Local<
             .filter(|mount| at.starts_with(&mount.dir))
             .max_by_key(|mount| mount.dir.as_os_str().len())
     };
-    let (mut at, mut typed, mut entrance) = (cwd.to_owned(), PathBuf::new(), None);
+    let mut at = cwd.to_owned();
+    let mut typed = PathBuf::new();
+    let mut entrance = None;
     for part in path.components() {
-        let was = mount_of(&at).filter(|_| part != Component::RootDir);
+        let was = if part == Component::RootDir { None } else { mount_of(&at) };
         typed.push(part);
         at = plain(&at.join(part));
         if was.is_none()
@@ -129,14 +131,15 @@ fn local<'m>(path: &Path, cwd: &Path, mounts: &'m [MountEntry]) -> Option<Local<
             entrance = Some(typed.clone());
         }
     }
-    let (mount, entrance) =
-        (mount_of(&at)?, entrance.filter(|_| path.is_absolute() || mount_of(cwd).is_none()));
+    let mount = mount_of(&at)?;
+    let entrance = if path.is_absolute() || mount_of(cwd).is_none() { entrance } else { None };
     Some(Local { mount, inside: mount.root.join(at.strip_prefix(&mount.dir).ok()?), entrance })
 }
 
 /// The path in the cluster of `client` that a mount shows at an existing local path. Accesses that path.
 pub(super) async fn in_cluster(client: &Client, path: &Path) -> Option<PathBuf> {
-    let (path, mounts) = (path.canonicalize().ok()?, table::all());
+    let path = path.canonicalize().ok()?;
+    let mounts = table::all();
     let Local { mount, inside, .. } = local(&path, Path::new("/"), &mounts)?;
     // Another filesystem may be mounted inside.
     if path.metadata().ok()?.dev() != mount.dir.metadata().ok()?.dev() {
@@ -163,7 +166,8 @@ pub(super) fn check(
 ) -> Result<(), Failure> {
     let mounts = table::all();
     let Some(matches) = (!mounts.is_empty()).then(matches).flatten() else { return Ok(()) };
-    let ((command, paths), cwd) = (given(&matches), working_dir());
+    let (command, paths) = given(&matches);
+    let cwd = working_dir();
     let may_go_via_mount = CONTROL_COMMANDS.contains(&&*command)
         && local(paths.first().map_or(&*cwd, Path::new), &cwd, &mounts).is_some()
         && global.named_key().is_none()
@@ -210,7 +214,8 @@ async fn judge(
     command: &str,
     doubts: Vec<(PathBuf, String, Local<'_>)>,
 ) -> Result<(), Failure> {
-    let (mut roots, mut passed) = (BTreeMap::new(), Vec::new());
+    let mut roots = BTreeMap::new();
+    let mut passed = Vec::new();
     for (path, name, Local { mount, inside, entrance }) in doubts {
         if !roots.contains_key(&mount.device) {
             // Most mounts show the root, so that is the best guess for one that does not answer.

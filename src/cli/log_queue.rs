@@ -17,7 +17,7 @@ const QUEUED_LEN_MAX: usize = 1 << 20;
 /// Writes a line. The number says how many lines were lost before it.
 type Sink = Box<dyn FnMut(u64, &[u8]) + Send>;
 
-pub(super) struct Queue {
+pub(super) struct LogQueue {
     state: Mutex<State>,
     changed: Condvar,
     sink: Mutex<Sink>,
@@ -35,7 +35,7 @@ struct State {
     has_thread: bool,
 }
 
-impl Queue {
+impl LogQueue {
     pub(super) fn new(sink: impl FnMut(u64, &[u8]) + Send + 'static) -> Arc<Self> {
         Arc::new(Self { state: Mutex::default(), changed: Condvar::new(), sink: Mutex::new(Box::new(sink)) })
     }
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn a_stalled_reader_costs_lines_and_stops_no_caller() {
         let (to, reader) = std::sync::mpsc::sync_channel(0);
-        let queue = Queue::new(move |lost, line: &[u8]| to.send((lost, line[0])).unwrap());
+        let queue = LogQueue::new(move |lost, line: &[u8]| to.send((lost, line[0])).unwrap());
         (0..7).for_each(|number| queue.push(&vec![number; QUEUED_LEN_MAX / 4]));
         assert!(!queue.flush(Duration::ZERO));
         assert_eq!(Vec::from_iter(reader.iter().take(4)), [(0, 0), (0, 1), (0, 2), (0, 3)]);

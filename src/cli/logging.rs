@@ -13,10 +13,10 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 use super::Global;
-use super::log_queue::Queue;
+use super::log_queue::LogQueue;
 
 /// The lines on their way into the log of this process.
-static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
+static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
 
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -105,7 +105,7 @@ impl Output {
 }
 
 /// Writer of one log line; `tracing` hands over each line in one call.
-struct Line(Arc<Queue>);
+struct Line(Arc<LogQueue>);
 
 impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -120,7 +120,7 @@ impl Write for Line {
 
 /// A filter for libraries that log more than an operator wants to read. For example, openraft warns at each
 /// heartbeat to a server that is down; `net` and the status already report such a server, once.
-const QUIET: &str = "openraft=error,sled=warn,hyper=warn,raft_log=warn";
+const QUIET: &str = "openraft=error,sled=warn,hyper=warn";
 
 /// Starts logging to standard error, at `level` unless `--log` says otherwise. A panic becomes a line of the
 /// log.
@@ -140,7 +140,7 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
         Some(own) => own.clone(),
         None => format!("{level},{QUIET}"),
     };
-    let filter = EnvFilter::try_new(&directives).map_err(|e| format!("--log {directives}: {e}"))?;
+    let filter = parse_filter(&directives)?;
     let (mut output, ansi) = match file {
         None => (Output::new(super::progress::Stderr, global.log_format), io::stderr().is_terminal()),
         Some(path) => {
@@ -151,7 +151,8 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
     };
     // The subscriber would report its own errors to standard error, and panic if that cannot be written.
     let log = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
-    let queue = QUEUE.get_or_init(|| Queue::new(move |dropped_count, line| output.take(dropped_count, line)));
+    let queue =
+        QUEUE.get_or_init(|| LogQueue::new(move |dropped_count, line| output.take(dropped_count, line)));
     let log = log.with_writer(move || Line(queue.clone()));
     match global.log_format {
         Format::Text => log.with_ansi(ansi).init(),
@@ -169,6 +170,11 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
         logs::error!(%place, %backtrace, "panic: {message}");
     }));
     Ok(())
+}
+
+fn parse_filter(directives: &str) -> Result<EnvFilter, String> {
+    let complete = logs::compat::with_moved_targets(directives);
+    EnvFilter::try_new(complete).map_err(|e| format!("--log {directives}: {e}"))
 }
 
 /// Waits until the log has all its lines. False if its reader has not taken them within `patience`.
@@ -220,7 +226,8 @@ mod tests {
     /// When the disk of the log is full, log lines are lost, but the server keeps running.
     #[test]
     fn a_full_disk_loses_log_lines_and_counts_them() {
-        let (room, held) = (Arc::new(Mutex::new(usize::MAX)), Arc::new(Mutex::new(Vec::new())));
+        let room = Arc::new(Mutex::new(usize::MAX));
+        let held = Arc::new(Mutex::new(Vec::new()));
         for format in [Format::Text, Format::Json] {
             held.lock().clear();
             let mut output = Output::new(Disk { room: room.clone(), held: held.clone() }, format);
@@ -249,6 +256,24 @@ mod tests {
                     assert_eq!(told["lines"], 4, "{text}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_module_is_selected_by_its_released_name_and_by_its_present_one() {
+        const TARGET: &str = "pohmelfs::meta::coherence::leases::collector";
+        for (filter, is_selected) in [
+            ("pohmelfs::meta::recalls::lender=debug", true),
+            ("warn,pohmelfs::meta::recalls", true),
+            ("pohmelfs::meta::recalls::borrower=debug", false),
+            ("pohmelfs::meta::recalls::lender=warn,pohmelfs::meta::recalls=debug", false),
+            ("pohmelfs::meta::coherence=debug,pohmelfs::meta=warn", true),
+            ("debug,pohmelfs::meta::recalls=off", false),
+            ("pohmelfs::meta::coherence::leases::collector=debug,pohmelfs::meta::recalls=off", true),
+        ] {
+            let log = tracing_subscriber::fmt().with_env_filter(parse_filter(filter).unwrap()).finish();
+            let is_enabled = || tracing::enabled!(target: TARGET, tracing::Level::DEBUG);
+            assert_eq!(tracing::subscriber::with_default(log, is_enabled), is_selected, "{filter}");
         }
     }
 

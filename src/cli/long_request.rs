@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use super::{Failure, progress};
+use super::sender::{RequestSender, RetryLimit, call};
+use super::{Failure, compat, progress};
 use crate::net::Channel;
 use crate::runtime;
-use crate::types::{NodeAddress, RetryClass, codec};
-use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::types::NodeAddress;
+use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::{Applied, RpcError};
 
 /// Longest wait for a server that answers, but makes no progress. Servers of release 0.4 report none.
@@ -45,37 +44,26 @@ pub(super) struct Checked {
 
 /// Has the first server that is ready check the namespace.
 pub(super) async fn check(channels: &[(NodeAddress, Channel)]) -> Result<Checked, Failure> {
-    let deadline = runtime::now() + SILENCE_MAX;
+    let advice = "no metadata server begins the check: see `pohmelfs status`";
+    let mut sender = RequestSender::new(RetryLimit::Until(runtime::now() + SILENCE_MAX), advice);
     loop {
-        let (mut last, mut may_pass) = (String::new(), false);
-        for (address, channel) in channels {
-            let why = match Box::pin(ask(channel, &MetaRequest::Check, "checking the namespace")).await {
-                Ok(MetaReply::Checked { violations, inode_count, block_count, .. }) => {
-                    return Ok(Checked { violations, inode_count, block_count });
-                }
-                Ok(other) => format!("unexpected answer {other:?}"),
-                Err(Unanswered::NotBegun(error)) if error.denial().is_some() => {
-                    return Err(Failure::new(error));
-                }
-                Err(Unanswered::NotBegun(error)) => {
-                    may_pass |= error.retry() != RetryClass::Never;
-                    last = format!("{address}: {error}");
-                    continue;
-                }
-                Err(Unanswered::StoreFailed(error)) => error.to_string(),
-                Err(Unanswered::Interrupted(why)) => why,
-            };
-            return Err(Failure::new(format!(
-                "{address} has not finished the check: {why}. Look at its log; `pohmelfs check --cluster \
-                 SERVER` asks another server"
-            )));
-        }
-        if !may_pass || runtime::now() >= deadline {
-            return Err(Failure::new(format!(
-                "no metadata server begins the check: see `pohmelfs status`. Last error: {last}"
-            )));
-        }
-        runtime::sleep(POLL_PAUSE).await;
+        let (address, channel) = sender.target(channels)?;
+        let why = match Box::pin(ask(channel, &MetaRequest::Check, "checking the namespace")).await {
+            Ok(MetaReply::Checked { violations, inode_count, block_count, .. }) => {
+                return Ok(Checked { violations, inode_count, block_count });
+            }
+            Ok(other) => format!("unexpected answer {other:?}"),
+            Err(Unanswered::NotBegun(error)) => {
+                sender.failed(channels, &error).await?;
+                continue;
+            }
+            Err(Unanswered::StoreFailed(error)) => error.to_string(),
+            Err(Unanswered::Interrupted(why)) => why,
+        };
+        return Err(Failure::new(format!(
+            "{address} has not finished the check: {why}. Look at its log; `pohmelfs check --cluster \
+             SERVER` asks another server"
+        )));
     }
 }
 
@@ -85,21 +73,14 @@ pub(super) async fn ask(
     request: &MetaRequest,
     what: &'static str,
 ) -> Result<MetaReply, Unanswered> {
-    let poll = async || match call(channel, &MetaRequest::Progress, POLL_TIMEOUT).await {
-        Ok(MetaReply::Progress(bytes)) => Ok(bytes),
-        Ok(other) => Err(RpcError::Internal { reason: format!("unexpected answer {other:?}") }),
-        // An older server does not know the request.
-        Err(RpcError::Refused { .. }) => Ok(0),
-        Err(error) => Err(error),
+    let poll = async || {
+        let answer = call(channel, &MetaRequest::Progress, POLL_TIMEOUT).await;
+        match answer.or_else(compat::or_no_progress)? {
+            MetaReply::Progress(bytes) => Ok(bytes),
+            other => Err(RpcError::Internal { reason: format!("unexpected answer {other:?}") }),
+        }
     };
     watched(call(channel, request, NO_DEADLINE), poll, what).await
-}
-
-async fn call(channel: &Channel, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, RpcError> {
-    let internal = |e: codec::CodecError| RpcError::Internal { reason: e.to_string() };
-    let meta = codec::encode(request).map_err(internal)?;
-    let reply = channel.call_patiently(kind::META, meta, Bytes::new(), None, timeout).await?;
-    codec::decode(&reply.meta).map_err(internal)
 }
 
 /// Begins `work` if `poll` answers, and waits for it as long as the answers of `poll` change.
@@ -111,7 +92,9 @@ async fn watched<T>(
     let bar = progress::working(what);
     let first = poll().await.map_err(Unanswered::NotBegun)?;
     let stall = async {
-        let (mut last, mut moved, mut heard) = (first, runtime::now(), runtime::now());
+        let mut last = first;
+        let mut moved = runtime::now();
+        let mut heard = runtime::now();
         while moved.elapsed() < STALL_MAX {
             runtime::sleep(POLL_PAUSE).await;
             match poll().await {

@@ -18,10 +18,12 @@
 
 mod backup;
 mod bench;
+mod bucket_rights;
 mod check;
 mod clients;
 mod cluster;
 mod command_groups;
+mod compat;
 mod connect;
 mod control;
 mod csi;
@@ -45,6 +47,7 @@ mod quota;
 mod restore;
 mod roles;
 mod s3;
+mod sender;
 mod serve;
 mod signals;
 mod snapshot;
@@ -55,6 +58,7 @@ mod threads;
 mod top;
 mod trash;
 mod versioning;
+mod voter_file;
 pub(crate) mod watch;
 mod watchdog;
 mod wrap;
@@ -485,17 +489,16 @@ mod tests {
         let mut count = 0;
         for (name, text) in [
             ("README.md", include_str!("../../README.md")),
-            ("docs/start.md", include_str!("../../docs/start.md")),
-            ("docs/security.md", include_str!("../../docs/security.md")),
-            ("docs/configuration.md", include_str!("../../docs/configuration.md")),
-            ("docs/s3.md", include_str!("../../docs/s3.md")),
-            ("docs/members.md", include_str!("../../docs/members.md")),
-            ("docs/sites.md", include_str!("../../docs/sites.md")),
-            ("docs/backup.md", include_str!("../../docs/backup.md")),
-            ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),
-            ("docs/failures.md", include_str!("../../docs/failures.md")),
-            ("docs/commands.md", include_str!("../../docs/commands.md")),
-            ("docs/mount.md", include_str!("../../docs/mount.md")),
+            ("docs/reference/installation.md", include_str!("../../docs/reference/installation.md")),
+            ("docs/reference/security.md", include_str!("../../docs/reference/security.md")),
+            ("docs/reference/configuration.md", include_str!("../../docs/reference/configuration.md")),
+            ("docs/reference/s3.md", include_str!("../../docs/reference/s3.md")),
+            ("docs/reference/members.md", include_str!("../../docs/reference/members.md")),
+            ("docs/reference/sites.md", include_str!("../../docs/reference/sites.md")),
+            ("docs/reference/backup.md", include_str!("../../docs/reference/backup.md")),
+            ("docs/reference/upgrade.md", include_str!("../../docs/reference/upgrade.md")),
+            ("docs/reference/streams.md", include_str!("../../docs/reference/streams.md")),
+            ("docs/reference/mount.md", include_str!("../../docs/reference/mount.md")),
         ] {
             let blocks = text.split("\n```").filter_map(|block| block.strip_prefix("sh\n"));
             for line in blocks.flat_map(str::lines) {

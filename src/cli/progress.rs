@@ -136,15 +136,15 @@ fn time_left(done: u64, total: u64, estimate: Duration) -> String {
 }
 
 /// A source or target of bytes that advances a bar.
-pub(super) struct Counted<T>(pub(super) T, pub(super) ProgressBar);
+pub(super) struct ProgressIo<T>(pub(super) T, pub(super) ProgressBar);
 
-impl<T: BlockReader> BlockReader for Counted<T> {
+impl<T: BlockReader> BlockReader for ProgressIo<T> {
     async fn fill(&mut self, room: Buffer, from: usize) -> io::Result<(Buffer, usize)> {
         self.0.fill(room, from).await.inspect(|(_, filled)| self.1.inc((filled - from) as u64))
     }
 }
 
-impl<T: BlockWriter> BlockWriter for Counted<T> {
+impl<T: BlockWriter> BlockWriter for ProgressIo<T> {
     async fn take(&mut self, bytes: bytes::Bytes) -> io::Result<()> {
         let len = bytes.len() as u64;
         self.0.take(bytes).await.inspect(|()| self.1.inc(len))

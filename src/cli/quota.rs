@@ -164,7 +164,8 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Vec<QuotaReport>
     {
         Err(error) if error.fs() == Some(FsError::Quota) => {
             let usage = client.quota(account).await?.usage.unwrap_or_default();
-            let (bytes, inodes) = (text::size(usage.used, false), usage.inodes());
+            let bytes = text::size(usage.used, false);
+            let inodes = usage.inodes();
             Err(Failure::new(format!(
                 "the limit is below what is used ({bytes}, {inodes} inodes): nothing was changed; --force sets it anyway"
             )))
@@ -212,7 +213,8 @@ fn print_table(reports: &[QuotaReport]) -> Result<(), Failure> {
     let line = |[used, bytes, inodes, max, fill, whose]: [&str; 6]| {
         format!("{used:>11} {bytes:>11} {inodes:>9} {max:>9} {fill:>5}  {whose}\n")
     };
-    let (mut table, owners) = (line(["USED", "LIMIT", "INODES", "LIMIT", "FULL", "OF"]), Owners::default());
+    let mut table = line(["USED", "LIMIT", "INODES", "LIMIT", "FULL", "OF"]);
+    let owners = Owners::default();
     for quota in reports.iter().flat_map(|report| std::iter::once(&report.own).chain(&report.others)) {
         let cells = [
             quota.usage.map(|usage| text::size(usage.used, false)),

@@ -15,22 +15,23 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
+use futures::future::join_all;
 use serde_json::json;
 
-use super::dump::contents::{self, Contents};
+use super::dump::contents::{self, DumpContents};
+use super::sender::{RequestSender, RetryLimit, call};
 use super::status::{self, channels};
 use super::text::{self, Out};
 use super::{Failure, Global};
-use crate::net::Channel;
+use crate::net::{Channel, Key};
 use crate::runtime;
 use crate::types::{
-    DataNode, Level, NodeAddress, NodeState, RestoreStep, Timestamp, codec, first_inode, floor_at, floor_secs,
+    DataNode, Epoch, Level, NodeAddress, NodeState, RestoreStep, Timestamp, first_inode, floor_at, floor_secs,
 };
-use crate::wire::RpcError;
 use crate::wire::dump::{RestoreProgress, RestoreRefusal};
-use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::status::ClusterStatus;
 
 /// A step of the restore fails if no server has answered for this long.
@@ -41,7 +42,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const FOUNDED_WITHIN: Duration = Duration::from_secs(15);
 /// The age that a dump is taken to have if its own time is wrong. A day of the floor has billions of ids.
 const UNKNOWN_AGE_SECS: i64 = 86_400;
-/// Pause after all servers were tried and none answered.
+/// Pause between two looks at the format level.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
@@ -71,15 +72,17 @@ pub(super) struct RestoreArgs {
 
 pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode, Failure> {
     let servers = global.servers()?;
-    let contents = Contents::verify(&args.file)?;
+    let contents = DumpContents::verify(&args.file)?;
     let clock = runtime::wall_clock();
     let floor = floor_of(&contents, clock, args.trust_clock, runtime::random_u64())?;
-    let cluster = Cluster { channels: channels(&servers, global.key()?.as_ref()) };
+    let key = global.key()?;
+    let cluster = Cluster { channels: channels(&servers, key.as_ref()), key };
     let into = cluster.fits(&contents).await?;
 
     let dump = contents.header.stamp;
     let progress = cluster.step(RestoreStep::Begin { dump, floor }).await?;
-    let (floor, mut next) = (progress.floor, progress.next);
+    let floor = progress.floor;
+    let mut next = progress.next;
     if progress.is_done {
         text::complain(
             "this dump was already restored into this cluster: nothing was changed, and later writes are kept",
@@ -113,10 +116,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
         );
     }
     if contents.has_sites {
-        text::complain(
-            "warning: the dumped cluster had two sites, but the restored one has none, so it may not survive the \
-             loss of a site. Run `pohmelfs cluster sites set` once the servers of both sites are up",
-        );
+        cluster.report_sites().await;
     }
     let violations = cluster.check().await?;
     text::end(show(args, &contents, &into, "restored", &violations), code(&violations))
@@ -128,7 +128,7 @@ fn code(violations: &[String]) -> ExitCode {
 
 /// The lowest number for new ids after the restore: higher than any id that the dump's cluster can have used
 /// by now.
-fn floor_of(contents: &Contents, clock: Timestamp, is_trusted: bool, dice: u64) -> Result<u64, Failure> {
+fn floor_of(contents: &DumpContents, clock: Timestamp, is_trusted: bool, dice: u64) -> Result<u64, Failure> {
     let taken = contents.header.stamp.taken;
     let (session, inode) =
         contents.superblock.as_ref().map_or((0, 0), |s| (s.next_session.0, s.next_inode.0));
@@ -164,7 +164,7 @@ fn floor_above((session, inode): (u64, u64), clock: Timestamp, age_secs: i64, di
 
 fn show(
     args: &RestoreArgs,
-    contents: &Contents,
+    contents: &DumpContents,
     into: &str,
     outcome: &str,
     violations: &[String],
@@ -201,16 +201,21 @@ fn show(
 
 struct Cluster {
     channels: Vec<(NodeAddress, Channel)>,
+    key: Option<Key>,
 }
 
 impl Cluster {
     /// Before anything is changed, checks that the dump fits this cluster. Returns the cluster's id.
-    async fn fits(&self, contents: &Contents) -> Result<String, Failure> {
+    async fn fits(&self, contents: &DumpContents) -> Result<String, Failure> {
         let deadline = runtime::now() + FOUNDED_WITHIN;
         let status = loop {
             let status = status::ask(&self.channels).await?;
-            if Level(status.level) >= contents.level || runtime::now() >= deadline {
+            let is_founded = !status.cluster.is_empty();
+            if (is_founded && Level(status.level) >= contents.level) || runtime::now() >= deadline {
                 break status;
+            }
+            if !is_founded {
+                self.announce(&status).await?;
             }
             runtime::sleep(PAUSE).await;
         };
@@ -229,6 +234,40 @@ impl Cluster {
         }
         self.look_for_conflicts(&contents.data, &status)?;
         Ok(status.cluster)
+    }
+
+    /// Tells the empty servers that they need not wait for the voters of the lost cluster.
+    async fn announce(&self, status: &ClusterStatus) -> Result<(), Failure> {
+        let answering = status.meta.iter().filter(|meta| meta.reachable);
+        let mut others = Vec::from_iter(answering.map(|meta| NodeAddress(meta.address.clone())));
+        others.retain(|other| self.channels.iter().all(|(given, _)| given != other));
+        let others = channels(&others, self.key.as_ref());
+        let request = MetaRequest::ExpectRestore;
+        let mut calls = Vec::new();
+        for (_, channel) in self.channels.iter().chain(&others) {
+            calls.push(call(channel, &request, status::ANSWER_TIMEOUT));
+        }
+        // The next status shows any other failure. An older server waits for no former voters.
+        let mut errors = join_all(calls).await.into_iter().filter_map(Result::err);
+        errors.find(|error| error.denial().is_some()).map_or(Ok(()), |denial| Err(Failure::new(denial)))
+    }
+
+    /// Says what has become of the two sites of the dump.
+    async fn report_sites(&self) {
+        let request = MetaRequest::Sites(SitesRequest::Map { newer_than: Epoch(0) });
+        text::complain(match self.ask(&request).await {
+            Ok(MetaReply::Sites(SitesReply::Map(Some(both)))) if both.1.is_some() => {
+                "the cluster has the two sites of the dump. Start the data servers of both: a site may be lost \
+                 once `pohmelfs cluster sites wait` has returned. If those of one site are gone, changes \
+                 wait until you run `pohmelfs cluster sites take-over` for the other"
+            }
+            Ok(_) => {
+                "warning: the dumped cluster had two sites, but the restored one has none, so it may not survive \
+                 the loss of a site. Run `pohmelfs cluster sites set` once both sites and the tie-breaker have \
+                 their servers"
+            }
+            Err(_) => "warning: the dumped cluster had two sites: check them with `pohmelfs cluster sites`",
+        });
     }
 
     /// Fails if a data server of the dump has the id or the name of a metadata server of this cluster.
@@ -255,9 +294,7 @@ impl Cluster {
             MetaReply::Restore(Err(refusal @ RestoreRefusal::NotRestoring)) => Err(Failure::new(format!(
                 "{refusal}. If the metadata servers were started again with empty directories, run this command again"
             ))),
-            MetaReply::Restore(Err(RestoreRefusal::NotEmpty { what }))
-                if what.ends_with("open sessions") && !what.contains(',') =>
-            {
+            MetaReply::Restore(Err(RestoreRefusal::NotEmpty { what })) if self.has_only_sessions().await => {
                 Err(Failure::new(format!(
                     "the cluster is not empty ({what}); nothing was changed. Stop the clients that `pohmelfs clients` \
                      lists, and run this command again. A gateway of the section [s3] stops only with its service: in \
@@ -272,6 +309,13 @@ impl Cluster {
         }
     }
 
+    /// True if the status shows sessions, but neither files nor data servers. This only chooses the advice.
+    async fn has_only_sessions(&self) -> bool {
+        status::ask(&self.channels).await.is_ok_and(|status| {
+            status.totals.session_count > 0 && status.totals.inode_count <= 1 && status.data.is_empty()
+        })
+    }
+
     async fn check(&self) -> Result<Vec<String>, Failure> {
         let checked = super::long_request::check(&self.channels).await;
         let unchecked =
@@ -280,37 +324,18 @@ impl Cluster {
     }
 
     async fn ask(&self, request: &MetaRequest) -> Result<MetaReply, Failure> {
-        let bytes = codec::encode(request).map_err(Failure::new)?;
-        let deadline = runtime::now() + PATIENCE;
-        let mut last = String::new();
-        loop {
-            for (address, channel) in &self.channels {
-                let error = match channel
-                    .call_patiently(kind::META, bytes.clone(), Bytes::new(), None, ATTEMPT_TIMEOUT)
-                    .await
-                {
-                    Ok(reply) => return codec::decode(&reply.meta).map_err(Failure::new),
-                    Err(e) => e,
-                };
-                if let RpcError::Refused { .. } | RpcError::LevelTooLow { .. } = error {
-                    return Err(Failure::new(format!("{address}: {error}")));
-                }
-                last = format!("{address}: {error}");
-            }
-            if runtime::now() >= deadline {
-                return Err(Failure::new(format!(
-                    "no metadata server answered within {PATIENCE:?}: see `pohmelfs status`, and run this command again with the same \
-                     file; it continues where it stopped. Last error: {last}"
-                )));
-            }
-            runtime::sleep(PAUSE).await;
-        }
+        let advice = format!(
+            "no metadata server answered within {PATIENCE:?}: see `pohmelfs status`, and run this command again \
+             with the same file; it continues where it stopped"
+        );
+        let sender = RequestSender::new(RetryLimit::Until(runtime::now() + PATIENCE), advice);
+        sender.send(&self.channels, request, ATTEMPT_TIMEOUT).await
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::dump::file::Header;
+    use super::super::dump::file::DumpHeader;
     use super::*;
     use crate::types::DumpStamp;
 
@@ -318,7 +343,7 @@ mod tests {
     fn a_clock_before_the_dump_is_refused() {
         let taken = Timestamp::from_parts(1_800_000_000, 0);
         let stamp = DumpStamp { taken, ..DumpStamp::default() };
-        let contents = Contents::new(Header { stamp, program: String::new() });
+        let contents = DumpContents::new(DumpHeader { stamp, program: String::new() });
         let at = |secs| floor_of(&contents, Timestamp::from_parts(secs, 0), false, 7);
         let told = at(1_799_999_999).unwrap_err().message;
         assert!(told.contains("set the clock"), "{told}");
@@ -331,8 +356,8 @@ mod tests {
     #[test]
     fn ids_from_a_clock_that_was_ahead_do_not_stop_a_restore() {
         let ahead = (1_900_000_000 << 24) + 5000;
-        let (ids, clock) =
-            ((ahead + 9, first_inode(ahead) + 200_000), Timestamp::from_parts(1_800_000_000, 0));
+        let ids = (ahead + 9, first_inode(ahead) + 200_000);
+        let clock = Timestamp::from_parts(1_800_000_000, 0);
         let [first, later] = [0, 60].map(|age_secs| floor_above(ids, clock, age_secs, 0).unwrap());
         assert!(first > ids.0 && first_inode(first) > ids.1 && later == first + (60 << 24));
     }

@@ -13,6 +13,7 @@ use super::signals::Stop;
 use super::{Failure, Global, logging, run_to_end, status, text};
 use crate::client::ClientOptions;
 use crate::config::units;
+use crate::net::Capabilities;
 use crate::runtime::{self, Backoff};
 use crate::s3::{Gateway, Options};
 use crate::types::Name;
@@ -104,7 +105,8 @@ pub(super) fn run(global: &Global, args: &S3Args) -> Result<ExitCode, Failure> {
 /// the restore of a dump, and an operator cannot stop a gateway that starts with the metadata server.
 async fn await_use(global: &Global) -> Result<(), Failure> {
     let channels = status::channels(&global.servers()?, global.key()?.as_ref());
-    let (mut gap, mut logged) = (LOOK_GAP.min, String::new());
+    let mut gap = LOOK_GAP.min;
+    let mut logged = String::new();
     loop {
         let reason = match status::ask(&channels).await {
             Ok(status) if !status.data.is_empty() || status.totals.inode_count > 1 => return Ok(()),
@@ -140,7 +142,7 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
             () if error.is_about_key() => {
                 Failure::new(format!("a gateway needs an admin's or a server's key: {error}"))
             }
-            () if error.is_unknown_to_servers() => {
+            () if Capabilities::is_lacking(&error) => {
                 Failure::new(format!("upgrade the metadata servers first: {error}"))
             }
             () => error.into(),

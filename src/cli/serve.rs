@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::keys::own::of_server;
-use super::roles::{self, Role};
+use super::roles::{self, RunningServer};
 use super::signals::Stop;
 use super::{Failure, Global, ServeArgs, logging, text, threads};
 use crate::config::{self, Source};
@@ -23,7 +23,9 @@ use crate::types::Level;
 use crate::types::{LevelRange, NodeId};
 use crate::wire::message::Topic;
 use crate::wire::status::sites::ClusterReport;
-use crate::wire::status::{ClusterStatus, PathStatus, ServerRole, ServerStatus, StatusError, StatusSource};
+use crate::wire::status::{
+    ClusterStatus, PathStatus, ServerReport, ServerRole, ServerStatus, StatusError, StatusSource,
+};
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::wire::{Program, VersionRange};
 
@@ -57,7 +59,7 @@ pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
     #[cfg(any(debug_assertions, feature = "simulation"))]
     let config = pretend(config)?;
     let founding = config::Founding::load(&source(args)).map_err(Failure::usage)?;
-    let start = move |config, key| roles::start_meta(config, founding, key);
+    let start = move |config, key| roles::start_meta(config, args.config.clone(), founding, key);
     serve_as!(ServerRole::Meta, start, config, global, args)
 }
 
@@ -127,7 +129,7 @@ fn starting() -> ServerStatus {
     }
 }
 
-type Started = BoxFuture<'static, Result<Box<dyn Role>, String>>;
+type Started = BoxFuture<'static, Result<Box<dyn RunningServer>, String>>;
 
 fn serve(
     global: &Global,
@@ -145,7 +147,8 @@ fn serve(
     }
     logging::raise_file_limit();
     let config: &Path = &args.config;
-    let (role, name) = (identity.role, identity.name.clone());
+    let role = identity.role;
+    let name = identity.name.clone();
     logs::info!(%role, %name, version = %identity.version, config = %config.display(), "server starts");
     let runtime = threads::of_server(global)?;
     let ended = runtime.block_on(run(identity, http, start));
@@ -179,7 +182,7 @@ async fn run(
     let _ = switch.role.set(role.source());
     let failed = tokio::select! {
         () = stop.asked() => None,
-        reason = role.failed() => Some(reason),
+        reason = role.run() => Some(reason),
     };
     let stopping = async {
         role.stop().await;
@@ -219,6 +222,13 @@ impl StatusSource for Switch {
         match self.role.get() {
             Some(role) => role.server(),
             None => futures::future::ready(self.identity.clone()).boxed(),
+        }
+    }
+
+    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
+        match self.role.get() {
+            Some(role) => role.server_report(),
+            None => futures::future::ready(ServerReport::new(self.identity.clone(), Vec::new())).boxed(),
         }
     }
 

@@ -298,7 +298,8 @@ fn list(snapshots: &[Snapshot], as_json: bool) -> Result<(), Failure> {
     }
     writeln!(out, "{:<25} {:>11} {:>8}  SNAPSHOT", "TAKEN", "KEEPS", "RECORDS")?;
     for snapshot in snapshots {
-        let (taken, size) = (text::time(snapshot.taken), text::size(snapshot.kept_bytes, false));
+        let taken = text::time(snapshot.taken);
+        let size = text::size(snapshot.kept_bytes, false);
         write!(out, "{taken} {size:>11} {:>8}  {}", snapshot.kept_records, title(snapshot))?;
         let doubt = doubt(snapshot);
         for note in

@@ -18,9 +18,11 @@ use super::wrap::wrap;
 use super::{Failure, Global, text};
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::Tier;
-use crate::types::{NodeAddress, NodeId, Timestamp, codec};
+use crate::types::{NodeAddress, NodeId, NodeState, Timestamp, codec};
+use crate::wire::health::{Finding, HealthCode, Severity};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
+use crate::wire::status::states::RaftState;
 use crate::wire::status::{
     ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus, StatusError, report_in,
 };
@@ -93,7 +95,7 @@ pub(super) fn channels_to(
     servers.iter().map(open).collect()
 }
 
-/// Asks all servers for a report, and returns the first one.
+/// Asks all servers for a report, and returns the first one. Fails if they belong to different clusters.
 pub(super) async fn report<T: serde::de::DeserializeOwned>(
     channels: &[(NodeAddress, Channel)],
     request: MetaRequest,
@@ -107,6 +109,9 @@ pub(super) async fn report<T: serde::de::DeserializeOwned>(
     };
     let (json, _) =
         futures::future::select_ok(channels.iter().map(|(_, channel)| Box::pin(ask(channel)))).await?;
+    // A report does not name the members. All addresses count as such, or each dead one would cost a second.
+    let (members, given): (Vec<NodeAddress>, Vec<Channel>) = channels.iter().cloned().unzip();
+    crate::net::require_one_cluster(given, members).await.map_err(Failure::new)?;
     serde_json::from_str(&json).map_err(Failure::new)
 }
 
@@ -116,12 +121,19 @@ pub(super) async fn ask(channels: &[(NodeAddress, Channel)]) -> Result<ClusterSt
     Ok(ask_with_sites(channels).await?.status)
 }
 
-/// As [`ask`], with the sites.
+/// As [`ask`], with the sites. Fails if the servers belong to different clusters.
 pub(super) async fn ask_with_sites(channels: &[(NodeAddress, Channel)]) -> Result<ClusterReport, Failure> {
+    let told = best_answer(channels).await?;
+    super::sender::require_one_cluster(channels, &told.status.meta).await?;
+    Ok(told)
+}
+
+async fn best_answer(channels: &[(NodeAddress, Channel)]) -> Result<ClusterReport, Failure> {
     let request = codec::encode(&MetaRequest::Status).map_err(Failure::new)?;
     let mut answers: FuturesUnordered<_> =
         channels.iter().map(|(a, c)| ask_one(a, c, request.clone())).collect();
-    let (mut others, mut errors) = (Vec::new(), Vec::new());
+    let mut others = Vec::new();
+    let mut errors = Vec::new();
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(told) if is_informed(&told.status) => return Ok(told),
@@ -137,7 +149,10 @@ pub(super) async fn ask_with_sites(channels: &[(NodeAddress, Channel)]) -> Resul
 fn is_informed(status: &ClusterStatus) -> bool {
     !status.cluster.is_empty()
         && status.meta.iter().any(|m| Some(m.node) == status.leader && m.reachable)
-        && !status.meta.iter().any(|m| m.name == status.answered_by && m.raft_state == "removed")
+        && !status
+            .meta
+            .iter()
+            .any(|m| m.name == status.answered_by && m.raft_state() == Some(RaftState::Removed))
 }
 
 /// Why a server gave no status.
@@ -176,7 +191,7 @@ fn show(told: &ClusterReport, json: bool) -> Result<(), Failure> {
     let text = if json {
         serde_json::to_string_pretty(told).map_err(Failure::new)? + "\n"
     } else {
-        render(&told.status, told.sites.as_ref(), terminal_width())
+        render(told, terminal_width())
     };
     text::print(&text)
 }
@@ -189,7 +204,7 @@ pub(super) fn terminal_width() -> Option<u16> {
         .then(|| Table::new().width().filter(|width| *width > 0).unwrap_or(u16::MAX))
 }
 
-fn render(status: &ClusterStatus, sites: Option<&SitesStatus>, width: Option<u16>) -> String {
+fn render(ClusterReport { status, sites, findings }: &ClusterReport, width: Option<u16>) -> String {
     use std::fmt::Write as _;
 
     let leader = status.meta.iter().find(|m| Some(m.node) == status.leader);
@@ -207,32 +222,34 @@ fn render(status: &ClusterStatus, sites: Option<&SitesStatus>, width: Option<u16
         status.level
     );
     // Unless the sites are in step, a reason has their summary.
-    if let Some(sites) = sites.filter(|sites| sites.state == SitesHealth::InStep) {
+    if let Some(sites) = sites.as_ref().filter(|sites| sites.state == SitesHealth::InStep) {
         let _ = writeln!(out, "sites {}", sites.summary);
     }
-    if let Some(note) = &status.level_note {
-        let _ = writeln!(out, "  note: {note}");
-    }
     for tier in &status.tiers {
-        let (free, total) = (HumanBytes(tier.free), HumanBytes(tier.total));
+        let free = HumanBytes(tier.free);
+        let total = HumanBytes(tier.total);
         let _ =
             writeln!(out, "{} tier: {free} of {total} free on {} data servers", tier.tier, tier.server_count);
     }
-    for note in &status.notes {
-        let _ = writeln!(out, "  note: {note}");
+    let (notes, reasons): (Vec<_>, Vec<_>) = findings.iter().partition(|f| f.severity == Severity::Note);
+    // The grace period gets a longer note below, with its times and figures.
+    for note in notes.iter().filter(|note| note.code() != HealthCode::RestoreGrace) {
+        let _ = writeln!(out, "  note: {note} [{}]", note.code_word());
     }
     if let Some(grace) = &status.grace {
-        let servers = status.data.iter().filter(|d| d.state != "removed" || d.kept.is_some()).count();
+        let servers = status.data.iter().filter(|d| !d.is_removed() || d.kept.is_some()).count();
         let _ = writeln!(out, "{}", in_grace(grace, servers));
     }
-    for reason in &status.reasons {
-        let _ = writeln!(out, "  {}: {}\n    {}", reason.health, reason.what, reason.hint);
+    for reason in reasons {
+        let _ = writeln!(out, "  {}: {} [{}]", reason.severity.word(), reason.what, reason.code_word());
+        out.extend(advice(reason).iter().map(|line| format!("    {line}\n")));
     }
     let _ = match sites {
         Some(sites) => writeln!(out, "{}", tables_by_site(status, sites, width)),
         None => writeln!(out, "\n{}\n{}", meta_table(status, width), data_table(status, width)),
     };
-    let (groups, totals) = (&status.groups, &status.totals);
+    let groups = &status.groups;
+    let totals = &status.totals;
     let _ = writeln!(
         out,
         "groups {}: {} whole, {} not whole, {} lost   inodes {}   sessions {}   used {}, free {} of {}",
@@ -253,10 +270,22 @@ fn render(status: &ClusterStatus, sites: Option<&SitesStatus>, width: Option<u16
     wrap(&out, width)
 }
 
+/// The lines below a reason: what to do, and the list of its consequences.
+pub(super) fn advice(reason: &Finding) -> Vec<String> {
+    let mut lines = vec![reason.hint.clone()];
+    if !reason.consequences.is_empty() {
+        lines.push("consequences:".into());
+        lines.extend(reason.consequences.iter().map(|consequence| format!("- {consequence}")));
+    }
+    lines
+}
+
 /// The servers of each site under its name, then the tie-breaker, then those that are removed or have no
 /// place yet.
 fn tables_by_site(status: &ClusterStatus, sites: &SitesStatus, width: Option<u16>) -> String {
-    let (mut out, mut meta, mut data) = (String::new(), status.meta.clone(), status.data.clone());
+    let mut out = String::new();
+    let mut meta = status.meta.clone();
+    let mut data = status.data.clone();
     let mut add = |heading: &str, is_there: &dyn Fn(NodeId) -> bool| {
         let part = ClusterStatus {
             meta: meta.extract_if(.., |server| is_there(server.node)).collect(),
@@ -277,6 +306,10 @@ fn tables_by_site(status: &ClusterStatus, sites: &SitesStatus, width: Option<u16
         add(&format!("site {}{mark}", text::shown(site.name.as_bytes())), &|node| site.nodes.contains(&node));
     }
     add("tie-breaker", &|node| sites.tie_breakers.contains(&node));
+    add("removed", &|node| {
+        status.meta.iter().any(|server| server.node == node && server.is_removed())
+            || status.data.iter().any(|server| server.node == node && server.is_removed())
+    });
     add("in no site", &|_| true);
     out
 }
@@ -287,12 +320,13 @@ fn in_grace(grace: &GraceStatus, servers: usize) -> String {
     let time = |secs| text::time(Timestamp::from_parts(secs, 0));
     format!(
         "  note: restored from a dump at {}; older blocks that nothing refers to are kept until {}: {} replicas, {} ({} of {servers} \
-         data servers have reported)\n    if the dump was too old, restore a newer one before that time: `pohmelfs restore --help`",
+         data servers have reported) [{}]\n    if the dump was too old, restore a newer one before that time: `pohmelfs restore --help`",
         time(grace.restored),
         time(grace.until),
         grace.kept.replicas,
         HumanBytes(grace.kept.bytes),
-        grace.looked
+        grace.looked,
+        HealthCode::RestoreGrace.word()
     )
 }
 
@@ -396,7 +430,8 @@ fn meta_table(status: &ClusterStatus, width: Option<u16>) -> String {
 /// heartbeat from the server. A `+` after the number means "at least": the server has not yet compared its
 /// blocks with those that it should hold.
 fn lacks(server: &DataNodeStatus) -> Cell {
-    number(match server.compared.filter(|_| server.answers()) {
+    let compared = if server.answers() { server.compared } else { None };
+    number(match compared {
         None => "?".to_owned(),
         Some(false) => format!("{}+", server.lacking),
         Some(true) => server.lacking.to_string(),
@@ -419,7 +454,7 @@ fn data_table(status: &ClusterStatus, width: Option<u16>) -> String {
         vec![
             Cell::new(if d.tier == Tier::Fast { format!("{} (fast)", d.name) } else { d.name.clone() }),
             number(d.node),
-            colored(&d.state, d.state == "up", width.is_some()),
+            colored(&d.state, d.state() == Some(NodeState::Up), width.is_some()),
             Cell::new(&d.address),
             Cell::new(&d.http),
             Cell::new(&d.domain),
@@ -440,7 +475,7 @@ fn data_table(status: &ClusterStatus, width: Option<u16>) -> String {
 mod tests {
     use super::*;
     use crate::wire::status::sites::SiteStatus;
-    use crate::wire::status::{DataNodeStatus, HealthReason, KeptStatus};
+    use crate::wire::status::{DataNodeStatus, KeptStatus};
 
     #[test]
     fn the_answer_of_a_removed_or_cut_off_server_is_not_preferred() {
@@ -464,21 +499,18 @@ mod tests {
         let grace = GraceStatus { restored: 1_800_000_000, until: 1_800_086_400, kept, looked: 2 };
         let mut data = vec![DataNodeStatus::default(); 4];
         data[3].state = "removed".into();
-        let page = render(&ClusterStatus { grace: Some(grace), data, ..Default::default() }, None, None);
+        let page = render(&ClusterStatus { grace: Some(grace), data, ..Default::default() }.into(), None);
         let words = ["2027-01-15", "2027-01-16", "12 replicas, 3.00 MiB (2 of 3 data servers have reported)"];
         for word in words {
             assert!(page.contains(word), "{word} is missing in:\n{page}");
         }
-        assert!(!render(&ClusterStatus::default(), None, None).contains("restored"));
+        assert!(!render(&ClusterReport::default(), None).contains("restored"));
     }
 
     #[test]
-    fn the_status_names_unreachable_servers_and_what_to_do() {
-        let reason = HealthReason {
-            health: Health::Degraded,
-            what: "meta-2 does not answer".into(),
-            hint: "start it again".into(),
-        };
+    fn the_wording_names_unreachable_servers_and_what_to_do() {
+        let reason = Finding::new(HealthCode::MetaServerDown, "meta-2 does not answer", "start it again")
+            .causing("a risk");
         let meta = |i: u64| MetaNodeStatus {
             node: NodeId(i),
             name: format!("meta-{i}"),
@@ -488,15 +520,20 @@ mod tests {
             ..Default::default()
         };
         let status = ClusterStatus {
-            health: Health::Degraded,
-            reasons: vec![reason],
             leader: Some(NodeId(1)),
             meta: vec![meta(1), meta(2)],
             data: vec![DataNodeStatus { name: "data-1".into(), state: "up".into(), ..Default::default() }],
             ..Default::default()
         };
-        let page = render(&status, None, None);
-        for word in ["degraded", "leader meta-1", "start it again", "unreachable", "77", "data-1"] {
+        let page = render(&ClusterReport::new(status, None, vec![reason]), None);
+        let lines = [
+            "  degraded: meta-2 does not answer [meta-server-down]",
+            "    start it again",
+            "    consequences:",
+            "    - a risk",
+        ];
+        assert!(page.contains(&lines.join("\n")), "{page}");
+        for word in ["health degraded", "leader meta-1", "unreachable", "77", "data-1"] {
             assert!(page.contains(word), "{word} is missing in:\n{page}");
         }
         assert!(!page.contains('\x1b'));
@@ -569,7 +606,8 @@ mod tests {
             tie_breakers: vec![NodeId(1)],
             ..Default::default()
         };
-        let page = render(&ClusterStatus { meta: meta.collect(), ..Default::default() }, Some(&sites), None);
+        let status = ClusterStatus { meta: meta.collect(), ..Default::default() };
+        let page = render(&ClusterReport::new(status, Some(sites), Vec::new()), None);
         let words = ["site a", "meta-3", "site b", "meta-2", "tie-breaker", "meta-1", "in no site", "meta-4"];
         assert!(words.map(|word| page.find(word).unwrap()).is_sorted(), "{page}");
         assert_eq!(page.matches("meta-").count(), 4);

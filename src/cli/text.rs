@@ -167,6 +167,11 @@ pub(super) fn put_path(object: &mut serde_json::Value, path: &[u8]) {
     object["path_encoded"] = path.iter().map(encode).collect::<String>().into();
 }
 
+/// A number with its noun, such as `1 block` or `2 blocks`.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// A size: in exact bytes, or rounded for people.
 pub(super) fn size(bytes: u64, exact: bool) -> String {
     if exact { bytes.to_string() } else { HumanBytes(bytes).to_string() }

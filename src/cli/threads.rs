@@ -25,7 +25,7 @@ fn divide(wanted: usize, left: usize) -> (usize, usize) {
 
 /// An upper bound: the user's other processes count against its limit too. That limit does not bind root.
 fn left() -> usize {
-    let of_user = getrlimit(Resource::Nproc).current.filter(|_| !rustix::process::getuid().is_root());
+    let of_user = if rustix::process::getuid().is_root() { None } else { getrlimit(Resource::Nproc).current };
     let left = of_user.into_iter().chain(resources::threads_left()).min();
     left.and_then(|left| usize::try_from(left).ok()).unwrap_or(usize::MAX)
 }

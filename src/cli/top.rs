@@ -16,8 +16,10 @@ use super::status::{self, known};
 use super::{Failure, Global, text};
 use crate::net::Channel;
 use crate::types::NodeAddress;
+use crate::wire::health::Severity;
 use crate::wire::message::{MetaRequest, Topic};
-use crate::wire::status::{Activity, ClusterStatus};
+use crate::wire::status::Activity;
+use crate::wire::status::sites::ClusterReport;
 use crate::wire::traffic::{ClientStatus, Rates};
 
 /// The headings of the rates, padded to the widest figures, so that the columns stay in place between
@@ -75,7 +77,7 @@ pub(super) async fn run(global: &Global, args: &TopArgs) -> Result<ExitCode, Fai
         let is_last = args.count == Some(round);
         let answer = ask(&channels, args.sort).await;
         let size = Term::stdout().size_checked();
-        let screen = size.filter(|_| can_redraw);
+        let screen = if can_redraw { size } else { None };
         match (answer, screen) {
             (Err(failure), _) if round == 1 || is_last => return Err(failure),
             (Err(failure), None) => text::complain(&failure.message),
@@ -111,10 +113,11 @@ fn redraw(lines: &[String], is_first: bool) -> String {
 async fn ask(
     channels: &[(NodeAddress, Channel)],
     order: Option<Column>,
-) -> Result<(ClusterStatus, Activity), Failure> {
+) -> Result<(ClusterReport, Activity), Failure> {
     let first = status::report::<Activity>(channels, MetaRequest::Show(Topic::Activity));
-    let (cluster, activity) = futures::join!(status::ask(channels), first);
-    let (cluster, mut activity) = (cluster?, activity?);
+    let (cluster, activity) = futures::join!(status::ask_with_sites(channels), first);
+    let cluster = cluster?;
+    let mut activity = activity?;
     if let Some(column) = order {
         activity.clients.sort_by(|a, b| match column {
             Column::Client => a.name.cmp(&b.name),
@@ -129,7 +132,7 @@ async fn ask(
 }
 
 /// The lines of one update. The last line of the terminal stays free for the cursor.
-fn frame(cluster: &ClusterStatus, activity: &Activity, width: Option<u16>, height: usize) -> Vec<String> {
+fn frame(cluster: &ClusterReport, activity: &Activity, width: Option<u16>, height: usize) -> Vec<String> {
     let mut lines = summary(cluster, activity);
     let servers = activity.servers.iter().map(|server| {
         let name = text::shown(server.name.as_bytes());
@@ -154,13 +157,18 @@ fn frame(cluster: &ClusterStatus, activity: &Activity, width: Option<u16>, heigh
     lines.iter().map(|line| cut(line, width)).collect()
 }
 
-fn summary(cluster: &ClusterStatus, activity: &Activity) -> Vec<String> {
+fn summary(cluster: &ClusterReport, activity: &Activity) -> Vec<String> {
     let connected = activity.clients.iter().filter(|client| client.connection_count > 0).count();
-    let (used, free) = (HumanBytes(cluster.totals.used), HumanBytes(cluster.totals.free));
+    let used = HumanBytes(cluster.status.totals.used);
+    let free = HumanBytes(cluster.status.totals.free);
     let more = if activity.more { "+" } else { "" };
-    let mut lines =
-        vec![format!("health {}   clients {connected}{more}   used {used}, free {free}", cluster.health)];
-    lines.extend(cluster.reasons.first().map(|reason| format!("  {}", text::shown(reason.what.as_bytes()))));
+    let mut lines = vec![format!(
+        "health {}   clients {connected}{more}   used {used}, free {free}",
+        cluster.status.health
+    )];
+    if let Some(worst) = cluster.findings.first().filter(|finding| finding.severity != Severity::Note) {
+        lines.push(text::shown(format!("  {} [{}]", worst.what, worst.code_word()).as_bytes()));
+    }
     let latency = activity.latency;
     let times = [latency.query, latency.update, latency.read, latency.write]
         .map(|micros| known(micros.map(|micros| format!("{:.2} ms", micros as f64 / 1000.0))));
@@ -227,7 +235,7 @@ mod tests {
         let clients = vec![ClientStatus { name, rates, ..Default::default() }; 50];
         let activity =
             Activity { clients, servers: vec![ServerActivity::default(); 6], ..Default::default() };
-        let frame = |width, height| frame(&ClusterStatus::default(), &activity, width, height);
+        let frame = |width, height| frame(&ClusterReport::default(), &activity, width, height);
         for (width, height) in [(80, 24), (200, 60), (40, 12), (1, 1)] {
             let lines = frame(Some(width), height);
             let fits = |line: &String| console::measure_text_width(line) <= width.into();

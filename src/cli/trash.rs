@@ -123,8 +123,8 @@ pub(super) async fn run(global: &Global, args: &TrashArgs) -> Result<ExitCode, F
             return list(&path, items.into_iter().map(Ok), &rule, args.json);
         }
         Command::Restore { path, since, inode, to } if global.via_mount => {
-            let (path, to) =
-                (control::real(Some(path))?, to.as_ref().map(|to| control::real(Some(to))).transpose()?);
+            let path = control::real(Some(path))?;
+            let to = to.as_ref().map(|to| control::real(Some(to))).transpose()?;
             return report(
                 &path,
                 &control::send(&path, ControlOp::Restore(choice(*since, *inode, to))).await?,
@@ -162,7 +162,9 @@ async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure
         }
         Command::Empty { path, older_than } => {
             let (count, bytes) = Box::pin(empty(client, path, older_than.map(ago))).await?;
-            let words = format!("Freed {count} files and directories, {}.", text::size(bytes, false));
+            let size = text::size(bytes, false);
+            let words =
+                format!("Deleted {count} files and directories, {size}. Snapshots may still keep them.");
             say(args.json, &json!({ "inodes": count, "bytes": bytes }), words, ExitCode::SUCCESS)
         }
     }
@@ -179,7 +181,9 @@ async fn items_at(
 /// Frees the items that were removed before `until`. Returns their number and their bytes.
 async fn empty(client: &Client, path: &Path, until: Option<Timestamp>) -> Result<(usize, u64), Failure> {
     let mut items = items_at(client, path).await?.peekable();
-    let (bar, mut inodes, mut count) = (progress::things(None, "items freed"), scratch::sorter(), 0);
+    let bar = progress::things(None, "items freed");
+    let mut inodes = scratch::sorter();
+    let mut count = 0;
     while items.peek().is_some() {
         let mut page = items.by_ref().take(SpaceUpdate::LIST_MAX).collect::<io::Result<Vec<_>>>()?;
         page.retain(|item| until.is_none_or(|until| item.removed < until));
@@ -190,7 +194,8 @@ async fn empty(client: &Client, path: &Path, until: Option<Timestamp>) -> Result
             scratch::push(&mut inodes, item.inode, item.used).await?;
         }
     }
-    let (mut inodes, mut bytes) = (inodes.finish().map_err(Failure::new)?, 0_u64);
+    let mut inodes = inodes.finish().map_err(Failure::new)?;
+    let mut bytes = 0_u64;
     while let Some((inode, used)) = inodes.pop().map_err(Failure::new)? {
         // The items of one inode share its bytes.
         if inodes.peek() != Some(&inode) {
@@ -209,7 +214,9 @@ fn say(as_json: bool, object: &Value, words: String, code: ExitCode) -> Result<E
 }
 
 fn report(path: &Path, done: &Restored, as_json: bool) -> Result<ExitCode, Failure> {
-    let (restored, left_out, refused) = (done.restored, done.left_out, done.refused.len());
+    let restored = done.restored;
+    let left_out = done.left_out;
+    let refused = done.refused.len();
     for (error, is_taken) in &done.refused {
         let advice = if *is_taken { "; --to gives it another path" } else { "" };
         text::complain(&format!("{error}: it stays in the trash{advice}").replace('\n', "\\n"));
@@ -254,7 +261,8 @@ fn complain_of_settings(done: &Restored) {
 }
 
 fn rule_text(path: &Path, rule: &Rule) -> String {
-    let (keep, path) = (rule.keep, text::shown(path.as_os_str().as_bytes()));
+    let keep = rule.keep;
+    let path = text::shown(path.as_os_str().as_bytes());
     let mut words = if keep.is_zero() {
         format!("The trash is off at {path}.")
     } else {
@@ -275,7 +283,8 @@ fn list(
     rule: &Rule,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let (mut out, owners) = (Out::new(), Owners::default());
+    let mut out = Out::new();
+    let owners = Owners::default();
     if !as_json {
         text::note(&(rule_text(path, rule) + "\n"));
         writeln!(out, "{:<25}  {:<8} {:>11} {:>8}  PATH", "REMOVED", "BY", "SIZE", "INODE")?;
@@ -294,7 +303,8 @@ fn list(
             text::put_path(&mut object, &item.path);
             out.json(&object)?;
         } else {
-            let (by, size) = (owners.user(item.by), text::size(item.used, false));
+            let by = owners.user(item.by);
+            let size = text::size(item.used, false);
             write!(out, "{}  {by:<8} {size:>11} {:>8}  ", text::time(item.removed), item.inode)?;
             out.name(&item.path)?;
             writeln!(out, "{}", if item.kind == FileKind::Dir { "/" } else { "" })?;

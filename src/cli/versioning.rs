@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::bucket_rights::{self, ChmodArgs, ChownArgs};
 use super::check::write_off::{self, WriteOffArgs};
 use super::connect::connect;
 use super::{Failure, Global, text};
@@ -44,6 +45,12 @@ enum Command {
     /// Make a bucket without history and locks ordinary again
     #[command(after_help = "Examples:\n  pohmelfs versioning end /backups/old")]
     End(Dir),
+    /// Give a bucket and all its versions to another user
+    #[command(after_help = "Examples:\n  pohmelfs versioning chown 1000:1000 /backups/vault")]
+    Chown(ChownArgs),
+    /// Set the mode of a bucket, or of one directory or file in it
+    #[command(after_help = "Examples:\n  pohmelfs versioning chmod 750 /backups/vault")]
+    Chmod(ChmodArgs),
     /// Show or set the longest retention in compliance mode
     #[command(after_help = "Examples:\n  pohmelfs versioning limit 90d\n\nAt first the limit is 10 years.")]
     Limit {
@@ -92,6 +99,8 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure>
     let (Dir { dir }, allows) = match command {
         Command::List => return list(client).await,
         Command::WriteOff(args) => return Box::pin(write_off::run(client, args)).await,
+        Command::Chown(args) => return Box::pin(bucket_rights::chown(client, args)).await,
+        Command::Chmod(args) => return Box::pin(bucket_rights::chmod(client, args)).await,
         Command::Limit { period } => {
             let buckets = client.versioned_buckets(ROOT_INODE).await?.buckets;
             return limit(client, *period, &buckets).await;
@@ -100,7 +109,8 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure>
         Command::Forbid(dir) => (dir, Some(false)),
         Command::End(dir) => (dir, None),
     };
-    let (inode, path) = (client.stat(dir).await?.inode, text::shown(dir.as_os_str().as_encoded_bytes()));
+    let inode = client.stat(dir).await?.inode;
+    let path = text::shown(dir.as_os_str().as_encoded_bytes());
     let outcome = match allows {
         Some(is_allowed) => client.allow_versioning(inode, is_allowed).await,
         None => client.end_versioning(inode).await,
@@ -128,7 +138,8 @@ async fn limit(client: &Client, days: Option<u32>, buckets: &[VersionedBucket]) 
 
 fn limit_warning(bucket: &VersionedBucket, days_max: u32) -> Option<String> {
     let default = bucket.versioning.default_retention?;
-    let (path, days) = (text::shown(&bucket.path), default.period.days());
+    let path = text::shown(&bucket.path);
+    let days = default.period.days();
     (default.mode == LockMode::Compliance && days > days_max).then(|| {
         format!("Uploads to /{path} fail with its default of {days}d: shorten it, or raise the limit.")
     })
@@ -155,8 +166,9 @@ async fn list(client: &Client) -> Result<Report, Failure> {
 }
 
 fn described(VersionedBucket { path, versioning, .. }: &VersionedBucket) -> ([String; 6], Value) {
-    let (path, state, totals) =
-        ([b"/".as_slice(), path].concat(), versioning.state.word(), versioning.totals);
+    let path = [b"/".as_slice(), path].concat();
+    let state = versioning.state.word();
+    let totals = versioning.totals;
     let default = versioning.default_retention.map(|default| {
         let mode = if default.mode == LockMode::Compliance { "compliance" } else { "governance" };
         (mode, default.period.days())

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::net::{Capabilities, ExchangeError};
 use crate::types::{BlockId, FsError, NodeAddress, NodeId, RetryClass, SessionId};
 use crate::wire::rights::Denial;
 use crate::wire::{Applied, RpcError};
@@ -213,16 +214,11 @@ impl ClientError {
     }
 
     /// True if the servers do not know the request, because one of them runs an older program or the cluster
-    /// works at a lower format level. Nothing was changed.
+    /// works at a lower format level. Also true if they refuse it as too long or malformed. Nothing was
+    /// changed.
     #[must_use]
     pub fn is_unknown_to_servers(&self) -> bool {
-        match self {
-            Self::Rpc { last, .. } => {
-                matches!(**last, RpcError::LevelTooLow { .. } | RpcError::Refused { .. })
-            }
-            Self::At { source, .. } | Self::Partial { source, .. } => source.is_unknown_to_servers(),
-            _ => false,
-        }
+        Capabilities::is_refusal(self)
     }
 
     /// True if the servers or a quota are full.
@@ -266,6 +262,16 @@ impl ClientError {
     #[must_use]
     pub fn is_exists(&self) -> bool {
         self.fs() == Some(FsError::Exists)
+    }
+}
+
+impl ExchangeError for ClientError {
+    fn rpc_error(&self) -> Option<&RpcError> {
+        match self {
+            Self::Rpc { last, .. } => Some(last),
+            Self::At { source, .. } | Self::Partial { source, .. } => source.rpc_error(),
+            _ => None,
+        }
     }
 }
 

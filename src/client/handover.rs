@@ -47,8 +47,12 @@ impl Frozen {
     /// The state of the client. `None` if it has unfinished work, or has lost the session.
     pub fn handed(&self) -> Option<HandedClient> {
         let core = &self.client.core;
+        let session = self.session.handed()?;
+        if core.lock_claims.is_any_held() {
+            return None;
+        }
         Some(HandedClient {
-            session: self.session.handed().filter(|_| !core.lock_claims.is_any_held())?,
+            session,
             last_claim: core.claims.last_number(),
             last_delegation: core.delegations.last_ended_delegation()?,
             reservations: core.reservations.handed(),
@@ -116,7 +120,8 @@ impl Client {
     /// Makes sure that the session lives, and that this client's key may use it.
     #[macros::boxed]
     pub async fn inherit(&self, handed: HandedClient) -> Result<Inherited, ClientError> {
-        let (core, session) = (&self.core, Arc::new(Session::inherit(handed.session)));
+        let core = &self.core;
+        let session = Arc::new(Session::inherit(handed.session));
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: Vec::new() });
         let writes_all = core.connection.closes.creating();
         let sent = runtime::now();

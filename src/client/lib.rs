@@ -27,6 +27,7 @@ pub mod backup;
 mod blocks;
 mod calls;
 mod coherence;
+mod compat;
 mod connection;
 mod core;
 mod error;
@@ -39,6 +40,8 @@ mod losses;
 mod names;
 mod options;
 mod orphans;
+#[doc(hidden)]
+pub mod outages;
 mod prefetch;
 mod reservations;
 mod workers;
@@ -54,7 +57,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::net::Key;
+use crate::net::{Capabilities, Key};
+use crate::types::sessions::SessionKind;
 use crate::types::{ClusterMap, Cred, InodeId, NodeAddress, NodeId, SessionId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest};
@@ -86,7 +90,7 @@ pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
 pub use self::file::extents::{Located, Place, Replica};
 #[doc(hidden)]
-pub use self::file::objects::{Draft, Survey};
+pub use self::file::objects::{Draft, FileSurvey};
 pub use self::file::overlay::Overlay;
 pub use self::file::put::PutOptions;
 pub use self::file::reader::Reader;
@@ -169,22 +173,40 @@ impl Client {
         options: ClientOptions,
         key: Option<Key>,
     ) -> Result<Self, ClientError> {
+        Self::connect_as(SessionKind::Program, addresses, options, key).await
+    }
+
+    /// Like [`Client::connect_with_key`], for a client whose sessions are of this `kind`.
+    ///
+    /// # Errors
+    /// Those of [`Client::connect`].
+    #[doc(hidden)]
+    #[macros::boxed(Self)]
+    pub async fn connect_as(
+        kind: SessionKind,
+        addresses: &[NodeAddress],
+        options: ClientOptions,
+        key: Option<Key>,
+    ) -> Result<Self, ClientError> {
         if addresses.is_empty() {
             return Err(ClientError::NoServers);
         }
         let (settle, settling) = mpsc::unbounded_channel();
         let cred = Arc::new(options.cred.clone());
         let deadline = runtime::now() + options.connect_timeout;
-        let core = Arc::new(Core::new(MetaServers::new(addresses, &options, key), options, settle));
-        core.connection.first_map(deadline).await?;
-        if let Some(site) = std::env::var_os("POHMELFS_SITE").filter(|site| !site.is_empty()) {
-            core.connection.tell_site(&site.to_string_lossy())?;
-        }
-        core.connection.session(deadline).await.map_err(|error| core.connection.blame_link(error))?;
+        let core = Arc::new(Core::new(MetaServers::new(addresses, &options, key), kind, options, settle));
+        core.connection.start(deadline).await?;
         workers::start(&core, settling);
         let client = Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0, top: None };
         Box::pin(client.pin_key_dir()).await;
         Ok(client)
+    }
+
+    /// What the metadata servers can do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn capabilities(&self) -> &Capabilities {
+        &self.core.connection.capabilities
     }
 
     /// The client's key, if it has one.
@@ -367,6 +389,14 @@ impl Client {
     /// If the cluster has sites, and neither has this name.
     pub fn set_site(&self, name: &str) -> Result<(), ClientError> {
         self.core.connection.tell_site(name)
+    }
+
+    /// Limits this client and its clones to `rate` bytes of files a second, in each direction. A backup
+    /// stream counts as it is read, and again as it is written.
+    #[doc(hidden)]
+    pub fn limit_rate(&self, rate: u64) {
+        self.core.connection.inbound.set_rate(rate);
+        self.core.connection.outbound.set_rate(rate);
     }
 
     /// The sites of the newest map, if it has any.

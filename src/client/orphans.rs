@@ -2,25 +2,20 @@
 //!
 //! Not here: when a keep-alive is due, and what follows from the end of a session (`workers`).
 
-use std::time::Duration;
-
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
 use crate::core::Core;
-use crate::runtime::{self, Instant};
+use crate::net::{Capabilities, Feature};
+use crate::runtime::Instant;
 use crate::types::{InodeId, SessionId};
 use crate::wire::message::{KeepAlive, MetaReply, MetaRequest};
-use crate::wire::renewal::{Renewal, Survey};
-
-/// How long a client sends plain keep-alives after the cluster has refused a renewal.
-const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+use crate::wire::renewal::{OrphanSurvey, Renewal};
 
 /// What one keep-alive leaves for the next.
 #[derive(Default)]
 pub(crate) struct Reporter {
     /// The last survey, with the session that has got it and [`Session::next_making`] of that moment.
-    survey: Option<(SessionId, u64, Survey)>,
-    refused: Option<Instant>,
+    survey: Option<(SessionId, u64, OrphanSurvey)>,
     /// The held orphans of the last exchange that had more than fit into a keep-alive.
     overflow: Vec<(InodeId, bool)>,
 }
@@ -35,7 +30,8 @@ impl Reporter {
         deadline: Instant,
     ) -> Result<MetaReply, ClientError> {
         let keep_alive = || KeepAlive { session: session.id(), handles: handles.to_vec() };
-        if self.refused.is_none_or(|at| at.elapsed() > REFUSED_PAUSE) {
+        let capabilities = &core.connection.capabilities;
+        if capabilities.offers(Feature::Renewals) {
             let renewal =
                 Renewal { keep_alive: keep_alive(), answer: self.answer(core, session), opened: None };
             match core.connection.request(&MetaRequest::Renew(renewal), deadline).await {
@@ -43,14 +39,14 @@ impl Reporter {
                     self.survey = renewed.survey.map(|survey| (session.id(), session.next_making(), survey));
                     return Ok(MetaReply::KeptAlive { ask: renewed.ask, epoch: renewed.epoch });
                 }
-                Err(error) if error.is_unknown_to_servers() => self.refused = Some(runtime::now()),
+                Err(error) if capabilities.learn_lack(Feature::Renewals, &error) => {}
                 other => return other,
             }
         }
         core.connection.request(&MetaRequest::KeepAlive(keep_alive()), deadline).await
     }
 
-    fn answer(&mut self, core: &Core, session: &Session) -> Option<Survey> {
+    fn answer(&mut self, core: &Core, session: &Session) -> Option<OrphanSurvey> {
         let (_, making, mut survey) = self.survey.take().filter(|(id, ..)| *id == session.id())?;
         if let Some(held) = session.held_for_survey(making) {
             survey.ranges.retain(|&(first, last)| {
@@ -83,7 +79,7 @@ pub(crate) async fn reopen(core: &Core, session: &Session, orphan: InodeId) -> R
     match core.connection.request(&request, core.deadline()).await {
         Ok(reply) => Ok(matches!(reply, MetaReply::Renewed(renewed) if !renewed.is_too_late)),
         // Such a cluster has made no survey.
-        Err(error) if error.is_unknown_to_servers() => Ok(true),
+        Err(error) if Capabilities::is_lacking(&error) => Ok(true),
         Err(error) => Err(error),
     }
 }

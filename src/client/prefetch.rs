@@ -78,7 +78,7 @@ impl Window {
 }
 
 /// A directory, the cookie before a page, and the number of entries.
-pub(crate) type Page = (InodeId, Cookie, u32);
+pub(crate) type PrefetchPage = (InodeId, Cookie, u32);
 
 #[derive(Debug, Default)]
 pub(crate) struct Prefetcher {
@@ -132,7 +132,8 @@ impl Run {
 
     /// Notes a miss in a small directory. Returns how many directories of its path count as listed.
     fn enter(&mut self, path: &[InodeId]) -> usize {
-        let (mut is_new, mut listed_count) = (false, 0);
+        let mut is_new = false;
+        let mut listed_count = 0;
         for (count, dir) in (1..).zip(path) {
             let progress = self.dirs.entry(*dir).or_default();
             progress.branch_count += u32::from(is_new);
@@ -158,7 +159,8 @@ impl Prefetcher {
         Miss { mut path, listed_count, size, delay }: Miss,
         now: Instant,
     ) -> Option<Window> {
-        let (mut run, dir) = (self.run.lock(), *path.first()?);
+        let mut run = self.run.lock();
+        let dir = *path.first()?;
         if run.last.is_none_or(|last| now >= last + GAP_MAX + delay) {
             *run = Run { common: path.clone(), ..Run::default() };
         }
@@ -175,7 +177,8 @@ impl Prefetcher {
         let progress = run.dirs.entry(dir).or_default();
         progress.miss_count += 1;
         progress.seen = Some(now);
-        let (here, is_listed) = (progress.miss_count, listed_count > 0);
+        let here = progress.miss_count;
+        let is_listed = listed_count > 0;
         if run.miss_count <= MISSES_MIN || !(is_listed || here >= 2 + size / NAMES_PER_MISS) {
             return None;
         }
@@ -192,14 +195,15 @@ impl Prefetcher {
         let mut run = self.run.lock();
         let progress = run.dirs.entry(window.dir).or_default();
         if misses_dir && progress.with_dirs.replace(true) == Some(false) {
-            (progress.after, progress.finished) = (0, None);
+            progress.after = 0;
+            progress.finished = None;
         }
         window.is_walk() || *progress.with_dirs.get_or_insert(false)
     }
 
     /// The pages to look at next: the rest of the miss's directory, then the directories that were seen
     /// below and beside it, then the rest of those above it.
-    pub(crate) fn pages(&self, window: &mut Window, now: Instant) -> Vec<Page> {
+    pub(crate) fn pages(&self, window: &mut Window, now: Instant) -> Vec<PrefetchPage> {
         let run = &mut *self.run.lock();
         let own = run.rest_of(window.dir, now);
         if own.is_none() {
@@ -212,11 +216,14 @@ impl Prefetcher {
         if let Some(after) = own {
             return vec![(window.dir, after, room)];
         }
-        let (mut pages, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut pages = Vec::new();
+        let mut seen = BTreeSet::new();
         while room > 0
             && let Some((dir, size)) = run.coming.pop_front()
         {
-            if let Some(after) = run.rest_of(dir, now).filter(|_| seen.insert(dir)) {
+            if let Some(after) = run.rest_of(dir, now)
+                && seen.insert(dir)
+            {
                 let limit = u32::try_from(size).unwrap_or(room).clamp(1, room);
                 room -= limit;
                 pages.push((dir, after, limit));
@@ -230,7 +237,8 @@ impl Prefetcher {
 
     /// Pays for an entry, or for work that no use will pay back.
     pub(crate) fn spend(&self, window: &mut Window, entry: Option<InodeId>, cost: u64) {
-        let (mut run, cost) = (self.run.lock(), i64::try_from(cost).unwrap_or(WINDOW_MAX).min(WINDOW_MAX));
+        let mut run = self.run.lock();
+        let cost = i64::try_from(cost).unwrap_or(WINDOW_MAX).min(WINDOW_MAX);
         window.left -= cost;
         run.near_credit -= cost;
         run.far_credit = (run.far_credit - cost).max(-WASTE_MAX);
@@ -255,7 +263,8 @@ impl Prefetcher {
 
     /// The lost entries that fit into the window. They cost no credit, because they are paid for.
     pub(crate) fn take_lost(&self, window: &mut Window) -> Vec<InodeId> {
-        let (mut run, mut entries) = (self.run.lock(), Vec::new());
+        let mut run = self.run.lock();
+        let mut entries = Vec::new();
         while !window.is_spent()
             && let Some(entry) = run.lost.pop()
         {
@@ -327,7 +336,8 @@ mod tests {
 
     #[test]
     fn a_thousand_files_of_a_million_pay_for_themselves_alone() {
-        let (prefetcher, now) = (Prefetcher::default(), crate::runtime::now());
+        let prefetcher = Prefetcher::default();
+        let now = crate::runtime::now();
         assert!((0..1000).all(|_| miss(&prefetcher, &[2], 0, 1_000_000, now).is_none()));
     }
 
@@ -336,7 +346,8 @@ mod tests {
         for (size, walked) in
             [(SMALL_DIR_MAX, Some(vec![InodeId(13), InodeId(3)])), (SMALL_DIR_MAX + 1, None)]
         {
-            let (prefetcher, now) = (Prefetcher::default(), crate::runtime::now());
+            let prefetcher = Prefetcher::default();
+            let now = crate::runtime::now();
             assert!((10..13).all(|dir| miss(&prefetcher, &[dir, 3, 2], 0, size, now).is_none()));
             assert_eq!(miss(&prefetcher, &[13, 3, 2], 0, size, now).map(|window| window.walked), walked);
         }
@@ -344,7 +355,9 @@ mod tests {
 
     #[test]
     fn wrong_guesses_are_bounded() {
-        let (prefetcher, now, mut spent) = (Prefetcher::default(), crate::runtime::now(), 0);
+        let prefetcher = Prefetcher::default();
+        let now = crate::runtime::now();
+        let mut spent = 0;
         for _ in 0..16_000 {
             if let Some(mut window) = miss(&prefetcher, &[2], 1, 1_000_000, now) {
                 let cost = window.left;
@@ -357,7 +370,8 @@ mod tests {
 
     #[test]
     fn a_walk_stays_in_its_tree_and_pauses_for_other_clients() {
-        let (prefetcher, now) = (Prefetcher::default(), crate::runtime::now());
+        let prefetcher = Prefetcher::default();
+        let now = crate::runtime::now();
         assert!(
             (0..9).filter_map(|_| miss(&prefetcher, &[4, 3, 2], 3, 9, now)).all(|window| !window.is_walk())
         );

@@ -1,6 +1,6 @@
 //! The room in quotas that this client has reserved, so that its calls may return before they are sent.
 //!
-//! Whoever charges a change to a [`Reservation`] keeps it until the change is in the cluster or in the
+//! Whoever charges a change to a [`QuotaReservation`] keeps it until the change is in the cluster or in the
 //! holder's log. The reservation is released after its last user has dropped it.
 //! Holds: in a cluster without quotas, a change costs one atomic read here. (Decision 0049.)
 //! Not here: the requests (`core/quotas`).
@@ -27,13 +27,13 @@ const SETGID: u32 = 0o2000;
 
 /// A reservation, granted or only asked for.
 #[derive(Debug)]
-pub(super) struct Reservation {
+pub(super) struct QuotaReservation {
     pub(super) number: u64,
     pub(super) session: SessionId,
     due: Arc<Mutex<Vec<u64>>>,
 }
 
-impl Drop for Reservation {
+impl Drop for QuotaReservation {
     fn drop(&mut self) {
         self.due.lock().push(self.number);
     }
@@ -44,12 +44,12 @@ impl Drop for Reservation {
 pub(super) enum Balance {
     Unlimited,
     /// A reservation, and what is left of it.
-    Reserved(Arc<Reservation>, Amount),
+    Reserved(Arc<QuotaReservation>, Amount),
 }
 
 /// Why a change cannot be charged now.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lack {
+pub(super) enum ChargeObstacle {
     /// It is not known whether the cluster has quotas.
     QuotaState,
     Payer(InodeId),
@@ -59,7 +59,7 @@ pub(super) enum Lack {
 }
 
 /// The reservation to which a change was charged, if it needed one.
-pub(super) type Charged = Result<Option<Arc<Reservation>>, Lack>;
+pub(super) type Charged = Result<Option<Arc<QuotaReservation>>, ChargeObstacle>;
 
 /// A change that would return before the cluster has seen it.
 #[derive(Clone, Copy)]
@@ -102,14 +102,14 @@ struct State {
 }
 
 impl State {
-    fn payer(&self, inode: InodeId) -> Result<(Payer, u32), Lack> {
-        self.payers.get(&inode).map(|(payer, mode, _)| (*payer, *mode)).ok_or(Lack::Payer(inode))
+    fn payer(&self, inode: InodeId) -> Result<(Payer, u32), ChargeObstacle> {
+        self.payers.get(&inode).map(|(payer, mode, _)| (*payer, *mode)).ok_or(ChargeObstacle::Payer(inode))
     }
 
     /// Who pays for a change, and how much at most.
-    fn cost(&self, charge: Charge<'_>) -> Result<Option<(Payer, Amount)>, Lack> {
+    fn cost(&self, charge: Charge<'_>) -> Result<Option<(Payer, Amount)>, ChargeObstacle> {
         let of_file = |file, bytes| Ok(Some((self.payer(file)?.0, Amount { bytes, inodes: 0 })));
-        let free_if = |stays: bool| if stays { Ok(None) } else { Err(Lack::Room) };
+        let free_if = |stays: bool| if stays { Ok(None) } else { Err(ChargeObstacle::Room) };
         let (cred, update) = match charge {
             Charge::Write(file, len) => return of_file(file, len),
             Charge::Chown(owner, bytes) => {
@@ -161,7 +161,7 @@ impl Reservations {
         let state = &mut *self.state.lock();
         if state.epoch != Some(epoch) {
             let goes_on = state.unasked_until.is_some_and(|until| runtime::now() < until);
-            return if goes_on { Ok(None) } else { Err(Lack::QuotaState) };
+            return if goes_on { Ok(None) } else { Err(ChargeObstacle::QuotaState) };
         }
         let Some((payer, need)) = state.cost(charge)? else { return Ok(None) };
         match state.balances.get_mut(&payer) {
@@ -175,9 +175,9 @@ impl Reservations {
             Some(_) | None => {}
         }
         Err(if state.refused.contains_key(&(payer, need.inodes > 0)) {
-            Lack::Room
+            ChargeObstacle::Room
         } else {
-            Lack::Reservation(payer, need)
+            ChargeObstacle::Reservation(payer, need)
         })
     }
 
@@ -232,18 +232,19 @@ impl Reservations {
     }
 
     /// A reservation to ask for in place of the payer's last one. It is released even without an answer.
-    pub(super) fn begin(&self, payer: Payer, session: SessionId) -> Arc<Reservation> {
+    pub(super) fn begin(&self, payer: Payer, session: SessionId) -> Arc<QuotaReservation> {
         let mut state = self.state.lock();
         state.balances.remove(&payer);
         state.last_number += 1;
         self.open.lock().insert(state.last_number);
-        Arc::new(Reservation { number: state.last_number, session, due: self.due.clone() })
+        Arc::new(QuotaReservation { number: state.last_number, session, due: self.due.clone() })
     }
 
     /// Notes the answer to a request for `need`; `None` is a refusal. An answer from before a change of the
     /// limits is dropped.
     pub(super) fn answered(&self, epoch: Epoch, payer: Payer, need: Amount, balance: Option<Balance>) {
-        let (mut state, now) = (self.state.lock(), runtime::now());
+        let mut state = self.state.lock();
+        let now = runtime::now();
         if state.epoch != Some(epoch) {
             return;
         }
@@ -275,7 +276,8 @@ impl Reservations {
 
     /// Forgets what is too old, and returns the numbers of the reservations that nobody holds any more.
     pub(super) fn tidy(&self) -> Vec<u64> {
-        let (mut state, now) = (self.state.lock(), runtime::now());
+        let mut state = self.state.lock();
+        let now = runtime::now();
         state.payers.retain(|_, (_, _, asked)| now < *asked + PAYERS_TERM);
         state.balances.retain(|_, (_, asked)| now < *asked + TERM);
         state.refused.retain(|_, asked| now < *asked + TERM);

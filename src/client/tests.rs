@@ -15,6 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 mod by_inode;
 mod coherence;
+mod compat;
 pub(crate) mod get;
 mod majority_reads;
 mod sessions;
@@ -67,7 +68,8 @@ async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
 async fn a_client_that_only_updates_follows_the_leader() {
     let fake = Fake::start(3, 0).await;
     let client = fake.client().await;
-    let (servers, name) = (&client.core.connection.servers, crate::types::Name::new("f").unwrap());
+    let servers = &client.core.connection.servers;
+    let name = crate::types::Name::new("f").unwrap();
     for (leader, node) in fake.meta.iter().zip(1..) {
         fake.elect(NodeId(node)).await;
         let followed = async {
@@ -250,7 +252,8 @@ async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     let lags: Duration = client.core.connection.servers.list().iter().map(|server| server.lag()).sum();
     fake.meta[at].set(Fault::Waits(700 + u64::try_from(lags.as_millis()).unwrap()));
     silent.set(Fault::Silent);
-    let (before, began) = (fake.world.repeat_count.load(Ordering::Relaxed), runtime::now());
+    let before = fake.world.repeat_count.load(Ordering::Relaxed);
+    let began = runtime::now();
     client.mkdir_at(crate::types::ROOT_INODE, name("d"), 0o755).await.unwrap();
     if began.elapsed() >= Duration::from_millis(900) {
         // The machine stalled, so the answer came together with the timeout. Such a run proves nothing.
@@ -314,7 +317,8 @@ async fn an_update_takes_effect_exactly_once() {
         _ => Fault::None,
     }));
     let mut running = FuturesUnordered::new();
-    let (mut acknowledged, mut dropped) = (Vec::new(), 0);
+    let mut acknowledged = Vec::new();
+    let mut dropped = 0;
     for token in 0..400u32 {
         let client = client.clone();
         let patience = if rng.random_range(0..5) == 0 { rng.random_range(0..5) } else { 10_000 };
@@ -471,7 +475,9 @@ async fn a_read_succeeds_if_its_block_was_replaced_meanwhile() {
     let plan = client.core.plan_page(client.cred(), inode, 0, u64::MAX).await.unwrap();
     let new = pattern(50_000, 6);
     client.put(&new[..], "/f", PutOptions::default()).await.unwrap();
-    let file::extents::Source::Block(old, _) = &plan.pieces[0].source else { panic!("{:?}", plan.pieces) };
+    let file::extents::PieceSource::Block(old, _) = &plan.pieces[0].source else {
+        panic!("{:?}", plan.pieces)
+    };
     fake.data.values().for_each(|d| drop(d.blocks.lock().remove(&old.id)));
     let piece = plan.pieces[0].clone();
     let read = async |piece| {
@@ -500,7 +506,9 @@ async fn a_read_shows_one_moment_even_if_a_block_is_replaced_meanwhile() {
 
     for through_reader in [false, true] {
         let plan = client.core.plan_page(client.cred(), inode, 0, u64::MAX).await.unwrap();
-        let file::extents::Source::Block(old, _) = plan.pieces[0].source else { panic!("{:?}", plan.pieces) };
+        let file::extents::PieceSource::Block(old, _) = plan.pieces[0].source else {
+            panic!("{:?}", plan.pieces)
+        };
         fake.data.values().for_each(|d| d.set(Fault::Late(300)));
         let reading = client.open("/f", OpenOptions::reading()).await.unwrap();
         let read = tokio::spawn(async move {

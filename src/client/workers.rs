@@ -13,11 +13,12 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
+use crate::net::Feature;
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
 use crate::types::sessions::SessionUpdate;
 use crate::types::sites::{SiteState, Waiver};
-use crate::types::{Cred, InodeId, Query, Update, codec};
+use crate::types::{Cred, InodeId, Level, Query, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, MetaReply, MetaRequest, Reading};
 use crate::wire::sites::SitesRequest;
 
@@ -41,8 +42,6 @@ const KEEP_ALIVE_MAX: Duration = Duration::from_millis(3750);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// A client introduces itself after this time, so that short commands need no update for it.
 const INTRODUCTION_DELAY: Duration = Duration::from_millis(2500);
-/// Pause after an introduction that the cluster's format level does not allow.
-const INTRODUCTION_PAUSE: Duration = Duration::from_secs(10);
 /// Pause between two requests for the map while the client has no session.
 const MAP_PERIOD: Duration = Duration::from_secs(30);
 /// Pause between two probes of servers that failed.
@@ -62,7 +61,8 @@ const CLOSES_PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts the workers.
 pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<PendingUpdate>) {
-    let (connection, tasks) = (&core.connection, &core.connection.tasks);
+    let connection = &core.connection;
+    let tasks = &core.connection.tasks;
     tasks.spawn("client-keep-alive", keep_alive(core.clone(), tasks.stopping()));
     tasks.spawn_until_stop("client-introduction", introduce(core.clone()));
     if connection.tokens.is_confined() {
@@ -88,10 +88,13 @@ fn keep_alive_period(session: &Session) -> Duration {
 
 /// Tells the cluster who this client is, and which lapsed sessions it no longer needs.
 async fn introduce(core: Arc<Core>) {
-    let (connection, mut pause) = (&core.connection, INTRODUCTION_DELAY);
+    let connection = &core.connection;
     loop {
         // The result does not matter: both a wake-up and a timeout lead to a new look.
-        let _ = runtime::timeout(pause, connection.has_resumed.notified()).await;
+        let _ = runtime::timeout(INTRODUCTION_DELAY, connection.has_resumed.notified()).await;
+        if !connection.capabilities.offers(Feature::Introductions) {
+            continue;
+        }
         let Some(session) = connection.live_session() else { continue };
         let resumed = connection.resumed.lock().clone();
         let told = if resumed.is_empty() {
@@ -101,10 +104,9 @@ async fn introduce(core: Arc<Core>) {
             let sent = Box::pin(core.updates.send_for_sure(&session, &Cred::root(), forget)).await;
             sent.map(|_| connection.resumed.lock().retain(|id| !resumed.contains(id)))
         };
-        pause = INTRODUCTION_DELAY;
         if let Err(error) = told {
             logs::debug!(%error, "the cluster has not heard of this client's sessions");
-            pause = INTRODUCTION_PAUSE;
+            connection.capabilities.learn_lack(Feature::Introductions, &error);
         }
     }
 }
@@ -114,6 +116,7 @@ pub(super) async fn introduce_in(core: &Core, session: &Arc<Session>) -> Result<
         let introduction = core.connection.introduction(Vec::new(), Vec::new(), Vec::new());
         core.updates.send(session, &Cred::root(), introduction, core.deadline()).await?;
         session.is_introduced.store(true, Ordering::Relaxed);
+        core.connection.capabilities.note_level(Level::LAPSES);
     }
     Ok(())
 }
@@ -121,8 +124,10 @@ pub(super) async fn introduce_in(core: &Core, session: &Arc<Session>) -> Result<
 /// Keeps the current session alive. If the client has open files or locks but no session, opens one. Closes
 /// the session at the stop signal.
 async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
-    let (mut heard, mut reporter) = (true, Reporter::default());
-    let (opening, keeping) = (Failures::default(), Failures::default());
+    let mut heard = true;
+    let mut reporter = Reporter::default();
+    let opening = Failures::default();
+    let keeping = Failures::default();
     loop {
         if core.connection.lacks_session() {
             tokio::select! {
@@ -268,8 +273,10 @@ async fn follow_map(connection: Arc<Connection>, stop: StopSignal) {
 /// Returns the session's waiver whenever the sites catch up. The client cannot know whether it has one: a
 /// conversion gives one to every session, and the reply to a request may have been lost.
 async fn return_waivers(core: Arc<Core>) {
-    let (connection, failures) = (&core.connection, Failures::default());
-    let (mut changes, mut returned) = (connection.sites.subscribe(), None);
+    let connection = &core.connection;
+    let failures = Failures::default();
+    let mut changes = connection.sites.subscribe();
+    let mut returned = None;
     loop {
         let (_, sites) = connection.map_and_sites();
         let Some(sites) = sites.filter(|sites| matches!(sites.state, SiteState::CatchingUp { .. })) else {

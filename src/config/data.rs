@@ -357,7 +357,8 @@ mod tests {
         refused_for("mirror_count", |c| (c.mode, c.mirror_count) = (DirectoryMode::Mirror, 2));
         let mut fine = DataConfig::example();
         fine.directories = vec!["/a".into(), "/b".into()];
-        (fine.mode, fine.mirror_count) = (DirectoryMode::Mirror, 2);
+        fine.mode = DirectoryMode::Mirror;
+        fine.mirror_count = 2;
         fine.validate().unwrap();
         assert_eq!(fine.copies(), 2);
         fine.mirror_count = 3;
@@ -379,8 +380,10 @@ mod tests {
         refused_for("advertise", |c| (c.listen, c.advertise) = ("0.0.0.0:7101".into(), String::new()));
         refused_for("advertise", |c| (c.listen, c.advertise) = ("[::]:7101".into(), String::new()));
         let mut fine = DataConfig::example();
-        (fine.listen, fine.advertise) = ("0.0.0.0:7101".into(), "host1:7101".into());
-        (fine.http_listen, fine.http_advertise) = ("0.0.0.0:8101".into(), String::new());
+        fine.listen = "0.0.0.0:7101".into();
+        fine.advertise = "host1:7101".into();
+        fine.http_listen = "0.0.0.0:8101".into();
+        fine.http_advertise = String::new();
         fine.validate().unwrap();
         assert_eq!(fine.http_address().0, "host1:8101");
         fine.http_advertise = "web:80".into();
@@ -400,7 +403,8 @@ mod tests {
     fn any_free_port_is_allowed_if_it_is_registered() {
         refused_for("listen", |c| c.listen = "127.0.0.1:0".into());
         let mut fine = DataConfig::example();
-        (fine.listen, fine.advertise) = ("127.0.0.1:0".into(), String::new());
+        fine.listen = "127.0.0.1:0".into();
+        fine.advertise = String::new();
         fine.validate().unwrap();
     }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
 use super::meta::FOUNDER_COUNTS;
-use super::parts::{FAST, File, Part};
+use super::parts::{FAST, Part, PartedFile};
 use super::{ConfigError, DataConfig, Detail, Machine, Peer, Source, fast, read};
 
 /// A configuration file, with the changes that are not written yet.
@@ -35,7 +35,8 @@ impl Draft {
     /// # Errors
     /// The error has a line for each mistake.
     pub fn load(&self) -> Result<(Machine, Option<DataConfig>), ConfigError> {
-        let file = File { name: self.path.display().to_string(), top: read::parse(&self.text, &self.path)? };
+        let file =
+            PartedFile { name: self.path.display().to_string(), top: read::parse(&self.text, &self.path)? };
         Machine::of(&Source { file: Some(self.path.clone()), ..Source::default() }, &file)
     }
 
@@ -79,7 +80,8 @@ impl Draft {
     /// # Errors
     /// When the part is not written as a table with a header.
     pub fn remove_fast(&mut self) -> Result<(), ConfigError> {
-        let (mut is_within, mut text) = (false, String::new());
+        let mut is_within = false;
+        let mut text = String::new();
         for line in self.text.split_inclusive('\n') {
             if let Some(header) = line.trim_start().strip_prefix('[') {
                 is_within = header.split([']', '.']).next().map(str::trim) == Some(FAST);
@@ -189,7 +191,8 @@ mod tests {
 
     #[test]
     fn only_the_fast_part_is_removed() {
-        let (mut draft, rest) = (founder(), "# mine\n[founding]\ntrash = '1d'\n");
+        let mut draft = founder();
+        let rest = "# mine\n[founding]\ntrash = '1d'\n";
         let before = draft.text.clone();
         draft.text += &format!("[fast]\ndirectories = [\n'/ssd',\n]\n[fast.limits]\nthreads = 2\n{rest}");
         draft.remove_fast().unwrap();

@@ -16,7 +16,8 @@ pub fn with_directory(text: &str, part: &str, path: &str, is_listed: bool) -> Op
     match place {
         None if is_listed => {
             let gap = if text[list.span()].contains('\n') { "\n    " } else { " " };
-            let (end, new) = (items.last()?.span().end, toml::Value::from(path));
+            let end = items.last()?.span().end;
+            let new = toml::Value::from(path);
             // The new item goes after a comment on the last one.
             let tail = text[..list.span().end - 1].trim_end().len();
             edited.insert_str(tail, &format!("{gap}{new}"));

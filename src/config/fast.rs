@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::load::{self, Source};
 use super::mistakes::ConfigError;
-use super::parts::{FAST, File, Part};
+use super::parts::{FAST, Part, PartedFile};
 use super::write::{self, Detail};
 use super::{DataConfig, DirectoryMode};
 use crate::types::Tier;
@@ -59,7 +59,7 @@ pub fn to_toml(fast: &DataConfig) -> String {
 /// # Errors
 /// When `[data]` has a mistake. One in `[fast]` does not stop the first server, and has its own result.
 pub fn load_both(source: &Source) -> Result<(DataConfig, Option<Loaded>), ConfigError> {
-    let file = File::read(source.file.as_deref())?;
+    let file = PartedFile::read(source.file.as_deref())?;
     let data = load::load(source, &file, Part::Data, &DataConfig::example(), DataConfig::check)?;
     let fast = load(source, &file, Some(&data)).transpose();
     Ok((data, fast))
@@ -68,7 +68,7 @@ pub fn load_both(source: &Source) -> Result<(DataConfig, Option<Loaded>), Config
 /// The server of `[fast]`, if the file, a variable or a flag names that part.
 pub(super) fn load(
     source: &Source,
-    file: &File,
+    file: &PartedFile,
     data: Option<&DataConfig>,
 ) -> Result<Option<DataConfig>, ConfigError> {
     let of_env = source.env.iter().filter_map(|(name, value)| Some((load::path_of(name)?, value.clone())));
@@ -96,7 +96,8 @@ pub(super) fn load(
             _ => drop(top.insert(key.clone(), value.clone())),
         }
     }
-    let (source, file) = (Source { flags, ..Source::default() }, File { name: file.name.clone(), top });
+    let source = Source { flags, ..Source::default() };
+    let file = PartedFile { name: file.name.clone(), top };
     load::load(&source, &file, Part::Data, &DataConfig::example(), DataConfig::check).map(Some).map_err(
         |error| {
             ConfigError::Read(

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::load::Source;
-use super::parts::{FOUNDING, File};
+use super::parts::{FOUNDING, PartedFile};
 use super::{ConfigError, site_table, units};
 use crate::types::sites::SitePlan;
 
@@ -30,10 +30,10 @@ impl Founding {
     /// The error names the key, and says what is allowed.
     pub fn load(source: &Source) -> Result<Self, ConfigError> {
         // A pipe was emptied when the server's own part was loaded.
-        Self::of(&File::read(source.file.as_deref().filter(|file| file.is_file()))?)
+        Self::of(&PartedFile::read(source.file.as_deref().filter(|file| file.is_file()))?)
     }
 
-    pub(super) fn of(file: &File) -> Result<Self, ConfigError> {
+    pub(super) fn of(file: &PartedFile) -> Result<Self, ConfigError> {
         let mut founding = Self::default();
         for (key, value) in file.founding().into_iter().flatten() {
             if key == "sites" {

@@ -2,7 +2,7 @@
 //!
 //! `load` reads values by this table. The table is made from the structs in `meta` and `data`: kinds, words
 //! and meanings come from their schema, defaults from reading a configuration with only the required keys.
-//! `docs/configuration.md` is made from the same table.
+//! `docs/reference/configuration.md` is made from the same table.
 //! Not here: limits of values, and how keys depend on each other (`validate` of each configuration).
 
 use std::collections::BTreeMap;
@@ -57,7 +57,8 @@ pub(super) fn keys<T: ToSchema + Serialize + DeserializeOwned>(example: &T) -> V
     let mut named = Vec::new();
     T::schemas(&mut named);
     let schemas = Schemas(named.into_iter().map(|(name, schema)| (name, json!(schema))).collect());
-    let (schema, example) = (json!(T::schema()), json!(example));
+    let schema = json!(T::schema());
+    let example = json!(example);
     let least = schemas.least(&schema, &example);
     // The schema and serde have to agree on which keys have defaults, else a key would wrongly count as
     // missing. To check this, a test reads the smallest configuration of each kind of server.
@@ -99,7 +100,8 @@ impl Schemas {
             _ => unreachable!("the example of a table is {example}"),
         };
         let key = |(name, example): (&String, &Value)| {
-            let (of_key, default) = (&schema["properties"][name], &defaults[name]);
+            let of_key = &schema["properties"][name];
+            let default = &defaults[name];
             Key {
                 name: name.clone(),
                 kind: self.kind(name, of_key, example, default),
@@ -219,7 +221,8 @@ mod tests {
 
     #[test]
     fn kinds_and_defaults_come_from_the_structs() {
-        let (meta, data) = (meta_keys(), data_keys());
+        let meta = meta_keys();
+        let data = data_keys();
         let of = |path: &str| {
             at(path, &meta).or_else(|| at(path, &data)).map(|key| (key.kind.clone(), key.default.clone()))
         };

@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 
 use super::keys::{self, Key, Kind, join, nearest};
 use super::mistakes::{ConfigError, Mistakes};
-use super::parts::{File, Part};
+use super::parts::{Part, PartedFile};
 use super::values::{of_table, of_text, wanted};
 use super::{DataConfig, MetaConfig};
 
@@ -63,7 +63,7 @@ impl Source {
 /// # Errors
 /// [`ConfigError`] names the key and says what is allowed.
 pub fn load_meta(source: &Source) -> Result<MetaConfig, ConfigError> {
-    let file = File::read(source.file.as_deref())?;
+    let file = PartedFile::read(source.file.as_deref())?;
     load(source, &file, Part::Meta, &MetaConfig::example(), MetaConfig::check)
 }
 
@@ -72,19 +72,20 @@ pub fn load_meta(source: &Source) -> Result<MetaConfig, ConfigError> {
 /// # Errors
 /// [`ConfigError`] names the key and says what is allowed.
 pub fn load_data(source: &Source) -> Result<DataConfig, ConfigError> {
-    let file = File::read(source.file.as_deref())?;
+    let file = PartedFile::read(source.file.as_deref())?;
     load(source, &file, Part::Data, &DataConfig::example(), DataConfig::check)
 }
 
 /// The configuration of one part of `file`, or all its mistakes.
 pub(super) fn load<T: Serialize + DeserializeOwned>(
     source: &Source,
-    file: &File,
+    file: &PartedFile,
     part: Part,
     example: &T,
     check: fn(&T, &mut Mistakes),
 ) -> Result<T, ConfigError> {
-    let (keys, mut found) = (part.keys(), Mistakes::default());
+    let keys = part.keys();
+    let mut found = Mistakes::default();
     let mut tree = of_table("", file.table(part)?, &keys, &mut found);
     let variables = set_variables_and_flags(source, file, part, &mut tree, &mut found);
     replace_too_large(&mut tree, example, &keys, &mut found);
@@ -109,12 +110,13 @@ pub(super) fn load<T: Serialize + DeserializeOwned>(
 /// the key. A key that a flag overrides is left out of that map.
 fn set_variables_and_flags(
     source: &Source,
-    file: &File,
+    file: &PartedFile,
     part: Part,
     tree: &mut Map<String, Value>,
     found: &mut Mistakes,
 ) -> BTreeMap<String, String> {
-    let (keys, mut variables) = (part.keys(), BTreeMap::new());
+    let keys = part.keys();
+    let mut variables = BTreeMap::new();
     for (name, text) in &source.env {
         let Some(given) = path_of(name).filter(|path| !ENV_RESERVED.contains(&path.as_str())) else {
             continue;
@@ -175,12 +177,9 @@ fn replace_too_large<T: Serialize + DeserializeOwned>(
     found: &mut Mistakes,
 ) {
     for path in keys::paths(keys) {
-        let number = tree_at(tree, &path).filter(|value| value.is_number());
-        let (Some(number), Some(key), Value::Object(mut changed)) =
-            (number, keys::at(&path, keys), json!(example))
-        else {
-            continue;
-        };
+        let Some(number) = tree_at(tree, &path).filter(|value| value.is_number()) else { continue };
+        let Some(key) = keys::at(&path, keys) else { continue };
+        let Value::Object(mut changed) = json!(example) else { continue };
         set(&mut changed, &path, number.clone());
         if serde_json::from_value::<T>(changed.into()).is_err() {
             found.add(ConfigError::value(

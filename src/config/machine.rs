@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::load::{Source, load};
 use super::mistakes::{ConfigError, Mistakes};
-use super::parts::{FAST, File, Part};
+use super::parts::{FAST, Part, PartedFile};
 use super::write::{self, Detail};
 use super::{DataConfig, MetaConfig, fast};
 use crate::types::NodeAddress;
@@ -66,10 +66,10 @@ impl Machine {
     /// The error has a line for each mistake.
     #[doc(hidden)]
     pub fn load_with_fast(source: &Source) -> Result<(Self, Option<DataConfig>), ConfigError> {
-        Self::of(source, &File::read(source.file.as_deref())?)
+        Self::of(source, &PartedFile::read(source.file.as_deref())?)
     }
 
-    pub(super) fn of(source: &Source, file: &File) -> Result<(Self, Option<DataConfig>), ConfigError> {
+    pub(super) fn of(source: &Source, file: &PartedFile) -> Result<(Self, Option<DataConfig>), ConfigError> {
         let meta = file
             .has(Part::Meta)
             .then(|| load(source, file, Part::Meta, &MetaConfig::example(), MetaConfig::check));
@@ -91,7 +91,8 @@ impl Machine {
         machine.check_shared(&mut found);
         // The mistakes of `[data]` would show again in `[fast]`.
         found.result()?;
-        let (fast, mut found) = (fast::load(source, file, machine.data.as_ref())?, Mistakes::default());
+        let fast = fast::load(source, file, machine.data.as_ref())?;
+        let mut found = Mistakes::default();
         if let Some(fast) = &fast {
             machine.check_beside(FAST, fast, &mut found);
         }

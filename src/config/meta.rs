@@ -362,7 +362,9 @@ impl MetaConfig {
                            more failures than one less); or set join = true for a server that is added later";
             found.add(ConfigError::value("peers", format!("{count} entries"), allowed));
         }
-        let (mut ids, mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut names = BTreeSet::new();
+        let mut addresses = BTreeSet::new();
         for peer in &self.peers {
             found.note(check_node("peers.node", peer.node));
             found.note(check_name("peers.name", &peer.name));
@@ -541,7 +543,8 @@ mod tests {
         assert!(with(|c| c.peers.clear()).is_err());
         let told = with(|c| {
             c.peers.truncate(1);
-            (c.node, c.name) = (1, "meta-1".into());
+            c.node = 1;
+            c.name = "meta-1".into();
         });
         assert!(told.unwrap_err().contains("this server alone"));
     }
@@ -588,8 +591,10 @@ mod tests {
     #[test]
     fn a_server_that_listens_on_all_addresses_is_reached_where_peers_say() {
         let everywhere = |c: &mut MetaConfig| {
-            (c.listen, c.advertise) = ("0.0.0.0:7001".into(), String::new());
-            (c.http_listen, c.http_advertise) = ("0.0.0.0:8001".into(), String::new());
+            c.listen = "0.0.0.0:7001".into();
+            c.advertise = String::new();
+            c.http_listen = "0.0.0.0:8001".into();
+            c.http_advertise = String::new();
         };
         let mut fine = MetaConfig::example();
         fine.peers[0].address = "host1:7001".into();
@@ -601,7 +606,9 @@ mod tests {
         assert_eq!(fine.address().0, "host9:7001");
         refused_for("advertise", |c| {
             everywhere(c);
-            (c.node, c.name, c.join) = (9, "meta-9".into(), true);
+            c.node = 9;
+            c.name = "meta-9".into();
+            c.join = true;
         });
     }
 

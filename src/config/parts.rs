@@ -72,12 +72,12 @@ pub(super) const FAST: &str = "fast";
 
 /// A configuration file.
 #[derive(Debug, Default)]
-pub(super) struct File {
+pub(super) struct PartedFile {
     pub(super) name: String,
     pub(super) top: toml::Table,
 }
 
-impl File {
+impl PartedFile {
     /// Reads the file at `path`. Without a path, returns an empty file.
     pub(super) fn read(path: Option<&Path>) -> Result<Self, ConfigError> {
         let Some(path) = path else { return Ok(Self::default()) };
@@ -115,7 +115,8 @@ impl File {
 
     /// The table with the keys of this server.
     pub(super) fn table(&self, part: Part) -> Result<&toml::Table, ConfigError> {
-        let (file, other) = (&self.name, part.other());
+        let file = &self.name;
+        let other = part.other();
         let is_complete =
             || other.keys().iter().all(|key| key.default.is_some() || self.top.contains_key(&key.name));
         match self.part(part) {
@@ -134,7 +135,10 @@ impl File {
     /// An error for each key that is outside both parts.
     pub(super) fn strays(&self) -> impl Iterator<Item = ConfigError> {
         let parts = [Part::Meta.name(), Part::Data.name(), S3, FAST];
-        self.top.iter().filter(|_| self.has_parts()).filter_map(move |(name, value)| {
+        self.top.iter().filter_map(move |(name, value)| {
+            if !self.has_parts() {
+                return None;
+            }
             let advice = match keys::nearest_of(&name.to_lowercase(), parts.into_iter()) {
                 _ if name == FOUNDING && value.is_table() => return None,
                 Some(part) if part == name && value.is_table() => return None,

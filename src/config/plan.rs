@@ -36,7 +36,8 @@ impl std::str::FromStr for Host {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim().to_ascii_lowercase();
         let ip_of = |text: &str| text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().ok();
-        let (name, port) = match text.rsplit_once(':').filter(|_| ip_of(&text).is_none()) {
+        let with_port = if ip_of(&text).is_none() { text.rsplit_once(':') } else { None };
+        let (name, port) = match with_port {
             Some((name, port)) => (name, port.parse().ok()),
             None => (text.as_str(), Some(PORT)),
         };
@@ -88,7 +89,8 @@ impl Host {
     /// HOST:PORT for the port that lies `distance` above the first port of this host.
     #[must_use]
     pub fn address(&self, distance: u16) -> String {
-        let (name, port) = (&self.name, self.port + distance);
+        let name = &self.name;
+        let port = self.port + distance;
         if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
     }
 

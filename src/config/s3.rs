@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::load::{Source, path_of};
-use super::parts::{File, S3};
+use super::parts::{PartedFile, S3};
 use super::{ConfigError, keys, units};
 
 const KEYS: [&str; 9] = [
@@ -25,7 +25,8 @@ const KEYS: [&str; 9] = [
 /// # Errors
 /// When a key is unknown, or its value is no text.
 pub fn load_s3(source: &Source) -> Result<Option<BTreeMap<String, String>>, ConfigError> {
-    let (file, mut all) = (File::read(source.file.as_deref())?, BTreeMap::new());
+    let file = PartedFile::read(source.file.as_deref())?;
+    let mut all = BTreeMap::new();
     for (key, value) in file.s3().into_iter().flatten() {
         let text = value
             .as_str()
@@ -48,7 +49,9 @@ pub fn load_s3(source: &Source) -> Result<Option<BTreeMap<String, String>>, Conf
             units::warn_if_ambiguous("s3.upload_expiry", value);
             value.make_ascii_lowercase();
         }
-        if let Some(config) = source.file.as_ref().filter(|_| key.starts_with("tls_")) {
+        if let Some(config) = source.file.as_ref()
+            && key.starts_with("tls_")
+        {
             *value = config.with_file_name(&*value).to_string_lossy().into_owned();
         }
     }

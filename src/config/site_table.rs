@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::{ConfigError, check_name, check_node};
-use crate::types::sites::{Place, Site, SitePlan};
+use crate::types::sites::{ServerPlace, Site, SitePlan};
 use crate::types::{DomainLabel, NodeId};
 
 const TABLE: &str = "[founding.sites]";
@@ -57,9 +57,9 @@ fn plan_of(value: &toml::Value) -> Result<SitePlan, ConfigError> {
         .map_err(|error| ConfigError::Read(error.to_string().trim().replace('\n', " ")))?;
     let mut plan = named(&table.names, table.prefer.as_deref())?;
     for (key, place, nodes) in [
-        ("first", Place::In(Site::First), table.first),
-        ("second", Place::In(Site::Second), table.second),
-        ("tie_breaker", Place::TieBreaker, vec![table.tie_breaker]),
+        ("first", ServerPlace::In(Site::First), table.first),
+        ("second", ServerPlace::In(Site::Second), table.second),
+        ("tie_breaker", ServerPlace::TieBreaker, vec![table.tie_breaker]),
     ] {
         if nodes.is_empty() {
             return Err(ConfigError::value(key, "[]", "the ids of the site's metadata and data servers"));
@@ -75,8 +75,8 @@ fn plan_of(value: &toml::Value) -> Result<SitePlan, ConfigError> {
 }
 
 pub(super) fn to_toml(plan: &SitePlan) -> String {
-    let [first, second, tie_breaker] = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker]
-        .map(|place| {
+    let [first, second, tie_breaker] =
+        [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker].map(|place| {
             let there = plan.places.iter().filter(|(_, at)| **at == place);
             Vec::from_iter(there.map(|(node, _)| node.0.to_string())).join(", ")
         });
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn a_table_of_sites_loads_as_written_and_its_mistakes_are_named() {
         let mut plan = named(&["a".into(), "b".into()], Some("b")).unwrap();
-        let places = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker];
+        let places = [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker];
         plan.places.extend((1..).map(NodeId).zip(places));
         let load = |text: &str| read(&text.parse::<toml::Table>().unwrap()["founding"]["sites"]);
         let text = to_toml(&plan);

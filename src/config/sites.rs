@@ -10,7 +10,7 @@ use super::site_table;
 pub use super::site_table::NO_SITE;
 use crate::types::NodeId;
 use crate::types::machines::ServerKind;
-use crate::types::sites::{Place, Site, SitePlan};
+use crate::types::sites::{ServerPlace, Site, SitePlan};
 
 /// The voters and replicas that each site gets if both have that many machines.
 const SHARE_MAX: u8 = 2;
@@ -21,7 +21,7 @@ pub struct SiteFlags {
     /// The names and the preference; it has no places.
     pub plan: SitePlan,
     /// The hosts or servers of the first site, those of the second, and the tie-breaker.
-    pub members: Vec<(String, Place)>,
+    pub members: Vec<(String, ServerPlace)>,
 }
 
 impl SiteFlags {
@@ -51,9 +51,9 @@ impl SiteFlags {
         };
         let mut members = Vec::new();
         for (site, list) in Site::BOTH.into_iter().zip(lists) {
-            members.extend(list.into_iter().map(|word| (word.to_owned(), Place::In(site))));
+            members.extend(list.into_iter().map(|word| (word.to_owned(), ServerPlace::In(site))));
         }
-        members.push((tie_breaker.to_owned(), Place::TieBreaker));
+        members.push((tie_breaker.to_owned(), ServerPlace::TieBreaker));
         Ok(Self { plan, members })
     }
 
@@ -84,12 +84,14 @@ impl SiteFlags {
         let plan = Plan { hosts: self.hosts()?, ..plan.clone() };
         plan.check()?;
         let placed = Vec::from_iter(plan.hosts.iter().zip(self.members.iter().map(|(_, place)| *place)));
-        let hosts = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker]
+        let hosts = [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker]
             .map(|place| Vec::from_iter(placed.iter().filter(|(_, at)| *at == place).map(|(host, _)| *host)));
         let share = if hosts[0].len().min(hosts[1].len()) < usize::from(SHARE_MAX) { 1 } else { SHARE_MAX };
         let voters = hosts.iter().flat_map(|there| there.iter().take(usize::from(share)));
         let peers = Vec::from_iter(voters.zip(1..).map(|(host, node)| host.peer(node)));
-        let (mut machines, mut sites, mut found) = (Vec::new(), self.plan.clone(), Mistakes::default());
+        let mut machines = Vec::new();
+        let mut sites = self.plan.clone();
+        let mut found = Mistakes::default();
         for (node, &(host, place)) in ServerKind::Data.ids().map(NodeId).zip(&placed) {
             let mut machine = Machine { meta: None, data: None };
             if let Some(own) = peers.iter().find(|peer| peer.address == host.address(0)) {
@@ -97,7 +99,7 @@ impl SiteFlags {
                 meta.replicas = 2 * share;
                 sites.places.insert(meta.node_id(), place);
             }
-            if place != Place::TieBreaker {
+            if place != ServerPlace::TieBreaker {
                 let data = plan.data(node, ServerKind::Data.name(node), host, &peers);
                 machine.data.insert(data).check(&mut found);
                 sites.places.insert(node, place);
@@ -115,10 +117,10 @@ fn words(list: &str) -> Vec<&str> {
 
 /// The refusal of a member that is in a site already, and is given `place` too.
 #[must_use]
-pub fn placed_twice(word: &str, place: Place) -> ConfigError {
+pub fn placed_twice(word: &str, place: ServerPlace) -> ConfigError {
     ConfigError::Read(match place {
-        Place::In(_) => format!("{word} is in both sites: name it only in the one where it stands"),
-        Place::TieBreaker => format!(
+        ServerPlace::In(_) => format!("{word} is in both sites: name it only in the one where it stands"),
+        ServerPlace::TieBreaker => format!(
             "the tie-breaker {word} is inside a site, and would be lost with it: choose a machine in a third place"
         ),
     })
@@ -141,7 +143,7 @@ mod tests {
             let last = machines.last().unwrap();
             let meta = last.meta.as_ref().unwrap();
             meta.validate().unwrap();
-            assert!(last.data.is_none() && plan.places[&meta.node_id()] == Place::TieBreaker);
+            assert!(last.data.is_none() && plan.places[&meta.node_id()] == ServerPlace::TieBreaker);
             let second = plan.places.iter().filter(|(_, place)| place.site() == plan.preferred);
             (
                 meta.peers.len(),

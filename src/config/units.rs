@@ -23,6 +23,30 @@ pub fn bytes(text: &str) -> Option<u64> {
     times(&number, 1 << shift)
 }
 
+/// Reads a rate above zero, in bytes a second: a size with or without `/s`, or bits such as `100Mbit`. For
+/// bits, k, M and G are powers of 1000, as on a link.
+///
+/// # Errors
+/// What to write instead.
+#[doc(hidden)]
+pub fn rate(text: &str) -> Result<u64, &'static str> {
+    let text = text.trim().to_ascii_lowercase();
+    if text.ends_with("bps") {
+        return Err("bps may mean bits or bytes: write 100Mbit for bits, or 10MiB for bytes per second");
+    }
+    let amount = text.strip_suffix("/s").or_else(|| text.strip_suffix("/sec")).unwrap_or(&text).trim_end();
+    let magnitude = amount.strip_prefix('-').unwrap_or(amount);
+    let rate = match magnitude.strip_suffix("bit").or_else(|| magnitude.strip_suffix("bits")) {
+        Some(bits) => count(bits).map(|bits| bits / 8),
+        None => bytes(magnitude),
+    };
+    match rate {
+        None => Err("give bytes per second, such as 10M or 1.5GiB/s, or bits, such as 100Mbit"),
+        Some(rate) if rate > 0 && magnitude == amount => Ok(rate),
+        Some(_) => Err("a rate must be above zero: give at least one byte per second"),
+    }
+}
+
 /// Reads a time: `500ms`, `10s`, `5min`, `1h`, `7d`. A number without a unit is in `unit`.
 #[must_use]
 pub fn time(text: &str, unit: Duration) -> Option<Duration> {
@@ -51,7 +75,8 @@ pub fn period(text: &str) -> Option<Duration> {
 #[doc(hidden)]
 #[must_use]
 pub fn ambiguity(text: &str) -> Option<String> {
-    let number = text.trim().strip_suffix('M').filter(|_| period(text).is_some())?.trim_end();
+    period(text)?;
+    let number = text.trim().strip_suffix('M')?.trim_end();
     Some(format!("{number}M may mean minutes or months: write {number}min, or a number of days such as 30d"))
 }
 
@@ -65,8 +90,8 @@ pub(super) fn warn_if_ambiguous(key: &str, text: &str) {
 /// Writes a time in the largest unit that keeps it exact.
 #[must_use]
 pub fn period_text(time: Duration) -> String {
-    let (millis, units) =
-        (time.as_millis(), [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s")]);
+    let millis = time.as_millis();
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s")];
     let (unit, word) = units.into_iter().find(|(unit, _)| millis.is_multiple_of(*unit)).unwrap_or((1, "ms"));
     format!("{}{word}", millis / unit)
 }
@@ -119,6 +144,29 @@ mod tests {
         }
         for bad in ["", "M", "_", "-1", "1.024M", "1,5G", "1.5", "1.5B", "1X", "10s", "99999999999G"] {
             assert_eq!(bytes(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn rates_are_sizes_or_bits_per_second() {
+        for text in ["10M", "10m", "10MiB/s", "10 MB/s", "10mb/S", " 10 MiB /sec ", "10485760"] {
+            assert_eq!(rate(text), Ok(10 << 20), "{text}");
+        }
+        for text in ["100Mbit", "100 mbit/s", "100MBITS", "0.1Gbit/s", "100000kbit"] {
+            assert_eq!(rate(text), Ok(12_500_000), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_wording_of_a_refused_rate_names_the_cause() {
+        for (cause, texts) in [
+            ("above zero", &["0", "0M/s", "-1", "-10M", "7bit"][..]),
+            ("bits or bytes", &["100Mbps", "10 MBps"][..]),
+            ("such as 10M", &["", "/s", "fast", "bit", "10M/h", "1,5M", "--1", "99999999999G"][..]),
+        ] {
+            for text in texts {
+                assert!(rate(text).unwrap_err().contains(cause), "{text}");
+            }
         }
     }
 

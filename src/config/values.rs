@@ -116,8 +116,8 @@ pub(super) fn of_text(name: &str, kind: &Kind, example: &Value, text: &str) -> R
             return Err(ConfigError::value(name, text, "set in the file: it is a list of tables"));
         }
     };
-    read.filter(|_| !text.contains(char::REPLACEMENT_CHARACTER))
-        .ok_or_else(|| ConfigError::value(name, text, wanted(kind, example)))
+    let read = if text.contains(char::REPLACEMENT_CHARACTER) { None } else { read };
+    read.ok_or_else(|| ConfigError::value(name, text, wanted(kind, example)))
 }
 
 /// Parses digits, which may have `_` between them, or a float without a fraction such as `1e9`. `off`, `no`

@@ -28,7 +28,8 @@ pub enum Detail {
 
 /// The text of the table `name` and of the tables within it. Each table begins with an empty line.
 pub(super) fn table(name: &str, keys: &[Key], values: &Value, detail: Detail) -> String {
-    let (mut own, mut within) = (format!("\n[{name}]\n"), String::new());
+    let mut own = format!("\n[{name}]\n");
+    let mut within = String::new();
     for key in in_order(keys) {
         let value = &values[&key.name];
         let is_default = key.default.as_ref() == Some(value);

@@ -25,14 +25,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Callers limit the length of headers.
 const MESSAGE_CHARS_MAX: usize = 500;
 
-pub trait Service: Send + Sync {
+pub trait GrpcService: Send + Sync {
     fn call<'a>(&'a self, path: &'a str, request: Bytes) -> BoxFuture<'a, Result<Vec<u8>, Status>>;
 }
 
 /// Serves a connection until it ends.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    service: Arc<dyn Service>,
+    service: Arc<dyn GrpcService>,
 ) -> Result<(), h2::Error> {
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(REQUEST_LEN_MAX);
@@ -43,9 +43,10 @@ pub async fn serve(
     Ok(())
 }
 
-async fn answer(service: Arc<dyn Service>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
+async fn answer(service: Arc<dyn GrpcService>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let (head, body) = request.into_parts();
-    let (call, received) = (head.uri.path(), runtime::timeout(REQUEST_TIMEOUT, receive(body)).await);
+    let call = head.uri.path();
+    let received = runtime::timeout(REQUEST_TIMEOUT, receive(body)).await;
     let answer = match received {
         Ok(Ok(message)) => service.call(call, message).await,
         Ok(Err(status)) => Err(status),
@@ -60,7 +61,8 @@ async fn answer(service: Arc<dyn Service>, request: Request<RecvStream>, respond
 }
 
 async fn receive(mut body: RecvStream) -> Result<Bytes, Status> {
-    let (mut frame, broken) = (BytesMut::new(), |error: h2::Error| Code::InvalidArgument.because(error));
+    let mut frame = BytesMut::new();
+    let broken = |error: h2::Error| Code::InvalidArgument.because(error);
     while let Some(data) = body.data().await.transpose().map_err(broken)? {
         if frame.len() + data.len() > REQUEST_LEN_MAX as usize {
             return Err(Code::ResourceExhausted.because("a request has at most 64 KiB"));
@@ -76,7 +78,8 @@ async fn receive(mut body: RecvStream) -> Result<Bytes, Status> {
 }
 
 fn send(mut respond: SendResponse<Bytes>, answer: Result<Vec<u8>, Status>) -> Result<(), h2::Error> {
-    let (mut response, mut trailers) = (Response::new(()), HeaderMap::new());
+    let mut response = Response::new(());
+    let mut trailers = HeaderMap::new();
     response.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
     trailers.insert("grpc-status", answer.as_ref().map_or_else(|status| status.code as u16, |_| 0).into());
     match answer {

@@ -19,6 +19,6 @@ mod snapshots;
 mod status;
 mod volumes;
 
-pub use node::{Node, prepare_mount_point};
+pub use node::{NodeService, prepare_mount_point};
 pub use plugin::Plugin;
 pub use volumes::Controller;

@@ -25,14 +25,14 @@ pub struct Capabilities {
 #[derive(Clone, PartialEq, Message)]
 pub struct Capability {
     #[prost(message, optional, tag = "1")]
-    pub service: Option<Kind>,
+    pub service: Option<EnumMessage>,
     #[prost(message, optional, tag = "2")]
-    pub volume_expansion: Option<Kind>,
+    pub volume_expansion: Option<EnumMessage>,
 }
 
 /// A message that has only an enum.
 #[derive(Clone, PartialEq, Message)]
-pub struct Kind {
+pub struct EnumMessage {
     #[prost(int32, tag = "1")]
     pub value: i32,
 }
@@ -81,7 +81,7 @@ pub struct VolumeCapability {
     #[prost(message, optional, tag = "2")]
     pub mount: Option<MountVolume>,
     #[prost(message, optional, tag = "3")]
-    pub access_mode: Option<Kind>,
+    pub access_mode: Option<EnumMessage>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -232,13 +232,13 @@ pub struct Published {
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeStats {
     #[prost(message, repeated, tag = "1")]
-    pub usage: Vec<Usage>,
+    pub usage: Vec<VolumeUsage>,
     #[prost(message, optional, tag = "2")]
     pub condition: Option<Condition>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Usage {
+pub struct VolumeUsage {
     #[prost(int64, tag = "1")]
     pub available: i64,
     #[prost(int64, tag = "2")]

@@ -17,20 +17,20 @@ use rustix::mount::{
 };
 
 use super::checks;
-use super::messages::{Condition, Publish, Published, Usage, VolumeStats, signed};
+use super::messages::{Condition, Publish, Published, VolumeStats, VolumeUsage, signed};
 use super::status::{Code, Status};
 use crate::mount::fuse::mountinfo::{self, Line, MountEntry};
 use crate::mount::table;
 use crate::mount::unmount::{self, Program};
 use crate::runtime;
 
-/// The units of [`Usage`].
+/// The units of [`VolumeUsage`].
 const BYTES: i32 = 1;
 const INODES: i32 = 2;
 
 /// The node service.
 #[derive(Clone, Debug)]
-pub struct Node {
+pub struct NodeService {
     pub(crate) name: String,
     mount: PathBuf,
     /// The directory of the volumes, relative to `mount`.
@@ -108,7 +108,9 @@ fn is_dead(dir: &Path) -> bool {
 
 /// True if `target` is what [`bind`] would make.
 fn is_bound(source: &OwnedFd, target: &Path, flags: MountAttrFlags) -> io::Result<bool> {
-    let (ours, theirs, mut wanted) = (fstat(source)?, stat(target)?, fstatvfs(source)?.f_flag);
+    let ours = fstat(source)?;
+    let theirs = stat(target)?;
+    let mut wanted = fstatvfs(source)?.f_flag;
     let pairs = [
         (MountAttrFlags::MOUNT_ATTR_RDONLY, StatVfsMountFlags::RDONLY),
         (MountAttrFlags::MOUNT_ATTR_NOEXEC, StatVfsMountFlags::NOEXEC),
@@ -119,7 +121,7 @@ fn is_bound(source: &OwnedFd, target: &Path, flags: MountAttrFlags) -> io::Resul
     Ok((ours.st_dev, ours.st_ino, wanted) == (theirs.st_dev, theirs.st_ino, statvfs(target)?.f_flag))
 }
 
-impl Node {
+impl NodeService {
     /// `name` is the node's name in Kubernetes, `mount` a mount of the whole cluster, and `root` the
     /// directory of the volumes in the cluster.
     #[must_use]
@@ -185,8 +187,12 @@ impl Node {
     /// then only has to restart.
     pub(crate) fn rebind(&self, old: &Line) -> io::Result<()> {
         let target = &old.entry.dir;
-        let Some((_, inode)) = old.open().filter(|_| is_dead(target)) else { return Ok(()) };
-        let (root, flags) = (old.root(), OFlags::PATH | OFlags::CLOEXEC);
+        let Some((_, inode)) = old.open() else { return Ok(()) };
+        if !is_dead(target) {
+            return Ok(());
+        }
+        let root = old.root();
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
         // A pod may have put a symlink into its volume meanwhile.
         let within = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let source = openat2(open(&self.mount, flags, Mode::empty())?, &root, flags, Mode::empty(), within)?;
@@ -208,14 +214,21 @@ impl Node {
     pub(crate) async fn unpublish(&self, request: &Published) -> Result<(), Status> {
         let id = checks::required(&request.volume_id, "the volume's id")?.to_owned();
         let target = target(&request.path)?.to_owned();
-        let (volume, dir, mount) = (id.clone(), target.clone(), self.mount.clone());
+        let volume = id.clone();
+        let dir = target.clone();
+        let mount = self.mount.clone();
         let mounted = runtime::blocking("csi-unpublish", move || {
-            let (own, live) = (table::at(&dir).filter(|_| is_published(&volume, &dir)), table::at(&mount));
+            let own = match table::at(&dir) {
+                Some(entry) if is_published(&volume, &dir) => Some(entry),
+                _ => None,
+            };
+            let live = table::at(&mount);
             match own {
                 // The top of the node's mount outlives the volume and its bind.
                 Some(own) => live.filter(|live| live.device == own.device).or(Some(own)),
                 // An earlier call may have failed after its unmount.
-                None => live.filter(|_| dir.exists()),
+                None if live.is_some() && dir.exists() => live,
+                None => None,
             }
         })
         .await;
@@ -267,7 +280,7 @@ pub fn stats(request: &Published) -> Result<VolumeStats, Status> {
     let usage = |unit, total: u64, free: u64, scale: u64| {
         let [total, available, used] =
             [total, free, total.saturating_sub(free)].map(|n| signed(n.saturating_mul(scale)));
-        Usage { available, total, used, unit }
+        VolumeUsage { available, total, used, unit }
     };
     let (usage, message) = match statvfs(path) {
         Ok(s) => (

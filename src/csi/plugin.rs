@@ -17,8 +17,10 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::messages::{Capabilities, Capability, CreateSnapshot, Id, Kind, PluginInfo, Publish, Published};
-use super::node::{self, Node};
+use super::messages::{
+    Capabilities, Capability, CreateSnapshot, EnumMessage, Id, PluginInfo, Publish, Published,
+};
+use super::node::{self, NodeService};
 use super::status::{Code, Status};
 use super::volumes::Controller;
 use super::{checks, grpc};
@@ -39,7 +41,7 @@ const HEAL_PERIOD: Duration = Duration::from_secs(2);
 pub struct Plugin {
     name: String,
     controller: Option<Controller>,
-    node: Option<Node>,
+    node: Option<NodeService>,
     busy: Mutex<BTreeSet<String>>,
 }
 
@@ -61,7 +63,9 @@ fn encode(answer: Result<impl Message, Status>) -> Result<Vec<u8>, Status> {
 }
 
 fn capabilities(kinds: &[i32]) -> Capabilities {
-    let all = kinds.iter().map(|&value| Capability { service: Some(Kind { value }), volume_expansion: None });
+    let all = kinds
+        .iter()
+        .map(|&value| Capability { service: Some(EnumMessage { value }), volume_expansion: None });
     Capabilities { capabilities: all.collect() }
 }
 
@@ -72,7 +76,7 @@ fn unknown(call: &str) -> Status {
 impl Plugin {
     /// `name` is what storage classes give as their provisioner.
     #[must_use]
-    pub fn new(name: String, controller: Option<Controller>, node: Option<Node>) -> Self {
+    pub fn new(name: String, controller: Option<Controller>, node: Option<NodeService>) -> Self {
         Self { name, controller, node, busy: Mutex::default() }
     }
 
@@ -85,7 +89,8 @@ impl Plugin {
         if path.symlink_metadata().is_ok_and(|found| !found.file_type().is_socket()) {
             return Err(io::Error::other("it exists, and is not a socket"));
         }
-        let (socket, plugin) = (UnixSocket::listen(std::path::absolute(path)?, 0o600)?, Arc::new(self));
+        let socket = UnixSocket::listen(std::path::absolute(path)?, 0o600)?;
+        let plugin = Arc::new(self);
         logs::info!(socket = %path.display(), driver = plugin.name, "serving CSI");
         let _healing = runtime::spawn("csi-heal", plugin.clone().heal());
         loop {
@@ -106,7 +111,8 @@ impl Plugin {
         loop {
             let looking = node.clone();
             for old in runtime::blocking("csi-heal", move || looking.outdated()).await {
-                let (node, target) = (node.clone(), old.entry.dir.to_string_lossy().into_owned());
+                let node = node.clone();
+                let target = old.entry.dir.to_string_lossy().into_owned();
                 let Ok(_turn) = self.turn("target", &target) else { continue };
                 if let Err(error) = runtime::blocking("csi-heal", move || node.rebind(&old)).await
                     && let Some(failures) = failures.failed(&error)
@@ -137,7 +143,7 @@ impl Plugin {
                 let mut all = capabilities(&[CONTROLLER_SERVICE]);
                 all.capabilities.push(Capability {
                     service: None,
-                    volume_expansion: Some(Kind { value: ONLINE_EXPANSION }),
+                    volume_expansion: Some(EnumMessage { value: ONLINE_EXPANSION }),
                 });
                 encode(Ok(all))
             }
@@ -197,7 +203,7 @@ impl Plugin {
     }
 }
 
-impl grpc::Service for Plugin {
+impl grpc::GrpcService for Plugin {
     fn call<'a>(&'a self, path: &'a str, request: Bytes) -> BoxFuture<'a, Result<Vec<u8>, Status>> {
         Box::pin(async move {
             match path.rsplit_once('/') {

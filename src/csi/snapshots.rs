@@ -34,7 +34,8 @@ fn id_of(snapshot: &Snapshot) -> String {
 impl Controller {
     async fn shown(&self, snapshot: &Snapshot) -> Result<OneSnapshot, Status> {
         let creation_time = Some(Time { seconds: snapshot.taken.secs(), nanos: snapshot.taken.nanos() });
-        let (id, volume_id) = (id_of(snapshot), volume_of(snapshot).to_owned());
+        let id = id_of(snapshot);
+        let volume_id = volume_of(snapshot).to_owned();
         let size_bytes = self.size_of(snapshot).await?;
         Ok(OneSnapshot {
             snapshot: Some(VolumeSnapshot { size_bytes, id, volume_id, creation_time, ready_to_use: true }),

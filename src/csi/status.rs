@@ -1,6 +1,7 @@
 //! Why a call failed. Kubernetes decides by the code whether it repeats a call, and shows the message.
 
 use crate::client::ClientError;
+use crate::net::Capabilities;
 use crate::types::FsError;
 
 /// The status codes of gRPC.
@@ -35,7 +36,7 @@ impl From<ClientError> for Status {
     fn from(error: ClientError) -> Self {
         let code = match error.fs() {
             _ if error.is_about_key() => Code::PermissionDenied,
-            _ if error.is_unknown_to_servers() => Code::FailedPrecondition,
+            _ if Capabilities::is_refusal(&error) => Code::FailedPrecondition,
             Some(FsError::NotFound) => Code::NotFound,
             Some(FsError::Denied | FsError::NotOwner) => Code::PermissionDenied,
             Some(FsError::NoSpace | FsError::Quota | FsError::TooManyLinks) => Code::ResourceExhausted,

@@ -62,7 +62,8 @@ impl Controller {
     }
 
     pub(crate) async fn create(&self, request: CreateVolume) -> Result<OneVolume, Status> {
-        let (id, sizes) = (checks::id_of(&request.name)?, Sizes::of(request.capacity_range.as_ref())?);
+        let id = checks::id_of(&request.name)?;
+        let sizes = Sizes::of(request.capacity_range.as_ref())?;
         let set = checks::attributes(&request.parameters)?;
         checks::capabilities(&request.capabilities)?;
         if !request.mutable_parameters.is_empty() {
@@ -81,7 +82,8 @@ impl Controller {
         if !sizes.allow(quota) || self.mark_of(dir).await?.is_none_or(|found| found != mark) {
             return Err(Code::AlreadyExists.because(format!("{id} exists with another size or source")));
         }
-        let (capacity_bytes, context) = (quota.map_or(0, signed), checks::context_of(&request.capabilities));
+        let capacity_bytes = quota.map_or(0, signed);
+        let context = checks::context_of(&request.capabilities);
         Ok(OneVolume { volume: Some(Volume { capacity_bytes, id, context, source: request.source }) })
     }
 
@@ -102,14 +104,19 @@ impl Controller {
         mut set: SetAttr,
         bytes: Option<u64>,
     ) -> Result<(), Status> {
-        let (client, site) = (&self.client, self.root.join(MAKING).join(id));
+        let client = &self.client;
+        let site = self.root.join(MAKING).join(id);
         let snapshot = self.snapshot_to_clone(id, source).await?;
         // Volumes are open to all users of their pods, so other users of the cluster must not reach them.
         client.mkdir_all(&self.root, 0o700).await?;
         client.mkdir_all(&site, 0o700).await?;
         let path = site.join(runtime::random_u64().to_string());
         if let Some(snapshot) = snapshot {
-            client.clone_snapshot(&snapshot, &path, &Progress::default()).await?;
+            let progress = Progress::default();
+            client.clone_snapshot(&snapshot, &path, &progress).await?;
+            if progress.lacks_versions() {
+                logs::warn!(volume = id, "the clone lacks the old S3 versions and the locks of its source");
+            }
         } else {
             client.mkdir(&path, 0o700).await?;
             set.mode.get_or_insert(0o777);
@@ -130,7 +137,8 @@ impl Controller {
 
     /// Removes what attempts to make a volume have left.
     async fn tidy(&self, id: &str) -> Result<(), Status> {
-        let (client, site) = (&self.client, self.root.join(MAKING).join(id));
+        let client = &self.client;
+        let site = self.root.join(MAKING).join(id);
         let rubble = site.with_extension("old");
         unless_missing(Box::pin(client.remove_tree(&rubble)).await)?;
         // Rename first. A second controller that still works there can then not publish a half-removed tree.

@@ -21,14 +21,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::compare::{self, Difference, PAGE, PAGE_TIMEOUT, Wanted};
-use super::core::Core;
+use super::compare::{self, DifferingRange, PAGE, PAGE_TIMEOUT, Wanted};
+use super::core::DataCore;
 use super::fetch::fetch;
 use super::fetch_queue::FetchQueue;
 use super::meta_servers::unexpected;
 use super::reclaim;
 use super::replica_check::lacking_of;
-use super::runner::{self, Job};
+use super::runner::{self, DataJob};
 use super::store::BlockStore;
 use super::worker::{Woken, Worker};
 use crate::config::resources;
@@ -55,14 +55,14 @@ const RECOUNT_FACTOR: u32 = 30;
 
 /// How many blocks one pass has listed, has fetched, and has failed to fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Pass {
+pub(super) struct CatchUpPass {
     pub compared: u64,
     pub fetched: u64,
     pub failed: u64,
 }
 
 /// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     runner::run(core, stop, CatchUp { retry: RETRY.min }).await;
 }
 
@@ -70,25 +70,26 @@ struct CatchUp {
     retry: Duration,
 }
 
-impl Job for CatchUp {
+impl DataJob for CatchUp {
     const RETRY: Duration = RETRY.min;
 
-    fn worker(core: &Core) -> &Worker {
+    fn worker(core: &DataCore) -> &Worker {
         &core.catch_up
     }
 
-    fn is_ready(core: &Core) -> bool {
+    fn is_ready(core: &DataCore) -> bool {
         core.standing.lock().registered_with.is_some()
     }
 
     /// An interrupted fetch has stored the whole block or nothing; the next pass sees which.
-    async fn pass(&mut self, core: &Core, woken: Woken) -> Result<Duration, RpcError> {
+    async fn pass(&mut self, core: &DataCore, woken: Woken) -> Result<Duration, RpcError> {
         if woken == Woken::Called {
             // Something has changed, so blocks that could not be fetched may be available now.
             self.retry = RETRY.min;
         }
         runtime::sleep(DEBOUNCE).await;
-        let (worker, Pass { compared, fetched, failed }) = (&core.catch_up, pass(core).await?);
+        let worker = &core.catch_up;
+        let CatchUpPass { compared, fetched, failed } = pass(core).await?;
         if fetched + failed > 0 {
             logs::info!(compared, fetched, failed, "catch-up pass ended");
         }
@@ -99,8 +100,9 @@ impl Job for CatchUp {
 }
 
 /// Compares the blocks that this server should hold with those it holds, and fetches the difference.
-pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
-    let (mut fetched, mut hopeless) = (0, BTreeSet::new());
+pub(super) async fn pass(core: &DataCore) -> Result<CatchUpPass, RpcError> {
+    let mut fetched = 0;
+    let mut hopeless = BTreeSet::new();
     core.catch_up.begin();
     loop {
         let began = runtime::now();
@@ -123,7 +125,9 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
         let is_unfinished =
             !queue.is_empty() || queue.is_outdated || (!queue.overflowed.is_empty() && may_fetch_more);
         if is_unfinished && !core.catch_up.is_paused() && CatchUp::is_ready(core) {
-            hopeless.extend(incomplete.into_iter().filter(|_| pass.fetched == 0));
+            if pass.fetched == 0 {
+                hopeless.extend(incomplete);
+            }
             continue;
         }
         let mut whole = core.whole.lock();
@@ -134,13 +138,13 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
             whole.comparison = (!is_unfinished)
                 .then(|| Comparison { epoch: round.map.epoch, incomplete: incomplete.into_iter().collect() });
         }
-        return Ok(Pass { fetched, ..pass });
+        return Ok(CatchUpPass { fetched, ..pass });
     }
 }
 
 /// One count of the lacking blocks, and the fetches that follow from it.
 struct Round<'c> {
-    core: &'c Core,
+    core: &'c DataCore,
     /// The map and [`super::core::Whole::absences`] before the count.
     map: Arc<ClusterMap>,
     absences: u64,
@@ -149,7 +153,7 @@ struct Round<'c> {
 
 #[derive(Default)]
 struct Tally {
-    pass: Pass,
+    pass: CatchUpPass,
     /// The blocks that count as missing replicas.
     lacking: u64,
     /// The groups of the fetches that have failed.
@@ -157,7 +161,7 @@ struct Tally {
 }
 
 impl<'c> Round<'c> {
-    async fn count(core: &'c Core, hopeless: BTreeSet<GroupId>) -> Result<(Self, FetchQueue), RpcError> {
+    async fn count(core: &'c DataCore, hopeless: BTreeSet<GroupId>) -> Result<(Self, FetchQueue), RpcError> {
         core.with_store("distrust", BlockStore::distrust_failed).await;
         let map = core.map();
         core.whole.lock().begun = map.epoch;
@@ -176,8 +180,9 @@ impl<'c> Round<'c> {
     }
 
     /// Queues the lacking blocks of one range.
-    async fn list(&self, difference: Difference, queue: &mut FetchQueue) -> Result<(), RpcError> {
-        let (core, mut rest) = (self.core, Some(difference.range));
+    async fn list(&self, difference: DifferingRange, queue: &mut FetchQueue) -> Result<(), RpcError> {
+        let core = self.core;
+        let mut rest = Some(difference.range);
         // The block after the last shows that the range has ended.
         let mut wanted = difference.block_count.saturating_add(1);
         while let Some(range) = rest {

@@ -63,7 +63,8 @@ impl Chunks {
         if arriving.block != block {
             return Err(refused(format!("other bytes arrive as block {}", block.id)));
         }
-        (arriving.is_stored, arriving.until) = (false, until);
+        arriving.is_stored = false;
+        arriving.until = until;
         arriving.chunks.insert(index, bytes);
         Ok(())
     }
@@ -88,7 +89,8 @@ impl Chunks {
     pub(super) fn release(&self, id: BlockId) {
         let mut blocks = self.blocks.lock();
         let Some(held) = blocks.get_mut(&id) else { return };
-        (held.is_stored, held.until) = (true, runtime::now() + STORED_FOR);
+        held.is_stored = true;
+        held.until = runtime::now() + STORED_FOR;
         if blocks.values().filter(|held| held.is_stored).count() > STORED_MAX {
             drop_oldest(&mut blocks);
         }

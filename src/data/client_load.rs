@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::search;
 use crate::types::DataNode;
 use crate::wire::message::{DataReply, DataRequest};
@@ -18,7 +18,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Runs `work` on a block of `len` bytes. If the work `can_wait`, it gives way to the clients of this server
 /// and of the `others`.
 pub(super) async fn give_way<T, E>(
-    core: &Core,
+    core: &DataCore,
     can_wait: bool,
     (others, len): (&[DataNode], u32),
     work: impl Future<Output = Result<T, E>>,
@@ -28,7 +28,7 @@ pub(super) async fn give_way<T, E>(
 }
 
 /// True if clients keep this server or one of the `others` busy.
-pub(super) async fn is_busy(core: &Core, others: &[DataNode]) -> bool {
+pub(super) async fn is_busy(core: &DataCore, others: &[DataNode]) -> bool {
     let map = core.map();
     let servers = others.iter().chain(map.data.get(&core.node)).filter(|server| server.state.answers());
     let asked =
@@ -38,7 +38,7 @@ pub(super) async fn is_busy(core: &Core, others: &[DataNode]) -> bool {
 
 /// The bytes a second that clients read and write on `server`; `None` if it does not tell.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
-async fn client_rate(core: &Core, server: &DataNode) -> Option<u64> {
+async fn client_rate(core: &DataCore, server: &DataNode) -> Option<u64> {
     let traffic = if server.node == core.node {
         core.server.traffic()
     } else {

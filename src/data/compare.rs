@@ -17,10 +17,11 @@
 
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::meta_servers::unexpected;
 use super::store::{BlockStore, StoredBlock};
 use super::worker::Worker;
+use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::BlockId;
 use crate::types::summary::{IdRange, Summary};
@@ -46,7 +47,7 @@ pub(super) enum Wanted {
 
 /// A range that has to be listed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Difference {
+pub(super) struct DifferingRange {
     pub range: IdRange,
     /// At most about this many blocks of the cluster are in it.
     pub block_count: u64,
@@ -56,15 +57,16 @@ pub(super) struct Difference {
 
 /// The ranges that may have `wanted` blocks, in order.
 pub(super) async fn differences(
-    core: &Core,
+    core: &DataCore,
     worker: &Worker,
     wanted: Wanted,
-) -> Result<Vec<Difference>, RpcError> {
+) -> Result<Vec<DifferingRange>, RpcError> {
     let damaged = match wanted {
         Wanted::Lacking => core.with_store("damaged", damaged).await,
         Wanted::Surplus => Vec::new(),
     };
-    let (mut open, mut found) = (vec![(IdRange::ALL, u64::MAX)], Vec::new());
+    let mut open = vec![(IdRange::ALL, u64::MAX)];
+    let mut found = Vec::new();
     while let Some((asked, part_len)) = open.pop() {
         let absences = core.whole.lock().absences;
         let ask =
@@ -72,8 +74,8 @@ pub(super) async fn differences(
         let parts = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await {
             Ok((MetaReply::Background(BackgroundReply::Summaries(parts)), _)) if !parts.is_empty() => parts,
             Ok((other, _)) => return Err(unexpected(&other)),
-            Err(RpcError::Refused { .. }) => {
-                found.push(Difference { range: asked, block_count: u64::MAX, surplus_count: 0 });
+            Err(error) if Capabilities::is_older_program(&error) => {
+                found.push(DifferingRange { range: asked, block_count: u64::MAX, surplus_count: 0 });
                 continue;
             }
             Err(error) => return Err(error),
@@ -106,7 +108,7 @@ pub(super) async fn differences(
                 open.push((range, part.block_count.min(part_len) / PART_COUNT));
             } else if candidates > 0 {
                 let surplus_count = stored.count.saturating_sub(part.expected.count);
-                found.push(Difference { range, block_count: part.block_count, surplus_count });
+                found.push(DifferingRange { range, block_count: part.block_count, surplus_count });
             }
         }
         open.extend(rest.map(|rest| (rest, part_len)));
@@ -122,8 +124,9 @@ fn damaged(store: &BlockStore) -> Vec<BlockId> {
 }
 
 /// The summary of the stored blocks in `range`, and those of them that are disputed.
-async fn summarize(core: &Core, range: IdRange) -> (Summary, Vec<BlockId>) {
-    let (mut summary, mut disputed) = (Summary::default(), Vec::new());
+async fn summarize(core: &DataCore, range: IdRange) -> (Summary, Vec<BlockId>) {
+    let mut summary = Summary::default();
+    let mut disputed = Vec::new();
     for page in stored_in(&core.store, range) {
         page.iter().for_each(|block| summary += Summary::of_stored(block.id, block.len, block.checksum));
         {
@@ -136,7 +139,7 @@ async fn summarize(core: &Core, range: IdRange) -> (Summary, Vec<BlockId>) {
 }
 
 /// Sorts the ranges, and joins those that touch.
-fn joined(mut found: Vec<Difference>) -> Vec<Difference> {
+fn joined(mut found: Vec<DifferingRange>) -> Vec<DifferingRange> {
     found.sort_unstable_by_key(|difference| difference.range.last);
     found.dedup_by(|next, first| {
         let touches = next.range.after == Some(first.range.last);
@@ -153,7 +156,7 @@ fn joined(mut found: Vec<Difference>) -> Vec<Difference> {
 /// Lists the stored replicas and shards in the ranges. Pages are read lazily, and none is empty.
 pub(super) fn pages(
     store: &BlockStore,
-    of: Vec<Difference>,
+    of: Vec<DifferingRange>,
 ) -> impl Iterator<Item = Vec<StoredBlock>> + Send {
     of.into_iter().flat_map(move |difference| stored_in(store, difference.range))
 }

@@ -14,8 +14,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 
-use super::core::Core;
+use super::core::DataCore;
 use super::{search, shards};
+use crate::net::Capabilities;
 use crate::placement::coding;
 use crate::runtime::{self, Buffer, HEAD_ROOM};
 use crate::types::{BlockRef, Checksum, Level, NodeId};
@@ -32,7 +33,7 @@ const BUSY_RATE: f64 = 262_144.0;
 
 /// Carries out `order`. `put_here` stores the share of this server.
 pub(super) async fn compose<F: Future<Output = Result<(), RpcError>>>(
-    core: &Arc<Core>,
+    core: &Arc<DataCore>,
     order: Composition,
     payload: Bytes,
     put_here: impl Fn(BlockRef, Bytes, bool) -> F,
@@ -53,7 +54,8 @@ pub(super) async fn compose<F: Future<Output = Result<(), RpcError>>>(
     while let Some((bytes, pieces)) = reads.next().await {
         copy_pieces(&pieces, &bytes?, &mut whole);
     }
-    let (bytes, count) = (whole.freeze(len as usize), keepers.len());
+    let bytes = whole.freeze(len as usize);
+    let count = keepers.len();
     let composed = bytes.clone();
     let (checksum, shares) = runtime::blocking("encode", move || {
         let block = BlockRef { id, group, len, checksum: Checksum::of(&bytes) };
@@ -78,7 +80,13 @@ pub(super) async fn compose<F: Future<Output = Result<(), RpcError>>>(
 }
 
 /// Sends the block once to the other site, if several keepers are there. Returns those that have stored it.
-async fn relay(core: &Core, block: BlockRef, bytes: Bytes, all: &[NodeId], may_borrow: bool) -> Vec<NodeId> {
+async fn relay(
+    core: &DataCore,
+    block: BlockRef,
+    bytes: Bytes,
+    all: &[NodeId],
+    may_borrow: bool,
+) -> Vec<NodeId> {
     let mut keepers =
         Vec::from_iter(all.iter().zip(0..=u8::MAX).map(|(&node, position)| Keeper { node, position }));
     keepers.retain(|keeper| core.is_far(keeper.node));
@@ -96,8 +104,9 @@ async fn relay(core: &Core, block: BlockRef, bytes: Bytes, all: &[NodeId], may_b
     }
 }
 
-async fn read(core: &Core, block: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
-    let (offset, len) = (range.start, range.end - range.start);
+async fn read(core: &DataCore, block: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
+    let offset = range.start;
+    let len = range.end - range.start;
     if block.code().is_some() {
         return shards::read(core, block, offset, len).await;
     }
@@ -122,7 +131,7 @@ pub(super) fn shares(
 
 /// Sends a replica or shard to another server, which must be in the cluster map.
 pub(super) async fn send(
-    core: &Core,
+    core: &DataCore,
     to: NodeId,
     block: BlockRef,
     bytes: Bytes,
@@ -135,7 +144,7 @@ pub(super) async fn send(
         .ok_or_else(|| RpcError::NotReady { reason: format!("its map has no node {to}") })?;
     let channel = core.peer(keeper).first().clone();
     channel.settle().await;
-    let request = if channel.peer_program().is_some_and(|program| program.levels.last >= Level::COMPOSING) {
+    let request = if Capabilities::peer_knows(&channel, Level::COMPOSING) {
         DataRequest::PutComposed { block, may_borrow }
     } else {
         DataRequest::Put { id: block.id, checksum: block.checksum }
@@ -151,7 +160,7 @@ pub(super) async fn send(
     }
 }
 
-fn answer(core: &Core, checksum: Checksum) -> Composed {
+fn answer(core: &DataCore, checksum: Checksum) -> Composed {
     let disks = u32::try_from(core.disk_count()).unwrap_or(u32::MAX);
     let clients = core.server.traffic().rates;
     Composed {

@@ -13,9 +13,10 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
 
 use super::chunks::Chunks;
-use super::guard::Guard;
+use super::guard::TokenGuard;
 use super::import_turns::Turns;
 use super::meta_servers::MetaChannels;
+use super::published_guard::PublishedGuard;
 use super::recovery_throttle::Throttle;
 use super::store::{BlockStore, HighWaterMark, StoreError};
 use super::worker::Worker;
@@ -27,7 +28,8 @@ use crate::types::{
     BlockId, BlockRef, ClusterMap, DataNode, Epoch, Group, Job, LogIndex, NodeAddress, NodeId, NodeState,
     Orders, Timestamp,
 };
-use crate::wire::message::{Kept, Trouble};
+use crate::wire::health::Finding;
+use crate::wire::message::Kept;
 use crate::wire::recovery::Comparison;
 use crate::wire::{Class, Hello, Role, RpcError};
 
@@ -53,7 +55,7 @@ const TRANSFER_RATE: u64 = 16 << 20;
 /// of memory.
 const GATHERS_MAX: usize = 16;
 
-/// Maximum length of `Core::unpublished`. The sweep finds the blocks that do not fit.
+/// Maximum length of `DataCore::unpublished`. The sweep finds the blocks that do not fit.
 const UNPUBLISHED_MAX: usize = 64 << 10;
 
 /// The message that explains why a removed server does not work.
@@ -62,7 +64,7 @@ pub const REMOVED: &str = "this data server was removed from the cluster, and it
 
 /// State that all parts of the data server share.
 #[derive(Debug)]
-pub(super) struct Core {
+pub(super) struct DataCore {
     pub config: DataConfig,
     /// The file of `config`, for the commands in advice.
     pub config_file: std::sync::OnceLock<std::path::PathBuf>,
@@ -75,7 +77,8 @@ pub(super) struct Core {
     pub address: NodeAddress,
     pub store: Arc<BlockStore>,
     pub server: Server,
-    pub guard: Guard,
+    pub guard: TokenGuard,
+    pub published: PublishedGuard,
     pub chunks: Chunks,
     /// Limits how many store calls run at a time; each call blocks one thread of the runtime. There is a
     /// permit for each request that may be in flight, plus [`WORKERS`], up to [`THREADS_MAX`] in all. So
@@ -87,7 +90,7 @@ pub(super) struct Core {
     map: RwLock<Arc<ClusterMap>>,
     sites: RwLock<Option<Arc<Sites>>>,
     pub imports: Turns,
-    pub standing: Mutex<Standing>,
+    pub standing: Mutex<RegistrationState>,
     peers: Mutex<HashMap<NodeId, ChannelPool>>,
     /// Further connections, on which chunks do not queue behind the blocks of a repair.
     forwarders: Mutex<HashMap<NodeId, ChannelPool>>,
@@ -119,9 +122,9 @@ pub(super) struct Core {
     pub looked_for: Mutex<Option<BlockId>>,
     pub fetched: AtomicU64,
     pub whole: Mutex<Whole>,
-    /// The other data servers that do not answer at their addresses, with one `Trouble` for each server. The
+    /// The other data servers that do not answer at their addresses, with one `Finding` for each server. The
     /// module `health_checks` fills this list.
-    pub uncallable: Mutex<Vec<Trouble>>,
+    pub uncallable: Mutex<Vec<Finding>>,
     /// Makes `health_checks` report now.
     pub health_checks_due: Notify,
     /// The newest state of the metadata that this server has seen (`history_check`).
@@ -150,7 +153,7 @@ pub(super) struct Core {
 
 /// Whether the server is registered, and what the cluster last said of it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Standing {
+pub(super) struct RegistrationState {
     /// The metadata server that accepted the registration.
     pub registered_with: Option<NodeAddress>,
     /// State of this server in the cluster map, as of the last heartbeat.
@@ -161,17 +164,19 @@ pub(super) struct Standing {
     pub answered_at: Option<Instant>,
 }
 
-impl Standing {
+impl RegistrationState {
     /// Notes that the metadata server `with` accepted the registration.
     pub(super) fn registered(&mut self, with: NodeAddress) {
         self.registered_with = Some(with);
-        (self.problem, self.answered_at) = (None, Some(runtime::now()));
+        self.problem = None;
+        self.answered_at = Some(runtime::now());
     }
 
     /// Notes the `state` that a heartbeat was answered with, and returns the previous state. If `state` is
     /// `None`, the cluster does not know this server, and the server has to register again.
     pub(super) fn heard(&mut self, state: Option<NodeState>) -> Option<NodeState> {
-        (self.problem, self.answered_at) = (None, Some(runtime::now()));
+        self.problem = None;
+        self.answered_at = Some(runtime::now());
         if state.is_none() {
             self.registered_with = None;
         }
@@ -230,7 +235,7 @@ pub(super) struct Rates {
     pub write: u64,
 }
 
-impl Core {
+impl DataCore {
     pub(super) fn new(
         config: DataConfig,
         address: NodeAddress,
@@ -244,7 +249,8 @@ impl Core {
         let at = runtime::now();
         Self {
             node: store.node(),
-            guard: Guard::new(server.key().cloned()),
+            guard: TokenGuard::new(server.key().cloned()),
+            published: PublishedGuard::default(),
             chunks: Chunks::new(requests / 2, address.clone()),
             config_file: std::sync::OnceLock::new(),
             has_new_disks: config.forget_missing.into(),
@@ -316,7 +322,8 @@ impl Core {
         .await
     }
 
-    /// As [`Core::with_store`], for background work on a directory. `None` is for blocks that are not stored.
+    /// As [`DataCore::with_store`], for background work on a directory. `None` is for blocks that are not
+    /// stored.
     pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         directory: Option<usize>,
@@ -385,7 +392,8 @@ impl Core {
                 .map(|g| g.group)
                 .collect::<BTreeSet<_>>()
         };
-        let (before, now) = (mine(&old), mine(&map));
+        let before = mine(&old);
+        let now = mine(&map);
         let is_up = |map: &ClusterMap, node| map.data.get(node).is_some_and(|n| n.state == NodeState::Up);
         let members = map.groups.values().filter(|g| now.contains(&g.group)).flat_map(|g| &g.members);
         let is_back =

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rustix::process::{getegid, geteuid};
 
-use super::core::{Core, REMOVED};
+use super::core::{DataCore, REMOVED};
 use super::store::{BlockStore, StoreError};
 use crate::runtime;
 use crate::types::Level;
@@ -25,7 +25,7 @@ use crate::wire::disks::{DiskAnswer, DiskOrder};
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The task that checks all directories. If the server stops during a check, the check still runs to its end.
-pub(super) async fn run(core: Arc<Core>) {
+pub(super) async fn run(core: Arc<DataCore>) {
     let mut loops = FuturesUnordered::new();
     loop {
         loops.extend((loops.len()..core.store.directory_count()).map(|index| watch(&core, index)));
@@ -38,7 +38,7 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-async fn watch(core: &Core, index: usize) {
+async fn watch(core: &DataCore, index: usize) {
     loop {
         runtime::sleep(PERIOD).await;
         if core.with_store("directory", move |store| store.look_after(index)).await {
@@ -48,7 +48,7 @@ async fn watch(core: &Core, index: usize) {
 }
 
 /// Wakes the workers after blocks have appeared or vanished with a directory.
-fn note_change(core: &Core) {
+fn note_change(core: &DataCore) {
     core.whole.lock().was_away();
     core.catch_up.call();
     // A directory that comes back still has the blocks that were deleted while it was out of use.
@@ -59,7 +59,11 @@ fn note_change(core: &Core) {
 }
 
 /// Carries out an order of `pohmelfs disk`, to its end even if the command is interrupted.
-pub(super) async fn order(core: &Arc<Core>, path: String, order: DiskOrder) -> Result<DiskAnswer, RpcError> {
+pub(super) async fn order(
+    core: &Arc<DataCore>,
+    path: String,
+    order: DiskOrder,
+) -> Result<DiskAnswer, RpcError> {
     if core.is_removed() {
         let again = "For the fast disks of a machine, `pohmelfs init --join HOST --start` stops the server, and with \
                      `--fast-dirs DISK` starts a new one";
@@ -80,8 +84,9 @@ pub(super) async fn order(core: &Arc<Core>, path: String, order: DiskOrder) -> R
     answer.map_err(|error: StoreError| RpcError::Refused { reason: error.to_string() })
 }
 
-fn obey(core: &Core, path: &Path, order: DiskOrder) -> Result<bool, StoreError> {
-    let (store, count) = (&core.store, core.store.directory_count());
+fn obey(core: &DataCore, path: &Path, order: DiskOrder) -> Result<bool, StoreError> {
+    let store = &core.store;
+    let count = core.store.directory_count();
     let changed = match order {
         DiskOrder::Look => return Ok(false),
         DiskOrder::Remove => return store.remove_directory(path, false),
@@ -94,13 +99,14 @@ fn obey(core: &Core, path: &Path, order: DiskOrder) -> Result<bool, StoreError> 
         core.directory_added.notify_one();
         core.health_checks_due.notify_one();
     }
-    let (has_changed, may_join) = (changed?, order == DiskOrder::Renew && store.cluster().is_none());
+    let has_changed = changed?;
+    let may_join = order == DiskOrder::Renew && store.cluster().is_none();
     Ok((may_join && !core.has_new_disks.swap(true, Relaxed)) || has_changed)
 }
 
 /// The task that allows journals once the format level of the cluster has them. An interrupted question
 /// changes nothing.
-pub(super) async fn await_level(core: Arc<Core>) {
+pub(super) async fn await_level(core: Arc<DataCore>) {
     while core.meta.level().await < Some(Level::JOURNALS) {
         runtime::sleep(PERIOD).await;
     }

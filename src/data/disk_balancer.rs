@@ -14,9 +14,9 @@ use futures::future::join_all;
 
 use super::client_load::give_way;
 use super::compare::PAGE;
-use super::core::Core;
+use super::core::DataCore;
 use super::mirrors;
-use super::runner::{self, Job};
+use super::runner::{self, DataJob};
 use super::store::{BlockStore, DiskMove, StoreError, StoredBlock};
 use super::worker::{Woken, Worker};
 use crate::runtime::{self, Backoff, StopSignal};
@@ -31,7 +31,7 @@ const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(
 /// Carries out an operator's order for the directory at `path`. Returns the progress of that directory's
 /// drain.
 pub(super) async fn order(
-    core: &Core,
+    core: &DataCore,
     path: String,
     order: DirectoryOrder,
 ) -> Result<DirectoryDrain, RpcError> {
@@ -63,7 +63,7 @@ pub(super) async fn order(
 }
 
 /// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     core.disk_balancer.say("waits");
     let job = runner::run(core.clone(), stop.clone(), Shift { pause: PAUSE.min });
     futures::future::join(job, stop.until(mirrors::watch(&core))).await;
@@ -73,15 +73,15 @@ struct Shift {
     pause: Duration,
 }
 
-impl Job for Shift {
+impl DataJob for Shift {
     const REST: Duration = PAUSE.min;
 
-    fn worker(core: &Core) -> &Worker {
+    fn worker(core: &DataCore) -> &Worker {
         &core.disk_balancer
     }
 
     /// A block that is being moved when the server stops still finishes its move.
-    async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
+    async fn pass(&mut self, core: &DataCore, _: Woken) -> Result<Duration, RpcError> {
         core.disk_balancer.begin();
         let has_mirrored = mirrors::restore(core).await;
         let mut plans = core.with_store("plan-moves", BlockStore::plan_moves).await;
@@ -112,15 +112,19 @@ fn take_disjoint(plans: &mut Vec<DiskMove>) -> Vec<DiskMove> {
     let is_free = |plan: &mut DiskMove| {
         let own = BTreeSet::from_iter(plan.to.into_iter().chain([plan.from]));
         let is_free = used.is_disjoint(&own);
-        used.extend(own.into_iter().filter(|_| is_free));
+        if is_free {
+            used.extend(own);
+        }
         is_free
     };
     plans.extract_if(.., is_free).collect()
 }
 
 /// Moves blocks out of one directory as `plan` says, and returns the number of bytes that have moved.
-async fn carry_out(core: &Core, plan: DiskMove) -> u64 {
-    let (worker, moved, has_failed) = (&core.disk_balancer, &AtomicU64::new(0), &AtomicBool::new(false));
+async fn carry_out(core: &DataCore, plan: DiskMove) -> u64 {
+    let worker = &core.disk_balancer;
+    let moved = &AtomicU64::new(0);
+    let has_failed = &AtomicBool::new(false);
     let move_one = |StoredBlock { id, len, .. }| async move {
         let moving = core.with_store("disk-balancer", move |store| store.move_copy(id, plan));
         let paid = runtime::sleep_until(worker.book(core.time_for(len)));
@@ -139,7 +143,8 @@ async fn carry_out(core: &Core, plan: DiskMove) -> u64 {
         }
     };
     // `room` is `None` once the plan is used up.
-    let (mut after, mut room) = (None, Some(plan.len));
+    let mut after = None;
+    let mut room = Some(plan.len);
     while room.is_some() {
         let page = core.with_store("list", move |store| store.list_in(plan.from, after, PAGE)).await;
         let Some(last) = page.last() else { break };
@@ -147,7 +152,8 @@ async fn carry_out(core: &Core, plan: DiskMove) -> u64 {
         let mut page = page.into_iter();
         let next = || {
             let block = page.find(|block| core.store.is_to_move(block.id, plan))?;
-            room = room?.checked_sub(block.len.into()).filter(|_| !has_failed.load(Relaxed));
+            let left = room?.checked_sub(block.len.into());
+            room = if has_failed.load(Relaxed) { None } else { left };
             room.map(|_| move_one(block))
         };
         runner::each(worker, || MOVES_MAX, next).await;

@@ -2,11 +2,11 @@
 //!
 //! Holds: a command in an advice works as it is printed, on the host that the advice names.
 
-use super::core::Core;
+use super::core::DataCore;
 use super::store::{DirectoryState, DirectoryUsage, Outcomes};
 use crate::config::MACHINE_FILE;
 use crate::types::Tier;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 
 /// A bound is announced once this many percent of it are used.
 const WARNING_PERCENT: u64 = 80;
@@ -21,14 +21,19 @@ pub(super) struct Adviser<'a> {
 }
 
 /// The troubles of the store, given the state of its directories.
-pub(super) fn of_store(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
-    let (adviser, store) = (Adviser::of(core), &core.store);
+pub(super) fn of_store(core: &DataCore, usage: &[DirectoryUsage]) -> Vec<Finding> {
+    let adviser = Adviser::of(core);
+    let store = &core.store;
     let of_directory = |usage: &DirectoryUsage| match usage.state {
         DirectoryState::Healthy => adviser.of_outcomes(usage, &store.outcomes(&usage.path)),
         _ => adviser.of_state(usage, store.directory_at(usage.path.as_ref()).is_ok()),
     };
     let of_memory = adviser.of_memory(store.block_count(), store.block_count_max());
-    of_memory.into_iter().chain(usage.iter().filter_map(of_directory)).collect()
+    of_memory
+        .into_iter()
+        .chain(usage.iter().filter_map(of_directory))
+        .map(|trouble| trouble.on([core.node]))
+        .collect()
 }
 
 /// `text` as one word of a shell.
@@ -38,7 +43,7 @@ fn quoted(text: &str) -> String {
 }
 
 impl<'a> Adviser<'a> {
-    pub(super) fn of(core: &'a Core) -> Self {
+    pub(super) fn of(core: &'a DataCore) -> Self {
         let address = core.address.0.as_str();
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let config_file =
@@ -63,7 +68,7 @@ impl<'a> Adviser<'a> {
         format!("run {} as root on {}", self.command(verb, path), self.host)
     }
 
-    fn of_memory(&self, count: u64, bound: u64) -> Option<Trouble> {
+    fn of_memory(&self, count: u64, bound: u64) -> Option<Finding> {
         let Self { name, host, .. } = self;
         let what = if count >= bound {
             format!("data server {name} takes no more blocks: its memory allows {bound}")
@@ -74,21 +79,24 @@ impl<'a> Adviser<'a> {
             )
         };
         let hint = format!(
-            "give the server on {host} more memory and restart it, or add data servers: more disks do not help"
+            "give the server on {host} more memory and restart it, or add data servers: more disks \
+                     do not help"
         );
-        (count * 100 >= bound.saturating_mul(WARNING_PERCENT)).then_some(Trouble { what, hint })
+        (count * 100 >= bound.saturating_mul(WARNING_PERCENT))
+            .then(|| Finding::new(HealthCode::DataServerMemory, what, hint))
     }
 
-    fn of_outcomes(&self, usage: &DirectoryUsage, outcomes: &Outcomes) -> Option<Trouble> {
-        let (DirectoryUsage { path, .. }, Self { name, host, .. }) = (usage, self);
+    fn of_outcomes(&self, usage: &DirectoryUsage, outcomes: &Outcomes) -> Option<Finding> {
+        let DirectoryUsage { path, .. } = usage;
+        let Self { name, host, .. } = self;
         let free_percent = |free: u64, total: u64| (u128::from(free) * 100).checked_div(total.into());
-        let (how, hint) = if let Some(reason) = &outcomes.refusal {
+        let (code, how, hint) = if let Some(reason) = &outcomes.refusal {
             let hint = format!(
-                "on {host}, check its inodes with `df -i {}`, its quota, and the server's limit of open files: \
-                 the server keeps trying",
+                "on {host}, check its inodes with `df -i {}`, its quota, and the server's limit of open \
+                 files: the server keeps trying",
                 quoted(path)
             );
-            (format!("has free space, but takes no blocks ({reason})"), hint)
+            (HealthCode::DiskRefusesBlocks, format!("has free space, but takes no blocks ({reason})"), hint)
         } else {
             let left = outcomes.inodes.and_then(|(free, total)| free_percent(free, total))?;
             // Inodes that last about as long as the space are no bound of their own.
@@ -99,47 +107,62 @@ impl<'a> Adviser<'a> {
                 "each block takes one: add a disk, or {} and make its filesystem anew with more inodes",
                 self.run("remove", path)
             );
-            (format!("runs out of inodes: {left} % are left"), hint)
+            (HealthCode::DiskInodesLow, format!("runs out of inodes: {left} % are left"), hint)
         };
-        Some(Trouble { what: format!("directory {path} of data server {name} {how}"), hint })
+        Some(Finding::new(code, format!("directory {path} of data server {name} {how}"), hint).about(path))
     }
 
-    fn of_state(&self, usage: &DirectoryUsage, is_configured: bool) -> Option<Trouble> {
+    fn of_state(&self, usage: &DirectoryUsage, is_configured: bool) -> Option<Finding> {
         let path = &usage.path;
-        let repair = "repair the disk or mount it again: the server then uses the directory again";
+        let repair = "repair the disk or mount it again";
         // A server cannot go on without its only disk.
         let without = |of_disk, of_server| match self.has_one_disk && is_configured {
             true => format!("`pohmelfs cluster {of_server} {}`", self.name),
             false => self.command(of_disk, path),
         };
-        let (how, first) = match usage.state {
+        let (code, how, first) = match usage.state {
             DirectoryState::Healthy => return None,
             DirectoryState::Silent => (
+                HealthCode::DiskSilent,
                 "does not answer",
-                "check its disk, or the program that serves its mount: its blocks are read from other servers, and it \
-                 is used again as soon as it answers".to_owned(),
+                "check its disk, or the program that serves its mount".to_owned(),
             ),
             DirectoryState::ReadOnly => (
+                HealthCode::DiskReadOnly,
                 "is read-only",
                 format!(
-                    "its blocks are still read. Repair the disk and mount it writable, or move the blocks away with {}",
+                    "repair the disk and mount it writable, or move the blocks away with {}",
                     without("remove", "drain")
                 ),
             ),
-            DirectoryState::Failed => ("has failed", repair.to_owned()),
-            DirectoryState::Missing if is_configured => ("is missing", repair.to_owned()),
-            DirectoryState::Missing => ("is missing", format!("mount it, and {}", self.run("add", path))),
+            DirectoryState::Failed => (HealthCode::DiskFailed, "has failed", repair.to_owned()),
+            DirectoryState::Missing if is_configured => {
+                (HealthCode::DiskMissing, "is missing", repair.to_owned())
+            }
+            DirectoryState::Missing => {
+                (HealthCode::DiskMissing, "is missing", format!("mount it, and {}", self.run("add", path)))
+            }
         };
-        let what = format!("directory {path} of data server {} {how}", self.name);
-        let reason = usage.error.as_ref().filter(|_| usage.state != DirectoryState::Silent);
-        Some(Trouble {
-            what: reason.map_or_else(|| what.clone(), |reason| format!("{what} ({reason})")),
-            hint: format!(
-                "{first}. If the disk is lost for good, mount a new one in its place and {}; or go on without it: {}",
-                self.run("replace", path),
-                without("remove --lost", "remove")
-            ),
-        })
+        let mut what = format!("directory {path} of data server {} {how}", self.name);
+        if let Some(reason) = &usage.error
+            && usage.state != DirectoryState::Silent
+        {
+            what += &format!(" ({reason})");
+        }
+        let hint = format!(
+            "{first}; if the disk is lost for good, mount a new one in its place and {}, or go on without \
+             it: {}",
+            self.run("replace", path),
+            without("remove --lost", "remove")
+        );
+        let consequence = match usage.state {
+            DirectoryState::ReadOnly => "its blocks are still read, but it takes no new ones",
+            DirectoryState::Failed if !self.has_one_disk => {
+                "its blocks are rebuilt on the server's other disks, as far as these have room"
+            }
+            _ => "its blocks are read from other replicas until it works again",
+        };
+        Some(Finding::new(code, what, hint).about(path).causing(consequence))
     }
 }
 
@@ -156,15 +179,16 @@ mod tests {
     };
 
     fn usage(state: DirectoryState, free: u64) -> DirectoryUsage {
-        let (path, error) = ("/disk2".into(), Some("write: no luck".into()));
+        let path = "/disk2".into();
+        let error = Some("write: no luck".into());
         DirectoryUsage { path, state, error, total: 100, free, block_count: 0, block_bytes: 0 }
     }
 
     #[test]
-    fn a_trouble_names_the_directory_its_state_a_command_and_the_host() {
+    fn the_wording_names_the_directory_its_state_a_command_and_the_host() {
         let of = |state| ADVISER.of_state(&usage(state, 0), true);
         assert_eq!(of(DirectoryState::Healthy), None);
-        let Trouble { what, hint } = of(DirectoryState::Failed).unwrap();
+        let Finding { what, hint, .. } = of(DirectoryState::Failed).unwrap();
         assert_eq!(what, "directory /disk2 of data server data-1 has failed (write: no luck)");
         assert!(
             hint.contains("`pohmelfs disk replace /disk2 --config '/my file'` as root on host1"),
@@ -174,25 +198,21 @@ mod tests {
             Adviser { has_one_disk: true, ..ADVISER }.of_state(&usage(DirectoryState::Failed, 0), true);
         assert!(alone.unwrap().hint.ends_with("`pohmelfs cluster remove data-1`"));
         assert!(of(DirectoryState::Silent).unwrap().what.ends_with("data-1 does not answer"));
+        let of_memory = |count| ADVISER.of_memory(count, 1000).unwrap().what;
+        assert!(of_memory(800).ends_with("80 % of the 1000 blocks that its memory allows"));
+        assert!(of_memory(1000).contains("takes no more blocks"));
     }
 
     #[test]
     fn memory_and_inodes_are_announced_early_under_their_own_names() {
         assert_eq!(ADVISER.of_memory(799, 1000), None);
-        assert!(
-            ADVISER
-                .of_memory(800, 1000)
-                .unwrap()
-                .what
-                .ends_with("80 % of the 1000 blocks that its memory allows")
-        );
-        assert!(ADVISER.of_memory(1000, 1000).unwrap().what.contains("takes no more blocks"));
+        assert_eq!(ADVISER.of_memory(800, 1000).unwrap().code(), HealthCode::DataServerMemory);
         let of = |inodes, bytes| {
             let mut outcomes = Outcomes::default();
             outcomes.inodes = Some((inodes, 100));
             ADVISER.of_outcomes(&usage(DirectoryState::Healthy, bytes), &outcomes)
         };
         assert_eq!([of(20, 90), of(5, 6)], [None, None]);
-        assert!(of(19, 90).unwrap().what.contains("runs out of inodes"));
+        assert_eq!(of(19, 90).unwrap().code(), HealthCode::DiskInodesLow);
     }
 }

@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::client_load::give_way;
-use super::core::{Core, rpc_error};
+use super::core::{DataCore, rpc_error};
 use super::fetch_queue::{is_stayer, spare_count};
 use super::import;
 use super::replica_check::{lacking_of, replica_state};
@@ -19,20 +19,21 @@ use crate::wire::RpcError;
 use crate::wire::message::{DataReply, ReplicaState};
 
 /// Fetches one block from another member of its group, or else from any server, and stores it.
-pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
+pub(super) async fn fetch(core: &DataCore, whole: BlockRef) -> Result<(), String> {
     let mut turn = None;
+    let mut importer = None;
     if let Some(sites) = core.sites() {
         // The turn comes second: two servers whose maps differ may ask each other.
-        Box::pin(import::ask_importer(core, &sites, whole)).await;
+        importer = Box::pin(import::ask_importer(core, &sites, whole)).await;
         turn = Some(core.imports.take(whole.id).await);
     }
-    let outcome = fetch_here(core, whole).await;
+    let outcome = fetch_here(core, whole, importer).await;
     drop(turn);
     outcome
 }
 
 /// Answers `DataRequest::Import`.
-pub(super) async fn serve_import(core: &Core, block: BlockRef) -> Result<DataReply, RpcError> {
+pub(super) async fn serve_import(core: &DataCore, block: BlockRef) -> Result<DataReply, RpcError> {
     let map = core.map();
     let keeps = map.groups.contains_key(&block.group) && is_stayer(&map, core.node, block.group);
     if !keeps || core.is_closed(&map) || !(1..=BLOCK_LEN_MAX).contains(&block.len) {
@@ -42,13 +43,14 @@ pub(super) async fn serve_import(core: &Core, block: BlockRef) -> Result<DataRep
     }
     let _turn = core.imports.take(block.id).await;
     if !lacking_of(core, map, vec![block]).await.is_empty() {
-        fetch_here(core, block).await.map_err(|reason| RpcError::NotReady { reason })?;
+        fetch_here(core, block, None).await.map_err(|reason| RpcError::NotReady { reason })?;
     }
     Ok(DataReply::Stored)
 }
 
-/// [`fetch`] without the help of an importer. The members in this site are asked first.
-async fn fetch_here(core: &Core, whole: BlockRef) -> Result<(), String> {
+/// [`fetch`] without a request for an import. The members in this site are asked first. The `importer` has
+/// just answered, although the map of a returning site may still show it as silent.
+async fn fetch_here(core: &DataCore, whole: BlockRef, importer: Option<NodeId>) -> Result<(), String> {
     if core.went_back() {
         // A new replica could displace a block of the newer state.
         return Err(format!("block={} step=fetch reason=the metadata went back", whole.id));
@@ -84,6 +86,7 @@ async fn fetch_here(core: &Core, whole: BlockRef) -> Result<(), String> {
     runtime::shuffle(&mut members);
     members.sort_by_cached_key(|member| {
         let silence = match member.state {
+            _ if importer == Some(member.node) => 0,
             NodeState::Up | NodeState::Draining => 0,
             NodeState::Suspect => 1,
             NodeState::Down | NodeState::Removed => 2,
@@ -117,7 +120,7 @@ async fn fetch_here(core: &Core, whole: BlockRef) -> Result<(), String> {
 
 /// Fetches a shard from a member of the group that still has it, such as its former keeper. If that fails,
 /// computes the shard from the other shards. As a last resort, searches the servers outside the group.
-async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<(), String> {
+async fn fetch_shard(core: &DataCore, block: BlockRef, shard: BlockRef) -> Result<(), String> {
     let (members, rest) = search::others(core, &core.map(), shard);
     let can_wait = can_wait(core, block);
     let finding =
@@ -141,17 +144,18 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
 }
 
 /// False if the block has lost redundancy, and would not survive the loss of another server.
-fn can_wait(core: &Core, block: BlockRef) -> bool {
-    let (map, class) = (core.map(), block.group.class());
+fn can_wait(core: &DataCore, block: BlockRef) -> bool {
+    let map = core.map();
+    let class = block.group.class();
     spare_count(&map, core.node, block.group)
         .is_some_and(|spare| spare > 0 || map.width(class) == class.needed())
 }
 
-/// Counts in [`Core::sources`] until it is dropped.
-struct Source<'c>(&'c Core, NodeId);
+/// Counts in [`DataCore::sources`] until it is dropped.
+struct Source<'c>(&'c DataCore, NodeId);
 
 impl<'c> Source<'c> {
-    fn count(core: &'c Core, node: NodeId) -> Self {
+    fn count(core: &'c DataCore, node: NodeId) -> Self {
         *core.sources.lock().entry(node).or_default() += 1;
         Self(core, node)
     }
@@ -172,7 +176,7 @@ fn displace(store: &BlockStore, block: BlockRef) -> Result<(), StoreError> {
 }
 
 /// Stores a block that was fetched.
-async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
+async fn store(core: &DataCore, block: BlockRef, data: Bytes, from: &str) -> Result<(), String> {
     // Enforce the rate limit: store the block at once, but do not return before `due`. Until then, this fetch
     // counts as one of the running fetches, and so holds back later ones.
     let due = core.catch_up.book(core.time_for(block.len));
@@ -191,7 +195,7 @@ async fn store(core: &Core, block: BlockRef, data: Bytes, from: &str) -> Result<
 
 /// Assembles the block from its sectors. Each sector comes from any member that has it intact, this server
 /// included: replicas are seldom damaged in the same place.
-async fn put_together(core: &Core, members: &[DataNode], block: BlockRef) -> Option<Bytes> {
+async fn put_together(core: &DataCore, members: &[DataNode], block: BlockRef) -> Option<Bytes> {
     let mut whole = BytesMut::with_capacity(block.len as usize);
     for offset in (0..block.len).step_by(SECTOR_LEN as usize) {
         let len = SECTOR_LEN.min(block.len - offset);
@@ -208,7 +212,7 @@ async fn put_together(core: &Core, members: &[DataNode], block: BlockRef) -> Opt
 }
 
 /// The whole block from `member`, verified.
-async fn get_all(core: &Core, member: &DataNode, block: BlockRef) -> Result<Bytes, RpcError> {
+async fn get_all(core: &DataCore, member: &DataNode, block: BlockRef) -> Result<Bytes, RpcError> {
     let data = search::until_admitted(|| get(core, member, block, 0, block.len)).await?;
     let found = Checksum::of(&data);
     if found != block.checksum {

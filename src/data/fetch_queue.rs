@@ -48,9 +48,9 @@ impl FetchQueue {
     }
 
     fn rank(&self, group: GroupId) -> Rank {
-        spare_count(&self.map, self.node, group)
-            .filter(|_| !self.hopeless.contains(&group))
-            .unwrap_or(Rank::MAX)
+        let spares =
+            if self.hopeless.contains(&group) { None } else { spare_count(&self.map, self.node, group) };
+        spares.unwrap_or(Rank::MAX)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -34,7 +34,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Which keys and tokens are valid, as the metadata servers last said.
 #[derive(Debug)]
-pub(super) struct Guard {
+pub(super) struct TokenGuard {
     /// This server's own key.
     own: Option<Key>,
     trust: RwLock<Option<Arc<Trust>>>,
@@ -43,7 +43,7 @@ pub(super) struct Guard {
     locks: LockGuard,
 }
 
-impl Guard {
+impl TokenGuard {
     pub(super) fn new(own: Option<Key>) -> Self {
         Self {
             own,
@@ -51,6 +51,15 @@ impl Guard {
             asked: tokio::sync::Mutex::default(),
             locks: LockGuard::default(),
         }
+    }
+
+    /// False if `key` may read and store any block.
+    pub(super) fn restricts(&self, key: &KeyInfo) -> bool {
+        // While a cluster is changing over to keys, this server still allows keyless clients, and the
+        // metadata servers might not be issuing tokens yet. During that time, only a confined key needs a
+        // token.
+        let is_open = !key.is_confined() && self.own.as_ref().is_some_and(Key::allows_keyless);
+        key.role != KeyRole::Server && !is_open
     }
 
     pub(super) async fn admit(
@@ -72,11 +81,7 @@ impl Guard {
             let key = format!("{} ({})", key.name, key.serial);
             logs::info!(key = key.as_str(), from = %from.remote.ip(), order = ?request, "order received");
         }
-        // While a cluster is changing over to keys, this server still allows keyless clients, and the
-        // metadata servers might not be issuing tokens yet. During that time, only a confined key needs a
-        // token.
-        let is_open = !key.is_confined() && self.own.as_ref().is_some_and(Key::allows_keyless);
-        if key.role == KeyRole::Server || is_open || *request == DataRequest::Status {
+        if !self.restricts(key) || *request == DataRequest::Status {
             return Ok(());
         }
         let generation = token.map_or(0, |token| token.generation);

@@ -29,12 +29,13 @@ use parking_lot::Mutex;
 
 use super::client_load::give_way;
 use super::compare::{self, PAGE, PAGE_TIMEOUT, Wanted};
-use super::core::Core;
+use super::core::DataCore;
 use super::meta_servers::unexpected;
-use super::runner::{self, Job};
+use super::runner::{self, DataJob};
 use super::store::StoredBlock;
 use super::worker::{Woken, Worker};
 use super::{reclaim, search};
+use crate::net::Capabilities;
 use crate::placement::{Quorum, domain_count, is_absent};
 use crate::runtime::{self, StopSignal};
 use crate::types::sites::Sites;
@@ -52,33 +53,33 @@ const BATCH_TRANSFERS: usize = 2;
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 
 /// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     runner::run(core, stop, HandOver).await;
 }
 
 struct HandOver;
 
-impl Job for HandOver {
+impl DataJob for HandOver {
     const RETRY: Duration = RETRY_PERIOD;
 
-    fn worker(core: &Core) -> &Worker {
+    fn worker(core: &DataCore) -> &Worker {
         &core.hand_over
     }
 
-    fn is_ready(core: &Core) -> bool {
+    fn is_ready(core: &DataCore) -> bool {
         runner::may_delete(core, &core.hand_over)
     }
 
     /// An interrupted pass leaves blocks in `core.marked`. That is intended: their deletion may still be
     /// running, so no other server may rely on them.
-    async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
+    async fn pass(&mut self, core: &DataCore, _: Woken) -> Result<Duration, RpcError> {
         let worker = &core.hand_over;
         match pass(core).await {
             Ok(left) => {
                 worker.say(format!("waits; {left} blocks stay until their new servers have them"));
                 Ok(if left > 0 { runner::retry(worker, RETRY_PERIOD) } else { runner::period(worker) })
             }
-            Err(RpcError::Refused { .. }) => {
+            Err(error) if Capabilities::is_older_program(&error) => {
                 worker.say("waits for metadata servers with a newer program");
                 Ok(runner::PERIOD)
             }
@@ -89,8 +90,9 @@ impl Job for HandOver {
 
 /// Hands over the stored blocks that belong elsewhere. Returns the number of blocks that this server should
 /// delete but could not delete yet.
-pub(super) async fn pass(core: &Core) -> Result<u64, RpcError> {
-    let (worker, map) = (&core.hand_over, core.map());
+pub(super) async fn pass(core: &DataCore) -> Result<u64, RpcError> {
+    let worker = &core.hand_over;
+    let map = core.map();
     let mut pass = Pass {
         core,
         cluster: core.store.cluster(),
@@ -124,7 +126,7 @@ pub(super) async fn pass(core: &Core) -> Result<u64, RpcError> {
 }
 
 struct Pass<'c> {
-    core: &'c Core,
+    core: &'c DataCore,
     /// This server's cluster when the pass began. If the server switches to a restored cluster, the pass
     /// deletes no more blocks.
     cluster: Option<ClusterId>,
@@ -149,7 +151,8 @@ impl Pass<'_> {
             MetaReply::Homes(homes) if homes.len() == page.len() => homes,
             other => return Err(unexpected(&other)),
         };
-        let (mut unused, mut displaced) = (Vec::new(), Vec::new());
+        let mut unused = Vec::new();
+        let mut displaced = Vec::new();
         for (StoredBlock { id, len, checksum }, home) in page.into_iter().zip(homes) {
             match home {
                 // The stayers have other bytes under this id, so their replicas prove nothing.
@@ -197,9 +200,13 @@ impl Pass<'_> {
             );
         }
         batches.sort_by_key(|(turn, ..)| std::cmp::Reverse(*turn));
-        let (this, outcome) = (&*self, &Mutex::new(Ok(())));
+        let this = &*self;
+        let outcome = &Mutex::new(Ok(()));
         let next = || {
-            let (_, batch, stayers) = batches.pop().filter(|_| outcome.lock().is_ok())?;
+            let (_, batch, stayers) = batches.pop()?;
+            if outcome.lock().is_err() {
+                return None;
+            }
             Some(async move {
                 if let Err(error) = this.give_up(&batch, &stayers).await {
                     *outcome.lock() = Err(error);
@@ -260,7 +267,7 @@ impl Pass<'_> {
 
 /// The ids of the `blocks` for which `server` has a good replica that it is not about to delete.
 async fn good_on(
-    core: &Core,
+    core: &DataCore,
     server: &DataNode,
     blocks: &[BlockRef],
     deep: bool,
@@ -281,7 +288,7 @@ async fn good_on(
 /// Copies an unpublished block to `replica_count` other servers, and returns these servers. Prefers servers
 /// that already have the block. The block is sent even to such a server, because the put repairs that
 /// server's replica if the replica is damaged.
-async fn lodge(core: &Core, block: BlockRef) -> Result<Vec<NodeId>, String> {
+async fn lodge(core: &DataCore, block: BlockRef) -> Result<Vec<NodeId>, String> {
     let map = core.map();
     // With sites, the copies stay in this one: the other site has its own.
     let all = usize::from(map.layout.replica_count);
@@ -351,7 +358,8 @@ mod tests {
             sites.state = state;
             witnesses(Some(&sites), NodeId(node), stayers.iter().copied().map(NodeId).collect()).len()
         };
-        let (even, alone) = ([101, 102, 104, 105], SiteState::Only(Site::First));
+        let even = [101, 102, 104, 105];
+        let alone = SiteState::Only(Site::First);
         assert_eq!(
             [count(alone, 103, &even), count(alone, 106, &even), count(SiteState::InStep, 103, &even)],
             [2, 4, 4]

@@ -2,7 +2,7 @@
 //! cannot be deleted, blocks that cannot be fetched, metadata that went back, and a data server that does not
 //! answer at its address.
 //!
-//! Each failed check is a `Trouble`. It appears in this server's status, and is sent to the leader.
+//! Each failed check is a `Finding`. It appears in this server's status, and is sent to the leader.
 //! Holds: each trouble comes with advice; the leader hears of a change within seconds, and a new leader hears
 //! of the current troubles as quickly.
 //! Not here: how troubles affect the health of the cluster (`meta/status/health`).
@@ -15,14 +15,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::core::{Core, Whole};
+use super::core::{DataCore, Whole};
 use super::meta_servers::MetaChannels;
 use super::store::DirectoryUsage;
-use super::{disk_troubles, history_check};
+use super::{compat, disk_troubles, history_check};
+use crate::net::Feature;
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, ClusterMap, DataNode, NodeId, NodeState, SessionId, codec};
 use crate::wire::RpcError;
-use crate::wire::message::{DataRequest, MetaReply, MetaRequest, TROUBLES_MAX, Trouble, kind};
+use crate::wire::health::{Finding, HealthCode};
+use crate::wire::message::{DataRequest, MetaRequest, TROUBLES_MAX, kind};
 
 /// Time between two checks of the directories.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -37,7 +39,7 @@ const FAILURES_MIN: u32 = 2;
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
 /// Looks for troubles and reports them to the leader, until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     let mut failures: BTreeMap<NodeId, u32> = BTreeMap::new();
     // The leader may still have the troubles of an earlier process.
     let mut is_cleared = false;
@@ -63,12 +65,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             // Troubles are repeated, because a new leader would not know them.
             if !is_cleared || !now.is_empty() {
                 is_cleared = false;
-                let troubles = MetaRequest::Troubles { node: core.node, troubles: now.clone() };
-                match core.meta.ask(&troubles).await {
-                    Ok((MetaReply::Done, _)) => is_cleared = now.is_empty(),
-                    // Metadata servers of the previous release do not know this request, and refuse it. Treat
-                    // the troubles as delivered then.
-                    Ok(_) | Err(RpcError::Refused { .. }) => is_cleared = now.is_empty(),
+                match report(&core.meta, core.node, &now).await {
+                    Ok(()) => is_cleared = now.is_empty(),
                     Err(error) => {
                         logs::debug!(%error, "cannot report this server's troubles to the leader")
                     }
@@ -81,8 +79,21 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
+/// Tells the leader the current troubles of the server `node`.
+async fn report(meta: &MetaChannels, node: NodeId, troubles: &[Finding]) -> Result<(), RpcError> {
+    if meta.capabilities.offers(Feature::Findings) {
+        let json =
+            serde_json::to_string(troubles).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+        match meta.ask(&MetaRequest::Findings { node, json }).await {
+            Err(error) if meta.capabilities.learn_lack(Feature::Findings, &error) => {}
+            answer => return answer.map(drop),
+        }
+    }
+    compat::report_troubles(meta, node, troubles).await
+}
+
 /// What is wrong now, given the state of the directories.
-pub(super) fn failing(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
+pub(super) fn failing(core: &DataCore, usage: &[DirectoryUsage]) -> Vec<Finding> {
     // Only the first troubles may fit into a report, and this one decides the health of the cluster.
     let mut troubles = Vec::from_iter(history_check::trouble(core));
     troubles.extend(disk_troubles::of_store(core, usage));
@@ -90,55 +101,71 @@ pub(super) fn failing(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
     troubles.extend(super::scrub::trouble(core));
     let leftover_count = core.store.leftover_count();
     if leftover_count > 0 {
-        troubles.push(Trouble {
-            what: format!("data server {} cannot delete {leftover_count} files", core.config.name),
-            hint: "look at its log, and free some space if its disk is full: the server keeps trying".into(),
-        });
+        troubles.push(
+            Finding::new(
+                HealthCode::DeletionsFailing,
+                format!("data server {} cannot delete {leftover_count} files", core.config.name),
+                "look at its log, and free some space if its disk is full: the server keeps trying",
+            )
+            .on([core.node]),
+        );
     }
-    troubles.extend(of_catch_up(&core.config.name, &core.whole.lock()));
+    troubles
+        .extend(of_catch_up(&core.config.name, &core.whole.lock()).map(|trouble| trouble.on([core.node])));
     troubles.extend(core.uncallable.lock().iter().cloned());
     troubles
 }
 
-fn of_catch_up(server: &str, whole: &Whole) -> Option<Trouble> {
+fn of_catch_up(server: &str, whole: &Whole) -> Option<Finding> {
     if whole.futile_count >= FAILURES_MIN && whole.lacks_room {
-        return Some(Trouble {
-            what: format!("data server {server} has no room for {} blocks that it lacks", whole.lacking),
-            hint: "free some space, or add a disk with `pohmelfs disk add` on its host: the server then fetches them".into(),
-        });
+        return Some(Finding::new(
+            HealthCode::FetchLacksRoom,
+            format!("data server {server} has no room for {} blocks that it lacks", whole.lacking),
+            "free some space, or add a disk with `pohmelfs disk add` on its host: the server then fetches \
+             them",
+        ));
     }
-    (whole.futile_count >= FAILURES_MIN).then(|| Trouble {
-        what: format!("data server {server} keeps failing to fetch {} blocks, which may be lost", whole.lacking),
-        hint: "waiting does not help: `pohmelfs workers` shows the error. Bring back missing servers and disks, or make \
-               room. `pohmelfs check` names the files whose blocks are lost: restore or remove these"
-            .into(),
+    (whole.futile_count >= FAILURES_MIN).then(|| {
+        Finding::new(
+            HealthCode::FetchFailing,
+            format!(
+                "data server {server} keeps failing to fetch {} blocks, which may be lost",
+                whole.lacking
+            ),
+            "waiting does not help: mend the error that `pohmelfs workers` shows, bring back missing \
+             servers and disks, or restore or remove the files that `pohmelfs check` names",
+        )
     })
 }
 
 /// A trouble if the heartbeats of this server have had no answer for so long that the cluster counts it as
 /// down, unless the metadata servers are down themselves.
-pub(super) fn of_contact(core: &Core) -> Option<Trouble> {
+pub(super) fn of_contact(core: &DataCore) -> Option<Finding> {
     let standing = core.standing.lock();
     let silence = standing.answered_at?.elapsed();
-    (silence > CUT_OFF_AFTER + Duration::from_millis(core.config.timers.heartbeat_ms)).then(|| Trouble {
-        what: format!(
-            "no metadata server has answered data server {} for {} s{}",
-            core.config.name,
-            silence.as_secs(),
-            standing.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default()
-        ),
-        hint: "check the network of its machine, and that a majority of the metadata servers runs".into(),
+    (silence > CUT_OFF_AFTER + Duration::from_millis(core.config.timers.heartbeat_ms)).then(|| {
+        Finding::new(
+            HealthCode::DataServerCutOff,
+            format!(
+                "no metadata server has answered data server {} for {} s{}",
+                core.config.name,
+                silence.as_secs(),
+                standing.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default()
+            ),
+            "check the network of its machine, and that a majority of the metadata servers runs",
+        )
+        .on([core.node])
     })
 }
 
 /// Keeps telling the leader that this server is starting, so that it is not given up meanwhile.
 pub(super) async fn announce_start(meta: &MetaChannels, node: NodeId, name: &str) -> Infallible {
     let what = format!("data server {name} is starting");
-    let troubles = vec![Trouble { what, hint: "wait: it reads its directories".into() }];
-    let request = MetaRequest::Troubles { node, troubles };
+    let troubles =
+        [Finding::new(HealthCode::DataServerStarting, what, "wait: it reads its directories").on([node])];
     loop {
         runtime::sleep(PERIOD).await;
-        if let Err(error) = meta.ask(&request).await {
+        if let Err(error) = report(meta, node, &troubles).await {
             logs::debug!(%error, "cannot tell the leader that this server is starting");
         }
     }
@@ -157,7 +184,7 @@ fn others(map: &ClusterMap, own: NodeId) -> Vec<&DataNode> {
 
 /// Calls the other data servers. Returns a trouble for each server that has failed to answer several times in
 /// a row.
-pub(super) async fn call_others(core: &Core, failures: &mut BTreeMap<NodeId, u32>) -> Vec<Trouble> {
+pub(super) async fn call_others(core: &DataCore, failures: &mut BTreeMap<NodeId, u32>) -> Vec<Finding> {
     let map = core.map();
     let others = others(&map, core.node);
     let answers = join_all(others.iter().map(|node| is_called(core, node))).await;
@@ -167,22 +194,26 @@ pub(super) async fn call_others(core: &Core, failures: &mut BTreeMap<NodeId, u32
         let count = failures.entry(node.node).or_default();
         *count = if is_called { 0 } else { count.saturating_add(1) };
         if *count >= FAILURES_MIN {
-            troubles.push(Trouble {
-                what: format!(
-                    "data server {} is up, but does not answer other data servers at its address {}",
-                    node.name, node.address
-                ),
-                hint: "correct `advertise` in its configuration, or repair the network between the data servers: blocks are \
-                       neither written to it nor read from it"
-                    .to_owned(),
-            });
+            troubles.push(
+                Finding::new(
+                    HealthCode::DataServerUnreachable,
+                    format!(
+                        "data server {} is up, but does not answer other data servers at its address {}",
+                        node.name, node.address
+                    ),
+                    "check the routes and firewalls between the data servers, and `advertise` in its \
+                     configuration",
+                )
+                .on([node.node])
+                .causing("whoever cannot reach it neither sends it blocks nor fetches any from it"),
+            );
         }
     }
     troubles
 }
 
 /// True if `node` answers at its address, even with an error.
-async fn is_called(core: &Core, node: &DataNode) -> bool {
+async fn is_called(core: &DataCore, node: &DataNode) -> bool {
     let nothing = BlockId { session: SessionId(0), index: 0 };
     let Ok(meta) = codec::encode(&DataRequest::Stat { id: nothing }) else { return true };
     let answer =

@@ -13,14 +13,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::core::Core;
+use super::compat;
+use super::core::DataCore;
 use super::meta_servers::unexpected;
 use super::store::{HighWaterMark, StoreError};
+use crate::net::Capabilities;
 use crate::runtime::{self, Failures};
-use crate::types::{Cred, Epoch, LogIndex, Query};
+use crate::types::LogIndex;
 use crate::wire::RpcError;
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
-use crate::wire::message::{MetaReply, MetaRequest, Reading, Trouble};
+use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::status::TroubleStatus;
 
 /// Time between two looks, and shortest time between two signatures. Each signature costs a command and two
@@ -31,12 +34,12 @@ const IN_ALL_EVERY: u64 = 32;
 /// Metadata can lose the last [`PERIOD`] without an alarm. A server stores fewer blocks than this meanwhile.
 pub(super) const ABOVE_HIGH_WATER_MAX: usize = 16_384;
 
-const HINT: &str = "stop the metadata servers, and start them with their newest directories. If they have those, or \
+const HINT: &str = "stop the metadata servers, and start them with their newest directories; if they have those, or \
                     if the newer files are to be given up, run `pohmelfs cluster accept-older-state`";
 
 /// Runs this task until the server stops. An interrupted round leaves a high-water mark that is older than
 /// the state, which raises no alarm.
-pub(super) async fn run(core: Arc<Core>) {
+pub(super) async fn run(core: Arc<DataCore>) {
     let failures = Failures::new();
     loop {
         let signs = runtime::timeout(PERIOD, core.blocks_changed.notified()).await.is_ok();
@@ -57,7 +60,7 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-async fn round(core: &Core, signs: bool) -> Result<(), RpcError> {
+async fn round(core: &DataCore, signs: bool) -> Result<(), RpcError> {
     let high_water = &mut *core.high_water.lock().await;
     let covered = if signs { core.unsigned.lock().len() } else { 0 };
     let looked = async {
@@ -79,37 +82,35 @@ async fn round(core: &Core, signs: bool) -> Result<(), RpcError> {
 }
 
 /// Compares the state with the high-water mark, raises or ends the alarm, and returns the state's log index.
-pub(super) async fn look(core: &Core) -> Result<LogIndex, RpcError> {
+pub(super) async fn look(core: &DataCore) -> Result<LogIndex, RpcError> {
     compare(core, &mut *core.high_water.lock().await).await
 }
 
 /// Succeeds if the state has not gone back. Call this between an answer and the deletion that rests on it.
-pub(super) async fn confirm(core: &Core) -> Result<(), RpcError> {
+pub(super) async fn confirm(core: &DataCore) -> Result<(), RpcError> {
     refuse_if_back(core)?;
     look(core).await?;
     refuse_if_back(core)
 }
 
 /// Fails while the alarm lasts.
-pub(super) fn refuse_if_back(core: &Core) -> Result<(), RpcError> {
-    trouble(core).map_or(Ok(()), |Trouble { what, hint }| {
-        Err(RpcError::StoreFailed { reason: format!("{what}: {hint}") })
-    })
+pub(super) fn refuse_if_back(core: &DataCore) -> Result<(), RpcError> {
+    trouble(core).map_or(Ok(()), |alarm| Err(RpcError::StoreFailed { reason: alarm.to_string() }))
 }
 
 /// The alarm, for the status.
-pub(super) fn trouble(core: &Core) -> Option<Trouble> {
+pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
     let index = (*core.alarm.lock())?;
     let what = format!(
         "{}: data server {} has seen a newer one (log index {index}), and neither deletes nor takes blocks",
         TroubleStatus::WENT_BACK,
         core.config.name
     );
-    Some(Trouble { what, hint: HINT.into() })
+    Some(Finding::new(HealthCode::MetadataWentBack, what, HINT).on([core.node]))
 }
 
 /// Takes the present state as the right one. False if it was not in question.
-pub(super) async fn accept(core: &Core) -> Result<bool, RpcError> {
+pub(super) async fn accept(core: &DataCore) -> Result<bool, RpcError> {
     let high_water = &mut *core.high_water.lock().await;
     compare(core, high_water).await?;
     if !core.went_back() {
@@ -135,13 +136,15 @@ pub(super) async fn accept(core: &Core) -> Result<bool, RpcError> {
 }
 
 /// The caller holds the lock of the mark from before the question, so answers cannot overtake each other.
-async fn compare(core: &Core, high_water: &mut HighWaterMark) -> Result<LogIndex, RpcError> {
+async fn compare(core: &DataCore, high_water: &mut HighWaterMark) -> Result<LogIndex, RpcError> {
     let cluster = core.store.cluster().unwrap_or_default();
     if high_water.mark.cluster != cluster {
         // A restore from a dump begins a new history, and has a grace of its own.
-        (high_water.mark, high_water.is_in_doubt) = (Mark { cluster, ..Mark::default() }, false);
+        high_water.mark = Mark { cluster, ..Mark::default() };
+        high_water.is_in_doubt = false;
     }
-    let (seen, now) = (high_water.mark, ask(core, high_water.mark).await?);
+    let seen = high_water.mark;
+    let now = ask(core, high_water.mark).await?;
     if now.signature < seen.signature || high_water.is_in_doubt {
         set_alarm(core, Some(seen.index));
     } else if now.index < seen.index {
@@ -155,18 +158,18 @@ async fn compare(core: &Core, high_water: &mut HighWaterMark) -> Result<LogIndex
     Ok(now.index)
 }
 
-fn set_alarm(core: &Core, alarm: Option<LogIndex>) {
+fn set_alarm(core: &DataCore, alarm: Option<LogIndex>) {
     if std::mem::replace(&mut *core.alarm.lock(), alarm) == alarm {
         return;
     }
     match trouble(core) {
-        Some(Trouble { what, hint }) => logs::error!("{what}: {hint}"),
+        Some(alarm) => logs::error!("{alarm}"),
         None => logs::info!("this server relies on the metadata again"),
     }
     core.forget_state();
 }
 
-async fn keep(core: &Core, high_water: &mut HighWaterMark, in_all: bool) {
+async fn keep(core: &DataCore, high_water: &mut HighWaterMark, in_all: bool) {
     static FAILURES: Failures = Failures::new();
     high_water.serial += 1;
     let high_water = *high_water;
@@ -180,36 +183,21 @@ async fn keep(core: &Core, high_water: &mut HighWaterMark, in_all: bool) {
 }
 
 /// Raises the signature in the state past `above`, if it is at least `from`.
-async fn sign(core: &Core, from: u64, above: u64) -> Result<(), RpcError> {
+async fn sign(core: &DataCore, from: u64, above: u64) -> Result<(), RpcError> {
     let sign = HistoryRequest::Sign { node: core.node, from, to: above.saturating_add(1) };
     match core.meta.ask(&MetaRequest::History(sign)).await {
         // The next look shows the outcome. Older programs refuse the request.
-        Ok(_) | Err(RpcError::Refused { .. }) => Ok(()),
+        Ok(_) => Ok(()),
+        Err(error) if Capabilities::is_older_program(&error) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-async fn ask(core: &Core, seen: Mark) -> Result<Mark, RpcError> {
+async fn ask(core: &DataCore, seen: Mark) -> Result<Mark, RpcError> {
     match core.meta.ask(&MetaRequest::History(HistoryRequest::Look(core.node))).await {
         Ok((MetaReply::History(HistoryReply::Mark(mark)), _)) if mark.cluster == seen.cluster => Ok(mark),
         Ok((other, _)) => Err(unexpected(&other)),
-        Err(RpcError::Refused { .. }) if seen.signature == 0 => ask_older_program(core, seen).await,
-        Err(RpcError::Refused { reason }) => Err(RpcError::NotReady {
-            reason: format!(
-                "a metadata server runs a program that is too old for the newest state: upgrade it ({reason})"
-            ),
-        }),
+        Err(error) if Capabilities::is_older_program(&error) => compat::history_mark(core, seen).await,
         Err(error) => Err(error),
-    }
-}
-
-/// Release 0.2 tells its log index with the answer to any query. Release 0.1 does not, and is believed.
-async fn ask_older_program(core: &Core, seen: Mark) -> Result<Mark, RpcError> {
-    let query = Query::Map { newer_than: Epoch(u64::MAX) };
-    let request =
-        MetaRequest::Query { cred: Cred::root(), query, epoch: core.map().epoch, reading: Reading::Exact };
-    match core.meta.ask(&request).await?.0 {
-        MetaReply::Answered { as_of, .. } => Ok(Mark { index: as_of.unwrap_or(seen.index), ..seen }),
-        other => Err(unexpected(&other)),
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::{search, shards};
 use crate::runtime;
 use crate::types::sites::Sites;
@@ -28,27 +28,31 @@ fn importer<'m>(map: &'m ClusterMap, sites: &Sites, node: NodeId, block: BlockRe
     let near = stayers.filter(|stayer| sites.site_of(**stayer) == sites.site_of(node));
     let up =
         Vec::from_iter(near.filter_map(|stayer| map.data.get(stayer)).filter(|s| s.state.takes_blocks()));
-    up.get((block.checksum.0 as usize).checked_rem(up.len())?).copied().filter(|_| block.code().is_none())
+    if block.code().is_some() {
+        return None;
+    }
+    up.get((block.checksum.0 as usize).checked_rem(up.len())?).copied()
 }
 
-/// Returns when the importer has the block or has failed, and at once if this server is the importer.
-pub(super) async fn ask_importer(core: &Core, sites: &Sites, block: BlockRef) {
+/// Returns the importer once it has the block. `None` if it has failed, or if it is this server.
+pub(super) async fn ask_importer(core: &DataCore, sites: &Sites, block: BlockRef) -> Option<NodeId> {
     let is_away = |member: &DataNode| sites.is_absent(member.node) && !member.state.answers();
     if sites.is_absent(core.node) && core.map().members(block.group).any(is_away) {
         runtime::sleep(RETURN_TIME).await;
     }
-    let (map, request) = (core.map(), DataRequest::Import { block });
-    let Some(server) = importer(&map, sites, core.node, block).filter(|s| s.node != core.node) else {
-        return;
-    };
+    let map = core.map();
+    let request = DataRequest::Import { block };
+    let server = importer(&map, sites, core.node, block).filter(|s| s.node != core.node)?;
     let ask = || search::call(core, server, &request, Bytes::new(), core.timeout());
     if let Err(error) = search::until_admitted(ask).await {
         logs::debug!(block = %block.id, %error, "a neighbour has not imported a block");
+        return None;
     }
+    Some(server.node)
 }
 
 /// Computes `shard` in the other site if this one has too few shards of `block`, and otherwise here.
-pub(super) async fn rebuild(core: &Core, block: BlockRef, shard: BlockRef) -> Result<Bytes, RpcError> {
+pub(super) async fn rebuild(core: &DataCore, block: BlockRef, shard: BlockRef) -> Result<Bytes, RpcError> {
     let map = core.map();
     let mut far =
         Vec::from_iter(map.members(block.group).filter(|m| m.state.answers() && core.is_far(m.node)));
@@ -73,7 +77,7 @@ pub(super) async fn rebuild(core: &Core, block: BlockRef, shard: BlockRef) -> Re
 }
 
 /// True if the other keepers in this site have enough shards of `block`.
-async fn is_readable_near(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
+async fn is_readable_near(core: &DataCore, map: &ClusterMap, block: BlockRef) -> bool {
     let mut asked = Vec::new();
     for shard in block.shards() {
         let keeper =
@@ -93,7 +97,8 @@ mod tests {
 
     #[test]
     fn the_stayers_of_a_site_agree_on_an_importer_that_is_up() {
-        let ((mut map, sites), block) = (two_sites("a1 a2 b1 b2 b3"), block(1, 10).0);
+        let (mut map, sites) = two_sites("a1 a2 b1 b2 b3");
+        let block = block(1, 10).0;
         map.groups
             .insert(block.group, Group { group: block.group, members: (101..=105).map(NodeId).collect() });
         let importers = |map: &ClusterMap, node| {

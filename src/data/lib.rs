@@ -14,7 +14,7 @@
 //!
 //! Holds: the server starts and serves the blocks it has, even if no other server answers; a block is deleted
 //! only after a metadata server has said that nothing refers to it, or after other data servers have verified
-//! their own replicas of it. `docs/data-on-disk.md` lists every deletion with its proof.
+//! their own replicas of it. Decision 0096 lists every deletion with its proof.
 //! Not here: which blocks should be stored. The metadata servers know that and are asked through `wire`.
 
 #[cfg(test)]
@@ -27,6 +27,7 @@ mod catch_up;
 mod chunks;
 mod client_load;
 mod compare;
+mod compat;
 mod compose;
 mod core;
 mod directories;
@@ -40,11 +41,13 @@ mod health_checks;
 mod history_check;
 mod import;
 mod import_turns;
+mod late_replicas;
 mod lock_guard;
 mod membership;
 mod meta_servers;
 mod mirrors;
 mod new_store_check;
+mod published_guard;
 mod reclaim;
 mod recovery_throttle;
 mod relay;

@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn under_locks_an_admin_stores_only_own_blocks_and_changes_no_disk() {
-        let (guard, session) = (LockGuard::default(), SessionId(5));
+        let guard = LockGuard::default();
+        let session = SessionId(5);
         let [own, other] = [1, 2].map(|serial| KeyInfo::new(KeySerial(serial), "a", KeyRole::Admin));
         let put = DataRequest::Put { id: BlockId { session, index: 1 }, checksum: Checksum(0) };
         let disk = DataRequest::Disk { path: "/a".into(), order: DiskOrder::GiveUp };

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::core::{Core, REMOVED, Standing};
+use super::core::{DataCore, REMOVED, RegistrationState};
 use super::disk_troubles::Adviser;
 use super::meta_servers::unexpected;
 use super::store::StoreError;
 use super::{history_check, new_store_check};
+use crate::net::Capabilities;
 use crate::placement::domain_count;
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::{
@@ -66,9 +67,10 @@ enum Problem {
 }
 
 /// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     let period = Duration::from_millis(core.config.timers.heartbeat_ms);
-    let (backoff, mut pause) = (Backoff::new(period, REGISTER_PAUSE_MAX), period);
+    let backoff = Backoff::new(period, REGISTER_PAUSE_MAX);
+    let mut pause = period;
     let failures = Failures::new();
     loop {
         let registered = core.standing.lock().registered_with.is_some();
@@ -85,7 +87,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             Err(problem @ (Problem::Replaced { .. } | Problem::Taken { .. })) => {
                 logs::error!(reason = %problem, "another data server has taken the id of this one");
                 *core.standing.lock() =
-                    Standing { problem: Some(problem.to_string()), ..Standing::default() };
+                    RegistrationState { problem: Some(problem.to_string()), ..RegistrationState::default() };
                 tokio::select! {
                     () = stop.stopped() => return,
                     // `take_back` ends with a registration. If that is interrupted, the server registers at
@@ -108,14 +110,14 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 }
 
 /// Logs the problem, and keeps it for the status.
-fn note(core: &Core, problem: &Problem, failures: &Failures) {
+fn note(core: &DataCore, problem: &Problem, failures: &Failures) {
     if let Some(failures) = failures.failed(problem) {
         logs::warn!(reason = %problem, failures, "metadata servers cannot be reached, or refuse this server; trying again");
     }
     core.standing.lock().problem = Some(problem.to_string());
 }
 
-async fn register(core: &Core) -> Result<(), Problem> {
+async fn register(core: &DataCore) -> Result<(), Problem> {
     let capacity = capacity(core).await;
     let spec = NodeSpec {
         node: core.node,
@@ -172,8 +174,9 @@ async fn register(core: &Core) -> Result<(), Problem> {
 }
 
 /// What a refused registration means, by the newest map.
-fn refusal(core: &Core, error: FsError) -> Problem {
-    let (map, node) = (core.map(), core.node);
+fn refusal(core: &DataCore, error: FsError) -> Problem {
+    let map = core.map();
+    let node = core.node;
     let holder =
         map.data.get(&node).filter(|own| own.address != core.address && own.name == core.config.name);
     match (holder.map(|holder| holder.address.clone()), error) {
@@ -189,7 +192,7 @@ fn refusal(core: &Core, error: FsError) -> Problem {
 
 /// Called after another data server has registered under this server's id. Waits until that server is down,
 /// then registers again. Meanwhile, keeps telling the cluster that two servers have the same id.
-async fn take_back(core: &Core) {
+async fn take_back(core: &DataCore) {
     let two = MetaRequest::Replaced { node: core.node, address: core.address.clone() };
     loop {
         if let Err(error) = core.meta.ask(&two).await {
@@ -211,7 +214,7 @@ async fn take_back(core: &Core) {
 
 /// Returns the capacity of the store. This call bypasses the queue of store calls: if it waited in a long
 /// queue, the heartbeat would be late, and the cluster would consider this server silent.
-async fn capacity(core: &Core) -> Capacity {
+async fn capacity(core: &DataCore) -> Capacity {
     let store = core.store.clone();
     let look = move || (store.capacity(), store.distrust_failed());
     let (capacity, has_failed) = runtime::blocking("capacity", look).await;
@@ -227,14 +230,14 @@ async fn capacity(core: &Core) -> Capacity {
 /// Notes that this server was out of touch with the cluster. It can no longer assume that it has all its
 /// blocks, because clients may have stored some without it. Nor can it assume that its workers may run,
 /// because an operator may have paused them. And metadata that went back may have reused the newest ids.
-fn note_absence(core: &Core) {
+fn note_absence(core: &DataCore) {
     core.dispute_if_interrupted();
     core.dispute_newest(history_check::ABOVE_HIGH_WATER_MAX);
     core.whole.lock().was_away();
     core.workers().iter().for_each(|worker| worker.was_away());
 }
 
-async fn heartbeat(core: &Core) -> Result<(), Problem> {
+async fn heartbeat(core: &DataCore) -> Result<(), Problem> {
     let capacity = capacity(core).await;
     let load = core.load();
     let report = NodeReport { node: core.node, capacity, load };
@@ -277,7 +280,7 @@ async fn heartbeat(core: &Core) -> Result<(), Problem> {
 }
 
 /// Takes a new map together with its sites. Only a map with two failure domains can have servers in both.
-async fn learn(core: &Core, mut map: ClusterMap) -> Result<(), RpcError> {
+async fn learn(core: &DataCore, mut map: ClusterMap) -> Result<(), RpcError> {
     let count =
         domain_count(&map, map.data.values().filter(|s| s.state != NodeState::Removed).map(|s| &s.node));
     let mut sites = None;
@@ -286,7 +289,7 @@ async fn learn(core: &Core, mut map: ClusterMap) -> Result<(), RpcError> {
             Ok((MetaReply::Sites(SitesReply::Map(Some(both))), _)) => (map, sites) = *both,
             Ok((other, _)) => return Err(unexpected(&other)),
             // A cluster with metadata servers of an older release has no sites.
-            Err(RpcError::Refused { .. }) => {}
+            Err(error) if Capabilities::is_older_program(&error) => {}
             Err(error) => return Err(error),
         }
     }
@@ -295,7 +298,7 @@ async fn learn(core: &Core, mut map: ClusterMap) -> Result<(), RpcError> {
     Ok(())
 }
 
-async fn fetch_map(core: &Core, epoch: Epoch) -> Result<(), Problem> {
+async fn fetch_map(core: &DataCore, epoch: Epoch) -> Result<(), Problem> {
     let query = MetaRequest::Query {
         cred: Cred::root(),
         query: Query::Map { newer_than: epoch },

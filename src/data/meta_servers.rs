@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::net::{Channel, ChannelOptions, Key};
+use crate::net::{Capabilities, Channel, ChannelOptions, Key};
 use crate::runtime::{self, AdaptiveTimeout};
 use crate::types::{ClusterId, ClusterMap, Level, NodeAddress, NodeId, NodeSpec, RetryClass, Tier, codec};
 use crate::wire::history::HistoryRequest;
@@ -37,6 +37,7 @@ const HEARTBEAT_MAX: Duration = Duration::from_millis(3200);
 /// The metadata servers, and how to introduce this server to them.
 #[derive(Debug)]
 pub(super) struct MetaChannels {
+    pub(super) capabilities: Capabilities,
     state: Mutex<State>,
     key: Option<Key>,
 }
@@ -60,6 +61,10 @@ fn open(address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
     Channel::new(address.clone(), hello.clone(), Class::Metadata, ChannelOptions::with_key(key))
 }
 
+fn is_without_cluster(channel: &Channel) -> bool {
+    channel.is_connected() && channel.peer_cluster().is_none()
+}
+
 impl MetaChannels {
     /// Starts with the configured addresses `given`, in random order, so that not all data servers ask the
     /// same metadata server first.
@@ -75,7 +80,7 @@ impl MetaChannels {
         let channels = given.iter().map(|address| open(address, &hello, key.as_ref())).collect();
         let state =
             State { hello, given, channels, answerer: None, is_interrupted: false, timeouts: HashMap::new() };
-        Self { state: Mutex::new(state), key }
+        Self { capabilities: Capabilities::default(), state: Mutex::new(state), key }
     }
 
     /// True if, since the last call, a request has failed or an answer has come over another connection. The
@@ -142,7 +147,9 @@ impl MetaChannels {
     /// The format level of the cluster, if the preferred server tells it. A failure changes no preference.
     pub(super) async fn level(&self) -> Option<Level> {
         let first = self.state.lock().channels.first().cloned()?;
-        first.peer_program().filter(|program| program.levels.has(Level::JOURNALS))?;
+        if !Capabilities::peer_knows(&first, Level::JOURNALS) {
+            return None;
+        }
         match call(&first, &MetaRequest::Level, ATTEMPT_MAX).await {
             Ok(MetaReply::Level(level)) => Some(level),
             _ => None,
@@ -194,7 +201,8 @@ impl MetaChannels {
         let kind =
             (discriminant(request), matches!(request, MetaRequest::History(HistoryRequest::Sign { .. })));
         let adaptive = self.state.lock().timeouts.entry(kind).or_insert_with(new).clone();
-        let (timeout, began) = (adaptive.get(), runtime::now());
+        let timeout = adaptive.get();
+        let began = runtime::now();
         let outcome = self.round(request, timeout).await;
         match (&outcome, began.elapsed()) {
             // A round may include the timeouts of dead servers, so it proves only that the time was enough.
@@ -215,7 +223,8 @@ impl MetaChannels {
         // `foreign` collects the servers of other clusters, to which `register` may switch. It must not
         // switch while this data server's own cluster may still exist. So if an error comes from a server
         // that might belong to that cluster, the error is kept in `own`, and `foreign` is not returned.
-        let (mut foreign, mut own) = (Vec::new(), None::<RpcError>);
+        let mut foreign = Vec::new();
+        let mut own = None::<RpcError>;
         for channel in channels {
             let error = match call(&channel, request, timeout).await {
                 Ok(reply) => {
@@ -224,8 +233,8 @@ impl MetaChannels {
                 }
                 Err(error) => error,
             };
-            // A refusal is no interruption: an older metadata server refuses every unknown request.
-            self.state.lock().is_interrupted |= !matches!(error, RpcError::Refused { .. });
+            // An older metadata server refuses every unknown request. That is no interruption.
+            self.state.lock().is_interrupted |= !Capabilities::is_older_program(&error);
             self.put_last(&channel);
             match error {
                 // This address leads to another cluster. That may be just one mistake in the configuration,
@@ -233,6 +242,8 @@ impl MetaChannels {
                 RpcError::WrongCluster { server, .. } => foreign.push((channel.address().clone(), server)),
                 RpcError::Unreachable { .. } => {}
                 _ if error.is_wrong_service() => {}
+                // A server with an empty disk has as little of the cluster as one that is down.
+                RpcError::NotReady { .. } if is_without_cluster(&channel) => {}
                 // The leader has said why, which the tie-breaker's refusal must not hide.
                 _ if own.as_ref().is_some_and(RpcError::is_site_unavailable) => {}
                 _ => own = Some(error.clone()),
@@ -240,8 +251,9 @@ impl MetaChannels {
             if error.retry() == RetryClass::Never && !error.is_by_stranger() {
                 return Err(Failed { error, strangers: Vec::new() });
             }
-            // Do not let "unreachable" overwrite a more useful error about a wrong cluster, service or key.
-            if !last.is_by_stranger() || !matches!(error, RpcError::Unreachable { .. }) {
+            // An error about a wrong cluster, service or key is more useful than that of an absent server.
+            let is_absent = matches!(error, RpcError::Unreachable { .. } | RpcError::NotReady { .. });
+            if !last.is_by_stranger() || !is_absent {
                 last = error;
             }
         }

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::client_load::give_way;
-use super::core::Core;
+use super::core::DataCore;
 use super::runner;
 use super::store::{StoreError, StoredBlock};
 use crate::config::DirectoryMode;
 use crate::runtime;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 
 /// Time between two looks at the number of missing mirrors.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u64 = 64;
 
 /// Wakes the job whenever more blocks lack a mirror than before.
-pub(super) async fn watch(core: &Core) {
+pub(super) async fn watch(core: &DataCore) {
     if core.config.mode != DirectoryMode::Mirror {
         return;
     }
@@ -37,8 +37,9 @@ pub(super) async fn watch(core: &Core) {
 }
 
 /// Restores the mirrors for which there is room. True if there were any.
-pub(super) async fn restore(core: &Core) -> bool {
-    let (worker, count) = (&core.disk_balancer, core.store.unmirrored_count());
+pub(super) async fn restore(core: &DataCore) -> bool {
+    let worker = &core.disk_balancer;
+    let count = core.store.unmirrored_count();
     if count == 0 {
         return false;
     }
@@ -46,7 +47,8 @@ pub(super) async fn restore(core: &Core) -> bool {
     worker.say("restores mirrors");
     // A block on the only data server, or with one replica, may have no redundancy left.
     let can_wait = core.map().groups.values().all(|group| group.members.len() > 1);
-    let (done, failed) = (&AtomicU64::new(0), &AtomicU64::new(0));
+    let done = &AtomicU64::new(0);
+    let failed = &AtomicU64::new(0);
     let restore_one = |StoredBlock { id, len, .. }| async move {
         let writing = core.with_store("mirror", move |store| store.restore_mirrors(id));
         let paid = runtime::sleep_until(worker.book(core.time_for(len)));
@@ -71,11 +73,16 @@ pub(super) async fn restore(core: &Core) -> bool {
             && core.store.working_directories().count() > 1
     };
     let mut cursor = Some(None);
-    while let Some(after) = cursor.filter(|_| goes_on()) {
+    while let Some(after) = cursor
+        && goes_on()
+    {
         let (page, next) = core.with_store("list", move |store| store.to_mirror(after)).await;
         let mut page = page.into_iter();
-        runner::each(worker, || core.transfers_max(), || page.next().filter(|_| goes_on()).map(restore_one))
-            .await;
+        let next_restore = || {
+            let block = page.next()?;
+            if goes_on() { Some(restore_one(block)) } else { None }
+        };
+        runner::each(worker, || core.transfers_max(), next_restore).await;
         cursor = next.map(Some);
     }
     let left = core.store.unmirrored_count();
@@ -84,16 +91,21 @@ pub(super) async fn restore(core: &Core) -> bool {
     done.load(Relaxed) > 0
 }
 
-pub(super) fn trouble(core: &Core) -> Option<Trouble> {
+pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
     let count = core.store.unmirrored_count();
     let hint = if core.disk_balancer.is_paused() {
         "run `pohmelfs workers resume shift`: that job restores them"
     } else {
-        "take no working disk out of the server until the job `shift` has restored them. If `pohmelfs workers` \
-         shows no progress, replace its failed disks, free some space, or add a disk with `pohmelfs disk add`"
+        "take no working disk out of the server until the job `shift` has restored them; if `pohmelfs \
+         workers` shows no progress, replace its failed disks, free some space, or add a disk with \
+         `pohmelfs disk add`"
     };
-    (count > 0).then(|| Trouble {
-        what: format!("{count} blocks of data server {} lack a mirror", core.config.name),
-        hint: hint.into(),
+    (count > 0).then(|| {
+        Finding::new(
+            HealthCode::MirrorsMissing,
+            format!("{count} blocks of data server {} lack a mirror", core.config.name),
+            hint,
+        )
+        .on([core.node])
     })
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::meta_servers::unexpected;
 use super::replica_check::replica_state;
 use super::search;
@@ -38,13 +38,15 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// If no metadata server answers.
-pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
+pub(super) async fn is_new(core: &DataCore) -> Result<bool, RpcError> {
     let map = core.map();
     if !map.data.contains_key(&core.node) {
         return Ok(true);
     }
     let mut after = *core.looked_for.lock();
-    let (began, mut belongs_here, mut asked) = (after, false, 0);
+    let began = after;
+    let mut belongs_here = false;
+    let mut asked = 0;
     while asked < PAGES {
         let ask = MetaRequest::Blocks { node: Some(core.node), after, limit: PAGE };
         let (blocks, next) = match core.meta.ask_within(&ask, ANSWER_MAX).await?.0 {
@@ -52,7 +54,8 @@ pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
             other => return Err(unexpected(&other)),
         };
         if !blocks.is_empty() {
-            (belongs_here, asked) = (true, asked + 1);
+            belongs_here = true;
+            asked += 1;
             if is_held(core, after, blocks).await {
                 return Ok(true);
             }
@@ -68,7 +71,7 @@ pub(super) async fn is_new(core: &Core) -> Result<bool, RpcError> {
 
 /// True if this server or another one has any of `blocks`. `blocks` is the page of the listing that starts
 /// after the id `after`.
-async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> bool {
+async fn is_held(core: &DataCore, after: Option<BlockId>, blocks: Vec<BlockRef>) -> bool {
     let map = core.map();
     let page: Vec<BlockRef> = blocks.iter().filter_map(|block| map.share(*block, core.node)).collect();
     // Check this server's own store too. It may hold blocks although it names no cluster: an earlier start
@@ -92,7 +95,7 @@ async fn is_held(core: &Core, after: Option<BlockId>, blocks: Vec<BlockRef>) -> 
 }
 
 /// True if the keepers have enough shards to rebuild a coded block.
-async fn has_shards(core: &Core, map: &ClusterMap, block: BlockRef) -> bool {
+async fn has_shards(core: &DataCore, map: &ClusterMap, block: BlockRef) -> bool {
     let asked = block
         .shards()
         .map(|shard| search::find(core, map.keeper(&shard).into_iter().cloned().collect(), shard, 0, 1));
@@ -113,7 +116,7 @@ fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
 /// True if `member` has any of `blocks`. False if the member does not answer. The function asks for a list of
 /// the member's blocks instead of reading the blocks, because a read of a missing block would make the member
 /// search all other servers.
-async fn has_any(core: &Core, member: &DataNode, after: Option<BlockId>, blocks: &[BlockRef]) -> bool {
+async fn has_any(core: &DataCore, member: &DataNode, after: Option<BlockId>, blocks: &[BlockRef]) -> bool {
     let limit = u32::try_from(BLOCKS_MAX).unwrap_or(u32::MAX);
     let Ok(meta) = codec::encode(&DataRequest::List { after, limit }) else { return false };
     let channel = core.peer(member).first().clone();

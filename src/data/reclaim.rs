@@ -15,7 +15,7 @@
 //! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile, or
 //! from a state that went back (`history_check`). Only the queue proves that a block was freed. A block that
 //! the namespace merely does not know is quarantined, and can come back for a day. So is a block whose id an
-//! older state may have handed out again: the id was freed in another group, or is `Core::disputed`.
+//! older state may have handed out again: the id was freed in another group, or is `DataCore::disputed`.
 //!
 //! Two kinds of blocks stay although nothing refers to them (`Pending`). An unpublished block stays while the
 //! session of its writer lives. After a restore, older blocks that the namespace does not know stay for a
@@ -26,10 +26,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::compare::{self, PAGE, Wanted};
-use super::core::Core;
+use super::core::DataCore;
 use super::history_check;
 use super::meta_servers::unexpected;
-use super::runner::{self, Job};
+use super::runner::{self, DataJob};
 use super::store::{BlockStore, StoreError};
 use super::worker::{Woken, Worker};
 use crate::runtime::{self, Backoff, Instant, StopSignal};
@@ -54,7 +54,7 @@ const ROOM_BLOCKS_MIN: u64 = 16;
 type Gone = (Vec<BlockId>, u64);
 
 /// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     let job = Reclaim { swept: None, quiet: QUIET.min, quiet_until: runtime::now() };
     runner::run(core, stop, job).await;
 }
@@ -73,20 +73,20 @@ fn pause_left(quiet: Duration, left: Duration, capacity: Capacity) -> Duration {
     if is_nearly_full { (left + QUIET.min).saturating_sub(quiet) } else { left }
 }
 
-impl Job for Reclaim {
+impl DataJob for Reclaim {
     const REST: Duration = QUEUE_PERIOD;
 
-    fn worker(core: &Core) -> &Worker {
+    fn worker(core: &DataCore) -> &Worker {
         &core.reclaim
     }
 
-    fn is_ready(core: &Core) -> bool {
+    fn is_ready(core: &DataCore) -> bool {
         runner::may_delete(core, &core.reclaim)
     }
 
     /// An interrupted pass may have deleted blocks without reporting them. These blocks stay in the queue, so
     /// the next pass finds that they are gone, and reports them.
-    async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
+    async fn pass(&mut self, core: &DataCore, _: Woken) -> Result<Duration, RpcError> {
         let began = runtime::now();
         if began < self.quiet_until {
             let store = core.store.clone();
@@ -115,7 +115,7 @@ impl Job for Reclaim {
 }
 
 impl Reclaim {
-    async fn delete(&mut self, core: &Core) -> Result<u64, RpcError> {
+    async fn delete(&mut self, core: &DataCore) -> Result<u64, RpcError> {
         if core.sweep_due.swap(false, Relaxed) {
             self.swept = None;
         }
@@ -134,7 +134,8 @@ impl Reclaim {
         }
         if core.store.quarantined_count() > 0 {
             history_check::confirm(core).await?;
-            let (now, clock) = (runtime::now(), runtime::wall_clock());
+            let now = runtime::now();
+            let clock = runtime::wall_clock();
             core.with_store("expire", move |store| store.expire_quarantined(now, clock)).await;
         }
         Ok(deleted)
@@ -142,7 +143,7 @@ impl Reclaim {
 }
 
 /// A page of the reclaim queue, and the lengths of what this server stores for its blocks.
-async fn queued(core: &Core, after: Option<BlockId>) -> Result<(Vec<Unreferenced>, Vec<u32>), RpcError> {
+async fn queued(core: &DataCore, after: Option<BlockId>) -> Result<(Vec<Unreferenced>, Vec<u32>), RpcError> {
     let ask =
         MetaRequest::ReclaimList { node: core.node, after, limit: u32::try_from(PAGE).unwrap_or(u32::MAX) };
     let blocks = match core.meta.ask(&ask).await?.0 {
@@ -160,25 +161,32 @@ fn shards_of(entry: &Unreferenced) -> impl Iterator<Item = BlockId> {
 }
 
 /// The number of stored blocks in the reclaim queue after `after`.
-async fn count_queued(core: &Core, mut after: Option<BlockId>) -> Result<u64, RpcError> {
+async fn count_queued(core: &DataCore, mut after: Option<BlockId>) -> Result<u64, RpcError> {
     let mut count = 0;
     loop {
         let (blocks, lens) = queued(core, after).await?;
         let Some(last) = blocks.last() else { return Ok(count) };
-        (after, count) = (Some(last.block), count + lens.len() as u64);
+        after = Some(last.block);
+        count += lens.len() as u64;
     }
 }
 
 /// Deletes this server's replicas of the blocks in the reclaim queue. Returns how many it has deleted.
-pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
-    let (mut after, mut count, mut is_counted) = (None, 0, false);
+pub(super) async fn queue(core: &DataCore) -> Result<u64, RpcError> {
+    let mut after = None;
+    let mut count = 0;
+    let mut is_counted = false;
     let cluster = core.store.cluster();
     loop {
         let (blocks, lens) = queued(core, after).await?;
-        let Some(last) = blocks.last().filter(|_| !core.reclaim.is_paused()) else {
+        let Some(last) = blocks.last() else {
             core.reclaim.set_left(0);
             return Ok(count);
         };
+        if core.reclaim.is_paused() {
+            core.reclaim.set_left(0);
+            return Ok(count);
+        }
         if !is_counted && lens.len() as u64 >= COUNTED_MIN {
             core.reclaim.set_left(count_queued(core, after).await?);
             is_counted = true;
@@ -201,7 +209,7 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
 
 /// As [`delete_freed`], but also deletes the shards of the coded blocks in `queued`.
 async fn delete_queued(
-    core: &Core,
+    core: &DataCore,
     cluster: Option<ClusterId>,
     queued: &[Unreferenced],
 ) -> Result<Gone, RpcError> {
@@ -217,23 +225,22 @@ async fn delete_queued(
 }
 
 /// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether that
-/// period is still running. Returns `None` if no grace period is running, or if the metadata servers run an
-/// older release without grace periods.
-async fn grace(core: &Core) -> Result<Option<Grace>, RpcError> {
+/// period is still running. Returns `None` if no grace period is running. Every release answers this
+/// question, so a refusal is an error, and stops the sweep.
+async fn grace(core: &DataCore) -> Result<Option<Grace>, RpcError> {
     let kept = *core.kept.lock();
-    match core.meta.ask(&MetaRequest::Grace { node: core.node, kept }).await {
-        Ok((MetaReply::Grace(grace), _)) => Ok(grace),
-        Ok((other, _)) => Err(unexpected(&other)),
-        Err(RpcError::Refused { .. }) => Ok(None),
-        Err(error) => Err(error),
+    match core.meta.ask(&MetaRequest::Grace { node: core.node, kept }).await?.0 {
+        MetaReply::Grace(grace) => Ok(grace),
+        other => Err(unexpected(&other)),
     }
 }
 
 /// Asks about the stored blocks that may not belong here, quarantines garbage, and counts the blocks that
 /// stay for the grace period after a restore. Returns how many were quarantined.
-pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
+pub(super) async fn sweep(core: &DataCore) -> Result<u64, RpcError> {
     core.reclaim.begin();
-    let (mut count, mut seen) = (0, 0_u64);
+    let mut count = 0;
+    let mut seen = 0_u64;
     let cluster = core.store.cluster();
     let in_grace = grace(core).await?;
     let mut kept = Kept::default();
@@ -278,7 +285,7 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
 }
 
 /// Removes what failed writers have left, long before the next sweep. Returns the number of these blocks.
-async fn recent(core: &Core) -> Result<u64, RpcError> {
+async fn recent(core: &DataCore) -> Result<u64, RpcError> {
     let cluster = core.store.cluster();
     let blocks = Vec::from_iter(core.unpublished.lock().iter().copied());
     let mut count = 0;
@@ -291,7 +298,7 @@ async fn recent(core: &Core) -> Result<u64, RpcError> {
 /// Quarantines those of `blocks` that nothing will refer to. Call [`queue`] first: it deletes the blocks that
 /// were freed in the groups of this server.
 pub(super) async fn remove_unused(
-    core: &Core,
+    core: &DataCore,
     cluster: Option<ClusterId>,
     blocks: &[BlockId],
 ) -> Result<Gone, RpcError> {
@@ -311,7 +318,7 @@ pub(super) async fn remove_unused(
 /// Called when a writer sends other bytes under the id of a stored block. An older state hands out the ids of
 /// a newer one again. So the stored block is quarantined, unless it was received or published under the
 /// present state. True if the id is free now.
-pub(super) async fn free_id(core: &Core, id: BlockId) -> Result<bool, RpcError> {
+pub(super) async fn free_id(core: &DataCore, id: BlockId) -> Result<bool, RpcError> {
     let cluster = core.store.cluster();
     let is_received = || core.unpublished.lock().contains(&id);
     if is_received() || fates(core, &[id]).await? != [BlockFate::Pending] || is_received() {
@@ -320,7 +327,7 @@ pub(super) async fn free_id(core: &Core, id: BlockId) -> Result<bool, RpcError> 
     Ok(!quarantine(core, cluster, vec![id]).await?.0.is_empty())
 }
 
-pub(super) async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcError> {
+pub(super) async fn fates(core: &DataCore, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcError> {
     if blocks.is_empty() {
         return Ok(Vec::new());
     }
@@ -332,7 +339,7 @@ pub(super) async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFa
 
 /// Deletes blocks that `cluster` has freed, or that are whole on other servers.
 pub(super) async fn delete(
-    core: &Core,
+    core: &DataCore,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
 ) -> Result<Gone, RpcError> {
@@ -341,7 +348,7 @@ pub(super) async fn delete(
 
 /// Deletes the blocks whose ids `cluster` has freed. Disputed ones are quarantined.
 async fn delete_freed(
-    core: &Core,
+    core: &DataCore,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
 ) -> Result<Gone, RpcError> {
@@ -354,7 +361,7 @@ async fn delete_freed(
 
 /// Quarantines blocks for which `cluster` has no use.
 pub(super) async fn quarantine(
-    core: &Core,
+    core: &DataCore,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
 ) -> Result<Gone, RpcError> {
@@ -363,7 +370,7 @@ pub(super) async fn quarantine(
 
 /// Takes blocks out of the store on the word of `cluster`, unless its state went back.
 async fn remove(
-    core: &Core,
+    core: &DataCore,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
     how: fn(&BlockStore, BlockId) -> Result<bool, StoreError>,

@@ -92,7 +92,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn all_disks_work_together_for_a_third_of_the_time() {
-        let (throttle, began) = (Throttle::default(), runtime::now());
+        let throttle = Throttle::default();
+        let began = runtime::now();
         let fetch = async || {
             let second = began.elapsed().as_secs();
             runtime::sleep(Duration::from_secs(1)).await;

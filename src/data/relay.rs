@@ -12,7 +12,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::compose;
-use super::core::Core;
+use super::core::DataCore;
 use crate::runtime;
 use crate::types::{BlockRef, Checksum, NodeId};
 use crate::wire::RpcError;
@@ -23,7 +23,7 @@ const STRAGGLER_MAX: Duration = Duration::from_secs(1);
 
 /// Carries out `order`, and returns the keepers that have the block. `put_here` stores this server's share.
 pub(super) async fn store<F: Future<Output = Result<(), RpcError>>>(
-    core: &Core,
+    core: &DataCore,
     order: Relay,
     payload: Bytes,
     put_here: impl FnOnce(BlockRef, Bytes) -> F,
@@ -31,7 +31,8 @@ pub(super) async fn store<F: Future<Output = Result<(), RpcError>>>(
     let mut shares = shares(&order, payload).await?;
     let own = shares.iter().position(|(node, ..)| *node == core.node).ok_or_else(|| misfit(&order))?;
     let (_, share, bytes) = shares.remove(own);
-    let (stored, may_borrow) = (&Mutex::new(vec![core.node]), order.may_borrow);
+    let stored = &Mutex::new(vec![core.node]);
+    let may_borrow = order.may_borrow;
     let pass_on = |(node, share, bytes): (NodeId, BlockRef, Bytes)| async move {
         match compose::send(core, node, share, bytes, may_borrow).await {
             Ok(()) => stored.lock().push(node),

@@ -21,7 +21,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// the metadata servers.
 #[macros::boxed]
 pub async fn succeeding_id(config: &DataConfig, key: Option<Key>, step: NonZeroU64) -> NodeId {
-    let (first, directories) = (config.node_id(), config.directories.clone());
+    let first = config.node_id();
+    let directories = config.directories.clone();
     match runtime::blocking("find owner", move || owner_of(&RealDisk, &directories)).await {
         Ok(None) => {}
         Ok(Some(own)) if own.0.checked_sub(first.0).is_some_and(|above| above % step == 0) => return own,
@@ -29,8 +30,10 @@ pub async fn succeeding_id(config: &DataConfig, key: Option<Key>, step: NonZeroU
         _ => return first,
     }
     let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
-    let (meta, failures) = (MetaChannels::new(given, first, &config.name, None, key), Failures::new());
-    let (query, epoch) = (Query::Map { newer_than: Epoch(0) }, Epoch(0));
+    let meta = MetaChannels::new(given, first, &config.name, None, key);
+    let failures = Failures::new();
+    let query = Query::Map { newer_than: Epoch(0) };
+    let epoch = Epoch(0);
     let request = MetaRequest::Query { cred: Cred::root(), query, epoch, reading: Reading::Exact };
     loop {
         let reason = match meta.ask(&request).await {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
 use crate::types::{BlockRef, ClusterMap};
 use crate::wire::message::ReplicaState;
@@ -32,7 +32,11 @@ pub(super) fn replica_state(store: &BlockStore, wanted: &BlockRef, deep: bool) -
 
 /// Returns those of `blocks` for which this server lacks a good replica. For a coded block, it checks the
 /// shard that this server should keep. Also notes which of the stored ones are disputed.
-pub(super) async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
+pub(super) async fn lacking_of(
+    core: &DataCore,
+    map: Arc<ClusterMap>,
+    blocks: Vec<BlockRef>,
+) -> Vec<BlockRef> {
     for share in blocks.iter().filter_map(|block| map.share(*block, core.node)) {
         let Ok(stored) = core.store.stat(share.id) else { continue };
         if is_meant(&stored, &share) {

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::meta_servers::unexpected;
 use super::status::spread;
 use super::worker::Worker;
+use crate::net::{Capabilities, Feature};
 use crate::runtime::{self, Instant};
 use crate::types::{Level, Orders};
 use crate::wire::RpcError;
@@ -21,26 +22,24 @@ use crate::wire::background::{BackgroundReply, BackgroundRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::Report;
 
-/// The pause after a refused report. A refusal means that the metadata servers run an older release, which
-/// does not understand reports.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// Time between two questions whether the rate follows the disks.
 const RATE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs this task until the server stops. The stop signal may interrupt a report. That loses nothing, because
 /// each report contains the whole state.
-pub(super) async fn run(core: Arc<Core>) {
+pub(super) async fn run(core: Arc<DataCore>) {
     let mut rate = Rate { is_auto: false, next_question: runtime::now() };
     loop {
         runtime::sleep(Duration::from_millis(core.config.timers.heartbeat_ms)).await;
-        if core.standing.lock().registered_with.is_none() {
+        let is_registered = core.standing.lock().registered_with.is_some();
+        if !is_registered || !core.meta.capabilities.offers(Feature::Reports) {
             continue;
         }
         match send(&core, &mut rate).await {
             Ok(()) => {}
-            Err(RpcError::Refused { .. }) => {
+            Err(error) if Capabilities::is_older_program(&error) => {
                 core.workers().iter().for_each(|worker| worker.assume_unpaused());
-                runtime::sleep(REFUSED_PAUSE).await;
+                core.meta.capabilities.note_refusal(Feature::Reports, &error);
             }
             // No warning here: heartbeats fail for the same reason, and `membership` warns of that.
             Err(error) => logs::debug!(%error, "the leader did not get the report"),
@@ -56,7 +55,7 @@ struct Rate {
 
 impl Rate {
     /// The bytes a second for each job, if the orders have the limit `ordered`.
-    async fn under(&mut self, core: &Core, ordered: u64) -> Result<u64, RpcError> {
+    async fn under(&mut self, core: &DataCore, ordered: u64) -> Result<u64, RpcError> {
         let of_disks = Orders::RATE_PER_DISK * core.disk_count() as u64;
         // An operator has chosen any other limit than that of a new cluster.
         if ordered != Orders::default().rate_max || of_disks <= ordered {
@@ -71,7 +70,7 @@ impl Rate {
     }
 }
 
-async fn send(core: &Core, rate: &mut Rate) -> Result<(), RpcError> {
+async fn send(core: &DataCore, rate: &mut Rate) -> Result<(), RpcError> {
     let map = core.map();
     // `is_closed` means that no put is running and no further put will be accepted. To be sure of that, read
     // the map first and the counter `puts` second. A put goes in the opposite order: it increments `puts`,

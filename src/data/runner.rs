@@ -17,7 +17,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::store::BlockStore;
 use super::worker::{Woken, Worker};
 use crate::runtime::StopSignal;
@@ -34,26 +34,31 @@ const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// times as long as the listing took.
 const RETRY_PER_RECORD: Duration = Duration::from_micros(50);
 
-pub(super) trait Job: Send {
+pub(super) trait DataJob: Send {
     /// The job waits this long before its first pass, and while it is not ready.
     const REST: Duration = PERIOD;
     /// The job waits this long after a pass that has failed.
     const RETRY: Duration = Self::REST;
 
-    fn worker(core: &Core) -> &Worker;
+    fn worker(core: &DataCore) -> &Worker;
 
     /// False while the job must not begin a pass.
-    fn is_ready(_core: &Core) -> bool {
+    fn is_ready(_core: &DataCore) -> bool {
         true
     }
 
     /// Makes one pass, and returns the delay before the next. The pass must be cancel-safe.
-    fn pass(&mut self, core: &Core, woken: Woken) -> impl Future<Output = Result<Duration, RpcError>> + Send;
+    fn pass(
+        &mut self,
+        core: &DataCore,
+        woken: Woken,
+    ) -> impl Future<Output = Result<Duration, RpcError>> + Send;
 }
 
 /// Runs `job` until the server stops.
-pub(super) async fn run<J: Job>(core: Arc<Core>, stop: StopSignal, mut job: J) {
-    let (worker, mut rest) = (J::worker(&core), J::REST);
+pub(super) async fn run<J: DataJob>(core: Arc<DataCore>, stop: StopSignal, mut job: J) {
+    let worker = J::worker(&core);
+    let mut rest = J::REST;
     loop {
         rest = match worker.rest(rest, &stop).await {
             Woken::Stop => return,
@@ -71,7 +76,7 @@ pub(super) async fn run<J: Job>(core: Arc<Core>, stop: StopSignal, mut job: J) {
 }
 
 /// True if `worker` may delete blocks on the word of the metadata servers.
-pub(super) fn may_delete(core: &Core, worker: &Worker) -> bool {
+pub(super) fn may_delete(core: &DataCore, worker: &Worker) -> bool {
     core.standing.lock().registered_with.is_some() && worker.may_begin() && !core.went_back()
 }
 
@@ -107,7 +112,7 @@ pub(super) async fn each<F: Future<Output = ()>>(
 /// Calls `work` for each of `items`, on all disks at once, and returns the results in the order of `items`.
 /// Other work has its turn on a disk after each `batch_len` items.
 pub(super) async fn on_each_disk<T: Copy + Send + Sync + 'static, R: Send + 'static>(
-    core: &Core,
+    core: &DataCore,
     (name, batch_len): (&'static str, usize),
     items: &[T],
     id_of: impl Fn(&T) -> BlockId,

@@ -16,14 +16,14 @@ use indicatif::HumanDuration;
 
 use super::client_load::is_busy;
 use super::compare::PAGE;
-use super::core::Core;
-use super::runner::{self, Job};
+use super::core::DataCore;
+use super::runner::{self, DataJob};
 use super::store::{BlockStore, ScrubCursor, StoreError, StoredBlock};
 use super::worker::{Woken, Worker};
 use crate::runtime::{self, Instant, StopSignal};
 use crate::types::{NodeState, Timestamp};
 use crate::wire::RpcError;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 
 /// A round leaves one of this many parts of the period free, for reboots, repairs and busy hours.
 const SLACK_PARTS: u32 = 5;
@@ -37,7 +37,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const OVERDUE_MIN: Duration = Duration::from_secs(5);
 
 /// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     if period(&core).is_zero() {
         core.scrub.say("switched off");
         return stop.stopped().await;
@@ -46,25 +46,30 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 }
 
 /// Says so if a block has not been read within the period.
-pub(super) fn trouble(core: &Core) -> Option<Trouble> {
+pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
     let late = between(*core.scrub_deadlines.lock().values().min()?, runtime::wall_clock());
     let hint = if core.scrub.is_paused() {
-        "run `pohmelfs workers resume scrub`: until then, damaged blocks go unnoticed"
+        "run `pohmelfs workers resume scrub`"
     } else {
-        "it catches up as fast as disks and clients allow. If the delay grows, raise `timers.scrub_ms` on that server"
+        "wait while it catches up, and raise `timers.scrub_ms` on that server if the delay grows"
     };
-    (late > OVERDUE_MIN).then(|| Trouble {
-        what: format!("the scrub of data server {} is overdue by {}", core.config.name, HumanDuration(late)),
-        hint: hint.into(),
+    (late > OVERDUE_MIN).then(|| {
+        Finding::new(
+            HealthCode::ScrubOverdue,
+            format!("the scrub of data server {} is overdue by {}", core.config.name, HumanDuration(late)),
+            hint,
+        )
+        .on([core.node])
+        .causing("damaged blocks go unnoticed")
     })
 }
 
-const fn period(core: &Core) -> Duration {
+const fn period(core: &DataCore) -> Duration {
     Duration::from_millis(core.config.timers.scrub_ms)
 }
 
 /// True while a group of this server replaces a member that is down.
-fn takes_part_in_repair(core: &Core) -> bool {
+fn takes_part_in_repair(core: &DataCore) -> bool {
     let map = core.map();
     let own = map.groups.values().filter(|group| group.members.contains(&core.node));
     let mut leavers = own.flat_map(|group| map.members(group.group).skip(map.stayers(group).len()));
@@ -102,14 +107,14 @@ struct Scrub {
     rounds: BTreeMap<usize, Round>,
 }
 
-impl Job for Scrub {
+impl DataJob for Scrub {
     const REST: Duration = Duration::ZERO;
 
-    fn worker(core: &Core) -> &Worker {
+    fn worker(core: &DataCore) -> &Worker {
         &core.scrub
     }
 
-    async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
+    async fn pass(&mut self, core: &DataCore, _: Woken) -> Result<Duration, RpcError> {
         let mut before = std::mem::take(&mut self.rounds);
         for directory in Vec::from_iter(core.store.working_directories()) {
             let round = match before.remove(&directory) {
@@ -147,7 +152,7 @@ fn start() -> ScrubCursor {
 }
 
 impl Round {
-    async fn resume(core: &Core, directory: usize) -> Self {
+    async fn resume(core: &DataCore, directory: usize) -> Self {
         let cursor = core.with_store("scrub", move |store| store.scrub_cursor(directory)).await;
         Self {
             directory,
@@ -158,8 +163,9 @@ impl Round {
     }
 
     /// Reads the blocks that are due before `end`, and stores the place.
-    async fn advance(&mut self, core: &Core, end: Instant) {
-        let (directory, mut has_moved) = (self.directory, false);
+    async fn advance(&mut self, core: &DataCore, end: Instant) {
+        let directory = self.directory;
+        let mut has_moved = false;
         loop {
             if self.page.is_empty() {
                 let after = self.cursor.after;
@@ -174,7 +180,8 @@ impl Round {
                 has_moved = true;
                 continue;
             };
-            let (now, clock) = (runtime::now(), runtime::wall_clock());
+            let now = runtime::now();
+            let clock = runtime::wall_clock();
             // The clock may have been set back.
             self.cursor.began = self.cursor.began.min(clock);
             let schedule = Schedule::of(self.cursor, core.store.held_in(directory).0, period(core));
@@ -200,7 +207,8 @@ impl Round {
                 runtime::sleep_until(due + (due.elapsed() * 3).min(schedule.pace * 3 / 4)).await;
             }
             self.page.pop_front();
-            (self.cursor.after, has_moved) = (Some(block.id), true);
+            self.cursor.after = Some(block.id);
+            has_moved = true;
             self.cursor.done_count += 1;
             core.scrub.done(block.len);
         }
@@ -214,7 +222,7 @@ impl Round {
     }
 
     /// False if the directory does not answer.
-    async fn verify(&self, core: &Core, StoredBlock { id, .. }: StoredBlock) -> bool {
+    async fn verify(&self, core: &DataCore, StoredBlock { id, .. }: StoredBlock) -> bool {
         // The block is gone, or the round of another directory reads all its copies.
         if core.store.directory_of(id) != Some(self.directory) {
             return true;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 
-use super::core::Core;
+use super::core::DataCore;
 use crate::runtime::{self, Backoff};
 use crate::types::{BlockRef, ClusterMap, DataNode, NodeState, codec};
 use crate::wire::RpcError;
@@ -41,7 +41,7 @@ pub(super) async fn until_admitted<T, F: Future<Output = Result<T, RpcError>>>(
 
 /// Sends a request to another data server. `timeout` counts from the last progress on the link.
 pub(super) async fn call(
-    core: &Core,
+    core: &DataCore,
     server: &DataNode,
     request: &DataRequest,
     payload: Bytes,
@@ -63,7 +63,7 @@ pub(super) fn bad_answer(server: &DataNode, answer: &impl std::fmt::Debug) -> Rp
 
 /// Reads `len` bytes of the block from `server`, starting at `offset`. That server verifies the bytes.
 pub(super) async fn get(
-    core: &Core,
+    core: &DataCore,
     server: &DataNode,
     block: BlockRef,
     offset: u32,
@@ -79,7 +79,7 @@ pub(super) async fn get(
 
 /// Returns the other data servers that are `Up`, `Draining` or `Suspect`, in two lists: the members of the
 /// block's group, and the rest.
-pub(super) fn others(core: &Core, map: &ClusterMap, block: BlockRef) -> (Vec<DataNode>, Vec<DataNode>) {
+pub(super) fn others(core: &DataCore, map: &ClusterMap, block: BlockRef) -> (Vec<DataNode>, Vec<DataNode>) {
     let may_answer = |server: &&DataNode| server.state.answers() || server.state == NodeState::Suspect;
     let others = map.data.values().filter(may_answer).filter(|server| server.node != core.node);
     others.cloned().partition(|server| map.members(block.group).any(|member| member.node == server.node))
@@ -87,7 +87,7 @@ pub(super) fn others(core: &Core, map: &ClusterMap, block: BlockRef) -> (Vec<Dat
 
 /// Asks `servers` whether they have the block. The answers come as they arrive.
 pub(super) fn ask_around(
-    core: &Core,
+    core: &DataCore,
     servers: Vec<DataNode>,
     block: BlockRef,
 ) -> impl Stream<Item = (DataNode, Result<bool, RpcError>)> {
@@ -105,7 +105,7 @@ pub(super) fn ask_around(
 /// # Errors
 /// If no server supplied the bytes, and a server that might have the block did not answer.
 pub(super) async fn find(
-    core: &Core,
+    core: &DataCore,
     servers: Vec<DataNode>,
     block: BlockRef,
     offset: u32,
@@ -135,7 +135,7 @@ pub(super) async fn find(
 /// If no server supplied the bytes, and a server that might have the block did not answer. The client should
 /// then ask again.
 pub(super) async fn relay(
-    core: &Core,
+    core: &DataCore,
     block: BlockRef,
     offset: u32,
     len: u32,

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use super::core::Core;
+use super::core::DataCore;
 use super::meta_servers::MetaChannels;
 use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
-use super::store::{BlockStore, Identity, StoreConfig, StoreError, Survey};
+use super::store::{BlockStore, CheckedDirectories, Identity, StoreConfig, StoreError};
 use super::{
     catch_up, directories, disk_balancer, hand_over, health_checks, history_check, membership, reclaim,
     report, scrub, skipped_replicas,
@@ -46,7 +46,7 @@ pub enum StartError {
 
 /// A running data server.
 pub struct DataServer {
-    core: Arc<Core>,
+    core: Arc<DataCore>,
     local: SocketAddr,
     tasks: Tasks,
 }
@@ -134,12 +134,16 @@ impl DataServer {
             ..usual
         };
         let who = Identity { cluster: None, node: Some(config.node_id()), random: runtime::random_u128() };
-        let (on, of) = (disk.clone(), store_config.clone());
-        let survey = runtime::blocking("check-store", move || Survey::take(&on, &of, &who)).await?;
-        let (node, cluster) = (survey.node, survey.cluster);
+        let on = disk.clone();
+        let of = store_config.clone();
+        let survey =
+            runtime::blocking("check-store", move || CheckedDirectories::take(&on, &of, &who)).await?;
+        let node = survey.node;
+        let cluster = survey.cluster;
 
         let mut hello = Hello::new(Role::Data, config.name.clone());
-        (hello.node, hello.cluster) = (Some(node), cluster);
+        hello.node = Some(node);
+        hello.cluster = cluster;
         let limits = Limits {
             connections_max: usize::try_from(config.limits.connection_count).unwrap_or(usize::MAX),
             in_flight_max: usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX),
@@ -152,8 +156,8 @@ impl DataServer {
             key: key.clone(),
             ..Limits::default()
         };
-        // `Core` can be made only after the socket is bound, but requests need `Core`. So requests are
-        // refused until `late` is set.
+        // `DataCore` can be made only after the socket is bound, but requests need `DataCore`. So requests
+        // are refused until `late` is set.
         let late = Arc::new(OnceLock::new());
         let listen = NodeAddress(config.listen.clone());
         let server = Server::bind(&listen, hello, LateEntrance(late.clone()), limits, tasks)
@@ -175,7 +179,7 @@ impl DataServer {
             config.advertise = local.to_string();
         }
         let address = config.address();
-        let core = Arc::new(Core::new(config, address, store, server, meta, high_water));
+        let core = Arc::new(DataCore::new(config, address, store, server, meta, high_water));
         if late.set(Entrance(core.clone())).is_err() {
             unreachable!("the entrance is set once, here");
         }
@@ -192,6 +196,13 @@ impl DataServer {
     pub fn with_config_file(self, file: PathBuf) -> Self {
         self.core.config_file.get_or_init(|| file);
         self
+    }
+
+    /// The voters in this server's map, with their addresses.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn voters(&self) -> std::collections::BTreeMap<crate::types::NodeId, NodeAddress> {
+        self.core.map().meta.values().map(|voter| (voter.node, voter.address.clone())).collect()
     }
 
     /// The address that the server listens on.
@@ -226,12 +237,13 @@ impl DataServer {
     }
 }
 
-fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
+fn spawn_tasks(core: &Arc<DataCore>, tasks: &Tasks) {
     let stop = || tasks.stopping();
     tasks.spawn("membership", membership::run(core.clone(), stop()));
     let guarded = core.clone();
     tasks.spawn_until_stop("guard", async move { guarded.guard.follow(&guarded.meta).await });
-    let (holder, stopping) = (core.clone(), stop());
+    let holder = core.clone();
+    let stopping = stop();
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
     tasks.spawn_until_stop("history-check", history_check::run(core.clone()));
     tasks.spawn("skipped", skipped_replicas::run(core.clone(), stop()));
@@ -249,7 +261,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
 
 #[cfg(test)]
 impl DataServer {
-    pub(super) fn core(&self) -> &Core {
+    pub(super) fn core(&self) -> &DataCore {
         &self.core
     }
 
@@ -263,7 +275,7 @@ impl DataServer {
 
     /// Polls until `found` returns a value. Tests have to poll, because the server does not signal changes of
     /// its state.
-    pub(super) async fn wait_for<T>(&self, what: &str, found: impl Fn(&Core) -> Option<T>) -> T {
+    pub(super) async fn wait_for<T>(&self, what: &str, found: impl Fn(&DataCore) -> Option<T>) -> T {
         let poll = async {
             loop {
                 if let Some(found) = found(&self.core) {
@@ -282,19 +294,20 @@ impl DataServer {
 
     /// Waits until the server is registered, has got an answer to a heartbeat, and has caught up.
     pub(super) async fn caught_up(&self) {
-        let caught_up = |c: &Core| c.standing.lock().state.is_some() && c.catch_up.is_idle();
+        let caught_up = |c: &DataCore| c.standing.lock().state.is_some() && c.catch_up.is_idle();
         self.wait_for("the end of the catch-up", |c| caught_up(c).then_some(())).await;
     }
 
     /// Waits until the server reports a problem whose message contains `text`. On a slow machine, the server
     /// may report other problems first.
     pub(super) async fn problem(&self, text: &str) -> String {
-        let problem = |c: &Core| c.standing.lock().problem.clone().filter(|problem| problem.contains(text));
+        let problem =
+            |c: &DataCore| c.standing.lock().problem.clone().filter(|problem| problem.contains(text));
         self.wait_for(text, problem).await
     }
 
     pub(super) async fn fetched(&self, count: u64) {
-        let fetched = |c: &Core| c.fetched.load(std::sync::atomic::Ordering::Relaxed);
+        let fetched = |c: &DataCore| c.fetched.load(std::sync::atomic::Ordering::Relaxed);
         self.wait_for("a fetched block", |c| (fetched(c) >= count).then_some(())).await;
     }
 }

@@ -14,13 +14,14 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::core::{Core, rpc_error};
+use super::core::{DataCore, rpc_error};
 use super::replica_check::{is_meant, replica_state};
 use super::store::{BlockStore, CopyFault, StoreError};
 use super::{
-    chunks, compose, directories, disk_balancer, fetch, history_check, reclaim, relay, runner, search, shards,
+    chunks, compose, directories, disk_balancer, fetch, history_check, late_replicas, reclaim, relay, runner,
+    search, shards,
 };
-use crate::net::{Handler, PeerInfo, Reply, Request};
+use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
 use crate::wire::relay::Relay;
@@ -47,7 +48,7 @@ pub(super) fn frame_limit(kind: u16) -> (u32, u32) {
 }
 
 /// Answers requests.
-pub(super) struct Entrance(pub(super) Arc<Core>);
+pub(super) struct Entrance(pub(super) Arc<DataCore>);
 
 impl Handler for Entrance {
     async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
@@ -64,7 +65,14 @@ impl Handler for Entrance {
             DataRequest::Get { block, offset: 0, len } if *len == block.len => Some(block.checksum.0),
             _ => None,
         };
-        let (reply, payload) = answer(&self.0, from.role, asked, request.payload).await?;
+        let (reply, payload) = if let Proof::Key(key) = &from.proof
+            && self.0.guard.restricts(key)
+            && let Some(reply) = late_replicas::intercept(&self.0, key, &asked).await?
+        {
+            (reply, Bytes::new())
+        } else {
+            answer(&self.0, from.role, asked, request.payload).await?
+        };
         let meta = codec::encode(&reply).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
         Ok(Reply { meta: meta.into(), payload, payload_crc })
     }
@@ -98,7 +106,7 @@ impl Handler for LateEntrance {
 }
 
 async fn answer(
-    core: &Arc<Core>,
+    core: &Arc<DataCore>,
     caller: Role,
     asked: DataRequest,
     payload: Bytes,
@@ -169,12 +177,13 @@ async fn answer(
     Ok((reply, Bytes::new()))
 }
 
-async fn probe(core: &Core, asked: crate::wire::probe::Probe) -> Result<DataReply, RpcError> {
-    let (map, disks) = (core.map(), core.with_store("time flushes", BlockStore::time_flushes));
+async fn probe(core: &DataCore, asked: crate::wire::probe::Probe) -> Result<DataReply, RpcError> {
+    let map = core.map();
+    let disks = core.with_store("time flushes", BlockStore::time_flushes);
     crate::net::probe::answer(asked, &map, core.server.key(), disks).await.map(DataReply::Probed)
 }
 
-fn stat(core: &Core, caller: Role, id: BlockId) -> DataReply {
+fn stat(core: &DataCore, caller: Role, id: BlockId) -> DataReply {
     DataReply::Stat(match core.store.stat(id) {
         Ok(block) => Some((block.len, block.checksum)),
         // A data server that searches for the block reads it next, which brings it back.
@@ -185,7 +194,7 @@ fn stat(core: &Core, caller: Role, id: BlockId) -> DataReply {
     })
 }
 
-async fn list(core: &Core, after: Option<BlockId>, limit: u32) -> DataReply {
+async fn list(core: &DataCore, after: Option<BlockId>, limit: u32) -> DataReply {
     let limit = usize::try_from(limit).unwrap_or(BLOCKS_MAX).clamp(1, BLOCKS_MAX);
     let (blocks, capacity) =
         core.with_store("list", move |store| (store.list(after, limit), store.capacity())).await;
@@ -194,7 +203,7 @@ async fn list(core: &Core, after: Option<BlockId>, limit: u32) -> DataReply {
 }
 
 async fn put_in_site(
-    core: &Arc<Core>,
+    core: &Arc<DataCore>,
     caller: Role,
     order: Relay,
     payload: Bytes,
@@ -210,7 +219,7 @@ const fn carries_bytes(request: &DataRequest) -> bool {
 }
 
 async fn put(
-    core: &Arc<Core>,
+    core: &Arc<DataCore>,
     id: BlockId,
     checksum: Checksum,
     parts: Vec<Bytes>,
@@ -244,7 +253,7 @@ async fn put(
 }
 
 /// Only servers of the map are asked, and only for a block that the caller may write.
-async fn fetch_chunk(core: &Core, from: NodeId, block: BlockRef, index: u32) -> Result<Bytes, RpcError> {
+async fn fetch_chunk(core: &DataCore, from: NodeId, block: BlockRef, index: u32) -> Result<Bytes, RpcError> {
     let source = core.map().data.get(&from).map(|source| core.forwarder(source));
     let source =
         source.ok_or_else(|| RpcError::NotReady { reason: format!("its map has no node {from}") })?;
@@ -258,13 +267,13 @@ async fn fetch_chunk(core: &Core, from: NodeId, block: BlockRef, index: u32) -> 
 }
 
 async fn get(
-    core: &Arc<Core>,
+    core: &Arc<DataCore>,
     caller: Role,
     block: BlockRef,
     offset: u32,
     len: u32,
 ) -> Result<Bytes, RpcError> {
-    let end = offset.checked_add(len).filter(|_| len > 0);
+    let end = if len > 0 { offset.checked_add(len) } else { None };
     let Some(end) = end else {
         return Err(RpcError::Refused {
             reason: format!("{len} bytes at offset {offset} are not a valid range"),
@@ -312,7 +321,7 @@ fn read(store: &BlockStore, wanted: BlockRef, start: u32, end: u32) -> Result<By
     store.get(wanted.id, start..end)
 }
 
-async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<ReplicaState>, RpcError> {
+async fn verify(core: &DataCore, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<ReplicaState>, RpcError> {
     if blocks.len() > BLOCKS_MAX {
         return Err(RpcError::Refused { reason: format!("more than {BLOCKS_MAX} blocks in one request") });
     }

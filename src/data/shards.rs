@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::core::{Core, rpc_error};
+use super::core::{DataCore, rpc_error};
 use super::search;
 use super::store::StoreError;
 use crate::placement::coding;
@@ -34,9 +34,10 @@ use crate::wire::RpcError;
 const HEDGE: Duration = Duration::from_millis(250);
 
 /// Reads `len` bytes of a coded block, starting at `offset`.
-pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) -> Result<Bytes, RpcError> {
+pub(super) async fn read(core: &DataCore, block: BlockRef, offset: u32, len: u32) -> Result<Bytes, RpcError> {
     let is_valid = len > 0 && block.len <= BLOCK_LEN_MAX && offset.saturating_add(len) <= block.len;
-    let Some(code) = block.code().filter(|_| is_valid) else {
+    let code = if is_valid { block.code() } else { None };
+    let Some(code) = code else {
         let reason =
             format!("{len} bytes at offset {offset} are not within a coded block of {} bytes", block.len);
         return Err(RpcError::Refused { reason });
@@ -52,7 +53,8 @@ pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) ->
         );
     } else {
         for (at, len) in block.cut(offset, len) {
-            let (number, start) = (number_at(at), at % piece_len);
+            let number = number_at(at);
+            let start = at % piece_len;
             let runs = start / RUN_LEN * RUN_LEN..(start + len).next_multiple_of(RUN_LEN);
             let pieces = gather(core, block, code, number..number + 1, runs).await?;
             parts.push(slice(&pieces[&number], start % RUN_LEN, len));
@@ -63,7 +65,7 @@ pub(super) async fn read(core: &Core, block: BlockRef, offset: u32, len: u32) ->
 }
 
 /// Computes the bytes of `shard` from the other shards of `block`.
-pub(super) async fn rebuild(core: &Core, block: BlockRef, shard: BlockRef) -> Result<Bytes, RpcError> {
+pub(super) async fn rebuild(core: &DataCore, block: BlockRef, shard: BlockRef) -> Result<Bytes, RpcError> {
     let bytes = match read(core, block, 0, block.len).await {
         // Too many shards are damaged to read the block in one go. But shards are seldom damaged in the same
         // place, so try each sector by itself.
@@ -102,7 +104,7 @@ pub(super) fn internal(error: impl std::fmt::Display) -> RpcError {
 /// Returns the bytes in `range` of each `wanted` data shard, keyed by shard number. The result may contain
 /// other shards too.
 async fn gather(
-    core: &Core,
+    core: &DataCore,
     block: BlockRef,
     code: Code,
     wanted: Range<usize>,
@@ -128,7 +130,8 @@ async fn gather(
     }
     let _permit = core.gathers.acquire().await.map_err(internal)?;
     let needed = usize::from(code.data_count);
-    let (mut known, mut running) = (BTreeMap::new(), FuturesUnordered::new());
+    let mut known = BTreeMap::new();
+    let mut running = FuturesUnordered::new();
     let mut attempts = 0..2 * shards.len();
     let mut at_once = if prefer_near(core, &mut shards, &wanted, needed) { needed } else { wanted.len() };
     let mut failure = RpcError::BlockNotFound { block: block.id };
@@ -140,7 +143,8 @@ async fn gather(
         while known.len() + running.len() < at_once
             && let Some(attempt) = attempts.next()
         {
-            let ((number, shard), searches) = (shards[attempt % shards.len()], attempt >= shards.len());
+            let (number, shard) = shards[attempt % shards.len()];
+            let searches = attempt >= shards.len();
             let range = range.clone();
             if !known.contains_key(&number) {
                 running.push(async move { (number, read_shard(core, shard, range, searches).await) });
@@ -160,7 +164,12 @@ async fn gather(
 }
 
 /// Puts the shards of this site first if they suffice. True if a `wanted` one then has to be decoded.
-fn prefer_near(core: &Core, shards: &mut [(usize, BlockRef)], wanted: &Range<usize>, needed: usize) -> bool {
+fn prefer_near(
+    core: &DataCore,
+    shards: &mut [(usize, BlockRef)],
+    wanted: &Range<usize>,
+    needed: usize,
+) -> bool {
     if core.sites().is_none() {
         return false;
     }
@@ -179,7 +188,7 @@ fn prefer_near(core: &Core, shards: &mut [(usize, BlockRef)], wanted: &Range<usi
 /// 1. A damaged shard gives `BlockCorrupt`, which makes the reader try smaller ranges.
 /// 2. A shard that cannot be read, say from a silent server, gives `TooMany`: the reader asks again.
 /// 3. A missing shard gives `BlockNotFound`.
-fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
+fn worse(core: &DataCore, block: BlockRef, so_far: RpcError, error: &RpcError) -> RpcError {
     match (&so_far, error) {
         (RpcError::BlockCorrupt { .. }, _) | (_, RpcError::BlockNotFound { .. }) => so_far,
         (_, RpcError::BlockCorrupt { .. }) => RpcError::BlockCorrupt { block: block.id },
@@ -193,12 +202,13 @@ fn worse(core: &Core, block: BlockRef, so_far: RpcError, error: &RpcError) -> Rp
 /// Reads a range of a shard from this server or from the shard's keeper. If `searches` is true, any other
 /// server may supply it.
 async fn read_shard(
-    core: &Core,
+    core: &DataCore,
     shard: BlockRef,
     range: Range<u32>,
     searches: bool,
 ) -> Result<Bytes, RpcError> {
-    let (offset, len) = (range.start, range.end - range.start);
+    let offset = range.start;
+    let len = range.end - range.start;
     if searches && let Some(bytes) = search::relay(core, shard, offset, len).await? {
         return Ok(bytes);
     }
@@ -212,7 +222,11 @@ async fn read_shard(
     }
 }
 
-pub(super) async fn read_here(core: &Core, shard: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
+pub(super) async fn read_here(
+    core: &DataCore,
+    shard: BlockRef,
+    range: Range<u32>,
+) -> Result<Bytes, RpcError> {
     core.bring_back(shard).await;
     if !core
         .store

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::sync::Notify;
 
-use super::core::Core;
+use super::core::DataCore;
 use super::fetch::fetch;
 use super::fetch_queue::is_stayer;
 use super::meta_servers::unexpected;
@@ -34,7 +34,7 @@ const PAGE: usize = 256;
 const SKIPPED_MAX: usize = 16 << 10;
 
 /// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     let found = Notify::new();
     let finding = async {
         loop {
@@ -71,7 +71,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 }
 
 /// Notes the newly published blocks that this server lacks.
-async fn find(core: &Core) -> Result<(), RpcError> {
+async fn find(core: &DataCore) -> Result<(), RpcError> {
     let after = *core.published_until.lock();
     let ask = MetaRequest::History(HistoryRequest::Published { node: core.node, after });
     let (blocks, until) = match core.meta.ask(&ask).await?.0 {
@@ -104,7 +104,7 @@ async fn find(core: &Core) -> Result<(), RpcError> {
 }
 
 /// Fetches those of `blocks` that still belong here. True if none of them is missing any more.
-async fn make(core: &Core, blocks: Vec<BlockRef>) -> Result<bool, RpcError> {
+async fn make(core: &DataCore, blocks: Vec<BlockRef>) -> Result<bool, RpcError> {
     let ask = MetaRequest::Homes { node: core.node, blocks: blocks.iter().map(|block| block.id).collect() };
     let homes = match core.meta.ask(&ask).await?.0 {
         MetaReply::Homes(homes) if homes.len() == blocks.len() => homes,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use super::core::{Core, REMOVED, Rates};
+use super::core::{DataCore, REMOVED, Rates};
 use super::health_checks;
 use super::store::{DirectoryState, DirectoryUsage, Spread};
 use crate::config::{DataConfig, DirectoryMode};
@@ -17,9 +17,10 @@ use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, NodeLoad};
 use crate::wire::message::{MetaReply, MetaRequest, Topic};
 use crate::wire::status::sites::ClusterReport;
+use crate::wire::status::states::DiskCondition;
 use crate::wire::status::{
-    ClusterStatus, DataCounters, DataStatus, DirectoryStatus, KeptStatus, PathStatus, ServerRole,
-    ServerStatus, StatusError, StatusSource, TroubleStatus, report_in, state_word,
+    ClusterStatus, DataCounters, DataStatus, DirectoryStatus, KeptStatus, PathStatus, ServerReport,
+    ServerRole, ServerStatus, StatusError, StatusSource, report_in, state_word,
 };
 
 /// Shortest time over which rates are computed.
@@ -39,7 +40,7 @@ pub(super) fn spread(config: &DataConfig) -> Spread {
     }
 }
 
-impl Core {
+impl DataCore {
     /// Current load; the rates are those of the last seconds.
     pub(super) fn load(&self) -> NodeLoad {
         let counters = self.store.counters();
@@ -93,33 +94,34 @@ impl Core {
     }
 }
 
-fn directory(core: &Core, usage: &DirectoryUsage) -> DirectoryStatus {
+fn directory(core: &DataCore, usage: &DirectoryUsage) -> DirectoryStatus {
     let leaving =
         core.store.directory_at(usage.path.as_ref()).ok().filter(|index| core.store.is_leaving(*index));
     let refusal = core.store.outcomes(&usage.path).refusal;
-    let word = match usage.state {
-        DirectoryState::Healthy if refusal.is_some() => "failed",
-        DirectoryState::Healthy if leaving.is_some_and(|index| core.store.is_retired(index)) => "ok, drained",
-        DirectoryState::Healthy if leaving.is_some() => "ok, draining",
-        DirectoryState::Healthy if usage.free < BLOCK_LEN_MAX.into() => "full",
-        DirectoryState::Healthy => "ok",
-        DirectoryState::ReadOnly => "read-only",
-        DirectoryState::Failed => "failed",
-        DirectoryState::Missing => "missing",
-        DirectoryState::Silent => "silent",
+    let state = match usage.state {
+        DirectoryState::Healthy if refusal.is_some() => DiskCondition::Failed,
+        DirectoryState::Healthy if leaving.is_some_and(|index| core.store.is_retired(index)) => {
+            DiskCondition::Drained
+        }
+        DirectoryState::Healthy if leaving.is_some() => DiskCondition::Draining,
+        DirectoryState::Healthy if usage.free < BLOCK_LEN_MAX.into() => DiskCondition::Full,
+        DirectoryState::Healthy => DiskCondition::Ok,
+        DirectoryState::ReadOnly => DiskCondition::ReadOnly,
+        DirectoryState::Failed => DiskCondition::Failed,
+        DirectoryState::Missing => DiskCondition::Missing,
+        DirectoryState::Silent => DiskCondition::Silent,
     };
-    let state =
-        usage.error.clone().or(refusal).map_or_else(|| word.to_owned(), |reason| format!("{word}: {reason}"));
+    let state = state.with_reason(usage.error.as_deref().or(refusal.as_deref()));
     let DirectoryUsage { path, total, free, block_count, .. } = usage.clone();
     DirectoryStatus { path, state, total, free, block_count }
 }
 
 /// The JSON that other servers get: the status, and the disks beside its keys.
-pub(super) async fn for_servers(core: &Core) -> serde_json::Result<String> {
+pub(super) async fn for_servers(core: &DataCore) -> serde_json::Result<String> {
     #[derive(serde::Serialize)]
     struct Both {
         #[serde(flatten)]
-        status: ServerStatus,
+        status: ServerReport,
         #[serde(flatten)]
         disks: crate::wire::status::Disks,
     }
@@ -128,12 +130,13 @@ pub(super) async fn for_servers(core: &Core) -> serde_json::Result<String> {
 }
 
 /// The server's status now.
-pub(super) async fn server_now(core: &Core) -> ServerStatus {
+pub(super) async fn server_now(core: &DataCore) -> ServerReport {
     let usage = core.with_store("usage", |store| store.usage()).await;
     let counters = core.store.counters();
     let (ready, reason) = core.readiness(&usage);
-    let mut troubles = health_checks::failing(core, &usage);
-    troubles.extend(health_checks::of_contact(core));
+    let mut findings = health_checks::failing(core, &usage);
+    findings.extend(health_checks::of_contact(core));
+    findings.extend(core.server.key_findings());
     let load = core.load();
     let standing = core.standing.lock().clone();
     let data = DataStatus {
@@ -161,7 +164,7 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
         lacking: load.lacking,
         kept: core.kept.lock().map(KeptStatus::from),
     };
-    ServerStatus {
+    let status = ServerStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: crate::types::LevelRange::OURS.into(),
         role: ServerRole::Data,
@@ -171,21 +174,20 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
         uptime_ms: u64::try_from(core.started.elapsed().as_millis()).unwrap_or(u64::MAX),
         ready,
         reason,
-        troubles: troubles.into_iter().map(|trouble| TroubleStatus::new(core.node, trouble)).collect(),
         address: core.address.0.clone(),
         http: core.config.http_address().0,
         resident_bytes: runtime::resident_bytes(),
         workers: core.workers().map(super::worker::Worker::status).to_vec(),
         traffic: Some(core.server.traffic()),
-        key_notes: core.server.key_notes(),
         keys: core.server.keys_in_use(),
-        meta: None,
         data: Some(data),
-    }
+        ..ServerStatus::default()
+    };
+    ServerReport::new(status, findings)
 }
 
 /// The status of a running server.
-pub(super) struct DataStatusSource(pub(super) Arc<Core>);
+pub(super) struct DataStatusSource(pub(super) Arc<DataCore>);
 
 impl StatusSource for DataStatusSource {
     fn counters(&self) -> Vec<(&'static str, u64)> {
@@ -196,6 +198,10 @@ impl StatusSource for DataStatusSource {
     }
 
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
+        Box::pin(async { server_now(&self.0).await.status })
+    }
+
+    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
         Box::pin(server_now(&self.0))
     }
 

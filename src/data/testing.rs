@@ -36,6 +36,8 @@ pub(super) struct Namespace {
     /// period; `kept` is the last such report.
     pub(super) grace: Option<Grace>,
     pub(super) kept: Option<Kept>,
+    /// The reason with which the question about the grace period is refused.
+    pub(super) grace_refusal: Option<&'static str>,
     /// Clusters whose state was restored into this one.
     pub(super) formerly: Vec<ClusterId>,
     /// If true, every request is answered with an error.
@@ -71,7 +73,8 @@ impl Fake {
     }
 
     async fn serve(namespace: Arc<Mutex<Namespace>>, address: &str) -> Self {
-        let (tasks, cluster) = (Tasks::new(), namespace.lock().map.cluster);
+        let tasks = Tasks::new();
+        let cluster = namespace.lock().map.cluster;
         let (sender, heartbeats) = watch::channel(0);
         let door = Door { namespace: namespace.clone(), heartbeats: sender };
         let hello = Hello { cluster: Some(cluster), ..Hello::new(Role::Meta, "fake") };
@@ -153,6 +156,9 @@ impl Door {
                 MetaReply::Done
             }
             MetaRequest::Grace { kept, .. } => {
+                if let Some(reason) = n.grace_refusal {
+                    return Err(RpcError::Refused { reason: reason.into() });
+                }
                 n.kept = kept;
                 MetaReply::Grace(n.grace)
             }
@@ -176,7 +182,11 @@ impl Door {
                 };
                 MetaReply::Homes(blocks.iter().map(home).collect())
             }
-            other => return Err(RpcError::Refused { reason: format!("the fake does not know {other:?}") }),
+            other => {
+                return Err(RpcError::Refused {
+                    reason: format!("cannot decode {other:?}: expected variant index"),
+                });
+            }
         })
     }
 }

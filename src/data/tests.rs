@@ -14,8 +14,9 @@ use bytes::Bytes;
 use super::testing::{Caller, Fake, block, config, damage, node};
 use super::{DataServer, catch_up, health_checks, reclaim, service};
 use crate::runtime::disk::MemoryDisk;
-use crate::types::{BlockId, ClusterId, NodeAddress, NodeState, SessionId, Timestamp};
+use crate::types::{BlockId, ClusterId, NodeAddress, NodeId, NodeState, SessionId, Timestamp};
 use crate::wire::RpcError;
+use crate::wire::health::HealthCode;
 use crate::wire::message::{DataReply, DataRequest, Grace, Kept, ReplicaState};
 
 #[tokio::test]
@@ -126,7 +127,8 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     let is_elsewhere = |state| {
         let mut n = namespace.lock();
         let own = n.map.data.get_mut(&node(101)).unwrap();
-        (own.address, own.state) = (NodeAddress("elsewhere:7101".into()), state);
+        own.address = NodeAddress("elsewhere:7101".into());
+        own.state = state;
         n.map.epoch = n.map.epoch.next();
     };
     let address = || namespace.lock().map.data[&node(101)].address.clone();
@@ -313,6 +315,29 @@ async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     fake.tasks.stop().await;
 }
 
+/// Every release answers the question about the grace period, so no refusal means that there is none.
+#[tokio::test]
+async fn a_sweep_stops_if_its_question_about_the_grace_period_is_refused() {
+    let place = tempfile::tempdir().unwrap();
+    let mut fake = Fake::start(0xc1).await;
+    let server = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
+    fake.heartbeat().await;
+    let (garbage, data) = block(0, 1000);
+    fake.namespace.lock().pending.insert(garbage.id);
+    Caller::new(&server).put(garbage, &data).await.unwrap();
+    for reason in ["the request is too long", "cannot decode the request: expected variant index"] {
+        fake.namespace.lock().grace_refusal = Some(reason);
+        let swept = reclaim::sweep(server.core()).await;
+        assert_eq!(swept, Err(RpcError::Refused { reason: reason.into() }));
+    }
+    fake.namespace.lock().grace_refusal = None;
+    fake.namespace.lock().pending.clear();
+    reclaim::sweep(server.core()).await.unwrap();
+    assert_eq!(server.stored(), []);
+    server.stop().await;
+    fake.tasks.stop().await;
+}
+
 #[tokio::test]
 async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     let place = tempfile::tempdir().unwrap();
@@ -356,7 +381,7 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     let lacking = || (second.core().load().compared, second.core().load().lacking);
     assert_eq!(lacking(), (true, 1), "the heartbeat says what is still to be fetched");
     let is_told =
-        || health_checks::failing(second.core(), &[]).iter().any(|t| t.what.contains("may be lost"));
+        || health_checks::failing(second.core(), &[]).iter().any(|t| t.code() == HealthCode::FetchFailing);
     catch_up::pass(second.core()).await.unwrap();
     assert!(is_told());
     Caller::new(&first).put(lost, &data).await.unwrap();
@@ -483,14 +508,15 @@ async fn an_unreachable_data_server_is_reported_by_the_others() {
     }
     assert_eq!(health_checks::call_others(first.core(), &mut failures).await, [], "it may just be starting");
     let said = health_checks::call_others(first.core(), &mut failures).await;
-    assert!(matches!(&said[..], [trouble] if trouble.what.contains("data-102 is up")), "{said:?}");
+    assert!(matches!(&said[..], [trouble] if trouble.nodes == [NodeId(102)]), "{said:?}");
     first.stop().await;
     fake.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn empty_directories_succeed_a_removed_server_and_others_keep_their_id() {
-    let (place, step) = (tempfile::tempdir().unwrap(), 1000.try_into().unwrap());
+    let place = tempfile::tempdir().unwrap();
+    let step = 1000.try_into().unwrap();
     let mut fake = Fake::start(0xc1).await;
     let config = config(101, place.path(), &[&fake.address]);
     let id = async || super::succeeding_id(&config, None, step).await.0;

@@ -121,7 +121,9 @@ impl Worker {
     pub(super) fn begin(&self) {
         let (began, progress) = &mut *self.progress.lock();
         *began = runtime::now();
-        (progress.left_count, progress.done_count, progress.done_len) = (0, 0, 0);
+        progress.left_count = 0;
+        progress.done_count = 0;
+        progress.done_len = 0;
         self.listed_before.store(self.listed_total(), SeqCst);
     }
 

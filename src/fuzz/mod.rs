@@ -23,7 +23,7 @@ use crate::s3::fuzz as s3;
 /// One decoder, or several related ones.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// The name that `scripts/fuzz` takes.
+    /// The name that `scripts/suites/fuzz` takes.
     pub name: &'static str,
     /// Decodes an input.
     pub run: fn(&[u8]),

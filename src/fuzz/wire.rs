@@ -135,6 +135,7 @@ pub(super) fn meta_reply(input: &[u8]) {
     match again::<MetaReply>(input) {
         Some(MetaReply::Status(json)) => {
             drop(serde_json::from_str::<ClusterReport>(&json));
+            drop(serde_json::from_str::<crate::wire::status::ServerReport>(&json));
             drop(serde_json::from_str::<ServerStatus>(&json));
         }
         Some(MetaReply::Registered { map, .. }) => {

@@ -39,7 +39,8 @@ fn command(number: u64, op: Op) -> Command {
 }
 
 fn update(request: u64, cred: &Cred, update: Update) -> Command {
-    let (request, lowest_unanswered) = (RequestId(request), RequestId(request.saturating_sub(3)));
+    let lowest_unanswered = RequestId(request.saturating_sub(3));
+    let request = RequestId(request);
     command(
         request.0,
         Op::Client { session: SESSION, request, lowest_unanswered, cred: cred.clone(), update },
@@ -137,10 +138,12 @@ fn story() -> Vec<(Cred, Update)> {
 
 /// Updates that need the newest format level, in an order in which they succeed.
 fn newest_story() -> Vec<Update> {
-    let (key, now) = (ObjectKey::new(BUCKET, &[name("k")], false), Timestamp(T0));
+    let key = ObjectKey::new(BUCKET, &[name("k")], false);
+    let now = Timestamp(T0);
     let extents = vec![Extent { offset: 0, len: 2, source: ExtentSource::Inline(Bytes::from_static(b"ab")) }];
     let put = |retention| {
-        let (expect, body) = (Expect::Any, Body::Extents(extents.clone()));
+        let expect = Expect::Any;
+        let body = Body::Extents(extents.clone());
         let put =
             Put { parent: BUCKET, name: name("k"), below: vec![], expect, body, umask: 0, notes: vec![] };
         let lock = ObjectLock { retention, hold: None };
@@ -183,7 +186,9 @@ fn further_updates() -> Vec<(Cred, Update)> {
 
 /// The queries about the bucket of [`newest_story`].
 fn version_queries() -> Vec<Query> {
-    let (bucket, names, version) = (vec![name("bucket")], vec![name("k")], Some(VersionId::Null));
+    let bucket = vec![name("bucket")];
+    let names = vec![name("k")];
+    let version = Some(VersionId::Null);
     let all = [
         (ROOT_INODE, VersionsQuery::Find(FindKey { bucket, names, version, ..FindKey::default() })),
         (BUCKET, VersionsQuery::List(VersionListing::all())),
@@ -234,7 +239,8 @@ fn worlds() -> &'static [MemoryView; 3] {
         // The last update is from a user without the permission.
         let refused: Vec<_> = replies.iter().enumerate().filter(|(_, reply)| reply.is_err()).collect();
         assert_eq!(refused, [(replies.len() - 1, &Err(FsError::Denied))], "the story makes sense");
-        let (mut newest, mut commands) = (empty.clone(), vec![command(0, Op::RaiseLevel(Level::NEWEST))]);
+        let mut newest = empty.clone();
+        let mut commands = vec![command(0, Op::RaiseLevel(Level::NEWEST))];
         commands.extend((1..).zip(newest_story()).map(|(number, what)| update(number, &Cred::root(), what)));
         let replies = do_all(&mut newest, &commands);
         let has_locks = namespace::has_locked_versions(&newest).expect("a view in memory can be read");
@@ -300,7 +306,8 @@ pub(super) fn request_seeds() -> Vec<Vec<u8>> {
         reading: Reading::Exact,
     });
     let updates = (1..).zip([story(), further_updates()].concat()).map(|(number, (cred, update))| {
-        let (request, lowest_unanswered) = (RequestId(number), RequestId(1));
+        let request = RequestId(number);
+        let lowest_unanswered = RequestId(1);
         MetaRequest::Update(UpdateRequest { session: SESSION, request, lowest_unanswered, cred, update })
     });
     let id = BlockId { session: SESSION, index: 1 };

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use utoipa::{OpenApi, ToSchema};
 
 use super::answer::{code, error, json, refuse, text};
-use super::origins::Origins;
+use super::origins::WebOrigins;
 use super::{docs, login, metrics, page};
 use crate::net::Key;
 use crate::runtime;
@@ -26,7 +26,7 @@ use crate::wire::status::clients::{Clients, Locks};
 use crate::wire::status::holdings::{Holdings, PastFiles, TrashStatus};
 use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
-    Activity, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
+    Activity, Files, History, PathStatus, ServerReport, StatusError, StatusSource, Usage,
 };
 
 /// Maximum number of requests that are handled at the same time. It exceeds the number of processors, because
@@ -47,7 +47,7 @@ pub(super) struct App {
     source: Arc<dyn StatusSource>,
     answered: Mutex<metrics::Answered>,
     turns: Semaphore,
-    origins: Origins,
+    origins: WebOrigins,
     lists_files: bool,
 }
 
@@ -59,7 +59,7 @@ pub(super) fn router(source: Arc<dyn StatusSource>, lists_files: bool, key: Opti
         source,
         answered: Mutex::default(),
         turns: Semaphore::new(IN_FLIGHT_MAX),
-        origins: Origins::default(),
+        origins: WebOrigins::default(),
         lists_files,
     });
     Router::new()
@@ -205,9 +205,9 @@ async fn readyz(State(app): Shared) -> Response {
 }
 
 /// This server: identity, readiness, and the figures of its role.
-#[utoipa::path(get, path = "/status", tag = "status", responses((status = 200, body = ServerStatus)))]
+#[utoipa::path(get, path = "/status", tag = "status", responses((status = 200, body = ServerReport)))]
 async fn status(State(app): Shared) -> Response {
-    json(StatusCode::OK, &app.source.server().await)
+    json(StatusCode::OK, &app.source.server_report().await)
 }
 
 /// The whole cluster: health with reasons, all servers, groups, totals. Every server answers this.
@@ -368,10 +368,10 @@ fn bad_query(route: &str, what: &str) -> Response {
 #[utoipa::path(get, path = "/metrics", tag = "status",
     responses((status = 200, body = String, content_type = "text/plain")))]
 async fn prometheus(State(app): Shared) -> Response {
-    let server = app.source.server().await;
+    let server = app.source.server_report().await;
     // Only a metadata server adds the figures of the cluster. A data server would have to ask a metadata
     // server and wait for the answer, and would merely repeat that server's figures.
-    let cluster = if server.meta.is_some() { app.source.cluster_report().await.ok() } else { None };
+    let cluster = if server.status.meta.is_some() { app.source.cluster_report().await.ok() } else { None };
     let mut body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
     body += &metrics::render_counters(&app.source.counters());
     // During a restore these figures are missing, and the others are shown.

@@ -31,7 +31,7 @@ use crate::runtime::{self, Failures};
 /// enough for 40 browsers.
 const CONNECTION_COUNT_MAX: usize = 256;
 /// Longest time that a connection stays open. A connection serves one request (the server answers
-/// `Connection: close`), so this time limits the whole request.
+/// `HttpConnection: close`), so this time limits the whole request.
 const CONNECTION_LIFE: Duration = Duration::from_secs(30);
 
 /// A listening socket with the limits of this file.
@@ -61,10 +61,10 @@ impl Bounded {
 }
 
 impl axum::serve::Listener for Bounded {
-    type Io = Connection;
+    type Io = HttpConnection;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
+    async fn accept(&mut self) -> (HttpConnection, SocketAddr) {
         static FAILURES: Failures = Failures::new();
         // Above the limit, connections wait in the kernel's queue. The semaphore is never closed.
         let Ok(permit) = self.free.clone().acquire_owned().await else {
@@ -82,7 +82,7 @@ impl axum::serve::Listener for Bounded {
         }
         let privacy = Privacy(Arc::new(peer.ip().to_canonical().is_loopback().into()));
         let stream = maybe_done(open(stream, self.key.clone(), privacy.clone()).boxed());
-        (Connection { stream, privacy, end, _permit: permit }, peer)
+        (HttpConnection { stream, privacy, end, _permit: permit }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -122,7 +122,7 @@ async fn open(stream: TcpStream, key: Option<Key>, privacy: Privacy) -> io::Resu
 }
 
 /// A connection that fails after [`CONNECTION_LIFE`].
-pub(super) struct Connection {
+pub(super) struct HttpConnection {
     /// The stream, or the handshake that will yield it. The handshake runs in the task of the connection, so
     /// that it delays no other connection.
     stream: MaybeDone<BoxFuture<'static, io::Result<Stream>>>,
@@ -131,7 +131,7 @@ pub(super) struct Connection {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Connection {
+impl HttpConnection {
     fn stream(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
         ready!(self.stream.poll_unpin(cx));
         Poll::Ready(match Pin::new(&mut self.stream).output_mut() {
@@ -153,7 +153,7 @@ impl Connection {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for HttpConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -164,7 +164,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for HttpConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check_end(cx)?;
         ready!(self.stream(cx))?.poll_write(cx, buf)

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use crate::net::Exposition;
-use crate::types::NodeId;
+use crate::types::{NodeId, NodeState};
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::metric::{self, Kind};
 use crate::wire::status::holdings::Holdings;
 use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
+use crate::wire::status::states::{DiskCondition, RaftState, WorkState};
 use crate::wire::status::{
-    ClusterStatus, DataStatus, Health, MetaStatus, ServerRole, ServerStatus, UpkeepStatus,
+    ClusterStatus, DataStatus, Health, MetaStatus, ServerReport, ServerRole, ServerStatus, UpkeepStatus,
+    state_word,
 };
 use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 
@@ -16,12 +19,14 @@ use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 pub(super) type Answered = BTreeMap<(&'static str, u16), u64>;
 
 /// All metrics of a server.
-pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option<&ClusterReport>) -> String {
+pub(super) fn render(answered: &Answered, report: &ServerReport, cluster: Option<&ClusterReport>) -> String {
+    let server = &report.status;
     let mut out = Out::default();
     for ((path, status), count) in answered {
         out.value(metric::HTTP_REQUESTS, &[("path", path), ("status", &status.to_string())], count);
     }
     of_server(&mut out, server);
+    of_findings(&mut out, metric::FINDINGS, &report.findings, &[]);
     if let Some(traffic) = &server.traffic {
         of_traffic(&mut out, server.role, traffic);
     }
@@ -31,9 +36,10 @@ pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option
     if let Some(data) = &server.data {
         of_data(&mut out, data);
     }
-    if let Some(ClusterReport { status, sites }) = cluster {
+    if let Some(ClusterReport { status, sites, findings }) = cluster {
         of_members(&mut out, status);
         of_cluster(&mut out, status);
+        of_findings(&mut out, metric::CLUSTER_FINDINGS, findings, HealthCode::ALL);
         if let Some(sites) = sites {
             of_sites(&mut out, status, sites);
         }
@@ -123,7 +129,7 @@ fn of_traffic(out: &mut Out, role: ServerRole, traffic: &Traffic) {
 }
 
 fn of_meta(out: &mut Out, meta: &MetaStatus) {
-    out.value(metric::META_LEADER, &[], u64::from(meta.raft_state == "leader"));
+    out.value(metric::META_LEADER, &[], u64::from(meta.raft_state() == Some(RaftState::Leader)));
     out.value(metric::META_REQUESTS, &[], meta.request_count);
     out.value(metric::META_TERM, &[], meta.term);
     out.value(metric::META_LAST_LOG, &[], meta.last_log);
@@ -164,7 +170,7 @@ fn of_data(out: &mut Out, data: &DataStatus) {
     }
     for directory in directories() {
         let mut at_path = all.iter().filter(|other| other.path == directory.path);
-        let ok = u64::from(at_path.all(|other| other.state.starts_with("ok")));
+        let ok = u64::from(at_path.all(|other| other.state().is_some_and(DiskCondition::is_ok)));
         out.value(metric::DATA_DIRECTORY_OK, &[("directory", &directory.path)], ok);
     }
     out.value(metric::DATA_BLOCKS, &[], data.block_count);
@@ -200,16 +206,16 @@ fn of_members(out: &mut Out, cluster: &ClusterStatus) {
         let labels = [("role", role), ("server", name), ("node", &node.to_string())];
         out.value(metric::CLUSTER_SERVER_UP, &labels, u64::from(is_up));
     }
-    for state in ["up", "suspect", "down", "draining"] {
-        let count = cluster.data.iter().filter(|server| server.state == state).count();
-        out.value(metric::CLUSTER_DATA_SERVERS, &[("state", state)], count);
+    for state in [NodeState::Up, NodeState::Suspect, NodeState::Down, NodeState::Draining] {
+        let count = cluster.data.iter().filter(|server| server.state() == Some(state)).count();
+        out.value(metric::CLUSTER_DATA_SERVERS, &[("state", state_word(state))], count);
     }
 }
 
 /// The role, name and id of each server, and whether it answers.
 fn servers(cluster: &ClusterStatus) -> impl Iterator<Item = (&'static str, &str, NodeId, bool)> {
     let meta = cluster.meta.iter().map(|s| ("meta", s.name.as_str(), s.node, s.reachable));
-    let data = cluster.data.iter().filter(|server| server.state != "removed");
+    let data = cluster.data.iter().filter(|server| !server.is_removed());
     meta.chain(data.map(|s| ("data", s.name.as_str(), s.node, s.answers())))
 }
 
@@ -232,6 +238,17 @@ fn of_sites(out: &mut Out, cluster: &ClusterStatus, sites: &SitesStatus) {
             let labels = [("site", site), ("role", role), ("server", name), ("node", &node.to_string())];
             out.value(metric::SITES_SERVER_UP, &labels, u64::from(is_up));
         }
+    }
+}
+
+/// Counts the findings of each code. The codes in `always` have a series even without a finding.
+fn of_findings(out: &mut Out, name: &'static str, findings: &[Finding], always: &[HealthCode]) {
+    let mut counts = BTreeMap::from_iter(always.iter().map(|code| ((code.word(), code.severity()), 0_u64)));
+    for finding in findings {
+        *counts.entry((finding.code_word(), finding.severity)).or_default() += 1;
+    }
+    for ((code, severity), count) in counts {
+        out.value(name, &[("code", code), ("severity", severity.word())], count);
     }
 }
 
@@ -267,11 +284,11 @@ fn of_upkeep(out: &mut Out, upkeep: &UpkeepStatus) {
         out.value(metric::CLUSTER_WORK_RATE, &[("work", &work.name)], work.rate);
     }
     for work in &upkeep.work {
-        for state in ["idle", "running", "waiting", "paused"] {
+        for &state in WorkState::ALL {
             out.value(
                 metric::CLUSTER_WORK_STATE,
-                &[("work", &work.name), ("state", state)],
-                u64::from(work.state == state),
+                &[("work", &work.name), ("state", state.word())],
+                u64::from(work.state() == Some(state)),
             );
         }
     }
@@ -331,7 +348,8 @@ mod tests {
             directories: vec![directory("ok", 7), directory("missing", 0)],
             ..Default::default()
         };
-        let text = render(&Answered::new(), &ServerStatus { data: Some(data), ..Default::default() }, None);
+        let text =
+            render(&Answered::new(), &ServerStatus { data: Some(data), ..Default::default() }.into(), None);
         let series = Vec::from_iter(text.lines().filter_map(|l| l.strip_prefix("pohmelfs_data_directory_")));
         let wanted = [("total_bytes", 7), ("free_bytes", 0), ("ok", 0)];
         assert_eq!(series, wanted.map(|(name, value)| format!("{name}{{directory=\"/a\"}} {value}")));
@@ -345,7 +363,7 @@ mod tests {
             DataStatus { directories: vec![directory("/a\"b"), directory("/c")], ..Default::default() };
         let text = render(
             &Answered::new(),
-            &ServerStatus { data: Some(data), ready: true, ..Default::default() },
+            &ServerStatus { data: Some(data), ready: true, ..Default::default() }.into(),
             None,
         );
         assert!(text.contains("pohmelfs_ready 1\n"), "{text}");
@@ -371,8 +389,8 @@ mod tests {
         };
         let meta = vec![MetaNodeStatus { node: NodeId(1), name: "m".into(), ..Default::default() }];
         let report =
-            ClusterReport { status: ClusterStatus { meta, ..Default::default() }, sites: Some(sites) };
-        let text = render(&Answered::new(), &ServerStatus::default(), Some(&report));
+            ClusterReport::new(ClusterStatus { meta, ..Default::default() }, Some(sites), Vec::new());
+        let text = render(&Answered::new(), &ServerReport::default(), Some(&report));
         for line in [
             r#"state{state="in_step"} 0"#,
             r#"state{state="catching_up"} 1"#,

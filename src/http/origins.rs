@@ -21,7 +21,7 @@ const FRESH: Duration = Duration::from_secs(5);
 
 /// The addresses of the cluster's servers, and when they were asked for.
 #[derive(Default)]
-pub(super) struct Origins(Mutex<(Option<Instant>, ClusterHosts)>);
+pub(super) struct WebOrigins(Mutex<(Option<Instant>, ClusterHosts)>);
 
 #[derive(Clone, Default)]
 struct ClusterHosts {
@@ -31,7 +31,7 @@ struct ClusterHosts {
     hosts: Vec<String>,
 }
 
-impl Origins {
+impl WebOrigins {
     /// True if `origin`, the value of an `Origin` header, is the page of a server of this cluster.
     pub(super) async fn has_page(&self, source: &dyn StatusSource, origin: &str) -> bool {
         let page = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
@@ -60,7 +60,7 @@ impl Origins {
 impl ClusterHosts {
     fn of(cluster: &ClusterStatus) -> Self {
         let meta = cluster.meta.iter().map(|server| (&server.address, &server.http));
-        let data = cluster.data.iter().filter(|server| server.state != "removed");
+        let data = cluster.data.iter().filter(|server| !server.is_removed());
         let mut known = Self::default();
         for (address, http) in meta.chain(data.map(|server| (&server.address, &server.http))) {
             known.hosts.push(host_and_port(address).0);

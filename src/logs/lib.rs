@@ -3,11 +3,15 @@
 //! `tracing` would name the crate: `pohmelfs_transport::net`. Users know that module as `pohmelfs::net`, and
 //! write that into `--log`, into the filters of their own programs, and into searches.
 
+pub mod compat;
+
 #[doc(hidden)]
 pub use tracing;
 
-/// The start of a module's path, and the start of its target. The first row that fits counts. A released
-/// target stays as it is when its module moves.
+/// The start of a module's path, and the start of its target. The first row that fits counts.
+///
+/// A module of the client keeps its released target when it moves, because programs that embed the library
+/// have filters of their own, which nothing translates. All other modules log under their present names.
 const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::blocks::attempt", "pohmelfs::client::blocks::upload"),
     ("pohmelfs_client::blocks::chunked_upload", "pohmelfs::client::blocks::spread"),
@@ -22,53 +26,6 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::file::after_outage", "pohmelfs::client::file::next_session"),
     ("pohmelfs_client::file::memory_limit", "pohmelfs::client::file::kept"),
     ("pohmelfs_client::file::range_claims", "pohmelfs::client::file::sharing"),
-    ("pohmelfs_data::fetch", "pohmelfs::data::catch_up"),
-    ("pohmelfs_data::health_checks", "pohmelfs::data::troubles"),
-    ("pohmelfs_data::history_check", "pohmelfs::data::history"),
-    ("pohmelfs_data::replacement_id", "pohmelfs::data::succession"),
-    ("pohmelfs_data::skipped_replicas", "pohmelfs::data::skipped"),
-    ("pohmelfs_data::store::disk_balancer", "pohmelfs::data::store::shift"),
-    ("pohmelfs_data::store::high_water_mark", "pohmelfs::data::store::witness"),
-    ("pohmelfs_data::store::io_pool", "pohmelfs::data::store::crew"),
-    ("pohmelfs_data::store::reattach", "pohmelfs::data::store::take_back"),
-    ("pohmelfs_meta::coherence::delegations", "pohmelfs::meta::owners"),
-    ("pohmelfs_meta::coherence::leases::collector", "pohmelfs::meta::recalls::lender"),
-    ("pohmelfs_meta::coherence::leases::sublessee", "pohmelfs::meta::recalls::borrower"),
-    ("pohmelfs_meta::coherence::leases", "pohmelfs::meta::recalls"),
-    ("pohmelfs_meta::coherence", "pohmelfs::meta"),
-    ("pohmelfs_meta::dumps", "pohmelfs::meta::backup"),
-    ("pohmelfs_meta::jobs::recovery", "pohmelfs::meta::upkeep"),
-    ("pohmelfs_meta::jobs::dump_retention", "pohmelfs::meta::backup::retention"),
-    ("pohmelfs_meta::jobs", "pohmelfs::meta"),
-    ("pohmelfs_meta::peer_health", "pohmelfs::meta::pulse"),
-    ("pohmelfs_meta::raft::election::commit_stall", "pohmelfs::meta::raft::stall"),
-    ("pohmelfs_meta::raft::election::disk_stall", "pohmelfs::meta::raft::relief"),
-    ("pohmelfs_meta::raft::election::early_campaign", "pohmelfs::meta::raft::vacancy"),
-    ("pohmelfs_meta::raft::election::restart_delay", "pohmelfs::meta::raft::quiet"),
-    ("pohmelfs_meta::raft::election::transfer", "pohmelfs::meta::raft::membership"),
-    ("pohmelfs_meta::raft::log_compaction", "pohmelfs::meta::raft::room"),
-    ("pohmelfs_meta::raft::divergence", "pohmelfs::meta::raft::compare"),
-    ("pohmelfs_meta::raft::log::probe", "pohmelfs::meta::raft::log::watch"),
-    ("pohmelfs_meta::raft::snapshot_repair", "pohmelfs::meta::raft::renewal"),
-    ("pohmelfs_meta::raft::snapshot_sends", "pohmelfs::meta::raft::transfers"),
-    ("pohmelfs_meta::reads", "pohmelfs::meta"),
-    ("pohmelfs_meta::rights::revocation", "pohmelfs::meta::trust"),
-    ("pohmelfs_meta::rights", "pohmelfs::meta"),
-    ("pohmelfs_meta::state::checkpointing", "pohmelfs::meta::state::upkeep"),
-    ("pohmelfs_meta::state::quarantine", "pohmelfs::meta::state::aside"),
-    ("pohmelfs_meta::updates", "pohmelfs::meta"),
-    ("pohmelfs_mount::fs::closing", "pohmelfs::mount::fs::opening"),
-    ("pohmelfs_mount::fs::inotify", "pohmelfs::mount::fs::echoes"),
-    ("pohmelfs_mount::fs::kernel::mapped_writes", "pohmelfs::mount::fs::mapped_writes"),
-    ("pohmelfs_mount::fs::locks::reporting", "pohmelfs::mount::fs::locks::fenced_calls"),
-    ("pohmelfs_mount::fs::snapshots", "pohmelfs::mount::fs::past"),
-    ("pohmelfs_mount::fs::syncfs", "pohmelfs::mount::fs::storing"),
-    ("pohmelfs_mount::ipc", "pohmelfs::mount::link"),
-    ("pohmelfs_mount::service::crash_recovery", "pohmelfs::mount::service::revival"),
-    ("pohmelfs_mount::service::submounts", "pohmelfs::mount::service::inner"),
-    ("pohmelfs_mount::shared_superblock", "pohmelfs::mount::sharing"),
-    ("pohmelfs_mount::unmount", "pohmelfs::mount::ending"),
-    ("pohmelfs_transport::runtime::disk::write_through", "pohmelfs::runtime::disk::through"),
     ("pohmelfs_transport", "pohmelfs"),
     ("pohmelfs_", "pohmelfs::"),
 ];
@@ -82,10 +39,13 @@ pub struct Target<const N: usize> {
 
 impl<const N: usize> Target<N> {
     pub const fn of(module: &str) -> Self {
-        let (mut head, mut tail, mut rows) = ("", module, TARGETS);
+        let mut head = "";
+        let mut tail = module;
+        let mut rows = TARGETS;
         while let [(start, target), others @ ..] = rows {
             if let Some(rest) = strip_prefix(module, start) {
-                (head, tail) = (target, rest);
+                head = target;
+                tail = rest;
                 break;
             }
             rows = others;
@@ -161,8 +121,8 @@ mod tests {
         for (module, target) in [
             ("pohmelfs_transport::net::server", "pohmelfs::net::server"),
             ("pohmelfs_meta::raft", "pohmelfs::meta::raft"),
-            ("pohmelfs_meta::coherence::leases::table", "pohmelfs::meta::recalls::table"),
-            ("pohmelfs_meta::jobs::recovery", "pohmelfs::meta::upkeep"),
+            ("pohmelfs_meta::jobs::recovery", "pohmelfs::meta::jobs::recovery"),
+            ("pohmelfs_client::coherence::leases::renewal", "pohmelfs::client::records::renewal"),
             ("pohmelfs_mount", "pohmelfs::mount"),
             ("pohmelfs::cli::serve", "pohmelfs::cli::serve"),
             ("pohmelfs", "pohmelfs"),

@@ -31,8 +31,10 @@ fn expand(function: ItemFn, is_associated: bool) -> syn::Result<TokenStream> {
     let owner = (is_associated || sig.receiver().is_some()).then(|| quote!(Self::));
     let lints = Vec::from_iter(attrs.iter().filter(|attr| attr.path().is_ident("allow")));
 
-    let (mut outer, mut body) = (sig.clone(), sig);
-    let (mut names, mut arguments) = (Vec::new(), Vec::new());
+    let mut outer = sig.clone();
+    let mut body = sig;
+    let mut names = Vec::new();
+    let mut arguments = Vec::new();
     for (index, input) in outer.inputs.iter_mut().enumerate() {
         let name = simplify_pattern(input, index);
         arguments.push(if is_any_path(input) { quote!(&#name.as_ref()) } else { quote!(#name) });

@@ -30,7 +30,8 @@ impl Checks {
 
     /// Checks `state`. The caller has made sure that the state is complete and new enough.
     pub(super) async fn run(&self, state: State) -> Result<MetaReply, RpcError> {
-        let (turn, caller) = (self.turn.clone().lock_owned().await, Arc::new(()));
+        let turn = self.turn.clone().lock_owned().await;
+        let caller = Arc::new(());
         let meter = Meter { bytes: self.bytes.clone(), caller: Arc::downgrade(&caller) };
         let checked = runtime::blocking("check", move || {
             let _turn = turn;
@@ -108,10 +109,13 @@ mod tests {
 
     #[test]
     fn a_check_counts_its_work_and_ends_when_its_caller_has_gone() {
-        let (dir, checks, caller) = (tempfile::tempdir().unwrap(), Checks::default(), Arc::new(()));
+        let dir = tempfile::tempdir().unwrap();
+        let checks = Checks::default();
+        let caller = Arc::new(());
         let meter = Meter { bytes: checks.bytes.clone(), caller: Arc::downgrade(&caller) };
         let scratch = Arc::new(Metered(State::open(StateConfig::new(dir.path())).unwrap(), meter.clone()));
-        let (mut file, mut read) = (scratch.file().unwrap(), [0; 3]);
+        let mut file = scratch.file().unwrap();
+        let mut read = [0; 3];
         file.append(b"bytes").unwrap();
         scratch.file().unwrap().append(b"other").unwrap();
         file.read_exact_at(&mut read, 2).unwrap();

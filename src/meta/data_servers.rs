@@ -23,7 +23,8 @@ use crate::types::{
     BlockId, BlockRef, ClusterId, ClusterMap, DataNode, FsError, Level, NodeId, NodeReport, NodeSpec,
     NodeState, Tier, TierStep, Unreferenced,
 };
-use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX, Trouble};
+use crate::wire::health::Finding;
+use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX};
 use crate::wire::recovery::Home;
 use crate::wire::{Program, RpcError};
 
@@ -193,18 +194,30 @@ impl DataServers {
         Ok(MetaReply::Heartbeat { state, epoch: map.epoch, reclaimable })
     }
 
+    /// As [`Self::has_troubles`], with the list in JSON.
+    pub(super) fn has_findings(
+        &self,
+        leader: &Leader,
+        node: NodeId,
+        json: &str,
+    ) -> Result<MetaReply, RpcError> {
+        let troubles: Vec<Finding> = serde_json::from_str(json)
+            .map_err(|error| RpcError::Refused { reason: format!("malformed findings: {error}") })?;
+        self.has_troubles(leader, node, troubles.into_iter())
+    }
+
     /// A data server reports problems that do not stop it.
     pub(super) fn has_troubles(
         &self,
         leader: &Leader,
         node: NodeId,
-        troubles: Vec<Trouble>,
+        troubles: impl ExactSizeIterator<Item = Finding>,
     ) -> Result<MetaReply, RpcError> {
         if troubles.len() > TROUBLES_MAX {
             return Err(RpcError::Refused { reason: format!("more than {TROUBLES_MAX} troubles") });
         }
         if self.reader.map()?.data.contains_key(&node) {
-            leader.has_troubles(node, troubles);
+            leader.has_troubles(node, troubles.collect());
         }
         Ok(MetaReply::Done)
     }
@@ -266,7 +279,8 @@ impl DataServers {
                 Ok((namespace::reclaim_queue(view, after, limit)?, self.reader.map_of(view, epoch)?))
             })?;
             scanned += page.len();
-            let (last, is_full) = (page.last().copied(), page.len() == limit);
+            let last = page.last().copied();
+            let is_full = page.len() == limit;
             let is_ours = |entry: &Unreferenced| {
                 map.groups.get(&entry.group).is_some_and(|g| g.members.contains(&node))
             };
@@ -296,7 +310,8 @@ fn uses(view: &dyn View, stored: &[BlockId]) -> Result<Vec<BlockUse>, ViewError>
 /// may not give it up.
 fn elsewhere(map: &ClusterMap, node: NodeId, stored: BlockId, block: BlockRef) -> Option<Home> {
     let group = map.groups.get(&block.group)?;
-    let (width, is_member) = (map.width(block.group.class()), group.members.contains(&node));
+    let width = map.width(block.group.class());
+    let is_member = group.members.contains(&node);
     if block.code().is_none() {
         let may_go = stored == block.id && group.members.len() >= width && !is_member;
         return may_go.then(|| Home::Elsewhere { block, stayers: map.stayers(group).to_vec() });

@@ -5,6 +5,8 @@
 //! Not here: asking the servers (`peer_health`), the size of a reserve (`state/snapshots`), and refusing the
 //! update (`service/updates`).
 
+use std::collections::BTreeSet;
+
 use crate::types::NodeId;
 use crate::wire::message::DiskRoom;
 
@@ -16,7 +18,7 @@ const FILE_LEN: u64 = 2 << 10;
 
 /// The disks of the voters that report them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Disks {
+pub(super) struct VoterDisks {
     /// Number of all voters.
     pub(super) voters: usize,
     /// Number of voters that do not answer: they write nothing, however much room they have.
@@ -24,7 +26,7 @@ pub(super) struct Disks {
     pub(super) told: Vec<(NodeId, DiskRoom)>,
 }
 
-impl Disks {
+impl VoterDisks {
     /// The sum of the reserves of `node` and of all servers that share its disk. `room` describes that disk.
     fn reserve(&self, node: NodeId, room: &DiskRoom) -> u64 {
         let shares =
@@ -42,9 +44,20 @@ impl Disks {
     /// look. A disk then counts as full until a little more than its reserve is free; otherwise the answer
     /// would flip with every file.
     pub(super) fn are_full(&self, before: bool) -> bool {
-        let more = |reserve: u64| if before { reserve.saturating_add(reserve / 16) } else { reserve };
-        let full = self.rooms().filter(|(_, free, reserve)| *free < more(*reserve)).count();
+        let full = self.full(before).count();
         full > 0 && self.voters.saturating_sub(full + self.silent) <= self.voters / 2
+    }
+
+    /// The voters whose disks are full. `before` is as for [`Self::are_full`].
+    pub(super) fn full(&self, before: bool) -> impl Iterator<Item = NodeId> {
+        let more = move |reserve: u64| if before { reserve.saturating_add(reserve / 16) } else { reserve };
+        self.rooms().filter(move |(_, free, reserve)| *free < more(*reserve)).map(|(node, ..)| node)
+    }
+
+    /// The disks if only the voters `left` answered.
+    pub(super) fn among(&self, left: &BTreeSet<NodeId>) -> Self {
+        let told = self.told.iter().copied().filter(|(node, _)| left.contains(node)).collect();
+        Self { voters: self.voters, silent: self.voters.saturating_sub(left.len()), told }
     }
 
     /// True if some disk may be full within a few seconds.
@@ -76,11 +89,11 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn disks(rooms: &[(u64, u64, u64)]) -> Disks {
+    fn disks(rooms: &[(u64, u64, u64)]) -> VoterDisks {
         let told = rooms.iter().zip(1..).map(|((disk, free, reserve), node)| {
             (NodeId(node), DiskRoom { disk: *disk, free: free * MIB, reserve: reserve * MIB })
         });
-        Disks { voters: 3, silent: 0, told: told.collect() }
+        VoterDisks { voters: 3, silent: 0, told: told.collect() }
     }
 
     /// No files are made when most disks are nearly full. Disks of the same size fill up together, so without
@@ -93,11 +106,11 @@ mod tests {
         assert!(disks(&[(1, 50, 100), (2, 99, 100), (3, 500, 100)]).are_full(false));
         let again = disks(&[(1, 100, 100), (2, 100, 100), (3, 500, 100)]);
         assert!(!again.are_full(false) && again.are_full(true), "a file more or less does not change it");
-        let one_is_down = Disks { silent: 1, ..disks(&[(1, 50, 100), (2, 500, 100)]) };
+        let one_is_down = VoterDisks { silent: 1, ..disks(&[(1, 50, 100), (2, 500, 100)]) };
         assert!(one_is_down.are_full(false), "nothing is committed without the one that is full");
         assert_eq!(one_is_down.files_free(), Some(0));
-        assert!(!Disks { silent: 1, ..disks(&[(1, 500, 100), (2, 500, 100)]) }.are_full(false));
-        let alone = Disks { voters: 1, ..disks(&[(1, 50, 100)]) };
+        assert!(!VoterDisks { silent: 1, ..disks(&[(1, 500, 100), (2, 500, 100)]) }.are_full(false));
+        let alone = VoterDisks { voters: 1, ..disks(&[(1, 50, 100)]) };
         assert!(alone.are_full(false));
     }
 

@@ -83,7 +83,8 @@ impl Identity {
         disk.make_dirs(dir).map_err(|e| StoreError::new(format!("making {}", dir.display()), e))?;
         let path = dir.join(FILE);
         let is_whole = |copy: &io::Result<Vec<u8>>| copy.as_ref().is_ok_and(|bytes| decode(bytes).is_ok());
-        let (first, mirror) = (read(&*disk, &path), read(&*disk, &dir.join(MIRROR)));
+        let first = read(&*disk, &path);
+        let mirror = read(&*disk, &dir.join(MIRROR));
         let better = if is_whole(&mirror) && !is_whole(&first) { mirror } else { first };
         let found = match better {
             Ok(bytes) => Some(bytes),
@@ -183,7 +184,9 @@ impl Identity {
     /// Verifies the copies, and writes a damaged one anew. If none is left, the disk may be unmounted, and
     /// nothing is written.
     pub(super) fn mend(&self) -> Result<(), StoreError> {
-        let (bytes, mut lost, mut is_there) = (encode(&self.told), Vec::new(), false);
+        let bytes = encode(&self.told);
+        let mut lost = Vec::new();
+        let mut is_there = false;
         for name in self.copies() {
             let found = read(&*self.disk, &self.dir.join(name));
             is_there |= !found.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
@@ -210,7 +213,8 @@ impl Identity {
 
     fn write_copy(&self, name: &str) -> Result<(), StoreError> {
         let bytes = encode(&self.told);
-        let (path, temp) = (self.dir.join(name), self.dir.join(TEMP));
+        let path = self.dir.join(name);
+        let temp = self.dir.join(TEMP);
         let replaced = self.disk.replace(&path, &temp, &bytes);
         replaced.map_err(|e| StoreError::new(format!("writing {}", path.display()), e))
     }
@@ -248,12 +252,14 @@ fn encode(told: &Told) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Result<Told, String> {
-    const DAMAGED: &str = "is damaged; copy it from a backup, or empty the directory and let the other metadata servers fill it again";
+    const DAMAGED: &str = "is damaged; if all other metadata servers run and are a majority, keep a copy, empty \
+                           the directory and let them fill it again";
     let (body, crc) = bytes.split_last_chunk::<CRC_LEN>().ok_or(DAMAGED)?;
     let whole = *crc == crc32c::crc32c(body).to_le_bytes() && body.starts_with(&MAGIC);
     let field = |at: usize| body.get(at..at + 4).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes);
     // The magic and the version are at the same place in every future version.
-    let level = match field(8).filter(|_| bytes.starts_with(&MAGIC)) {
+    let version = if bytes.starts_with(&MAGIC) { field(8) } else { None };
+    let level = match version {
         Some(version) if version > VERSION_LEVEL => {
             return Err(format!(
                 "has version {version}, or is damaged; this program knows up to {VERSION_LEVEL}: start the program that ran here \

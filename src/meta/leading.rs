@@ -14,8 +14,8 @@ use futures::future::join_all;
 
 use super::jobs::recovery::{Patience, Recovery};
 use super::jobs::schedules::{self, Chores, Schedules};
-use super::jobs::space::Sums;
-use super::jobs::status_board::Line;
+use super::jobs::space::UsageCounter;
+use super::jobs::status_board::JobLine;
 use super::jobs::{rewrite, runner};
 use super::leader::{Leader, NodeTimes};
 use super::operator_notes;
@@ -64,7 +64,9 @@ pub(super) async fn run(service: Arc<Service>, config: LeaderConfig, stop: StopS
     let failures = Failures::new();
     while !stop.is_stopping() {
         let leads = service.consensus.leader().filter(|l| l.node == service.node);
-        if let Some(leads) = leads.filter(|_| !service.consensus.is_passing_lead_on()) {
+        if let Some(leads) = leads
+            && !service.consensus.is_passing_lead_on()
+        {
             Box::pin(lead(&service, &config, leads.term, &failures, &stop)).await;
         }
         // Cancelling `changed` loses no change: each round of the loop asks again who leads.
@@ -142,7 +144,7 @@ async fn run_jobs(service: &Service, leader: &Leader, recovery: &Recovery) {
         runner::run(recovery.job(), board).boxed(),
         runner::run(retention.job(), board).boxed(),
         runner::run(keeper.trash(), board).boxed(),
-        runner::run(Sums(keeper), board).boxed(),
+        runner::run(UsageCounter(keeper), board).boxed(),
         runner::run(Schedules::new(parts), board).boxed(),
         runner::run(Chores::new(parts), board).boxed(),
         service.watch_sites(leader).boxed(),
@@ -205,7 +207,7 @@ async fn tick(
     service: &Arc<Service>,
     config: &LeaderConfig,
     leader: &Leader,
-    line: &Line,
+    line: &JobLine,
 ) -> Result<(), RpcError> {
     let founded = service.cluster().is_some();
     if !founded {
@@ -225,7 +227,8 @@ async fn tick(
     let members = service.consensus.members();
     let now = runtime::now();
     let known = known(&service.own, &config.configured, &service.membership.introduced(), &members);
-    let (mut nameless, settings) = (Vec::new(), service.settings()?);
+    let mut nameless = Vec::new();
+    let settings = service.settings()?;
     let ops = service.state.read(|view| {
         let map = leader.map(view)?;
         let (mut ops, unknown) = of_members(&map.meta, &members, &known);

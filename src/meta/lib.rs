@@ -7,6 +7,7 @@
 //! data servers; `data_servers` answers the requests of data servers. `membership` adds and removes metadata
 //! servers, `dumps` copies and restores the state, and `status` reports how the server and the cluster are.
 //! `jobs` has the background work. Followers share leases and rewrites; `work_division` has their messages.
+//! `survival` judges what a loss would break. `compat` has the answers for older programs.
 //!
 //! Each part owns its state and is handed what it needs. `service` holds the parts together, and `server`
 //! builds it. Two more files see all parts: `tasks` starts the background tasks of every server, and
@@ -24,6 +25,7 @@ use pohmelfs_transport::{net, runtime};
 mod admission;
 mod check;
 mod coherence;
+mod compat;
 mod data_servers;
 mod dumps;
 mod errors;
@@ -52,6 +54,7 @@ mod shared_settings;
 mod sites;
 pub mod state;
 mod status;
+mod survival;
 mod tasks;
 #[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]

@@ -32,7 +32,8 @@ pub(super) async fn lock_waits(
     let now = runtime::now();
     let until = now + deadline.saturating_duration_since(now).min(LOCK_PATIENCE) / 2;
     if let Query::LockWaits { inode, session, request } = *query {
-        let (locks, asked) = (state.locks(), (inode, session, request));
+        let locks = state.locks();
+        let asked = (inode, session, request);
         let known = locks.place(asked).map_or_else(
             || reader.read(|view, _| namespace::waiting_at(view, inode, session, request)),
             |place| Ok(Some(place)),

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::full_disks::Disks;
+use super::full_disks::VoterDisks;
 use super::peers::Peers;
 use super::raft::Consensus;
 use crate::runtime::{self, Instant, StopSignal};
@@ -121,7 +121,8 @@ impl PeerHealth {
     pub(super) fn asked(&self, process: Process, from: IpAddr, now: Instant) -> bool {
         let mut heard = self.heard.lock();
         heard.callers.retain(|_, caller| now.saturating_duration_since(caller.last) < FRESH);
-        let (key, is_double) = ((process.node, process.life), false);
+        let key = (process.node, process.life);
+        let is_double = false;
         let new = || Caller { process, from, first: now, last: now, is_double };
         let Heard { answers, callers, .. } = &mut *heard;
         let caller = callers.entry(key).or_insert_with(new);
@@ -177,7 +178,8 @@ impl PeerHealth {
         let callers = heard.callers.values().filter(|caller| is_fresh(caller.last)).filter_map(|caller| {
             let is_double = caller.is_double;
             let is_silent = heard.answers.get(&caller.process.node).is_none_or(|answer| !is_fresh(answer.at));
-            let (node, mut address) = (caller.process.node, caller.process.address.clone());
+            let node = caller.process.node;
+            let mut address = caller.process.address.clone();
             let called = heard.answers.get(&node).map(|answer| &answer.pulse.process.address);
             if is_double && called == Some(&address) {
                 // Both processes name the same address, because the configuration was copied too. So add the
@@ -226,7 +228,7 @@ impl PeerHealth {
     }
 
     /// The disks of `voters`, as they last reported them; `own` is the disk of this server.
-    fn disks_of(&self, voters: &BTreeSet<NodeId>, own: Option<DiskRoom>, now: Instant) -> Disks {
+    fn disks_of(&self, voters: &BTreeSet<NodeId>, own: Option<DiskRoom>, now: Instant) -> VoterDisks {
         let heard = self.heard.lock();
         let is_silent = |node: &NodeId| {
             heard.silent.get(node).is_some_and(|since| now.saturating_duration_since(*since) >= FRESH)
@@ -236,7 +238,7 @@ impl PeerHealth {
         };
         let (silent, answering): (Vec<NodeId>, Vec<NodeId>) = voters.iter().copied().partition(is_silent);
         let told = answering.into_iter().filter_map(|node| Some((node, room(&node)?))).collect();
-        Disks { voters: voters.len(), silent: silent.len(), told }
+        VoterDisks { voters: voters.len(), silent: silent.len(), told }
     }
 
     /// The servers whose clocks are off, and by how many nanoseconds they are ahead.
@@ -270,7 +272,7 @@ fn own_disk(consensus: &Consensus) -> Option<DiskRoom> {
 
 impl PeerHealth {
     /// The disks of the voters, as far as this server knows them.
-    pub(super) fn disks(&self, consensus: &Consensus) -> Disks {
+    pub(super) fn disks(&self, consensus: &Consensus) -> VoterDisks {
         self.disks_of(&consensus.members().voters, own_disk(consensus), runtime::now())
     }
 
@@ -280,7 +282,7 @@ impl PeerHealth {
         self.are_full.load(Ordering::Relaxed)
     }
 
-    fn look_at(&self, consensus: &Consensus, disks: &Disks) {
+    fn look_at(&self, consensus: &Consensus, disks: &VoterDisks) {
         // The servers judge the disks at different moments, so they may disagree. The leader's verdict
         // matters, because only the leader refuses updates. So `before` is true if either this server or the
         // leader last found the disks full.
@@ -343,13 +345,16 @@ impl PeerHealth {
 
 /// Asks all other metadata servers, again and again.
 pub(super) async fn run(health: Arc<PeerHealth>, consensus: Consensus, peers: Arc<Peers>, stop: StopSignal) {
-    let (mut was_odd, mut was_double) = (false, false);
+    let mut was_odd = false;
+    let mut was_double = false;
     loop {
         let asked = join_all(peers.ids().into_iter().map(|node| health.ask(node, &peers)));
         // The questions are cancelled only when the server stops. Nobody needs the answers then.
         let Some(_) = stop.until(asked).await else { return };
         let ahead = health.odd_clocks(runtime::now()).into_iter().find(|(node, _)| *node == health.own.node);
-        if let Some((_, ahead)) = ahead.filter(|_| !was_odd) {
+        if let Some((_, ahead)) = ahead
+            && !was_odd
+        {
             logs::warn!(
                 ahead = %seconds(ahead),
                 "the clock of this machine differs from those of the other metadata servers: set the clock \
@@ -413,7 +418,8 @@ mod tests {
     /// reported.
     #[test]
     fn two_processes_with_one_id_are_named_and_a_restart_is_not() {
-        let (from, began) = (IpAddr::from([10, 0, 0, 9]), runtime::now());
+        let from = IpAddr::from([10, 0, 0, 9]);
+        let began = runtime::now();
         let after = |millis| began + Duration::from_millis(millis);
         let process = |life, at: &str| Process { node: NodeId(3), address: NodeAddress(at.into()), life };
         let health = PeerHealth::new(NodeId(1), NodeAddress("one:1".into()));

@@ -89,7 +89,8 @@ impl Peers {
         deadline: Duration,
         waits: bool,
     ) -> Result<Bytes, RpcError> {
-        let (channel, request) = (self.channel(to)?, PeerRequest::Forward(request));
+        let channel = self.channel(to)?;
+        let request = PeerRequest::Forward(request);
         if !waits {
             return call(&channel, &request, deadline).await;
         }
@@ -121,7 +122,8 @@ impl Peers {
     /// # Errors
     /// When the exchange failed, or the other server has forgotten what it accepted.
     pub async fn accepted(&self, of: NodeId, deadline: Duration) -> Result<LogIndex, RpcError> {
-        let (channel, meta) = (self.channel(of)?, encode(&PeerRequest::Accepted)?);
+        let channel = self.channel(of)?;
+        let meta = encode(&PeerRequest::Accepted)?;
         decode(&channel.call(kind::PEER, meta, Bytes::new(), deadline + channel.round_trip()).await?.meta)
     }
 
@@ -201,7 +203,8 @@ impl Peers {
 
     /// The status of the cluster as another metadata server sees it, if that comes within `patience`.
     pub(crate) async fn cluster_status(&self, of: NodeId, patience: Duration) -> Option<ClusterReport> {
-        let (channel, request) = (self.channel(of).ok()?, encode(&MetaRequest::Status).ok()?);
+        let channel = self.channel(of).ok()?;
+        let request = encode(&MetaRequest::Status).ok()?;
         let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, patience).await.ok()?;
         match decode(&reply.meta).ok()? {
             MetaReply::Status(json) => serde_json::from_str(&json).ok(),

@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::identity::Identity;
 use super::leading::LeaderConfig;
 use super::peers::Peers as PeerChannels;
-use super::raft::{Consensus, Peers, Prepared, RaftConfig, Timers};
+use super::raft::{Consensus, FormerVoters, Peers, Prepared, RaftConfig, Timers};
 use super::service::{Bounds, Entrance, Service};
 use super::state::{Needed, OpenError, State, StateConfig};
 use super::status::MetaStatusSource;
@@ -74,8 +74,22 @@ impl MetaServer {
     /// As [`MetaServer::start`].
     pub async fn start_with_key(
         disk: Arc<dyn Disk>,
+        config: MetaConfig,
+        key: Option<Key>,
+    ) -> Result<Self, StoreError> {
+        Self::start_remembering(disk, config, key, BTreeMap::new()).await
+    }
+
+    /// As [`MetaServer::start_with_key`], with what [`MetaServer::voters`] has returned in an earlier run.
+    ///
+    /// # Errors
+    /// As [`MetaServer::start`].
+    #[doc(hidden)]
+    pub async fn start_remembering(
+        disk: Arc<dyn Disk>,
         mut config: MetaConfig,
         key: Option<Key>,
+        voters: BTreeMap<NodeId, NodeAddress>,
     ) -> Result<Self, StoreError> {
         let memory = resources::memory();
         config.limits = config.limits.within(memory);
@@ -86,8 +100,10 @@ impl MetaServer {
                 "this server may be killed for lack of memory: give it more, or lower the sizes in `limits`"
             );
         }
-        let (tasks, layout) = (Tasks::new(), config.layout());
-        match Self::start_in(disk, config, layout, key, &tasks).await {
+        let tasks = Tasks::new();
+        let layout = config.layout();
+        let former_voters = FormerVoters::new(voters, &config.address());
+        match Self::start_in(disk, config, layout, key, former_voters, &tasks).await {
             Ok(server) => Ok(server),
             Err(e) => {
                 tasks.stop().await;
@@ -102,6 +118,7 @@ impl MetaServer {
         config: MetaConfig,
         layout: Layout,
         key: Option<Key>,
+        former_voters: FormerVoters,
         tasks: &Tasks,
     ) -> Result<Self, StoreError> {
         let node = config.node_id();
@@ -112,26 +129,29 @@ impl MetaServer {
         // The port is not held while the directory opens: callers would wait there, instead of asking others.
         let listen = NodeAddress(config.listen.clone());
         try_listen(&listen).await.map_err(|e| StoreError::new("starting", e))?;
-        let (looked_at, directory) = (disk.clone(), config.directory.clone());
+        let looked_at = disk.clone();
+        let directory = config.directory.clone();
         runtime::blocking("room-to-start", move || room_to_start(&*looked_at, &directory)).await?;
-        let (claimed, directory) = (disk.clone(), config.directory.clone());
+        let claimed = disk.clone();
+        let directory = config.directory.clone();
         let levels = config.program.levels;
         let claim = move || {
             let identity = Identity::claim(claimed, &directory, node, levels)?;
             identity.note_founding(levels).map(|is_founding| (identity, is_founding))
         };
         let (mut identity, is_founding) = runtime::blocking("claim-directory", claim).await?;
-        let mut hello = Hello::new(Role::Meta, config.name.clone());
-        hello.node = Some(node);
-        hello.program = config.program.clone();
-        hello.versions = config.versions;
+        let mut hello = hello_of(&config);
         // Name the cluster in the hello from the beginning, so that a peer of another cluster neither takes
         // our log nor sends us its own.
         hello.cluster = identity.cluster();
         let channels = PeerChannels::new(node, &addresses, &hello, key.clone());
+        let mut known = addresses.clone();
+        former_voters.add_to(&mut known);
+        channels.follow(&known);
         refuse_misfits(&config, identity.cluster(), &channels).await?;
 
-        let (log, state) = open_directory(&config, disk, identity.cluster(), &channels).await?;
+        let (mut log, state) = open_directory(&config, disk, identity.cluster(), &channels).await?;
+        log.former_voters = former_voters;
 
         let peers = Peers { addresses: addresses.clone(), hello: hello.clone(), key: key.clone() };
         let machine: Arc<dyn Machine> = Arc::new(state.clone());
@@ -179,6 +199,19 @@ impl MetaServer {
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local
+    }
+
+    /// The voters with their addresses. There are none while this server catches up after the loss of its
+    /// disk, because it then passes through the members of the past.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn voters(&self) -> BTreeMap<NodeId, NodeAddress> {
+        let consensus = &self.service.consensus;
+        if consensus.accepted().is_none() {
+            return BTreeMap::new();
+        }
+        let members = consensus.members();
+        members.voters.iter().filter_map(|node| Some((*node, consensus.address(*node)?))).collect()
     }
 
     /// The source of this server's status and of the cluster's status.
@@ -254,7 +287,7 @@ async fn open_directory(
     peers: &PeerChannels,
 ) -> Result<(Prepared, State), StoreError> {
     let mut log = Prepared::read(raft_config(config, disk.clone())).await?;
-    let has_peers = config.servers().iter().any(|server| server.node != config.node_id());
+    let has_peers = !peers.ids().is_empty();
     let mut needed =
         if log.is_empty() && cluster.is_some() { Needed::Everything } else { Needed::UpTo(log.purged()) };
     log.state_is_complete = needed == Needed::Everything && !has_peers;
@@ -286,6 +319,14 @@ async fn wait_for_state(peers: &PeerChannels, index: LogIndex, lack: &StoreError
 /// The statuses of the peers that have answered.
 fn of_peers(told: &[(NodeId, Result<String, RpcError>)]) -> impl Iterator<Item = MetaStatus> {
     told.iter().filter_map(|(_, told)| serde_json::from_str::<ServerStatus>(told.as_ref().ok()?).ok()?.meta)
+}
+
+fn hello_of(config: &MetaConfig) -> Hello {
+    let mut hello = Hello::new(Role::Meta, config.name.clone());
+    hello.node = Some(config.node_id());
+    hello.program = config.program.clone();
+    hello.versions = config.versions;
+    hello
 }
 
 fn state_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> StateConfig {
@@ -398,7 +439,9 @@ async fn refuse_misfits(
         })
         .collect();
     let list: Vec<String> = strangers.iter().map(|(node, theirs)| format!("{node} to {theirs}")).collect();
-    if strangers.len() * 2 > config.peers.len() {
+    // The configuration of a server that has joined may name only the founder, which is no majority.
+    let server_count = peers.ids().len() + 1;
+    if strangers.len() * 2 > server_count {
         return Err(StoreError::new(
             format!("directory {}", config.directory.display()),
             format!(

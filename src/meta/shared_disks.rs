@@ -14,6 +14,7 @@ use crate::namespace::{self, View, ViewError};
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, DataNode, FsTotals, Layout, NodeId, NodeState, Timestamp, codec};
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::status::Disks;
 use crate::wire::{Class, Hello, Role};
@@ -90,7 +91,8 @@ impl SharedDisks {
         let sharers = self.sharers();
         let all = self.0.lock();
         for node in nodes {
-            let (mut own, mut whole) = (0, 0);
+            let mut own = 0;
+            let mut whole = 0;
             for (disk, size) in all.get(&node.node).into_iter().flat_map(|told| &told.disks) {
                 own += u128::from(*size) / sharers.get(disk).map_or(1, Vec::len) as u128;
                 whole += u128::from(*size);
@@ -103,13 +105,14 @@ impl SharedDisks {
     }
 
     /// A note for each set of servers that share a disk.
-    pub(crate) fn notes(&self, map: &ClusterMap) -> Vec<String> {
+    pub(crate) fn notes(&self, map: &ClusterMap) -> Vec<Finding> {
         let note = |nodes: Vec<NodeId>| {
             let names: Vec<&str> =
                 nodes.iter().filter_map(|node| Some(map.data.get(node)?.name.as_str())).collect();
-            format!("{} share one disk: its space counts once, and they fail together", names.join(", "))
+            let what = format!("{} share one disk, whose space counts once", names.join(", "));
+            Finding::new(HealthCode::SharedDisk, what, "give each its own, or they fail together").on(nodes)
         };
-        let mut notes: Vec<String> = self.sharers().into_values().map(note).collect();
+        let mut notes: Vec<Finding> = self.sharers().into_values().map(note).collect();
         notes.sort();
         notes.dedup();
         notes
@@ -134,7 +137,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_disk_is_divided_among_its_servers() {
-        let (shared, mut nodes) = (SharedDisks::default(), Vec::new());
+        let shared = SharedDisks::default();
+        let mut nodes = Vec::new();
         let layouts: [&[&str]; 4] = [&["a"], &["a", "b"], &["c"], &[]];
         for (node, disks) in (1..).map(NodeId).zip(layouts) {
             let disks = disks.iter().map(|disk| ((*disk).to_owned(), 100)).collect();

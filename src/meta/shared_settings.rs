@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::NodeId;
 use crate::types::machines::{Setting, Settings};
+use crate::wire::health::{Finding, HealthCode};
 
 /// Time between two comparisons of a server's file with the record.
 pub(crate) const COMPARE_GAP: Duration = Duration::from_millis(500);
@@ -39,17 +40,22 @@ impl Votes {
 }
 
 /// A note for the status if the `file` on `host` differs from the settings of the `cluster`.
-pub(crate) fn note(host: &str, file: Settings, cluster: Settings) -> Option<String> {
+pub(crate) fn note(host: &str, file: Settings, cluster: Settings) -> Option<Finding> {
     let differing = || Setting::ALL.into_iter().filter(|setting| file[*setting] != cluster[*setting]);
     let lines =
         |of: Settings| Vec::from_iter(differing().map(|setting| setting.line(of[setting]))).join(", ");
     (file != cluster).then(|| {
-        format!(
-            "the configuration on {host} says {}, but the cluster has {}. The cluster changes once most voters \
-             have the same new value: edit their files or this one, and restart these servers",
-            lines(file),
-            lines(cluster)
+        Finding::new(
+            HealthCode::ConfigDiffers,
+            format!(
+                "the configuration on {host} says {}, but the cluster has {}",
+                lines(file),
+                lines(cluster)
+            ),
+            "correct this file, or write the new value into the files of most voters, and restart these \
+             servers",
         )
+        .about(lines(cluster))
     })
 }
 
@@ -60,15 +66,16 @@ mod tests {
     #[test]
     fn a_value_changes_when_most_voters_have_the_same_new_one() {
         let with = |ms| Settings::from_fn(|setting| if setting == Setting::RepairMs { ms } else { 1 });
-        let (mut votes, began, voters) =
-            (Votes::default(), crate::runtime::now(), [1, 2, 3].map(NodeId).into());
+        let mut votes = Votes::default();
+        let began = crate::runtime::now();
+        let voters = [1, 2, 3].map(NodeId).into();
         let mut cast = |node, ms, secs| {
             votes.cast((NodeId(node), with(ms)), with(5), &voters, began + Duration::from_secs(secs))
         };
         assert_eq!([cast(1, 7, 0), cast(1, 7, 0), cast(4, 7, 0), cast(2, 8, 0)], [with(5); 4]);
         assert_eq!(cast(3, 7, 9), with(5), "the first vote has ended");
         assert_eq!(cast(1, 7, 9), with(7));
-        assert!(note("h", with(8), with(7)).unwrap().contains("on h says timers.repair_ms = 8, but"));
+        assert_eq!(note("h", with(8), with(7)).unwrap().subject, "timers.repair_ms = 7");
         assert_eq!(note("h", with(7), with(7)), None);
     }
 }

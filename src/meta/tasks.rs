@@ -46,25 +46,28 @@ pub(super) fn start_tasks(
     };
     let last = service.program.levels.last;
     tasks.spawn("learn-cluster", learn_cluster(parts, identity, layout, last, tasks.stopping()));
-    let (peer_health, consensus, peers) =
-        (service.peer_health.clone(), service.consensus.clone(), service.peers.clone());
+    let peer_health = service.peer_health.clone();
+    let consensus = service.consensus.clone();
+    let peers = service.peers.clone();
     tasks.spawn("peer-health", peer_health::run(peer_health, consensus, peers, tasks.stopping()));
     if let Some(key) = service.peers.key() {
-        let (trustee, consensus) = (service.trustee.clone(), service.consensus.clone());
+        let trustee = service.trustee.clone();
+        let consensus = service.consensus.clone();
         start_job(Revocations::new(trustee.clone(), key.clone()), &service, tasks);
         start_job(Signer::new(trustee, consensus), &service, tasks);
     }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
     tasks.spawn("forget-silent", leases::forget_silent(service.coherence.leases.clone(), tasks.stopping()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
-    let (consensus, peers) = (service.consensus.clone(), service.peers.clone());
+    let consensus = service.consensus.clone();
+    let peers = service.peers.clone();
     tasks.spawn("follow-members", follow_members(service.node, consensus, peers, tasks.stopping()));
     let tools = rewrite::Tools {
         state: service.state.clone(),
         reader: service.reader.clone(),
         data_servers: service.data_servers.clone(),
         coordinator: service.coordinator(),
-        exposed: service.exposed.clone(),
+        arrears: service.arrears.clone(),
     };
     tasks.spawn(
         "offer-rewrites",
@@ -77,6 +80,7 @@ pub(super) fn start_tasks(
         ),
     );
     tasks.spawn_until_stop("offer-settings", service.clone().offer_settings());
+    tasks.spawn_until_stop("site-fitness", service.clone().watch_site_fitness());
     tasks.spawn("leader-worker", leading::run(service, config, tasks.stopping()));
 }
 
@@ -174,7 +178,8 @@ async fn keep_level(
     stop: &StopSignal,
 ) {
     allow_log_formats(consensus, &identity);
-    let (failures, mut due) = (Failures::new(), runtime::now());
+    let failures = Failures::new();
+    let mut due = runtime::now();
     loop {
         if runtime::now() >= due {
             due = runtime::now() + IDENTITY_LOOK;

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::types::pending::PendingStep;
+use crate::types::snapshots::SnapshotStep;
 use crate::types::{Claim, InodeId, LogIndex, NodeId, RewriteStep, UpdateResult};
 
 /// Maximum number of ranges in one message.
@@ -96,6 +97,8 @@ pub(crate) enum RewriteRequest {
     Recall(Vec<Claim>),
     /// Commits the rewriter's progress.
     Record(PendingStep),
+    /// Commits a step about the extents that only snapshots have. Nobody has a lease on these.
+    OldExtents(SnapshotStep),
 }
 
 /// The answer to a [`RewriteRequest`].
@@ -116,7 +119,9 @@ mod tests {
 
     #[test]
     fn golden_division() {
-        let (node, index, (range, inodes)) = (NodeId(2), LogIndex(9), Range::of(InodeId(1000)));
+        let node = NodeId(2);
+        let index = LogIndex(9);
+        let (range, inodes) = Range::of(InodeId(1000));
         let rewrites = [
             RewriteRequest::Offer(Some("{}".into())),
             RewriteRequest::Commit(RewriteStep::Adopt(Vec::new())),
@@ -137,6 +142,7 @@ mod tests {
         all.extend(of("Assigned", [Assigned { has_job: true, result: None, index }]));
         all.extend(of("Division", [Division::MakeRoom]));
         all.extend(of("RewriteRequest", [RewriteRequest::Record(PendingStep::CrawlBegins)]));
+        all.extend(of("RewriteRequest", [RewriteRequest::OldExtents(SnapshotStep::ListStaged(Vec::new()))]));
         // The names of the frozen samples.
         for (name, _) in &mut all {
             *name = name.replace("Lent::Subleased", "Lent").replace("::Sublease", "::Borrow");

@@ -132,8 +132,11 @@ pub struct Restored {
 impl Choice {
     #[macros::boxed]
     pub async fn restore(self, client: &Client, path: &Path) -> Result<Restored, ClientError> {
-        let (rule, mut options) = (Rule::at(client, path).await?, RestoreOptions::default());
-        (options.since, options.inode, options.to) = (self.since, self.inode, self.to.map(Into::into));
+        let rule = Rule::at(client, path).await?;
+        let mut options = RestoreOptions::default();
+        options.since = self.since;
+        options.inode = self.inode;
+        options.to = self.to.map(Into::into);
         let done = client.restore_from_large_trash(path, &options).await?;
         Ok(Restored {
             restored: done.restored,
@@ -177,7 +180,8 @@ impl ControlRequest {
     }
 
     fn exchange(&self, text: &[u8]) -> Result<Vec<u8>, Errno> {
-        let (ticket, mut room) = (format!("{PREFIX}{}", runtime::random_u64()), vec![0; PIECE_LEN]);
+        let ticket = format!("{PREFIX}{}", runtime::random_u64());
+        let mut room = vec![0; PIECE_LEN];
         let mut get = |verb: &str, rest: &[u8]| loop {
             let name = [format!("{ticket}.{verb}.").as_bytes(), rest].concat();
             match getxattr(&self.mount_point, &name[..], &mut room[..]) {

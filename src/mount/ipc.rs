@@ -65,7 +65,8 @@ impl IpcStream {
     #[macros::boxed]
     pub(crate) async fn receive_bytes(&self) -> io::Result<Bytes> {
         self.with(|mut stream| {
-            let (mut len, mut bytes) = ([0; 4], Vec::new());
+            let mut len = [0; 4];
+            let mut bytes = Vec::new();
             stream.read_exact(&mut len)?;
             let mut frame = stream.take(u32::from_be_bytes(len).into());
             frame.read_to_end(&mut bytes)?;

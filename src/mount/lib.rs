@@ -14,6 +14,7 @@ use pohmelfs_transport::{net, runtime};
 
 #[doc(hidden)]
 pub mod caches;
+mod compat;
 #[doc(hidden)]
 pub mod control;
 pub mod fs;

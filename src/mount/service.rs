@@ -36,6 +36,7 @@ use super::unmount::{self, NotStored, UnmountServer};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::net::UnixSocket;
 use crate::runtime::{self, Tasks};
+use crate::types::sessions::SessionKind;
 use crate::types::snapshots::Flush;
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
@@ -151,11 +152,13 @@ impl Service {
             cache_max: memory / 4,
             ..ClientOptions::default()
         };
-        let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())
-            .await
-            .map_err(StartError::Cluster)?;
+        let client =
+            Client::connect_as(SessionKind::Mount, &options.cluster, client_options, options.key.clone())
+                .await
+                .map_err(StartError::Cluster)?;
         client.let_blocks_in_flight_grow();
-        let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
+        let mut options = within_key(&client, options);
+        let snapshot = extras.snapshot.as_deref();
         options.separate |= snapshot.is_some();
         let checked = client.read_from(extras.read_from.as_deref());
         let checked = checked.and(extras.site.as_deref().map_or(Ok(()), |site| client.set_site(site)));
@@ -180,8 +183,8 @@ impl Service {
             }
         };
         if let Ok(Self { behind: Behind::Other(joined), warnings, .. }) = &mut started {
-            let (with, given) =
-                (joined.with.display(), [("read_from", &extras.read_from), ("site", &extras.site)]);
+            let with = joined.with.display();
+            let given = [("read_from", &extras.read_from), ("site", &extras.site)];
             for (name, _) in given.into_iter().filter(|(_, value)| value.is_some()) {
                 let warning =
                     format!("-o {name} has no effect: this mount shares its filesystem with {with}");
@@ -248,7 +251,8 @@ impl Service {
             warnings.push("-o writeback has no effect: the key is read-only".into());
         }
         let behind = if let Some(joined) = joined {
-            let (with, pid) = (joined.with.display(), joined.pid);
+            let with = joined.with.display();
+            let pid = joined.pid;
             logs::info!(dir = %dir.display(), %with, pid, "mounted: joined the filesystem of another mount, whose program serves both");
             Behind::Other(joined)
         } else {
@@ -289,7 +293,8 @@ impl Service {
             crash_recovery::detach(dir).await?;
         }
         options.fuse.read_only = true;
-        (options.write_back, options.atime) = (Some(false), Atime::Off);
+        options.write_back = Some(false);
+        options.atime = Atime::Off;
         let server =
             Server::serve(client, dir, &options, part.inode(), Path::new("/"), Some(part.snapshot().number))
                 .await?;
@@ -339,7 +344,8 @@ impl Service {
     #[macros::boxed]
     pub async fn let_go(&self) -> bool {
         let Behind::Own(server) = &self.behind else { return false };
-        let (number, dir) = (server.mount.number(), server.mount.dir());
+        let number = server.mount.number();
+        let dir = server.mount.dir();
         if table::all_of(&number).iter().all(|entry| entry.dir == dir) {
             return false;
         }
@@ -396,7 +402,9 @@ fn not_stored(left: NotStored) -> MountError {
 fn within_key(client: &Client, mut options: MountOptions) -> MountOptions {
     if let Some(key) = client.key().map(|key| key.info()) {
         options.fuse.read_only |= key.read_only;
-        if let Some(path) = key.path.as_ref().filter(|_| options.subdir == Path::new("/")) {
+        if let Some(path) = key.path.as_ref()
+            && options.subdir == Path::new("/")
+        {
             options.subdir = path.into();
         }
     }
@@ -538,7 +546,8 @@ impl Server {
 
     /// Opens the sockets for the status, for unmounts, and for mounts that join this filesystem.
     fn tell(&self, options: &MountOptions, root: &Path) {
-        let (mount, tasks) = (&self.mount, &self.tasks);
+        let mount = &self.mount;
+        let tasks = &self.tasks;
         let Some(mounted) = table::all_of(&mount.number()).pop() else {
             logs::warn!("the mount is missing in the table of mounts: `pohmelfs stats` will not work");
             return;

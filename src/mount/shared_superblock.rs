@@ -182,7 +182,8 @@ impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
     pub(super) async fn find(client: &Client, options: &MountOptions, notify: &[PathBuf]) -> Self {
-        let (cluster, key) = (client.map().cluster, key_serial(client));
+        let cluster = client.map().cluster;
+        let key = key_serial(client);
         let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();
         for entry in super::table::all() {
             filesystems.entry(entry.device.clone()).or_default().push(entry);
@@ -203,7 +204,8 @@ impl Others {
     /// Mounts one of these filesystems on `dir`, if possible. Also returns a warning for each filesystem that
     /// was not joined and shows the same files.
     pub(super) async fn join(&self, dir: &Path, options: &MountOptions) -> (Option<Joined>, Vec<String>) {
-        let (mut joined, mut warnings) = (None, Vec::new());
+        let mut joined = None;
+        let mut warnings = Vec::new();
         for other in &self.0 {
             let reason = if joined.is_some() {
                 other.obstacle(options).unwrap_or_else(|| "they are separate filesystems already".to_owned())
@@ -257,7 +259,8 @@ impl Other {
     /// A mount that joins this filesystem gets the filesystem's `atime` setting. Returns a warning if the
     /// mount asked for a different setting in order to update access times less often.
     fn ignored_atime(&self, options: &MountOptions) -> Option<String> {
-        let (ours, theirs) = (options.atime.name(), self.status.settings.get("atime")?);
+        let ours = options.atime.name();
+        let theirs = self.status.settings.get("atime")?;
         let is_asked = options.atime != Atime::All && !options.fuse.read_only;
         (is_asked && theirs != ours).then(|| {
             format!(
@@ -322,7 +325,8 @@ impl Other {
             return Err(format!("{} shows only {} of the cluster", first.dir.display(), root.display()));
         };
         let fuse = options.fuse.rooted_at(&root, below);
-        let (socket, dir) = (device_socket(first), dir.to_owned());
+        let socket = device_socket(first);
+        let dir = dir.to_owned();
         let joined = runtime::blocking("join a mount", move || {
             let ask = || -> io::Result<UnixStream> {
                 let stream = UnixStream::connect(socket)?;

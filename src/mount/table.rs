@@ -35,7 +35,8 @@ fn it_or_its_target(
     path: &Path,
     look: impl Fn(&[MountEntry], &Path) -> Option<MountEntry>,
 ) -> Option<MountEntry> {
-    let (table, path) = (mounts()?, absolute(path)?);
+    let table = mounts()?;
+    let path = absolute(path)?;
     if innermost(&table, &path).is_some() {
         // The path lies in a mount. Do not check whether the path is a symlink: that would access the mount,
         // which may hang.

@@ -160,7 +160,8 @@ impl UnmountServer {
 
     /// Logs and returns what is not stored now.
     pub(super) fn unsent(&self, reason: String) -> NotStored {
-        let (backlog, mut names) = (self.fs.syncer().backlog(), self.fs.syncer().backlog_names());
+        let backlog = self.fs.syncer().backlog();
+        let mut names = self.fs.syncer().backlog_names();
         logs::error!(reason, files = ?names, "not stored: {backlog}");
         let more = names.len().saturating_sub(NAMED_MAX);
         names.truncate(NAMED_MAX);
@@ -281,7 +282,8 @@ impl Program {
     #[macros::boxed]
     async fn next(&mut self) -> Result<Report, NotStored> {
         let unknown = |what: &str| NotStored::Unknown(format!("the program of the mount {what}"));
-        let (mut line, mut limited) = (Vec::new(), (&mut self.stream).take(REPORT_LEN_MAX));
+        let mut line = Vec::new();
+        let mut limited = (&mut self.stream).take(REPORT_LEN_MAX);
         match runtime::timeout(SILENCE_MAX, limited.read_until(b'\n', &mut line)).await {
             Err(_) => Err(unknown("does not answer")),
             Ok(Ok(0) | Err(_)) => Err(unknown("has ended without an answer: see its log")),

@@ -3,6 +3,7 @@
 //! The ordinary update goes first, so callers need not know the bucket, and ordinary buckets pay nothing.
 
 use crate::client::{Client, ClientError};
+use crate::net::Capabilities;
 use crate::types::object_versions::{Amendment, VersionsUpdate};
 use crate::types::objects::ObjectUpdate;
 use crate::types::{FsError, SetAttr};
@@ -18,7 +19,7 @@ pub(crate) async fn send(client: &Client, amendment: Amendment) -> Result<(), Cl
         sent => return sent,
     };
     match client.change_versions(VersionsUpdate::Amend(amendment)).await {
-        Err(error) if error.is_unknown_to_servers() => Err(refusal),
+        Err(error) if Capabilities::is_lacking(&error) => Err(refusal),
         ruling => ruling?.map(drop).map_err(|_| refusal),
     }
 }
@@ -31,6 +32,10 @@ async fn send_ordinary(client: &Client, amendment: Amendment) -> Result<(), Clie
         Amendment::Clear(name, clearing) => client.change_object(ObjectUpdate::Clear(name, clearing)).await,
         Amendment::Mode(inode, mode) => client
             .setattr_at(inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, false)
+            .await
+            .map(drop),
+        Amendment::Owner { inode, uid, gid } => client
+            .setattr_at(inode, SetAttr { uid: Some(uid), gid, ..SetAttr::default() }, false)
             .await
             .map(drop),
         Amendment::SetXattr(set) => {

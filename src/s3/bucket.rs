@@ -12,9 +12,11 @@ use ring::digest::{Context, SHA256};
 
 use crate::amendments::{self, may_be_sealed};
 use crate::client::{Client, ClientError, Draft};
-use crate::head::{self, Head};
+use crate::compat::TakenRights;
+use crate::head::{self, ObjectHead};
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
+use crate::protocol::lock;
 use crate::protocol::response::{Response, header_time};
 use crate::protocol::version_id::{self, MARKER_HEADER};
 use crate::runtime::{self, Instant};
@@ -44,13 +46,13 @@ const CONTESTED: &str = "others keep changing this key: try again";
 
 /// A valid key.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Key {
+pub(crate) struct ValidKey {
     pub(crate) names: Vec<Name>,
     /// True if it ends with a slash.
     pub(crate) is_dir: bool,
 }
 
-impl Key {
+impl ValidKey {
     pub(crate) fn new(text: &str) -> Result<Self> {
         Code::KeyTooLongError.unless(text.len() <= KEY_LEN_MAX, "a key has at most 1024 bytes")?;
         let names = text.strip_suffix('/').unwrap_or(text).split('/').map(name);
@@ -181,7 +183,7 @@ pub(crate) fn is_outdated(error: &ClientError) -> bool {
 /// What a key led to at one moment.
 #[derive(Clone)]
 pub(crate) struct Look {
-    pub(crate) key: Key,
+    pub(crate) key: ValidKey,
     /// Its steps begin with the bucket.
     pub(crate) trail: Trail,
     /// `None` in an ordinary bucket.
@@ -209,6 +211,20 @@ impl Look {
 
     pub(crate) fn with_version(&self, response: Response) -> Response {
         response.with_some(version_id::HEADER, self.version_id())
+    }
+
+    pub(crate) fn lock(&self) -> ObjectLock {
+        self.version.as_ref().map(|version| version.lock).unwrap_or_default()
+    }
+
+    /// The error for a refused change of the version. It names the lock to a caller who may read that.
+    pub(crate) fn explain(&self, refusal: Refusal) -> Error {
+        match lock::in_words(self.lock(), runtime::wall_clock()) {
+            Some(words) if refusal == Refusal::Locked && self.trail.may_read => {
+                Code::AccessDenied.because(format!("object lock protects the version: it has {words}"))
+            }
+            _ => refusal.into(),
+        }
     }
 
     pub(crate) fn has_lock(&self) -> bool {
@@ -246,7 +262,8 @@ impl Look {
 
     /// The file whose space a put would free.
     fn replaceable(&self) -> Result<&Attr> {
-        Ok(self.existing().filter(|_| self.versioning.is_none()).ok_or(FsError::Quota)?)
+        let replaced = if self.versioning.is_none() { self.existing() } else { None };
+        Ok(replaced.ok_or(FsError::Quota)?)
     }
 
     /// The inode at the end of the path.
@@ -284,7 +301,7 @@ impl Look {
     }
 
     /// The object, if the caller may read it.
-    pub(crate) fn object(&self) -> Result<(&Attr, Head)> {
+    pub(crate) fn object(&self) -> Result<(&Attr, ObjectHead)> {
         let attr = self.existing().ok_or_else(|| self.absence())?;
         Code::AccessDenied
             .unless(self.trail.may_read, "the user of this access key may not read the file")?;
@@ -323,7 +340,7 @@ impl Look {
     }
 
     /// The object, if the upload `id` has made it.
-    pub(crate) fn made_by(&self, id: &str) -> Option<(Made, Head)> {
+    pub(crate) fn made_by(&self, id: &str) -> Option<(Made, ObjectHead)> {
         let (attr, head) = self.object().ok().filter(|(_, head)| !id.is_empty() && head.upload == id)?;
         Some((Made { attr: attr.clone(), version: self.version_id().unwrap_or(VersionId::Null) }, head))
     }
@@ -356,14 +373,14 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     /// Looks at a key, with its head and the notes in `more`. The default key is the bucket itself.
-    pub(crate) async fn look(&self, key: Key, more: &[Note], with_extents: bool) -> Result<Look> {
+    pub(crate) async fn look(&self, key: ValidKey, more: &[Note], with_extents: bool) -> Result<Look> {
         self.look_at(key, None, more, with_extents).await
     }
 
     /// As [`Bucket::look`], at one version.
     pub(crate) async fn look_at(
         &self,
-        key: Key,
+        key: ValidKey,
         asked: Option<VersionId>,
         more: &[Note],
         with_extents: bool,
@@ -393,7 +410,7 @@ impl Bucket {
 
     /// Looks at the bucket itself, if the caller may read it.
     pub(crate) async fn own_look(&self, notes: &[Note]) -> Result<Look> {
-        let look = self.look(Key::default(), notes, false).await?;
+        let look = self.look(ValidKey::default(), notes, false).await?;
         Code::AccessDenied
             .unless(look.trail.may_read, "the user of this access key may not read the directory")?;
         Ok(look)
@@ -403,7 +420,7 @@ impl Bucket {
     pub(crate) async fn require_outdated(&self, look: &Look, error: ClientError) -> Result<()> {
         let is_newly_sealed = may_be_sealed(&error)
             && look.versioning.is_none()
-            && self.look(Key::default(), &[], false).await?.versioning.is_some();
+            && self.look(ValidKey::default(), &[], false).await?.versioning.is_some();
         if is_newly_sealed || is_outdated(&error) { Ok(()) } else { Err(error.into()) }
     }
 
@@ -451,18 +468,20 @@ impl Bucket {
         let mut contest = Contest::new(contested(conditions));
         loop {
             // Of two completions of one upload, only the first adds a version.
-            let upload = upload.as_deref().filter(|_| look.versioning.is_some());
+            let upload = if look.versioning.is_some() { upload.as_deref() } else { None };
             let is_completed = upload.and_then(|id| look.made_by(id)).is_some();
             Code::NoSuchUpload.unless(!is_completed, "the upload has been completed")?;
             look.admit_lock(lock)?;
-            let (mut expect, (parent, depth)) = (look.admit(conditions)?, look.parent());
+            let mut expect = look.admit(conditions)?;
+            let (parent, depth) = look.parent();
             if only_replaces {
                 look.replaceable()?;
             }
             if only_replaces || upload.is_some() {
                 expect = look.unchanged();
             }
-            let (name, below) = (look.key.names[depth].clone(), look.key.names[depth + 1..].to_vec());
+            let name = look.key.names[depth].clone();
+            let below = look.key.names[depth + 1..].to_vec();
             let body = if look.key.is_dir { Body::Dir } else { draft.body() };
             let put = Put { parent, name, below, expect, body, umask: UMASK, notes: notes.clone() };
             let is_copy = only_replaces || !(sources.is_empty() || look.key.is_dir);
@@ -477,20 +496,13 @@ impl Bucket {
                     if is_copy { ObjectUpdate::Copy(put, sources.clone()) } else { ObjectUpdate::Put(put) };
                 draft.send(&self.client, update).await.map(|attr| Ok((attr, VersionId::Null)))
             };
+            let is_ordinary_copy = is_copy && look.versioning.is_none();
+            let rights = TakenRights { only_replaces, is_private, is_ordinary_copy };
             match sent {
                 Ok(Ok((attr, version))) => return Ok(Made { attr, version }),
                 Ok(Err(Refusal::NotVersioned)) => {}
                 Ok(Err(refusal)) => return Err(refusal.into()),
-                // Below format level 5, a file takes no rights from others.
-                Err(error) if only_replaces && error.is_unknown_to_servers() => {
-                    return Err(FsError::Quota.into());
-                }
-                Err(error) if is_private && error.is_unknown_to_servers() => {
-                    return Err(Error::not_offered("private objects below format level 5"));
-                }
-                Err(error) if is_copy && look.versioning.is_none() && error.is_unknown_to_servers() => {
-                    sources.clear()
-                }
+                Err(error) if rights.are_dropped_after(&error)? => sources.clear(),
                 Err(error) => self.require_outdated(&look, error).await?,
             }
             contest.lose(&look).await?;

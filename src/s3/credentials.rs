@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::protocol::error::{Code, Result};
 use crate::runtime::{self, Instant};
 use crate::types::Name;
-use crate::types::objects::AccessKey;
+use crate::types::objects::{AccessKey, Credential};
 
 const FRESH: Duration = Duration::from_secs(1);
 
@@ -26,7 +26,7 @@ pub fn new_access_key(name: String, uid: u32, gid: u32) -> AccessKey {
     AccessKey { name, id, secret, uid, gid, path: Vec::new(), bucket: None, read_only: false }
 }
 
-type ById = Arc<BTreeMap<String, Arc<AccessKey>>>;
+type ById = Arc<BTreeMap<String, Arc<Credential>>>;
 
 pub(crate) struct Credentials {
     client: Client,
@@ -40,7 +40,7 @@ impl Credentials {
         Self { client, known: RwLock::default(), asking: tokio::sync::Mutex::default() }
     }
 
-    pub(crate) async fn get(&self, id: &str) -> Result<Arc<AccessKey>> {
+    pub(crate) async fn get(&self, id: &str) -> Result<Arc<Credential>> {
         for age in [FRESH, Duration::ZERO] {
             if let Some(key) = self.all(age).await?.get(id) {
                 return Ok(key.clone());
@@ -57,7 +57,7 @@ impl Credentials {
 
     /// The same, as they were at most `age` ago.
     pub(crate) async fn paths_within(&self, age: Duration) -> Result<BTreeSet<Vec<Name>>> {
-        Ok(self.all(age).await?.values().map(|key| key.path.clone()).collect())
+        Ok(self.all(age).await?.values().map(|one| one.key.path.clone()).collect())
     }
 
     async fn all(&self, age: Duration) -> Result<ById> {
@@ -75,12 +75,13 @@ impl Credentials {
             || Code::ServiceUnavailable.because("the cluster does not answer: see `pohmelfs status`");
         let asked = runtime::now();
         // Without this limit, each request in the queue would wait for the attempts of all before it.
-        let answer =
-            runtime::timeout_at(now + 30 * FRESH, self.client.access_keys()).await.map_err(|_| silent())?;
+        let answer = runtime::timeout_at(now + 30 * FRESH, self.client.s3_credentials())
+            .await
+            .map_err(|_| silent())?;
         let keys = answer
             .inspect_err(|error| logs::warn!(%error, "cannot fetch the access keys"))
             .map_err(|_| silent())?;
-        let all: ById = Arc::new(keys.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect());
+        let all: ById = Arc::new(keys.into_iter().map(|one| (one.key.id.clone(), Arc::new(one))).collect());
         *self.known.write() = Some((all.clone(), asked));
         Ok(all)
     }

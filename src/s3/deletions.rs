@@ -3,7 +3,7 @@
 //! Holds: a deletion by id removes no other version, even if the kind of the bucket changes meanwhile.
 //! Not here: locks. The cluster enforces them.
 
-use crate::bucket::{Bucket, Contest, Key, Look, contested};
+use crate::bucket::{Bucket, Contest, Look, ValidKey, contested};
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Result};
 use crate::types::object_versions::{Delete, Outcome, Refusal, SeenPath, VersionId, VersionsUpdate};
@@ -23,7 +23,7 @@ impl Bucket {
     /// Deletes an object or a version if there is one. `bypass` is as in [`Delete`].
     pub(crate) async fn remove(
         &self,
-        key: &Key,
+        key: &ValidKey,
         version: Option<VersionId>,
         bypass: Option<&str>,
         conditions: &Conditions,
@@ -36,7 +36,7 @@ impl Bucket {
     /// The look that `decide` gets has these `notes`.
     pub(crate) async fn delete(
         &self,
-        key: &Key,
+        key: &ValidKey,
         version: Option<VersionId>,
         bypass: Option<&str>,
         notes: &[Note],
@@ -49,10 +49,10 @@ impl Bucket {
         if deleted.is_some_and(|deleted| deleted.version.is_none()) && !above.is_empty() {
             let if_implied = |look: &Look| {
                 let is_implied = flags_in(head::raw(&look.trail, Note::Implied)) & IMPLIED != 0;
-                let dir = look.end().filter(|_| is_implied && look.versioning.is_none());
+                let dir = if is_implied && look.versioning.is_none() { look.end() } else { None };
                 Ok(dir.map(|dir| Expect::Unchanged(dir.inode, dir.version)))
             };
-            let above = Key { names: above.to_vec(), is_dir: true };
+            let above = ValidKey { names: above.to_vec(), is_dir: true };
             Box::pin(self.delete_end(&above, None, None, &[], if_implied, contested)).await?;
         }
         Ok(deleted)
@@ -61,7 +61,7 @@ impl Bucket {
     /// As [`Bucket::delete`], for the names at the end of the key that one command takes.
     async fn delete_end(
         &self,
-        key: &Key,
+        key: &ValidKey,
         version: Option<VersionId>,
         bypass: Option<&str>,
         notes: &[Note],
@@ -70,15 +70,16 @@ impl Bucket {
     ) -> Result<Option<Deleted>> {
         let mut contest = Contest::new(contested);
         loop {
-            let (look, is_first) =
-                (self.look_at(key.clone(), version, notes, false).await?, contest.lost == 0);
+            let look = self.look_at(key.clone(), version, notes, false).await?;
+            let is_first = contest.lost == 0;
             if look.asked.is_some() && look.version.is_none() {
                 return Ok(None);
             }
             let Some(expect) = decide(&look)? else { return Ok(None) };
             if look.versioning.is_some() {
                 self.pin_etag(&look).await?;
-                let (bypass, seen) = (bypass.map(str::to_owned), seen(&look, is_first));
+                let bypass = bypass.map(str::to_owned);
+                let seen = seen(&look, is_first);
                 let delete = Delete {
                     key: look.object_key(),
                     version,
@@ -93,7 +94,7 @@ impl Bucket {
                     }
                     Ok(Ok(_)) => return Ok(None),
                     Ok(Err(Refusal::NotVersioned)) => {}
-                    Ok(Err(refusal)) => return Err(refusal.into()),
+                    Ok(Err(refusal)) => return Err(look.explain(refusal)),
                     Err(error) => self.require_outdated(&look, error).await?,
                 }
             } else if look.existing().is_some() {
@@ -114,7 +115,7 @@ fn expect(look: &Look, conditions: &Conditions) -> Result<Expect> {
     Code::PreconditionFailed
         .unless(conditions.matches.is_none() || look.marker().is_none(), "a delete marker has no ETag")?;
     let of_path = look.expect(conditions)?;
-    let by_id = look.version.as_ref().filter(|_| look.asked.is_some() && !conditions.are_none());
+    let by_id = if look.asked.is_some() && !conditions.are_none() { look.version.as_ref() } else { None };
     Ok(by_id.map_or(of_path, |version| Expect::Unchanged(version.attr.inode, version.attr.version)))
 }
 

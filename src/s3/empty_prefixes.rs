@@ -3,6 +3,7 @@
 
 use crate::amendments;
 use crate::client::{Client, ClientError};
+use crate::net::Capabilities;
 use crate::protocol::error::Result;
 use crate::types::object_versions::Amendment;
 use crate::types::objects::{Clearing, Listing, UPLOADS};
@@ -10,7 +11,8 @@ use crate::types::{Cred, FileKind, FsError, InodeId, Name, Unlink};
 
 /// Removes the directory `name` with all in it, if it is an empty prefix without settings. True if gone.
 pub(crate) async fn make_way(client: &Client, parent: InodeId, name: &Name) -> Result<bool> {
-    let (prefix, key) = (name.as_bytes().to_vec().into(), [name.as_bytes(), b"/"].concat());
+    let prefix = name.as_bytes().to_vec().into();
+    let key = [name.as_bytes(), b"/"].concat();
     let listing = Listing { prefix, from: key.clone().into(), deep: false, limit: 1 };
     let page = client.with_cred(Cred::root()).list_objects(parent, listing).await?;
     let Some(dir) = page.keys.first().filter(|first| first.as_empty_prefix() == Some(&key[..])) else {
@@ -36,7 +38,8 @@ pub(crate) async fn empty(
 ) -> std::result::Result<(), ClientError> {
     let root = client.with_cred(Cred::root());
     // Each directory comes behind its parent.
-    let (mut found, mut unread) = (Vec::new(), vec![top]);
+    let mut found = Vec::new();
+    let mut unread = vec![top];
     while let Some(dir) = unread.pop() {
         for entry in root.readdir_at(dir, false).all().await? {
             if entry.kind != FileKind::Dir {
@@ -62,7 +65,7 @@ async fn remove(
 ) -> std::result::Result<(), ClientError> {
     match amendments::send(client, Amendment::Clear(Unlink { parent, name, dir: true }, clearing)).await {
         // Below format level 5, no directory is an empty prefix.
-        Err(error) if error.is_unknown_to_servers() => Err(FsError::NotEmpty.into()),
+        Err(error) if Capabilities::is_lacking(&error) => Err(FsError::NotEmpty.into()),
         removed => removed,
     }
 }

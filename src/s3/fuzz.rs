@@ -5,17 +5,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use data_encoding::BASE64;
 
-use crate::bucket::Key;
+use crate::bucket::ValidKey;
 use crate::calls::lifecycle::Lifecycle;
 use crate::calls::{encryption, versioning};
-use crate::head::{self, Head, Upload};
+use crate::head::{self, ObjectHead, Upload};
 use crate::object_age::Ages;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::chunks::Chunks;
 use crate::protocol::conditions::{self, Conditions};
 use crate::protocol::form::{Fields, Form};
 use crate::protocol::form_policy::FormPolicy;
-use crate::protocol::request::Request;
+use crate::protocol::request::S3Request;
 use crate::protocol::signature::{Chain, FormSignature, Signature};
 use crate::protocol::xml::{Element, Xml};
 use crate::protocol::{bucket_policy, lifecycle, lock, version_id};
@@ -30,10 +30,10 @@ pub fn request(input: &[u8]) {
     let Ok(request) = headers.fold(builder, |all, (name, value)| all.header(name, value)).body(()) else {
         return;
     };
-    let Ok(mut request) = Request::new(request.into_parts().0, "localhost") else { return };
+    let Ok(mut request) = S3Request::new(request.into_parts().0, "localhost") else { return };
     assert!(Signature::of(&request, 0).and_then(|signature| signature.verify(&request, "secret")).is_err());
     assert!(crate::protocol::signature_v2::verify(&mut request, "secret", 0).is_err());
-    if let Ok(Key { names, is_dir }) = Key::new(&request.key) {
+    if let Ok(ValidKey { names, is_dir }) = ValidKey::new(&request.key) {
         let path = Vec::from_iter(names.iter().map(ToString::to_string)).join("/");
         assert_eq!(path + if is_dir { "/" } else { "" }, request.key);
     }
@@ -54,7 +54,8 @@ pub fn request(input: &[u8]) {
 /// Inputs for [`request`].
 #[must_use]
 pub fn request_seeds() -> Vec<Vec<u8>> {
-    let (credential, time) = ("Credential=ID/19700101/r/s3/aws4_request", "19700101T000000Z");
+    let credential = "Credential=ID/19700101/r/s3/aws4_request";
+    let time = "19700101T000000Z";
     let in_header = format!(
         "/b/a%20b/c?partNumber=1\nhost: h\nrange: bytes=5-700\nif-match: \"e\", *\nx-amz-date: {time}\n\
          x-amz-content-sha256: UNSIGNED-PAYLOAD\ncontent-encoding: gzip, aws-chunked\n\
@@ -75,7 +76,8 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
 /// A chunked body means the same however the network cuts it.
 pub fn chunks(input: &[u8]) {
     let decode = |piece_len: usize, chain| {
-        let (mut chunks, mut all) = (Chunks::new(chain), Vec::new());
+        let mut chunks = Chunks::new(chain);
+        let mut all = Vec::new();
         for mut piece in input.chunks(piece_len).map(Bytes::copy_from_slice) {
             while !piece.is_empty() {
                 all.extend_from_slice(&chunks.take(&mut piece).ok()?);
@@ -127,7 +129,8 @@ pub fn xml_seeds() -> Vec<Vec<u8>> {
 /// A form means the same however the network cuts it, and no input has a valid signature.
 pub fn form(input: &[u8]) {
     let decode = |piece_len: usize| {
-        let (mut form, mut file) = (Form::new("multipart/form-data; boundary=B").ok()?, Vec::new());
+        let mut form = Form::new("multipart/form-data; boundary=B").ok()?;
+        let mut file = Vec::new();
         for piece in input.chunks(piece_len) {
             form.push(Bytes::copy_from_slice(piece)).ok()?;
             file.extend_from_slice(&form.take());
@@ -182,7 +185,9 @@ pub fn policy_seeds() -> Vec<Vec<u8>> {
 /// Lifecycle rules come back as they were put.
 pub fn rules(input: &[u8]) {
     let parse = |bytes: &[u8]| lifecycle::parse(&Element::parse(bytes, lifecycle::ROOT).ok()?).ok();
-    if let Some(rules) = parse(input).filter(|_| !input.contains(&0)) {
+    if let Some(rules) = parse(input)
+        && !input.contains(&0)
+    {
         assert_eq!(parse(lifecycle::document(&rules).finish().as_bytes()), Some(rules));
     }
 }
@@ -191,8 +196,11 @@ pub fn rules(input: &[u8]) {
 #[must_use]
 pub fn rules_seeds() -> Vec<Vec<u8>> {
     let rule = |id: &str, has_filter| {
-        let (id, prefix, expire_days, abort_days) = (id.into(), "tmp/<&".into(), Some(30), Some(1));
-        lifecycle::Rule {
+        let id = id.into();
+        let prefix = "tmp/<&".into();
+        let expire_days = Some(30);
+        let abort_days = Some(1);
+        lifecycle::LifecycleRule {
             id,
             is_enabled: true,
             prefix,
@@ -210,7 +218,7 @@ pub fn rules_seeds() -> Vec<Vec<u8>> {
         noncurrent_days: Some(7),
         kept_count: Some(3),
     };
-    let narrow = lifecycle::Rule { more, abort_days: None, ..rule("narrow", true) };
+    let narrow = lifecycle::LifecycleRule { more, abort_days: None, ..rule("narrow", true) };
     vec![lifecycle::document(&[rule("", true), rule("rule-1", false), narrow]).finish().into()]
 }
 
@@ -246,8 +254,11 @@ pub fn locks_seeds() -> Vec<Vec<u8>> {
 /// that clock. No file gets older than it is, and without a fault none stays younger.
 pub fn ages(input: &[u8]) {
     const HOUR: Duration = Duration::from_secs(3600);
-    let (mut clock, mut is_faultless) = (Timestamp(0), true);
-    let (mut ages, mut readings, mut files) = (Ages::new(clock), [(clock, 0); 2], Vec::new());
+    let mut clock = Timestamp(0);
+    let mut is_faultless = true;
+    let mut ages = Ages::new(clock);
+    let mut readings = [(clock, 0); 2];
+    let mut files = Vec::new();
     for (hour, byte) in (1..100u32).zip(input) {
         clock.0 += crate::object_age::nanos(HOUR * (1 + u32::from(byte >> 2).pow(2)));
         files.push((clock, hour));
@@ -256,7 +267,8 @@ pub fn ages(input: &[u8]) {
         ages.advance(before, clock, HOUR * (hour - then));
         is_faultless &= *byte < 2;
         for (time, made) in &files {
-            let (counted, real) = (ages.since(*time), HOUR * (hour - made));
+            let counted = ages.since(*time);
+            let real = HOUR * (hour - made);
             assert!(counted == real || (counted < real && !is_faultless), "{counted:?} of {real:?}");
         }
     }
@@ -273,7 +285,7 @@ pub fn ages_seeds() -> Vec<Vec<u8>> {
 
 /// What a gateway has stored in the cluster is refused, or can be used and stored again.
 pub fn notes(input: &[u8]) {
-    if let Ok(head) = codec::decode::<Head>(input) {
+    if let Ok(head) = codec::decode::<ObjectHead>(input) {
         drop((head.checksum_text(), head.source_of_part(), head.seen()));
         assert!(codec::encode(&head).is_ok());
     }
@@ -291,13 +303,17 @@ pub fn notes(input: &[u8]) {
 pub fn notes_seeds() -> Vec<Vec<u8>> {
     let lock = lock::HEADERS.into_iter().zip(["GOVERNANCE", "2100-01-31T12:00:00Z", "ON"]);
     let headers = lock.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let (start, rule) = ((1_u32, 2_u32, Duration::from_secs(9)), lifecycle::Rule::default());
+    let start = (1_u32, 2_u32, Duration::from_secs(9));
+    let rule = lifecycle::LifecycleRule::default();
     let more = lifecycle::More { noncurrent_days: Some(7), ..Default::default() };
     let all = [
-        codec::encode(&Head { checksum: Some((Algorithm::Xxh64, vec![7; 8])), ..Head::default() }),
+        codec::encode(&ObjectHead {
+            checksum: Some((Algorithm::Xxh64, vec![7; 8])),
+            ..ObjectHead::default()
+        }),
         codec::encode(&Upload { algorithm: Some(Algorithm::Sha512), headers, ..Upload::default() }),
         codec::encode(&(start, vec![&rule])),
-        codec::encode(&(start, Vec::<lifecycle::Rule>::new(), vec![(&rule, &more)])),
+        codec::encode(&(start, Vec::<lifecycle::LifecycleRule>::new(), vec![(&rule, &more)])),
     ];
     all.into_iter().flatten().collect()
 }

@@ -8,9 +8,9 @@ use data_encoding::{BASE64, HEXLOWER};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::protocol::checksum::{Algorithm, Sums};
+use crate::protocol::checksum::{Algorithm, BodySums};
 use crate::protocol::error::{Code, Result};
-use crate::protocol::request::Request;
+use crate::protocol::request::S3Request;
 use crate::protocol::response::Response;
 use crate::protocol::xml::Xml;
 use crate::types::objects::{HEAD_LISTED, Note, Source, Trail};
@@ -35,12 +35,12 @@ const SOURCE: &str = "source";
 pub(crate) const ACL: &str = "x-amz-acl";
 /// The note that says that a file has the ACL `public-read`. Only directories have CORS rules.
 pub(crate) const PUBLIC: Note = Note::Cors;
-/// See [`Head::upload`].
+/// See [`ObjectHead::upload`].
 const SEEN: &str = "seen/";
-/// In [`Head::upload`] of a [`Head::pinned`] that lacks [`SEEN`]. No id of an upload has a slash.
+/// In [`ObjectHead::upload`] of a [`ObjectHead::pinned`] that lacks [`SEEN`]. No id of an upload has a slash.
 const PINNED: &str = "pinned/";
 /// A stored note has a checksum that older gateways cannot decode under this header, so that they still serve
-/// the object. The value is the algorithm's name, and in a [`Head`] also a colon and the sum.
+/// the object. The value is the algorithm's name, and in a [`ObjectHead`] also a colon and the sum.
 const NEWER_CHECKSUM: &str = "x-pohmelfs-checksum";
 
 /// Headers or tags.
@@ -53,7 +53,7 @@ type Stamp = Option<([u8; 16], [u8; 2])>;
 /// [`Note::Head`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-pub(crate) struct Head {
+pub(crate) struct ObjectHead {
     /// It comes first, and fills the bytes that a listing has.
     pub(crate) stamp: Stamp,
     pub(crate) checksum: Option<(Algorithm, Vec<u8>)>,
@@ -76,7 +76,7 @@ pub(crate) struct Upload {
     pub(crate) tags: Pairs,
 }
 
-impl Serialize for Head {
+impl Serialize for ObjectHead {
     fn serialize<S: Serializer>(&self, to: S) -> std::result::Result<S::Ok, S::Error> {
         let mut stored = self.clone();
         if let Some((algorithm, sum)) = stored.checksum.take_if(|(one, _)| !one.is_known_to_all()) {
@@ -87,7 +87,7 @@ impl Serialize for Head {
     }
 }
 
-impl<'de> Deserialize<'de> for Head {
+impl<'de> Deserialize<'de> for ObjectHead {
     fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
         let mut head = Self::deserialize(from)?;
         let newer = head.headers.remove(NEWER_CHECKSUM).and_then(|text| {
@@ -136,18 +136,22 @@ pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes> {
     Ok(if bytes == [VERSION, 0] { Bytes::new() } else { bytes.into() })
 }
 
+/// The value in the bytes of a note, unless they are damaged.
+pub(crate) fn decode<T: DeserializeOwned + Default>(bytes: &[u8]) -> Option<T> {
+    match bytes {
+        [] => Some(T::default()),
+        [VERSION, rest @ ..] => codec::decode(rest).ok(),
+        _ => None,
+    }
+}
+
 pub(crate) fn raw(trail: &Trail, note: Note) -> &[u8] {
     trail.notes.iter().find(|(kind, _)| *kind == note).map_or(&[], |(_, bytes)| bytes)
 }
 
 /// A note of the inode at the end of `trail`; the default if it has none.
 pub(crate) fn note<T: DeserializeOwned + Default>(trail: &Trail, note: Note) -> Result<T> {
-    let value = match raw(trail, note) {
-        [] => Some(T::default()),
-        [VERSION, rest @ ..] => codec::decode(rest).ok(),
-        _ => None,
-    };
-    value.ok_or_else(|| {
+    decode(raw(trail, note)).ok_or_else(|| {
         Code::InternalError.because(format!("the note {note:?} is damaged, or from a newer gateway"))
     })
 }
@@ -156,13 +160,13 @@ pub(crate) const fn checksum_type(is_composite: bool) -> &'static str {
     if is_composite { "COMPOSITE" } else { "FULL_OBJECT" }
 }
 
-impl Head {
-    pub(crate) fn new(Sums { md5, checksum }: Sums, headers: Pairs) -> Self {
+impl ObjectHead {
+    pub(crate) fn new(BodySums { md5, checksum }: BodySums, headers: Pairs) -> Self {
         Self { stamp: Some((md5, [0; 2])), checksum, headers, ..Self::default() }
     }
 
     /// The head of a part that was copied.
-    pub(crate) fn of_copied_part(sums: Sums, source: &Source) -> Result<Self> {
+    pub(crate) fn of_copied_part(sums: BodySums, source: &Source) -> Result<Self> {
         let bytes = codec::encode(source).map_err(|e| Code::InternalError.because(e.to_string()))?;
         Ok(Self::new(sums, Pairs::from([(SOURCE.to_owned(), BASE64.encode(&bytes))])))
     }
@@ -184,7 +188,7 @@ impl Head {
 
     /// As much of a head as a listing has.
     pub(crate) fn listed(start: &[u8]) -> Self {
-        let stamp = start.get(1..HEAD_LISTED).filter(|_| start[0] == VERSION);
+        let stamp = if start.first() == Some(&VERSION) { start.get(1..HEAD_LISTED) } else { None };
         Self { stamp: stamp.and_then(|stamp| codec::decode::<Stamp>(stamp).ok()?), ..Self::default() }
     }
 
@@ -207,7 +211,7 @@ impl Head {
         Self { stamp: self.stamp.or(Some(stamp_of_inode(attr))), upload, ..self }
     }
 
-    /// False for a file that a mount wrote, even with a [`Head::pinned`] ETag.
+    /// False for a file that a mount wrote, even with a [`ObjectHead::pinned`] ETag.
     pub(crate) fn has_md5(&self) -> bool {
         self.stamp.is_some() && !self.upload.contains('/')
     }
@@ -236,7 +240,7 @@ fn stamp_of_inode(attr: &Attr) -> ([u8; 16], [u8; 2]) {
 }
 
 /// The headers of a request that its object keeps.
-pub(crate) fn headers_of(request: &Request) -> Result<Pairs> {
+pub(crate) fn headers_of(request: &S3Request) -> Result<Pairs> {
     let names = request.headers.keys().map(|name| name.as_str());
     let kept = names.filter(|name| KEPT.contains(name) || name.starts_with("x-amz-meta-"));
     let mut headers = Pairs::from_iter(kept.map(|name| (name.to_owned(), request.joined(name))));
@@ -257,7 +261,9 @@ mod tests {
     #[test]
     fn a_pinned_etag_outlasts_changes_of_the_inode() {
         let [atime, mtime, ctime, btime] = [Timestamp(3); 4];
-        let (inode, kind, version) = (InodeId(10), FileKind::File, Version(2));
+        let inode = InodeId(10);
+        let kind = FileKind::File;
+        let version = Version(2);
         let (mode, nlink, uid, gid, rdev, size, used) = Default::default();
         let file = Attr {
             inode,
@@ -275,22 +281,23 @@ mod tests {
             btime,
             version,
         };
-        let (later, etag) = (Attr { version: Version(3), ..file }, "\"000000000000000a0000000200000003-1\"");
-        for head in [Head::default(), Head::seen_at(mtime)] {
+        let later = Attr { version: Version(3), ..file };
+        let etag = "\"000000000000000a0000000200000003-1\"";
+        for head in [ObjectHead::default(), ObjectHead::seen_at(mtime)] {
             assert_eq!(head.etag(&file), etag);
             assert_ne!(head.etag(&later), etag);
             let pinned = head.clone().pinned(&file);
-            assert_eq!(Head::listed(&encode(&pinned).unwrap()).etag(&later), etag);
+            assert_eq!(ObjectHead::listed(&encode(&pinned).unwrap()).etag(&later), etag);
             assert_eq!((pinned.has_md5(), pinned.seen()), (false, head.seen()));
         }
     }
 
     #[test]
     fn newer_checksums_are_stored_as_headers() {
-        let head = Head { checksum: Some((Algorithm::Md5, vec![9])), ..Head::default() };
+        let head = ObjectHead { checksum: Some((Algorithm::Md5, vec![9])), ..ObjectHead::default() };
         let bytes = encode(&head).unwrap();
         assert_eq!(bytes, b"\x01\0\0\0\x01\x13x-pohmelfs-checksum\x08MD5:CQ==\0"[..]);
-        let read: Head = codec::decode(&bytes[1..]).unwrap();
+        let read: ObjectHead = codec::decode(&bytes[1..]).unwrap();
         assert_eq!((read.checksum, read.headers), (head.checksum, head.headers));
         let bytes = encode(&Upload { algorithm: Some(Algorithm::Md5), ..Upload::default() }).unwrap();
         assert_eq!(bytes, b"\x01\0\0\0\x01\x13x-pohmelfs-checksum\x03MD5\0"[..]);
@@ -299,11 +306,11 @@ mod tests {
     #[test]
     fn the_bytes_of_notes_are_frozen() {
         let pairs = || Pairs::from([("a".into(), "b".into())]);
-        let sums = Sums { md5: [7; 16], checksum: Some((Algorithm::Sha256, vec![9])) };
-        let head = Head { upload: "u".into(), ..Head::new(sums, pairs()) };
+        let sums = BodySums { md5: [7; 16], checksum: Some((Algorithm::Sha256, vec![9])) };
+        let head = ObjectHead { upload: "u".into(), ..ObjectHead::new(sums, pairs()) };
         let bytes = encode(&head).unwrap();
         assert_eq!(bytes, [&[1, 1][..], &[7; 16], b"\0\0\x01\x04\x01\x09\0\x01\x01a\x01b\x01u"].concat());
-        assert_eq!(Head::listed(&bytes[..HEAD_LISTED]).stamp, head.stamp);
+        assert_eq!(ObjectHead::listed(&bytes[..HEAD_LISTED]).stamp, head.stamp);
         let upload = Upload {
             key: "k".into(),
             algorithm: Some(Algorithm::Crc32c),

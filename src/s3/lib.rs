@@ -15,6 +15,7 @@ use pohmelfs_transport::{net, runtime};
 mod amendments;
 mod bucket;
 mod calls;
+mod compat;
 mod credentials;
 mod deletions;
 mod empty_prefixes;
@@ -30,6 +31,8 @@ mod server;
 mod service;
 mod settings;
 
+#[doc(hidden)]
+pub use calls::audit_text::{audited_note, audited_setting};
 pub use credentials::new_access_key;
 pub use options::Options;
 pub use server::Gateway;

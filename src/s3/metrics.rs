@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::net::Exposition;
 use crate::protocol::error::Error;
-use crate::protocol::response::Payload;
+use crate::protocol::response::ResponseBody;
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"];
 /// Upper bounds of the buckets of durations, in seconds: from a small GET to a large PUT.
@@ -41,7 +41,8 @@ struct Answers {
 impl Metrics {
     pub(crate) fn count(&self, method: &str, status: u16, took: Duration, received: u64) {
         self.received.fetch_add(received, Relaxed);
-        let (mut methods, seconds) = (self.methods.lock(), took.as_secs_f64());
+        let mut methods = self.methods.lock();
+        let seconds = took.as_secs_f64();
         let answers =
             methods.entry(METHODS.into_iter().find(|known| *known == method).unwrap_or("other")).or_default();
         *answers.by_status.entry(status).or_default() += 1;
@@ -52,7 +53,8 @@ impl Metrics {
     }
 
     pub(crate) fn text(&self) -> String {
-        let (methods, mut out) = (self.methods.lock().clone(), Exposition::default());
+        let methods = self.methods.lock().clone();
+        let mut out = Exposition::default();
         out.family("pohmelfs_s3_requests_total", "counter", "Requests answered.");
         for (&method, answers) in &methods {
             for (status, count) in &answers.by_status {
@@ -84,9 +86,9 @@ impl Metrics {
 }
 
 /// The body of an answer, which is counted while it leaves.
-pub(crate) struct Counted(pub(crate) Payload, pub(crate) Arc<Metrics>);
+pub(crate) struct CountedBody(pub(crate) ResponseBody, pub(crate) Arc<Metrics>);
 
-impl Body for Counted {
+impl Body for CountedBody {
     type Data = Bytes;
     type Error = Error;
 

@@ -54,8 +54,8 @@ impl Ages {
 
     /// The caller has seen the cluster's clock go from `before` to `now` within `elapsed`.
     pub(crate) fn advance(&mut self, before: Timestamp, now: Timestamp, elapsed: Duration) {
-        let (unwatched, jump) =
-            (between(self.now, before.0), between(nanos(elapsed), between(before.0, now.0)));
+        let unwatched = between(self.now, before.0);
+        let jump = between(nanos(elapsed), between(before.0, now.0));
         let len = unwatched.saturating_add(jump).min(between(self.now, now.0));
         self.now = now.0;
         if len == 0 {
@@ -66,7 +66,8 @@ impl Ages {
             (i128::from(self.gaps[*at].len) << 32) / i128::from(between(self.gaps[at + 1].end, now.0).max(1))
         };
         let at = (0..GAP_COUNT - 1).min_by_key(harm).unwrap_or(0);
-        let (first, second) = (self.gaps[at], self.gaps[at + 1]);
+        let first = self.gaps[at];
+        let second = self.gaps[at + 1];
         self.gaps[at + 1] = Gap { end: first.end.max(second.end), len: first.len.saturating_add(second.len) };
         self.gaps.copy_within(at + 1.., at);
         self.gaps[GAP_COUNT - 1] = Gap { end: now.0, len };

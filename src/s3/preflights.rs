@@ -17,7 +17,7 @@ use crate::calls::call::AT_ONCE;
 use crate::calls::cors;
 use crate::client::Client;
 use crate::protocol::error::{Code, Result};
-use crate::protocol::request::Request;
+use crate::protocol::request::S3Request;
 use crate::runtime;
 use crate::types::Name;
 
@@ -43,7 +43,7 @@ impl Preflights {
     /// The headers with which a bucket in one of `dirs` allows the request.
     pub(crate) async fn permission(
         &self,
-        request: &Request,
+        request: &S3Request,
         mut dirs: BTreeSet<Vec<Name>>,
     ) -> Result<HeaderMap> {
         let name = bucket::name(&request.bucket)?;

@@ -29,7 +29,7 @@ use crate::net::{HandshakeLimit, HandshakeSlot, next_connection};
 use crate::options::Options;
 use crate::protocol::header_case;
 use crate::runtime::{self, Failures, Tasks};
-use crate::service::Service;
+use crate::service::S3Service;
 use crate::types::audit::Via;
 
 /// Most connections. Further ones wait in the kernel's queue.
@@ -60,7 +60,7 @@ pub struct Gateway {
 
 struct Shared {
     options: Options,
-    service: Service,
+    service: S3Service,
     spelling: Extensions,
     tls: Mutex<Option<TlsAcceptor>>,
     finishing: HandshakeLimit,
@@ -82,8 +82,8 @@ impl Gateway {
         let url = format!("{scheme}://{}", listener.local_addr()?);
         // With leases, each write through another gateway would wait for a recall.
         client.pause_caching(Duration::MAX);
-        let (service, spelling) =
-            (Service::new(client, scheme, options.clone()), header_case::extensions().await?);
+        let service = S3Service::new(client, scheme, options.clone());
+        let spelling = header_case::extensions().await?;
         let shared = Arc::new(Shared {
             options,
             service,
@@ -92,7 +92,8 @@ impl Gateway {
             finishing: HandshakeLimit::new(FINISHING_MAX),
             tasks: Tasks::new(),
         });
-        let (own, stop) = (shared.clone(), shared.tasks.stopping());
+        let own = shared.clone();
+        let stop = shared.tasks.stopping();
         shared.tasks.spawn("s3", async move {
             // A sweep that is cut off leaves parts for the next one.
             tokio::select! {
@@ -119,8 +120,8 @@ impl Gateway {
 
 impl Shared {
     async fn accept(self: &Arc<Self>, listener: TcpListener) {
-        let (places, handshakes) =
-            (Arc::new(Semaphore::new(CONNECTIONS_MAX)), HandshakeLimit::new(STRANGERS_MAX));
+        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let handshakes = HandshakeLimit::new(STRANGERS_MAX);
         let failures = Failures::new();
         while let Ok(place) = places.clone().acquire_owned().await {
             let (stream, peer) = next_connection(
@@ -129,10 +130,12 @@ impl Shared {
                 |error, failures| logs::warn!(%error, failures, "s3 accept failed"),
             )
             .await;
-            let (shared, slot) = (self.clone(), handshakes.enter(peer.ip()));
+            let shared = self.clone();
+            let slot = handshakes.enter(peer.ip());
             self.tasks.spawn("s3-connection", async move {
                 shared.service.metrics.connections.fetch_add(1, Relaxed);
-                let (signed, displaced) = (Notify::new(), Notify::new());
+                let signed = Notify::new();
+                let displaced = Notify::new();
                 let connection = Arc::new(Connection { shared, signed, displaced, _place: place });
                 if let Err(error) = connection.run(stream, peer.ip(), slot).await {
                     logs::debug!(%peer, %error, "connection broke");
@@ -216,7 +219,8 @@ impl Connection {
             },
         };
         let service = service_fn(|request| {
-            let (own, (sender, answer)) = (self.clone(), oneshot::channel());
+            let own = self.clone();
+            let (sender, answer) = oneshot::channel();
             self.shared.tasks.spawn("s3-request", async move {
                 let mut response = own.shared.service.answer(request, peer, &own.signed).await;
                 response.extensions_mut().clone_from(&own.shared.spelling);
@@ -232,8 +236,8 @@ impl Connection {
             .max_buf_size(BUFFER_LEN)
             .max_headers(HEADERS_MAX)
             .half_close(true);
-        let (mut serving, stop) =
-            (pin!(builder.serve_connection(TokioIo::new(stream), service)), self.shared.tasks.stopping());
+        let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let stop = self.shared.tasks.stopping();
         // The request in flight is still answered, also one that has just arrived.
         tokio::select! {
             biased;

@@ -18,19 +18,19 @@ use crate::calls::call::Call;
 use crate::calls::{self, cors, encryption, forms, parts, public};
 use crate::client::{Client, on_behalf};
 use crate::credentials::Credentials;
-use crate::metrics::{Counted, Metrics};
+use crate::metrics::{CountedBody, Metrics};
 use crate::object_age::nanos;
 use crate::options::Options;
 use crate::preflights::Preflights;
-use crate::protocol::body::{Body, Inflow};
+use crate::protocol::body::{Inflow, RequestBody};
 use crate::protocol::error::{Code, Error, Result};
-use crate::protocol::request::Request;
-use crate::protocol::response::{Payload, Response};
+use crate::protocol::request::S3Request;
+use crate::protocol::response::{Response, ResponseBody};
 use crate::protocol::signature::{Chain, FormSignature, Signature};
 use crate::protocol::signature_v2;
 use crate::runtime::{self, Failures};
 use crate::types::audit::Via;
-use crate::types::objects::{AccessKey, UMASK};
+use crate::types::objects::{AccessKey, Credential, UMASK};
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE, Timestamp};
 
 /// Bytes of XML that may be arriving at one time.
@@ -40,13 +40,13 @@ const SHARING_MAX: usize = 16;
 /// Longest wait of `/readyz` for the cluster. Probes give up after a few seconds.
 const READY_TIME: Duration = Duration::from_secs(2);
 
-pub(crate) struct Service {
+pub(crate) struct S3Service {
     /// It has the rights of root.
     client: Client,
     scheme: &'static str,
     options: Options,
     /// The rights of requests without a signature, if the operator allows any.
-    anonymous: Option<AccessKey>,
+    anonymous: Option<Credential>,
     credentials: Credentials,
     preflights: Preflights,
     documents: Semaphore,
@@ -54,16 +54,20 @@ pub(crate) struct Service {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl Service {
+impl S3Service {
     pub(crate) fn new(client: &Client, scheme: &'static str, mut options: Options) -> Self {
         let client = client.with_cred(Cred::root()).with_umask(UMASK);
-        let (credentials, documents) = (Credentials::new(client.clone()), Semaphore::new(DOCUMENTS_LEN_MAX));
+        let credentials = Credentials::new(client.clone());
+        let documents = Semaphore::new(DOCUMENTS_LEN_MAX);
         options.domain.make_ascii_lowercase();
         Self {
             preflights: Preflights::new(client.clone()),
             client,
             scheme,
-            anonymous: options.public_buckets.clone().map(public::access),
+            anonymous: options
+                .public_buckets
+                .clone()
+                .map(|path| Credential { key: public::access(path), keeps_locks: false }),
             options,
             credentials,
             documents,
@@ -78,12 +82,14 @@ impl Service {
         request: hyper::Request<Incoming>,
         peer: IpAddr,
         signed: &Notify,
-    ) -> hyper::Response<Counted> {
-        let ((parts, incoming), began) = (request.into_parts(), runtime::now());
-        let (method, uri, id) =
-            (parts.method.clone(), parts.uri.clone(), format!("{:016X}", runtime::random_u64()));
-        let (mut inflow, mut cors) =
-            (Inflow::new(incoming, parts.headers.contains_key("expect")), HeaderMap::new());
+    ) -> hyper::Response<CountedBody> {
+        let (parts, incoming) = request.into_parts();
+        let began = runtime::now();
+        let method = parts.method.clone();
+        let uri = parts.uri.clone();
+        let id = format!("{:016X}", runtime::random_u64());
+        let mut inflow = Inflow::new(incoming, parts.headers.contains_key("expect"));
+        let mut cors = HeaderMap::new();
         let answered = Box::pin(self.run(parts, peer, &mut inflow, &mut cors, signed)).await;
         let mut response = answered.unwrap_or_else(|error| {
             static FAILURES: Failures = Failures::new();
@@ -99,7 +105,7 @@ impl Service {
         self.metrics.count(method.as_str(), response.status, began.elapsed(), inflow.len);
         let response =
             response.with("x-amz-request-id", id).with("vary", "Origin").with_some("connection", closes);
-        response.finish().map(|payload| Counted(payload, self.metrics.clone()))
+        response.finish().map(|payload| CountedBody(payload, self.metrics.clone()))
     }
 
     async fn run(
@@ -110,7 +116,7 @@ impl Service {
         cors: &mut HeaderMap,
         signed: &Notify,
     ) -> Result<Response> {
-        let mut request = Request::new(parts, &self.options.domain)?;
+        let mut request = S3Request::new(parts, &self.options.domain)?;
         match (
             request.method.as_str(),
             request.uri.path(),
@@ -125,7 +131,7 @@ impl Service {
                 return Ok(Response::empty(200));
             }
             ("GET", "/metrics", None, None) => {
-                let payload = Payload { first: self.metrics.text().into(), rest: None };
+                let payload = ResponseBody { first: self.metrics.text().into(), rest: None };
                 return Ok(Response { payload, ..Response::empty(200) }
                     .with("content-type", "text/plain; version=0.0.4"));
             }
@@ -136,8 +142,9 @@ impl Service {
                 .await
                 .map_err(without_details);
         }
-        if let Some(access) =
-            self.anonymous.as_ref().filter(|_| !request.is_signed() && !request.bucket.is_empty())
+        if let Some(access) = self.anonymous.as_ref()
+            && !request.is_signed()
+            && !request.bucket.is_empty()
         {
             let call = Call { is_anonymous: true, ..self.call(&request, access) };
             *cors = cors::of_call(&call).await.map_err(without_details)?;
@@ -148,28 +155,28 @@ impl Service {
         request.restore_headers()?;
         let call = self.call(&request, &access);
         *cors = cors::of_call(&call).await?;
-        let mut body = Body::new(&request, inflow, chain)?;
-        let response = on_behalf(via(&access, peer), calls::route(&call, &mut body)?).await?;
+        let mut body = RequestBody::new(&request, inflow, chain)?;
+        let response = on_behalf(via(&access.key, peer), calls::route(&call, &mut body)?).await?;
         Ok(encryption::confirm(&call, response))
     }
 
-    async fn verify(&self, request: &mut Request) -> Result<(Arc<AccessKey>, Chain)> {
+    async fn verify(&self, request: &mut S3Request) -> Result<(Arc<Credential>, Chain)> {
         let now = runtime::wall_clock().secs();
         if let Some(id) = signature_v2::key_id(request) {
             let access = self.credentials.get(id).await?;
-            signature_v2::verify(request, &access.secret, now)?;
+            signature_v2::verify(request, &access.key.secret, now)?;
             // Version 2 has no signed chunks, and none matches a chain without time and scope.
-            let chain = Chain::new(&access.secret, "", "");
+            let chain = Chain::new(&access.key.secret, "", "");
             return Ok((access, chain));
         }
         let signature = Signature::of(request, now)?;
         let access = self.credentials.get(signature.key_id).await?;
-        signature.verify(request, &access.secret).map(|chain| (access, chain))
+        signature.verify(request, &access.key.secret).map(|chain| (access, chain))
     }
 
     async fn run_form(
         &self,
-        mut request: Request,
+        mut request: S3Request,
         peer: IpAddr,
         inflow: &mut Inflow,
         cors: &mut HeaderMap,
@@ -179,25 +186,36 @@ impl Service {
         let fields = std::mem::take(&mut form.fields);
         let signature = FormSignature::of(&fields)?;
         let access = self.credentials.get(signature.key_id).await?;
-        signature.verify(&access.secret)?;
+        signature.verify(&access.key.secret)?;
         // So the page can read why its form is refused.
         *cors = cors::of_call(&self.call(&request, &access)).await?;
         let lengths = forms::adopt(&mut request, &fields)?;
         signed.notify_one();
-        let mut body = Body::of_form(&request, inflow, form, lengths)?;
+        let mut body = RequestBody::of_form(&request, inflow, form, lengths)?;
         let call = self.call(&request, &access);
         let response =
-            on_behalf(via(&access, peer), Box::pin(calls::run_form(&call, &mut body, &fields))).await?;
+            on_behalf(via(&access.key, peer), Box::pin(calls::run_form(&call, &mut body, &fields))).await?;
         Ok(encryption::confirm(&call, response))
     }
 
-    fn call<'r>(&'r self, request: &'r Request, access: &'r AccessKey) -> Call<'r> {
+    fn call<'r>(&'r self, request: &'r S3Request, credential: &'r Credential) -> Call<'r> {
+        let Credential { key: ref access, keeps_locks } = *credential;
         let client = self.client.with_cred(Cred { uid: access.uid, gid: access.gid, groups: Vec::new() });
         let Self { options, scheme, documents, sharing, .. } = self;
-        Call { request, access, client, is_anonymous: false, options, scheme, documents, sharing }
+        Call {
+            request,
+            access,
+            keeps_locks,
+            client,
+            is_anonymous: false,
+            options,
+            scheme,
+            documents,
+            sharing,
+        }
     }
 
-    async fn preflight(&self, request: &Request) -> Result<Response> {
+    async fn preflight(&self, request: &S3Request) -> Result<Response> {
         let is_whole =
             request.header("origin").and(request.header("access-control-request-method")).is_some();
         Code::InvalidRequest
@@ -205,7 +223,7 @@ impl Service {
         let id = request.text("X-Amz-Credential").split_once('/').map(|(id, _)| id);
         let id = id.or(signature_v2::key_id(request));
         let mut dirs = match id {
-            Some(id) => [self.credentials.get(id).await?.path.clone()].into(),
+            Some(id) => [self.credentials.get(id).await?.key.path.clone()].into(),
             None => self.credentials.paths().await?,
         };
         dirs.extend(self.options.public_buckets.clone());

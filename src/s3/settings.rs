@@ -39,7 +39,8 @@ pub(crate) fn encode(attr: &Attr, setting: &impl Setting) -> Result<Vec<u8>> {
 
 /// The change that stores a setting. Only root may send it.
 pub(crate) fn amendment<S: Setting>(attr: &Attr, setting: &S) -> Result<Amendment> {
-    let (name, value) = (S::NAME.into(), encode(attr, setting)?.into());
+    let name = S::NAME.into();
+    let value = encode(attr, setting)?.into();
     Ok(Amendment::SetXattr(SetXattr { inode: attr.inode, name, value, mode: XattrMode::Any }))
 }
 

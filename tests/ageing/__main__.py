@@ -1,21 +1,23 @@
 """The course of a run. scripts/age checks the arguments, and makes the namespaces."""
 
-import os
 import resource
 import shutil
-import signal
 import sys
 import time
 from pathlib import Path
 
+from pykit.bridged import BridgedCluster
+from pykit.namespaces import become_init
+from pykit.waiting import Failure, eventually
+
 from . import plot, verdict
 from .admin import Admin
-from .cluster import AGEING, Cluster
 from .faults import Faults
 from .gauges import Gauges
 from .load import STEPS_PER_SECOND, User
 from .services import Services
-from .timeline import DAY, Failure, Timeline, eventually
+from .shape import AGEING
+from .timeline import DAY, Timeline
 
 RECLAIM_DAYS = 75
 """The longest wait for space: a data server looks for blocks that nothing refers to every ten minutes."""
@@ -25,7 +27,7 @@ class Run:
     def __init__(self, minutes: int, seed: int, out: Path) -> None:
         self.minutes, self.out = minutes, out
         self.timeline = Timeline()
-        self.cluster = Cluster(out, AGEING)
+        self.cluster = BridgedCluster(out, AGEING)
         self.users = [User(self.cluster, mount, self.timeline, seed) for mount in self.cluster.mounts]
         self.admin = Admin(self.cluster, self.users, self.timeline)
         self.services = Services(self.cluster, self.timeline)
@@ -96,11 +98,7 @@ class Run:
 
 
 def main() -> int:
-    if os.getpid() != 1:
-        sys.exit("This test changes the network and /run: start it with scripts/age.")
-    # Process 1 ignores signals that it does not handle.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda number, _: os._exit(128 + number))
+    become_init("scripts/age")
     minutes, seed, out = int(sys.argv[1]), int(sys.argv[2]), Path(sys.argv[3]).resolve()
     print(f"{minutes} minutes with seed {seed}; results are in {out}")
     run = Run(minutes, seed, out)

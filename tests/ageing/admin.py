@@ -4,10 +4,12 @@ import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
+from pykit.bridged import BridgedCluster
+from pykit.waiting import eventually
+
 from . import files
-from .cluster import Cluster
 from .load import AREAS, QUOTA_FILE_SIZE, QUOTA_FILES, User
-from .timeline import DAY, Timeline, eventually
+from .timeline import DAY, Timeline
 
 RULES = (
     f"policy set --pack-after {DAY}s",
@@ -23,7 +25,7 @@ LAPSED_DAYS = 7
 
 
 class Admin:
-    def __init__(self, cluster: Cluster, users: list[User], timeline: Timeline) -> None:
+    def __init__(self, cluster: BridgedCluster, users: list[User], timeline: Timeline) -> None:
         self.cluster, self.users, self.timeline = cluster, users, timeline
         self.root = cluster.mounts[0].path
         self.backups = cluster.state / "backups"

@@ -8,13 +8,14 @@ import signal
 import time
 from collections.abc import Callable
 
-from .cluster import Cluster
-from .machines import Machine, run
-from .timeline import DAY, Timeline, eventually
+from pykit.bridged import BridgedCluster, Machine
+from pykit.waiting import eventually
+
+from .timeline import DAY, Timeline
 
 
 class Faults:
-    def __init__(self, cluster: Cluster, timeline: Timeline, seed: int) -> None:
+    def __init__(self, cluster: BridgedCluster, timeline: Timeline, seed: int) -> None:
         self.cluster, self.timeline = cluster, timeline
         self.random = random.Random(seed)
         self.deck: list[Callable[[], None]] = []
@@ -86,7 +87,7 @@ class Faults:
         dead = disk.rename(self.cluster.state / "dead-disk")
         disk.mkdir()
         command = ("disk", "replace", "--shared", "--config", self.cluster.config(host), disk)
-        eventually(lambda: run(*host.enter, self.cluster.program, *command))
+        eventually(lambda: self.cluster.run(*command, place=host.enter))
         shutil.rmtree(dead)
 
     def replace_metadata_disk(self) -> None:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from .timeline import Failure
+from pykit.waiting import Failure
 
 
 def write(path: Path, data: bytes, offset: int = 0) -> None:

@@ -10,9 +10,11 @@ from pathlib import Path
 
 import lz4.block  # type: ignore[import-untyped]
 
-from .cluster import VETERANS, Cluster
+from pykit.bridged import BridgedCluster
+from pykit.disks import sizes_below
+
 from .load import User
-from .machines import sizes_below
+from .shape import VETERANS
 from .timeline import DAY, Timeline
 from .verdict import FAULTS, PACE, Sample
 
@@ -32,7 +34,7 @@ PARTS = {
 
 
 def keys_in(dump: Path) -> Iterator[bytes]:
-    """The keys of all records. docs/data-on-disk.md has the format."""
+    """The keys of all records. docs/internals/data-on-disk.md has the format."""
     with dump.open("rb") as file:
         [header_size] = struct.unpack("<12xI", file.read(16))
         file.seek(header_size + 4, os.SEEK_CUR)
@@ -46,7 +48,7 @@ def keys_in(dump: Path) -> Iterator[bytes]:
 
 
 class Gauges:
-    def __init__(self, cluster: Cluster, users: list[User], timeline: Timeline, out: Path) -> None:
+    def __init__(self, cluster: BridgedCluster, users: list[User], timeline: Timeline, out: Path) -> None:
         self.cluster, self.users, self.timeline = cluster, users, timeline
         self.file = out / "samples.jsonl"
         self.samples: list[Sample] = []

@@ -14,9 +14,11 @@ import time
 from collections import deque
 from pathlib import Path
 
+from pykit.bridged import BridgedCluster, MachineMount
+from pykit.waiting import Failure
+
 from . import files
-from .cluster import Cluster, Mount
-from .timeline import Failure, Timeline
+from .timeline import Timeline
 
 KIB = 1024
 AREAS = ("home", "projects", "archive")
@@ -28,7 +30,7 @@ STEPS_PER_SECOND = 2
 
 
 class User:
-    def __init__(self, cluster: Cluster, mount: Mount, timeline: Timeline, seed: int) -> None:
+    def __init__(self, cluster: BridgedCluster, mount: MachineMount, timeline: Timeline, seed: int) -> None:
         self.cluster, self.mount, self.timeline = cluster, mount, timeline
         self.root = mount.path / "site"
         self.random = random.Random(f"{seed} {mount.name}")

@@ -10,9 +10,10 @@ import boto3  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[import-untyped]
 
-from .cluster import Cluster
-from .machines import Process
-from .timeline import DAY, Failure, Timeline, eventually
+from pykit.bridged import BridgedCluster
+from pykit.waiting import Failure, eventually
+
+from .timeline import DAY, Timeline
 
 ADDRESS = "127.0.0.1:9000"
 """In the network namespace of the test."""
@@ -25,7 +26,7 @@ RULE = {
 
 
 class Services:
-    def __init__(self, cluster: Cluster, timeline: Timeline) -> None:
+    def __init__(self, cluster: BridgedCluster, timeline: Timeline) -> None:
         self.cluster, self.timeline = cluster, timeline
         self.audit_log = cluster.state / "audit.jsonl"
         self.serials = itertools.count()
@@ -67,7 +68,7 @@ class Services:
             raise Failure(f"{self.audit_log} has only {len(added)} versions")
 
     def _start(self, name: str, *words: str) -> None:
-        self.cluster.services.append(Process(self.cluster.logs / f"{name}.log", self.cluster.program, *words))
+        self.cluster.services.append(self.cluster.process(name, *words))
         self.cluster.services[-1].start()
 
     def _call(self, name: str, **arguments: Any) -> None:

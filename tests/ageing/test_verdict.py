@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from pykit.waiting import Failure
+
 from . import files, verdict
-from .timeline import Failure
 
 
 def growth(name: str, value: Callable[[int], float]) -> list[str]:

@@ -1,4 +1,4 @@
-"""The time of a run: its threads, its waits, and the record of what has happened."""
+"""The time of a run: its threads, and the record of what has happened."""
 
 import ctypes
 import threading
@@ -6,31 +6,12 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
+from pykit.waiting import PATIENCE, Failure
 
 DAY = 10
 """Seconds in a day of the test, which makes 360 days in an hour."""
-PATIENCE = 300
-"""Seconds after which a wait has failed, even on a busy machine."""
 CLONE_FILES = 0x400
-
-
-class Failure(Exception):
-    """The cluster has not done what it promises."""
-
-
-def eventually(attempt: Callable[[], T]) -> T:
-    """Repeats `attempt` until it succeeds, or raises its last failure."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            return attempt()
-        except Failure:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(2)
 
 
 class Timeline:

@@ -41,7 +41,7 @@ LASTING_TABLES = {
     "23": 1,  # the state of snapshots
     "30": 1,  # the state of sums
     "31": 3,  # the sums of the root, its user and its group
-    "3c": 5,  # the marks of the audit, which last an hour, and the mounts that report their closes
+    "3c": 6,  # the marks and the progress of the audit, and the mounts that report their closes
     "4b": 2,  # the mounts' empty lists of held inodes
     "58": 3,  # the running time, the empty list of seals, and where versioning is allowed
 }

@@ -29,8 +29,10 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
     let files = Load::writers(&cluster, "/files", 2, 300_000).await;
     names.progress(20).await;
     files.progress(4).await;
-    let (names, files) = (names.stop().await, files.stop().await);
-    let (tagger, long) = (cluster.client().await, content_of("tag", 64 << 10));
+    let names = names.stop().await;
+    let files = files.stop().await;
+    let tagger = cluster.client().await;
+    let long = content_of("tag", 64 << 10);
     for at in 0..15 {
         tagger.setxattr("/files", format!("user.{at}"), long.clone()).await.unwrap();
     }
@@ -134,7 +136,6 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
 
 /// If only one metadata server is left, its state can still be dumped, without a majority.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of a_dump_from_a_directory_has_the_entries_behind_a_damaged_one"]
 async fn the_state_of_the_last_metadata_server_can_be_saved() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     let names = Load::creators(&cluster, "/names", 2).await;
@@ -145,7 +146,8 @@ async fn the_state_of_the_last_metadata_server_can_be_saved() {
         cluster.nodes[index].kill();
     }
     let file = cluster.root().join("last.dump");
-    let (file, third) = (file.to_str().unwrap(), cluster.nodes[2].address.clone());
+    let file = file.to_str().unwrap();
+    let third = cluster.nodes[2].address.clone();
     let told = run(&cluster, &["dump", "--from", &third, file]).unwrap_err();
     assert!(told.contains("--as-it-is"), "{told}");
     run(&cluster, &["dump", "--from", &third, "--as-it-is", file]).unwrap();
@@ -158,11 +160,11 @@ async fn the_state_of_the_last_metadata_server_can_be_saved() {
 /// answers about the new cluster on that connection. Otherwise an old data server could ask about its blocks,
 /// hear that nothing refers to them, and delete them all.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn a_caller_from_a_lost_cluster_gets_no_answers_even_if_it_connects_early() {
     let mut cluster = Cluster::prepare(Shape::keyless().meta_only()).await;
     cluster.nodes[0].start();
-    let (lost, address) = (ClusterId(0xdead), cluster.nodes[0].address.clone());
+    let lost = ClusterId(0xdead);
+    let address = cluster.nodes[0].address.clone();
     let mut survivor =
         until("the first server to listen", async || Raw::connect_from(Some(lost), &address).await).await;
     let blocks = vec![BlockId { session: SessionId(7), index: 1 }];

@@ -72,7 +72,8 @@ async fn restart_without_grace(cluster: &mut Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     let mut cluster = Cluster::of(Shape::default().with_short_sessions()).await;
-    let (old, new) = (cluster.root().join("old.dump"), cluster.root().join("new.dump"));
+    let old = cluster.root().join("old.dump");
+    let new = cluster.root().join("new.dump");
     let client = cluster.client().await;
     write(&client, "kept").await;
     write(&client, "removed").await;
@@ -107,7 +108,7 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     let grace = kept(&cluster, 9).await;
     assert_eq!((grace.kept.bytes, grace.until - grace.restored), (9 * LEN as u64, 24 * 3600), "{grace:?}");
     let told = run(&cluster, &["status"]).unwrap();
-    assert!(told.contains("9 replicas") && told.contains("restore a newer one"), "{told}");
+    assert!(told.contains("9 replicas") && told.contains("[restore-grace]"), "{told}");
     // The grace period does not protect a file that is written and removed after the restore. Once the blocks
     // of such a file are gone, we know that reclaim has run. The older blocks must have survived it.
     let client = cluster.client().await;

@@ -100,7 +100,7 @@ async fn a_restore_goes_on_after_any_server_dies() {
     until("all servers to know of the restore", async || {
         let (status, _) = cluster.meta_status(0).await?;
         let told = String::from_utf8_lossy(&cluster.command(&["status"]).stdout).into_owned();
-        let is_told = status.reason.contains("being restored") && told.contains("records have come");
+        let is_told = status.reason.contains("being restored") && told.contains("[restore-running]");
         if is_told && !status.ready { Ok(()) } else { Err(format!("{}; {told}", status.reason)) }
     })
     .await;

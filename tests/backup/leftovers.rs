@@ -12,7 +12,8 @@ use super::{dump, lose_all_metadata, restore, run};
 #[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn deleted_blocks_that_no_restored_file_needs_are_not_missed() {
     let mut cluster = start(shape(1).with_short_sessions()).await;
-    let (file, other) = (cluster.root().join("dump"), cluster.root().join("other"));
+    let file = cluster.root().join("dump");
+    let other = cluster.root().join("other");
     write(&cluster, "/a").await;
     dump(&cluster, &other);
     rewrite(&cluster, "/a").await;
@@ -41,7 +42,8 @@ async fn a_data_server_that_took_over_a_name_after_the_dump_brings_its_blocks() 
     write(&cluster, "/a").await;
     dump(&cluster, &file);
     // The blocks move to data-2, and from there to node 103, which is called data-1.
-    let (second, third) = (cluster.prepare_data(), cluster.prepare_data());
+    let second = cluster.prepare_data();
+    let third = cluster.prepare_data();
     let config = std::fs::read_to_string(&cluster.nodes[third].config).unwrap();
     std::fs::write(&cluster.nodes[third].config, config.replace("\"data-3\"", "\"data-1\"")).unwrap();
     cluster.nodes[third].name = "data-1".into();

@@ -22,7 +22,9 @@ use super::rounds::{Listing, assert_equal, assert_unpacked, changes, kill_leader
 fn ways(target: &Cluster, disk: &Path) -> [Vec<String>; 3] {
     let values =
         Vec::from_iter(target.variables().into_iter().map(|(_, value)| value.into_string().unwrap()));
-    let (servers, key, ssh) = (&values[0], &values[1], target.root().join("ssh"));
+    let servers = &values[0];
+    let key = &values[1];
+    let ssh = target.root().join("ssh");
     std::fs::write(&ssh, "eval \"$2\"").unwrap();
     let program = format!("{:?} --cluster {servers} --key {key:?}", node::program_path());
     [
@@ -49,7 +51,8 @@ async fn succeeds(mut command: Command) -> Result<(), String> {
 
 /// `states` has each state of the source by the time at which it was reached.
 async fn assert_all_restore(far: &Client, disk: &Path, states: &BTreeMap<Timestamp, Listing>) {
-    let (progress, state) = (Progress::default(), |at: Timestamp| states.range(..=at).next_back().unwrap().1);
+    let progress = Progress::default();
+    let state = |at: Timestamp| states.range(..=at).next_back().unwrap().1;
     let nights =
         Vec::from_iter(far.snapshots("/copy").await.unwrap().into_iter().filter(|one| one.is_backup));
     assert!((1..=4).contains(&nights.len()));
@@ -78,18 +81,23 @@ async fn assert_all_restore(far: &Client, disk: &Path, states: &BTreeMap<Timesta
 async fn nights_reach_two_targets_while_the_command_and_both_leaders_are_killed() {
     let mut rng = StdRng::seed_from_u64(pohmelfs_kit::seed());
     let mut clusters = two_clusters(Shape::default().with_short_sessions()).await;
-    let (near, far, disk) =
-        (clusters[0].client().await, clusters[1].client().await, clusters[0].root().join("disk"));
-    let (ways, mut states, count) = (ways(&clusters[1], &disk), BTreeMap::new(), pohmelfs_kit::rounds(3));
+    let near = clusters[0].client().await;
+    let far = clusters[1].client().await;
+    let disk = clusters[0].root().join("disk");
+    let ways = ways(&clusters[1], &disk);
+    let mut states = BTreeMap::new();
+    let count = pohmelfs_kit::rounds(3);
     // The kills spread over about the time that an undisturbed run takes.
-    let (mut spans, mut kill_count) = ([Duration::from_millis(300); 3], 0);
+    let mut spans = [Duration::from_millis(300); 3];
+    let mut kill_count = 0;
     near.mkdir_all("/w/src/a/b", 0o755).await.unwrap();
     for night in 1..=count {
         changes(&near, 4, &mut rng).await;
         let now = near.mkdir(format!("/clock-{night}"), 0o755).await.unwrap().mtime;
         states.insert(now, listing(&near, "/w/src").await);
         for way in [rng.random_range(0..2), 2] {
-            let (mut command, began) = (backup(&clusters[0], &ways[way]).spawn().unwrap(), Instant::now());
+            let mut command = backup(&clusters[0], &ways[way]).spawn().unwrap();
+            let began = Instant::now();
             if let Some(cluster) = clusters.get_mut(rng.random_range(0..6usize)) {
                 kill_leader(cluster, &mut rng).await;
             }
@@ -166,11 +174,12 @@ async fn unattended_backups_keep_owners_miss_their_disk_and_log_in_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of unreadable_files_and_bad_targets_are_named_and_stop_no_later_night"]
 async fn a_receiver_whose_sender_is_silent_gives_way() {
     let cluster = Cluster::keyless(1, 1).await;
     cluster.at_newest_level().await;
-    let (client, progress, mut stream) = (cluster.client().await, Progress::default(), Vec::new());
+    let client = cluster.client().await;
+    let progress = Progress::default();
+    let mut stream = Vec::new();
     client.mkdir("/home", 0o755).await.unwrap();
     let snapshot = client.create_snapshot("/home", "one").await.unwrap();
     let sending = client.send_snapshot(&snapshot, None, Position::default()).await.unwrap();

@@ -30,7 +30,7 @@ disk() { p backup /home --to disk "$@"; }
 
 echo 'the command of the manual saves a first night'
 mkdir -p m/home/a && echo first >m/home/a/text
-sed -n '/^```bash/ { n; p; q }' "$(dirname "$0")/../../docs/backup.md" | bash
+sed -n '/^```bash/ { n; p; q }' "$(dirname "$0")/../../docs/reference/backup.md" | bash
 is "$(cat m/far/a/text)" first
 ends 0 'in full' disk
 

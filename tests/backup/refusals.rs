@@ -3,11 +3,14 @@
 use std::path::Path;
 
 use bytes::BytesMut;
-use pohmelfs::types::{Capacity, ClusterId, DomainLabel, NodeAddress, NodeId, NodeSpec, pack_record};
+use pohmelfs::types::{
+    Capacity, ClusterId, DomainLabel, KeyInfo, KeyRole, NodeAddress, NodeId, NodeSpec, pack_record,
+};
 use pohmelfs::wire::message::MetaRequest;
-use pohmelfs_kit::node::program;
+use pohmelfs_kit::keyed::{Keyed, key};
+use pohmelfs_kit::node::{program, program_at};
 use pohmelfs_kit::raw::Raw;
-use pohmelfs_kit::{Cluster, Load, Shape};
+use pohmelfs_kit::{Cluster, Load, Shape, until};
 
 use super::{dump, lose_all_metadata, run};
 
@@ -143,6 +146,63 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     );
 }
 
+/// A wrong key is the whole complaint of an admin's command. A command that retried it would blame the
+/// servers instead.
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_of_admins_name_a_wrong_key_without_retrying() {
+    let (keyed, admin) = Keyed::start(1, 1).await;
+    let file = keyed.cluster.root().join("good.dump");
+    dump(&keyed.cluster, &file);
+    let file = file.to_str().unwrap();
+    let run_with = |key: Option<&KeyInfo>, arguments: &[&str]| {
+        let mut command = key.map_or_else(program, |key| program_at(&keyed.place(key)));
+        command.args(arguments).args(["--cluster", &keyed.cluster.nodes[0].address]).output().unwrap()
+    };
+    let revoked = key(KeyRole::Admin);
+    admin.revoke_key(revoked.serial).await.unwrap();
+    admin.close().await;
+    until("the revocation", async || {
+        if run_with(Some(&revoked), &["status"]).status.success() {
+            Err("the key works".to_owned())
+        } else {
+            Ok(())
+        }
+    })
+    .await;
+
+    let client = key(KeyRole::Client);
+    let mistakes = [(Some(&client), "use an admin's key"), (Some(&revoked), "revoked"), (None, "--key")];
+    for (key, mistake) in mistakes {
+        for arguments in [&["restore", file][..], &["dump", file], &["check"], &["workers", "limit", "auto"]]
+        {
+            let output = run_with(key, arguments);
+            let told = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.code(), Some(1), "{arguments:?}: {told}");
+            assert!(told.contains(mistake) && !told.contains("Last error"), "{arguments:?}: {told}");
+        }
+    }
+}
+
+/// If a new cluster has nothing but sessions, the operator need only stop its clients.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_asks_to_stop_clients_only_if_nothing_else_is_in_its_way() {
+    let cluster = Cluster::start(1, 0).await;
+    cluster.at_newest_level().await;
+    let file = cluster.root().join("good.dump");
+    dump(&cluster, &file);
+    let restore = ["restore", file.to_str().unwrap()];
+    let client = cluster.client().await;
+    client.mkdir("/d", 0o755).await.unwrap();
+    refused(&cluster, &restore, &["not empty", "To replace its contents"]);
+    client.rmdir("/d").await.unwrap();
+    until("the advice", async || {
+        let told = run(&cluster, &restore).unwrap_err();
+        if told.contains("Stop the clients") { Ok(()) } else { Err(told) }
+    })
+    .await;
+    client.close().await;
+}
+
 /// A restore is refused if a new metadata server has the same id or name as a data server in the dump.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "variant of a_cluster_that_is_not_empty_stays_as_it_is"]
@@ -152,7 +212,8 @@ async fn a_restore_is_refused_if_a_metadata_server_has_the_id_or_name_of_a_data_
     dump(&cluster, &file);
     cluster.nodes[1].kill();
     for (id, name) in [(101, "meta-1"), (1, "data-1")] {
-        (cluster.nodes[0].id, cluster.nodes[0].name) = (id, name.into());
+        cluster.nodes[0].id = id;
+        cluster.nodes[0].name = name.into();
         cluster.write_configs();
         lose_all_metadata(&mut cluster).await;
         let words = ["data-1 (node 101)", "nothing was changed", "other ids and names", "empty directories"];

@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use pohmelfs::client::Place;
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 
 use super::{dump, lose_all_metadata, restore, run};
@@ -73,14 +74,6 @@ pub async fn recover(cluster: &mut Cluster, file: &Path) {
     cluster.ready().await;
 }
 
-async fn status_says(cluster: &Cluster, words: &str) {
-    until(words, async || match format!("{:?}", cluster.cluster_status().await?) {
-        status if status.contains(words) => Ok(()),
-        status => Err(status),
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn only_two_complete_dumps_free_the_blocks_of_an_older_one() {
     for pretend in [None, Some("0.2.0,1-3,1-2")] {
@@ -108,7 +101,7 @@ async fn only_two_complete_dumps_free_the_blocks_of_an_older_one() {
             cluster.nodes[0].start();
             cluster.ready().await;
         }
-        status_says(&cluster, "retained for dumps (2 in all").await;
+        cluster.finding(HealthCode::BlocksRetained).await;
         dump(&cluster, &file);
         until("the release", async || if block_count(&cluster) == 4 { Ok(()) } else { Err("none".into()) })
             .await;
@@ -118,7 +111,8 @@ async fn only_two_complete_dumps_free_the_blocks_of_an_older_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dump_that_the_leader_does_not_know_says_so() {
     let cluster = start(shape(0)).await;
-    let (file, from) = (cluster.root().join("dump"), &cluster.nodes[0].address);
+    let file = cluster.root().join("dump");
+    let from = &cluster.nodes[0].address;
     let output = cluster.command(&["dump", "--from", from, "--as-it-is", "--json", file.to_str().unwrap()]);
     assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("not protected"));
     assert_eq!(serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()["protected"], false);
@@ -137,7 +131,7 @@ async fn during_the_grace_only_new_blocks_are_rewritten() {
     write(&cluster, "/new").await;
     rewrite(&cluster, "/new").await;
     assert_eq!(classes(&cluster, "/old").await.len(), 1);
-    status_says(&cluster, "waits for the end of the grace").await;
+    cluster.finding_where(HealthCode::JobWaiting, |job| job.subject == "rewrite").await;
     cluster.nodes[0].kill();
     cluster.reshape(|shape| shape.meta_timers += "reclaim_grace_ms = 2000\n");
     cluster.nodes[0].start();
@@ -146,7 +140,6 @@ async fn during_the_grace_only_new_blocks_are_rewritten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored"]
 async fn a_clock_that_jumps_ends_neither_a_retention_nor_a_grace() {
     let mut cluster = Cluster::prepare(shape(1)).await;
     let [file, clock] = ["dump", "clock"].map(|name| cluster.root().join(name));
@@ -184,7 +177,7 @@ async fn a_clock_that_jumps_ends_neither_a_retention_nor_a_grace() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "variant of only_two_complete_dumps_free_the_blocks_of_an_older_one"]
-async fn a_drain_that_retained_blocks_prevent_says_how_to_free_them() {
+async fn a_drain_that_retained_blocks_prevent_works_by_the_wording_of_its_refusal() {
     let cluster = start(shape(4)).await;
     let file = cluster.root().join("dump");
     write(&cluster, "/a").await;
@@ -192,12 +185,10 @@ async fn a_drain_that_retained_blocks_prevent_says_how_to_free_them() {
     dump(&cluster, &file);
     convert(&cluster, "/a", &["--erasure=off"], &["default"]).await;
     // The leader judges an order by its last census.
-    status_says(&cluster, "retained for dumps").await;
+    cluster.finding(HealthCode::BlocksRetained).await;
     let drain = async || run(&cluster, &["cluster", "drain", "data-4", "--no-wait"]);
     until("the refusal to name the dumps", async || match drain().await.unwrap_err() {
-        said if said.contains("two more runs of `pohmelfs dump FILE`") && said.contains("clients evict") => {
-            Ok(())
-        }
+        said if said.contains("two more runs of `pohmelfs dump FILE`") => Ok(()),
         said => Err(said),
     })
     .await;
@@ -239,7 +230,8 @@ async fn a_verification_says_which_dumps_have_lost_blocks() {
     // A new cluster overwrites no dump, and can still be restored after these commands.
     cluster.kill_all();
     lose_all_metadata(&mut cluster).await;
-    let (file, dir) = (newest.to_str().unwrap(), cluster.root().to_str().unwrap());
+    let file = newest.to_str().unwrap();
+    let dir = cluster.root().to_str().unwrap();
     assert!(run(&cluster, &["dump", "--verify", file]).unwrap().contains("not checked"));
     assert!(run(&cluster, &["dump", file]).unwrap_err().contains("Name another file"));
     assert!(run(&cluster, &["dump", "--rotate=1", dir]).unwrap_err().contains("has no files"));

@@ -18,7 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) type Listing = BTreeMap<PathBuf, String>;
 
 async fn entries(client: &Client, top: &str) -> BTreeMap<PathBuf, Attr> {
-    let (mut all, mut left) = (BTreeMap::new(), vec![(PathBuf::from(top), client.stat(top).await.unwrap())]);
+    let mut all = BTreeMap::new();
+    let mut left = vec![(PathBuf::from(top), client.stat(top).await.unwrap())];
     while let Some((path, attr)) = left.pop() {
         if attr.kind == FileKind::Dir {
             let found = client.readdir_at(attr.inode, true).all().await.unwrap().into_iter();
@@ -31,9 +32,12 @@ async fn entries(client: &Client, top: &str) -> BTreeMap<PathBuf, Attr> {
 
 /// Everything that a copy keeps. What comes before the `;` can be compared with a local directory.
 pub(super) async fn listing(client: &Client, top: &str) -> Listing {
-    let (mut all, mut first_names) = (Listing::new(), HashMap::new());
+    let mut all = Listing::new();
+    let mut first_names = HashMap::new();
     for (path, Attr { inode, kind, mode, uid, gid, mtime, .. }) in entries(client, top).await {
-        let (mut bytes, mut holes, mut xattrs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut holes = Vec::new();
+        let mut xattrs = Vec::new();
         if kind == FileKind::File {
             bytes = client.read(&path).await.unwrap();
             let located = client.locate(inode).await.unwrap().1.into_iter();
@@ -47,16 +51,19 @@ pub(super) async fn listing(client: &Client, top: &str) -> Listing {
         }
         let path = path.strip_prefix(top).unwrap().to_owned();
         let first = first_names.entry(inode).or_insert(path.clone());
-        let (mode, hash) = (mode | kind.mode_type(), xxh3_64(&bytes));
+        let mode = mode | kind.mode_type();
+        let hash = xxh3_64(&bytes);
         all.insert(path, format!("{mode:o} {mtime} {hash:x} {first:?}; {uid}:{gid} {holes:?} {xattrs:?}"));
     }
     all
 }
 
 pub(super) fn assert_unpacked(top: &Path, wanted: &Listing) {
-    let (mut first_names, mut count) = (HashMap::new(), 1);
+    let mut first_names = HashMap::new();
+    let mut count = 1;
     for (path, line) in wanted {
-        let (full, mut bytes) = (top.join(path), Vec::new());
+        let full = top.join(path);
+        let mut bytes = Vec::new();
         let found = full.symlink_metadata().unwrap();
         if found.is_file() {
             bytes = std::fs::read(full).unwrap();
@@ -65,7 +72,8 @@ pub(super) fn assert_unpacked(top: &Path, wanted: &Listing) {
         } else if found.is_dir() {
             count += full.read_dir().unwrap().count();
         }
-        let (first, hash) = (first_names.entry(found.ino()).or_insert(path), xxh3_64(&bytes));
+        let first = first_names.entry(found.ino()).or_insert(path);
+        let hash = xxh3_64(&bytes);
         let local =
             format!("{:o} {}.{:09} {hash:x} {first:?};", found.mode(), found.mtime(), found.mtime_nsec());
         assert!(line.starts_with(&local), "{path:?}: {local} instead of {line}");
@@ -88,11 +96,13 @@ async fn change(client: &Client, all: &BTreeMap<PathBuf, Attr>, rng: &mut StdRng
             .map_or("/none".into(), |(path, _)| PathBuf::clone(path))
     };
     let [dir, moved, file] = [FileKind::Dir, FileKind::Dir, FileKind::File].map(|kind| pick(Some(kind)));
-    let (any, other) = (pick(None), pick(None));
+    let any = pick(None);
+    let other = pick(None);
     let is_free = |path: &Path| !Path::new("/w/src").starts_with(path);
-    let (new, small) =
-        (dir.join(["a", "b", "c", "d", "e"][rng.random_range(0..5)]), rng.random_range(0..3u32));
-    let (offset, len) = (rng.random_range(0..30_000), rng.random_range(1..12_000usize));
+    let new = dir.join(["a", "b", "c", "d", "e"][rng.random_range(0..5)]);
+    let small = rng.random_range(0..3u32);
+    let offset = rng.random_range(0..30_000);
+    let len = rng.random_range(1..12_000usize);
     let bytes = content_of(&format!("{offset}"), len);
     match rng.random_range(0..24) {
         0..=2 => client.mkdir(new, 0o755).await.map(drop),
@@ -109,8 +119,8 @@ async fn change(client: &Client, all: &BTreeMap<PathBuf, Attr>, rng: &mut StdRng
             client.setattr(file, SetAttr { size: Some(offset), ..SetAttr::default() }, false).await.map(drop)
         }
         17 => {
-            let (inode, mode) =
-                (client.stat(file).await?.inode, [FallocateMode::Punch, FallocateMode::Zero][len % 2]);
+            let inode = client.stat(file).await?.inode;
+            let mode = [FallocateMode::Punch, FallocateMode::Zero][len % 2];
             client.change_range(RangeChange { inode, offset, len: len as u64, mode }).await.map(drop)
         }
         18 => {
@@ -142,7 +152,8 @@ pub(super) async fn changes(client: &Client, batch_count: usize, rng: &mut StdRn
 /// A source, and a target with the timers of `shape`.
 pub(super) async fn two_clusters(shape: Shape) -> [Cluster; 2] {
     let source = Cluster::start(3, 1).await;
-    let (shape, places) = (Shape { meta: 3, data: 1, ..shape }, vec![node::Place::default(); 4]);
+    let shape = Shape { meta: 3, data: 1, ..shape };
+    let places = vec![node::Place::default(); 4];
     let mut target = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), Turn::UNLIMITED, &places);
     target.start_all();
     target.ready().await;
@@ -151,7 +162,8 @@ pub(super) async fn two_clusters(shape: Shape) -> [Cluster; 2] {
 }
 
 async fn stream(near: &Client, far: &Client, snapshot: &Snapshot, since: Option<&Snapshot>) -> Vec<u8> {
-    let (mut stream, resume) = (Vec::new(), far.receive_position("/copy").await.unwrap());
+    let mut stream = Vec::new();
+    let resume = far.receive_position("/copy").await.unwrap();
     let sending = near.send_snapshot(snapshot, since, resume).await.unwrap();
     sending.write(&mut stream, &Progress::default()).await.unwrap();
     stream
@@ -169,7 +181,9 @@ pub(super) async fn kill_leader(cluster: &mut Cluster, rng: &mut StdRng) {
 async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
     let mut rng = StdRng::seed_from_u64(pohmelfs_kit::seed());
     let [mut source, mut target] = two_clusters(Shape::default()).await;
-    let (near, far, progress) = (source.client().await, target.client().await, Progress::default());
+    let near = source.client().await;
+    let far = target.client().await;
+    let progress = Progress::default();
     near.mkdir_all("/w/src/a/b", 0o755).await.unwrap();
     let unpacked = source.root().join("unpacked");
     let mut unpacker = Unpacker::new(&unpacked, &progress).unwrap();
@@ -178,7 +192,8 @@ async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
         changes(&near, 6, &mut rng).await;
         near.create_snapshot("/w/src", &format!("unsent-{round}")).await.unwrap();
         changes(&near, 4, &mut rng).await;
-        let (name, wanted) = (format!("round-{round}"), listing(&near, "/w/src").await);
+        let name = format!("round-{round}");
+        let wanted = listing(&near, "/w/src").await;
         let snapshot = near.create_snapshot("/w/src", &name).await.unwrap();
         let sending = Box::pin(stream(&near, &far, &snapshot, history.last().map(|(base, _)| base)));
         let (bytes, ()) = tokio::join!(sending, kill_leader(&mut source, &mut rng));
@@ -206,11 +221,12 @@ async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of a_copy_stays_equal_through_random_changes_and_killed_leaders"]
 async fn what_others_change_during_a_receive_stays_out_of_its_snapshot() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
-    let (client, other, progress) = (cluster.client().await, cluster.client().await, Progress::default());
+    let client = cluster.client().await;
+    let other = cluster.client().await;
+    let progress = Progress::default();
     let receive = async |mut input: &[u8]| {
         client.receive_snapshot(&mut input, "/copy", IfChanged::Refuse, &progress).await
     };
@@ -223,7 +239,8 @@ async fn what_others_change_during_a_receive_stays_out_of_its_snapshot() {
     let two = client.create_snapshot("/src", "two").await.unwrap();
     let bytes = stream(&client, &client, &two, Some(&one)).await;
     for (name, removes) in [("old", false), ("new", false), ("old", true)] {
-        let (mut receiving, path) = (Box::pin(receive(&bytes)), format!("/copy/{name}"));
+        let mut receiving = Box::pin(receive(&bytes));
+        let path = format!("/copy/{name}");
         while other.stat("/copy/d").await.is_err() {
             assert!(futures::poll!(&mut receiving).is_pending());
             tokio::task::yield_now().await;

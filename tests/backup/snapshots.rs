@@ -12,7 +12,8 @@ async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
     let mut cluster =
         Cluster::of(Shape { meta: 1, meta_timers: "rewrite_ms = 300".into(), ..Shape::default() }).await;
     cluster.at_newest_level().await;
-    let (client, old) = (cluster.client().await, content_of("old", 2 << 20));
+    let client = cluster.client().await;
+    let old = content_of("old", 2 << 20);
     client.mkdir("/d", 0o755).await.unwrap();
     client.write("/d/f", old.clone()).await.unwrap();
     client.create_snapshot("/d", "s").await.unwrap();

@@ -128,11 +128,11 @@ for part in /home /home/ann /home/ann/sub; do
 done
 
 echo 'hourly dumps rotate, and end the note of the status'
-is "$(p status | grep -c 'never dumped')" 1
+is "$(p status | grep -c dump-overdue)" 1
 touch disk/hourly-{2998Z.dump,2999Z.dump,2000Z.dump.7.tmp}
 DUMP_DIR=disk DUMP_KEEP=2 "$(dirname "$0")/../../packaging/rotate-dumps"
 rm disk/hourly-2999Z.dump
 p dump --verify disk/hourly-*
-is "$(p status | grep -c pohmelfs-dump || true)" 0
+is "$(p status | grep -c dump-overdue || true)" 0
 p umount m
 p check

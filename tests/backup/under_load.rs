@@ -24,7 +24,6 @@ async fn watch(http: String, seen: Arc<Mutex<BTreeMap<u64, String>>>, stop: Arc<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn a_dump_under_load_equals_the_state_at_its_index() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     let before = Load::creators(&cluster, "/before", 4).await;
@@ -33,7 +32,8 @@ async fn a_dump_under_load_equals_the_state_at_its_index() {
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(10).await;
 
-    let (seen, stop) = (Arc::default(), Arc::new(AtomicBool::new(false)));
+    let seen = Arc::default();
+    let stop = Arc::new(AtomicBool::new(false));
     let watchers: Vec<_> = cluster
         .meta()
         .iter()

@@ -233,7 +233,8 @@ impl Project {
 
     /// Runs `pohmelfs` in a container of its own, which the faults of this test do not touch.
     fn tool(&self, args: &[&str], input: &[u8]) -> Output {
-        let (network, keys) = (self.network(), format!("{}_keys:/keys:ro", self.name));
+        let network = self.network();
+        let keys = format!("{}_keys:/keys:ro", self.name);
         let mut all =
             vec!["run", "--rm", "-i", "--label", &self.name, "--network", &network, "-v", &keys, &self.image];
         all.extend(["--key", "/keys/admin.key"]);
@@ -397,7 +398,8 @@ fn use_from_the_host(project: &Project) {
     if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
         return tell("no mount on the host: it needs root and /dev/fuse");
     }
-    let (folder, log) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let log = tempfile::NamedTempFile::new().unwrap();
     let dir = folder.path().to_str().unwrap();
     tell("mounting on the host");
     let used = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -458,7 +460,8 @@ fn faults(project: &Project, progress: &(Mutex<Progress>, Condvar)) {
     project.await_all_well();
 
     for node in std::iter::once(project.leader()).chain(strikes_data_servers.then(|| "data-3".to_owned())) {
-        let (network, container) = (project.network(), project.container(&node));
+        let network = project.network();
+        let container = project.container(&node);
         done("docker", &["network", "disconnect", &network, &container]);
         go_on(&format!("{node} disconnected"));
         // The container may come back with another address; the other servers know it by its name.

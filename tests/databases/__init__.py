@@ -1,1 +1,1 @@
-"""Real databases on mounts: the tests that scripts/databases runs, on the cluster of tests/ageing."""
+"""Real databases on mounts: the tests that scripts/suites/databases runs, on the cluster of tests/ageing."""

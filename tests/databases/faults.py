@@ -4,16 +4,15 @@ Both mounts write one SQLite database. The other loads run on the active mount, 
 standby mount, which has cached nothing of what they wrote last.
 """
 
-import json
 import os
 import random
 import signal
 import time
 from collections.abc import Callable, Sequence
 
-from ageing.cluster import Cluster
-from ageing.machines import Machine, Process, run
-from ageing.timeline import PATIENCE, Failure, eventually
+from pykit.bridged import BridgedCluster, Machine
+from pykit.processes import Process
+from pykit.waiting import PATIENCE, Failure, eventually, until
 
 from .image import Image
 from .load import Load
@@ -27,7 +26,7 @@ PROGRESS = 10
 
 
 class Trial:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: BridgedCluster) -> None:
         self.cluster = cluster
         self.active, self.standby = cluster.mounts
         logs, path = cluster.logs, self.active.path
@@ -72,24 +71,20 @@ class Trial:
 
     def expect_progress(self, loads: Sequence[Load]) -> None:
         goals = {load: len(load.acknowledged()) + PROGRESS for load in loads}
-        deadline = time.monotonic() + PATIENCE
-        while behind := [load.name for load in loads if len(load.acknowledged()) < goals[load]]:
-            if time.monotonic() > deadline:
-                raise Failure(f"no progress of {', '.join(behind)}")
+
+        def have_progressed() -> bool:
             # The next fault must not always come at the same point of a transaction.
             time.sleep(random.uniform(0.1, 0.4))
             for process in self.cluster.processes():
                 process.pid()
             for load in loads:
                 load.expect_running()
+            return all(len(load.acknowledged()) >= goals[load] for load in loads)
+
+        until(f"progress of {', '.join(load.name for load in loads)}", have_progressed, PATIENCE)
 
     def leading_host(self) -> Machine:
-        def ask() -> int:
-            if not (leader := json.loads(self.cluster.run("status --json"))["leader"]):
-                raise Failure("there is no leader")
-            return int(leader)
-
-        return self.cluster.hosts[eventually(ask) - 1]
+        return self.cluster.hosts[self.cluster.leader() - 1]
 
     def leader(self) -> Process:
         meta, _ = self.leading_host().processes
@@ -136,7 +131,7 @@ class Trial:
 
     def replace_mounts(self) -> None:
         for mount in self.cluster.mounts:
-            run(*mount.machine.enter, self.cluster.program, "mount", "--replace", mount.path)
+            self.cluster.run("mount --replace", mount.path, place=mount.machine.enter)
 
     def kill_mount(self, *servers: Process) -> None:
         """The servers die at the same moment, and stay away until all loads work again."""

@@ -10,8 +10,8 @@ import sys
 import time
 from pathlib import Path
 
-from ageing.machines import run
-from ageing.timeline import PATIENCE, Failure, eventually
+from pykit.processes import run
+from pykit.waiting import PATIENCE, Failure, eventually
 
 from .load import Load
 

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
-from ageing.machines import Process
-from ageing.timeline import Failure
+from pykit.processes import Process
+from pykit.waiting import Failure
 
 
 class Load(ABC):

@@ -4,12 +4,10 @@ import os
 import pwd
 import shlex
 import signal
-import subprocess
-import time
 from pathlib import Path
 
-from ageing.machines import run
-from ageing.timeline import PATIENCE, Failure
+from pykit.processes import attempt, run
+from pykit.waiting import PATIENCE, Failure, until
 
 from .load import Load
 
@@ -28,6 +26,22 @@ def query(text: str) -> list[str]:
     return run("psql", "--no-psqlrc", "--no-align", "--tuples-only", "-F", " ", "-c", text).splitlines()
 
 
+def initialise(directory: Path, *options: str) -> None:
+    """Creates a database, and directs the clients of this process to its server."""
+    # The caller's variables may name a real database.
+    for name in [name for name in os.environ if name.startswith("PG")]:
+        del os.environ[name]
+    os.environ.update(PGHOST=str(SOCKETS), PGUSER=USER.pw_name, PGDATABASE="postgres")
+    for owned in (SOCKETS, directory):
+        owned.mkdir(exist_ok=True)
+        os.chown(owned, USER.pw_uid, USER.pw_gid)
+    run(*AS_USER, "initdb", "--data-checksums", "--no-locale", *options, directory)
+
+
+def server_command(directory: Path) -> tuple[str, ...]:
+    return (*AS_USER, "postgres", f"-D{directory}", f"-k{SOCKETS}", *SETTINGS)
+
+
 class Postgres(Load):
     def __init__(self, logs: Path, mount: Path, scale: int, *settings: str) -> None:
         super().__init__("postgres", logs, mount)
@@ -38,14 +52,7 @@ class Postgres(Load):
         return self.mount / self.name
 
     def create(self) -> None:
-        # The caller's variables may name a real database.
-        for name in [name for name in os.environ if name.startswith("PG")]:
-            del os.environ[name]
-        os.environ.update(PGHOST=str(SOCKETS), PGUSER=USER.pw_name, PGDATABASE="postgres")
-        for directory in (SOCKETS, self.directory()):
-            directory.mkdir()
-            os.chown(directory, USER.pw_uid, USER.pw_gid)
-        run(*AS_USER, "initdb", "--data-checksums", "--no-locale", self.directory())
+        initialise(self.directory())
         self._serve()
         run("pgbench", "--initialize", f"--scale={self.scale}")
         query("create extension amcheck")
@@ -78,12 +85,11 @@ class Postgres(Load):
 
     def _serve(self) -> None:
         self._log_start = self.log.stat().st_size if self.log.exists() else 0
-        command = (*AS_USER, "postgres", f"-D{self.directory()}", f"-k{SOCKETS}", *SETTINGS, *self.settings)
+        command = (*server_command(self.directory()), *self.settings)
         # At SIGQUIT, the server ends without a checkpoint, but only after all its children.
         self.spawn(*command, killed_by=signal.SIGQUIT)
-        deadline = time.monotonic() + PATIENCE
-        while subprocess.run(["pg_isready", "--quiet"]).returncode != 0:
-            self.expect_running()
-            if time.monotonic() > deadline:
-                raise Failure(f"PostgreSQL does not start: see {self.log}")
-            time.sleep(0.5)
+        until(f"PostgreSQL, whose log is {self.log}", self._is_ready, PATIENCE)
+
+    def _is_ready(self) -> bool:
+        self.expect_running()
+        return attempt("pg_isready").returncode == 0

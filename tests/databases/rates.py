@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from ageing.cluster import Cluster
-from ageing.timeline import Failure
+from pykit.bridged import BridgedCluster
+from pykit.waiting import Failure
 
 from . import sqlite
 
@@ -21,7 +21,7 @@ def write(paths: list[Path], until: float) -> list[str]:
     return names
 
 
-def run(cluster: Cluster, seconds: int) -> None:
+def run(cluster: BridgedCluster, seconds: int) -> None:
     # In a race, one writer may starve the other. In turns, the locks change mounts at every commit.
     for row, is_race in (("sqlite_two_mounts", True), ("sqlite_two_mounts_in_turns", False)):
         paths = [mount.path / row / "database" for mount in cluster.mounts]

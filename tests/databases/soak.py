@@ -5,9 +5,9 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from ageing.cluster import Cluster
-from ageing.machines import MIB, sizes_below
-from ageing.timeline import Failure
+from pykit.bridged import BridgedCluster
+from pykit.disks import MIB, sizes_below
+from pykit.waiting import Failure
 
 from .postgres import Postgres, query
 
@@ -38,7 +38,7 @@ def mib_below(directories: Iterable[Path]) -> float:
     return sum(size for directory in directories for _, size in sizes_below(directory))
 
 
-def sizes(cluster: Cluster) -> dict[str, float]:
+def sizes(cluster: BridgedCluster) -> dict[str, float]:
     dump = cluster.state / "metadata.dump"
     cluster.insist("dump", dump)
     [own] = query(
@@ -56,7 +56,7 @@ def commits() -> int:
     return int(query("select count(*) from pgbench_history")[0])
 
 
-def run(cluster: Cluster, minutes: int, rate: int | None) -> None:
+def run(cluster: BridgedCluster, minutes: int, rate: int | None) -> None:
     first, second = cluster.mounts
     postgres = Postgres(cluster.logs, first.path, 4)
     postgres.create()

@@ -7,7 +7,7 @@ import uuid
 from contextlib import closing
 from pathlib import Path
 
-from ageing.timeline import PATIENCE, Failure
+from pykit.waiting import PATIENCE, Failure
 
 from .load import Load
 

@@ -4,7 +4,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from ageing.timeline import Failure
+
+from pykit.waiting import Failure
 
 from . import image, soak, sqlite
 

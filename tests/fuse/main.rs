@@ -309,7 +309,8 @@ fn flock_and_fcntl_locks_do_not_see_each_other() {
         let path = fixture.path("file");
         fs::write(&path, "").unwrap();
         let open = || File::options().read(true).write(true).open(&path).unwrap();
-        let (one, two) = (open(), open());
+        let one = open();
+        let two = open();
         flock(&one, FlockOperation::NonBlockingLockExclusive).unwrap();
         // A flock through another open file conflicts with this flock; an fcntl lock does not.
         assert_eq!(flock(&two, FlockOperation::NonBlockingLockExclusive), Err(rustix::io::Errno::AGAIN));
@@ -443,10 +444,8 @@ fn notifications_under_load_do_not_deadlock() {
                 .map(|thread| {
                     scope.spawn(move || {
                         for i in 0..400 {
-                            let (one, two) = (
-                                fixture.path(&format!("{thread} {i}")),
-                                fixture.path(&format!("{thread} {i} renamed")),
-                            );
+                            let one = fixture.path(&format!("{thread} {i}"));
+                            let two = fixture.path(&format!("{thread} {i} renamed"));
                             fs::write(&one, "x").unwrap();
                             fs::rename(&one, &two).unwrap();
                             fs::remove_file(&two).unwrap();

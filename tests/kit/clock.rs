@@ -5,7 +5,8 @@ use std::process::Command;
 
 /// Builds the library in `folder`, and returns its path.
 pub fn build(folder: &Path) -> Result<PathBuf, String> {
-    let (source, library) = (concat!(env!("CARGO_MANIFEST_DIR"), "/clock.c"), folder.join("clock.so"));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/clock.c");
+    let library = folder.join("clock.so");
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-O2", source, "-ldl", "-o"]).arg(&library).output();
     match built {

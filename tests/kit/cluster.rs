@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::Command;
 
 use pohmelfs_base::types::{KeyRole, NodeAddress};
+use pohmelfs_base::wire::health::{Finding, HealthCode};
 use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::status::sites::ClusterReport;
 use pohmelfs_base::wire::status::{ClusterStatus, MetaStatus, ServerRole, ServerStatus};
 use pohmelfs_client::{Client, ClientOptions};
 use tempfile::TempDir;
@@ -148,7 +150,8 @@ impl Cluster {
                     (ServerRole::Data, i - shape.meta + 1)
                 };
                 let id = if role == ServerRole::Meta { number } else { 100 + number } as u64;
-                let (name, place) = (format!("{role}-{number}"), places[i].clone());
+                let name = format!("{role}-{number}");
+                let place = places[i].clone();
                 Node::new(root.path(), role, id, name, (ports[2 * i], ports[2 * i + 1]), place)
             })
             .collect();
@@ -212,7 +215,8 @@ impl Cluster {
 
     /// Writes the configuration of one more data server, and returns its index.
     pub fn prepare_data(&mut self) -> usize {
-        let (ports, number) = (free_ports(2), self.data().len() as u64 + 1);
+        let ports = free_ports(2);
+        let number = self.data().len() as u64 + 1;
         let node = Node::new(
             self.root(),
             ServerRole::Data,
@@ -352,6 +356,25 @@ impl Cluster {
 
     /// Status of the cluster, from one of the running metadata servers.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, String> {
+        Ok(self.cluster_report().await?.status)
+    }
+
+    /// Waits until the cluster has a finding with this code, and returns the first one.
+    pub async fn finding(&self, code: HealthCode) -> Finding {
+        self.finding_where(code, |_| true).await
+    }
+
+    /// Waits for a finding with this code that `fits`.
+    pub async fn finding_where(&self, code: HealthCode, fits: impl Fn(&Finding) -> bool) -> Finding {
+        until(code.word(), async || {
+            let all = self.cluster_report().await?.findings;
+            all.iter().find(|one| one.code() == code && fits(one)).cloned().ok_or_else(|| format!("{all:?}"))
+        })
+        .await
+    }
+
+    /// As [`Self::cluster_status`], with the sites and the findings.
+    pub async fn cluster_report(&self) -> Result<ClusterReport, String> {
         let mut last = String::from("no metadata server runs");
         for node in self.meta().iter().filter(|n| n.is_started() && !n.is_paused()) {
             match http::get_json(&node.http, "/cluster").await {

@@ -78,7 +78,8 @@ impl Keyed {
     }
 
     pub async fn client(&self, info: &KeyInfo) -> Client {
-        let (addresses, key) = (self.cluster.addresses(), issue(info));
+        let addresses = self.cluster.addresses();
+        let key = issue(info);
         until("a session", async || {
             let connecting =
                 Client::connect_with_key(&addresses, ClientOptions::default(), Some(key.clone()));

@@ -77,7 +77,8 @@ fn now() -> Timestamp {
 
 impl Inode {
     fn new(inode: u64, parent: u64, kind: FileKind, mode: u32, uid: u32, gid: u32) -> Self {
-        let (nlink, now) = (if kind == FileKind::Dir { 2 } else { 1 }, now());
+        let nlink = if kind == FileKind::Dir { 2 } else { 1 };
+        let now = now();
         let attr = Attr {
             inode,
             kind,
@@ -410,7 +411,8 @@ impl Memory {
                 let from = usize::try_from(*offset).unwrap().min(inode.data.len());
                 let to = (*offset + *len).min(inode.attr.size);
                 let bytes = inode.data[from..usize::try_from(to).unwrap().max(from)].to_vec();
-                let (target, at) = (state.get(*to_inode)?, usize::try_from(*to_offset).unwrap());
+                let target = state.get(*to_inode)?;
+                let at = usize::try_from(*to_offset).unwrap();
                 target.data.resize(target.data.len().max(at + bytes.len()), 0);
                 target.data[at..at + bytes.len()].copy_from_slice(&bytes);
                 target.touched();

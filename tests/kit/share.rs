@@ -1,7 +1,7 @@
 //! A directory of its own for a test that kills no server, and counts nothing of the whole cluster.
 //!
-//! Under `scripts/with-cluster`, all such tests share that cluster, also at the same time. Otherwise each
-//! starts one.
+//! Under `scripts/helpers/with-cluster`, all such tests share that cluster, also at the same time. Otherwise
+//! each starts one.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

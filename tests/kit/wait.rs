@@ -36,7 +36,8 @@ pub async fn until_within<T>(
 /// bounded, because that thread may be blocked in the kernel.
 pub(crate) fn pause(pid: Pid) {
     kill_process(pid, Signal::STOP).unwrap();
-    let (began, path) = (Instant::now(), format!("/proc/{}/status", pid.as_raw_nonzero()));
+    let began = Instant::now();
+    let path = format!("/proc/{}/status", pid.as_raw_nonzero());
     while began.elapsed() < Duration::from_secs(1)
         && std::fs::read_to_string(&path).is_ok_and(|status| !status.contains("State:\tT"))
     {

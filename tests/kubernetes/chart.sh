@@ -42,7 +42,7 @@ accept() { kubectl create --dry-run=server --validate=strict --filename -; }
 helm lint --strict --kube-version 1.27.0 "${chart[@]}" --set snapshots=true
 helm template --dry-run=server files "${chart[@]}" | accept
 helm template --dry-run=server files "${chart[@]}" --set 'cluster={a:7000,b:7000}' | accept
-awk '/^```/ { inside = /yaml/; next } inside' "$root/docs/kubernetes.md" | accept
+awk '/^```/ { inside = /yaml/; next } inside' "$root/docs/reference/kubernetes.md" | accept
 
 echo "== each pod is placed and bounded as the values say"
 helm template --dry-run=server files "${chart[@]}" --values "$root/tests/kubernetes/values.yaml" >placed.yaml

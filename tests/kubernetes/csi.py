@@ -1,6 +1,6 @@
 """Plays Kubernetes for the CSI driver. tests/mount/csi.rs runs this in a mount namespace.
 
-Messages are dictionaries by the tags of csi.proto, and curl carries them, so no code is shared with the driver.
+Messages are dictionaries by the tags of csi.proto, and curl carries them, so the driver shares no code.
 """
 
 import contextlib
@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from pathlib import Path
 from typing import Any
+
+from pykit.waiting import until
 
 Message = dict[int, Any]
 INVALID, NOT_FOUND, EXISTS, EXHAUSTED, PRECONDITION = 3, 5, 6, 8, 9
@@ -100,29 +102,23 @@ def call(name: str, message: Message | bytes, code: int = 0) -> bytes:
     return answer[1]
 
 
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
 def restart(part: str) -> None:
     if part in running:
         running[part].kill()
         running[part].wait()
     running[part] = subprocess.Popen(COMMANDS[part])
     until(
+        f"the start of {part}",
         lambda: (
             os.path.ismount("host/m") if part == "mount" else attempt(f"{part}GetCapabilities", {})[0] == 0
-        )
+        ),
     )
 
 
 def insist(name: str, message: Message, has_begun: Callable[[], object] = lambda: True) -> bytes:
     """Kills the driver at some moment of a call. Two repetitions must then give the same answer."""
     caller = begin(name, message)
-    until(lambda: has_begun() or caller.poll() is not None)
+    until("the call to begin", lambda: has_begun() or caller.poll() is not None)
     time.sleep(random.uniform(0, 0.05))
     restart(part_of(name))
     caller.communicate()
@@ -174,7 +170,10 @@ def volumes_reach_pods() -> None:
 
 def the_size_is_a_quota() -> None:
     # The figures count only what is durable, and the mount repeats an answer for a moment.
-    until(lambda: MIB in fields(call("NodeGetVolumeStats", published("a", "one")), 1, 3))
+    until(
+        "the size of the volume",
+        lambda: MIB in fields(call("NodeGetVolumeStats", published("a", "one")), 1, 3),
+    )
     stats = call("NodeGetVolumeStats", published("a", "one"))
     assert (fields(stats, 1, 2)[0], fields(stats, 1, 3)[0]) == (8 * MIB, MIB), stats
     assert fails(errno.EDQUOT, lambda: Path("host/one/large").write_bytes(b"l" * 12 * MIB))
@@ -221,12 +220,12 @@ def a_call_outlives_its_caller() -> None:
     os.kill(int(os.environ["META"]), signal.SIGSTOP)
     callers = [begin("CreateVolume", volume("e"))]
     callers.append(subprocess.Popen(callers[0].args, stderr=subprocess.PIPE))
-    until(lambda: any(caller.poll() is not None for caller in callers))
+    until("the end of a call", lambda: any(caller.poll() is not None for caller in callers))
     for caller in callers:
         caller.kill()
     call("DeleteVolume", {1: "e"}, ABORTED)
     os.kill(int(os.environ["META"]), signal.SIGCONT)
-    until(lambda: os.path.exists("host/m/volumes/e"))
+    until("the directory of the volume", lambda: os.path.exists("host/m/volumes/e"))
 
 
 def bad_input_harms_nothing() -> None:
@@ -291,12 +290,15 @@ def a_dead_mount_is_reported_and_replaced() -> None:
     Path("host/part").touch()
     subprocess.run(["mount", "--bind", "host/one/file", "host/part"], check=True)
     running["mount"].kill()
-    until(lambda: fields(call("NodeGetVolumeStats", published("a", "one")), 2, 1))
+    until(
+        "the report of the dead mount",
+        lambda: fields(call("NodeGetVolumeStats", published("a", "one")), 2, 1),
+    )
     call("NodePublishVolume", publish("a", "one"), UNAVAILABLE)
     restart("mount")
     assert Path("host/m/volumes/c/out/result").read_text() == "last"
     for path in ["host/one/file", "host/two/file", "host/part"]:
-        until(functools.partial(is_live, path))
+        until(f"the return of {path}", functools.partial(is_live, path))
         assert Path(path).read_bytes() == b"x" * MIB
     assert fails(errno.EROFS, Path("host/two/new").touch)
     subprocess.run(["umount", "-i", "host/part"], check=True)

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use pohmelfs::client::{Client, PutOptions};
 use pohmelfs::types::FsError;
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs_kit::cluster::Turn;
 use pohmelfs_kit::load::read_all;
 use pohmelfs_kit::node::Place;
@@ -27,7 +28,8 @@ fn name_of(round: usize, writer: usize, number: usize) -> String {
 /// continue from the counts in `made`.
 async fn fill(client: &Client, round: usize, made: &Arc<Vec<AtomicUsize>>) -> Vec<usize> {
     let writers = (0..WRITERS).map(|writer| {
-        let (client, made) = (client.clone(), made.clone());
+        let client = client.clone();
+        let made = made.clone();
         tokio::spawn(async move {
             let next = made[writer].load(Ordering::Relaxed);
             for number in next.. {
@@ -78,8 +80,7 @@ async fn a_cluster_with_a_full_disk_can_be_read_emptied_and_filled_again() {
         assert!(count > 200, "{count} files in round {round}");
         // The status must report the full disk. The test cannot expect zero free space, because purging the
         // raft log may free a little room.
-        let reasons = cluster.cluster_status().await.unwrap().reasons;
-        assert!(reasons.iter().any(|r| r.what.contains("the disk of metadata server")), "{reasons:?}");
+        cluster.finding(HealthCode::MetaDiskLow).await;
         for (writer, count) in made.iter().enumerate() {
             for number in [0, count / 2, count - 1] {
                 let name = name_of(round, writer, number);
@@ -114,7 +115,7 @@ async fn a_disk_that_data_servers_share_counts_once() {
     cluster.start_all();
     cluster.ready().await;
     let status = cluster.cluster_status().await.unwrap();
-    assert!(status.notes.concat().contains("data-1, data-2, data-3 share one disk"), "{:?}", status.notes);
+    assert_eq!(cluster.finding(HealthCode::SharedDisk).await.nodes.len(), 3);
     let client = cluster.client().await;
     for total in [status.totals.total, client.statfs().await.unwrap().total] {
         assert!((status.data[0].total / 4..=status.data[0].total / 3).contains(&total), "{total}");

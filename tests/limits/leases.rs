@@ -41,9 +41,11 @@ async fn renew((mut raw, holder): (Raw, Holder)) {
 /// The median time of a create by one caller.
 async fn create_time(address: &str, prefix: &str) -> Duration {
     let mut raw = Raw::connect(address).await.unwrap();
-    let (session, mut times) = (raw.open_session().await.unwrap(), Vec::new());
+    let session = raw.open_session().await.unwrap();
+    let mut times = Vec::new();
     for id in 1..=UPDATES {
-        let (began, make) = (Instant::now(), raw::make(&format!("{prefix}-{id}")));
+        let began = Instant::now();
+        let make = raw::make(&format!("{prefix}-{id}"));
         raw.update(raw::request(session, id, id, make)).await.unwrap().unwrap();
         times.push(began.elapsed());
     }
@@ -66,16 +68,19 @@ async fn a_thousand_sessions_hold_a_thousand_leases_each() {
     let leader = cluster.leader().await;
     let address = &cluster.nodes[leader].address;
 
-    let (time, memory) = (create_time(address, "before").await, resident(&cluster, leader).await);
+    let time = create_time(address, "before").await;
+    let memory = resident(&cluster, leader).await;
     println!("no leases: leader {} MiB, a create takes {time:?}", memory / MIB);
     let mut holders = Vec::new();
     for client in 1..=SESSIONS {
         holders.push(lease(address, client, dir).await);
     }
-    let (time, memory) = (create_time(address, "idle").await, resident(&cluster, leader).await);
+    let time = create_time(address, "idle").await;
+    let memory = resident(&cluster, leader).await;
     println!("all leases in the table: leader {} MiB, a create takes {time:?}", memory / MIB);
     let renewing: Vec<_> = holders.into_iter().map(|holder| tokio::spawn(renew(holder))).collect();
-    let (time, memory) = (create_time(address, "busy").await, resident(&cluster, leader).await);
+    let time = create_time(address, "busy").await;
+    let memory = resident(&cluster, leader).await;
     println!("all sessions renew: leader {} MiB, a create takes {time:?}", memory / MIB);
     assert!(!renewing.iter().any(tokio::task::JoinHandle::is_finished), "a renewal has failed");
 }

@@ -1,6 +1,7 @@
 //! Limits of real servers: a client that asks for too much, or reads no answers, does not harm the others,
 //! and no server's memory grows without bound.
 
+mod dead_bytes;
 mod disks;
 mod leases;
 
@@ -69,7 +70,6 @@ impl Writer {
 /// A follower that takes no log entries costs the leader no memory: the entries it lacks stay on the leader's
 /// disk.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of floods_of_connections_and_sessions_are_told_to_stop"]
 async fn a_stopped_follower_costs_the_leader_no_memory() {
     let mut cluster = Cluster::of(small()).await;
     let leader = cluster.leader().await;
@@ -99,7 +99,6 @@ async fn a_stopped_follower_costs_the_leader_no_memory() {
 /// A client that sends small requests for long answers, and never reads any, is disconnected before the
 /// answers fill the memory.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of floods_of_connections_and_sessions_are_told_to_stop"]
 async fn a_client_that_never_reads_its_replies_is_disconnected() {
     let cluster = Cluster::of(small()).await;
     let client = cluster.client().await;
@@ -161,7 +160,9 @@ async fn a_flood_of_requests_does_not_delay_other_clients() {
         let session = raw.open_session().await.unwrap();
         let stop = stop.clone();
         floods.push(tokio::spawn(async move {
-            let (mut next, mut busy, mut done) = (1, 0_u64, 0_u64);
+            let mut next = 1;
+            let mut busy = 0_u64;
+            let mut done = 0_u64;
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
                 let batch: Vec<u8> = (0..64)
                     .flat_map(|k| {
@@ -183,10 +184,12 @@ async fn a_flood_of_requests_does_not_delay_other_clients() {
     let load = Load::creators(&cluster, "/load", 2).await;
     load.progress(50).await;
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
-    let (mut busy, mut done) = (0, 0);
+    let mut busy = 0;
+    let mut done = 0;
     for flood in floods {
         let (b, d) = flood.await.unwrap();
-        (busy, done) = (busy + b, done + d);
+        busy += b;
+        done += d;
     }
     println!("the flood: {done} done, {busy} told to come again");
     assert!(busy > 0, "no request was refused");

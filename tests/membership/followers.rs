@@ -6,7 +6,8 @@ use pohmelfs_kit::{Cluster, Shape, until};
 
 /// Without the records of groups, a client has to ask twice for each file.
 async fn new_files_bring_their_groups(cluster: &Cluster) {
-    let (writer, names) = (cluster.client().await, ["a", "b"].map(|name| Name::new(name).unwrap()));
+    let writer = cluster.client().await;
+    let names = ["a", "b"].map(|name| Name::new(name).unwrap());
     for name in &names {
         writer.create_at(ROOT_INODE, name.clone(), 0o644, true).await.unwrap();
     }
@@ -28,14 +29,16 @@ async fn a_follower_gives_leases_and_rewrites_and_the_other_one_takes_over() {
     let shape = Shape { meta: 3, data: 3, meta_timers: "rewrite_ms = 300\n".into(), ..Shape::default() };
     let mut cluster = Cluster::of(shape).await;
     cluster.at_newest_level().await;
-    let (reader, writer) = (cluster.client().await, cluster.client().await);
+    let reader = cluster.client().await;
+    let writer = cluster.client().await;
     let refusal = reader.read_from(Some("nobody")).unwrap_err().to_string();
     assert!(refusal.contains("meta-1, meta-2, meta-3"), "{refusal}");
     new_files_bring_their_groups(&cluster).await;
     for _ in 0..2 {
         let follower = until("a follower that rewrites", async || {
             let rewrites = |index: &usize| {
-                let (node, log) = (&cluster.nodes[*index], cluster.nodes[*index].log_text());
+                let node = &cluster.nodes[*index];
+                let log = cluster.nodes[*index].log_text();
                 node.is_started() && log.rfind("now rewrites") > log.rfind("no longer rewrites")
             };
             match (&Vec::from_iter(cluster.meta_indexes().filter(rewrites))[..], cluster.leader().await) {

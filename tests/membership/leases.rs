@@ -13,7 +13,8 @@ use super::done;
 async fn a_client_that_knows_no_recalls_gets_an_exact_answer_and_no_lease() {
     let cluster = Cluster::start(1, 0).await;
     cluster.at_newest_level().await;
-    let (reader, holder) = (cluster.client().await, cluster.client().await);
+    let reader = cluster.client().await;
+    let holder = cluster.client().await;
     holder.start_write_back();
     let inode = holder.mkdir("/dir", 0o755).await.unwrap().inode;
     for number in 0..20 {
@@ -32,7 +33,8 @@ async fn a_client_that_knows_no_recalls_gets_an_exact_answer_and_no_lease() {
 #[ignore = "variant of a_follower_gives_leases_and_rewrites_and_the_other_one_takes_over"]
 async fn an_idle_client_sees_what_changed_while_another_server_led() {
     let cluster = Cluster::start(3, 0).await;
-    let (reader, writer) = (cluster.client().await, cluster.client().await);
+    let reader = cluster.client().await;
+    let writer = cluster.client().await;
     let lead = async |node: &str| {
         until("the server to lead", async || {
             let told = done(&cluster, &["transfer-leader", node]);
@@ -68,7 +70,8 @@ async fn an_idle_client_sees_what_changed_while_another_server_led() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_pauses_caching_takes_no_lease() {
     let cluster = Cluster::start(1, 0).await;
-    let (caching, paused) = (cluster.client().await, cluster.client().await);
+    let caching = cluster.client().await;
+    let paused = cluster.client().await;
     paused.pause_caching(Duration::MAX);
     let dir = caching.mkdir("/dir", 0o755).await.unwrap().inode;
     until("an answer from kept records", async || {

@@ -3,6 +3,7 @@
 
 mod blocks;
 mod followers;
+mod founding;
 mod grow;
 mod leases;
 mod refusals;

@@ -32,14 +32,15 @@ async fn the_first_read_after_a_change_sets_the_access_time() {
         return;
     }
     let share = Share::new().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     fs::create_dir(a.path("dir")).unwrap();
     std::os::unix::fs::symlink("file", a.path("link")).unwrap();
     for name in ["file", "copied", "restored", "unnoticed"] {
         fs::write(a.path(name), "text").unwrap();
     }
-    let (changed, before) =
-        (fs::metadata(a.path("file")).unwrap().ctime_nsec(), accessed(a.path("restored")));
+    let changed = fs::metadata(a.path("file")).unwrap().ctime_nsec();
+    let before = accessed(a.path("restored"));
     fs::read(a.path("restored")).unwrap();
     File::open(a.path("restored")).unwrap().set_times(FileTimes::new().set_accessed(before)).unwrap();
     let quietly = OFlags::NOATIME.bits().cast_signed();

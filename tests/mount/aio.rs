@@ -27,7 +27,9 @@ struct Call {
 fn submit(file: &File, kind: u16, address: usize, len: usize, offset: u64) -> Result<usize> {
     let fd = file.as_raw_fd().cast_unsigned();
     let call = Call { kind, fd, address: address as u64, len: len as u64, offset, ..Call::default() };
-    let (mut context, mut event, calls) = (0_usize, [0_i64; 4], [&raw const call]);
+    let mut context = 0_usize;
+    let mut event = [0_i64; 4];
+    let calls = [&raw const call];
     // SAFETY: all buffers outlive the call, whose end this block awaits. The kernel checks `address`.
     unsafe {
         assert_eq!(libc::syscall(libc::SYS_io_setup, 1_usize, &raw mut context), 0);
@@ -67,7 +69,8 @@ impl InRing {
     #[allow(unsafe_code, reason = "no safe call is asynchronous")]
     pub fn call(self, file: &File, bytes: &mut [u8], offset: u64) -> Result<usize> {
         let address = bytes.as_mut_ptr().expose_provenance() as u64;
-        let (fd, len) = (file.as_raw_fd().to_ne_bytes(), u32::try_from(bytes.len()).unwrap().to_ne_bytes());
+        let fd = file.as_raw_fd().to_ne_bytes();
+        let len = u32::try_from(bytes.len()).unwrap().to_ne_bytes();
         let entry = [&self.0[..], &[0; 2], &fd, &offset.to_ne_bytes(), &address.to_ne_bytes(), &len].concat();
         // `struct io_uring_params`
         let mut params = [0_u32; 30];
@@ -78,7 +81,8 @@ impl InRing {
             let ring = File::from_raw_fd(i32::try_from(fd).unwrap());
             let [tail, results_tail, results] = [11, 21, 25].map(|field| params[field] as usize);
             let map = |at, len| MmapOptions::new().offset(at).len(len).map_mut(&ring).unwrap();
-            let (mut queues, mut entries) = (map(0, results + 16), map(0x1000_0000, entry.len()));
+            let mut queues = map(0, results + 16);
+            let mut entries = map(0x1000_0000, entry.len());
             entries.copy_from_slice(&entry);
             queues[tail] = 1;
             let mut count = 1_usize;

@@ -28,7 +28,8 @@ async fn an_impossible_mount_is_refused_with_advice() {
     let dir = cluster.root().join("dir");
     std::fs::create_dir(&dir).unwrap();
     let log = cluster.root().join("mount.log");
-    let (dir_text, log_text) = (dir.to_str().unwrap(), log.to_str().unwrap());
+    let dir_text = dir.to_str().unwrap();
+    let log_text = log.to_str().unwrap();
     let missing = cluster.root().join("missing");
     let file = cluster.root().join("file");
     std::fs::write(&file, b"").unwrap();

@@ -183,6 +183,7 @@ async fn a_stat_does_not_wait_for_an_upload(cluster: &mut Cluster, mount: &Mount
     let seen = fs::metadata(mount.path("video"));
     cluster.nodes[1].resume();
     until("the upload", async || file.flush().await.map_err(|e| e.to_string())).await;
-    let (seen, stored) = (seen.unwrap(), fs::metadata(mount.path("video")).unwrap());
+    let seen = seen.unwrap();
+    let stored = fs::metadata(mount.path("video")).unwrap();
     assert_eq!((seen.len(), seen.modified().unwrap()), (100_000, stored.modified().unwrap()));
 }

@@ -1,7 +1,7 @@
 //! Permissions on a mount. The tests cover processes with fewer rights than their user has, processes with
 //! more rights, and directories that users share.
 //!
-//! The rules are those of a local disk (docs/consistency.md, "Permissions").
+//! The rules are those of a local disk (docs/reference/consistency.md, "Permissions").
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -61,8 +61,10 @@ const FIRST: u32 = 100_000;
 
 #[allow(unsafe_code, reason = "no safe call starts a program in a user namespace with more than one user")]
 fn says_in_namespace(dir: &Path, script: &str) -> String {
-    let ((mut asks, asked), (answered, mut answers)) = (std::io::pipe().unwrap(), std::io::pipe().unwrap());
-    let (out, into) = (asked.as_raw_fd(), answered.as_raw_fd());
+    let (mut asks, asked) = std::io::pipe().unwrap();
+    let (answered, mut answers) = std::io::pipe().unwrap();
+    let out = asked.as_raw_fd();
+    let into = answered.as_raw_fd();
     let mut command = Command::new("sh");
     command.args(["-c", script]).current_dir(dir).stderr(Stdio::null());
     // SAFETY: between fork and exec the child makes only system calls, with descriptors that stay open and
@@ -171,7 +173,8 @@ impl Drop for Protects {
 /// In a shared directory the kernel protects users from each other's links and files (`fs.protected_*`). This
 /// works only if the kernel sees the sticky bit.
 fn sticky_directory(root: &Path) {
-    let (place, sticky) = (root.join("around"), root.join("around/sticky"));
+    let place = root.join("around");
+    let sticky = root.join("around/sticky");
     dir(&place, 0o755, 0);
     dir(&sticky, 0o1777, 4001);
     file(&place.join("target"), "target", 0o644, 0, 0);
@@ -278,7 +281,8 @@ fn lists_of_another_mount(root: &Path, elsewhere: &Path) {
 fn holder_elsewhere(root: &Path, elsewhere: &Path) {
     fs::write(root.join("lock"), "").unwrap();
     let open = |path: PathBuf| File::options().read(true).write(true).open(path).unwrap();
-    let (here, there) = (open(root.join("lock")), open(elsewhere.join("lock")));
+    let here = open(root.join("lock"));
+    let there = open(elsewhere.join("lock"));
     set(&there, Family::Process, Want::Write, &(0..10)).unwrap();
     assert_eq!(holder(&here, Want::Write, &(0..10)).unwrap(), Some(0));
 }
@@ -290,8 +294,10 @@ async fn callers_have_the_same_rights_as_on_a_local_disk() {
     }
     let share = Share::new().await;
     fs::set_permissions(share.root(), Permissions::from_mode(0o755)).unwrap();
-    let (a, b) = (share.mount("a", &["-o", "suid"]).await, share.mount("b", &[]).await);
-    let (here, there) = (a.dir.clone(), b.dir.clone());
+    let a = share.mount("a", &["-o", "suid"]).await;
+    let b = share.mount("b", &[]).await;
+    let here = a.dir.clone();
+    let there = b.dir.clone();
     blocking(move || {
         root_without_capabilities(&here);
         root_of_a_user_namespace(&here);

@@ -65,7 +65,8 @@ const TAKERS: [Taker; 8] = [
         Some(file)
     }),
     ("a copy", |path| {
-        let (from, to) = (File::open(path.with_file_name("other")).unwrap(), writing(path));
+        let from = File::open(path.with_file_name("other")).unwrap();
+        let to = writing(path);
         assert_eq!(copy_file_range(&from, None, &to, None, 5), Ok(5));
         Some(to)
     }),
@@ -89,8 +90,10 @@ async fn a_program_that_is_written_loses_its_capabilities() {
     }
     let share = Share::new().await;
     fs::set_permissions(share.root(), fs::Permissions::from_mode(0o755)).unwrap();
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
-    let (here, there) = (a.path("program"), b.path("program"));
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
+    let here = a.path("program");
+    let there = b.path("program");
     fs::write(a.path("other"), "other").unwrap();
     blocking(move || {
         fs::write(&here, "program").unwrap();

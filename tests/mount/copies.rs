@@ -59,7 +59,8 @@ async fn blocks_of(client: &Client, name: &str) -> BTreeSet<BlockId> {
 /// copy through both mounts.
 fn ranges(a: &Path, b: &Path) {
     let mut model = bytes(2);
-    let (from, to) = (writing(&a.join("from")), writing(&a.join("to")));
+    let from = writing(&a.join("from"));
+    let to = writing(&a.join("to"));
     from.write_all_at(&bytes(1), 0).unwrap();
     from.sync_all().unwrap();
     from.write_all_at(b"written last", 777).unwrap();
@@ -89,16 +90,19 @@ async fn copies_share_blocks_until_the_last_copy_is_gone() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
-    let (root_a, root_b) = (a.dir.clone(), b.dir.clone());
+    let a = Mount::start(&cluster, "a", &[]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
+    let root_a = a.dir.clone();
+    let root_b = b.dir.clone();
     blocking(move || ranges(&root_a, &root_b)).await;
     blocks_are(&cluster, "the blocks of both to be gone", |count| count == 0).await;
 
     let client = cluster.client().await;
     let all = bytes(3);
     fs::write(a.path("one"), &all).unwrap();
-    let (one, two, three) =
-        (File::open(b.path("one")).unwrap(), writing(&b.path("two")), writing(&b.path("three")));
+    let one = File::open(b.path("one")).unwrap();
+    let two = writing(&b.path("two"));
+    let three = writing(&b.path("three"));
     assert_eq!(copy(&one, 0, &two, 0, LEN), Ok(LEN));
     assert_eq!(copy(&two, 0, &three, 0, LEN), Ok(LEN));
     drop((one, two, three));

@@ -22,7 +22,8 @@ async fn what_was_synced_survives_the_mount() {
     let synced: Arc<Mutex<Vec<(String, usize)>>> = Arc::default();
     let writers: Vec<_> = (0..4)
         .map(|who: usize| {
-            let (dir, synced) = (a.dir.clone(), synced.clone());
+            let dir = a.dir.clone();
+            let synced = synced.clone();
             std::thread::spawn(move || {
                 for round in 0.. {
                     let name = format!("w{who}-{round}");

@@ -69,7 +69,8 @@ async fn positions_and_counts_fit_into_32_bit_programs() {
     let share = Share::new().await;
     let mount = share.mount("a", &[]).await;
     let long = share.mount("b", &["-o", "long_cookies"]).await;
-    let (root, exported) = (mount.dir.clone(), long.path("dir"));
+    let root = mount.dir.clone();
+    let exported = long.path("dir");
     blocking(move || {
         fill(&root.join("dir"));
         // With `long_cookies`, a position stays valid when the directory is opened again. File servers need

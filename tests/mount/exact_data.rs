@@ -32,11 +32,13 @@ fn contents(file: &File) -> Vec<u8> {
 
 /// Makes random calls, each on a local file and on one of the two mounts, and compares the results.
 fn random_calls(paths: &[PathBuf; 2], done: &AtomicU32) {
-    let (local, files) = (tempfile::tempfile().unwrap(), paths.each_ref().map(open));
+    let local = tempfile::tempfile().unwrap();
+    let files = paths.each_ref().map(open);
     let mut rng = StdRng::seed_from_u64(seed());
     for step in 0..steps() {
         let side = rng.random_range(0..2);
-        let (file, at) = (&files[side], rng.random_range(0..SPAN as u64));
+        let file = &files[side];
+        let at = rng.random_range(0..SPAN as u64);
         match rng.random_range(0..10) {
             0..5 => {
                 let mut bytes = vec![0; rng.random_range(1..SPAN)];
@@ -64,8 +66,10 @@ async fn open_files_on_two_mounts_equal_a_local_file_while_servers_die() {
         return;
     }
     let mut cluster = Cluster::writing_through(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
-    let (paths, done) = ([a.path("f"), b.path("f")], Arc::new(AtomicU32::new(0)));
+    let a = Mount::start(&cluster, "a", &[]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
+    let paths = [a.path("f"), b.path("f")];
+    let done = Arc::new(AtomicU32::new(0));
     let calls = tokio::task::spawn_blocking({
         let done = done.clone();
         move || random_calls(&paths, &done)
@@ -87,7 +91,8 @@ async fn open_files_on_two_mounts_equal_a_local_file_while_servers_die() {
 /// show at least that count.
 fn count_at_the_same_time(files: &[File; 2]) {
     files[0].set_len(8).unwrap();
-    let (returned, readers) = ([AtomicU32::new(0), AtomicU32::new(0)], AtomicU32::new(2));
+    let returned = [AtomicU32::new(0), AtomicU32::new(0)];
+    let readers = AtomicU32::new(2);
     let write = |side: usize| {
         for count in (1..u32::MAX).take_while(|_| readers.load(SeqCst) > 0) {
             files[side].write_all_at(&count.to_le_bytes(), 4 * side as u64).unwrap();
@@ -149,8 +154,10 @@ async fn a_silent_writer_holds_its_files_only_until_its_session_ends() {
         return;
     }
     let cluster = Cluster::of(Shape::writing_through().with_short_sessions()).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
-    let (theirs, ours) = (open(b.path("f")), open(a.path("f")));
+    let a = Mount::start(&cluster, "a", &[]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
+    let theirs = open(b.path("f"));
+    let ours = open(a.path("f"));
     // Mount `a` gets a claim with this write, and keeps it after the fsync.
     ours.write_all_at(b"one", 0).unwrap();
     ours.sync_all().unwrap();

@@ -2,7 +2,7 @@
 
 Arguments: a new directory, its path on another mount, a seed, and the number of steps in each phase.
 The test makes the outage when this program prints `cut`, `lapse` and `back`, and answers with a line.
-The model accepts either answer only in the races that docs/consistency.md states.
+The model accepts either answer only in the races that docs/reference/locks.md states.
 """
 
 import contextlib
@@ -21,9 +21,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from pykit.waiting import STEP_PATIENCE, until
+
 HERE, THERE, STEPS = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[4])
 DICE = random.Random(int(sys.argv[3]))
-PATIENCE = 120
 PROCESSES_MAX = 9
 WRITES_PER_WORLD = 6
 faults: list[str] = []
@@ -34,14 +35,6 @@ def lock(kind: str, fd: int) -> None:
         fcntl.fcntl(fd, fcntl.F_OFD_SETLKW, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 0, 0))
     else:
         getattr(fcntl, kind)(fd, fcntl.LOCK_EX)
-
-
-def until(what: str, is_true: Callable[[], bool]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not is_true():
-        if time.monotonic() > end:
-            sys.exit(f"waited in vain for {what}")
-        time.sleep(0.01)
 
 
 def serve(line: socket.socket, home: Path, kind: str) -> None:
@@ -114,7 +107,7 @@ class Process:
         return bool(select.select([self.line], [], [], patience)[0])
 
     def answer(self) -> int:
-        assert self.answers(PATIENCE), f"process {self.pid} hangs"
+        assert self.answers(STEP_PATIENCE), f"process {self.pid} hangs"
         return int(self.line.recv(99))
 
     def ask(self, order: str, *fds: int) -> int:

@@ -16,7 +16,8 @@ const USER: u32 = 65534;
 /// True if users other than root can mount on this machine. Otherwise says that the test is skipped.
 fn users_can_mount() -> bool {
     let has = |path, bits| fs::metadata(path).is_ok_and(|found| found.permissions().mode() & bits == bits);
-    let (helper, is_open) = (has("/usr/bin/fusermount3", 0o4001), has("/dev/fuse", 0o006));
+    let helper = has("/usr/bin/fusermount3", 0o4001);
+    let is_open = has("/dev/fuse", 0o006);
     if !possible() || !helper || !is_open {
         eprintln!(
             "skipped: mounting without root needs fusermount3, setuid ({helper}), and a /dev/fuse for all ({is_open})"
@@ -45,7 +46,7 @@ async fn options_of_a_mount_change_while_it_is_used() {
         return;
     }
     let cluster = Cluster::keyless(1, 0).await;
-    let mount = Mount::start(&cluster, "m", &["-o", "noexec,ro,rw"]).await;
+    let mount = Mount::start(&cluster, "m", &["-o", "noexec,ro,rw,long_cookies,memory=64M"]).await;
     fs::write(mount.path("file"), "text").unwrap();
     let helper = cluster.root().join("mount.fuse.pohmelfs");
     std::os::unix::fs::symlink(pohmelfs_kit::node::program_path(), &helper).unwrap();
@@ -66,6 +67,7 @@ async fn options_of_a_mount_change_while_it_is_used() {
     })
     .await;
     assert_eq!(fs::write(mount.path("file"), "more").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
+    assert_eq!(told(remount("remount,separate,long_cookies,memory=65536K,fence=process").await), "");
     let output = remount("rw,remount,timeout=7").await;
     assert!(output.status.success() && told(output).contains("does not change timeout:"));
     fs::write(mount.path("file"), "more").unwrap();
@@ -88,7 +90,8 @@ async fn users_can_mount_on_their_own_directories() {
     }
     let cluster = Cluster::keyless(1, 0).await;
     fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
-    let (dir, log) = (cluster.root().join("own"), cluster.root().join("own.log"));
+    let dir = cluster.root().join("own");
+    let log = cluster.root().join("own.log");
     fs::create_dir(&dir).unwrap();
     std::os::unix::fs::chown(&dir, Some(USER), Some(USER)).unwrap();
     fs::write(&log, "").unwrap();
@@ -110,7 +113,8 @@ async fn users_can_mount_on_their_own_directories() {
     let client = cluster.client().await;
     client.mkdir("/own", 0o777).await.unwrap();
     client.close().await;
-    let (dir, log) = (dir.to_str().unwrap(), log.to_str().unwrap());
+    let dir = dir.to_str().unwrap();
+    let log = log.to_str().unwrap();
     well(run(USER, &["mount", "--log-file", log, "-o", "subdir=/own", dir]).await);
     let mut touch = Command::new("touch");
     touch.uid(USER).gid(USER).arg(format!("{dir}/file"));

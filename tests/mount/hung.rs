@@ -1,6 +1,7 @@
 //! One directory of a data server is on a mount whose program stops answering.
 
 use pohmelfs::types::KeyRole;
+use pohmelfs::wire::health::{Finding, HealthCode, Severity};
 use pohmelfs::wire::status::ServerRole;
 use pohmelfs_kit::cluster::free_ports;
 use pohmelfs_kit::mounts::{Mount, possible};
@@ -18,7 +19,8 @@ async fn a_hung_directory_does_not_stop_the_data_server() {
     let mount = Mount::start(&cluster, "remote", &[]).await;
     let hanging = mount.path("blocks");
     let ports = free_ports(2);
-    let (role, name) = (ServerRole::Data, "data-9".to_owned());
+    let role = ServerRole::Data;
+    let name = "data-9".to_owned();
     let node = Node::new(cluster.root(), role, 109, name, (ports[0], ports[1]), Place::default());
     let variables = cluster.variables_for(KeyRole::Server);
     let (_, key_file) = variables.iter().find(|(name, _)| name == "POHMELFS_KEY").unwrap();
@@ -34,28 +36,24 @@ async fn a_hung_directory_does_not_stop_the_data_server() {
     cluster.nodes.push(node);
     let last = cluster.nodes.len() - 1;
     cluster.nodes[last].start();
-    let troubles = async |cluster: &Cluster| {
-        let status = cluster.nodes[last].status().await?;
-        let troubles: Vec<String> = status.troubles.into_iter().map(|trouble| trouble.what).collect();
-        if status.ready { Ok(troubles.join("\n")) } else { Err(status.reason) }
+    let has = async |cluster: &Cluster, wanted: &[HealthCode]| {
+        let report = cluster.nodes[last].report().await?;
+        let troubles = report.findings.iter().filter(|finding| finding.severity != Severity::Note);
+        let codes = Vec::from_iter(troubles.map(Finding::code));
+        let fits = codes.is_empty() == wanted.is_empty() && wanted.iter().all(|code| codes.contains(code));
+        if report.status.ready && fits { Ok(()) } else { Err(format!("{codes:?} {}", report.status.reason)) }
     };
-    let without = async |cluster: &Cluster| match troubles(cluster).await? {
-        none if none.is_empty() => Ok(()),
-        some => Err(some),
-    };
-    let says = format!("{} of data server data-9 does not answer", hanging.display());
-    let named = async |cluster: &Cluster| {
-        let troubles = troubles(cluster).await?;
-        if troubles.contains(&says) { Ok(()) } else { Err(troubles) }
-    };
-    until("the server to use both directories", async || without(&cluster).await).await;
+    until("the server to use both directories", async || has(&cluster, &[]).await).await;
 
     mount.pause();
-    until("the directory to be named", async || named(&cluster).await).await;
+    until("the directory to be named", async || has(&cluster, &[HealthCode::DiskSilent]).await).await;
     until("the cluster to say so", async || {
-        let status = cluster.cluster_status().await?;
+        let report = cluster.cluster_report().await?;
+        let status = &report.status;
         let is_up = status.data.iter().any(|node| node.name == "data-9" && node.state == "up");
-        let is_said = status.reasons.iter().any(|reason| reason.what.contains(&says));
+        let is_said = report
+            .finding(HealthCode::DiskSilent)
+            .is_some_and(|disk| hanging.to_str() == Some(&disk.subject));
         if is_up && is_said { Ok(()) } else { Err(format!("up {is_up}, {:?}", status.reasons)) }
     })
     .await;
@@ -66,14 +64,10 @@ async fn a_hung_directory_does_not_stop_the_data_server() {
     let node = &mut cluster.nodes[last];
     until("its end", async || node.ended().ok_or_else(|| "it runs".to_owned())).await;
     cluster.nodes[last].start();
-    until("a start without the directory", async || {
-        let troubles = troubles(&cluster).await?;
-        if troubles.contains("data-9 is missing") { Ok(()) } else { Err(troubles) }
-    })
-    .await;
+    until("a start without the directory", async || has(&cluster, &[HealthCode::DiskMissing]).await).await;
 
     mount.resume();
-    until("the directory to be used again", async || without(&cluster).await).await;
+    until("the directory to be used again", async || has(&cluster, &[]).await).await;
     cluster.nodes[last].terminate();
     let node = &mut cluster.nodes[last];
     until("its end", async || node.ended().ok_or_else(|| "it runs".to_owned())).await;

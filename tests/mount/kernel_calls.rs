@@ -189,11 +189,13 @@ fn refused_pages_are_reported_by_every_close(a: &Mount, b: &Mount) {
     Mapping::new(&here, 3 * MIB).store(0, &vec![7; 3 * MIB]);
     for _ in 0..2 {
         assert_eq!(errno(close(here.try_clone().unwrap())), Some(libc::EDQUOT));
-        assert!(is_free(&there, Family::OpenFile, Want::Write, &(0..1)).unwrap(), "a close ends the lock");
+        assert!(is_free(&here, Family::OpenFile, Want::Write, &(0..1)).unwrap(), "a close ends the lock");
+        assert!(!is_free(&there, Family::OpenFile, Want::Write, &(0..1)).unwrap(), "the mount retains it");
     }
     assert_eq!(errno(here.sync_all()), Some(libc::EDQUOT));
+    here.set_len(10).unwrap();
     close(here).unwrap();
-    assert!(fs::read_to_string(&a.log).unwrap().contains("through a mapping are lost"));
+    assert_eq!(fs::read(b.path("refused")).unwrap(), [7; 10]);
 }
 
 /// Each new mapping makes the kernel drop the pages that the other threads are reading into.
@@ -202,7 +204,9 @@ fn reads_into_mappings_arrive(a: &Mount, b: &Mount, by: ReadBy) {
     let bytes: Vec<u8> = (1..=16).flat_map(|part| vec![part; PART]).collect();
     fs::write(a.path("parts"), &bytes).unwrap();
     File::create(a.path("joined")).unwrap().set_len(bytes.len() as u64).unwrap();
-    let (source, target, len) = (&File::open(a.path("parts")).unwrap(), open(&a.path("joined")), bytes.len());
+    let source = &File::open(a.path("parts")).unwrap();
+    let target = open(&a.path("joined"));
+    let len = bytes.len();
     std::thread::scope(|scope| {
         for thread in 0..4 {
             let target = &target;
@@ -233,7 +237,8 @@ fn a_read_into_a_mapping_fails_if_its_buffer_is_hidden(a: &Mount) {
 
 fn a_change_of_attributes_hides_no_change_of_bytes(a: &Mount, b: &Mount) {
     let (here, there) = on_both(a, b, "sent", &[0]);
-    let (mapping, (mut drain, pipe)) = (Mapping::new(&here, PAGE), std::io::pipe().unwrap());
+    let mapping = Mapping::new(&here, PAGE);
+    let (mut drain, pipe) = std::io::pipe().unwrap();
     for value in 1..=2 {
         assert_eq!(mapping.bytes(&(0..1)), [value - 1]);
         there.write_all_at(&[value], 0).unwrap();
@@ -356,8 +361,10 @@ async fn open_files_that_wait_for_each_other_are_no_deadlock(a: &Mount) {
 async fn the_handle_of_a_removed_file_is_stale(a: &Mount, b: &Mount) {
     fs::write(a.path("handled"), "").unwrap();
     // The other machine keeps the inode alive.
-    let (top, _kept) = (File::open(&a.dir).unwrap(), File::open(b.path("handled")).unwrap());
-    let (mut handle, mut mount_id) = ([0_u32; 34], 0_i32);
+    let top = File::open(&a.dir).unwrap();
+    let _kept = File::open(b.path("handled")).unwrap();
+    let mut handle = [0_u32; 34];
+    let mut mount_id = 0_i32;
     handle[0] = 128;
     // SAFETY: `handle` has room for its header and for the 128 bytes that the header announces.
     let named = unsafe {

@@ -19,7 +19,8 @@ use super::write_back::WRITE_BACK;
 pub async fn two_machines(flags: &[&str]) -> (Cluster, Mount, Mount) {
     let cluster = Cluster::writing_through(1, 3).await;
     cluster.at_newest_level().await;
-    let (a, b) = (Mount::start(&cluster, "a", flags).await, Mount::start(&cluster, "b", &[]).await);
+    let a = Mount::start(&cluster, "a", flags).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
     (cluster, a, b)
 }
 
@@ -51,7 +52,8 @@ async fn what_is_removed_stays_exactly_as_long_as_a_program_holds_it() {
         return;
     }
     let (cluster, a, b) = two_machines(WRITE_BACK).await;
-    let (mut held, mut unused) = (Vec::new(), Vec::new());
+    let mut held = Vec::new();
+    let mut unused = Vec::new();
     for (top, remover) in [("here", &a), ("elsewhere", &b)] {
         let path = |name| a.path(top).join(name);
         fs::create_dir_all(path("dir")).unwrap();
@@ -89,7 +91,9 @@ async fn directories_that_another_machine_has_moved_can_be_renamed() {
     let (_cluster, a, b) = two_machines(WRITE_BACK).await;
     ["x/d/sub", "x/e", "x/f", "y", "z"].iter().for_each(|dir| fs::create_dir_all(a.path(dir)).unwrap());
     let rename = |mount: &Mount, from, to| fs::rename(mount.path(from), mount.path(to)).unwrap();
-    let (open, d, e) = (File::open(a.path("x/d")).unwrap(), number(&a.path("x/d")), number(&a.path("x/e")));
+    let open = File::open(a.path("x/d")).unwrap();
+    let d = number(&a.path("x/d"));
+    let e = number(&a.path("x/e"));
     rename(&b, "x/d", "y/d");
     rename(&a, "y/d", "z/d");
     assert_eq!((number(&a.path("z/d")), open.metadata().unwrap().ino()), (d, d));
@@ -148,7 +152,8 @@ async fn a_signal_that_does_not_kill_fails_no_call() {
     }
     let cluster = Cluster::writing_through(1, 0).await;
     cluster.at_newest_level().await;
-    let (b, mut a) = (Mount::start(&cluster, "b", &[]).await, Mount::start(&cluster, "a", WRITE_BACK).await);
+    let b = Mount::start(&cluster, "b", &[]).await;
+    let mut a = Mount::start(&cluster, "a", WRITE_BACK).await;
     fs::create_dir(a.path("d")).unwrap();
     (0..20).for_each(|n| fs::write(a.path(format!("d/{n}")), "").unwrap());
     File::open(a.path("d")).unwrap().sync_all().unwrap();

@@ -37,7 +37,8 @@ async fn sendfile_reaches_the_size_that_fstat_gave() {
         return;
     }
     let (_cluster, a, _b) = two_machines(&[]).await;
-    let (mut out, source) = (File::create(a.path("f")).unwrap(), File::open(a.path("f")).unwrap());
+    let mut out = File::create(a.path("f")).unwrap();
+    let source = File::open(a.path("f")).unwrap();
     let writer = std::thread::spawn(move || (0..1500).for_each(|_| out.write_all(&[7; 1000]).unwrap()));
     let (mut drain, pipe) = std::io::pipe().unwrap();
     while !writer.is_finished() {
@@ -50,7 +51,7 @@ async fn sendfile_reaches_the_size_that_fstat_gave() {
     writer.join().unwrap();
 }
 
-/// The bounds are those of `docs/consistency.md`, with each piece at the worst place in memory.
+/// The bounds are those of `docs/reference/consistency.md`, with each piece at the worst place in memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_append_of_256_memory_pages_is_whole() {
     if !possible() || rustix::param::page_size() != PAGE {
@@ -86,7 +87,8 @@ async fn files_in_the_page_cache_follow_other_machines_and_mappings() {
     }
     let (_cluster, a, b) = two_machines(&["-o", "nodirect_io"]).await;
     fs::write(a.path("f"), "").unwrap();
-    let (here, there) = (open(&a.path("f")), open(&b.path("f")));
+    let here = open(&a.path("f"));
+    let there = open(&b.path("f"));
     let read = |file: &File| {
         let mut bytes = vec![0; 4 * PAGE];
         let len = file.read_at(&mut bytes, 0).unwrap();
@@ -99,7 +101,8 @@ async fn files_in_the_page_cache_follow_other_machines_and_mappings() {
             assert!(read(reader) == vec![value; len], "{len} times {value}");
         }
     }
-    let (mapping, other) = (Mapping::new(&here, PAGE), Mapping::new(&there, PAGE));
+    let mapping = Mapping::new(&here, PAGE);
+    let other = Mapping::new(&there, PAGE);
     mapping.set(0, 0);
     here.write_all_at(&5_u64.to_ne_bytes(), 8).unwrap();
     let direct = OpenOptions::new().write(true).open(a.path("f")).unwrap();

@@ -36,6 +36,20 @@ def may_report_loss() -> Iterator[None]:
             raise
 
 
+def shown(mapping: mmap.mmap) -> bytes | None:
+    """None where a load would raise SIGBUS."""
+    ends = os.pipe()
+    try:
+        return os.read(ends[0], os.write(ends[1], mapping))
+    except OSError as error:
+        if error.errno != errno.EFAULT:
+            raise
+        return None
+    finally:
+        for end in ends:
+            os.close(end)
+
+
 class Case:
     """A file, one kind of change, and the descriptors that stay open."""
 
@@ -74,8 +88,18 @@ class Case:
 
     def check_mapping(self) -> None:
         # A lock on another file need not make a mapping show the rival's bytes.
-        if self.mapping and self.rival == "reads":
-            expect(f"{self.name}: mapping", self.mapping[: len(self.truth)], self.truth[: len(OLD)])
+        if not self.mapping or self.rival != "reads":
+            return
+        found = shown(self.mapping)
+        if found is None:
+            expect(f"{self.name}: a page is lost after a store", self.kind in ("store", "both"), True)
+        else:
+            expect(f"{self.name}: mapping", found[: len(self.truth)], self.truth[: len(OLD)])
+
+    def learn_of_loss(self) -> None:
+        if self.mapping and self.use == "shared":
+            with may_report_loss():
+                self.mapping.flush()
 
     def check_calls(self) -> None:
         stat, size = os.fstat(self.reader), len(self.truth)
@@ -96,8 +120,7 @@ class Case:
             with may_report_loss():
                 os.fsync(self.writer)
         if self.mapping and self.use == "shared":
-            with may_report_loss():
-                self.mapping.flush()
+            self.learn_of_loss()
             self.mapping[7:8] = wanted[7:8] = b"!"
             self.mapping.flush()
         os.pwrite(self.writer, b"new", len(wanted))
@@ -164,6 +187,10 @@ def main() -> None:
     fcntl.flock(lock, fcntl.LOCK_EX)
     for case in cases:
         case.check_mapping()
+    with may_report_loss():
+        os.fsync(lock)
+    for case in cases:
+        case.learn_of_loss()
     expect("names", named(HERE), names)
     for check, case in itertools.product((Case.check_calls, Case.check_new_writes), cases):
         try:

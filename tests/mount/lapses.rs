@@ -1,7 +1,7 @@
 //! A mount falls silent for longer than its session lives, or is evicted.
 //!
 //! It gets back what nobody else has asked for. A program that has really lost a lock is fenced, and others
-//! go on (`docs/consistency.md`, "Sessions" and "Lost locks").
+//! go on (`docs/reference/outages.md` and `locks.md`).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -128,16 +128,18 @@ async fn a_silent_mount_keeps_all_that_nobody_asks_for() {
         return;
     }
     let cluster = cluster().await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
-    let (mut holder, mut other) = (Shell::in_dir(&a.dir), Shell::in_dir(&b.dir));
+    let a = Mount::start(&cluster, "a", &[]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
+    let mut holder = Shell::in_dir(&a.dir);
+    let mut other = Shell::in_dir(&b.dir);
     holder.run("mkdir d && exec 9>d/lock && flock 9");
     let mut writer = Command::new("python3");
     writer.args(["-c", WRITER]).current_dir(&a.dir).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut writer = writer.spawn().unwrap();
     BufReader::new(writer.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
     outage(&cluster, &a, || {
-        let (client, locks) =
-            (sessions_of(&cluster, &a).remove(0), report::<Locks>(&cluster, &["locks", "/d"]).locks);
+        let client = sessions_of(&cluster, &a).remove(0);
+        let locks = report::<Locks>(&cluster, &["locks", "/d"]).locks;
         assert_eq!(
             (client.locked_count, client.removed_count, &*client.version),
             (1, 1, env!("CARGO_PKG_VERSION"))
@@ -219,7 +221,8 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
         return;
     }
     let mut cluster = cluster().await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let a = Mount::start(&cluster, "a", &[]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
     fs::create_dir(a.path("d")).unwrap();
     // The rival enters the directory later, because that recalls it.
     let [mut holder, mut bystander, mut rival] =
@@ -293,9 +296,10 @@ async fn an_evicted_mount_regains_nothing_and_waits_out_its_time() {
     }
     let cluster = Cluster::writing_through(3, 3).await;
     cluster.at_newest_level().await;
-    let (a, b) =
-        (Mount::start(&cluster, "a", &["--timeout", "2"]).await, Mount::start(&cluster, "b", &[]).await);
-    let (mut holder, mut rival) = (Shell::in_dir(&a.dir), Shell::in_dir(&b.dir));
+    let a = Mount::start(&cluster, "a", &["--timeout", "2"]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
+    let mut holder = Shell::in_dir(&a.dir);
+    let mut rival = Shell::in_dir(&b.dir);
     holder.run("exec 9>lock && flock 9");
     rival.run("flock lock touch served &  true");
     let locks = until("the waiter", async || {
@@ -323,7 +327,8 @@ async fn an_fsync_covers_other_mounts_and_old_pages_undo_no_truncate() {
         return;
     }
     let cluster = cluster().await;
-    let (mut a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let mut a = Mount::start(&cluster, "a", &[]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
     for (index, kept) in [0, 6, 70_001].into_iter().enumerate() {
         let name = format!("mapped-{index}");
         let file = OpenOptions::new().create_new(true).read(true).write(true).open(a.path(&name)).unwrap();
@@ -352,8 +357,8 @@ async fn mapped_pages_are_stored_while_two_mounts_write_ranges_of_their_file() {
         return;
     }
     let cluster = cluster().await;
-    let (a, b) =
-        (Mount::start(&cluster, "a", &["--timeout", "600"]).await, Mount::start(&cluster, "b", &[]).await);
+    let a = Mount::start(&cluster, "a", &["--timeout", "600"]).await;
+    let b = Mount::start(&cluster, "b", &[]).await;
     let part = vec![1; 256 << 10];
     File::create(a.path("f")).unwrap().set_len(1 << 20).unwrap();
     let [here, there] =

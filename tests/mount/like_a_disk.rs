@@ -48,7 +48,8 @@ fn call(root: &Path, seed: u64, open: &mut Vec<File>) -> io::Result<()> {
     let mut dice = StdRng::seed_from_u64(seed);
     let [path, other] =
         [(); 2].map(|()| root.join(["a", "b", "c", "d", "e", "d/a", "d/b", "e/a"][dice.random_range(0..8)]));
-    let (bytes, at) = (contents(dice.random()), dice.random_range(0..9000));
+    let bytes = contents(dice.random());
+    let at = dice.random_range(0..9000);
     match dice.random_range(0..19) {
         0..4 => fs::write(path, bytes),
         4 => OpenOptions::new().append(true).open(path)?.write_all(&bytes),
@@ -87,7 +88,8 @@ fn describe(dir: &Path, of_cluster: bool) -> Vec<String> {
     let mut paths: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let line = |path: &PathBuf| {
-        let (m, mut mark) = (fs::symlink_metadata(path).unwrap(), [0; 8]);
+        let m = fs::symlink_metadata(path).unwrap();
+        let mut mark = [0; 8];
         let has_mark = lgetxattr(path, "user.mark", &mut mark).is_ok();
         let file = m
             .is_file()
@@ -154,7 +156,8 @@ impl World {
     /// Brings back any server that the previous fault has killed or stopped, and then causes `fault`.
     async fn strike(&mut self, fault: Fault, round: &mut Round, dice: &mut StdRng) {
         self.heal().await;
-        let (leader, data) = (self.cluster.leader().await, dice.random_range(self.cluster.data_indexes()));
+        let leader = self.cluster.leader().await;
+        let data = dice.random_range(self.cluster.data_indexes());
         let side = round.side;
         match fault {
             Fault::KillLeader => self.cluster.nodes[leader].kill(),
@@ -225,7 +228,8 @@ async fn run(flags: &'static [&'static str]) {
     cluster.at_newest_level().await;
     let mounts = [Mount::start(&cluster, "a", flags).await, Mount::start(&cluster, "b", flags).await];
     let mut world = World { cluster, mounts, flags, counts: [0; 2] };
-    let (local, mut dice) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed()));
+    let local = tempfile::tempdir().unwrap();
+    let mut dice = StdRng::seed_from_u64(seed());
     let rounds = steps().div_ceil(CALLS_OF_A_ROUND);
     let period = (rounds / 8).clamp(1, ROUNDS_OF_A_FAULT);
     for number in 0..rounds {

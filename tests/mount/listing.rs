@@ -82,10 +82,13 @@ async fn what_the_kernel_keeps_of_a_listing_is_never_outdated() {
         return;
     }
     let share = Share::writing_through().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
-    let (here, there) = (a.path("dir"), b.path("dir"));
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
+    let here = a.path("dir");
+    let there = b.path("dir");
     let listing = {
-        let (here, there) = (here.clone(), there.clone());
+        let here = here.clone();
+        let there = there.clone();
         blocking(move || {
             fill(&here, 0o755);
             let listing = list(&here);
@@ -129,7 +132,8 @@ async fn a_listing_by_root_gives_other_users_no_access() {
             drop(listing);
         }
         // The kernel also checks the permissions of a directory further up the path.
-        let (outer, inner) = (root.join("outer"), root.join("outer/inner"));
+        let outer = root.join("outer");
+        let inner = root.join("outer/inner");
         fs::create_dir(&outer).unwrap();
         fs::set_permissions(&outer, Permissions::from_mode(0o700)).unwrap();
         fill(&inner, 0o755);

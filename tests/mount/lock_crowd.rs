@@ -21,9 +21,9 @@ const TAKEN: usize = 800;
 /// Threads that want the lock, each through its own open file: half of them with `flock`, half with a record
 /// lock on a range of bytes.
 const CROWD: usize = 300;
-/// Number of waiters that still fit. A file may have 1,024 locks and waiters in all (docs/limits.md). One
-/// place is reserved for splitting a lock. The test holds the two locks that the threads wait for, and
-/// `TAKEN` others.
+/// Number of waiters that still fit. A file may have 1,024 locks and waiters in all
+/// (docs/internals/limits.md). One place is reserved for splitting a lock. The test holds the two locks that
+/// the threads wait for, and `TAKEN` others.
 const ROOM: usize = 1024 - 3 - TAKEN;
 /// How long the test waits for each stage. On a busy machine, hundreds of requests can take minutes.
 const PATIENCE: Duration = Duration::from_secs(4 * LONG.as_secs());
@@ -82,7 +82,8 @@ impl Crowd {
 /// Writes, renames and other locks on one mount are visible on the other.
 fn others_go_on(dirs: &[std::path::PathBuf; 2]) {
     for round in 0..10 {
-        let (one, other) = (&dirs[round % 2], &dirs[1 - round % 2]);
+        let one = &dirs[round % 2];
+        let other = &dirs[1 - round % 2];
         let name = format!("f{round}");
         let bytes = vec![u8::try_from(round).unwrap(); 3000];
         fs::write(one.join(&name), &bytes).unwrap();
@@ -106,7 +107,8 @@ async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_wa
         return;
     }
     let share = Share::new().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     fs::write(a.path("lock"), b"").unwrap();
     let held = open(&a.path("lock"));
     held.lock().unwrap();
@@ -137,7 +139,8 @@ async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_wa
         })
         .collect();
     until_within(PATIENCE, "all to wait or to be refused", async || {
-        let (waiting, refused) = (in_flight(&a) + in_flight(&b), crowd.refused.load(SeqCst));
+        let waiting = in_flight(&a) + in_flight(&b);
+        let refused = crowd.refused.load(SeqCst);
         if (waiting, refused) == (ROOM, CROWD + 1 - ROOM) {
             Ok(())
         } else {

@@ -170,6 +170,9 @@ fn flock(locks: &mut OfInode, id: u64, file: &File, want: Want) -> bool {
     assert_eq!(taken, wanted, "flock {want:?} by {id}: {locks:?}");
     if taken {
         locks.whole.insert(who, write);
+    } else {
+        // A refused upgrade costs the shared lock.
+        locks.whole.remove(&who);
     }
     taken
 }

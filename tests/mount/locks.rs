@@ -47,7 +47,8 @@ async fn a_lock_of_a_closed_file_is_free() {
     fs::write(&path, b"").unwrap();
     blocking(move || {
         for turn in 0..60 {
-            let (first, second) = (open(&path), open(&path));
+            let first = open(&path);
+            let second = open(&path);
             if turn % 2 == 0 {
                 first.lock().unwrap();
                 drop(first);
@@ -71,7 +72,8 @@ async fn waiters_do_not_delay_other_calls() {
         return;
     }
     let share = Share::new().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     fs::write(a.path("lock"), b"").unwrap();
     fs::write(a.path("count"), b"0").unwrap();
     let held = open(&a.path("lock"));
@@ -95,7 +97,8 @@ async fn waiters_do_not_delay_other_calls() {
     let dirs = [a.dir.clone(), b.dir.clone()];
     blocking(move || {
         for round in 0..30 {
-            let (one, other) = (&dirs[round % 2], &dirs[1 - round % 2]);
+            let one = &dirs[round % 2];
+            let other = &dirs[1 - round % 2];
             let name = format!("f{round}");
             let bytes = vec![u8::try_from(round).unwrap(); 50_000];
             fs::write(one.join(&name), &bytes).unwrap();
@@ -130,7 +133,8 @@ async fn a_waiter_can_be_killed() {
         return;
     }
     let share = Share::new().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     fs::write(a.path("lock"), b"").unwrap();
     let held = open(&a.path("lock"));
     held.lock().unwrap();
@@ -159,7 +163,8 @@ async fn a_dead_mount_holds_nothing() {
     let b = Mount::start(&cluster, "b", &[]).await;
     fs::write(a.path("flock"), b"").unwrap();
     fs::write(a.path("record"), b"").unwrap();
-    let (whole, record) = (open(&a.path("flock")), open(&a.path("record")));
+    let whole = open(&a.path("flock"));
+    let record = open(&a.path("record"));
     whole.lock().unwrap();
     fcntl_lock(&record, FlockOperation::LockExclusive).unwrap();
     let waiters = ["flock", "record"].map(|name| {

@@ -162,9 +162,11 @@ async fn a_mapping_is_up_to_date_after_lock_fsync_or_open() {
         return;
     }
     let share = Share::new().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     fs::write(a.path("f"), [0; 2 * PAGE]).unwrap();
-    let (writer, reader) = (open(&a.path("f")), open(&b.path("f")));
+    let writer = open(&a.path("f"));
+    let reader = open(&b.path("f"));
     let path = b.path("f");
     let (writer, reader, mapping) = blocking(move || {
         let mapping = Mapping::new(&reader, 2 * PAGE);
@@ -233,7 +235,8 @@ async fn writes_through_a_mapping_under_a_lock_are_not_lost() {
         return;
     }
     let share = Share::new().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     // One file for each kind of lock, because `flock` and record locks do not see each other.
     let files = [("flock", true), ("record", false)];
     let mut counting = Vec::new();
@@ -312,14 +315,18 @@ async fn nothing_is_lost_when_a_mapping_and_write_calls_change_a_page_at_the_sam
     }
     let share = Share::new().await;
     let mount = share.mount("m", &[]).await;
-    let (path, len) = (mount.path("f"), rounds(1) * 400 * PAGE);
+    let path = mount.path("f");
+    let len = rounds(1) * 400 * PAGE;
     blocking(move || {
         File::create(&path).unwrap().set_len(len as u64).unwrap();
-        let (file, together) = (open(&path), std::sync::Barrier::new(THREADS));
+        let file = open(&path);
+        let together = std::sync::Barrier::new(THREADS);
         let words = |thread: usize| (thread * 8..len).step_by(PAGE);
         let mappings: Vec<Mapping> = std::thread::scope(|scope| {
             let start = |thread| {
-                let (file, together, mapping) = (&file, &together, Mapping::new(&file, len));
+                let together = &together;
+                let mapping = Mapping::new(&file, len);
+                let file = &file;
                 scope.spawn(move || {
                     for at in words(thread) {
                         together.wait();

@@ -1,9 +1,9 @@
 //! Tests with real mounts of a real cluster: what programs see, what other mounts see, and what remains after
 //! a crash.
 //!
-//! `docs/consistency.md` says what mounts guarantee; each file here tries to break a part of it. The tests
-//! need root and `/dev/fuse`; without them they say so and pass. `POHMELFS_STEPS=10000` makes the random
-//! tests longer.
+//! `docs/reference/consistency.md` says what mounts guarantee; each file here tries to break a part of it.
+//! The tests need root and `/dev/fuse`; without them they say so and pass. `POHMELFS_STEPS=10000` makes the
+//! random tests longer.
 //! Holds: no test asserts how long something takes.
 
 mod access_times;
@@ -16,6 +16,7 @@ mod capabilities;
 mod copies;
 mod crash;
 mod csi;
+mod database_limits;
 mod dir_cookies;
 mod exact_data;
 mod fences;
@@ -30,6 +31,7 @@ mod listing;
 mod lock_crowd;
 mod lock_model;
 mod locks;
+mod mapped_limits;
 mod mappings;
 mod notify;
 mod one_filesystem;

@@ -109,7 +109,8 @@ async fn a_file_survives_being_copied_and_moved_onto_itself() {
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Place::new(&cluster, name));
     assert_eq!(mount(&cluster, &a, "").await, "");
     assert_eq!(mount(&cluster, &b, "").await, "");
-    let (here, there) = (a.0.join("file"), b.0.join("file"));
+    let here = a.0.join("file");
+    let there = b.0.join("file");
     fs::write(&here, "precious").unwrap();
     for command in ["cp", "mv"] {
         let refused = run(command, &[&here, &there]).await;

@@ -119,12 +119,14 @@ async fn an_overlay_keeps_its_upper_layer_on_a_mount() {
         return;
     }
     let share = Share::new().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     // Another user must be able to reach the overlay, because this test also writes as that user.
     fs::set_permissions(share.root(), fs::Permissions::from_mode(0o755)).unwrap();
     let merged = share.root().join("merged");
     fs::create_dir(&merged).unwrap();
-    let (here, there) = (a.dir.clone(), b.dir.clone());
+    let here = a.dir.clone();
+    let there = b.dir.clone();
     blocking(move || {
         fill(&here);
         let overlay = Overlay::mount(&here, &["new", "old"], &merged);

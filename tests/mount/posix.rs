@@ -27,7 +27,8 @@ fn names(a: &Path, b: &Path) {
 }
 
 fn attributes(a: &Path, b: &Path) {
-    let (here, there) = (a.join("one"), b.join("one"));
+    let here = a.join("one");
+    let there = b.join("one");
     std::os::unix::fs::chown(&here, Some(4711), Some(4712)).unwrap();
     let at = |nsec| Timespec { tv_sec: 1_700_000_000, tv_nsec: nsec };
     let times = Timestamps { last_access: at(123_456_789), last_modification: at(987_654_321) };
@@ -45,7 +46,8 @@ fn attributes(a: &Path, b: &Path) {
     assert_eq!(setxattr(&there, "user.taste", b"red", XattrFlags::REPLACE), Err(Errno::NODATA));
 
     // As generic/486 of xfstests, replace a short value by the longest one.
-    let (long, mut read) = (Vec::from_iter((0..251).cycle().take(64 << 10)), vec![0_u8; 64 << 10]);
+    let long = Vec::from_iter((0..251).cycle().take(64 << 10));
+    let mut read = vec![0_u8; 64 << 10];
     setxattr(&there, "user.colour", &long, XattrFlags::REPLACE).unwrap();
     assert_eq!(getxattr(&here, "user.colour", &mut read[..]), Ok(long.len()));
     assert!(read == long);
@@ -132,8 +134,10 @@ async fn less_common_calls_work_as_on_linux() {
     let share = Share::new().await;
     // Other users must be able to reach the mounts, because this test also reads as them.
     fs::set_permissions(share.root(), fs::Permissions::from_mode(0o755)).unwrap();
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
-    let (root_a, root_b) = (a.dir.clone(), b.dir.clone());
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
+    let root_a = a.dir.clone();
+    let root_b = b.dir.clone();
     blocking(move || {
         names(&root_a, &root_b);
         attributes(&root_a, &root_b);

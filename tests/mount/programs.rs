@@ -21,7 +21,8 @@ impl Steps {
     fn run(&self, command: &mut Command) -> String {
         self.0.fetch_add(1, Relaxed);
         let out = command.stdin(Stdio::null()).output().unwrap();
-        let (text, said) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+        let text = String::from_utf8_lossy(&out.stdout);
+        let said = String::from_utf8_lossy(&out.stderr);
         assert!(out.status.success(), "{command:?}: {}\n{text}\n{said}", out.status);
         self.0.fetch_add(1, Relaxed);
         text.into_owned()
@@ -50,7 +51,8 @@ fn git(dir: &Path, steps: &Steps) {
         command.args(["-c", "user.name=n", "-c", "user.email=n@example.org", "-c", "gc.auto=0"]);
         steps.run(command.arg("-C").arg(at).args(arguments))
     };
-    let (source, copy) = (dir.join("source"), dir.join("copy"));
+    let source = dir.join("source");
+    let copy = dir.join("copy");
     fs::create_dir(&source).unwrap();
     run(&source, &["init", "--quiet", "--initial-branch=main"]);
     for commit in 0..3 {

@@ -21,7 +21,9 @@ fn race<T: Send + 'static>(
     let barrier = Arc::new(Barrier::new(threads));
     let running: Vec<_> = (0..threads)
         .map(|i| {
-            let (body, barrier, root) = (body.clone(), barrier.clone(), roots[i % 2].clone());
+            let body = body.clone();
+            let barrier = barrier.clone();
+            let root = roots[i % 2].clone();
             std::thread::spawn(move || {
                 barrier.wait();
                 body(i, root)
@@ -79,7 +81,8 @@ fn appends(roots: &[PathBuf; 2]) {
         for line in text.lines() {
             let words: Vec<&str> =
                 line.strip_prefix('<').unwrap().strip_suffix('>').unwrap().split(' ').collect();
-            let (who, i): (usize, usize) = (words[0].parse().unwrap(), words[1].parse().unwrap());
+            let who: usize = words[0].parse().unwrap();
+            let i: usize = words[1].parse().unwrap();
             assert_eq!(words[2].len(), if i.is_multiple_of(8) { 5000 } else { 20 });
             assert!(seen.insert((who, i)), "twice: {who} {i}");
             assert!(last[who].is_none_or(|l| l < i), "out of order: {who} {i}");
@@ -95,7 +98,8 @@ async fn one_creator_wins_and_no_append_is_lost() {
         return;
     }
     let share = Share::writing_through().await;
-    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
+    let a = share.mount("a", &[]).await;
+    let b = share.mount("b", &[]).await;
     let roots = [a.dir.clone(), b.dir.clone()];
     blocking(move || {
         exclusive_creates(&roots);

@@ -1,8 +1,8 @@
 //! Random reads and writes of every kind on two mounts, compared with the same calls on a local disk.
 //!
 //! Several threads work at once: each first on a file of its own, then on its own pages of a common file.
-//! Each call goes to either mount. A thread follows `docs/consistency.md`: it uses a mapping under a lock,
-//! and calls `fstat` before an asynchronous read or `sendfile`.
+//! Each call goes to either mount. A thread follows `docs/reference/consistency.md`: it uses a mapping under
+//! a lock, and calls `fstat` before an asynchronous read or `sendfile`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
@@ -73,7 +73,8 @@ impl Worker {
     }
 
     fn step(&mut self, number: u32) {
-        let (side, len) = (self.rng.random_range(0..2), len_of(&self.disk));
+        let side = self.rng.random_range(0..2);
+        let len = len_of(&self.disk);
         let kind = self.rng.random_range(if self.share.is_some() { 0..11 } else { 0..15 });
         let is_mapped = (8..11).contains(&kind);
         let all = self.share.clone().unwrap_or(0..if is_mapped { len } else { LEN_MAX });
@@ -83,7 +84,8 @@ impl Worker {
         let range = self.range(&all);
         let mut bytes = vec![0; range.len()];
         self.rng.fill(&mut bytes[..]);
-        let (side, what) = (&self.sides[side], format!("step {number}: {kind} at {range:?} through {side}"));
+        let what = format!("step {number}: {kind} at {range:?} through {side}");
+        let side = &self.sides[side];
         // Before Linux 6.6, a read beside other calls is exact only under a lock.
         let lock = (is_mapped || self.share.is_some()).then_some(all.start as u64..all.end as u64);
         lock.iter().for_each(|all| set_waiting(&side.plain, Family::OpenFile, Want::Write, all).unwrap());
@@ -100,7 +102,8 @@ impl Worker {
 
 /// One read or write. Returns the bytes of a read.
 fn transfer(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[u8]) -> Option<Vec<u8>> {
-    let (at, variant) = (range.start as u64, usize::from(bytes[0]) % 4);
+    let at = range.start as u64;
+    let variant = usize::from(bytes[0]) % 4;
     match kind {
         0 => side.plain.write_all_at(bytes, at).unwrap(),
         1 => side.direct.write_all_at(bytes, at).unwrap(),
@@ -127,7 +130,9 @@ fn transfer(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[
         }
         6 => {
             assert_eq!(len_of(&side.plain), len_of(disk));
-            let (mut copy, mut from, mut seen) = (tempfile::NamedTempFile::new().unwrap(), at, Vec::new());
+            let mut copy = tempfile::NamedTempFile::new().unwrap();
+            let mut from = at;
+            let mut seen = Vec::new();
             let left = |from: u64| range.end - usize::try_from(from).unwrap();
             while let len @ 1.. = left(from)
                 && rustix::fs::sendfile(&copy, &side.plain, Some(&mut from), len).unwrap() > 0
@@ -157,7 +162,8 @@ fn transfer(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[
 
 /// One call that sets or raises the size.
 fn resize(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[u8]) {
-    let (at, len) = (range.start as u64, len_of(disk));
+    let at = range.start as u64;
+    let len = len_of(disk);
     match kind {
         11 => [&side.plain, disk].iter().for_each(|file| file.set_len(at).unwrap()),
         12 => [&side.plain, disk]
@@ -178,7 +184,8 @@ fn resize(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[u8
 
 /// Works on the file `name`, which all three directories have. The last one is on the local disk.
 fn work([a, b, disk]: [&Path; 3], name: &str, share: Option<Range<usize>>, seed: u64) {
-    let (sides, disk) = ([a, b].map(|dir| Side::new(dir.join(name))), open(&disk.join(name)));
+    let sides = [a, b].map(|dir| Side::new(dir.join(name)));
+    let disk = open(&disk.join(name));
     let mut worker = Worker { sides, disk, share, rng: StdRng::seed_from_u64(seed) };
     (0..steps() / 3).for_each(|number| worker.step(number));
 }
@@ -199,7 +206,8 @@ async fn run(flags: &[&str]) {
         return;
     }
     let (cluster, a, b) = two_machines(flags).await;
-    let (dirs, seed) = ([a.dir.clone(), b.dir.clone(), cluster.root().join("disk")], seed());
+    let dirs = [a.dir.clone(), b.dir.clone(), cluster.root().join("disk")];
+    let seed = seed();
     blocking(move || {
         let dirs = dirs.each_ref().map(PathBuf::as_path);
         fs::create_dir(dirs[2]).unwrap();

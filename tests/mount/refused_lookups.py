@@ -4,17 +4,18 @@ import errno
 import os
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 
 @contextmanager
-def as_owner():
+def as_owner() -> Iterator[None]:
     os.seteuid(2000)
     yield
     os.seteuid(0)
 
 
-def refused(expected, call, *args):
+def refused(expected: list[int], call: Callable[..., object], *args: object) -> None:
     try:
         call(*args)
     except OSError as error:

@@ -15,6 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from pykit.waiting import until
+
 PROGRAM = os.environ["P"]
 children: list[subprocess.Popen[bytes]] = []
 
@@ -36,13 +38,6 @@ def refusal(*words: str) -> str:
 
 def stats(directory: str = "m") -> Any:
     return json.loads(pohmelfs("stats", "--json", directory))
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 def is_free(path: str, lock: Callable[[int, int], object]) -> bool:
@@ -82,7 +77,7 @@ def replace_under_load() -> None:
     with ThreadPoolExecutor() as pool:
         churned, verified = pool.submit(churn, stop), pool.submit(verify, stop)
         try:
-            until(lambda: os.path.exists("m/v.1.0") or verified.done())
+            until("the first file of fio", lambda: os.path.exists("m/v.1.0") or verified.done())
             usual = 4 if "POHMELFS_FULL" in os.environ else 2
             for _ in range(int(os.environ.get("POHMELFS_REPLACEMENTS", usual))):
                 pohmelfs("mount", "--replace", "m")
@@ -121,7 +116,7 @@ def load(options: str) -> None:
     pages = mmap.mmap(mapped, 4096)
     waiter = start("flock", "../flock", "touch", "granted", cwd="m/work")
     impatient = start("flock", "m/flock", "false")
-    until(lambda: stats()["in_flight"] >= 2)
+    until("two calls in flight", lambda: stats()["in_flight"] >= 2)
     pages[:5] = b"dirty"
     os.write(unsynced, b"before")
 
@@ -141,7 +136,7 @@ def load(options: str) -> None:
         os.close(descriptor)
     assert waiter.wait(60) == 0 and os.path.exists("n/work/granted")
     assert is_free("n/record", fcntl.lockf)
-    until(lambda: stats()["open_files"] == 0)
+    until("all files to close", lambda: stats()["open_files"] == 0)
     pohmelfs("umount", "m")
     assert "ERROR" not in Path("log").read_text()
 
@@ -165,14 +160,15 @@ def replace_by(code: str) -> str:
 def failures() -> None:
     assert "not a mount" in refusal("mount", "--replace", "m")
     foreground = start(PROGRAM, "mount", "--foreground", "--log-file=log", "m")
-    until(lambda: os.path.ismount("m"))
+    until("the mount m", lambda: os.path.ismount("m"))
     joined = start(PROGRAM, "mount", "--foreground", "n")
-    until(lambda: os.path.ismount("n"))
+    until("the mount n", lambda: os.path.ismount("n"))
     assert "cannot be used with" in refusal("mount", "--replace", "-o", "ro", "m")
     with open("m/file", "wb", buffering=0) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         waiter = start("flock", "m/file", "true")
-        late = f"os.write(0, {frame([1]) + frame(None)!r})\nwhile b'next_request' not in os.read(0, 1 << 20): pass"
+        late = f"os.write(0, {frame([1]) + frame(None)!r})\n"
+        late += "while b'next_request' not in os.read(0, 1 << 20): pass"
         for code, reason in [
             ("", "has ended"),
             (f"os.write(0, {frame([0])!r})", "too far apart"),
@@ -231,7 +227,7 @@ def crash() -> None:
     time.sleep(3)
     os.kill(pid, signal.SIGKILL)
     os.kill(int(os.environ["DATA"]), signal.SIGCONT)
-    until(lambda: "mounted anew:" in Path("log").read_text())
+    until("the new mount", lambda: "mounted anew:" in Path("log").read_text())
     assert 'files=["/lost"]' in Path("log").read_text()
     assert Path("m/part/synced").read_text() == Path("n/synced").read_text() == "safe"
     assert os.path.samefile("m/part", "n")
@@ -239,7 +235,7 @@ def crash() -> None:
 
     os.kill(stats()["pid"], signal.SIGKILL)
     subprocess.run(["umount", "-ilc", os.path.abspath("m"), os.path.abspath("n")], check=True)
-    until(lambda: "is not mounted anew" in Path("log").read_text())
+    until("the supervisor to give up", lambda: "is not mounted anew" in Path("log").read_text())
     assert not os.path.ismount("m")
 
 
@@ -282,10 +278,10 @@ def crash_recovery() -> None:
     time.sleep(2)
     os.kill(stats("homes/bob")["pid"], signal.SIGKILL)
     # A lookup that fails makes the kernel detach a submount.
-    until(lambda: fails(lambda: os.statvfs("homes/bob")))
+    until("the mount to die", lambda: fails(lambda: os.statvfs("homes/bob")))
     for inner in ["local", "ann", "memory", "lost"]:
         os.path.exists(f"homes/bob/{inner}/any")
-    until(lambda: "mounted anew:" in Path("log").read_text())
+    until("the new mount", lambda: "mounted anew:" in Path("log").read_text())
 
     assert Path("homes/ann/who").read_text() == Path("homes/bob/ann/who").read_text() == "ann"
     assert Path("homes/bob/memory/secret").read_text() == "kept"

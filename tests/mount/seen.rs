@@ -14,8 +14,10 @@ async fn writes_are_seen_without_a_sync_or_close() {
         return;
     }
     let share = Share::writing_through().await;
-    let (one, other) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
-    let (path, there) = (one.path("log"), other.path("log"));
+    let one = share.mount("a", &[]).await;
+    let other = share.mount("b", &[]).await;
+    let path = one.path("log");
+    let there = other.path("log");
     blocking(move || {
         let mut file = File::create(&path).unwrap();
         for (line, all) in [("one\n", "one\n"), ("two\n", "one\ntwo\n")] {
@@ -46,8 +48,10 @@ async fn writes_through_a_mapping_are_seen_after_msync() {
         return;
     }
     let share = Share::writing_through().await;
-    let (one, other) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
-    let (path, there) = (one.path("f"), other.path("f"));
+    let one = share.mount("a", &[]).await;
+    let other = share.mount("b", &[]).await;
+    let path = one.path("f");
+    let there = other.path("f");
     blocking(move || {
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path).unwrap();
         file.set_len(100_000).unwrap();

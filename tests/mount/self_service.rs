@@ -17,7 +17,8 @@ async fn play(stories: &[&str]) {
     keyed.cluster.at_newest_level().await;
     admin.mkdir_all("/home/ann", 0o755).await.unwrap();
     let of_ann = KeyInfo { users: KeyUsers::Only { uid: 1001, gid: 1001 }, ..key_for("/home/ann") };
-    let (whole, bound) = (keyed.place(&key(KeyRole::Admin)), keyed.place(&of_ann));
+    let whole = keyed.place(&key(KeyRole::Admin));
+    let bound = keyed.place(&of_ann);
     let _m = Mount::start_at(&whole, &keyed.cluster, "m", WRITE_BACK).await;
     let _b = Mount::start_at(&bound, &keyed.cluster, "b", &[]).await;
     let squashed = keyed.place(&KeyInfo { users: KeyUsers::SquashRoot, ..key_for("/home") });

@@ -48,7 +48,8 @@ async fn a_small_synced_write_costs_one_commit_and_no_block() {
     }
     let cluster = Cluster::of(Shape::default()).await;
     cluster.at_newest_level().await;
-    let (client, leader) = (cluster.client().await, cluster.leader().await);
+    let client = cluster.client().await;
+    let leader = cluster.leader().await;
     let commits = async || cluster.meta_status(leader).await.unwrap().1.committed;
     let ends_inline = async |path: &str| {
         let inode = client.stat(format!("/{path}")).await.unwrap().inode;

@@ -6,17 +6,19 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from threading import Event
 from typing import Any
 
+from pykit.waiting import until
+
 
 def run(words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([os.environ["PROGRAM"], *words.split(" ")], capture_output=True, text=True, check=False)
+    return subprocess.run(
+        [os.environ["PROGRAM"], *words.split(" ")], capture_output=True, text=True, check=False
+    )
 
 
 def ask(words: str) -> list[Any]:
@@ -28,14 +30,6 @@ def ask(words: str) -> list[Any]:
 def fails(words: str, why: str) -> None:
     done = run(words)
     assert done.returncode != 0 and why in done.stderr, done
-
-
-def soon(condition: Callable[[], bool]) -> None:
-    for _ in range(300):
-        if condition():
-            return
-        time.sleep(0.2)
-    assert condition()
 
 
 def commit(path: str, journal: str, returned: list[int], stop: Event) -> None:
@@ -59,14 +53,16 @@ def database(path: str, journal: str) -> None:
     with ThreadPoolExecutor() as pool:
         writer = pool.submit(commit, f"{path}/db", journal, returned, stop)
         try:
-            soon(lambda: bool(returned))
+            until("a commit", lambda: bool(returned))
             for number in range(50):
                 wanted = len(returned)
                 ask(f"snapshot create /{journal} {number} --strict")
                 shutil.copytree(f"b/{journal}/.snapshot/{number}", "copy")
                 with closing(sqlite3.connect("copy/db")) as db:
                     assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)], number
-                    assert db.execute("SELECT count(*) FROM t WHERE id <= ?", [wanted]).fetchone() == (wanted,)
+                    assert db.execute("SELECT count(*) FROM t WHERE id <= ?", [wanted]).fetchone() == (
+                        wanted,
+                    )
                 shutil.rmtree("copy")
         finally:
             stop.set()
@@ -92,7 +88,7 @@ def open_files() -> None:
             file.write(b"later")
         assert Path(f"b/open/.snapshot/{mount}/deep/{mount}").read_bytes() == b"x" * 100_000
     shutil.rmtree("b/open")
-    soon(lambda: ask("snapshot ls /open")[1]["kept_bytes"] >= 200_000)
+    until("the kept bytes", lambda: ask("snapshot ls /open")[1]["kept_bytes"] >= 200_000)
 
 
 def scheduled() -> list[str]:
@@ -104,15 +100,18 @@ def schedules() -> None:
     Path("b/timed/below/file").write_text("old")
     ask("snapshot schedule /timed --daily 3")
     assert len(ask("snapshot schedule /timed --every 1s --keep 2")[0]["periods"]) == 2
-    soon(lambda: len(scheduled()) > 0)
+    until("a scheduled snapshot", lambda: len(scheduled()) > 0)
     used = scheduled()[-1]
     with Path(f"a/timed/below/.snapshot/{used}/file").open() as file:
-        soon(lambda: scheduled()[-1] > used)
+        until("a later snapshot", lambda: scheduled()[-1] > used)
         later = scheduled()[-1]
-        soon(lambda: later not in scheduled())
+        until("the later snapshot to expire", lambda: later not in scheduled())
         assert used in scheduled() and file.read() == "old"
-    soon(lambda: used not in scheduled())
-    soon(lambda: len(found := ask("snapshot ls /timed")) == 3 and found[2]["number"] > found[0]["number"] + 2)
+    until("the used snapshot to expire", lambda: used not in scheduled())
+    until(
+        "the schedule to rotate",
+        lambda: len(found := ask("snapshot ls /timed")) == 3 and found[2]["number"] > found[0]["number"] + 2,
+    )
     assert ask("snapshot schedule /timed --off") == []
     daily = "/timed@" + ask("snapshot ls /timed")[0]["name"]
     assert "@daily-" in daily

@@ -1,12 +1,11 @@
 //! Snapshots have all that had returned on real mounts, and leave nothing behind. Most stories are in
 //! `snapshots.py`.
 
-use std::process::Command;
-
-use pohmelfs::ClientOptions;
+use pohmelfs_base::types::{OpenSession, SessionId, Update, UpdateReply};
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::node::program_path;
+use pohmelfs_kit::raw::{Stubborn, request};
 
 use super::write_back::{WRITE_BACK, WRITE_THROUGH};
 
@@ -15,23 +14,26 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 1).await;
+    let cluster = Cluster::keyless(1, 1).await;
     cluster.at_newest_level().await;
-    let (mut a, mut b) =
-        (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", WRITE_THROUGH).await);
-    let mut script = Command::new("python3");
+    let mut a = Mount::start(&cluster, "a", WRITE_BACK).await;
+    let mut b = Mount::start(&cluster, "b", WRITE_THROUGH).await;
+    let mut script = crate::python();
     script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mount/snapshots.py"));
     script.args(["databases", "open_files", "schedules", "bad_input"]).current_dir(cluster.root());
     script.env("PROGRAM", program_path()).envs(cluster.variables());
     assert!(blocking(move || script.status().unwrap()).await.success());
 
     let client = cluster.client().await;
-    // The cluster knows no more than this of a mount of the first release.
+    // A mount of the first release opens a session with such a label, and declares no kind.
     let label = "mount /old on host";
-    let older = cluster.client_with(ClientOptions { label: label.into(), ..ClientOptions::default() }).await;
+    let opening = Update::OpenSession(OpenSession { ttl_ms: 60_000, label: label.into() });
+    let mut older = Stubborn::new(vec![cluster.addresses()[0].to_string()], 0);
+    let opened = older.update(&request(SessionId(0), 0, 0, opening)).await;
+    let Ok(UpdateReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
     let named = client.create_snapshot("/", "beside an older mount").await.unwrap().silent;
     assert!(matches!(&named[..], [only] if only.ends_with(label)), "{named:?}");
-    older.close().await;
+    older.update(&request(session, 1, 1, Update::CloseSession)).await.unwrap();
     a.terminate().await;
     b.pause();
     assert_eq!(

@@ -22,7 +22,8 @@ const BUSY_MAX: Duration = Duration::from_secs(1);
 fn is_old_after(change: impl FnOnce(), is_old: impl Fn() -> bool + Sync) -> bool {
     let mut processor = CpuSet::new();
     processor.set(sched_getcpu());
-    let (changed, began) = (AtomicBool::new(false), Instant::now());
+    let changed = AtomicBool::new(false);
+    let began = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             sched_setaffinity(None, &processor).unwrap();
@@ -56,9 +57,11 @@ async fn a_starved_caller_sees_no_old_mode_and_no_old_name() {
     // After a change, the kernel caches nothing from that directory for a while. So each try has its own.
     let names: Vec<String> = (0..2 * rounds(20)).map(|n| format!("{n}/d")).collect();
     names.iter().for_each(|name| fs::create_dir_all(b.path(name).join("sub")).unwrap());
-    let (mut old_modes, mut old_names) = (0, 0);
+    let mut old_modes = 0;
+    let mut old_names = 0;
     for (n, name) in names.iter().enumerate() {
-        let (dir, there) = (File::open(a.path(name)).unwrap(), b.path(name));
+        let dir = File::open(a.path(name)).unwrap();
+        let there = b.path(name);
         if n % 2 == 0 {
             let chmod = || fs::set_permissions(there, Permissions::from_mode(0o711)).unwrap();
             old_modes += u32::from(is_old_after(chmod, || dir.metadata().unwrap().mode() & 0o777 != 0o711));
@@ -111,7 +114,8 @@ async fn a_change_voids_an_answer_on_its_way_but_none_that_was_taken() {
     // Some kernels ask for a directory's attributes after each change in it, so compare two runs.
     let getattrs = || stats(&cluster, &a).ops.iter().find(|op| op.name == "getattr").unwrap().count;
     let requests_of_renames = |meanwhile: &dyn Fn()| {
-        let (dir, before) = (tempfile::tempdir_in(a.path("0")).unwrap(), getattrs());
+        let dir = tempfile::tempdir_in(a.path("0")).unwrap();
+        let before = getattrs();
         let open = File::open(&dir).unwrap();
         File::create(dir.path().join("0")).unwrap();
         meanwhile();

@@ -48,7 +48,8 @@ async fn a_steady_reader_sees_the_change_of_another_mount_at_once() {
     // The first reader has leases, the second one holds the files.
     for (name, options) in [("leases", &[][..]), ("holder", WRITE_BACK)] {
         let reader = Mount::start(&cluster, name, options).await;
-        let (here, there) = (reader.path(name), writer.path(name));
+        let here = reader.path(name);
+        let there = writer.path(name);
         blocking(move || {
             fill(&here, 0o644);
             assert_eq!(read_steadily(&here), 0o644);

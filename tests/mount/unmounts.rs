@@ -36,7 +36,7 @@ pub(super) async fn script(cluster: &Cluster, text: &str) {
     command.args(["--mount", "bash", "-exc", &format!("{PRELUDE}{text}")]).current_dir(cluster.root());
     command.env("P", program().get_program()).env("POHMELFS_CLUSTER", &cluster.meta()[0].address);
     command.env("META", cluster.meta()[0].process_id().to_string()).env_remove("POHMELFS_KEY");
-    command.env("SOURCES", env!("CARGO_MANIFEST_DIR"));
+    command.env("SOURCES", env!("CARGO_MANIFEST_DIR")).env("PYTHONPATH", crate::PYTHON_PATH);
     command.env("DATA", cluster.data()[0].process_id().to_string());
     let output = blocking(move || command.output().unwrap()).await;
     let log = fs::read_to_string(cluster.root().join("log")).unwrap_or_default();

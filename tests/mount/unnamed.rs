@@ -69,7 +69,8 @@ async fn a_file_without_a_name_is_linked_or_freed() {
     let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
     let mut a = Mount::start(&cluster, "a", &[]).await;
     let b = Mount::start(&cluster, "b", &[]).await;
-    let (root_a, root_b) = (a.dir.clone(), b.dir.clone());
+    let root_a = a.dir.clone();
+    let root_b = b.dir.clone();
     blocking(move || story(&root_a, &root_b)).await;
     let client = cluster.client().await;
     let gone = async || {

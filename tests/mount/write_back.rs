@@ -64,7 +64,8 @@ async fn a_killed_holder_loses_only_its_last_changes_and_nothing_synced() {
     cluster.at_newest_level().await;
     let mut a = Mount::start(&cluster, "a", &[]).await;
     let b = Mount::start(&cluster, "b", WRITE_THROUGH).await;
-    let (root, done) = (a.path("tree"), Arc::new([AtomicU32::new(0), AtomicU32::new(0)]));
+    let root = a.path("tree");
+    let done = Arc::new([AtomicU32::new(0), AtomicU32::new(0)]);
     let unpacking = tokio::task::spawn_blocking({
         let done = done.clone();
         move || {
@@ -81,7 +82,9 @@ async fn a_killed_holder_loses_only_its_last_changes_and_nothing_synced() {
     let before = stats(&cluster, &a);
     a.kill_program();
     unpacking.await.unwrap();
-    let (made, synced, root) = (done[0].load(SeqCst), done[1].load(SeqCst), b.path("tree"));
+    let made = done[0].load(SeqCst);
+    let synced = done[1].load(SeqCst);
+    let root = b.path("tree");
     let whole = blocking(move || whole_prefix(&root, made)).await;
     println!("{made} made, {synced} synced, {whole} whole");
     assert!(synced >= 200 && whole >= synced);
@@ -105,7 +108,8 @@ async fn delegated_dir(cluster: &Cluster, mount: &Mount, name: &str) -> PathBuf 
     let mut tries = 0;
     until("a delegated directory", async || {
         tries += 1;
-        let (name, before) = (PathBuf::from(format!("{name}-{tries}")), stats(cluster, mount).logged_changes);
+        let name = PathBuf::from(format!("{name}-{tries}"));
+        let before = stats(cluster, mount).logged_changes;
         unpack(&mount.path(&name), 0).unwrap().sync_all().unwrap();
         if stats(cluster, mount).logged_changes > before { Ok(name) } else { Err("nothing is logged".into()) }
     })
@@ -120,8 +124,8 @@ async fn a_stopped_holder_returns_no_stale_data_and_keeps_its_closed_files() {
     }
     let mut cluster = Cluster::of(Shape::default().with_short_sessions()).await;
     cluster.at_newest_level().await;
-    let (a, b) =
-        (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", WRITE_THROUGH).await);
+    let a = Mount::start(&cluster, "a", WRITE_BACK).await;
+    let b = Mount::start(&cluster, "b", WRITE_THROUGH).await;
     let dir = delegated_dir(&cluster, &a, "stopped").await.join("0");
     let open = File::open(a.path(&dir)).unwrap();
     // The close returns without the data servers. But the batch that publishes the write must wait for them,

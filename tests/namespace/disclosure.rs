@@ -22,13 +22,15 @@ fn plant(dice: &mut StdRng) -> (World, Vec<InodeId>) {
     // With few bits, a lookup reads the slots of other names.
     let mut world = World::new(*[2, 63].choose(dice).unwrap());
     (2..=Level::NEWEST.0).for_each(|level| drop(world.command(Op::RaiseLevel(Level(level))).unwrap()));
-    let (mut dirs, mut all) = (vec![ROOT_INODE], vec![ROOT_INODE]);
+    let mut dirs = vec![ROOT_INODE];
+    let mut all = vec![ROOT_INODE];
     let mut run = |update| world.update(&Cred::root(), update).unwrap();
     while let Some(parent) = dirs.pop() {
         for text in [UNKNOWN].into_iter().chain(NAMES) {
             let (kind, content) =
                 if all.len() < 9 && dice.random() { (FileKind::Dir, "") } else { (FileKind::File, "text") };
-            let (name, content) = (name(text), content.into());
+            let name = name(text);
+            let content = content.into();
             let make = MakeNode { parent, name, kind, mode: 0, umask: 0, rdev: 0, content, exclusive: true };
             let UpdateReply::Made { attr: Attr { inode, .. }, .. } = run(Update::Make(make)) else {
                 panic!()
@@ -79,7 +81,7 @@ impl Asker {
     /// What the key's users learn by sending the query itself.
     fn answers(&self, asked: &Query) -> Vec<QueryReply> {
         let verdict = judge(&self.world.view, &self.key, &[asked.uses().unwrap()], &self.reached).unwrap();
-        let users = self.users.iter().filter(|_| verdict == Verdict::Allowed);
+        let users = if verdict == Verdict::Allowed { self.users.iter() } else { Default::default() };
         users.filter_map(|cred| self.world.ask(cred, asked).ok()).collect()
     }
 
@@ -118,7 +120,8 @@ impl Asker {
 
 #[test]
 fn records_tell_users_no_more_than_their_queries() {
-    let (mut shown, mut withheld) = (0, 0);
+    let mut shown = 0;
+    let mut withheld = 0;
     for (seed, users) in
         (0..60).zip([KeyUsers::SquashRoot, KeyUsers::Only { uid: 1, gid: 1 }].into_iter().cycle())
     {
@@ -160,7 +163,8 @@ fn records_show_users_neither_the_counters_of_the_cluster_nor_earlier_holders() 
     let shown = |world: &World| {
         [KeyUsers::SquashRoot, KeyUsers::Any].map(|users| {
             let key = KeyInfo { users, ..KeyInfo::new(KeySerial(1), String::new(), KeyRole::Client) };
-            let (recorder, reached) = (Recorder::new(&world.view), BTreeSet::new());
+            let recorder = Recorder::new(&world.view);
+            let reached = BTreeSet::new();
             query(&recorder, &Cred::root(), &asked[0]).unwrap().unwrap();
             let mut tenancy = Tenancy::new(&world.view, &key, &reached).unwrap();
             let mut leased = recorder.finish();
@@ -187,7 +191,9 @@ fn users_turn_no_ctime_back() {
     let users = KeyUsers::Only { uid: 1, gid: 1 };
     let key = KeyInfo { users, ..KeyInfo::new(KeySerial(1), String::new(), KeyRole::Client) };
     for (is_resent, renames) in [(false, false), (false, true), (true, false), (true, true)] {
-        let (mut world, root, cred) = (World::new(63), Cred::root(), users.map(&Cred::root()));
+        let mut world = World::new(63);
+        let root = Cred::root();
+        let cred = users.map(&Cred::root());
         (2..=Level::NEWEST.0).for_each(|level| drop(world.command(Op::RaiseLevel(Level(level))).unwrap()));
         let chown = |inode| {
             Update::SetAttrs(SetAttrs {
@@ -198,7 +204,8 @@ fn users_turn_no_ctime_back() {
         };
         let mut parent = ROOT_INODE;
         let before = [FileKind::Dir, FileKind::File].map(|kind| {
-            let (name, content) = (name("a"), "".into());
+            let name = name("a");
+            let content = "".into();
             let make =
                 MakeNode { parent, name, kind, mode: 0o700, umask: 0, rdev: 0, content, exclusive: true };
             let Ok(UpdateReply::Made { attr, .. }) = world.update(&root, Update::Make(make)) else {
@@ -208,15 +215,20 @@ fn users_turn_no_ctime_back() {
             world.update(&root, chown(attr.inode)).unwrap();
             world.attr(attr.inode).unwrap()
         });
-        let (dir, file, version) = (before[0].inode, before[1].inode, before[1].version);
+        let dir = before[0].inode;
+        let file = before[1].inode;
+        let version = before[1].version;
         let take = OwnerUpdate::Take { grant: GRANT, inodes: vec![dir, file], id_count: 0 };
         world.update(&cred, Update::Owner(take)).unwrap();
         let rename = |from, to| {
-            let (from_name, to_name, mode) = (name(from), name(to), RenameMode::Replace);
+            let from_name = name(from);
+            let to_name = name(to);
+            let mode = RenameMode::Replace;
             Update::Rename(Rename { from_parent: dir, from_name, to_parent: dir, to_name, mode })
         };
         let steps = if renames { [rename("a", "b"), rename("b", "c")] } else { [chown(file), chown(file)] };
-        let (steps, at) = (steps.map(|step| bytes::Bytes::from(codec::encode(&step).unwrap())), Timestamp(1));
+        let steps = steps.map(|step| bytes::Bytes::from(codec::encode(&step).unwrap()));
+        let at = Timestamp(1);
         let mut update = if is_resent {
             world.update(&cred, Update::CloseSession).unwrap();
             world.command(open_session()).unwrap();

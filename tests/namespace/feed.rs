@@ -15,7 +15,8 @@ fn send(world: &mut World, update: Update) -> UpdateReply {
 }
 
 fn make(world: &mut World, parent: InodeId, text: &str, kind: FileKind) -> InodeId {
-    let (name, content) = (name(text), bytes::Bytes::new());
+    let name = name(text);
+    let content = bytes::Bytes::new();
     let make = MakeNode { parent, name, kind, mode: 0o755, umask: 0, rdev: 0, content, exclusive: true };
     let UpdateReply::Made { attr, .. } = send(world, Update::Make(make)) else { panic!("{text}") };
     attr.inode
@@ -32,7 +33,8 @@ fn ask_with(
     dir: InodeId,
     since: Option<Cursor>,
 ) -> FsResult<FeedAnswer> {
-    let (empty, mut backlog) = (MemoryView::default(), Backlog::default());
+    let empty = MemoryView::default();
+    let mut backlog = Backlog::default();
     let mut txn = Txn::new(&empty);
     for (index, command) in (1..).zip(&world.log) {
         apply(&mut txn, command).unwrap().unwrap();
@@ -58,7 +60,8 @@ fn watch(world: &mut World) -> Cursor {
 #[test]
 fn each_publish_counts_as_a_close_until_the_session_reports_closes() {
     let world = &mut World::new(63);
-    let (cursor, inode) = (watch(world), make(world, ROOT_INODE, "f", FileKind::File));
+    let cursor = watch(world);
+    let inode = make(world, ROOT_INODE, "f", FileKind::File);
     let extents = vec![Extent { offset: 0, len: 1, source: ExtentSource::Inline("x".into()) }];
     let publish = Update::Publish(Publish { inode, extents, grow_to: None, append: true, mtime: None });
     for owed in [vec![], vec![inode]] {
@@ -74,7 +77,8 @@ fn each_publish_counts_as_a_close_until_the_session_reports_closes() {
 #[test]
 fn a_mark_lasts_an_hour_and_a_later_one_does_not_hide_the_gap() {
     let world = &mut World::new(63);
-    let (cursor, dir) = (watch(world), make(world, ROOT_INODE, "a", FileKind::Dir));
+    let cursor = watch(world);
+    let dir = make(world, ROOT_INODE, "a", FileKind::Dir);
     let record_count = world.contents().len();
     send(world, Update::Feed(FeedUpdate::Mark(dir)));
     for _ in 0..2 {

@@ -11,7 +11,8 @@ const DIR: InodeId = InodeId(2);
 const FILE: InodeId = InodeId(3);
 
 fn make(parent: InodeId, text: &str, kind: FileKind) -> Update {
-    let (name, content) = (name(text), Default::default());
+    let name = name(text);
+    let content = Default::default();
     Update::Make(MakeNode { parent, name, kind, mode: 0o755, umask: 0, rdev: 0, content, exclusive: true })
 }
 

@@ -30,7 +30,7 @@ def expect(database: sqlite3.Connection, query: str, rows: object) -> None:
 def write(directory: Path, state: Path) -> None:
     directory.mkdir()
     databases = [sqlite3.connect(directory / mode, timeout=0) for mode in MODES]
-    for database, (mode, pragma) in zip(databases, MODES.items()):
+    for database, (mode, pragma) in zip(databases, MODES.items(), strict=True):
         expect(database, f"pragma {pragma} = {mode}", [(mode,)])
         database.executescript(
             "pragma synchronous = full; pragma wal_autocheckpoint = 20;"

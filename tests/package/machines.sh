@@ -40,7 +40,7 @@ make_root() { # DIRECTORY
     cp /usr/share/base-passwd/passwd.master "$top/etc/passwd"
     cp /usr/share/base-passwd/group.master "$top/etc/group"
     systemd-id128 new >"$top/etc/machine-id"
-    printf '127.0.0.1 localhost\n10.0.0.1 host1\n10.0.0.2 host2\n10.0.0.3 host3\n10.0.0.4 host4\n' >"$top/etc/hosts"
+    printf '127.0.0.1 localhost\n10.0.0.1 host1\n10.0.0.2 host2\n10.0.0.3 host3\n10.0.0.4 host4\n10.0.0.5 host5\n' >"$top/etc/hosts"
     echo 'hosts: files' >"$top/etc/nsswitch.conf"
     # Write a dpkg database with only the packages that pohmelfs may depend on. List the common directories as
     # theirs, so that dpkg does not delete those directories when it removes pohmelfs.
@@ -68,8 +68,8 @@ become_init() { # ROOT HOST
         /usr/lib/systemd/systemd --unit=multi-user.target
 }
 
-boot() { # NUMBER
-    local host=host$1 parent
+boot() { # NUMBER [NAME]
+    local host=${2:-host$1} parent
     [ -d "$work/$host" ] || make_root "$work/$host"
     (
         echo 0 >"$(mktemp -d -p "$cgroup")/cgroup.procs"

@@ -8,7 +8,7 @@ usage() {
     cat <<'TEXT'
 usage: tests/package/run.sh [OLDER]
 
-Follows docs/start.md as a new user would, on machines that have only a package. Then upgrades, removes and
+Sets up clusters as a new user would, on machines that have only a package. Then upgrades, removes and
 purges the package, and checks that the files of the cluster stay.
 
 With OLDER, the program or the Debian package of an earlier release, it upgrades a running cluster of that
@@ -25,24 +25,15 @@ if [ $$ != 1 ]; then
         1:*) [ -f "$1" ] || { echo "$1 is neither a program nor a package" >&2; exit 2; } ;;
         *) usage >&2; exit 2 ;;
     esac
-    skip() { echo "skipped: it needs $*"; exit 77; }
-    for tool in dpkg-deb rpmbuild apt ip tc pgrep /usr/lib/systemd/systemd; do command -v "$tool" >/dev/null || skip "$tool"; done
+    # shellcheck source=tests/package/apart.sh
+    . "$root/tests/package/apart.sh"
+    needs rpmbuild tc
     [ $# = 0 ] || /usr/bin/python3 -c 'import sqlite3' || skip "Python with sqlite3"
-    { [ -e /dev/fuse ] && [ -L /bin ] && unshare --mount --net true; } || skip "root, /dev/fuse and a merged /usr"
-    POHMELFS_BIN=${POHMELFS_BIN:-$("$root/scripts/static")}
-    export POHMELFS_BIN
-    # The packages take licence notices from the sources of the crates, and the namespaces have no network.
-    PATH=$PATH:$HOME/.cargo/bin cargo fetch --quiet --locked --manifest-path "$root/Cargo.toml" \
-        --target "$(uname -m)-unknown-linux-gnu"
-    own=$(findmnt --first-only --noheadings --types cgroup2 --output TARGET) || skip "cgroup2"
-    cgroup=$(mktemp -d -p "$own$(sed -n 's/^0:://p' /proc/self/cgroup)" pohmelfs-XXXXXX) || skip "a control group"
-    work=$(mktemp -d)
-    trap 'rmdir "$work"; find "$cgroup" -depth -type d -delete' EXIT
-    work=$work cgroup=$cgroup unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$@"
+    run_apart "$@"
     exit
 fi
 
-mount -t tmpfs -o mode=755 tmpfs "$work"
+mount -t tmpfs -o mode=755 tmpfs "${work:?}"
 # shellcheck source=tests/package/machines.sh
 . "$root/tests/package/machines.sh"
 trap 'echo "FAILED in lines $LINENO ${BASH_LINENO[*]}"; for host in "${!init_of[@]}"; do on "$host" "journalctl -n 25" || true; done' ERR
@@ -50,10 +41,10 @@ step() { printf '\n== %s (%d s so far)\n' "$*" "$SECONDS"; }
 fails() { ! on "$@"; }
 is_healthy() { [[ $(on host2 'pohmelfs status --json') == *$'\n  "health": "ok"'* ]]; }
 
-# Reads the first code block below a heading of docs/start.md into `commands`. Fails unless the block has
-# COUNT commands.
+# Reads the first code block below a heading of docs/reference/installation.md into `commands`. Fails unless
+# the block has COUNT commands.
 read_commands() { # HEADING COUNT
-    mapfile -t commands < <(sed -n "/^## $1\$/,/^\`\`\`\$/p" "$root/docs/start.md" | sed '1,/^```sh/d; $d; s/ *#.*//; s/^sudo //')
+    mapfile -t commands < <(sed -n "/^## $1\$/,/^\`\`\`\$/p" "$root/docs/reference/installation.md" | sed '1,/^```sh/d; $d; s/ *#.*//; s/^sudo //')
     [ "${#commands[@]}" = "$2" ]
 }
 
@@ -80,9 +71,8 @@ fi
 . "$root/tests/package/formats.sh"
 
 step "one machine: from the package to a mounted directory"
-read_commands "On one machine" 3
-on host1 "${commands[0]}"
-on host1 "${commands[1]}" >"$work/try" &
+on host1 'apt install ./pohmelfs_*.deb'
+on host1 'pohmelfs try' >"$work/try" &
 await grep 'Stop it' "$work/try"
 mount=$(grep -o 'pohmelfs mount .*' "$work/try")
 on host1 "$mount; cp file ${mount##* }; cmp file ${mount##* }/file"
@@ -91,19 +81,19 @@ step "a user who is not root can try it too; stopping leaves nothing behind"
 on host1 "$(grep -o 'kill [0-9]*' "$work/try")"
 wait $!
 as_user() { on host1 "HOME=/tmp setpriv --reuid=nobody --regid=nogroup --clear-groups bash -ec ${1@Q}"; }
-as_user "${commands[1]}" >"$work/user" &
+as_user 'pohmelfs try' >"$work/user" &
 await grep 'Stop it' "$work/user"
 as_user "$(grep export "$work/user"); pohmelfs fs put file /file; $(grep -o 'kill [0-9]*' "$work/user")"
 wait $!
 fails host1 'ls -d /tmp/pohmelfs-try-* || grep fuse.pohmelfs /proc/mounts'
 
 step "three machines: one command for the keys, then one file and three commands for each"
-read_commands "On three machines" 4
-for host in host1 host2 host3; do on "$host" "${commands[0]}"; done
-on host1 "cd; ${commands[1]}"
+init='pohmelfs init --hosts host1,host2,host3 --start --key HOST.key'
+for host in host1 host2 host3; do on "$host" 'apt install ./pohmelfs_*.deb'; done
+on host1 'cd; pohmelfs keys init --hosts host1,host2,host3'
 for host in host1 host2 host3; do cp "$work/host1/root/pohmelfs-keys/$host.key" "$work/$host/root/"; done
-fails host2 "${commands[2]% --key*}"
-for command in "${commands[@]:2}"; do
+fails host2 "${init% --key*}"
+for command in "$init" 'pohmelfs mount /mnt'; do
     for host in host1 host2 host3; do on "$host" "cd; ${command/HOST/$host}"; done
 done
 on host1 'cp file /mnt/'
@@ -178,7 +168,7 @@ for host in host2 host3; do
     fails "$host" 'systemctl is-active pohmelfs'
     on "$host" 'dpkg --purge pohmelfs; test -z "$(find /etc /var/log -name "*pohmelfs*")"'
 done
-for host in host2 host3; do on "$host" "dpkg -i next/*.deb; cd; ${commands[2]/HOST/$host}"; done
+for host in host2 host3; do on "$host" "dpkg -i next/*.deb; cd; ${init/HOST/$host}"; done
 await on host3 'pohmelfs fs cat /file | cmp - file'
 
 # shellcheck source=tests/package/replace.sh
@@ -186,6 +176,7 @@ await on host3 'pohmelfs fs cat /file | cmp - file'
 
 step "servers without keys say that they are open"
 for host in host2 host3; do on "$host" 'sed -i /^key_file/d /etc/pohmelfs/pohmelfs.toml; systemctl restart pohmelfs'; done
-await says host3 'pohmelfs status' 'data-2, data-3: no key'
-says host3 'journalctl -u pohmelfs' 'no key: everybody'
+await says host3 'pohmelfs status' 'data-2, data-3: '
+says host3 'pohmelfs status' 'no-keys'
+says host3 'journalctl -u pohmelfs' 'no-keys'
 step "all held"

@@ -1,7 +1,7 @@
 //! Measures how long a client's writes pause when the leader goes away.
 //!
-//! `scripts/faults --pauses` runs this measurement and compares it with what is promised. The test itself
-//! only checks that writes go on. It prints lines `PAUSE|event|rounds|median ms|worst ms`.
+//! `scripts/suites/faults --pauses` runs this measurement and compares it with what is promised. The test
+//! itself only checks that writes go on. It prints lines `PAUSE|event|rounds|median ms|worst ms`.
 //! `POHMELFS_ROUNDS` sets the number of rounds (default 3).
 
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn report(event: Event, mut pauses: Vec<Duration>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement, for scripts/faults --pauses"]
+#[ignore = "a measurement, for scripts/suites/faults --pauses"]
 async fn a_pohmelfs_leader_goes_away() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     let load = Load::creators(&cluster, "/load", WRITERS).await;

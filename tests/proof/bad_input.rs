@@ -5,6 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use pohmelfs::client::Client;
+use pohmelfs::runtime::disk::Watchdog;
 use pohmelfs::types::{
     ClusterId, Cred, FileKind, MakeNode, Name, NameError, OpenSession, ROOT_INODE, SessionId, Update, codec,
 };
@@ -326,6 +327,28 @@ async fn an_invalid_configuration_is_refused() {
         missing.config = "/does/not/exist.toml".into();
         contains_all(&refusal(missing).await, &["/does/not/exist.toml"]);
     }
+}
+
+/// On a network filesystem, each attempt to lock takes time. Here the lock file is a FIFO, whose open waits
+/// for the next reader.
+#[test]
+fn a_slow_directory_that_is_in_use_does_not_count_as_silent() {
+    use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat, open};
+    let dir = tempfile::tempdir().unwrap();
+    let lock = dir.path().join("lock");
+    mknodat(CWD, &lock, FileType::Fifo, Mode::RWXU, 0).unwrap();
+    let reader = || open(&lock, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    let first_reader = reader();
+    let held = std::fs::File::options().write(true).open(&lock).unwrap();
+    held.lock().unwrap();
+    drop(first_reader);
+    let watchdog = Watchdog::start(&pohmelfs_kit::node::program_path(), dir.path(), &lock).unwrap();
+    let locking = std::thread::spawn(move || watchdog.lock());
+    while !locking.is_finished() {
+        drop(reader());
+        std::thread::sleep(std::time::Duration::from_millis(150));
+    }
+    assert_eq!(locking.join().unwrap().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 }
 
 #[tokio::test(flavor = "multi_thread")]

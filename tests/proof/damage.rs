@@ -118,7 +118,6 @@ async fn a_damaged_block_is_never_returned() {
 /// A block whose replicas are all damaged can still be read if each of its sectors is good in some replica;
 /// it is then stored again.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of the_scrub_finds_and_mends_every_kind_of_damage"]
 async fn a_block_is_rebuilt_from_replicas_that_are_damaged_in_different_places() {
     let mut cluster = Cluster::keyless(3, 2).await;
     let client = cluster.client().await;
@@ -160,7 +159,8 @@ async fn a_damaged_metadata_server_has_the_right_state_or_exits_and_names_the_da
     let kinds: Vec<PathBuf> =
         files(&root).iter().map(|f| f.strip_prefix(&root).unwrap().to_owned()).collect();
     println!("files of a metadata server: {kinds:?}");
-    let (mut right, mut said) = (0, 0);
+    let mut right = 0;
+    let mut said = 0;
     for kind in &kinds {
         let victim = cluster.follower().await;
         let path = cluster.nodes[victim].dir.join(kind);
@@ -204,8 +204,8 @@ async fn a_damaged_metadata_server_has_the_right_state_or_exits_and_names_the_da
         cluster.same_state().await;
         // `same_state` compares state hashes. A stored hash can be right although a record is damaged, so
         // compare the records too.
-        let (theirs, others) =
-            (listing(&cluster, victim).await, listing(&cluster, cluster.leader().await).await);
+        let theirs = listing(&cluster, victim).await;
+        let others = listing(&cluster, cluster.leader().await).await;
         assert!(theirs == others, "{} lists something else than the leader", cluster.nodes[victim].name);
         assert!(theirs.len() > 100);
     }
@@ -221,7 +221,8 @@ async fn listing(cluster: &Cluster, server: usize) -> Vec<DirEntry> {
         QueryReply::Found(found) => found.attr.inode,
         other => panic!("{other:?}"),
     };
-    let (mut out, mut after) = (Vec::new(), Cookie(0));
+    let mut out = Vec::new();
+    let mut after = Cookie(0);
     loop {
         let page = Query::ReadDir { inode: dir, after, limit: 1000, with_attrs: true };
         match raw.query(page).await.unwrap().unwrap() {

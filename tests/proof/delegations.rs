@@ -25,8 +25,8 @@ async fn sync(client: &Client) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bound_key_reads_what_another_client_holds() {
     let (keyed, _admin) = Keyed::start(1, 1).await;
-    let (holder, photos) =
-        (keyed.client(&key(KeyRole::Client)).await, keyed.client(&key_for("/home/photos")).await);
+    let holder = keyed.client(&key(KeyRole::Client)).await;
+    let photos = keyed.client(&key_for("/home/photos")).await;
     assert!(holder.start_write_back());
     holder.mkdir_all("/home/photos", 0o755).await.unwrap();
     sync(&holder).await;
@@ -73,7 +73,9 @@ async fn a_file_made_in_write_back_mode_follows_the_policy_of_its_directory() {
 async fn removing_a_tree_waits_for_holders_and_recalls_leases() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
-    let (holder, reader, remover) = (cluster.client().await, cluster.client().await, cluster.client().await);
+    let holder = cluster.client().await;
+    let reader = cluster.client().await;
+    let remover = cluster.client().await;
     holder.start_write_back();
     holder.mkdir_all("/tree/below", 0o755).await.unwrap();
     for n in 0..1500 {
@@ -98,38 +100,5 @@ async fn removing_a_tree_waits_for_holders_and_recalls_leases() {
     tokio::join!(watching, removing);
     assert!(holder.stat("/tree").await.unwrap_err().is_not_found());
     assert_eq!(holder.write_back_use().lost, 0);
-    assert_eq!(cluster.check().await, Vec::<String>::new());
-}
-
-/// A holder takes the files of a directory in bulk, in whatever order it removes them. This matters for
-/// `rm *`, which goes by the order of the names, not by the order of the listing.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of removing_a_tree_waits_for_holders_and_recalls_leases"]
-async fn a_holder_needs_few_log_entries_to_remove_files_in_any_order() {
-    let cluster = Cluster::start(1, 1).await;
-    cluster.at_newest_level().await;
-    let (maker, remover) = (cluster.client().await, cluster.client().await);
-    maker.start_write_back();
-    maker.mkdir("/d", 0o755).await.unwrap();
-    for n in 0..3000 {
-        write(&maker, &format!("/d/{n}"), b"text").await;
-    }
-    sync(&maker).await;
-    until("the end of the maker's delegation", async || match maker.write_back_use().delegated {
-        0 => Ok(()),
-        delegated => Err(format!("{delegated} inodes")),
-    })
-    .await;
-
-    let entry_count = async || cluster.nodes[0].status().await.unwrap().meta.unwrap().applied;
-    let before = entry_count().await;
-    remover.start_write_back();
-    for n in 0..3000 {
-        remover.unlink(format!("/d/{n}")).await.unwrap();
-    }
-    sync(&remover).await;
-    let used = entry_count().await - before;
-    assert!(used < 500, "3,000 removals took {used} log entries");
-    assert_eq!(maker.stat("/d").await.unwrap().size, 0);
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }

@@ -32,7 +32,8 @@ async fn a_request_whose_reply_was_lost_takes_effect_once() {
         // Without keep-alives, this session lasts long enough for a few requests, even on a slow disk.
         let session = stubborn(&cluster, n).open_session().await;
         let mut id = 0;
-        let (first, second) = (format!("first-{n}"), format!("second-{n}"));
+        let first = format!("first-{n}");
+        let second = format!("second-{n}");
         let rename = Update::Rename(Rename {
             from_parent: ROOT_INODE,
             from_name: name(&first),
@@ -78,7 +79,8 @@ async fn copies_sent_at_the_same_moment_take_effect_once() {
     for id in 1..=50 {
         let update = request(session, id, id, make(&format!("copy-{id}")));
         let copies = (0..9).map(|i| {
-            let (address, update) = (cluster.nodes[i % 3].address.clone(), update.clone());
+            let address = cluster.nodes[i % 3].address.clone();
+            let update = update.clone();
             tokio::spawn(async move { Raw::connect(&address).await?.update(update).await })
         });
         let mut replies = Vec::new();
@@ -183,7 +185,8 @@ async fn appends_under_leader_kills_add_up_exactly() {
     for record in bytes.chunks(RECORD_LEN) {
         let text = std::str::from_utf8(record).unwrap();
         let (writer, id) = text.trim_end().split_once('-').unwrap();
-        let (writer, id): (usize, u64) = (writer.parse().unwrap(), id.parse().unwrap());
+        let writer: usize = writer.parse().unwrap();
+        let id: u64 = id.parse().unwrap();
         seen[writer] += 1;
         assert_eq!(id, seen[writer], "records of writer {writer} are in order, each once");
     }

@@ -22,11 +22,12 @@ enum Victim {
     Data,
 }
 
-/// Prints the line that `scripts/faults` collects.
+/// Prints the line that `scripts/suites/faults` collects.
 fn report(what: &str, mut longest: Vec<Duration>) {
     longest.sort();
     let ms: Vec<u128> = longest.iter().map(Duration::as_millis).collect();
-    let (median, worst) = (ms[ms.len() / 2], ms[ms.len() - 1]);
+    let median = ms[ms.len() / 2];
+    let worst = ms[ms.len() - 1];
     println!("FAULT|{what}|{}|{median}|{worst}", ms.len());
 }
 

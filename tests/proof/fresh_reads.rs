@@ -40,13 +40,15 @@ async fn a_read_through_another_server_never_misses_a_write() {
     }
     let mut session = links[0].as_mut().unwrap().open_session().await.unwrap();
     let mut opened = Instant::now();
-    let (mut id, mut missed) = (0, 0);
+    let mut id = 0;
+    let mut missed = 0;
     let writes = WRITES * rounds(crate::short_or_full(1, 2));
     for attempt in 0..writes {
         // This test sends no keep-alives, so it opens a new session from time to time.
         if opened.elapsed() > Duration::from_secs(5) {
             session = links[0].as_mut().unwrap().open_session().await.unwrap();
-            (opened, id) = (Instant::now(), 0);
+            opened = Instant::now();
+            id = 0;
         }
         id += 1;
         let writer = attempt % 3;

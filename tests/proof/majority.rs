@@ -52,7 +52,6 @@ async fn writes_stop_without_a_majority_and_resume_when_it_is_back() {
 /// leads. Another server may already be the new leader, and counts the ttl of every session from the moment
 /// when it took over.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of writes_stop_without_a_majority_and_resume_when_it_is_back"]
 async fn a_leader_without_a_majority_confirms_no_session() {
     let mut cluster = Cluster::keyless(3, 0).await;
     let leader = cluster.leader().await;

@@ -1,10 +1,11 @@
 //! Proof of the guarantees, with real processes that are killed, stopped, wiped, damaged and sent bad input
 //! under load.
 //!
-//! `docs/consistency.md` says what is promised; each file here tries to break one promise.
-//! `POHMELFS_ROUNDS=20` repeats the events as often as `scripts/faults` does. Holds: no test asserts how long
-//! something takes; durations are only printed.
+//! `docs/reference/consistency.md` says what is promised; each file here tries to break one promise.
+//! `POHMELFS_ROUNDS=20` repeats the events as often as `scripts/suites/faults` does. Holds: no test asserts
+//! how long something takes; durations are only printed.
 
+mod audit;
 mod bad_input;
 mod commands;
 mod copies;

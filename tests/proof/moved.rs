@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::status::ClusterStatus;
 use pohmelfs_kit::cluster::free_ports;
 use pohmelfs_kit::load::{read_all, write_file};
@@ -16,7 +17,8 @@ async fn clients_and_servers_follow_a_data_server_to_its_new_address() {
     let client = cluster.client().await;
     let bytes = content_of("kept", 700_000);
     write_file(&client, "/kept", bytes.clone().into()).await.unwrap();
-    let (moved, other) = (cluster.data_indexes().start, cluster.data_indexes().start + 1);
+    let moved = cluster.data_indexes().start;
+    let other = cluster.data_indexes().start + 1;
     let block_count = cluster.nodes[other].status().await.unwrap().data.unwrap().block_count;
     assert!(block_count > 0, "a file of 700,000 bytes is in blocks");
 
@@ -54,7 +56,6 @@ async fn clients_and_servers_follow_a_data_server_to_its_new_address() {
 /// entries. Its status gives this reason. If it claimed to be ready, an operator who restarts the servers one
 /// by one would stop the next server, and the cluster would lose its majority.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of clients_and_servers_follow_a_data_server_to_its_new_address"]
 async fn a_metadata_server_at_an_unknown_address_is_not_ready_and_says_why() {
     let mut cluster = Cluster::start(3, 0).await;
     let moved = cluster.follower().await;
@@ -93,7 +94,8 @@ async fn a_metadata_server_at_an_unknown_address_is_not_ready_and_says_why() {
 fn copy_of(cluster: &mut Cluster, index: usize) -> Node {
     cluster.nodes[index].kill();
     let original = &cluster.nodes[index];
-    let (root, ports) = (cluster.root().join("copy"), free_ports(2));
+    let root = cluster.root().join("copy");
+    let ports = free_ports(2);
     std::fs::create_dir_all(&root).unwrap();
     let copy = Node::new(
         &root,
@@ -118,21 +120,15 @@ fn copy_of(cluster: &mut Cluster, index: usize) -> Node {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_servers_with_one_id_are_named_with_both_addresses() {
     let mut cluster = Cluster::start(3, 2).await;
-    let (meta, data) = (cluster.follower().await, cluster.data_indexes().start);
+    let meta = cluster.follower().await;
+    let data = cluster.data_indexes().start;
     for index in [meta, data] {
         let mut copy = copy_of(&mut cluster, index);
         cluster.ready().await;
         copy.start();
-        let name = copy.name.clone();
-        let addresses = [cluster.nodes[index].address.clone(), copy.address.clone()];
-        until(&format!("two of {name} to be named"), async || {
-            let reasons = cluster.cluster_status().await?.reasons;
-            let is_named = |what: &str| {
-                what.contains(&format!("{name} runs twice")) && addresses.iter().all(|a| what.contains(a))
-            };
-            if reasons.iter().any(|r| is_named(&r.what)) { Ok(()) } else { Err(format!("{reasons:?}")) }
-        })
-        .await;
+        let twice =
+            cluster.finding_where(HealthCode::ServerRunsTwice, |twice| twice.subject == copy.address).await;
+        assert_eq!(twice.nodes[0].0, cluster.nodes[index].id);
         if index == meta {
             until("the copy to say what it is", async || {
                 let status = copy.status().await?;

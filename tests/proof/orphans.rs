@@ -80,7 +80,8 @@ async fn an_orphan_lives_as_long_as_its_holder() {
     blocks_are(&cluster, "both files' blocks", 6).await;
 
     let name = Name::new("held").unwrap();
-    let (client, opening) = (holder.client(), name.clone());
+    let client = holder.client();
+    let opening = name.clone();
     let file = holder
         .run(async move { client.open_at(ROOT_INODE, &opening, OpenOptions::reading()).await.unwrap().file })
         .await;
@@ -90,7 +91,8 @@ async fn an_orphan_lives_as_long_as_its_holder() {
     // No client holds `free`, and it was removed after `held`. So once the blocks of `free` are gone, the
     // cluster has had its chance to delete those of `held` by mistake.
     blocks_are(&cluster, "the other file's blocks to be gone", 3).await;
-    let (reading, read) = (file.clone(), vec![4; LEN]);
+    let reading = file.clone();
+    let read = vec![4; LEN];
     let bytes = holder.run(async move { reading.read_at(0, LEN).await.unwrap() }).await;
     assert!(bytes == read, "it is removed and can be read");
     assert!(remover.lookup(ROOT_INODE, &name).await.unwrap_err().is_not_found());

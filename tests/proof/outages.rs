@@ -33,7 +33,8 @@ impl Scene {
         let of_others = Runtime::new().unwrap();
         let cluster = of_others.block_on(Cluster::keyless(1, 1));
         of_others.block_on(cluster.at_newest_level());
-        let (holder, other) = (of_holder.block_on(cluster.client()), of_others.block_on(cluster.client()));
+        let holder = of_holder.block_on(cluster.client());
+        let other = of_others.block_on(cluster.client());
         holder.start_write_back();
         let dir = of_holder.block_on(holder.mkdir("/d", 0o755)).unwrap().inode;
         let scene = Self { holder, other, dir, cluster, of_holder, of_others };
@@ -59,7 +60,9 @@ impl Scene {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), pohmelfs::ClientError> {
-        let (from_parent, to_parent, mode) = (self.dir, self.dir, RenameMode::Replace);
+        let from_parent = self.dir;
+        let to_parent = self.dir;
+        let mode = RenameMode::Replace;
         let rename = Rename { from_parent, from_name: name(from), to_parent, to_name: name(to), mode };
         self.holder.rename_at(rename).await.map(drop)
     }
@@ -224,7 +227,8 @@ fn a_conflict_copy_waits_for_room_in_a_full_quota() {
     let Scene { other, dir, .. } = scene;
     scene.outage(scene.write(*dir, "a", PACKED), async {
         other.write("/d/a", "theirs").await.unwrap();
-        let (admin, all) = (other.clone(), Account::Dir(ROOT_INODE));
+        let admin = other.clone();
+        let all = Account::Dir(ROOT_INODE);
         admin.set_quota(all, Limit::new(None, Some(1)), true).await.unwrap();
         assert_eq!(admin.mkdir("/more", 0o755).await.unwrap_err().fs(), Some(FsError::Quota));
         tokio::spawn(async move {

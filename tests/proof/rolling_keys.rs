@@ -1,9 +1,10 @@
 //! A cluster under load moves over to keys, renews them and changes its authority, and no call fails.
-//! The steps are those of `docs/security.md`.
+//! The steps are those of `docs/reference/security.md`.
 
 use std::time::Duration;
 
 use pohmelfs::Key;
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs_kit::{Cluster, Load, Shape, until};
 
 /// Runs a command; `@` stands for the directory of the cluster. Returns its output, or its error.
@@ -23,7 +24,8 @@ async fn restart_each(cluster: &mut Cluster, load: &Load, allow_keyless: bool) {
     cluster.write_configs();
     for index in 0..cluster.nodes.len() {
         let node = &mut cluster.nodes[index];
-        let (name, rest) = (&node.name, std::fs::read_to_string(&node.config).unwrap());
+        let name = &node.name;
+        let rest = std::fs::read_to_string(&node.config).unwrap();
         let config = format!("key_file = '{name}.key'\nallow_keyless = {allow_keyless}\n{rest}");
         std::fs::write(&node.config, config).unwrap();
         node.terminate();
@@ -77,8 +79,7 @@ async fn no_call_fails_while_keys_are_introduced_renewed_and_moved_to_a_new_auth
 
     let keyless = writers(&cluster, "/keyless").await;
     restart_each(&mut cluster, &keyless, true).await;
-    let status = run(&cluster, "status").unwrap();
-    assert!(status.contains("\"proof load\" at 127.0.0.1 is connected without a key"), "{status}");
+    cluster.finding_where(HealthCode::KeylessAllowed, |caller| caller.subject == "proof load").await;
     cluster.key = Some(Key::load(cluster.root().join("load.key")).unwrap());
     let load = writers(&cluster, "/keyed").await;
     let keyless = keyless.stop().await;
@@ -92,7 +93,7 @@ async fn no_call_fails_while_keys_are_introduced_renewed_and_moved_to_a_new_auth
     }
     is_refused(&cluster, "fs ls / --key @/first.key", "another authority").await;
     let status = run(&cluster, "status --key @/keys/admin.key").unwrap();
-    assert!(status.contains("the key load expires within 9 days"), "{status}");
+    assert!(status.contains("[key-expiring]"), "{status}");
     load.finish(&cluster).await.assert_clean("with keys");
     keyless.compare(&cluster).await.assert_clean("without keys");
 

@@ -28,7 +28,8 @@ pub async fn refusal(cluster: &mut Cluster, server: usize) -> String {
 
 /// Dumps the directory of a stopped server, which must stay as it is. Returns the warnings.
 pub fn dump(cluster: &Cluster, server: usize) -> String {
-    let (dir, file) = (&cluster.nodes[server].dir, cluster.root().join("dump"));
+    let dir = &cluster.nodes[server].dir;
+    let file = cluster.root().join("dump");
     let before = contents(dir);
     let output = cluster.command(&["dump", "--directory", dir.to_str().unwrap(), file.to_str().unwrap()]);
     assert!(output.status.success(), "{output:?}");
@@ -115,7 +116,8 @@ async fn starts_whole(cluster: &mut Cluster) {
 
 /// Takes `part` away, sees a start refused that changes nothing, and puts `part` back.
 async fn is_refused_without(cluster: &mut Cluster, part: &Path, says: &str) {
-    let (dir, aside) = (cluster.nodes[0].dir.clone(), cluster.root().join("aside"));
+    let dir = cluster.nodes[0].dir.clone();
+    let aside = cluster.root().join("aside");
     fs::rename(part, &aside).unwrap();
     let before = contents(&dir);
     let said = refusal(cluster, 0).await;

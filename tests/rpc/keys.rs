@@ -79,7 +79,8 @@ async fn payloads_of_every_size_arrive_whole_and_the_network_sees_none_of_them()
     let (authority, setup) = cluster().await;
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = NodeAddress(relay.local_addr().unwrap().to_string());
-    let (to, seen) = (setup.server.local_addr(), Arc::new(parking_lot::Mutex::new(Vec::new())));
+    let to = setup.server.local_addr();
+    let seen = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let record = seen.clone();
     let _relay = spawn("relay", async move {
         let (mut from_caller, mut to_caller) = relay.accept().await.unwrap().0.into_split();
@@ -161,7 +162,8 @@ async fn is_welcome(setup: &Setup, authority: &Authority, shown: Option<(&str, &
 #[tokio::test]
 async fn forged_malformed_or_missing_certificates_are_refused() {
     let (authority, setup) = cluster().await;
-    let (good, other) = (authority.issue(&client()).unwrap(), authority.issue(&client()).unwrap());
+    let good = authority.issue(&client()).unwrap();
+    let other = authority.issue(&client()).unwrap();
     assert!(is_welcome(&setup, &authority, Some((&good, &good))).await);
     assert!(!is_welcome(&setup, &authority, Some((&good, &other))).await, "swapped");
     assert!(!is_welcome(&setup, &authority, None).await, "none");
@@ -176,7 +178,8 @@ async fn forged_malformed_or_missing_certificates_are_refused() {
         params.subject_alt_names.push(rcgen::SanType::URI(format!("pohmelfs:1:{hex}").try_into().unwrap()));
         params
     };
-    let (pair, signer) = (rcgen::KeyPair::generate().unwrap(), issuer(&authority.to_text()));
+    let pair = rcgen::KeyPair::generate().unwrap();
+    let signer = issuer(&authority.to_text());
     let signed = |params: rcgen::CertificateParams| params.signed_by(&pair, &signer).unwrap().pem();
     for (what, chain) in [
         ("good", signed(saying(client()))),
@@ -229,12 +232,14 @@ async fn a_bound_key_stays_bound_over_a_unix_socket() {
 
 #[tokio::test]
 async fn a_server_reloads_its_key_file_and_trusts_the_old_authority_until_the_file_drops_it() {
-    let (dir, old) = (tempfile::tempdir().unwrap(), Authority::new().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let old = Authority::new().unwrap();
     let file = dir.path().join("host.key");
     write(&file, &old.issue(&server()).unwrap(), 0o600);
     let setup = serve_with(Key::load(&file).unwrap()).await;
     let new = Authority::from_text(old.successor().unwrap().to_text().as_bytes()).unwrap();
-    let (of_old, of_both) = (old.key(&client()).unwrap(), new.key(&client()).unwrap());
+    let of_old = old.key(&client()).unwrap();
+    let of_both = new.key(&client()).unwrap();
     write(&file, "half a file", 0o600);
     expect(&setup, of_both.clone(), "laptop").await;
 
@@ -253,8 +258,10 @@ async fn a_server_reloads_its_key_file_and_trusts_the_old_authority_until_the_fi
 
 #[test]
 fn a_bad_key_file_is_refused_and_no_message_shows_the_private_key() {
-    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new().unwrap());
-    let (file, good) = (dir.path().join("a.key"), authority.issue(&server()).unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new().unwrap();
+    let file = dir.path().join("a.key");
+    let good = authority.issue(&server()).unwrap();
     let other = authority.issue(&client()).unwrap();
     let private = |text: &str| text.rfind("-----BEGIN").unwrap();
     let secret = good[private(&good)..].lines().nth(2).unwrap();

@@ -91,7 +91,8 @@ async fn newer_flags_are_not_sent_to_a_peer_of_version_1() {
 #[tokio::test]
 async fn a_flood_of_requests_leaves_places_for_others() {
     let setup = serve_at(any(), Limits { in_flight_max: 16, ..Limits::default() }).await;
-    let (greedy, polite) = (setup.channel(), setup.channel());
+    let greedy = setup.channel();
+    let polite = setup.channel();
     echo(&polite, ECHO, "hello").await.unwrap();
     let flood: Vec<_> = (0..40)
         .map(|_| {

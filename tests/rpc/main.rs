@@ -336,7 +336,8 @@ async fn a_dropped_call_is_cancelled_and_gives_its_slot_back() {
         spawn("caller", async move { echo(&channel, GATED, "x").await })
     };
     for _ in 0..20 {
-        let (first, second) = (start(), start());
+        let first = start();
+        let second = start();
         setup.waiting(2).await;
         // Both slots are taken, so a third call waits, and reaches its deadline without being sent.
         let full = channel.call(ECHO, Vec::new(), Bytes::new(), Duration::from_millis(5)).await.unwrap_err();

@@ -59,10 +59,14 @@ class Bucket:
         """Returns the arguments that name the new version, as do `upload` and `delete`."""
         return self._version(key, self.call("put_object", Key=key, Body=body, **more))
 
-    def upload(self, key: str, body: bytes, **more: Any) -> dict[str, str]:
+    def begin(self, key: str, body: bytes, **more: Any) -> dict[str, Any]:
+        """Uploads one part, and returns the arguments of the completion."""
         at = {"Key": key, "UploadId": self.call("create_multipart_upload", Key=key, **more)["UploadId"]}
         parts = [{"PartNumber": 1, "ETag": self.call("upload_part", **at, PartNumber=1, Body=body)["ETag"]}]
-        reply = self.call("complete_multipart_upload", **at, MultipartUpload={"Parts": parts})
+        return {**at, "MultipartUpload": {"Parts": parts}}
+
+    def upload(self, key: str, body: bytes, **more: Any) -> dict[str, str]:
+        reply = self.call("complete_multipart_upload", **self.begin(key, body, **more))
         return self._version(key, reply)
 
     def delete(self, key: str) -> dict[str, str]:

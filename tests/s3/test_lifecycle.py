@@ -5,7 +5,9 @@ import time
 from typing import Any
 
 from test_requests import Signed, code
-from world import Case, client, gateway, needs_mount, run, until, world
+from world import Case, client, gateway, needs_mount, run, world
+
+from pykit.waiting import until
 
 
 def rule(prefix: str, days: int = 1, **more: Any) -> dict[str, Any]:

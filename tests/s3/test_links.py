@@ -22,6 +22,7 @@ class Links(Case):
         url = self.link("get_object", key, ResponseContentDisposition=saved)
         for sent in [
             send("GET", url, {}),
+            send("GET", self.link("get_object", key, 10**10, ResponseContentDisposition=saved), {}),
             send("GET", url.replace("%28", "("), {}),
             send("GET", url.replace(f"/{self.bucket}", ""), {"host": f"{self.bucket}.localhost"}),
         ]:

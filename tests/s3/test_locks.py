@@ -4,12 +4,16 @@ import errno
 import json
 import os
 import shutil
+import signal
 import unittest
 from pathlib import Path
 
 from history import BYPASS, DENIED, Bucket, VersionsCase, after, by_default, locked, retention
 from own_cluster import DISK_MIB, OwnCluster
-from world import MIB, client, needs_mount, until
+from world import MIB, PROGRAM, client, needs_mount, run
+
+from pykit.processes import attempt
+from pykit.waiting import until
 
 ARGUMENT, REQUEST, XML = "400 InvalidArgument", "400 InvalidRequest", "400 MalformedXML"
 PERIOD, STATE = "400 InvalidRetentionPeriod", "409 InvalidBucketState"
@@ -83,6 +87,71 @@ class Locks(VersionsCase):
             self.assertEqual(officer.outcome("delete_object", **version, **BYPASS), expected)
         self.assertEqual(self.vault.state(), [])
 
+    def test_a_key_that_keeps_locks_adds_protection_and_weakens_none(self) -> None:
+        s3 = client(self.url, self.access_key("--path", self.top, "--keep-locks"))
+        keeper = Bucket(s3, "vault")
+        keeper.call(CONFIGURE, **by_default("GOVERNANCE", Days=1))
+        self.assertEqual(keeper.outcome("delete_bucket"), DENIED)
+        keeper.call(CONFIGURE, **by_default("GOVERNANCE", Days=2))
+        keeper.upload("c", b"x", **locked("GOVERNANCE", days=2))
+        version = keeper.put("a", **locked("GOVERNANCE", days=2))
+        keeper.call(RETAIN, **version, **retention("GOVERNANCE", days=3))
+        for status in ["OFF", "ON"]:
+            keeper.call(HOLD, **version, LegalHold={"Status": status})
+        before = keeper.state()
+        shorter = {"Key": "b"} | locked("GOVERNANCE", days=1)
+        for call, arguments in [
+            (HOLD, version | {"LegalHold": {"Status": "OFF"}}),
+            (RETAIN, version | retention("GOVERNANCE", days=1) | BYPASS),
+            (CONFIGURE, by_default("GOVERNANCE", Days=1)),
+            (CONFIGURE, {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}}),
+            ("put_object", shorter),
+            ("create_multipart_upload", shorter),
+            ("copy_object", shorter | {"CopySource": "vault/a"}),
+        ]:
+            with self.subTest(call=call, **arguments):
+                self.assertEqual(keeper.outcome(call, **arguments), DENIED)
+        with self.assertRaisesRegex(Exception, r"GOVERNANCE mode until 2\S+Z, and a legal hold"):
+            keeper.call("delete_object", **version)
+        self.assertEqual(keeper.state(), before)
+        unlocked = Bucket(s3, self.versioned().name)
+        self.assertEqual(unlocked.outcome("put_bucket_versioning", **SUSPENDED), DENIED)
+        unlocked.call("delete_object", **unlocked.put("a"))
+
+    def test_an_upload_that_a_keeper_completes_has_at_least_the_default_of_that_moment(self) -> None:
+        keeper = Bucket(client(self.url, self.access_key("--path", self.top, "--keep-locks")), "vault")
+        keeper.call(CONFIGURE, **by_default("GOVERNANCE", Days=1))
+        lock = locked("GOVERNANCE", days=1)
+        uploads = {key: keeper.begin(key, b"x", **lock) for key in ["kept", "ordinary", "weaker"]}
+        keeper.call(CONFIGURE, **by_default("GOVERNANCE", Days=2))
+        least = after(days=2)
+        keeper.call("complete_multipart_upload", **uploads["kept"])
+        self.assertGreaterEqual(keeper.call("head_object", Key="kept")["ObjectLockRetainUntilDate"], least)
+        self.vault.call("complete_multipart_upload", **uploads["ordinary"])
+        self.assertLessEqual(lock.items(), self.vault.call("head_object", Key="ordinary").items())
+        keeper.call(CONFIGURE, **by_default("COMPLIANCE", Days=2))
+        self.assertEqual(keeper.outcome("complete_multipart_upload", **uploads["weaker"]), DENIED)
+
+    def test_the_key_of_a_client_changes_neither_the_owner_nor_the_mode_of_a_bucket(self) -> None:
+        name, path = self.top[1:], f"{self.top}/vault"
+        run("keys", "client", name)
+        key = Path(os.environ["POHMELFS_KEY"]).with_name(f"{name}.key")
+        before = run("fs", "stat", path)
+        for change in [["chown", "4001"], ["chmod", "777"]]:
+            ended = attempt(PROGRAM, "--key", key, "versioning", *change, path)
+            self.assertIn("use an admin's key", ended.stderr)
+        self.assertEqual(run("fs", "stat", path), before)
+
+    def test_an_admin_gives_a_bucket_with_its_history_to_another_user(self) -> None:
+        versions = [self.vault.put("d/a"), self.vault.put("d/a")]
+        heir = Bucket(client(self.url, self.access_key("--path", self.top, "--uid=4001")), "vault")
+        run("versioning", "chmod", "700", f"{self.top}/vault")
+        self.assertEqual(heir.outcome("get_object", Key="d/a"), DENIED)
+        run("versioning", "chown", "4001:4001", f"{self.top}/vault")
+        heir.call(CONFIGURE, **by_default("GOVERNANCE", Days=1))
+        for version in [*versions, heir.put("d/b")]:
+            self.assertEqual(heir.outcome(HOLD, **version, LegalHold={"Status": "ON"}), "ok")
+
     def test_a_retention_ends_but_not_before_its_date(self) -> None:
         lock = locked("COMPLIANCE", seconds=4)
         version = self.vault.put("a", **lock)
@@ -96,16 +165,14 @@ class Compliance(unittest.TestCase):
     """The bucket is /top/vault. Its keys below `kept/` are locked for 30 days."""
 
     def setUp(self) -> None:
-        self.cluster = cluster = OwnCluster()
-        self.addCleanup(cluster.close)
-        cluster.found(small_disks=True)
+        self.cluster = cluster = OwnCluster(self, small_disks=True)
         cluster.run("fs", "mkdir", "/source")
         cluster.run("fs", "mkdir", "/source/vault")
         for name, more in [("first", []), ("second", ["--since=first"])]:
             cluster.run("snapshot", "create", "/source", name)
-            cluster.run("send", f"/source@{name}", *more, "--to", f"{cluster.dir}/{name}")
+            cluster.run("send", f"/source@{name}", *more, "--to", f"{cluster.state}/{name}")
             cluster.run("fs", "rm", "-rf", "/source/vault")
-        cluster.run("receive", "/top", f"{cluster.dir}/first")
+        cluster.run("receive", "/top", f"{cluster.state}/first")
         cluster.run("trash", "set", "/", "--keep=1d")
         cluster.run("versioning", "allow", "/top")
         self.key = cluster.access_key("root", "--path=/top", "--bypass-governance")
@@ -136,6 +203,7 @@ class Compliance(unittest.TestCase):
             self.expire_by_a_rule,
             self.fill_the_disks,
             self.move_the_clock,
+            self.correct_the_clock,
         ]:
             with self.subTest(step.__name__):
                 step()
@@ -149,8 +217,7 @@ class Compliance(unittest.TestCase):
         self.cluster.run("check", "--deep")
 
     def restore_a_dump(self) -> None:
-        self.gateway.terminate()
-        self.gateway.wait()
+        self.gateway.stop(signal.SIGTERM)
         self.cluster.dump_and_restore()
         self.start_gateway()
 
@@ -211,19 +278,19 @@ class Compliance(unittest.TestCase):
             "fs rm /top/vault/kept/a",
             "fs rm -r /top",
             "fs mv /top/vault/kept /away",
-            f"fs put {self.cluster.dir}/first /top/vault/kept/a",
+            f"fs put {self.cluster.state}/first /top/vault/kept/a",
             "fs clone /source /top/vault/kept/deleted",
             "snapshot rollback /top@first",
             "snapshot rollback /top/vault@first",
-            f"receive --force /top {self.cluster.dir}/second",
+            f"receive --force /top {self.cluster.state}/second",
             "versioning end /top/vault",
         ]:
             with self.subTest(order):
-                ended = self.cluster.attempt(*order.split())
+                ended = self.cluster.attempt(order)
                 self.assertEqual(ended.returncode, 1, ended)
                 self.assertRegex(ended.stderr, "version|lock")
         for order in ["versioning forbid /top", "versioning limit 1d", "trash empty /"]:
-            self.assertIn(self.cluster.attempt(*order.split()).returncode, [0, 1], order)
+            self.assertIn(self.cluster.attempt(order).returncode, [0, 1], order)
         self.cluster.run("versioning", "limit", "10y")
 
     def write_off_lost_versions(self) -> None:
@@ -248,12 +315,12 @@ class Compliance(unittest.TestCase):
 
     def lower_the_redundancy(self) -> None:
         for order in ["policy set --replicas=1", "cluster remove data-1 --no-wait", "cluster remove meta-3"]:
-            self.assertEqual(self.cluster.attempt(*order.split()).returncode, 1, order)
+            self.assertEqual(self.cluster.attempt(order).returncode, 1, order)
         for order in ["workers pause repair", "workers pause catch_up", "keys revoke 127.0.0.1"]:
-            self.assertIn("are locked", self.cluster.attempt(*order.split()).stderr, order)
+            self.assertIn("are locked", self.cluster.attempt(order).stderr, order)
         self.cluster.run("keys", "client", "stolen")
         self.cluster.run("keys", "revoke", "stolen")
-        self.cluster.run("fs", "put", f"{self.cluster.dir}/clock.so", "/top/witness")
+        self.cluster.run("fs", "put", f"{self.cluster.state}/clock.so", "/top/witness")
         self.cluster.run("policy", "set", "/top", "--replicas=1")
         until("the conversion of an ordinary file", lambda: self.replica_counts("/top/witness") == {1})
         self.assertEqual(self.replica_counts("/top/vault/kept/a"), {3})
@@ -284,3 +351,12 @@ class Compliance(unittest.TestCase):
         self.versions += [self.vault.put("late", **locked("COMPLIANCE", days=1)), self.vault.put("late")]
         date = self.vault.call("get_object_retention", Key="late")["Retention"]["RetainUntilDate"]
         self.assertTrue(after(days=1) < date < after(days=3), date)
+
+    def correct_the_clock(self) -> None:
+        """The time of commands stays a year ahead."""
+        self.cluster.shift_clock(self.cluster.leader(), days=0)
+        self.vault.put("late")
+        entries = [*self.vault.listed(Prefix="late"), self.vault.call("head_object", Key="late")]
+        for entry in entries + self.vault.call("list_objects_v2", Prefix="late")["Contents"]:
+            self.assertTrue(after(days=-1) < entry["LastModified"] < after(days=1), entry)
+        self.assertEqual(self.vault.listed(Prefix="late", MaxKeys=1), self.vault.listed(Prefix="late"))

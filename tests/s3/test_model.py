@@ -1,6 +1,7 @@
 """While leaders are killed, gateways follow S3's rules, and the audit log has each change with its author."""
 
 import json
+import signal
 import subprocess
 import threading
 import unittest
@@ -15,7 +16,9 @@ from typing import Any
 from history import Bucket
 from model import Model
 from own_cluster import OwnCluster
-from world import ROUNDS, SEED, needs_mount, until
+from world import ROUNDS, SEED, needs_mount
+
+from pykit.waiting import until
 
 STEPS_BETWEEN_KILLS = 25
 USERS = (4001, 4002)
@@ -26,10 +29,8 @@ S3_USER = 4003
 @needs_mount
 class Failovers(unittest.TestCase):
     def setUp(self) -> None:
-        self.cluster = cluster = OwnCluster()
-        self.addCleanup(cluster.close)
-        cluster.found()
-        self.log = cluster.dir / "audit.log"
+        self.cluster = cluster = OwnCluster(self)
+        self.log = cluster.state / "audit.log"
         self.log.touch()
         self.start_log()
         self.catch_up()
@@ -52,7 +53,7 @@ class Failovers(unittest.TestCase):
         mark = uuid.uuid4().hex
 
         def has_a_mark() -> bool:
-            self.assertIsNone(self.logger.poll())
+            self.assertTrue(self.logger.pid())
             self.cluster.run("fs", "mkdir", f"/{mark}-{uuid.uuid4().hex}")
             return mark.encode() in self.log.read_bytes()
 
@@ -77,6 +78,25 @@ class Failovers(unittest.TestCase):
         Bucket(self.gateways[1], "shared").delete(name)
         self.expected[f"/shared/{name}"] = [(e, S3_USER, "admin", "robot") for e in ["created", "removed"]]
 
+    def change_settings(self) -> None:
+        gateway = self.gateways[0]
+        rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 9}}
+        gateway.create_bucket(Bucket="settings")
+        gateway.put_bucket_tagging(Bucket="settings", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+        gateway.put_bucket_lifecycle_configuration(
+            Bucket="settings", LifecycleConfiguration={"Rules": [rule]}
+        )
+        gateway.delete_bucket_lifecycle(Bucket="settings")
+        (self.mounts["desk"] / "settings").chmod(0o711)
+
+    def judge_settings(self, lines: list[Any]) -> None:
+        values = [line.get("set", {}) for line in lines if line.get("path") == "/settings"]
+        self.assertIn({"tags": {"a": "b"}}, values)
+        self.assertIn({"mode": "0711"}, values)
+        rules = [value["lifecycle"] for value in values if "lifecycle" in value]
+        self.assertIn("<Days>9</Days>", rules[0])
+        self.assertEqual(rules[1:], [None])
+
     def test_answers_follow_the_model_and_the_log_names_each_author(self) -> None:
         print(f"POHMELFS_SEED={SEED}")
         models = [
@@ -92,8 +112,7 @@ class Failovers(unittest.TestCase):
                 try:
                     self.cluster.kill_leader()
                     if number % 2:
-                        self.logger.kill()
-                        self.logger.wait()
+                        self.logger.stop(signal.SIGKILL)
                         self.start_log()
                 finally:
                     has_failed_over.set()
@@ -105,9 +124,9 @@ class Failovers(unittest.TestCase):
         self.cluster.run("check")
         self.cluster.run("fs", "mkdir", "/scratch")
         self.cluster.run("policy", "set", "/scratch", "--replicas=2")
+        self.change_settings()
         self.catch_up()
-        self.logger.terminate()
-        self.logger.wait()
+        self.logger.stop(signal.SIGTERM)
         self.judge([json.loads(line) for line in self.log.read_text().split("\n")[:-1]], models)
 
     def judge(self, lines: list[Any], models: list[Model]) -> None:
@@ -116,6 +135,7 @@ class Failovers(unittest.TestCase):
         orders = [line["detail"] for line in lines if line["event"] == "order"]
         self.assertEqual(sum(order.endswith(' path="/scratch"') for order in orders), 1, orders)
         self.assertTrue(any((line.get("client") or "").startswith("pohmelfs s3 ") for line in lines))
+        self.judge_settings(lines)
         found, creators, written = defaultdict(list), {}, set()
         for line in below("shared", lines):
             self.assertTrue(line["time"] and line["host"], line)

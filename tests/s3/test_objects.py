@@ -10,7 +10,9 @@ import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import BotoCoreError, ClientError
-from world import MIB, PROGRAM, ROUNDS, Case, client, gateway, needs_mount, run, until, world
+from world import MIB, PROGRAM, ROUNDS, Case, client, gateway, needs_mount, run, world
+
+from pykit.waiting import until
 
 
 class Objects(Case):

@@ -12,7 +12,9 @@ import socket
 import subprocess
 import time
 
-from world import MIB, Case, client, gateway, until, world
+from world import MIB, Case, client, gateway, world
+
+from pykit.waiting import until
 
 BODY, CRC32C = b"123456789", "4waSgw=="
 SIGNED_CHUNKS = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"

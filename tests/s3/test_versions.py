@@ -12,7 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from history import Bucket, VersionsCase, after
-from world import MIB, PROGRAM, VERSION_COUNT, client, gateway, needs_mount, run, until, world
+from world import MIB, PROGRAM, VERSION_COUNT, client, gateway, needs_mount, run, world
+
+from pykit.waiting import until
 
 
 def files_in(top: Path) -> dict[str, bytes]:
@@ -40,6 +42,33 @@ class Versions(VersionsCase):
         run("versioning", "end", f"{self.top}/mounted")
         (top / "a").write_bytes(b"ordinary")
         self.assertEqual(bucket.get(Key="a"), b"ordinary")
+
+    def test_suspending_an_ordinary_bucket_changes_only_its_status(self) -> None:
+        bucket = self.create("ordinary")
+        bucket.set_versioning("Suspended")
+        self.assertEqual(bucket.call("get_bucket_versioning")["Status"], "Suspended")
+        run("fs", "mkdir", f"{self.top}/ordinary/d")
+        bucket.set_versioning("Enabled")
+        run("versioning", "end", f"{self.top}/ordinary")
+        self.assertNotIn("Status", bucket.call("get_bucket_versioning"))
+
+    def test_no_request_takes_an_object_past_the_trash(self) -> None:
+        bucket = self.versioned()
+        run("trash", "set", self.top, "--keep=1d")
+        bucket.call("delete_object", **bucket.put("current/d/a", b"current"))
+        for name in ["a", "b"]:
+            buried = bucket.put(f"noncurrent/d/{name}", b"noncurrent")
+            bucket.delete(buried["Key"])
+            bucket.call("delete_object", **buried)
+        bucket.set_versioning("Suspended")
+        for fate, call in [("replaced", "put_object"), ("deleted", "delete_object")]:
+            bucket.put(f"{fate}/d/a", fate.encode())
+            bucket.call(call, Key=f"{fate}/d/a")
+        for fate in ["current", "replaced", "deleted"]:
+            run("trash", "restore", f"{self.top}/versioned/{fate}/d/a", "--to", f"{self.top}/{fate}")
+            self.assertEqual(run("fs", "cat", f"{self.top}/{fate}"), fate)
+        run("trash", "restore", f"{self.top}/versioned/noncurrent", "--to", f"{self.top}/tree")
+        self.assertEqual(run("fs", "cat", f"{self.top}/tree/d/a", f"{self.top}/tree/d/b"), "noncurrent" * 2)
 
     def test_a_write_through_an_outer_bucket_is_told_what_to_do(self) -> None:
         self.versioned()
@@ -164,6 +193,7 @@ class Versions(VersionsCase):
         bucket.delete("deleted earlier")
         for key, body in files.items():
             bucket.put(key, b"too old")
+            bucket.delete(key)
             bucket.put(key, body)
         moment = after(seconds=1)
         until("a later second", lambda: after() > moment)

@@ -9,7 +9,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import BotoCoreError, ClientError
-from world import ROUNDS, Case, client, gateway, needs_mount, run, until, world
+from world import ROUNDS, Case, client, gateway, needs_mount, run, world
+
+from pykit.waiting import until
 
 WRITERS = 16
 

@@ -1,5 +1,7 @@
 //! Machines join, get fast disks, go into maintenance and retire, by the commands that the program prints.
 
+use pohmelfs::wire::health::HealthCode;
+use pohmelfs::wire::status::sites::ClusterReport;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -12,7 +14,8 @@ fn a_reinstalled_or_replaced_machine_keeps_its_disks_and_roles() {
 
 #[test]
 fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
-    let (folder, old) = (Folder::new(), free_port());
+    let folder = Folder::new();
+    let old = free_port();
     let dir = folder.0.path().display();
     let disks = format!("--meta-dir {dir} --data-dirs {dir}");
     std::fs::create_dir(folder.0.path().join("ssd")).unwrap();
@@ -29,10 +32,10 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
     folder.refused(&format!("{maintenance} --for 31d"), 1, "30 days at most");
     let breaks = folder.done(&format!("{maintenance} --for 2h --json"));
     assert!(["unreadable", "stop writes", "majority"].iter().all(|harm| breaks.contains(harm)), "{breaks}");
-    let status = folder.done(&admin("status"));
-    let (_, advice) =
-        status.split_once("in maintenance for 2 hours, with meta-1, data-1, data-1-fast").unwrap();
-    folder.done(&admin(advice.split('`').nth(1).unwrap().trim_start_matches("pohmelfs ")));
+    let report: ClusterReport = serde_json::from_str(&folder.done(&admin("status --json"))).unwrap();
+    let planned = report.finding(HealthCode::Maintenance).unwrap();
+    assert_eq!(planned.nodes.len(), 3);
+    folder.done(&admin(&format!("cluster maintenance {} --cancel", planned.subject)));
     assert!(!folder.done(&admin("status")).contains("maintenance"));
     let retire = admin(&format!("cluster retire {}", at(old)));
     folder.refused(&retire, 1, "no metadata server would be left");
@@ -42,8 +45,10 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
     let join = format!("init --join {} --key pohmelfs-keys/new.key {disks}", at(old));
     folder.refused(&format!("{join} --this {} --out other", at(old)), 1, "data-1 runs at");
     let join = format!("{join} --this {} --replace {}", at(new), at(old));
-    let (said, file) = (folder.done(&join), format!("127.0.0.1-{new}.toml"));
-    let (written, config) = (folder.read(&file), folder.understood(&file));
+    let said = folder.done(&join);
+    let file = format!("127.0.0.1-{new}.toml");
+    let written = folder.read(&file);
+    let config = folder.understood(&file);
     assert_eq!([&config["meta"]["node"], &config["data"]["node"]], [2, 102]);
     assert!(config["meta"]["write_back"] == true && config["meta"]["timers"]["repair_ms"] == 420_000);
     std::fs::remove_file(folder.0.path().join(&file)).unwrap();
@@ -76,7 +81,8 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
 #[test]
 #[ignore = "variant of a_machine_with_fast_disks_is_replaced_by_one_that_joins"]
 fn a_refused_retirement_drains_neither_server_of_a_machine() {
-    let (folder, old) = (Folder::new(), free_port());
+    let folder = Folder::new();
+    let old = free_port();
     let dir = folder.0.path().display();
     let disks = format!("--no-keys --meta-dir {dir} --data-dirs {dir}");
     std::fs::create_dir(folder.0.path().join("ssd")).unwrap();

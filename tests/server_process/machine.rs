@@ -150,7 +150,6 @@ fn try_with_three_servers_survives_two_kills_and_keeps_its_files() {
 }
 
 #[test]
-#[ignore = "variant of a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader_and_of_data_servers"]
 fn try_starts_again_after_a_drain_with_or_without_the_removed_server() {
     let folder = Folder::new();
     let trial = folder.start("try dir --servers 4");
@@ -399,7 +398,7 @@ fn the_package_is_installed_upgraded_removed_and_purged_and_the_files_stay() {
 }
 
 #[test]
-fn disks_are_added_replaced_and_removed_while_the_server_runs() {
+fn disks_are_added_replaced_and_removed_by_the_wording_of_the_advice() {
     run_apart("disks.sh");
 }
 
@@ -413,8 +412,10 @@ pub(super) fn run_apart(script: &str) {
     if !apart("ip").arg("link").output().is_ok_and(|out| out.status.success()) {
         return pohmelfs_kit::skip("disks need root, unshare and ip");
     }
-    let (folder, program) = (Folder::new(), fs::canonicalize(pohmelfs_kit::node::program_path()).unwrap());
+    let folder = Folder::new();
+    let program = fs::canonicalize(pohmelfs_kit::node::program_path()).unwrap();
     let mut script = apart(&format!("{}/tests/server_process/{script}", env!("CARGO_MANIFEST_DIR")));
+    super::forget_settings(&mut script);
     assert!(script.arg(program).arg(folder.0.path()).status().unwrap().success());
 }
 

@@ -19,13 +19,18 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 fn pohmelfs() -> Command {
     let mut command = Command::new(pohmelfs_kit::node::program_path());
+    forget_settings(&mut command);
+    command.stdin(Stdio::null());
     command
-        .env_remove("POHMELFS_CLUSTER")
-        .env_remove("POHMELFS_LOG")
-        .env_remove("POHMELFS_KEY")
-        .env_remove("POHMELFS_KEYS")
-        .stdin(Stdio::null());
-    command
+}
+
+/// Servers warn of variables that they do not know, such as those that steer the tests.
+fn forget_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"POHMELFS_") {
+            command.env_remove(name);
+        }
+    }
 }
 
 fn output(args: &[&str]) -> Output {
@@ -247,7 +252,8 @@ fn a_server_fits_its_limit_of_tasks_or_ends_with_the_reason() {
     if !rustix::process::geteuid().is_root() {
         return pohmelfs_kit::skip("another user runs the server, which needs root");
     }
-    let (server, user) = (Server::new(), 3_000_000 + std::process::id());
+    let server = Server::new();
+    let user = 3_000_000 + std::process::id();
     std::os::unix::fs::chown(server.folder.path(), Some(user), None).unwrap();
     let start = |tasks: u32| {
         // The user may not reach the program's path.

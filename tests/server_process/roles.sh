@@ -45,7 +45,7 @@ join() { on "$1" pohmelfs init --no-keys --join "$POHMELFS_CLUSTER" --this "127.
 says() { told=$(trap - ERR; "${@:2}" 2>&1) || true; echo "$told"; [[ $told == *"$1"* ]]; }
 lacks() { ! on "$1" grep -E "'$2'" $file; }
 is_down() { pohmelfs cluster members | grep -E "$1 .*(suspect|down)"; }
-has_all_disks() { pohmelfs health 127.0.0.2:7050 && ! says "of data server data-2" pohmelfs status >/dev/null; }
+has_all_disks() { pohmelfs health 127.0.0.2:7050 && ! says "[disk-" pohmelfs status >/dev/null; }
 for n in 1 2 3 4; do boot "$n"; done
 for disk in a b c ssd ssd2; do plug 2 "$disk"; done
 

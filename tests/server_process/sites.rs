@@ -13,14 +13,17 @@ fn start(folder: &Folder, host: &str, roles: &[&str]) -> Vec<Running> {
 
 #[test]
 fn each_site_in_turn_is_lost_and_no_file_is() {
-    let (folder, port) = (Folder::new(), free_port());
+    let folder = Folder::new();
+    let port = free_port();
     let [a, b, far] = [1, 2, 3].map(|number| format!("127.0.0.{number}:{port}"));
     let dir = folder.0.path().display();
     folder.done(&format!(
         "init --site a={a} --site b={b} --tie-breaker {far} --meta-dir {dir} --data-dirs {dir}"
     ));
     let start_site = |host: &str| start(&folder, host, &[META, "data"]);
-    let (mut site_a, site_b, _tie_breaker) = (start_site(&a), start_site(&b), start(&folder, &far, &[META]));
+    let mut site_a = start_site(&a);
+    let site_b = start_site(&b);
+    let _tie_breaker = start(&folder, &far, &[META]);
     let client = format!("--cluster {a},{b},{far} --key {ADMIN}");
     let done = |line: &str| folder.done(&format!("{client} {line}"));
     let put = |name: &str| {
@@ -32,7 +35,10 @@ fn each_site_in_turn_is_lost_and_no_file_is() {
 
     drop(site_b);
     put("without-b");
-    folder.wait_until(|| done("cluster sites").contains("site a goes on alone"));
+    folder.wait_until(|| {
+        let told = done("cluster sites --json");
+        told.contains(r#""state":"only""#) && told.contains(r#""ahead":"a""#)
+    });
     // Without the data server of site a, site b cannot catch up.
     drop(site_a.pop());
     let _site_b = start_site(&b);

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# NFS-Ganesha and Samba, configured as in docs/nfs-smb.md, show at once what another mount has changed.
+# NFS-Ganesha and Samba, configured as in docs/reference/nfs-smb.md, show at once what another mount has changed.
 # Named streams work for ordinary users, and outlive a restart.
 # Runs in namespaces of its own. POHMELFS_BIN names the program.
 set -Eeuo pipefail
@@ -25,7 +25,7 @@ trap 'echo "failed in line $LINENO"; tail -n 20 ./*.log' ERR
 pohmelfs() { "$POHMELFS_BIN" "$@"; }
 await() { for _ in $(seq 120); do "$@" &>/dev/null && return; sleep 1; done; "$@"; }
 configuration() {
-    sed -n "/^\`\`\`$1/,/^\`\`\`\$/p" "$root/docs/nfs-smb.md" | sed "1d; \$d; s|/mnt/pohmelfs|$PWD/served|; s|192.0.2.0/24|127.0.0.1|"
+    sed -n "/^\`\`\`$1/,/^\`\`\`\$/p" "$root/docs/reference/${2:-nfs-smb}.md" | sed "1d; \$d; s|/mnt/pohmelfs|$PWD/served|; s|192.0.2.0/24|127.0.0.1|"
 }
 nfs() { echo "nfs://127.0.0.1/pohmelfs/dir$1?version=4"; }
 smb() { smbclient --configfile smb.conf --user "${2:-daemon}%secret" --directory dir --command "$1" //127.0.0.1/pohmelfs; }
@@ -128,7 +128,7 @@ for commands in 'put small old; put small old:hidden; put small old:both' 'put s
     smb "$commands" root
 done
 remount
-configuration python | (cd served && python3 -)
+configuration python old-releases | (cd served && python3 -)
 rm -r served/.streams
 start_samba ''
 has_stream old:hidden small

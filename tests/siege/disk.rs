@@ -303,7 +303,7 @@ impl FailingDisk {
     /// while it reads them, misses none.
     fn readdir(&self, inode: u64, handle: u64, offset: u64, mut page: DirPage) -> Result<Answer, Errno> {
         let path = self.names.lock().path(inode)?;
-        let known = self.names.lock().listings.get(&handle).filter(|_| offset > 0).cloned();
+        let known = if offset > 0 { self.names.lock().listings.get(&handle).cloned() } else { None };
         let listing = match known {
             Some(listing) => listing,
             None => {

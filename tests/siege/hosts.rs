@@ -253,7 +253,8 @@ fn connect_all(count: usize) -> Result<(), String> {
     line("ip addr add 10.70.0.254/24 dev siege")?;
     line("ip link set siege up")?;
     for host in 0..count {
-        let (name, ip) = (name(host), ip(host));
+        let name = name(host);
+        let ip = ip(host);
         let inside = |text: &str| line(&format!("ip netns exec {name} {text}"));
         line(&format!("ip netns add {name}"))?;
         line(&format!("ip link add veth{host} type veth peer name eth0 netns {name}"))?;

@@ -46,9 +46,11 @@ pub async fn put_back(nemesis: &mut Nemesis, seed: u64) -> Vec<String> {
     // The newest file has blocks on two data servers at least. If both went back, nobody may know of it.
     let has_witness = cluster.data_indexes().filter(|at| imaged.contains(at)).count() < 2;
     let client = cluster.client().await;
-    for path in imaged.iter().map(path).filter(|_| has_witness) {
-        if !client.read(&path).await.is_ok_and(|bytes| bytes == content_of(&path, LEN)) {
-            broken.push(format!("health is `ok`, but {path} is lost"));
+    if has_witness {
+        for path in imaged.iter().map(path) {
+            if !client.read(&path).await.is_ok_and(|bytes| bytes == content_of(&path, LEN)) {
+                broken.push(format!("health is `ok`, but {path} is lost"));
+            }
         }
     }
     broken

@@ -2,9 +2,9 @@
 //! every kind of fault that this machine can produce.
 //!
 //! Every test run has a short siege, with faults that need no privileges: for example, servers are killed,
-//! stopped, wiped and replaced. `scripts/faults --minutes N` runs a long siege in Linux namespaces of its
-//! own. The long siege adds partitions, power cuts with torn writes, full and failing disks, and clocks that
-//! jump.
+//! stopped, wiped and replaced. `scripts/suites/faults --minutes N` runs a long siege in Linux namespaces of
+//! its own. The long siege adds partitions, power cuts with torn writes, full and failing disks, and clocks
+//! that jump.
 //! Holds: durations are not judged; the seed is printed, and so is each fault with its time.
 
 mod disk;
@@ -71,13 +71,13 @@ async fn a_short_siege_breaks_no_promise() {
         calls: crate::short_or_full(200, 400),
     };
     let turn = Turn::take().await;
-    let why = "partitions, failing disks, clock jumps: scripts/faults --minutes N has them, as root";
+    let why = "partitions, failing disks, clock jumps: scripts/suites/faults --minutes N has them, as root";
     siege(plan, Hosts::plain(HOSTS, why), root(), turn).await;
 }
 
 /// Runs for `POHMELFS_MINUTES` minutes (default 2).
 #[test]
-#[ignore = "long, for scripts/faults: POHMELFS_MINUTES says how long"]
+#[ignore = "long, for scripts/suites/faults: POHMELFS_MINUTES says how long"]
 fn a_long_siege_breaks_no_promise() {
     let own = ["--mount", "--net", "--propagation", "private", "--"];
     let can = Command::new("unshare").args(own).arg("true").output();

@@ -1,5 +1,5 @@
-//! Prints the result of a siege, for people and for `scripts/results`: lines that begin with `SIEGE`, with
-//! fields between bars.
+//! Prints the result of a siege, for people and for `scripts/suites/endurance`: lines that begin with
+//! `SIEGE`, with fields between bars.
 
 use super::run::{Plan, Verdict};
 

@@ -204,7 +204,9 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
         .into_iter()
         .map(|task| {
             let after = dice.random_range(Duration::ZERO..plan.window);
-            let (dir, number, handle) = (tasks[task].0, tasks[task].1, tasks[task].2.abort_handle());
+            let dir = tasks[task].0;
+            let number = tasks[task].1;
+            let handle = tasks[task].2.abort_handle();
             let ended = works[dir as usize].ended.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(after).await;
@@ -269,11 +271,13 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
 
 /// Strikes for the time `span`, while the health is judged, and mounts write below `top` and end.
 async fn rage(span: Duration, top: &str, nemesis: &mut Nemesis, verdict: &mut Verdict) {
-    let (began, addresses) = (Instant::now(), nemesis.cluster.addresses());
+    let began = Instant::now();
+    let addresses = nemesis.cluster.addresses();
     let servers = Vec::from_iter(addresses.iter().map(|address| address.0.as_str())).join(",");
     let tenants = tokio::spawn(tenants::run(addresses.clone(), format!("{top}/tenants"), span));
     let snapshots = tokio::spawn(snapshots::run(addresses.clone(), format!("{top}/past"), span));
-    let (point, top) = (nemesis.cluster.root().join("mount"), top.to_owned());
+    let point = nemesis.cluster.root().join("mount");
+    let top = top.to_owned();
     let mounts = tokio::task::spawn_blocking(move || unmounts::run(&servers, &point, &top, span));
     let health = tokio::spawn(async move { true_health::watch(&addresses, || began.elapsed() > span).await });
     nemesis.rage(span).await;

@@ -17,7 +17,8 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// length of each file that must be stored. Does nothing if this machine cannot mount.
 pub fn run(servers: &str, point: &Path, top: &str, span: Duration) -> Vec<(String, usize)> {
     let can_mount = rustix::process::geteuid().is_root() && Path::new("/dev/fuse").exists();
-    let (began, mut promised) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut promised = Vec::new();
     std::fs::create_dir_all(point).unwrap();
     let inside = |path: &str| point.join(path.trim_start_matches('/'));
     for round in (0..).take_while(|_| can_mount && began.elapsed() < span) {

@@ -157,7 +157,8 @@ impl Memory {
         // Even a spared server may have been restarted. Then only the samples of its newest process count.
         let born = samples.windows(2).rposition(|pair| pair[1].age < pair[0].age).map_or(0, |at| at + 1);
         let samples = &samples[born..];
-        let (first, last) = (samples.first().map(|s| s.age), samples.last().map(|s| s.age));
+        let first = samples.first().map(|s| s.age);
+        let last = samples.last().map(|s| s.age);
         let lived = last.unwrap_or_default() - first.unwrap_or_default();
         let median = |quarter: u32| {
             let begin = first? + lived * quarter / 4;

@@ -52,8 +52,10 @@ fn write_for_a_second(stage: &mut Stage, client: &Client, table: &mut [u8], seco
 fn destaging_goes_on_while_a_data_server_is_down() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
-    let (client, mut table) = (stage.client(0), vec![0xff_u8; PAGES * PAGE]);
-    let (writer, bytes) = (client.clone(), table.clone());
+    let client = stage.client(0);
+    let mut table = vec![0xff_u8; PAGES * PAGE];
+    let writer = client.clone();
+    let bytes = table.clone();
     stage.run(async move { writer.write("/table", bytes).await.map(drop).unwrap() });
     stage.hosts[META + 1].power_off(1);
     for second in 0..9 {
@@ -68,8 +70,10 @@ fn destaging_goes_on_while_a_data_server_is_down() {
 fn the_footprint_of_a_file_that_is_overwritten_without_rest_levels_off() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
-    let (client, mut table) = (stage.client(0), vec![0xff_u8; PAGES * PAGE]);
-    let (writer, bytes) = (client.clone(), table.clone());
+    let client = stage.client(0);
+    let mut table = vec![0xff_u8; PAGES * PAGE];
+    let writer = client.clone();
+    let bytes = table.clone();
     stage.run(async move { writer.write("/table", bytes).await.map(drop).unwrap() });
 
     // With the default timers nothing is compacted yet, and destaging copies only what was written.

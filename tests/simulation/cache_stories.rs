@@ -52,7 +52,8 @@ fn a_newcomer_caches_beside_a_busy_client_that_has_filled_the_table() {
     let maker = mount(&mut stage);
     // Only the leader's table stays tiny.
     simulated::set_tiny_caches(false);
-    let (walker, newcomer) = (stage.client(0), stage.client(0));
+    let walker = stage.client(0);
+    let newcomer = stage.client(0);
     walker.read_from(Some("meta-1")).unwrap();
     stage.run(async move {
         fill(&maker, ROOT_INODE, "d", 1500).await;
@@ -97,7 +98,8 @@ fn a_client_reads_a_tree_that_is_larger_than_its_cache() {
 fn a_full_delegation_keeps_its_busy_directory() {
     simulated::set_tiny_caches(true);
     let mut stage = Stage::new(1, [SHORT; META]);
-    let (holder, other) = (mount(&mut stage), stage.client(0));
+    let holder = mount(&mut stage);
+    let other = stage.client(0);
     stage.run(async move {
         let dir = fill(&holder, ROOT_INODE, "d", 3).await;
         for number in 3..20 {

@@ -22,6 +22,7 @@ use pohmelfs::wire::status::{MetaStatus, StatusSource};
 use pohmelfs_kit::judges::keys;
 use tokio::sync::Notify;
 
+use super::effects;
 use super::features::{Feature, Features};
 use super::host::{Host, Program, TICK};
 use super::roll::Roll;
@@ -32,6 +33,8 @@ pub const META: usize = 3;
 pub const DATA: usize = 3;
 /// In some runs, this founder poses as an older program: it reports only format levels that have no leases.
 pub const OLDER: NodeId = NodeId(3);
+/// Log entries between two Raft snapshots, unless the logs are short.
+pub const SNAPSHOT_ENTRIES: u64 = 150;
 /// Time until a server that gave up is started again.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
 
@@ -100,6 +103,8 @@ pub struct Cluster {
     down: Vec<HostId>,
     ambush: Option<Ambush>,
     pub sublessees: Sublessees,
+    /// The syncs or sent bytes of each slow host when its slowness began.
+    pub work_before_slowness: BTreeMap<(Feature, HostId), u64>,
 }
 
 impl Cluster {
@@ -131,12 +136,14 @@ impl Cluster {
             down: Vec::new(),
             ambush: None,
             sublessees: Sublessees::default(),
+            work_before_slowness: BTreeMap::new(),
         }
     }
 
     /// Adds a host with an empty disk, for a metadata server that may join; [`Cluster::enlist`] starts it.
     pub fn newcomer(&mut self) -> HostId {
-        let (host, node) = (self.hosts.len(), node_of(self.servers.len() - DATA));
+        let host = self.hosts.len();
+        let node = node_of(self.servers.len() - DATA);
         let program = meta_program(host, node, self.shared.clone());
         self.hosts.push(Host::new(&self.network, &name_of(node), program));
         self.roll.newcomer(node, host);
@@ -258,6 +265,7 @@ impl Cluster {
         let Some(Ambush::After(term)) = self.ambush else { return };
         let Some(winner) = self.leader().filter(|look| look.meta.term > term) else { return };
         self.ambush = Some(Ambush::Struck(winner.host));
+        effects::note(Feature::Ambushes);
         self.cut_off(winner.host, true, true, true);
         for voter in self.looks().into_iter().filter(|look| look.host != winner.host) {
             self.power_off(voter.host, pohmelfs::runtime::random_u64());
@@ -292,7 +300,8 @@ impl Cluster {
         let mut looks = Vec::with_capacity(sources.len());
         for (&host, source) in &*sources {
             let Some(status) = self.hosts[host].ask(source.server()) else { continue };
-            let (name, on_sublease) = (self.hosts[host].name.clone(), answers_on_sublease(&status));
+            let name = self.hosts[host].name.clone();
+            let on_sublease = answers_on_sublease(&status);
             if let Some(meta) = status.meta {
                 looks.push(Look { host, node: status.node, name, on_sublease, meta });
             }
@@ -376,31 +385,40 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         peers: peers.collect(),
         join: host >= META,
         // The limits are small, so that snapshots are taken, sent and installed within a run.
-        limits: MetaLimits { snapshot_entries: 150, keep_entries: 40, ..MetaLimits::default() },
+        limits: MetaLimits { snapshot_entries: SNAPSHOT_ENTRIES, keep_entries: 40, ..MetaLimits::default() },
         ..MetaConfig::example()
     };
     if shared.features.has(Feature::OlderServer) && node == OLDER {
         config.program.levels.last = Level::PACKED;
     }
     if shared.features.has(Feature::ShortLogs) {
-        (config.limits.snapshot_entries, config.limits.keep_entries) = (25, 0);
+        config.limits.snapshot_entries = 25;
+        config.limits.keep_entries = 0;
     }
-    if shared.features.has(Feature::Rewrites) {
+    // With its usual period, the rewriter would move no file between the tiers before the run ends.
+    if shared.features.has(Feature::Rewrites) || shared.features.has(Feature::Tiers) {
         config.timers.rewrite_ms = 100;
     }
     if shared.repairs_soon {
-        (config.timers.down_ms, config.timers.repair_ms) = (2_000, 2_000);
+        config.timers.down_ms = 2_000;
+        config.timers.repair_ms = 2_000;
     }
     Box::new(move |disk| {
-        let (mut config, shared) = (config.clone(), shared.clone());
+        let mut config = config.clone();
+        let shared = shared.clone();
         if shared.features.has(Feature::UnequalTimers) {
             let min = 150 << pohmelfs::runtime::random_below(4);
-            (config.timers.election_ms_min, config.timers.election_ms_max) = (min, 2 * min);
+            config.timers.election_ms_min = min;
+            config.timers.election_ms_max = 2 * min;
         }
         Box::pin(async move {
-            let (name, stop) = (config.name.clone(), shared.stop_of(host));
+            let name = config.name.clone();
+            let stop = shared.stop_of(host);
+            let has_other_timers =
+                config.timers.election_ms_min != MetaConfig::example().timers.election_ms_min;
             let error = match MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await {
                 Ok(server) => {
+                    effects::note_if(has_other_timers, Feature::UnequalTimers);
                     shared.sources.lock().insert(host, server.status_source());
                     tokio::select! {
                         error = server.failed() => error,
@@ -432,9 +450,11 @@ fn data_program(i: usize, host: HostId, shared: Shared) -> Program {
         ..DataConfig::example()
     };
     Box::new(move |disk| {
-        let (config, shared) = (config.clone(), shared.clone());
+        let config = config.clone();
+        let shared = shared.clone();
         Box::pin(async move {
-            let (name, stop) = (config.name.clone(), shared.stop_of(host));
+            let name = config.name.clone();
+            let stop = shared.stop_of(host);
             match DataServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await {
                 Ok(server) => {
                     stop.notified().await;

@@ -2,6 +2,7 @@
 //! Server 0 leads at first.
 
 use pohmelfs::types::{Cred, Epoch, Query, ROOT_INODE};
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
 use pohmelfs_kit::judges::invariants::true_health::{ask, channel};
 
@@ -136,7 +137,8 @@ fn a_leader_that_loses_a_table_keeps_its_log_and_its_vote_while_another_voter_is
     for (third_lags, lost) in [(false, 1), (true, usize::MAX)] {
         let mut stage = with_short_logs();
         let leader = stage.leader();
-        let (down, third) = ((leader + 1) % META, (leader + 2) % META);
+        let down = (leader + 1) % META;
+        let third = (leader + 2) % META;
         if third_lags {
             stage.hosts[third].kill();
         }
@@ -171,10 +173,7 @@ fn a_follower_says_that_it_cannot_store_a_checkpoint_until_it_has_room() {
     stage.pass(5000);
     cut_between(&stage, leader, follower, false);
     stage.hosts[follower].set_full(true);
-    let tells = |stage: &Stage| {
-        let troubles = stage.status(follower).unwrap().troubles;
-        troubles.iter().any(|trouble| trouble.what.contains("cannot store the leader's snapshot"))
-    };
+    let tells = |stage: &Stage| stage.finding(follower, HealthCode::MetaSnapshotFailed).is_some();
     stage.until(|stage| tells(stage).then_some(()));
     stage.hosts[follower].set_full(false);
     stage.pass(5000);

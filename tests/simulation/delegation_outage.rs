@@ -48,7 +48,8 @@ pub async fn run(network: Network, own: HostId) -> Vec<String> {
 }
 
 async fn play(holder: &Client, arrives: bool, cut: &impl Fn(bool, bool)) -> Held {
-    let (mut top, mut dir) = (String::new(), ROOT_INODE);
+    let mut top = String::new();
+    let mut dir = ROOT_INODE;
     // A delegation ends whenever the cluster map changes, as it does in a new cluster and during faults.
     for attempt in 0..ATTEMPTS {
         top = format!("outage-{arrives}-{attempt}");

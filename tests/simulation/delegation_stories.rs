@@ -181,7 +181,8 @@ impl Cast {
     /// because it would create a cycle.
     async fn crossed_moves(&self, dir: InodeId) -> Held {
         let Self { holder, rival, plain } = self;
-        let (p, q) = (mkdir(plain, dir, "p").await?, mkdir(plain, dir, "q").await?);
+        let p = mkdir(plain, dir, "p").await?;
+        let q = mkdir(plain, dir, "q").await?;
         let in_x = mkdir(plain, mkdir(plain, p, "x").await?, "in").await?;
         let in_y = mkdir(plain, mkdir(plain, q, "y").await?, "in").await?;
         let moving = |from_parent, text, to_parent| Rename {

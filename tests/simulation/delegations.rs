@@ -20,7 +20,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses};
+use super::effects;
 use super::faults::{Disturbance, Fault, Timed};
+use super::features::Feature;
 use super::{delegation_stories, workload};
 
 /// Number of calls that each client makes.
@@ -60,7 +62,8 @@ pub struct Delegations(Arc<Mutex<Notes>>);
 /// Pauses the first client, in some runs for longer than the ttl of its session.
 pub fn stop_one(seed: u64, from: Duration, to: Duration) -> Disturbance {
     let mut dice = StdRng::seed_from_u64(!seed);
-    let (at, host) = (dice.random_range(from..to), META + DATA);
+    let at = dice.random_range(from..to);
+    let host = META + DATA;
     let end = at + Duration::from_secs(dice.random_range(1..25));
     vec![Timed { at, fault: Fault::Pause(host) }, Timed { at: end, fault: Fault::Resume(host) }]
 }
@@ -91,7 +94,8 @@ impl Delegations {
         let key = keys::of(KeyRole::Client);
         let client = workload::connect_with(key, &format!("holder-{number}"), &meta_addresses()).await;
         client.start_write_back();
-        let (first_session, mut unsynced) = (client.session_id(), Vec::new());
+        let first_session = client.session_id();
+        let mut unsynced = Vec::new();
         for call in 0..CALLS {
             let (places, count) = {
                 let notes = self.0.lock();
@@ -99,8 +103,8 @@ impl Delegations {
             };
             match dice.random_range(0..20) {
                 draw if draw < 2 || !places.contains_key(&number) => {
-                    let parent =
-                        places.get(&number).filter(|_| draw == 0).map_or(ROOT_INODE, |place| place.0);
+                    let place = if draw == 0 { places.get(&number) } else { None };
+                    let parent = place.map_or(ROOT_INODE, |place| place.0);
                     if let Ok(dir) =
                         client.mkdir_at(parent, name_of((number + 1) * 10_000 + call), 0o755).await
                     {
@@ -136,7 +140,8 @@ impl Delegations {
         }
         while !self.sync(&client, &mut unsynced).await {}
         {
-            let (mut notes, usage) = (self.0.lock(), client.write_back_use());
+            let mut notes = self.0.lock();
+            let usage = client.write_back_use();
             notes.survivors.insert(number);
             notes.lasting.extend(client.session_id());
             notes.counts = (notes.counts.0 + usage.changes, notes.counts.1 + usage.lost);
@@ -165,7 +170,10 @@ impl Delegations {
         let inode = file.inode();
         file.write_coherently(&Cred::root(), 0, contents(inode)).await.ok()?;
         file.close().await.ok()?;
-        let session = session.filter(|_| session == client.session_id())?;
+        if session != client.session_id() {
+            return None;
+        }
+        let session = session?;
         let files = &mut self.0.lock().files;
         files.push(Made { dir, name, inode, session, client: number, is_synced: false });
         Some(files.len() - 1)
@@ -183,7 +191,8 @@ impl Delegations {
     }
 
     async fn look(&self, client: &Client, index: usize) {
-        let (made, mut bytes) = (self.0.lock().files[index], Vec::new());
+        let made = self.0.lock().files[index];
+        let mut bytes = Vec::new();
         let read = async {
             client.get_inode(client.lookup(made.dir, &name_of(made.name)).await?.attr.inode, &mut bytes).await
         };
@@ -206,7 +215,8 @@ impl Delegations {
         for index in 0..count {
             self.look(&client, index).await;
             // A file whose name another client has taken keeps its inode.
-            let (inode, mut bytes) = (self.0.lock().files[index].inode, Vec::new());
+            let inode = self.0.lock().files[index].inode;
+            let mut bytes = Vec::new();
             let is_gone = match client.get_inode(inode, &mut bytes).await {
                 Ok(_) => bytes != contents(inode),
                 Err(error) => error.fs() == Some(FsError::Stale),
@@ -216,6 +226,7 @@ impl Delegations {
         client.close().await;
         let Notes { files, missed, lasting, survivors, mut broken, counts, .. } =
             std::mem::take(&mut *self.0.lock());
+        effects::note_if(counts.0 > 0, Feature::Delegations);
         println!(
             "HOLDERS {count} files, {} missed; {} changes logged, {} lost",
             missed.len(),

@@ -44,7 +44,8 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
     let create = || client.create_open_at(dir, name("table"), OpenOptions::writing());
     let inode = until_done(create).await.file.inode();
     let now = || Duration::from_nanos(work.clock.now());
-    let (mut pages, mut unknown) = (BTreeMap::<u64, Vec<u8>>::new(), BTreeSet::<u64>::new());
+    let mut pages = BTreeMap::<u64, Vec<u8>>::new();
+    let mut unknown = BTreeSet::<u64>::new();
     let mut broken = Vec::new();
     await_level(&client).await;
     while now() < until || pages.len() < 2 {

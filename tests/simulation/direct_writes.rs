@@ -69,7 +69,8 @@ fn reads_beside_unclaimed_publishes_never_go_back() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
     stage.set_round_trip(2);
-    let (client, other) = (as_mount(stage.client(0)), as_mount(stage.client(0)));
+    let client = as_mount(stage.client(0));
+    let other = as_mount(stage.client(0));
     stage.run(async move {
         client.write("/f", vec![0_u8; (PAGES + 1) * PAGE]).await.unwrap();
         let inode = client.stat("/f").await.unwrap().inode;

@@ -218,7 +218,8 @@ fn write(cluster: &mut Cluster, file: u8) -> Result<(), String> {
 
 /// Checks that the whole contents of a file are somewhere on the disk of a data server.
 fn keeps(cluster: &Cluster, host: usize, file: u8) -> Result<(), String> {
-    let (host, wanted) = (&cluster.hosts[host], contents(file));
+    let host = &cluster.hosts[host];
+    let wanted = contents(file);
     let mut stored = image(&host.disk, Path::new("/")).into_iter().filter_map(|(_, bytes)| bytes);
     let is_kept =
         stored.any(|bytes| bytes.windows(wanted.len()).take(HEAD_LEN_MAX).any(|part| part == wanted));
@@ -237,7 +238,7 @@ fn healths(cluster: &mut Cluster) -> Result<Vec<Health>, String> {
     run(cluster, async {
         let mut told = Vec::new();
         for address in meta_addresses() {
-            told.extend(status(&channel(&address)).await.map(|status| status.health));
+            told.extend(status(&channel(&address)).await.map(|report| report.status.health));
         }
         told
     })

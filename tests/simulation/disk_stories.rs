@@ -24,7 +24,8 @@ fn a_write_of_16_kib_costs_three_syncs_in_the_log_and_six_in_a_block() {
     let mut stage = stage();
     let syncs = |stage: &Stage| stage.hosts.iter().map(|host| host.disk.syncs()).sum::<u64>();
     for (is_synced, expected) in [(true, 2.0..4.0), (false, 4.0..7.0)] {
-        let (client, before) = (stage.client(0), syncs(&stage));
+        let client = stage.client(0);
+        let before = syncs(&stage);
         stage.run(async move {
             let file = client.open(format!("/{is_synced}"), OpenOptions::writing()).await.unwrap();
             for write in 0..200 {
@@ -78,7 +79,8 @@ fn block_files(stage: &Stage) -> Vec<std::path::PathBuf> {
 #[test]
 fn a_new_disk_is_filled_and_its_index_file_hides_no_lost_block() {
     let mut stage = stage();
-    let (writer, operator) = (stage.client(0), stage.client(0));
+    let writer = stage.client(0);
+    let operator = stage.client(0);
     stage.run(async move {
         for number in 0..40 {
             writer.write(format!("/{number}"), Bytes::from(vec![number; 9000])).await.unwrap();
@@ -113,7 +115,8 @@ fn a_data_server_is_not_ready_while_no_metadata_server_answers_it() {
             .filter(|host| stage.hosts[*host].name.starts_with("meta"))
             .for_each(|host| stage.network.cut(FIRST, host, is_cut));
         stage.pass(millis);
-        let (client, timeout) = (client.clone(), std::time::Duration::from_secs(5));
+        let client = client.clone();
+        let timeout = std::time::Duration::from_secs(5);
         let reply =
             stage.run(async move { client.ask_data(NodeId(101), &DataRequest::Status, timeout).await });
         let Ok(DataReply::Status(json)) = reply else { panic!("{reply:?}") };

@@ -8,9 +8,11 @@ use pohmelfs::client::{Client, OpenOptions};
 use pohmelfs::net::simulated::Line;
 use pohmelfs::types::{BLOCK_LEN_MAX, Job, NodeId};
 use pohmelfs::wire::PageTopic;
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
-use pohmelfs::wire::status::{ClusterStatus, Health, report_in};
+use pohmelfs::wire::status::sites::ClusterReport;
+use pohmelfs::wire::status::{Health, report_in};
 use pohmelfs_kit::content_of;
 
 use super::cluster::{META, meta_addresses, operator_at};
@@ -35,7 +37,8 @@ impl Rooms {
             });
         }
         stage.pass(3000);
-        let (client, border) = (stage.client(0), META + 1 + each);
+        let client = stage.client(0);
+        let border = META + 1 + each;
         let mut rooms =
             Self { stage, client, near: META + 1..border, far: border..border + each, files: Vec::new() };
         rooms.await_ok();
@@ -53,22 +56,22 @@ impl Rooms {
     }
 
     /// Asks on the host of a server, because the client may be cut off.
-    fn status(&mut self) -> ClusterStatus {
+    fn status(&mut self) -> ClusterReport {
         let source = self.stage.servers[&0].lock().source.clone().unwrap();
         let runtime = self.stage.hosts[0].ask(async { tokio::runtime::Handle::current() }).unwrap();
-        let mut survey = runtime.spawn(async move { source.cluster().await });
+        let mut survey = runtime.spawn(async move { source.cluster_report().await });
         self.stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap()
     }
 
     fn await_ok(&mut self) {
         let deadline = self.stage.at + STEP_MAX;
         loop {
-            let ClusterStatus { health, reasons, notes, .. } = self.status();
-            if health == Health::Ok {
-                assert!(!notes.concat().contains("domain"), "{notes:?}");
+            let report = self.status();
+            if report.status.health == Health::Ok {
+                assert_eq!(report.finding(HealthCode::ChosenRisk), None);
                 return;
             }
-            assert!(self.stage.at < deadline, "{reasons:?}");
+            assert!(self.stage.at < deadline, "{:?}", report.findings);
             self.stage.pass(100);
         }
     }
@@ -84,7 +87,8 @@ impl Rooms {
 
     fn write(&mut self, lens: &[usize]) {
         for &len in lens {
-            let (client, path) = (self.client.clone(), format!("/{}", self.files.len()));
+            let client = self.client.clone();
+            let path = format!("/{}", self.files.len());
             self.files.push((path.clone(), len));
             self.stage.run(async move { client.write(&path, content_of(&path, len)).await }).unwrap();
         }
@@ -106,7 +110,8 @@ impl Rooms {
     fn outlive_near_room(mut self) {
         self.near.clone().for_each(|host| self.stage.hosts[host].power_off(1));
         self.stage.pass(2000);
-        let (reader, files) = (self.stage.client(0), self.files);
+        let reader = self.stage.client(0);
+        let files = self.files;
         self.stage.run(async move {
             for (path, len) in files {
                 assert!(reader.read(&path).await.unwrap() == content_of(&path, len), "{path}");
@@ -121,7 +126,8 @@ fn a_write_waits_for_the_slow_room_with_whole_blocks_and_with_chunks() {
     rooms.order(Order::Policy { replica_count: Some(4), durable_min: None });
     rooms.order(Order::Pause(Job::CatchUp));
     rooms.stage.pass(2000);
-    let (latency, queue) = (Duration::from_millis(5), Duration::from_millis(5));
+    let latency = Duration::from_millis(5);
+    let queue = Duration::from_millis(5);
     for host in rooms.far.clone() {
         rooms.stage.network.set_line(host, Some(Line { bits_per_second: 4_000_000, latency, queue }));
     }
@@ -141,9 +147,10 @@ fn writes_go_on_in_one_room_and_the_health_is_ok_only_when_the_other_has_them() 
     rooms.write(&[9000; 5]);
     rooms.cut_far_room(false);
     rooms.stage.pass(6000);
-    let status = rooms.status();
-    assert_eq!(status.health, Health::Degraded);
-    assert!(status.reasons.iter().any(|reason| reason.what.contains("domain near")), "{:?}", status.reasons);
+    let report = rooms.status();
+    assert_eq!(report.status.health, Health::Degraded);
+    let mut risks = report.findings.iter().filter(|finding| finding.code().is_risk());
+    assert!(risks.any(|risk| risk.nodes.contains(&NodeId(101))), "{:?}", report.findings);
     assert!(stop(&mut rooms).contains("unreadable"));
     rooms.order(Order::Resume(Job::Rebalance));
     rooms.await_ok();
@@ -155,7 +162,8 @@ fn writes_go_on_in_one_room_and_the_health_is_ok_only_when_the_other_has_them() 
 #[test]
 fn a_block_from_an_outage_reaches_the_returned_room_before_it_is_synced() {
     for millis in [0, 15] {
-        let (mut rooms, len) = (Rooms::new(2), BLOCK_LEN_MAX as usize);
+        let mut rooms = Rooms::new(2);
+        let len = BLOCK_LEN_MAX as usize;
         rooms.cut_far_room(true);
         rooms.write(&[9000]);
         let client = rooms.client.clone();

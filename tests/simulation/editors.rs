@@ -15,7 +15,7 @@ use super::delegation_stories::name;
 use super::workload::{self, Work};
 
 /// More sessions than the leader asks about orphans one by one.
-const CROWD: usize = 16;
+pub const CROWD: usize = 16;
 
 async fn connect(label: &str) -> Client {
     workload::connect_as(keys::of(KeyRole::Client), workload::options(label), &meta_addresses()).await
@@ -31,8 +31,10 @@ pub async fn crowd(work: Work, until: Duration) -> Vec<String> {
 
 /// Edits until the cluster's time is `until`. Returns the rules that were broken.
 pub async fn run(work: Work, until: Duration) -> Vec<String> {
-    let (editor, reader) = (Box::pin(connect("editor")).await, Box::pin(connect("proofreader")).await);
-    let (dir, mut broken) = (work.make_aside(&editor, "editor").await, Vec::new());
+    let editor = Box::pin(connect("editor")).await;
+    let reader = Box::pin(connect("proofreader")).await;
+    let dir = work.make_aside(&editor, "editor").await;
+    let mut broken = Vec::new();
     for round in (0..).take_while(|_| Duration::from_nanos(work.clock.now()) < until) {
         match Box::pin(edit(&editor, &reader, dir, round)).await {
             Ok(wrong) => broken.extend(wrong),
@@ -63,7 +65,8 @@ async fn edit(
     let seen = reader.open_inode(file.inode(), OpenOptions::reading()).await?;
     for _ in 0..3 {
         let below = |end: usize| usize::try_from(runtime::random_below(end as u64)).unwrap();
-        let (offset, len) = (below(expected.len() / 3), 1 + below(expected.len() / 2));
+        let offset = below(expected.len() / 3);
+        let len = 1 + below(expected.len() / 2);
         let mode = [Allocate, Collapse, Insert, Punch, Zero][below(5)];
         file.change_range(offset as u64, len as u64, mode).await?;
         match mode {

@@ -17,6 +17,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
 
 use super::cluster::{Cluster, DATA, META, meta_addresses, node_of};
+use super::effects;
 use super::host::Program;
 use super::members::{self, Event};
 use super::roll::Standing;
@@ -129,7 +130,8 @@ fn disturbance(
             // other servers. The cut goes in one direction or in both.
             let others = (0..META + DATA).filter(|h| *h != meta);
             let others: Vec<HostId> = if dice.random() { others.collect() } else { vec![(meta + 1) % META] };
-            let (out, back) = (dice.random::<bool>(), dice.random::<bool>());
+            let out = dice.random::<bool>();
+            let back = dice.random::<bool>();
             let mut faults = Vec::new();
             for other in others {
                 if out || !back {
@@ -188,7 +190,8 @@ pub fn cut_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec
         let one = dice.random_range(0..META + DATA);
         let which = dice.random_range(0..3);
         let servers = (0..META + DATA).filter(|server| which == 2 || (*server == one) == (which == 0));
-        let (out, back) = (dice.random::<bool>(), dice.random::<bool>());
+        let out = dice.random::<bool>();
+        let back = dice.random::<bool>();
         let mut faults = Vec::new();
         for server in servers {
             if out || !back {
@@ -401,6 +404,7 @@ fn rot(cluster: &mut Cluster, host: HostId, draw: u64) {
     };
     let len = disk.file_len(file).unwrap_or(0);
     if let (Ok(byte), true) = (usize::try_from(draw & 0xffff_ffff), len > 0) {
+        effects::count_flip();
         disk.flip(file, byte % len, 0x10);
     }
 }

@@ -1,5 +1,5 @@
 //! What a run has besides its faults at random times. Each feature is drawn by itself, so that any two of
-//! them meet, unless they exclude each other.
+//! them meet, unless they exclude each other. Each needs evidence that it took effect (`effects`).
 
 use std::collections::BTreeSet;
 
@@ -139,7 +139,8 @@ impl Features {
         if let Some((_, features)) = super::BROKE_ONCE.iter().find(|(broke, _)| *broke == seed) {
             return features.iter().copied().collect();
         }
-        let (mut dice, mut drawn) = (StdRng::seed_from_u64(seed ^ STREAM), Self::default());
+        let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
+        let mut drawn = Self::default();
         for &(feature, chance) in CHANCES {
             let fits = (seed >= FULL_FROM || feature == Newcomers)
                 && (seed >= VERSIONS_FROM || feature != Versions)
@@ -151,6 +152,10 @@ impl Features {
             }
         }
         drawn
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Feature> {
+        self.0.iter().copied()
     }
 
     pub fn has(&self, feature: Feature) -> bool {

@@ -65,8 +65,8 @@ fn a_mirror_has_no_gap_while_one_leader_after_the_other_is_killed() {
 fn a_file_is_written_when_its_writer_closes_it_or_ends() {
     let (mut stage, admin, dir) = with_dir("/w");
     for writes_back in [false, true] {
-        let (admin, writer) =
-            (admin.clone(), stage.client_with(1, keys::bound_to(KeyRole::Client, Some("/w"))));
+        let admin = admin.clone();
+        let writer = stage.client_with(1, keys::bound_to(KeyRole::Client, Some("/w")));
         stage.run(Box::pin(async move {
             writer.set_cache_max(64 << 20);
             writes_back.then(|| writer.start_write_back());
@@ -172,7 +172,8 @@ fn a_close_costs_nothing_unless_its_file_is_watched() {
     let (mut stage, admin, dir) = with_dir("/w");
     let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
     let [unwatched, beside, below] = [None, Some("/other"), Some("/w")].map(|watched| {
-        let (reader, writer) = (admin.clone(), admin.clone());
+        let reader = admin.clone();
+        let writer = admin.clone();
         stage.run(async move {
             reader.mkdir_all("/other", 0o755).await.unwrap();
             if let Some(path) = watched {
@@ -198,8 +199,10 @@ fn a_close_costs_nothing_unless_its_file_is_watched() {
 fn a_lapse_closes_no_file() {
     for end in ["writes on", "closes", "is evicted"] {
         let (mut stage, admin, dir) = with_dir("/w");
-        let (writer, watcher) = (stage.client_with(1, keys::bound_to(KeyRole::Client, None)), admin.clone());
-        let (client, session) = (writer.clone(), writer.session_id().unwrap());
+        let writer = stage.client_with(1, keys::bound_to(KeyRole::Client, None));
+        let watcher = admin.clone();
+        let client = writer.clone();
+        let session = writer.session_id().unwrap();
         let (mut watch, file) = stage.run(Box::pin(async move {
             watcher.write("/w/f", "").await.unwrap();
             let mut watch = watcher.watch("/w", None).await.unwrap();

@@ -50,8 +50,8 @@ fn a_mount_that_slows_down_releases_what_is_old_and_keeps_what_it_has_made() {
     let (mut stage, team) = with_old_files(2);
     let mount = mount(&mut stage);
     stage.run(async move {
-        let (own, untouched) =
-            (fill(&mount, team, "own", 1).await, find(&mount, team, name("39")).await.inode);
+        let own = fill(&mount, team, "own", 1).await;
+        let untouched = find(&mount, team, name("39")).await.inode;
         for n in 0..20 {
             chmod(&mount, find(&mount, team, name(&format!("{n}"))).await.inode, 0o600).await;
         }
@@ -132,7 +132,8 @@ fn stop_after(stage: &mut Stage, work: impl FnOnce(Client) -> BoxFuture<'static,
 fn snapshots_and_quotas_wait_only_for_dead_mounts_that_hold_something_there() {
     let (mut stage, team) = with_old_files(2);
     let admin = stage.client(1);
-    let (maker, mut limit) = (admin.clone(), Limit::default());
+    let maker = admin.clone();
+    let mut limit = Limit::default();
     limit.bytes = Some(1 << 30);
     stage.run(async move {
         for dir in ["/held/below", "/claimed", "/linked"] {

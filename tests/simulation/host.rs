@@ -146,7 +146,10 @@ impl Host {
     /// Runs `question` on this host; it must take no simulated time. Returns `None` while the host is paused
     /// or down.
     pub fn ask<T>(&self, question: impl Future<Output = T>) -> Option<T> {
-        let (runtime, _) = self.running.as_ref().filter(|_| !self.is_paused)?;
+        let (runtime, _) = self.running.as_ref()?;
+        if self.is_paused {
+            return None;
+        }
         self.network.run_as(self.id);
         self.is_spent.set(false);
         Some(runtime.block_on(question))
@@ -169,7 +172,8 @@ impl Host {
     /// Replaces the host's disk by an empty one. The host must not be running.
     pub fn new_disk(&mut self) {
         assert!(!self.is_running(), "{} runs", self.name);
-        (self.disk, self.is_full) = (fresh_disk(self.id as u64), false);
+        self.disk = fresh_disk(self.id as u64);
+        self.is_full = false;
     }
 
     fn end(&mut self, keeps: CrashKeeps) {
@@ -181,7 +185,7 @@ impl Host {
     }
 }
 
-fn fresh_disk(seed: u64) -> Arc<MemoryDisk> {
+pub fn fresh_disk(seed: u64) -> Arc<MemoryDisk> {
     let disk = MemoryDisk::new();
     disk.set_threads(false);
     disk.set_latency(DISK_LATENCY, seed);

@@ -16,7 +16,9 @@ use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses, operator_at};
 use super::delegation_stories::name;
+use super::effects;
 use super::faults::{Disturbance, Fault, Timed};
+use super::features::Feature;
 use super::workload::{self, Work, until_done};
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.
@@ -29,8 +31,8 @@ pub fn plan(seed: u64, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
     let cut = |start| {
         let at = start + Duration::from_millis(dice.random_range(0..80));
-        let (back, first) =
-            (at + Duration::from_millis(dice.random_range(10..500)), dice.random_range(0..DATA));
+        let back = at + Duration::from_millis(dice.random_range(10..500));
+        let first = dice.random_range(0..DATA);
         let hosts = (first..).take([0, 1, DATA][dice.random_range(0..3)]).map(|host| META + host % DATA);
         let events =
             hosts.flat_map(|host| [(at, Fault::PowerOff(host, dice.random())), (back, Fault::Start(host))]);
@@ -70,7 +72,8 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
 async fn writer(work: &Work, label: &str, len_min: usize, until: Duration) -> Vec<String> {
     let client =
         workload::connect_as(keys::of(KeyRole::Client), workload::options(label), &meta_addresses()).await;
-    let (dir, mut files) = (work.make_aside(&client, label).await, Vec::new());
+    let dir = work.make_aside(&client, label).await;
+    let mut files = Vec::new();
     let left = |until: Duration| until.saturating_sub(Duration::from_nanos(work.clock.now()));
     let mut lacks_policy = label == "coded";
     for start in starts(until) {
@@ -86,7 +89,8 @@ async fn writer(work: &Work, label: &str, len_min: usize, until: Duration) -> Ve
         files.extend(Box::pin(write).await.ok().map(|inode| (inode, bytes)));
     }
     runtime::sleep(left(until)).await;
-    let (mut broken, mut coded_count) = (Vec::new(), 0);
+    let mut broken = Vec::new();
+    let mut coded_count = 0;
     for (inode, bytes) in &files {
         let read = || async {
             let file = client.open_inode(*inode, OpenOptions::reading()).await?;
@@ -95,6 +99,7 @@ async fn writer(work: &Work, label: &str, len_min: usize, until: Duration) -> Ve
         broken.extend((!until_done(read).await).then(|| format!("the {label} file {inode} has other bytes")));
         coded_count += usize::from(is_coded(&client, *inode).await);
     }
+    effects::note_if(label == "coded" && coded_count > 0, Feature::LargeFiles);
     println!("LARGE {label}: {} files, {coded_count} of them in shards", files.len());
     client.close().await;
     broken

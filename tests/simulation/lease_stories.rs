@@ -79,7 +79,8 @@ pub async fn run(seed: u64, time: Duration, distant: DistantReader) -> Vec<Strin
     stories.shuffle(&mut dice);
     let reader = workload::connect("reader", &meta_addresses()).await;
     let cast = Cast { reader, writer: workload::connect("writer", &meta_addresses()).await, distant };
-    let (mut broken, mut ended) = (Vec::new(), 0);
+    let mut broken = Vec::new();
+    let mut ended = 0;
     for story in stories {
         runtime::sleep(dice.random_range(Duration::ZERO..time / 8)).await;
         if let Ok(Ok(holds)) = runtime::timeout(STORY_MAX, Box::pin(cast.play(story))).await {

@@ -35,7 +35,8 @@ async fn save(holder: &Client, numbers: std::ops::Range<u32>) -> usize {
 impl Stage {
     /// A client whose host has a line of its own.
     fn client_behind(&mut self, bits_per_second: u64, round_trip_ms: u64) -> Client {
-        let (latency, queue) = (Duration::from_millis(round_trip_ms / 2), Duration::from_millis(50));
+        let latency = Duration::from_millis(round_trip_ms / 2);
+        let queue = Duration::from_millis(50);
         self.network.set_line(self.hosts[META].id, Some(Line { bits_per_second, latency, queue }));
         self.client(0)
     }
@@ -103,7 +104,8 @@ fn a_holder_on_a_slow_line_keeps_its_log_short_and_its_connections_whole() {
     let holder = stage.client_behind(MBIT, 600);
     holder.start_write_back();
     stage.pass(3000);
-    let (session, connections) = (holder.session_id(), stage.network.counts().connections);
+    let session = holder.session_id();
+    let connections = stage.network.counts().connections;
     let (writer, size) = stage.run(async move {
         let dir = mkdir(&holder, ROOT_INODE, "dir").await.unwrap();
         let file = holder.create_open_at(dir, name("log"), OpenOptions::writing()).await.unwrap().file;
@@ -184,7 +186,8 @@ fn the_first_files_of_a_burst_measure_a_fast_line() {
 fn a_client_connects_and_meets_a_policy_although_all_syncs_take_two_seconds() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
-    let (operator, new) = (stage.client(0), Policy { replica_count: Some(2), ..Policy::default() });
+    let operator = stage.client(0);
+    let new = Policy { replica_count: Some(2), ..Policy::default() };
     stage.run(async move {
         let dir = mkdir(&operator, ROOT_INODE, "dir").await.unwrap();
         let order = MetaRequest::Order(Order::Files(FilesOrder::Policy { dir, old: Policy::default(), new }));

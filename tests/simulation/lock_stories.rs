@@ -30,7 +30,8 @@ struct Story {
 
 impl Story {
     fn new(seed: u64) -> Self {
-        let (mut stage, history) = (Stage::new(seed, [SHORT; META]), History::default());
+        let mut stage = Stage::new(seed, [SHORT; META]);
+        let history = History::default();
         stage.set_round_trip(2);
         (1..=3).for_each(|number| stage.hosts.push(data_server(&stage, number)));
         stage.pass(3000);
@@ -38,7 +39,9 @@ impl Story {
         let count = Arc::new(AtomicU64::new(0));
         let clock = Clock::new(move || count.fetch_add(1, Ordering::Relaxed));
         let locker = |stage: &mut Stage| {
-            let (client, history, clock) = (stage.client(0), history.clone(), clock.clone());
+            let client = stage.client(0);
+            let history = history.clone();
+            let clock = clock.clone();
             stage.run(async move {
                 history.create(&client, ROOT_INODE).await;
                 Locker::open(client, history, clock).await
@@ -251,8 +254,8 @@ fn a_lapsed_lock_gives_way_to_a_lock_a_test_and_a_write() {
         let hold = story.ann(async |ann| exclusive(&ann).await);
         story.bob_acts(async move |bob| {
             runtime::sleep(Duration::from_secs(15)).await;
-            let (inode, owner) =
-                (bob.client.stat("/locked").await.unwrap().inode, LockOwner { kind: LockKind::Posix, id: 0 });
+            let inode = bob.client.stat("/locked").await.unwrap().inode;
+            let owner = LockOwner { kind: LockKind::Posix, id: 0 };
             let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: false, wait: false };
             match act {
                 "lock" => bob.unlock(bob.lock(LockKind::Posix, ALL, false, None).await.unwrap()).await,
@@ -289,8 +292,8 @@ fn a_lost_holder_changes_no_other_file() {
 
 /// Returns when Bob has got past Ann's lock in the way that `act` names.
 async fn compete(bob: Locker, act: &str) {
-    let (inode, owner) =
-        (bob.client.stat("/locked").await.unwrap().inode, LockOwner { kind: LockKind::Posix, id: 0 });
+    let inode = bob.client.stat("/locked").await.unwrap().inode;
+    let owner = LockOwner { kind: LockKind::Posix, id: 0 };
     let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: true, wait: act == "wait" };
     if act == "write" {
         // A live lock keeps no writer out, so this one comes after the lapse.

@@ -3,7 +3,7 @@
 //! a session lives.
 //!
 //! Each write notes the version that it has read, so the versions of a record form a chain. The rules
-//! (`docs/consistency.md`, "Locks"):
+//! (`docs/reference/locks.md`, "Locks"):
 //! - Two conflicting locks are never held at the same time.
 //! - The chain has each version that was acknowledged or read. So a holder that has lost its lock publishes
 //!   nothing, in either file.
@@ -30,7 +30,9 @@ use rand::{RngExt, SeedableRng};
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;
+use super::effects;
 use super::faults::{Disturbance, Fault, Timed};
+use super::features::Feature;
 use super::sleepers;
 use super::workload::{self, Work, until_done};
 
@@ -47,7 +49,8 @@ pub const ALL: RangeInclusive<usize> = 0..=COUNTER - 1;
 
 /// The first machine is `host`, and the second one follows it.
 pub fn plan(seed: u64, host: HostId, from: Duration, to: Duration) -> Vec<Disturbance> {
-    let (mut dice, other) = (StdRng::seed_from_u64(seed ^ STREAM), host + 1);
+    let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
+    let other = host + 1;
     let at = dice.random_range(from..to);
     let times = [at, at + Duration::from_millis(dice.random_range(1_000..16_000))];
     let cuts = |inward: bool| {
@@ -147,7 +150,8 @@ struct Program {
 
 impl Program {
     async fn act(&mut self) {
-        let (one, other) = (self.dice.random_range(ALL), self.dice.random_range(ALL));
+        let one = self.dice.random_range(ALL);
+        let other = self.dice.random_range(ALL);
         let records = if self.kind == LockKind::Flock { ALL } else { one.min(other)..=one.max(other) };
         let wait_max = match self.dice.random_range(0..5) {
             0 => Some(Duration::ZERO),
@@ -156,7 +160,8 @@ impl Program {
         };
         // The lock may be busy, or the cluster away.
         if let Ok(hold) = self.locker.lock(self.kind, records, self.dice.random_bool(0.7), wait_max).await {
-            let (records, write) = (hold.records.clone(), hold.lock.write);
+            let records = hold.records.clone();
+            let write = hold.lock.write;
             self.work(hold).await;
             // A claim from the first lock may grant this one.
             if self.dice.random_bool(0.3)
@@ -221,19 +226,24 @@ impl Locker {
         write: bool,
         wait_max: Option<Duration>,
     ) -> Result<Hold, ClientError> {
-        let (first, last) = (*records.start() as u64 * STRIDE, (*records.end() as u64 + 1) * STRIDE - 1);
+        let first = *records.start() as u64 * STRIDE;
+        let last = (*records.end() as u64 + 1) * STRIDE - 1;
         let range = if records == ALL { LockRange::WHOLE } else { LockRange { first, last } };
-        let (inode, wait) = (self.files[0].inode(), wait_max != Some(Duration::ZERO));
+        let inode = self.files[0].inode();
+        let wait = wait_max != Some(Duration::ZERO);
         let owner = LockOwner { kind, id: self.history.next_request() };
         let lock = Lock { inode, owner, pid: 1, range, write, wait };
         loop {
-            match wait_max.filter(|_| wait) {
+            let wait_max = if wait { wait_max } else { None };
+            match wait_max {
                 Some(wait_max) => self.client.lock_unless(lock, runtime::sleep(wait_max)).await?,
                 None => self.client.lock(lock).await?,
             }
             self.files[0].renew().await;
             if let Some(locks) = self.client.file_locks(inode, owner) {
-                let (losses, from, read) = (self.files[0].locks_lost(), self.clock.now(), BTreeMap::new());
+                let losses = self.files[0].locks_lost();
+                let from = self.clock.now();
+                let read = BTreeMap::new();
                 return Ok(Hold {
                     lock,
                     records,
@@ -341,6 +351,7 @@ impl History {
         }
         client.close().await;
         let lost = holds.iter().filter(|hold| hold.until.is_none()).count();
+        effects::note_if(holds.len() > 1, Feature::Lockers);
         println!("LOCKERS {} requests, {} locks, {lost} lost", self.0.lock().request_count, holds.len());
         broken
     }
@@ -348,7 +359,8 @@ impl History {
 
 fn exclude_each_other(holds: &[Hold]) -> Result<(), String> {
     for (one, other) in holds.iter().flat_map(|one| holds.iter().map(move |other| (one, other))) {
-        let (a, b) = (one.lock, other.lock);
+        let a = one.lock;
+        let b = other.lock;
         let conflict = a.owner != b.owner && (a.write || b.write) && a.range.overlaps(b.range);
         // A lock that was lost later may have been lost before its holder heard of the grant.
         let is_held = other.until.is_some() && one.until.is_some_and(|until| other.from < until);
@@ -362,7 +374,8 @@ fn exclude_each_other(holds: &[Hold]) -> Result<(), String> {
 /// `holds` have read `record`, whose last version is `last`.
 fn form_a_chain(holds: &[&Hold], record: usize, last: u64) -> Result<(), String> {
     // The newest version comes first.
-    let (mut chain, mut version) = (vec![last], last);
+    let mut chain = vec![last];
+    let mut version = last;
     while version != 0 {
         let writer = holds.iter().find(|hold| hold.lock.owner.id == version);
         version = writer.ok_or_else(|| format!("a locked record is torn: record {record}"))?.read[&record];

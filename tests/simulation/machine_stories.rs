@@ -6,6 +6,7 @@ use pohmelfs::config::{DataConfig, MetaConfig};
 use pohmelfs::data::DataServer;
 use pohmelfs::types::machines::MachineRequest;
 use pohmelfs::types::{ClusterMap, Drain, Job, NodeId, NodeState};
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::owners::{OwnerReply, OwnerRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
@@ -91,7 +92,8 @@ impl Story {
     }
 
     fn write(&mut self, count: u8) {
-        let (client, numbers) = (self.stage.client(0), self.file_count..self.file_count + count);
+        let client = self.stage.client(0);
+        let numbers = self.file_count..self.file_count + count;
         self.file_count = numbers.end;
         self.stage.run(async move {
             for (path, bytes) in numbers.map(file) {
@@ -101,7 +103,8 @@ impl Story {
     }
 
     fn read_all(&mut self) {
-        let (client, count) = (self.stage.client(0), self.file_count);
+        let client = self.stage.client(0);
+        let count = self.file_count;
         self.stage.run(async move {
             for (path, bytes) in (0..count).map(file) {
                 assert!(client.read(&path).await.unwrap() == bytes, "{path}");
@@ -123,8 +126,8 @@ fn mounts_write_back_as_most_voters_say_whoever_leads() {
         story.lead(leader);
         let answer = story.ask(MetaRequest::Owner(OwnerRequest::WritesBack));
         assert_eq!(answer, MetaReply::Owner(OwnerReply::WritesBack(wanted)));
-        let notes = story.stage.status(leader).unwrap().meta.unwrap().notes.concat();
-        assert!(notes.contains(&format!("the cluster has write_back = {wanted}")), "{notes}");
+        let note = story.stage.finding(leader, HealthCode::ConfigDiffers).unwrap();
+        assert_eq!(note.subject, format!("write_back = {wanted}"));
     }
 }
 

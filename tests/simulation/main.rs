@@ -13,6 +13,7 @@ mod busy_file_stories;
 mod cache_stories;
 mod cluster;
 mod consensus_stories;
+mod coverage;
 mod delegation_outage;
 mod delegation_stories;
 mod delegations;
@@ -23,6 +24,7 @@ mod disk_stories;
 mod distant;
 mod domain_stories;
 mod editors;
+mod effects;
 mod faults;
 mod features;
 mod feed_stories;
@@ -70,10 +72,14 @@ use std::process::{Command, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use pohmelfs::types::Tier;
 use pohmelfs_kit::judges::workload;
 use rand::RngExt;
 
+use coverage::Coverage;
+use effects::Effect;
 use features::Feature::{self, *};
+use sites::half_failed;
 
 /// The allocator of the program, which is faster than the system's.
 #[global_allocator]
@@ -143,7 +149,7 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
     (8_600_000_213, &[Delegations, UnequalTimers, Rewrites, SilentSublessee, Snapshots]),
     (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentSublessee]),
 ];
-/// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
+/// Number of new seeds in a normal test run; `scripts/suites/endurance` runs thousands before a release.
 const FRESH: u64 = 2;
 /// A long run reduces at most this many of its failing seeds.
 const SHRUNK_MAX: usize = 3;
@@ -185,12 +191,17 @@ fn line<'a>(output: &'a str, begin: &str) -> &'a str {
     output.lines().find_map(|line| line.strip_prefix(begin)).unwrap_or("did not come to its end")
 }
 
+struct Batch {
+    ran: u64,
+    /// The seeds that broke a rule, with their output.
+    failed: Vec<(u64, String)>,
+    coverage: Coverage,
+}
+
 /// Runs seeds in parallel, one on each processor. Stops early when `is_enough`, which gets the number of
-/// failures so far, returns true. Returns the number of runs, and the failed seeds with their output.
-fn run_all(
-    seeds: impl Iterator<Item = u64> + Send,
-    is_enough: impl Fn(usize) -> bool + Sync,
-) -> (u64, Vec<(u64, String)>) {
+/// failures so far, returns true.
+fn run_all(seeds: impl Iterator<Item = u64> + Send, is_enough: impl Fn(usize) -> bool + Sync) -> Batch {
+    let coverage = Mutex::new(Coverage::default());
     let left = Mutex::new(seeds);
     let failed = Mutex::new(Vec::new());
     let ran = AtomicU64::new(0);
@@ -203,6 +214,7 @@ fn run_all(
                     let text = printed(&output);
                     println!("seed {seed}: {}", line(&text, "RUN "));
                     ran.fetch_add(1, Ordering::Relaxed);
+                    coverage.lock().unwrap().add(seed, &text);
                     if !output.status.success() {
                         // Print the failure at once, because a long run may be interrupted.
                         eprintln!("seed {seed} breaks a rule: scripts/simulate --replay {seed}");
@@ -212,11 +224,15 @@ fn run_all(
             });
         }
     });
-    (ran.into_inner(), failed.into_inner().unwrap())
+    Batch {
+        ran: ran.into_inner(),
+        failed: failed.into_inner().unwrap(),
+        coverage: coverage.into_inner().unwrap(),
+    }
 }
 
-fn assert_none_failed((ran, failed): (u64, Vec<(u64, String)>)) {
-    for (seed, text) in &failed {
+fn assert_none_failed(Batch { ran, failed, .. }: &Batch) {
+    for (seed, text) in failed {
         println!("==== seed {seed}\n{text}");
     }
     // A long run (`POHMELFS_MINUTES`) reduces its failing seeds right away, so that the reduced runs are
@@ -227,6 +243,25 @@ fn assert_none_failed((ran, failed): (u64, Vec<(u64, String)>)) {
     let seeds: Vec<u64> = failed.iter().map(|(seed, _)| *seed).collect();
     println!("SUMMARY {ran} runs, {} broke a rule: {seeds:?}", seeds.len());
     assert!(seeds.is_empty(), "seeds {seeds:?} broke a rule; scripts/simulate --replay SEED shows how");
+}
+
+/// Looks for the missing effects of a batch in the seeds from `next` on.
+fn assert_covered(coverage: Coverage, next: u64) {
+    // The highest seeds are all of one kind, so the search ends among seeds that can draw everything.
+    let seeds = (next..=u64::MAX).take(10_000).chain(sites::run::HALF_FROM..);
+    let missing = coverage.complete(seeds, |seed| {
+        let output = child(seed, None);
+        let text = printed(&output);
+        if !output.status.success() {
+            println!("==== seed {seed}\n{text}");
+            panic!("seed {seed} breaks a rule: scripts/simulate --replay {seed}");
+        }
+        text
+    });
+    for effect in &missing {
+        println!("IDLE {effect:?}");
+    }
+    assert!(missing.is_empty(), "these were drawn, but never took effect: {missing:?}");
 }
 
 /// The disturbances whose indexes `POHMELFS_KEEP_FAULTS` lists, or all if it is not set.
@@ -242,6 +277,17 @@ fn show_what_servers_say() {
         .with_ansi(false)
         .without_time()
         .init();
+}
+
+/// Runs a seed that is half-failed or has two sites, and returns its summary. `None` for other seeds.
+fn run_on_machines(seed: u64) -> Option<String> {
+    if let Some(mut plan) = half_failed::Plan::of(seed) {
+        plan.faults = kept(plan.faults);
+        return Some(plan.run());
+    }
+    let mut plan = sites::run::Plan::of(seed)?;
+    plan.outages = kept(plan.outages);
+    Some(plan.run())
 }
 
 #[test]
@@ -261,9 +307,10 @@ fn a_run() {
         PANICS.lock().unwrap().push(format!("something panicked: {panic}"));
         usual(panic);
     }));
-    if let Some(mut plan) = sites::run::Plan::of(seed) {
-        plan.outages = kept(plan.outages);
-        println!("RUN {}", plan.run());
+    effects::begin();
+    if let Some(summary) = run_on_machines(seed) {
+        println!("RUN {summary}");
+        coverage::report(seed);
         let panics = PANICS.lock().unwrap().join("\n");
         assert!(panics.is_empty(), "seed {seed}:\n{panics}");
         return;
@@ -276,6 +323,7 @@ fn a_run() {
     }
     let mut verdict = run::run(&plan);
     verdict.broken.append(&mut PANICS.lock().unwrap());
+    coverage::report(seed);
     for order in &verdict.orders {
         println!("ordered {order}");
     }
@@ -311,8 +359,13 @@ fn a_smaller_run() {
 
 /// Searches for the fewest disturbances with which the seed still fails, and prints that run.
 fn make_smaller(seed: u64) {
-    let count = sites::run::Plan::of(seed)
-        .map_or_else(|| run::Plan::of(seed).disturbances.len(), |plan| plan.outages.len());
+    let count = if let Some(plan) = half_failed::Plan::of(seed) {
+        plan.faults.len()
+    } else if let Some(plan) = sites::run::Plan::of(seed) {
+        plan.outages.len()
+    } else {
+        run::Plan::of(seed).disturbances.len()
+    };
     let all: Vec<usize> = (0..count).collect();
     let found = shrink::shrink(&all, SHRINK_RUNS_MAX, |keep| {
         let fails = !child(seed, Some(keep)).status.success();
@@ -330,9 +383,9 @@ fn first_seed_with(feature: Feature) -> u64 {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     // A seed above `FULL_FROM` runs with keys. The full form of the test adds one below it, one with
-    // versions, and one with two sites.
-    let more =
-        std::env::var_os("POHMELFS_FULL").map(|_| [18, first_seed_with(Versions), sites::run::ALL_FROM]);
+    // versions, one with two sites, and a half-failed one.
+    let more = std::env::var_os("POHMELFS_FULL")
+        .map(|_| [18, first_seed_with(Versions), sites::run::ALL_FROM, half_failed::ALL_FROM]);
     for seed in more.into_iter().flatten().chain([first_seed_with(Keys)]) {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));
@@ -373,7 +426,7 @@ fn the_patches_of_broken_builds_still_apply() {
 #[test]
 #[ignore = "variant of fresh_seeds_hold"]
 fn seeds_that_once_found_a_bug_pass() {
-    assert_none_failed(run_all(BROKE_ONCE.iter().map(|(seed, _)| *seed), |_| false));
+    assert_none_failed(&run_all(BROKE_ONCE.iter().map(|(seed, _)| *seed), |_| false));
 }
 
 /// Runs consecutive seeds, starting at `POHMELFS_FROM`: either `POHMELFS_SEEDS` of them, or as many as fit
@@ -389,5 +442,17 @@ fn fresh_seeds_hold() {
     let is_enough = |failed: usize| {
         (at_first && failed > 0) || until.is_some_and(|until| std::time::Instant::now() >= until)
     };
-    assert_none_failed(run_all(from..from + count, is_enough));
+    let batch = run_all(from..from + count, is_enough);
+    assert_none_failed(&batch);
+    // A broken build counts as caught only if it breaks a rule.
+    if !at_first {
+        assert_covered(batch.coverage, from + batch.ran);
+    }
+}
+
+#[test]
+fn files_move_to_the_fast_tier_and_back_under_faults() {
+    let mut coverage = Coverage::default();
+    coverage.demand([Tier::Fast, Tier::Standard].map(Effect::MoveTo));
+    assert_covered(coverage, run::FULL_FROM);
 }

@@ -14,6 +14,8 @@ use pohmelfs::types::{FileKind, InodeId, RenameMode, SetAttr, Timestamp};
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;
+use super::effects;
+use super::features::Feature;
 use super::workload::{connect, until_done};
 
 const TOP: &str = "/mirror/in";
@@ -34,13 +36,17 @@ pub struct Outcome {
 }
 
 pub async fn run(span: Duration) -> Outcome {
-    let (until, servers, mut outcome) = (runtime::now() + span, meta_addresses(), Outcome::default());
+    let until = runtime::now() + span;
+    let servers = meta_addresses();
+    let mut outcome = Outcome::default();
     let reader = connect("mirror", &servers).await;
     for dir in [TOP, OUTSIDE] {
         until_done(|| reader.mkdir_all(dir, 0o755)).await;
     }
-    let (mut watch, mut copy) = (until_done(|| reader.watch(TOP, None)).await, Tree::new());
-    let (holder, plain) = (connect("holder", &servers).await, connect("plain", &servers).await);
+    let mut watch = until_done(|| reader.watch(TOP, None)).await;
+    let mut copy = Tree::new();
+    let holder = connect("holder", &servers).await;
+    let plain = connect("plain", &servers).await;
     holder.set_cache_max(64 << 20);
     holder.start_write_back();
     for round in 0.. {
@@ -55,7 +61,8 @@ pub async fn run(span: Duration) -> Outcome {
             *looks = looks.or_else(|| tree.get(path)?.1);
         }
         if !is_whole {
-            (watch, copy) = (until_done(|| reader.watch(TOP, None)).await, tree);
+            watch = until_done(|| reader.watch(TOP, None)).await;
+            copy = tree;
         } else if copy != tree {
             outcome.broken.push(format!("the feed gives {copy:?}, but the tree is {tree:?}"));
         }
@@ -64,6 +71,7 @@ pub async fn run(span: Duration) -> Outcome {
         }
     }
     outcome.logged = holder.write_back_use().changes;
+    effects::note_if(outcome.changes.len() > 1, Feature::Mirror);
     println!("MIRROR {outcome:?}");
     futures::future::join_all([reader, holder, plain].map(Client::close)).await;
     outcome
@@ -90,7 +98,8 @@ fn file() -> String {
 
 async fn call(client: &Client) -> Result<(), ClientError> {
     let how = if random_below(3) == 0 { RenameMode::Exchange } else { RenameMode::Replace };
-    let (number, unchanged) = (random_below(64), SetAttr::default());
+    let number = random_below(64);
+    let unchanged = SetAttr::default();
     let mode = Some(0o700 + u32::try_from(number).unwrap());
     match random_below(20) {
         0..=2 => client.mkdir(dir(1), 0o755).await.map(drop),
@@ -117,18 +126,21 @@ async fn call(client: &Client) -> Result<(), ClientError> {
 pub async fn put(client: &Client, dir: &str, key: &[&str]) -> Result<(), ClientError> {
     let parent = client.stat(dir).await?.inode;
     let mut draft = client.draft_from(&b"object"[..], parent).await?;
-    let (body, below) = (draft.body(), key[1..].iter().map(|text| name(text)).collect());
+    let body = draft.body();
+    let below = key[1..].iter().map(|text| name(text)).collect();
     let put =
         Put { parent, name: name(key[0]), below, expect: Expect::Any, body, umask: 0, notes: Vec::new() };
     draft.put(put).await.map(drop)
 }
 
 async fn list(client: &Client) -> Result<Tree, ClientError> {
-    let (mut tree, mut dirs) = (Tree::new(), vec![PathBuf::new()]);
+    let mut tree = Tree::new();
+    let mut dirs = vec![PathBuf::new()];
     while let Some(dir) = dirs.pop() {
         let mut entries = client.readdir(Path::new(TOP).join(&dir), true).await?;
         while let Some((name, attr)) = entries.next_with_attr().await? {
-            let (path, is_dir) = (dir.join(name.to_string()), attr.kind == FileKind::Dir);
+            let path = dir.join(name.to_string());
+            let is_dir = attr.kind == FileKind::Dir;
             dirs.extend((is_dir && attr.size > 0).then(|| path.clone()));
             tree.insert(path, (attr.inode, Some((attr.mode, (!is_dir).then_some((attr.size, attr.mtime))))));
         }
@@ -179,7 +191,8 @@ fn take(copy: &mut Tree, from: &Path, to: &Path) -> Tree {
 
 /// False if the change does not fit.
 fn apply(copy: &mut Tree, change: &Change) -> bool {
-    let (at, replaced) = (&change.at.path, change.replaced.map(|(inode, _)| inode));
+    let at = &change.at.path;
+    let replaced = change.replaced.map(|(inode, _)| inode);
     let inode_at = |path: &Path| copy.get(path).map(|(inode, _)| *inode);
     let parent = at.parent().filter(|dir| *dir != Path::new(""));
     let fits = match (change.kind, &change.from) {
@@ -190,8 +203,12 @@ fn apply(copy: &mut Tree, change: &Change) -> bool {
     };
     match (change.kind, &change.from) {
         (kind, Some(from)) => {
-            let (moved, other) = (take(copy, &from.path, at), take(copy, at, &from.path));
-            copy.extend(moved.into_iter().chain(other.into_iter().filter(|_| kind == ChangeKind::Exchanged)));
+            let moved = take(copy, &from.path, at);
+            let other = take(copy, at, &from.path);
+            copy.extend(moved);
+            if kind == ChangeKind::Exchanged {
+                copy.extend(other);
+            }
         }
         (ChangeKind::Removed, _) => return (take(copy, at, at).len() == 1 || change.moved) && fits,
         _ => copy.extend([(at.clone(), (change.inode, None))]),

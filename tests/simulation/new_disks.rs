@@ -15,6 +15,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Cluster, DATA, META, meta_addresses};
+use super::effects;
+use super::features::Feature;
 use super::{moves, workload};
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.
@@ -29,7 +31,8 @@ pub fn plan(
     to: Duration,
 ) -> (HostId, Duration, Option<Duration>) {
     let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
-    let (host, at) = (dice.random_range(META..META + DATA), dice.random_range(from..(from + to) / 2));
+    let host = dice.random_range(META..META + DATA);
+    let at = dice.random_range(from..(from + to) / 2);
     let cut = at + Duration::from_millis(dice.random_range(1..1500));
     (rotten.unwrap_or(host), at, dice.random::<bool>().then_some(cut))
 }
@@ -39,6 +42,7 @@ pub fn strike(cluster: &mut Cluster, host: HostId) {
     let operate = move || async move {
         let client = workload::connect("operator", &meta_addresses()).await;
         renew(&client, moves::node_of(host)).await;
+        effects::note(Feature::NewDisk);
         client.close().await;
     };
     cluster.add("operator", Box::new(move |_disk| Box::pin(operate())));

@@ -14,6 +14,8 @@ use pohmelfs_kit::content_of;
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;
+use super::effects;
+use super::features::Feature;
 use super::workload::{self, Work, until_done};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -21,7 +23,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns the rules that were broken.
 pub async fn run(work: Work, until: Duration) -> Vec<String> {
     let client = workload::connect("packs", &meta_addresses()).await;
-    let (dir, mut files, mut is_on) = (work.make_aside(&client, "packs").await, BTreeMap::new(), false);
+    let dir = work.make_aside(&client, "packs").await;
+    let mut files = BTreeMap::new();
+    let mut is_on = false;
     for round in (0..).take_while(|_| Duration::from_nanos(work.clock.now()) < until) {
         let order = MetaRequest::Background(BackgroundRequest::SetPacking(Some(0)));
         is_on = is_on
@@ -29,7 +33,8 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
                 client.request(&order, SECOND).await,
                 Ok(MetaReply::Ordered(Ordered::Done | Ordered::Already))
             );
-        let (slot, text) = (runtime::random_below(8), format!("{round}"));
+        let slot = runtime::random_below(8);
+        let text = format!("{round}");
         let new = content_of(&text, 200 + usize::try_from(runtime::random_below(3000)).unwrap());
         // A file is no longer judged after a write whose outcome is unknown.
         let old: Option<(_, Vec<u8>)> = files.remove(&slot);
@@ -66,6 +71,7 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
         };
         broken.extend((!until_done(read).await).then(|| format!("the packed file {inode} has other bytes")));
     }
+    effects::note_if(is_on && !files.is_empty(), Feature::Packs);
     println!("PACKS: {} files, policy set: {is_on}", files.len());
     client.close().await;
     broken

@@ -26,7 +26,7 @@ use super::workload::{self, Work};
 const STREAM: u64 = 0x7072_6f67_7265_7373;
 /// Two timeouts of a call. An election and a new session on the slowest disks must fit into it.
 pub const WITHIN: Duration = Duration::from_secs(60);
-/// The longest round trip between servers that `docs/limits.md` supports.
+/// The longest round trip between servers that `docs/internals/limits.md` supports.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(150);
 const PAUSE: Duration = Duration::from_millis(20);
 const XATTR: &str = "user.round";
@@ -54,7 +54,8 @@ pub struct Prober(Arc<Mutex<Rounds>>);
 
 impl Prober {
     pub fn program(&self, work: &Work) -> Program {
-        let (prober, work) = (self.clone(), work.clone());
+        let prober = self.clone();
+        let work = work.clone();
         Box::new(move |_disk| Box::pin(prober.clone().run(work.clone())))
     }
 

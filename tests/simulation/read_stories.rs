@@ -52,7 +52,8 @@ async fn read(client: &Client, ranges: Vec<Range<u64>>) -> Reader {
 }
 
 async fn status(number: usize) -> DataStatus {
-    let (address, hello) = (NodeAddress(format!("data-{number}:7000")), Hello::new(Role::Client, "counter"));
+    let address = NodeAddress(format!("data-{number}:7000"));
+    let hello = Hello::new(Role::Client, "counter");
     let channel = Channel::new(address, hello, Class::Bulk, ChannelOptions::default());
     let request = codec::encode(&DataRequest::Status).unwrap();
     let reply = channel.call(kind::DATA, request, Bytes::new(), Duration::from_secs(9)).await.unwrap();
@@ -186,7 +187,8 @@ fn short_reads_pass_a_download_and_a_narrow_line_carries_no_block_twice() {
     stage.write("/short", every(MIB, 8 * KIB, 0..1));
     stage.limit(0, 100);
     let (lens, _) = stage.served(async |client| {
-        let (short, mut count) = (client.open("/short", OpenOptions::reading()).await.unwrap(), 0);
+        let short = client.open("/short", OpenOptions::reading()).await.unwrap();
+        let mut count = 0;
         let scan = runtime::spawn("scan", async move { read(&client, every(MIB, MIB, 0..SIZE)).await });
         while !scan.is_finished() {
             assert!(short.read_at(0, 100).await.unwrap() == contents(0..100));
@@ -275,7 +277,8 @@ fn reads_beside_and_after_own_flushes_see_each_write_and_cost_no_query() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
     stage.set_round_trip(2);
-    let (client, other) = (stage.client(0), stage.client(0));
+    let client = stage.client(0);
+    let other = stage.client(0);
     client.set_cache_max(16 * MIB);
     let file = stage.run(async move {
         write_together(&client, every(MIB, MIB, 0..MIB)).await;
@@ -284,7 +287,8 @@ fn reads_beside_and_after_own_flushes_see_each_write_and_cost_no_query() {
     stage.pass(600);
     let before = stage.request_count("query");
     let (file, expected) = stage.run(async move {
-        let (reader, mut expected) = (Reader::new(file.clone()), contents(0..MIB).to_vec());
+        let reader = Reader::new(file.clone());
+        let mut expected = contents(0..MIB).to_vec();
         for round in 0..60_u8 {
             let len = [100, 4096, 9000, 200_000][usize::from(round % 4)];
             let at = if round % 5 == 0 { expected.len() } else { usize::from(round) * 7919 % 50_000 };
@@ -292,7 +296,10 @@ fn reads_beside_and_after_own_flushes_see_each_write_and_cost_no_query() {
             expected[at..at + len].fill(round);
             file.write_coherently(&Cred::root(), at as u64, vec![round; len].into()).await.unwrap();
             let check = |after_ms: u64| {
-                let (reader, file, expected, from) = (&reader, &file, &expected, at - at % 8192);
+                let reader = &reader;
+                let file = &file;
+                let expected = &expected;
+                let from = at - at % 8192;
                 async move {
                     runtime::sleep(Duration::from_millis(after_ms)).await;
                     let bytes = reader.read(from as u64, (at + len - from) as u64).await.unwrap().concat();
@@ -310,7 +317,8 @@ fn reads_beside_and_after_own_flushes_see_each_write_and_cost_no_query() {
     stage.run(async move {
         assert!(other.read("/f").await.unwrap() == expected);
         // These bytes lie in a long extent, which the reader remembers.
-        let (reader, theirs) = (Reader::new(file.clone()), other.share(file.inode()).await.unwrap());
+        let reader = Reader::new(file.clone());
+        let theirs = other.share(file.inode()).await.unwrap();
         for (writer, at, text) in [(&theirs, 600 * KIB, "theirs"), (&file, 800 * KIB, "my own")] {
             runtime::sleep(Duration::from_millis(600)).await;
             for _ in 0..3 {

@@ -17,7 +17,7 @@ pub async fn change_policies(span: Duration) {
     let mut operator = operator_at(&meta_addresses());
     while began.elapsed() < span {
         if let Ok(old) = client.policy(ROOT_INODE).await {
-            let code = StorageClass::coded(2, 1).filter(|_| runtime::random_below(2) == 0);
+            let code = if runtime::random_below(2) == 0 { StorageClass::coded(2, 1) } else { None };
             let new = Policy {
                 block_len: Some(Policy::BLOCK_LEN_MIN << runtime::random_below(4)),
                 erasure: code.map(|class| Erasure::On { class, cold_ms: 0 }),

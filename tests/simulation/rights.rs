@@ -43,10 +43,12 @@ pub async fn use_bounds(span: Duration) -> Vec<String> {
     let key = keys::for_users(KeyRole::Client, Some(DIR), users);
     let confined = workload::connect_with(key, "confined", &meta_addresses()).await;
     confined.start_write_back();
-    let (mut broken, mut rounds) = (Vec::new(), 0);
+    let mut broken = Vec::new();
+    let mut rounds = 0;
     while began.elapsed() < span {
         runtime::sleep(PAUSE).await;
-        let (theirs, ours) = (format!("{DIR}/theirs-{rounds}"), format!("{DIR}/ours-{rounds}"));
+        let theirs = format!("{DIR}/theirs-{rounds}");
+        let ours = format!("{DIR}/ours-{rounds}");
         if holder.write(SECRET, CONTENT).await.is_err() || holder.write(&theirs, CONTENT).await.is_err() {
             continue;
         }

@@ -140,7 +140,8 @@ impl Roll {
         let server = |host| Server { host, standing: Standing::Voter, loss: None };
         let servers: BTreeMap<_, _> = founders.map(|(node, host)| (node, server(host))).collect();
         let voters_min = servers.len();
-        let (orders, broken) = (Vec::new(), Vec::new());
+        let orders = Vec::new();
+        let broken = Vec::new();
         Self(Arc::new(Mutex::new(Book { servers, voters_min, orders, broken, is_founded: false })))
     }
 
@@ -273,7 +274,8 @@ impl Roll {
     pub fn operator(&self, number: usize, addresses: Vec<NodeAddress>) -> Program {
         let roll = self.clone();
         Box::new(move |_disk| {
-            let (roll, addresses) = (roll.clone(), addresses.clone());
+            let roll = roll.clone();
+            let addresses = addresses.clone();
             Box::pin(async move {
                 let mut operator = operator_at(&addresses);
                 let order = roll.0.lock().orders[number].order;

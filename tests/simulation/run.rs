@@ -25,6 +25,7 @@ use rand::{RngExt, SeedableRng};
 use super::cluster::{Cluster, DATA, META, address_of, meta_addresses};
 use super::delegations;
 use super::distant::DistantReader;
+use super::effects;
 use super::faults::{self, Disturbance, Fault, Timed};
 use super::features::Feature::{self, *};
 use super::features::Features;
@@ -73,7 +74,8 @@ impl Plan {
         let calls = dice.random_range(100..=700);
         let mut disturbances = faults::plan(&mut dice, clients, FAULTS_FROM, FAULTS_UNTIL);
         let features = Features::of(seed);
-        let (from, to) = (FAULTS_FROM, FAULTS_UNTIL);
+        let from = FAULTS_FROM;
+        let to = FAULTS_UNTIL;
         if features.has(Newcomers) {
             disturbances.extend(members::plan(seed, clients, from, to));
         }
@@ -193,7 +195,8 @@ pub fn run(plan: &Plan) -> Verdict {
         }
     }
     let prober = plan.has(Progress).then(|| running.cluster.add("prober", running.prober.program(&work)));
-    let (seed, shared) = (plan.seed, work.clone());
+    let seed = plan.seed;
+    let shared = work.clone();
     let sleepers = move || sleepers::run(seed, shared.clone(), FAULTS_UNTIL);
     let mut stories =
         Vec::from_iter(plan.has(Sleepers).then(|| ("sleepers", running.begin("sleepers", sleepers))));
@@ -253,7 +256,9 @@ fn work_of(plan: &Plan, cluster: &Cluster) -> Work {
 
 /// The program of client `number`.
 fn client(number: u32, plan: &Plan, work: &Work, delegations: &delegations::Delegations) -> Program {
-    let (shared, seed, has_holders) = ((work.clone(), delegations.clone()), plan.seed, plan.has(Delegations));
+    let shared = (work.clone(), delegations.clone());
+    let seed = plan.seed;
+    let has_holders = plan.has(Delegations);
     Box::new(move |_disk| {
         let (work, delegations) = shared.clone();
         Box::pin(async move {
@@ -345,15 +350,18 @@ impl Running {
     /// Runs the cluster until a new update has completed, as long as a majority is connected. Returns the
     /// time that has passed.
     fn await_progress(&mut self) -> Duration {
-        let (prober, began) = (self.prober.clone(), self.cluster.at);
+        let prober = self.prober.clone();
+        let began = self.cluster.at;
         prober.ask();
         while progress::has_majority(&self.cluster) {
             if self.go_on(LOOK_EVERY, || prober.is_done()) {
+                effects::note(Progress);
                 self.verdict.progress.push(self.cluster.at - began);
                 break;
             }
             if self.cluster.at > began + progress::WITHIN {
-                let (until, error) = (self.cluster.at, prober.last_error());
+                let until = self.cluster.at;
+                let error = prober.last_error();
                 self.verdict.broken.push(format!(
                     "a majority is connected, but no update completes: from {began:?} to {until:?}, {error:?}"
                 ));
@@ -368,7 +376,9 @@ impl Running {
         self.cluster.roll.look(&looks);
         sublessees::look(&mut self.cluster, &looks);
         for look in looks {
-            let (name, meta) = (&look.name, &look.meta);
+            effects::look(&look);
+            let name = &look.name;
+            let meta = &look.meta;
             (name, meta.term, &meta.raft_state, meta.applied, &meta.state_hash).hash(&mut self.trace);
             if let Some(broken) = self.watch.look(name, meta)
                 && !self.verdict.broken.contains(&broken)
@@ -398,7 +408,8 @@ impl Running {
         self.cluster.add(
             name,
             Box::new(move |_disk| {
-                let (told, program) = (told.clone(), program());
+                let told = told.clone();
+                let program = program();
                 Box::pin(async move {
                     let found = program.await;
                     *told.lock() = Some(found);
@@ -431,7 +442,8 @@ impl Running {
         history: &lockers::History,
     ) -> Vec<(&'static str, Found)> {
         let start = |(machine, name)| {
-            let (work, history) = (work.clone(), history.clone());
+            let work = work.clone();
+            let history = history.clone();
             let program = move || lockers::run(seed, machine, work.clone(), history.clone(), FAULTS_UNTIL);
             (name, self.begin(name, move || program().map(|()| Vec::new())))
         };
@@ -462,20 +474,25 @@ impl Running {
         ));
         begin_if!(plan.has(OlderServer), "stories", lease_stories::beside_older_server);
         if plan.has(Delegations) {
-            let (seed, distant) = (plan.seed, DistantReader::start(&mut self.cluster));
+            let seed = plan.seed;
+            let distant = DistantReader::start(&mut self.cluster);
             begin_if!(true, "stories", move || lease_stories::run(seed, FAULTS_UNTIL, distant.clone()));
-            let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
+            let network = self.cluster.network.clone();
+            let host = self.cluster.hosts.len();
             begin_if!(true, "cut-off holder", move || delegation_outage::run(network.clone(), host));
         }
-        let (destages, paged) = (plan.seed >= FULL_FROM && !plan.has(OlderServer), work.clone());
+        let destages = plan.seed >= FULL_FROM && !plan.has(OlderServer);
+        let paged = work.clone();
         begin_if!(destages, "destaging", move || super::destaging::run(paged.clone(), FAULTS_UNTIL));
-        let (work, small) = (work.clone(), work.clone());
+        let small = work.clone();
+        let work = work.clone();
         begin_if!(plan.has(Packs), "packs", move || super::packs::run(small.clone(), FAULTS_UNTIL));
         let [of_editors, of_crowd] = [work.clone(), work.clone()];
         begin_if!(plan.has(LongEdits), "editors", move || editors::run(of_editors.clone(), FAULTS_UNTIL));
         begin_if!(plan.has(Crowd), "crowd", move || editors::crowd(of_crowd.clone(), FAULTS_UNTIL));
         begin_if!(plan.has(LargeFiles), "large files", move || large_files::run(work.clone(), FAULTS_UNTIL));
-        let (servers, span) = (meta_addresses, FAULTS_UNTIL);
+        let servers = meta_addresses;
+        let span = FAULTS_UNTIL;
         begin_if!(plan.has(Tiers), "tiers", move || super::tiers::change_tiers(span));
         begin_if!(plan.has(Quotas), "tenants", move || tenants::run(servers(), "/tenants".into(), span));
         begin_if!(plan.has(Snapshots), "snapshots", move || snapshots::run(
@@ -490,7 +507,8 @@ impl Running {
             "mirror",
             move || async move { Box::pin(mirror::run(span)).await.broken }
         );
-        let (versions, locks_stay) = (self.versions.clone(), !plan.has(Newcomers));
+        let versions = self.versions.clone();
+        let locks_stay = !plan.has(Newcomers);
         begin_if!(plan.has(Versions), "versions", move || Box::pin(versions.clone().run(span, locks_stay)));
         stories
     }
@@ -503,7 +521,8 @@ impl Running {
         let removed = Arc::new(Mutex::new(Vec::new()));
         let told = removed.clone();
         self.ask("judge of the moves", move || {
-            let (lost, told) = (lost.clone(), told.clone());
+            let lost = lost.clone();
+            let told = told.clone();
             async move { Vec::from_iter(moves::ended(&lost).await.map(|nodes| *told.lock() = nodes).err()) }
         });
         hosts
@@ -517,7 +536,8 @@ impl Running {
         let voters = self.cluster.roll.all(Standing::Voter);
         let asked = work.clone();
         self.ask("judge", move || {
-            let (work, voters) = (asked.clone(), voters.clone());
+            let work = asked.clone();
+            let voters = voters.clone();
             async move {
                 let mut broken = Vec::new();
                 for address in voters.iter().map(|node| address_of(*node)) {
@@ -573,13 +593,16 @@ impl Running {
         let voters = self.cluster.roll.all(Standing::Voter);
         let is_connected = Arc::new(AtomicBool::new(false));
         let may_go_on = Arc::new(AtomicBool::new(false));
-        let (connected, go_on) = (is_connected.clone(), may_go_on.clone());
+        let connected = is_connected.clone();
+        let go_on = may_go_on.clone();
         let done = Arc::new(AtomicBool::new(false));
         let does = done.clone();
         self.cluster.add(
             "finder",
             Box::new(move |_disk| {
-                let (connected, go_on, does) = (connected.clone(), go_on.clone(), does.clone());
+                let connected = connected.clone();
+                let go_on = go_on.clone();
+                let does = does.clone();
                 Box::pin(async move {
                     let client = workload::connect("finder", &meta_addresses()).await;
                     connected.store(true, Ordering::Relaxed);

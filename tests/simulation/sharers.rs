@@ -19,7 +19,9 @@ use tokio::sync::Mutex;
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;
+use super::effects;
 use super::faults::{Disturbance, Fault, Timed};
+use super::features::Feature;
 use super::workload::{self, Work, until_done};
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.
@@ -51,7 +53,8 @@ pub async fn create_with(
     text: &str,
     bytes: Bytes,
 ) -> Result<InodeId, ClientError> {
-    let (kind, content) = (FileKind::File, Bytes::new());
+    let kind = FileKind::File;
+    let content = Bytes::new();
     let make =
         MakeNode { parent, name: name(text), kind, mode: 0o644, umask: 0, rdev: 0, content, exclusive: true };
     let file = client.make_claimed(make).await?.1.unwrap();
@@ -161,11 +164,9 @@ impl Sharers {
     /// A lease on the directory's permissions outlives the creates, but not a new group.
     async fn change_group(&self, number: usize, reader: usize) {
         let Ok(mut group) = self.group.try_lock() else { return };
-        let (Some(old), (changer, ..), (reader, ..)) =
-            (group.take(), &self.writers[number], &self.writers[reader])
-        else {
-            return;
-        };
+        let Some(old) = group.take() else { return };
+        let (changer, ..) = &self.writers[number];
+        let (reader, ..) = &self.writers[reader];
         reader.permissions_of(self.dir).await;
         let set = SetAttr { gid: Some(old + 1), ..SetAttr::default() };
         *group = changer.setattr_at(self.dir, set, false).await.ok().map(|attr| attr.gid);
@@ -182,7 +183,8 @@ impl Sharers {
     }
 
     async fn shows(&self, number: usize, segment: usize) -> bool {
-        let (file, accepted) = (&self.writers[number].2, self.segments[segment].lock().await);
+        let file = &self.writers[number].2;
+        let accepted = self.segments[segment].lock().await;
         until_done(|| file.read_at((segment * SEGMENT_LEN) as u64, accepted.len())).await == *accepted
     }
 
@@ -208,7 +210,8 @@ impl Sharers {
 
     async fn judge(&self) -> Vec<String> {
         self.read(0, WRITERS).await;
-        let (mut broken, lost) = (self.broken.lock().await.clone(), self.sum(Client::lost_count));
+        let mut broken = self.broken.lock().await.clone();
+        let lost = self.sum(Client::lost_count);
         if lost > 0 && self.sessions_live().await {
             broken.push("a sharer has lost bytes although its session lives".into());
         }
@@ -222,9 +225,10 @@ impl Sharers {
                 broken.push(format!("{made:?} lacks bytes that a sharer has accepted"));
             }
         }
-        let (ranges, piggybacked) =
-            (self.sum(|c| c.claim_use().ranges), self.sum(|c| c.write_back_use().piggybacked));
+        let ranges = self.sum(|c| c.claim_use().ranges);
+        let piggybacked = self.sum(|c| c.write_back_use().piggybacked);
         let is_exact = self.is_exact().await;
+        effects::note_if(ranges > 0, Feature::Sharers);
         println!("SHARERS {ranges} ranges, {piggybacked} piggybacked, {lost} losses, exact: {is_exact}");
         for (client, ..) in &self.writers {
             client.clone().close().await;

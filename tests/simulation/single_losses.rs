@@ -14,8 +14,10 @@ use pohmelfs::config::{DataConfig, DirectoryMode};
 use pohmelfs::net::simulated::{HostId, Line};
 use pohmelfs::runtime;
 use pohmelfs::types::{Erasure, FilesOrder, Policy, StorageClass};
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::recovery::Order;
-use pohmelfs::wire::status::{ClusterStatus, Health};
+use pohmelfs::wire::status::Health;
+use pohmelfs::wire::status::sites::ClusterReport;
 use pohmelfs_kit::content_of;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -46,15 +48,18 @@ struct Model {
 
 impl Model {
     fn new(seed: u64) -> Self {
-        let (mut stage, mut dice) = (Stage::new(seed, [SHORT; META]), StdRng::seed_from_u64(seed));
-        let (layout, mirrors) = (*LAYOUTS.choose(&mut dice).unwrap(), dice.random_bool(0.25));
+        let mut stage = Stage::new(seed, [SHORT; META]);
+        let mut dice = StdRng::seed_from_u64(seed);
+        let layout = *LAYOUTS.choose(&mut dice).unwrap();
+        let mirrors = dice.random_bool(0.25);
         println!("seed {seed}: domains {layout}, mirrors: {mirrors}");
         for (number, domain) in (1..).zip(layout.chars()) {
             stage.start_data(number, |config: &mut DataConfig| {
                 config.domain = domain.into();
                 config.directories = DISKS.map(Into::into).into();
                 if mirrors {
-                    (config.mode, config.mirror_count) = (DirectoryMode::Mirror, 2);
+                    config.mode = DirectoryMode::Mirror;
+                    config.mirror_count = 2;
                 }
             });
         }
@@ -103,8 +108,9 @@ impl Model {
 
     fn start_writers(&mut self) {
         for dir in DIRS {
-            let (client, synced, has_ended) =
-                (self.stage.client(0), self.synced.clone(), self.has_ended.clone());
+            let client = self.stage.client(0);
+            let synced = self.synced.clone();
+            let has_ended = self.has_ended.clone();
             let writer = async move {
                 for number in (0..u32::MAX).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
                     let len = 5000 + usize::try_from(runtime::random_below(100_000)).unwrap();
@@ -137,18 +143,18 @@ impl Model {
         self.stage.pass(self.dice.random_range(0..4000));
     }
 
-    fn await_ok(&mut self) -> ClusterStatus {
+    fn await_ok(&mut self) -> ClusterReport {
         let began = self.stage.at;
         loop {
             let server = self.dice.random_range(0..META);
             let source = self.stage.servers[&server].lock().source.clone().unwrap();
             let runtime = self.stage.hosts[server].ask(async { tokio::runtime::Handle::current() }).unwrap();
-            let mut survey = runtime.spawn(async move { source.cluster().await });
-            let status = self.stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap();
-            if status.health == Health::Ok {
-                return status;
+            let mut survey = runtime.spawn(async move { source.cluster_report().await });
+            let report = self.stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap();
+            if report.status.health == Health::Ok {
+                return report;
             }
-            assert!(self.stage.at < began + 2 * STEP_MAX, "all servers run, but: {:?}", status.reasons);
+            assert!(self.stage.at < began + 2 * STEP_MAX, "all servers run, but: {:?}", report.findings);
             // The writers fill the far lines, so a repair may not get through.
             if self.stage.at > began + Duration::from_secs(5) {
                 self.hosts_of('b').into_iter().for_each(|host| self.stage.network.set_line(host, None));
@@ -161,7 +167,8 @@ impl Model {
     fn destroy_one_part(&mut self) {
         let mut hosts = match self.dice.random_range(0..6) {
             0 => {
-                let (host, disk) = (self.any_machine(), DISKS.choose(&mut self.dice).unwrap());
+                let host = self.any_machine();
+                let disk = DISKS.choose(&mut self.dice).unwrap();
                 println!("{:?}: {disk} of host {host} dies", self.stage.at);
                 return self.stage.hosts[host].disk.fail_below(disk.as_ref(), Some(rustix::io::Errno::IO));
             }
@@ -177,12 +184,14 @@ impl Model {
         self.has_ended.store(true, Ordering::Relaxed);
         let client = self.stage.client(0);
         for dir in DIRS {
-            let (client, path) = (client.clone(), format!("{dir}/after"));
+            let client = client.clone();
+            let path = format!("{dir}/after");
             self.synced.lock().push((path.clone(), 70_000));
             let written = self.stage.run(async move { client.write(&path, content_of(&path, 70_000)).await });
             written.unwrap_or_else(|error| panic!("writes do not go on: {error}"));
         }
-        let (reader, files) = (self.stage.client(0), self.synced.lock().clone());
+        let reader = self.stage.client(0);
+        let files = self.synced.lock().clone();
         for (path, len) in files {
             let reader = reader.clone();
             self.stage.run(async move {
@@ -200,8 +209,7 @@ fn play(seed: u64) -> bool {
     model.set_policies();
     model.start_writers();
     model.disturb();
-    let notes = model.await_ok().notes;
-    if let Some(risk) = notes.iter().find(|note| note.starts_with("by choice, the loss of")) {
+    if let Some(risk) = model.await_ok().finding(HealthCode::ChosenRisk) {
         println!("{risk}");
         return false;
     }
@@ -213,9 +221,10 @@ fn play(seed: u64) -> bool {
 /// `POHMELFS_FROM` names the first seed, and `POHMELFS_RACES` the number of losses in fives.
 #[test]
 fn at_health_ok_no_single_loss_takes_a_synced_byte_or_stops_writes() {
-    let (from, wanted) =
-        (super::number("POHMELFS_FROM").unwrap_or(0), 5 * super::number("POHMELFS_RACES").unwrap_or(1));
-    let (mut losses, mut failed) = (0, Vec::new());
+    let from = super::number("POHMELFS_FROM").unwrap_or(0);
+    let wanted = 5 * super::number("POHMELFS_RACES").unwrap_or(1);
+    let mut losses = 0;
+    let mut failed = Vec::new();
     for seed in from..from + 5 * wanted {
         // Each run needs a thread of its own, because network and randomness belong to the thread.
         match std::thread::spawn(move || play(seed)).join() {

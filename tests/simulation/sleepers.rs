@@ -2,7 +2,8 @@
 //! it wakes with sessions, leases and connections that seem to be alive.
 //!
 //! The rule: nobody else touches its files, so in the end they have every byte that a write has accepted, and
-//! no loss is reported. Not judged: what it reads just after it wakes (`docs/consistency.md`, "Clocks").
+//! no loss is reported. Not judged: what it reads just after it wakes (`docs/reference/consistency.md`,
+//! "Clocks").
 
 use std::time::Duration;
 
@@ -17,7 +18,9 @@ use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::delegation_stories::name;
+use super::effects;
 use super::faults::{Disturbance, Fault, Timed};
+use super::features::Feature;
 use super::workload::{self, Work, until_done};
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.
@@ -30,7 +33,8 @@ const DIRTY_MAX: usize = 64 << 10;
 /// programs.
 pub fn plan(seed: u64, host: HostId, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
-    let (mut at, count) = (dice.random_range(from..to), if dice.random_bool(0.2) { 2 } else { 1 });
+    let mut at = dice.random_range(from..to);
+    let count = if dice.random_bool(0.2) { 2 } else { 1 };
     let sleep = |_| {
         let span_ms = if dice.random_bool(0.3) { 20..10_000 } else { 10_000..20_000 };
         let end = at + Duration::from_millis(dice.random_range(span_ms));
@@ -59,7 +63,8 @@ async fn mount(seed: u64, work: &Work, until: Duration, writes_back: bool) -> Ve
     let label = if writes_back { "sleeping-holder" } else { "sleeper" };
     let options = ClientOptions { dirty_max: DIRTY_MAX, ..workload::options(label) };
     let client = workload::connect_as(keys::of(KeyRole::Client), options, &meta_addresses()).await;
-    let (dir, session) = (work.make_aside(&client, label).await, client.session_id());
+    let dir = work.make_aside(&client, label).await;
+    let session = client.session_id();
     if writes_back {
         client.start_write_back();
     }
@@ -78,6 +83,7 @@ async fn mount(seed: u64, work: &Work, until: Duration, writes_back: bool) -> Ve
     }
     let Writer { client, files, .. } = writer;
     until_done(|| async { client.sync_changes(dir, &client.sync_mark()).await }).await;
+    effects::note_if(!files.is_empty() && client.session_id() != session, Feature::Sleepers);
     println!("SLEEP {label}: {} files, sessions {session:?} and {:?}", files.len(), client.session_id());
     let lost = client.lost_count() + client.write_back_use().lost;
     client.close().await;
@@ -116,13 +122,17 @@ struct Writer {
 impl Writer {
     /// Writes a new file and may rename it, or writes into the last one again.
     async fn save(&mut self, round: u32) -> Result<(), ClientError> {
-        if let Some((inode, _)) = self.files.last().filter(|_| self.dice.random_bool(0.3)) {
+        if let Some((inode, _)) = self.files.last()
+            && self.dice.random_bool(0.3)
+        {
             let file = self.client.share(*inode).await?;
             file.saw(&self.client.getattr(*inode).await?);
             self.write(file).await;
             return Ok(());
         }
-        let (dir, from_name, to_name) = (self.dir, name(&format!("{round}.new")), name(&round.to_string()));
+        let dir = self.dir;
+        let from_name = name(&format!("{round}.new"));
+        let to_name = name(&round.to_string());
         let make = MakeNode {
             parent: dir,
             name: from_name.clone(),
@@ -148,7 +158,8 @@ impl Writer {
     /// Writes the last of `files`, and closes it. A mount too repeats the flush of a closed file.
     async fn write(&mut self, file: File) {
         for _ in 0..self.dice.random_range(1..=3) {
-            let (accepted, dice) = (&mut self.files.last_mut().unwrap().1, &mut self.dice);
+            let accepted = &mut self.files.last_mut().unwrap().1;
+            let dice = &mut self.dice;
             let offset = if dice.random() { accepted.len() } else { dice.random_range(0..=accepted.len()) };
             let bytes =
                 Bytes::from(vec![dice.random_range(1..=u8::MAX); LENS[dice.random_range(0..LENS.len())]]);

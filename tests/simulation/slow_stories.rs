@@ -12,6 +12,7 @@ use pohmelfs::net::simulated::Line;
 use pohmelfs::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Request, Server};
 use pohmelfs::runtime::{self, Tasks};
 use pohmelfs::types::{KeyRole, NodeAddress, NodeState, ROOT_INODE, SetAttr};
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::{Applied, Class, Hello, Role, RpcError};
 use pohmelfs_kit::judges::keys;
 
@@ -23,7 +24,8 @@ use super::stage::{SHORT, Stage};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn line(kbit: u64, latency_ms: u64) -> Option<Line> {
-    let (latency, queue) = (Duration::from_millis(latency_ms), Duration::from_millis(20));
+    let latency = Duration::from_millis(latency_ms);
+    let queue = Duration::from_millis(20);
     Some(Line { bits_per_second: kbit * 1000, latency, queue })
 }
 
@@ -35,7 +37,8 @@ impl Stage {
 
     /// Makes an update, and reads it back.
     fn update(&mut self, client: &Client, mode: u32) {
-        let (client, set) = (client.clone(), SetAttr { mode: Some(mode), ..SetAttr::default() });
+        let client = client.clone();
+        let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
         let seen = self.run(async move {
             client.setattr_at(ROOT_INODE, set, false).await?;
             client.getattr(ROOT_INODE).await
@@ -53,10 +56,6 @@ impl Stage {
 
     fn term(&self, server: usize) -> u64 {
         self.status(server).unwrap().meta.unwrap().term
-    }
-
-    fn names(&self, server: usize, words: &str) -> Option<()> {
-        self.status(server)?.troubles.iter().any(|trouble| trouble.what.contains(words)).then_some(())
     }
 
     fn add_host(&mut self, name: &str, program: Program) -> usize {
@@ -97,7 +96,7 @@ fn a_disk_that_is_too_slow_is_named_until_it_is_quick_again() {
     stage.pass(3000);
     stage.hosts[2].disk.set_latency(SECOND * 5..=SECOND * 5, 1);
     stage.update(&client, 0o701);
-    stage.until(|stage| stage.names(2, "disk of metadata server"));
+    stage.until(|stage| stage.finding(2, HealthCode::MetaDiskSlow));
     stage.set_syncs(1);
     stage.pass(6000);
     stage.update(&client, 0o702);
@@ -127,8 +126,9 @@ fn a_follower_behind_a_slow_link_catches_up_and_gets_each_entry_once() {
     stage.network.set_line(2, line(800, 75));
     stage.hosts[2].start();
     stage.hosts[1].kill();
-    let (began, last) = (stage.at, stage.status(0).unwrap().meta.unwrap().last_log);
-    stage.until(|stage| stage.names(0, "is slow: entries wait"));
+    let began = stage.at;
+    let last = stage.status(0).unwrap().meta.unwrap().last_log;
+    stage.until(|stage| stage.finding(0, HealthCode::MetaLinkSlow));
     stage.until(|stage| (stage.status(2)?.meta?.last_log >= last).then_some(()));
     assert!(
         stage.at - began < SECOND * 50,
@@ -144,7 +144,8 @@ fn a_follower_behind_a_slow_link_catches_up_and_gets_each_entry_once() {
 fn a_leader_stays_while_its_entries_fill_slow_and_long_links() {
     for (seed, round_trip_ms) in [(1, 150), (2, 300)] {
         let mut stage = Stage::new(seed, [SHORT; META]);
-        let (client, term) = (stage.client(0), stage.term(0));
+        let client = stage.client(0);
+        let term = stage.term(0);
         for follower in [1, 2] {
             stage.network.set_line(follower, line(5000, round_trip_ms / 2));
         }
@@ -164,7 +165,7 @@ fn a_leader_whose_large_packets_vanish_makes_way_and_names_its_links() {
     }
     stage.fill_log(&client, 1);
     assert_ne!(stage.leader(), 0);
-    assert_eq!(stage.names(0, "carries heartbeats, but no entries"), Some(()));
+    assert!(stage.finding(0, HealthCode::MetaLinkDropsEntries).is_some());
     stage.update(&client, 0o702);
 }
 
@@ -208,13 +209,14 @@ impl Handler for Echo {
 fn far_channel(stage: &mut Stage, line: Option<Line>) -> (Channel, Echo) {
     keys::begin();
     stage.hosts[..META].iter_mut().for_each(Host::kill);
-    let (echo, address) = (Echo::default(), || NodeAddress("far:1".into()));
+    let echo = Echo::default();
+    let address = || NodeAddress("far:1".into());
     let handler = echo.clone();
     let program: Program = Box::new(move |_disk| {
         let handler = handler.clone();
         Box::pin(async move {
-            let (limits, tasks) =
-                (Limits { key: keys::of(KeyRole::Server), ..Limits::default() }, Tasks::new());
+            let limits = Limits { key: keys::of(KeyRole::Server), ..Limits::default() };
+            let tasks = Tasks::new();
             let _server = Server::bind(&address(), Hello::new(Role::Data, "far"), handler, limits, &tasks)
                 .await
                 .unwrap();

@@ -1,5 +1,5 @@
-//! Disks and links are slow for a while, anywhere within the range that `docs/limits.md` supports, or a link
-//! drops large packets. The other faults strike meanwhile.
+//! Disks and links are slow for a while, anywhere within the range that `docs/internals/limits.md` supports,
+//! or a link drops large packets. The other faults strike meanwhile.
 //!
 //! Not here: that work ends while they are slow (`progress`, `slow_stories`).
 
@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Cluster, DATA, META};
+use super::effects;
 use super::faults::{Disturbance, Fault, Timed};
 use super::features::{Feature, Features};
 use super::host::DISK_LATENCY;
@@ -35,8 +36,10 @@ pub fn plan(
     from: Duration,
     to: Duration,
 ) -> Vec<Disturbance> {
-    let (mut dice, mut pairs) = (StdRng::seed_from_u64(seed ^ STREAM), Vec::new());
-    let (servers, is_edge) = (META + DATA, dice.random_bool(0.25));
+    let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
+    let mut pairs = Vec::new();
+    let servers = META + DATA;
+    let is_edge = dice.random_bool(0.25);
     let mut ease = |most: u64| if is_edge { 0 } else { dice.random_range(0..=most) };
     for host in (0..servers).chain(clients.iter().copied()) {
         if features.has(Feature::SlowDisks) && host < servers && ease(1) == 0 {
@@ -66,6 +69,7 @@ pub fn plan(
 }
 
 pub fn strike(cluster: &mut Cluster, event: Event) {
+    note_effect(cluster, event);
     match event {
         Event::Syncs(host, longest) => {
             let range = longest.map_or(DISK_LATENCY, |longest| longest / 2..=longest);
@@ -73,5 +77,17 @@ pub fn strike(cluster: &mut Cluster, event: Event) {
         }
         Event::Line(host, line) => cluster.network.set_line(host, line),
         Event::PacketMax(from, to, max) => cluster.network.set_packet_max(from, to, max),
+    }
+}
+
+/// A slowness takes effect if the host syncs or sends while it lasts.
+fn note_effect(cluster: &mut Cluster, event: Event) {
+    let (key, work) = match event {
+        Event::Syncs(host, _) => ((Feature::SlowDisks, host), cluster.hosts[host].disk.syncs()),
+        Event::Line(host, _) => ((Feature::SlowLinks, host), cluster.network.sent_len(host)),
+        Event::PacketMax(from, to, _) => ((Feature::SmallPackets, to), cluster.network.sent_len_to(from, to)),
+    };
+    if let Some(before) = cluster.work_before_slowness.insert(key, work) {
+        effects::note_if(work > before, key.0);
     }
 }

@@ -45,7 +45,8 @@ fn with_table(len: usize) -> (Stage, Client, Vec<u8>) {
     let admin = stage.client(0);
     set_erasure(&mut stage, &admin, None);
     let table = Vec::from_iter((0..len).map(|at| (at / 1000).to_le_bytes()[0]));
-    let (writer, bytes) = (stage.client(0), table.clone());
+    let writer = stage.client(0);
+    let bytes = table.clone();
     stage.run(async move { writer.write("/table", bytes).await.map(drop).unwrap() });
     (stage, admin, table)
 }

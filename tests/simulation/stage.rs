@@ -12,6 +12,7 @@ use pohmelfs::meta::MetaServer;
 use pohmelfs::net::Key;
 use pohmelfs::net::simulated::{LinkQuality, Network};
 use pohmelfs::types::KeyRole;
+use pohmelfs::wire::health::{Finding, HealthCode};
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::MetaRequest;
 use pohmelfs::wire::status::{ServerStatus, StatusSource};
@@ -56,7 +57,8 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
         }
     };
     Box::new(move |disk| {
-        let (own, server) = (peer(index), server.clone());
+        let own = peer(index);
+        let server = server.clone();
         let mut config = MetaConfig {
             node: own.node,
             name: own.name,
@@ -178,6 +180,12 @@ impl Stage {
     pub fn status(&self, server: usize) -> Option<ServerStatus> {
         let source = self.servers[&server].lock().source.clone()?;
         self.hosts[server].ask(async move { source.server().await })
+    }
+
+    /// The first trouble or note of a server with this code.
+    pub fn finding(&self, server: usize, code: HealthCode) -> Option<Finding> {
+        let source = self.servers[&server].lock().source.clone()?;
+        self.hosts[server].ask(async move { source.server_report().await })?.finding(code).cloned()
     }
 
     /// Waits until a running server leads.

@@ -110,7 +110,8 @@ impl Play {
     }
 
     fn lease_from(&mut self, server: usize, inode: InodeId) {
-        let (answers, asked) = (self.answers(server), self.reader.record_use().asked);
+        let answers = self.answers(server);
+        let asked = self.reader.record_use().asked;
         assert_eq!([self.mode(inode), self.mode(inode)], [OLD; 2]);
         assert_eq!(
             (self.answers(server) - answers, self.reader.record_use().asked - asked),
@@ -220,7 +221,8 @@ fn subleases_end_with_their_leader_and_the_next_one_subleases_anew() {
 
 #[test]
 fn a_learner_gives_leases_that_stay_exact_through_its_promotion_and_removal() {
-    let (mut play, node) = (Play::new(1, 3), node_of(NEWCOMER));
+    let mut play = Play::new(1, 3);
+    let node = node_of(NEWCOMER);
     play.stage.start_newcomer();
     play.order(MembersRequest::Add { node, address: address_of(node) });
     play.reader = play.stage.client(0);

@@ -10,6 +10,8 @@ use pohmelfs::net::simulated::HostId;
 use pohmelfs::wire::status::ServerStatus;
 
 use super::cluster::{Cluster, Look};
+use super::effects;
+use super::features::Feature;
 
 /// What happens to the next follower that gives a lease.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,7 @@ pub fn look(cluster: &mut Cluster, looks: &[Look]) {
         {
             sublessees.struck = Some((look.host, silence, cluster.at));
             sublessees.silenced_count += 1;
+            effects::note(Feature::SilentSublessee);
             println!("{:>9.3} s  {} has given a lease: {silence:?}", cluster.at.as_secs_f64(), look.name);
             set_silent(cluster, look.host, silence, true);
         }

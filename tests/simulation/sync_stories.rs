@@ -54,7 +54,8 @@ fn read(stage: &mut Stage) -> Vec<u8> {
 }
 
 async fn dump() -> Vec<u8> {
-    let (server, mut bytes) = (channel(&meta_addresses()[0]), Vec::new());
+    let server = channel(&meta_addresses()[0]);
+    let mut bytes = Vec::new();
     let begun = ask(&server, &MetaRequest::Dump(DumpRequest::Begin)).await;
     let Some(MetaReply::Dump(DumpReply::Begun { dump, block_count, .. })) = begun else {
         panic!("{begun:?}")
@@ -126,7 +127,8 @@ fn synced_writes_use_blocks_while_a_cluster_is_upgraded() {
 
 /// Reads and writes a page under a lock, `count` times, with the calls that a mount makes for that.
 async fn transactions(client: Client, file: File, count: u64, is_synced: bool) {
-    let (inode, owner) = (file.inode(), LockOwner { kind: LockKind::Posix, id: 1 });
+    let inode = file.inode();
+    let owner = LockOwner { kind: LockKind::Posix, id: 1 };
     let lock =
         Lock { inode, owner, pid: 1, range: LockRange { first: 0, last: 0 }, write: true, wait: false };
     for number in 0..count {
@@ -157,7 +159,8 @@ fn a_locked_write_costs_one_request_and_three_flushes_with_or_without_an_fsync()
     for is_synced in [true, false] {
         let before = (request_count(&stage), flush_count(&stage));
         stage.run(transactions(client.clone(), file.clone(), COUNT, is_synced));
-        let (requests, flushes) = (request_count(&stage) - before.0, flush_count(&stage) - before.1);
+        let requests = request_count(&stage) - before.0;
+        let flushes = flush_count(&stage) - before.1;
         // Destaging and checkpoints may add a few.
         assert!((COUNT..COUNT * 5 / 4).contains(&requests), "{requests} requests, synced: {is_synced}");
         assert!((2 * COUNT..4 * COUNT).contains(&flushes), "{flushes} flushes, synced: {is_synced}");

@@ -79,7 +79,8 @@ fn a_bound_key_needs_as_few_requests_as_any_other() {
     let walks = [Walk::List, Walk::Grep, Walk::Chmod, Walk::Rename, Walk::Remove];
     let [unbound, bound @ ..] = keys.map(|(path, users)| {
         Vec::from_iter([None].into_iter().chain(walks.map(Some)).map(|how| {
-            let (client, before) = (mount_for(&mut stage, path, users), request_count(&stage));
+            let client = mount_for(&mut stage, path, users);
+            let before = request_count(&stage);
             stage.run(async move {
                 client.stat(HOME).await.unwrap();
                 if let Some(how) = how {
@@ -114,7 +115,8 @@ fn a_directory_moves_out_with_all_changes_and_is_closed_at_once() {
         ("/home", "/old", "/old/ann/x/y"),
     ] {
         stage.pass(1000);
-        let (ann, admin) = (mount(&mut stage, Some(HOME)), admin.clone());
+        let ann = mount(&mut stage, Some(HOME));
+        let admin = admin.clone();
         stage.run(async move {
             let delegated = admin.mkdir_all("/home/ann/x/y", 0o755).await.unwrap().inode;
             let leased = fill(&admin, admin.stat("/home/ann/x").await.unwrap().inode, "z", 1).await;
@@ -167,13 +169,15 @@ fn stopped_tenant_for(stage: &mut Stage, dirs: Vec<InodeId>, users: KeyUsers) ->
 
 /// The lock that a stopped tenant holds.
 async fn lock_of_home(client: &Client) -> Lock {
-    let (inode, owner) = (client.stat(HOME).await.unwrap().inode, LockOwner { kind: LockKind::Flock, id: 1 });
+    let inode = client.stat(HOME).await.unwrap().inode;
+    let owner = LockOwner { kind: LockKind::Flock, id: 1 };
     Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: true, wait: true }
 }
 
 /// Sends an update past the client's own rules.
 async fn send(client: &Client, session: SessionId, number: u64, update: Update) -> UpdateReply {
-    let (request, lowest_unanswered) = (RequestId(2000 + number), RequestId(0));
+    let request = RequestId(2000 + number);
+    let lowest_unanswered = RequestId(0);
     let update = UpdateRequest { session, request, lowest_unanswered, cred: Cred::root(), update };
     match client.request(&MetaRequest::Update(update), STEP_MAX).await.unwrap() {
         MetaReply::Updated { result, .. } => result.unwrap(),
@@ -183,10 +187,13 @@ async fn send(client: &Client, session: SessionId, number: u64, update: Update) 
 
 /// Moves `x` out by a batch that renames it first.
 async fn move_by_batch(admin: &Client) {
-    let (ann, home) = (admin.stat(HOME).await.unwrap().inode, admin.stat("/home").await.unwrap().inode);
+    let ann = admin.stat(HOME).await.unwrap().inode;
+    let home = admin.stat("/home").await.unwrap().inode;
     let inodes = vec![ann, home, admin.stat("/home/ann/x").await.unwrap().inode];
     let step = |from, to_parent, to| {
-        let (from_name, to_name, mode) = (name(from), name(to), RenameMode::Replace);
+        let from_name = name(from);
+        let to_name = name(to);
+        let mode = RenameMode::Replace;
         let rename = Update::Rename(Rename { from_parent: ann, from_name, to_parent, to_name, mode });
         Logged::Change {
             at: runtime::wall_clock(),
@@ -194,8 +201,8 @@ async fn move_by_batch(admin: &Client) {
             update: codec::encode(&rename).unwrap().into(),
         }
     };
-    let (session, steps) =
-        (admin.session_id().unwrap(), vec![step("x", ann, "w"), step("w", home, "gone"), Logged::End]);
+    let session = admin.session_id().unwrap();
+    let steps = vec![step("x", ann, "w"), step("w", home, "gone"), Logged::End];
     send(admin, session, 1, Update::Owner(OwnerUpdate::Take { grant: 1, inodes, id_count: 0 })).await;
     send(admin, session, 2, Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps })).await;
 }
@@ -214,7 +221,8 @@ fn a_move_within_a_batch_recalls_the_tenant() {
 #[test]
 fn files_whose_directory_has_left_a_stopped_tenant_are_saved() {
     let (mut stage, admin, leaving) = with_dir("/home/ann/x/y");
-    let (maker, mover) = (admin.clone(), admin.clone());
+    let maker = admin.clone();
+    let mover = admin.clone();
     let staying = stage.run(async move { maker.mkdir("/home/ann/stays", 0o755).await.unwrap().inode });
     let (ann, host) = stopped_tenant(&mut stage, vec![leaving, staying]);
     let mark = ann.sync_mark();
@@ -257,7 +265,8 @@ fn a_log_that_a_quota_stops_waits_for_room_and_loses_nothing() {
     let (ann, host) = stopped_tenant(&mut stage, vec![dir]);
     let admin = stage.run(async move {
         // This uses up the overdraft, and leaves room for 17 of the 20 files.
-        let (home, len) = (admin.stat("/home").await.unwrap().inode, 16 << 30);
+        let home = admin.stat("/home").await.unwrap().inode;
+        let len = 16 << 30;
         let inode = admin.create_at(home, name("large"), 0o644, true).await.unwrap().0.inode;
         admin
             .set_quota_at_once(Account::Dir(home), Limit::new(Some(len + 17 * 3), None), false)
@@ -335,7 +344,8 @@ fn a_directory_is_closed_to_users_with_all_their_changes() {
 fn changes_in_private_directories_outlive_the_session_of_a_squashing_key() {
     let (mut stage, admin, _) = with_dir(HOME);
     give_to_ann(&mut stage, &admin, &[HOME, "/home/ann/stays", "/home/ann/leaves"]);
-    let (finder, other) = (admin.clone(), admin.clone());
+    let finder = admin.clone();
+    let other = admin.clone();
     let dirs = stage.run(async move {
         vec![
             finder.stat("/home/ann/stays").await.unwrap().inode,
@@ -368,7 +378,8 @@ fn a_key_for_users_reads_the_files_of_others_again_from_its_cache() {
     let dir = stage.run(async move { fill(&admin, home, "roots", 40).await });
     let ann = mount_for(&mut stage, None, ONLY_ANN);
     let [cold, warm] = [(); 2].map(|()| {
-        let (ann, before) = (ann.clone(), request_count(&stage));
+        let ann = ann.clone();
+        let before = request_count(&stage);
         stage.run(async move { walk(&ann, dir, Walk::Grep).await });
         request_count(&stage) - before
     });

@@ -46,7 +46,7 @@ pub async fn change_tiers(span: Duration) -> Vec<String> {
         let rule = (runtime::random_below(4) > 0).then_some(TierRule::Fast { cold_ms });
         let order = TierOrder { dir: ROOT_INODE, rule, class: StorageClass::fast(3) };
         for _ in 0..4 {
-            // Ignore the result: the files must stay intact whether or not the order is accepted.
+            // A fault may defeat any order. `coverage` fails if they move no file in many runs.
             drop(client.request(&MetaRequest::SetTier(order), Duration::from_secs(1)).await);
             runtime::sleep(Duration::from_millis(400)).await;
         }

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use pohmelfs::client::Client;
 use pohmelfs::runtime;
 use pohmelfs::types::{ROOT_INODE, SetAttr};
+use pohmelfs::wire::health::HealthCode;
 
 use super::cluster::META;
 use super::host::Host;
@@ -19,7 +20,8 @@ impl Stage {
     }
 
     fn set_mode(&mut self, client: &Client, mode: u32) {
-        let (client, set) = (client.clone(), SetAttr { mode: Some(mode), ..SetAttr::default() });
+        let client = client.clone();
+        let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
         self.run(async move { client.setattr_at(ROOT_INODE, set, false).await }).unwrap();
     }
 
@@ -69,7 +71,8 @@ fn deposed_leader_campaigns(seed: u64) {
     stage.hosts[0].is_paused = false;
     stage.pass(LONG * 2);
     assert_eq!([0, 1, 2].map(|server| term(&stage, server)), [first, first + 1, first]);
-    let (reader, writer) = (stage.client(0), stage.client(1));
+    let reader = stage.client(0);
+    let writer = stage.client(1);
     stage.set_mode(&writer, 0o750);
     for step in 0.. {
         if step == 200 {
@@ -139,7 +142,8 @@ fn a_client_waits_hardly_longer_for_silent_leaders_than_for_killed_ones() {
                 stage.set_mode(&client, 0o700);
                 stage.pass(100);
             }
-            let (leader, began) = (stage.leader(), stage.at);
+            let leader = stage.leader();
+            let began = stage.at;
             if is_killed {
                 stage.hosts[leader].kill();
                 stage.servers[&leader].lock().source = None;
@@ -177,7 +181,9 @@ fn calls_that_begin_during_a_silence_end_with_the_election() {
                 stage.pass(50);
                 stage.mode(&client);
             }
-            let (leader, began, client) = (stage.leader(), stage.at, client.clone());
+            let leader = stage.leader();
+            let began = stage.at;
+            let client = client.clone();
             stage.hosts[leader].is_paused = true;
             let call = move |start_ms: u64| {
                 let client = client.clone();
@@ -257,10 +263,10 @@ fn two_voters_that_are_150_ms_apart_keep_one_leader() {
 }
 
 #[test]
-fn a_longer_round_trip_is_a_trouble_that_names_the_timers_to_set() {
+fn a_longer_round_trip_is_a_trouble_whose_wording_names_the_timers_to_set() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.set_round_trip(220);
-    let trouble = stage.until(|stage| stage.status(0)?.troubles.pop());
+    let trouble = stage.until(|stage| stage.finding(0, HealthCode::TimersTooShort));
     assert!(trouble.what.contains("round trip") && trouble.what.contains("takes 22"), "{trouble:?}");
     assert!(trouble.hint.contains("heartbeat_ms = 250"), "{trouble:?}");
 }

@@ -24,6 +24,8 @@ use pohmelfs_kit::judges::keys;
 
 use super::cluster::{META, meta_addresses};
 use super::delegation_stories::name;
+use super::effects;
+use super::features::Feature;
 use super::stage::{SHORT, Stage};
 use super::workload::{self, until_done};
 
@@ -145,6 +147,7 @@ impl Versions {
                 }
             }
         }
+        effects::note_if(!kept.is_empty(), Feature::Versions);
         println!(
             "VERSIONS {} kept, {} deleted, {refused_count} deletions refused",
             kept.len(),
@@ -168,9 +171,11 @@ fn contents() -> Bytes {
 async fn write_until(bucket: InodeId, is_sealed: &AtomicBool) -> Ledger {
     let client = workload::connect_with(keys::of(KeyRole::Client), "writer", &meta_addresses()).await;
     client.start_write_back();
-    let (mut ledger, mut unsynced) = (Ledger::default(), Vec::<(SessionId, Version, bool)>::new());
+    let mut ledger = Ledger::default();
+    let mut unsynced = Vec::<(SessionId, Version, bool)>::new();
     for number in 0_u32.. {
-        let (is_late, session) = (is_sealed.load(Ordering::Relaxed), client.session_id());
+        let is_late = is_sealed.load(Ordering::Relaxed);
+        let session = client.session_id();
         match Box::pin(write(&client, bucket, number)).await {
             Some(version) => unsynced.extend(session.map(|session| (session, version, is_late))),
             None => runtime::sleep(PAUSE).await,
@@ -192,10 +197,13 @@ async fn write_until(bucket: InodeId, is_sealed: &AtomicBool) -> Ledger {
 
 /// Writes a file, and keeps it open for a moment. The seal is no excuse for a close that fails.
 async fn write(client: &Client, bucket: InodeId, number: u32) -> Option<Version> {
-    let (dir, file_name, bytes) = (format!("d{}", number / 12), name(&format!("f{number}")), contents());
+    let dir = format!("d{}", number / 12);
+    let file_name = name(&format!("f{number}"));
+    let bytes = contents();
     let key = ObjectKey::new(bucket, &[name(&dir), file_name.clone()], false);
     let parent = client.mkdir_all(format!("/{BUCKET}/{dir}"), 0o755).await.ok()?.inode;
-    let (kind, content) = (FileKind::File, Bytes::new());
+    let kind = FileKind::File;
+    let content = Bytes::new();
     let make =
         MakeNode { parent, name: file_name, kind, mode: 0o644, umask: 0, rdev: 0, content, exclusive: true };
     let file = client.make_claimed(make).await.ok()?.1?;
@@ -252,12 +260,16 @@ impl Gateway {
             let draft = client.draft_from(&bytes[..], self.bucket).await?;
             (draft, bytes)
         };
-        let (is_retained, is_held) = (self.locks_stay && below(4) == 0, below(4) == 0);
-        let (now, mode) = (runtime::wall_clock(), [LockMode::Governance, LockMode::Compliance][below(2)]);
+        let is_retained = self.locks_stay && below(4) == 0;
+        let is_held = below(4) == 0;
+        let now = runtime::wall_clock();
+        let mode = [LockMode::Governance, LockMode::Compliance][below(2)];
         let retention = is_retained.then(|| Retention { mode, until: now.plus_millis(RETENTION_MS) });
         let lock = ObjectLock { retention, hold: is_held.then_some(true) };
         let path = seen(&key, &find(client, &key, None).await?);
-        let (parent, name, body) = (path.names[0].parent, path.names[0].name.clone(), draft.body());
+        let parent = path.names[0].parent;
+        let name = path.names[0].name.clone();
+        let body = draft.body();
         let put = Put { parent, name, below: path.below, expect: Expect::Any, body, umask: 0, notes: vec![] };
         let put = PutVersion { key: key.clone(), put, sources: Vec::new(), lock, now };
         let (_, id) = draft.put_version(client, put).await?.unwrap();
@@ -291,7 +303,8 @@ impl Gateway {
 }
 
 async fn find(client: &Client, key: &ObjectKey, version: Option<VersionId>) -> Result<FoundKey, ClientError> {
-    let (bucket, names) = (vec![name(BUCKET)], key.names().unwrap());
+    let bucket = vec![name(BUCKET)];
+    let names = key.names().unwrap();
     client.find_key(FindKey { bucket, names, version, ..FindKey::default() }).await
 }
 
@@ -305,13 +318,15 @@ async fn send_delete(
     version: Option<VersionId>,
     found: &FoundKey,
 ) -> Result<Ruling, ClientError> {
-    let (seen, now) = (seen(key, found), runtime::wall_clock());
+    let seen = seen(key, found);
+    let now = runtime::wall_clock();
     let delete = Delete { key: key.clone(), version, expect: Expect::Any, bypass: None, now, seen };
     client.change_versions(VersionsUpdate::Delete(delete)).await
 }
 
 async fn set_hold(client: &Client, key: &ObjectKey, id: VersionId, to: bool) -> Result<Ruling, ClientError> {
-    let (change, now) = (LockChange::Hold(to), runtime::wall_clock());
+    let change = LockChange::Hold(to);
+    let now = runtime::wall_clock();
     client.change_versions(VersionsUpdate::Lock { key: key.clone(), version: Some(id), change, now }).await
 }
 
@@ -331,7 +346,8 @@ async fn flaw_of(client: &Client, version: &Version) -> Result<Option<&'static s
     {
         return Ok(Some("has another lock"));
     }
-    let (size, mut bytes) = (found.attr.size, Vec::<u8>::new());
+    let size = found.attr.size;
+    let mut bytes = Vec::<u8>::new();
     if size > 0 {
         client.survey_range(&found.attr, None, 0..size).await?.get(0..size, &mut bytes).await?;
     }

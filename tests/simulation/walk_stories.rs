@@ -101,7 +101,8 @@ pub async fn walk(client: &Client, dir: InodeId, how: Walk) {
             Walk::Grep if !is_dir => assert_eq!(read(client, attr.inode).await, b"old"),
             Walk::Rename => {
                 assert_eq!(attr.mode, 0o750);
-                let (to_name, mode) = (name(&format!("{}~", entry.name)), RenameMode::Replace);
+                let to_name = name(&format!("{}~", entry.name));
+                let mode = RenameMode::Replace;
                 client
                     .rename_at(Rename {
                         from_parent: dir,
@@ -143,7 +144,8 @@ fn a_walk_of_any_kind_needs_few_requests() {
     let (mut stage, tree, _) = planted(1);
     let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
     let counts = [Walk::List, Walk::Grep, Walk::Chmod, Walk::Rename, Walk::Remove].map(|how| {
-        let (client, before) = (mount(&mut stage), applied(&stage));
+        let client = mount(&mut stage);
+        let before = applied(&stage);
         let asked = stage.run(async move {
             find(&client, ROOT_INODE, name("tree")).await;
             walk(&client, tree, how).await;
@@ -169,7 +171,8 @@ fn a_removal_needs_few_requests_after_a_new_cluster_map() {
         dirs
     });
     let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
-    let (client, before) = (mount(&mut stage), applied(&stage));
+    let client = mount(&mut stage);
+    let before = applied(&stage);
     stage.run(async move {
         for n in 0..300 {
             if n == 100 {
@@ -203,7 +206,8 @@ fn a_removal_needs_few_requests_while_its_files_are_due_for_packing() {
         maker.close().await;
         (dir, kept)
     });
-    let (client, admin) = (mount(&mut stage), stage.client(0));
+    let client = mount(&mut stage);
+    let admin = stage.client(0);
     stage.run(async move {
         for n in 0..COUNT {
             if n == 100 {
@@ -239,9 +243,9 @@ async fn change_map(client: &Client, dir: InodeId) {
     }
 }
 
+/// A holder takes files in bulk even for `rm *`, which goes by the names and not by the order of the listing.
 /// The unlinks pass over the subdirectories, which must not cost a take each afterwards.
 #[test]
-#[ignore = "variant of a_walk_of_any_kind_needs_few_requests"]
 fn directories_are_removed_by_name_as_cheaply_as_the_files_before_them() {
     const COUNT: u32 = 1000;
     let mut stage = Stage::new(4, [SHORT; 3]);
@@ -258,7 +262,8 @@ fn directories_are_removed_by_name_as_cheaply_as_the_files_before_them() {
     let client = mount(&mut stage);
     let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
     let [unlinks, rmdirs] = ["", "d"].map(|prefix| {
-        let (client, before) = (client.clone(), applied(&stage));
+        let client = client.clone();
+        let before = applied(&stage);
         stage.run(async move {
             for entry in (0..COUNT).map(|n| name(&format!("{prefix}{n}"))) {
                 match find(&client, dir, entry.clone()).await.kind {
@@ -277,7 +282,8 @@ fn directories_are_removed_by_name_as_cheaply_as_the_files_before_them() {
 #[test]
 fn one_file_of_many_pays_for_one_and_working_ahead_hides_no_change() {
     let (mut stage, _, flat) = planted(2);
-    let (walker, other) = (mount(&mut stage), stage.client(0));
+    let walker = mount(&mut stage);
+    let other = stage.client(0);
     stage.run(async move {
         let file = |client, n: u32| find(client, flat, name(&format!("{n}")));
         let first = file(&walker, 0).await.inode;
@@ -311,7 +317,8 @@ fn one_file_of_many_pays_for_one_and_working_ahead_hides_no_change() {
 fn a_log_that_others_follow_and_append_to_stays_in_write_back() {
     let mut stage = Stage::new(3, [SHORT; 3]);
     stage.set_round_trip(2);
-    let (job, other) = (mount(&mut stage), stage.client(0));
+    let job = mount(&mut stage);
+    let other = stage.client(0);
     stage.run(async move {
         let log = job.open("/log", OpenOptions::writing()).await.unwrap();
         let followed = other.open("/log", OpenOptions::writing()).await.unwrap();

@@ -34,7 +34,8 @@ impl Story {
     }
 
     fn line(&self, host: usize, mbit: u64, delay_ms: u64) {
-        let (latency, queue) = (Duration::from_millis(delay_ms), Duration::from_millis(50));
+        let latency = Duration::from_millis(delay_ms);
+        let queue = Duration::from_millis(50);
         self.stage.network.set_line(host, Some(Line { bits_per_second: mbit * 1_000_000, latency, queue }));
     }
 

@@ -3,15 +3,15 @@
 import argparse
 import os
 import shutil
-import signal
 import sys
 import tempfile
 from pathlib import Path
 
-from ageing.timeline import Failure
+from pykit.namespaces import become_init
+from pykit.waiting import Failure
 
 from . import network
-from .cluster import Cluster, Mount
+from .cluster import SitesCluster
 from .faults import FAULTS, Trial
 from .figures import Figures
 
@@ -28,7 +28,7 @@ def chosen() -> list[str]:
     return names
 
 
-def run_on_new_cluster(name: str, cluster: Cluster) -> None:
+def run_on_new_cluster(name: str, cluster: SitesCluster) -> None:
     mounts = {}
     try:
         network.heal()
@@ -36,7 +36,7 @@ def run_on_new_cluster(name: str, cluster: Cluster) -> None:
         cluster.start(*network.PLACES)
         cluster.wait_for_health()
         for site in network.SITES:
-            mounts[site] = Mount(cluster, site)
+            mounts[site] = cluster.start_mount(site)
         if name in FAULTS:
             Trial(cluster, mounts).run(name)
         else:
@@ -49,11 +49,7 @@ def run_on_new_cluster(name: str, cluster: Cluster) -> None:
 
 
 def main() -> int:
-    if os.getpid() != 1:
-        sys.exit("This test changes the network and /run: start it with scripts/sites.")
-    # Process 1 ignores signals that it does not handle.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda number, _: os._exit(128 + number))
+    become_init("scripts/sites")
     names, has_failed = chosen(), False
     out = Path(tempfile.mkdtemp(prefix="pohmelfs-sites-")).resolve()
     print(f"logs and disks are in {out}", file=sys.stderr)
@@ -62,7 +58,7 @@ def main() -> int:
     for name in names:
         print(f"== {name}", file=sys.stderr)
         try:
-            run_on_new_cluster(name, Cluster(out / name, program))
+            run_on_new_cluster(name, SitesCluster(out / name, program))
         except Failure as failure:
             print(f"FAILED: {name}: {failure}", file=sys.stderr)
             has_failed = True

@@ -10,10 +10,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-from ageing.timeline import Failure
+from pykit.waiting import PATIENCE, Failure
 
 from . import network
-from .cluster import PATIENCE, Cluster
+from .cluster import SitesCluster
 from .network import HOSTS, PLACES, SITE_LINK, TIE_BREAKER
 
 KEEPER = "sites.keeper"
@@ -46,8 +46,8 @@ def keeper_of(root: Path) -> int | None:
     return None
 
 
-def start_keeper(cluster: Cluster) -> int:
-    with (cluster.root / "keeper.pid").open("w") as file, cluster.log("keeper").open("w") as log:
+def start_keeper(cluster: SitesCluster) -> int:
+    with (cluster.state / "keeper.pid").open("w") as file, cluster.log("keeper").open("w") as log:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         parent = subprocess.Popen(
             ("unshare", *NAMESPACES, "--mount-proc", "--kill-child", sys.executable, "-m", KEEPER),
@@ -63,8 +63,8 @@ def start_keeper(cluster: Cluster) -> int:
         return pid
 
 
-def outside(cluster: Cluster, given: argparse.Namespace) -> None:
-    keeper = keeper_of(cluster.root)
+def outside(cluster: SitesCluster, given: argparse.Namespace) -> None:
+    keeper = keeper_of(cluster.state)
     if given.command == "start":
         keeper = keeper or start_keeper(cluster)
     again = (
@@ -82,21 +82,21 @@ def outside(cluster: Cluster, given: argparse.Namespace) -> None:
             if not select.select([handle], [], [], PATIENCE)[0]:
                 raise Failure(f"process {keeper} does not end")
         if given.command == "destroy":
-            shutil.rmtree(cluster.root)
+            shutil.rmtree(cluster.state)
     elif keeper:
         os.execvp(again[0], again)
     else:
         raise Failure("the cluster does not run: start it")
 
 
-def inside(cluster: Cluster, given: argparse.Namespace) -> None:
+def inside(cluster: SitesCluster, given: argparse.Namespace) -> None:
     match given.command:
         case "start":
             if not cluster.config(HOSTS[-1]).exists():
                 cluster.found()
             cluster.start(*PLACES)
             cluster.wait_for_health()
-            print(cluster.run("a", "cluster sites"), end="")
+            print(cluster.run("cluster sites"), end="")
         case "stop" | "destroy":
             cluster.kill(*PLACES, how=signal.SIGTERM)
         case "kill":
@@ -123,6 +123,6 @@ if __name__ == "__main__":
     side, directory, *rest = sys.argv[1:]
     try:
         act = inside if side == "inside" else outside
-        act(Cluster(Path(directory), Path(directory, "bin/pohmelfs")), arguments(rest))
+        act(SitesCluster(Path(directory), Path(directory, "bin/pohmelfs")), arguments(rest))
     except (Failure, OSError) as failure:
         sys.exit(f"cluster: {failure}")

@@ -6,59 +6,41 @@ import os
 import select
 import shutil
 import signal
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ageing.machines import Process, run
-from ageing.timeline import Failure
+from pykit.cluster import Cluster, Mount
+from pykit.namespaces import enter
+from pykit.processes import run
+from pykit.waiting import PATIENCE, STEP_PATIENCE, Failure, eventually
 
-from .network import HOSTS, SITES, TIE_BREAKER, Host, enter, hosts_of
-
-PATIENCE = 90
-"""Seconds after which a wait has failed."""
-
-
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline, cause = time.monotonic() + PATIENCE, ""
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except Failure as failure:
-            cause = f": {failure}"
-        time.sleep(0.5)
-    raise Failure(f"waited {PATIENCE} s in vain until {what}{cause}")
+from .network import HOSTS, SITES, TIE_BREAKER, Host, hosts_of
 
 
 def pids_on(host: Host) -> list[int]:
     return [int(pid) for pid in run("ip", "netns", "pids", host.name).split()]
 
 
-class Cluster:
+class SitesCluster(Cluster):
     """Keeps no state in memory, because each call of scripts/cluster is a new process."""
 
     def __init__(self, root: Path, program: Path) -> None:
-        self.root, self.program = root, program
-        # The caller's variables may name a real cluster.
-        for name in [name for name in os.environ if name.startswith("POHMELFS_") and name != "POHMELFS_LOG"]:
-            del os.environ[name]
-        os.environ["POHMELFS_THREADS"] = "1"
+        super().__init__(program, root, root)
+        self.client_place = enter("a")
+        self.variables["POHMELFS_CLUSTER"] = ",".join(f"{host.address}:7000" for host in HOSTS)
+        self.variables["POHMELFS_KEY"] = str(self.key("admin"))
 
     def found(self) -> None:
-        (self.root / "disks").mkdir(parents=True, exist_ok=True)
-        run(
-            *(self.program, "init", "--prefer", "a", "--tie-breaker", hosts_of(TIE_BREAKER)[0].address),
+        (self.state / "disks").mkdir(parents=True, exist_ok=True)
+        self.run(
+            "init",
+            *("--prefer", "a", "--tie-breaker", hosts_of(TIE_BREAKER)[0].address),
             *(f"--site={site}={','.join(host.address for host in hosts_of(site))}" for site in SITES),
-            *("--out", self.root, "--meta-dir", self.root / "disks", "--data-dirs", self.root / "disks"),
+            *("--out", self.state, "--meta-dir", self.state / "disks", "--data-dirs", self.state / "disks"),
         )
 
     def config(self, host: Host) -> Path:
-        return self.root / f"{host.address}.toml"
-
-    def log(self, name: str) -> Path:
-        return self.root / f"{name}.log"
+        return self.state / f"{host.address}.toml"
 
     def start(self, *names: str) -> None:
         """Starts the named hosts that do not run. No supervisor hides the crash of a server."""
@@ -67,7 +49,7 @@ class Cluster:
                 for role in self._roles(host):
                     # A Unix socket would bypass the links.
                     words = (role, "--set=unix_socket=false", "--config", self.config(host))
-                    Process(self.log(host.name), "setsid", *enter(host.name), self.program, *words).start()
+                    self.process(host.name, *words, place=("setsid", *enter(host.name))).start()
 
     @staticmethod
     def _roles(host: Host) -> list[str]:
@@ -89,69 +71,26 @@ class Cluster:
         self.kill(*names)
         for host in hosts_of(*names):
             for role in self._roles(host):
-                directory = self.root / "disks" / f"{role}-{HOSTS.index(host) + 1}"
+                directory = self.state / "disks" / f"{role}-{HOSTS.index(host) + 1}"
                 shutil.rmtree(directory)
                 directory.mkdir()
 
-    def client(self, place: str) -> tuple[str, ...]:
+    def client(self, place: str) -> list[str]:
         """The words that run a command as a client in `place`."""
-        return (
-            *enter(place),
-            "env",
-            f"POHMELFS_CLUSTER={','.join(f'{host.address}:7000' for host in HOSTS)}",
-            f"POHMELFS_KEY={self.root}/pohmelfs-keys/admin.key",
-            *([f"POHMELFS_SITE={place}"] if place in SITES else []),
-        )
+        site = {"POHMELFS_SITE": place} if place in SITES else {}
+        return self.launcher(enter(place), **site)
 
-    def run(self, place: str, words: str) -> str:
-        return run(*self.client(place), self.program, *words.split())
+    def start_mount(self, site: str) -> Mount:
+        mount = Mount(self, f"mount-{site}", self.client(site))
+        mount.start()
+        return mount
 
     def sites(self) -> Any:
-        return json.loads(self.run("a", "cluster sites --json"))
+        return json.loads(self.insist("cluster sites --json"))
 
     def wait_in_step(self) -> None:
-        self.run("a", f"cluster sites wait --timeout {PATIENCE}")
+        self.run(f"cluster sites wait --timeout {STEP_PATIENCE}")
 
     def wait_for_health(self) -> None:
-        def is_sound() -> bool:
-            status = json.loads(self.run("a", "status --json"))
-            if status["health"] != "ok":
-                raise Failure(f"health is {status['health']}: {status['reasons']}")
-            return True
-
-        wait_until("the cluster is sound", is_sound)
+        eventually(self.expect_health, STEP_PATIENCE)
         self.wait_in_step()
-
-    def expect_no_panic(self) -> None:
-        for log in self.root.glob("*.log"):
-            if b"panicked" in log.read_bytes():
-                raise Failure(f"a process has panicked: see {log}")
-
-
-class Mount:
-    def __init__(self, cluster: Cluster, site: str) -> None:
-        self.path = cluster.root / f"mount-{site}"
-        self.path.mkdir()
-        words = (
-            "mount",
-            "--foreground",
-            "-o",
-            f"separate,nosupervisor,connect_timeout={PATIENCE}",
-            self.path,
-        )
-        self._process = Process(cluster.log(self.path.name), *cluster.client(site), cluster.program, *words)
-        self._start()
-
-    def _start(self) -> None:
-        self._process.start()
-        wait_until(f"{self.path} is mounted", lambda: self._process.pid() and self.path.is_mount())
-
-    def crash(self) -> None:
-        if self._process.pid():
-            self._process.stop(signal.SIGKILL)
-            run("umount", "--internal-only", "--no-canonicalize", "--lazy", self.path)
-
-    def restart(self) -> None:
-        """Empties all caches."""
-        self._process.stop(signal.SIGTERM)
-        self._start()

@@ -7,9 +7,10 @@ all that the writers of both sites have noted.
 import time
 from collections.abc import Callable
 
-from ageing.timeline import Failure
+from pykit.cluster import Mount
+from pykit.waiting import Failure, until
 
-from .cluster import Cluster, Mount, wait_until
+from .cluster import SitesCluster
 from .network import SITE_LINK, SITES, TIE_BREAKER, hosts_of, isolate
 from .writer import KINDS, Writer
 
@@ -27,11 +28,11 @@ def say(text: str) -> None:
 
 
 class Trial:
-    def __init__(self, cluster: Cluster, mounts: dict[str, Mount]) -> None:
+    def __init__(self, cluster: SitesCluster, mounts: dict[str, Mount]) -> None:
         self.cluster, self.mounts = cluster, mounts
         self.findings: list[str] = []
         self._writers = {
-            site: [Writer(f"{kind}-{site}", cluster.root, mounts[site].path) for kind in KINDS]
+            site: [Writer(f"{kind}-{site}", cluster.state, mounts[site].path) for kind in KINDS]
             for site in SITES
         }
 
@@ -63,8 +64,8 @@ class Trial:
 
     def expect_progress(self, *sites: str) -> None:
         began = time.monotonic()
-        wait_until(
-            f"the writers in {' and '.join(sites)} go on",
+        until(
+            f"the writers in {' and '.join(sites)} to go on",
             lambda: all(len(writer.times_since(began)) >= PROGRESS for writer in self.writers(*sites)),
         )
 
@@ -84,7 +85,7 @@ class Trial:
 
     def expect_refusal(self, site: str, cut_at: float) -> None:
         writers = self.writers(site)
-        wait_until(f"the writers in {site} get an error", lambda: all(writer.errors() for writer in writers))
+        until(f"the writers in {site} to get an error", lambda: all(writer.errors() for writer in writers))
         for writer in writers:
             say(f"  {writer.name} got an error at {writer.errors()[0]}")
             if writer.times_since(cut_at + IN_FLIGHT):
@@ -131,7 +132,7 @@ class Trial:
         for site in SITES:
             self.expect_refusal(site, cut_at)
         self.cause("the link is healed", SITE_LINK.heal, *SITES, is_bounded=False)
-        wait_until("both sites have all data", lambda: self.cluster.sites()["state"] == "at_risk")
+        until("both sites to have all data", lambda: self.cluster.sites()["state"] == "at_risk")
         self.slow_down_b()
         say("site a is wiped")
         self.burn_a()

@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
-from ageing.machines import MIB
-from ageing.timeline import Failure
+from pykit.cluster import Mount
+from pykit.disks import MIB
+from pykit.waiting import Failure, until
 
-from .cluster import Cluster, Mount, wait_until
+from .cluster import SitesCluster
 from .network import FAR_LINKS, MTU, RATE_MBIT, SITE_LINK, SITES, Link
 from .writer import PAGE
 
@@ -61,7 +62,7 @@ def row(what: str, values: Iterable[float], goal: float | None = None) -> None:
 
 
 class Figures:
-    def __init__(self, cluster: Cluster, mounts: dict[str, Mount]) -> None:
+    def __init__(self, cluster: SitesCluster, mounts: dict[str, Mount]) -> None:
         self.cluster, self.mounts = cluster, mounts
         self.idle_rate = 0.0
         self.rounds = itertools.count()
@@ -111,7 +112,7 @@ class Figures:
             self.cluster.wait_in_step()
 
         self.cluster.kill("b")
-        wait_until("site a goes on alone", lambda: self.cluster.sites()["state"] == "only")
+        until("site a to go on alone", lambda: self.cluster.sites()["state"] == "only")
         write_files(self.paths("a", "outage", 1), LARGE)
         began = time.monotonic()
         row(

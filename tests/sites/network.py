@@ -11,7 +11,8 @@ import struct
 from dataclasses import dataclass
 from pathlib import Path
 
-from ageing.machines import ip, run
+from pykit.namespaces import Switch, enter, ip
+from pykit.processes import run
 
 from . import relay
 
@@ -28,10 +29,6 @@ def subnet(place: str) -> str:
     return f"10.78.{PLACES.index(place) + 1}"
 
 
-def enter(namespace: str) -> tuple[str, ...]:
-    return ("nsenter", f"--net=/run/netns/{namespace}")
-
-
 def limit_rate(place: str, device: str, mbit: int) -> None:
     run(*f"tc -n {place} qdisc replace dev {device} root tbf rate {mbit}mbit burst 64k latency 200ms".split())
 
@@ -44,15 +41,6 @@ class Host:
     @property
     def address(self) -> str:
         return f"{subnet(self.place)}.{self.name.removeprefix('h')}"
-
-    def make(self) -> None:
-        ip(f"netns add {self.name}")
-        peer = f"peer name eth0 mtu {MTU} netns {self.name}"
-        ip(f"-n {self.place} link add name {self.name} up mtu {MTU} master switch type veth {peer}")
-        ip(f"-n {self.name} address add {self.address}/24 dev eth0")
-        for device in ("lo", "eth0"):
-            ip(f"-n {self.name} link set {device} up")
-        ip(f"-n {self.name} route add default via {subnet(self.place)}.254")
 
     def slow_down(self, mbit: int) -> None:
         """Limits what the host receives."""
@@ -117,16 +105,13 @@ def make_tun(here: str, there: str) -> int:
 
 
 def make() -> None:
-    """Makes the network, and a private /run for the names of namespaces and the sockets of mounts."""
-    run("mount", "-n", "-t", "tmpfs", "-o", "mode=755", "run", "/run")
     for place in PLACES:
         ip(f"netns add {place}")
         ip(f"-n {place} link set lo up")
-        ip(f"-n {place} link add switch up mtu {MTU} address 02:00:00:00:00:01 type bridge")
-        ip(f"-n {place} address add {subnet(place)}.254/24 dev switch")
+        switch = Switch(subnet(place), place, MTU)
         run(*enter(place), "sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward")
-    for host in HOSTS:
-        host.make()
+        for host in hosts_of(place):
+            switch.add_host(host.name, host.address)
     lanes = [lane for link in LINKS for lane in link.make()]
     multiprocessing.get_context("fork").Process(target=relay.carry, args=(lanes,), daemon=True).start()
 

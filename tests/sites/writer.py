@@ -7,8 +7,8 @@ import sys
 import time
 from pathlib import Path
 
-from ageing.timeline import Failure
 from databases.load import Load
+from pykit.waiting import Failure
 
 PAGE, PAGES = 4096, 8192
 KINDS = ("files", "pages")

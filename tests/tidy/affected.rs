@@ -1,4 +1,4 @@
-//! The table of `scripts/affected` reaches every folder of tests, and names only tests that exist.
+//! The table of `scripts/helpers/affected` reaches every folder of tests, and names only tests that exist.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,7 +12,7 @@ fn root() -> &'static Path {
 }
 
 fn affected(paths: &str) -> String {
-    let mut command = Command::new(root().join("scripts/affected"));
+    let mut command = Command::new(root().join("scripts/helpers/affected"));
     let mut script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     script.stdin.take().unwrap().write_all(paths.as_bytes()).unwrap();
     let output = script.wait_with_output().unwrap();

@@ -1,4 +1,4 @@
-//! The figures in the table of `docs/limits.md` are those of the code.
+//! The figures in the table of `docs/internals/limits.md` are those of the code.
 //!
 //! The last cell of a row names one source for each figure in its second cell, in the same order. Most of
 //! these constants are private, so their values are computed from the text of the sources.
@@ -29,7 +29,8 @@ fn figures(cell: &str) -> Vec<u64> {
 /// The value of an expression of numbers and constants, in `file` or else anywhere in `all`. A duration
 /// counts in milliseconds.
 fn value(expression: &str, file: &Source, all: &[Source]) -> Option<u64> {
-    let (expression, of) = (expression.trim(), |part| value(part, file, all));
+    let expression = expression.trim();
+    let of = |part| value(part, file, all);
     for (call, unit) in [("Duration::from_secs(", 1000), ("Duration::from_millis(", 1)] {
         if let Some(argument) = expression.strip_prefix(call) {
             return Some(of(argument.strip_suffix(')')?)? * unit);
@@ -56,7 +57,8 @@ fn value(expression: &str, file: &Source, all: &[Source]) -> Option<u64> {
                 is_public || (source.path.ends_with("/mod.rs") && constant(name, source).is_some())
             };
             let mut defining = all.iter().filter(offers);
-            defining.next().filter(|_| defining.next().is_none())
+            let first = defining.next()?;
+            defining.next().is_none().then_some(first)
         };
         let file = constant(name, file).map(|_| file).or_else(only)?;
         value(constant(name, file)?, file, all)
@@ -99,7 +101,9 @@ fn values(item: &str, file: &Source, all: &[Source]) -> Option<Vec<u64>> {
 /// Compares one row with the sources. In a row without figures, the items only have to exist.
 fn compare(row: &str, all: &[Source]) -> Result<(), String> {
     let cells: Vec<&str> = row.split(" | ").collect();
-    let (stated, mut found, mut file) = (figures(cells[1]), Vec::new(), None);
+    let stated = figures(cells[1]);
+    let mut found = Vec::new();
+    let mut file = None;
     for item in cells[3].split('`').skip(1).step_by(2) {
         if item.starts_with("src/") {
             file = Some(all.iter().find(|source| source.path == item).ok_or(format!("{item} is no file"))?);
@@ -118,13 +122,14 @@ fn compare(row: &str, all: &[Source]) -> Result<(), String> {
 
 #[test]
 fn bounds_are_those_of_the_code() {
-    let (all, page) = (sources(), include_str!("../../docs/limits.md"));
+    let all = sources();
+    let page = include_str!("../../docs/internals/limits.md");
     let table = page.split_once("| what | bound | when it is full | in the code |\n").unwrap().1;
     let rows: Vec<&str> = table.lines().skip(1).take_while(|line| line.starts_with('|')).collect();
     assert!(rows.len() > 60, "{} rows", rows.len());
     let wrong = rows.iter().filter_map(|row| Some(format!("{row}\n    {}\n", compare(row, &all).err()?)));
     let wrong: String = wrong.collect();
-    assert!(wrong.is_empty(), "docs/limits.md:\n{wrong}");
+    assert!(wrong.is_empty(), "docs/internals/limits.md:\n{wrong}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Rules of the documentation: links lead somewhere, the book has every page, and only developers' pages
 //! name sources.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -54,7 +55,8 @@ fn sources_named(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn every_link_leads_to_a_file_and_a_heading() {
     let mut broken = Vec::new();
-    for page in [".", "docs", "docs/decisions"].into_iter().flat_map(pages_in) {
+    let loose = [".", "benches", "docs", "src/mount/fs/kernel"].into_iter().flat_map(pages_in);
+    for page in BTreeSet::from_iter(loose.chain(chapters(&root().join("docs")))) {
         let text = read(&page);
         for link in links(&text).filter(|link| !leads_somewhere(&page, link)) {
             broken.push(format!("{}: {link}", page.display()));
@@ -91,7 +93,7 @@ fn every_page_is_in_the_table_of_contents() {
     let summary = read(&root().join("docs/SUMMARY.md"));
     let missing = unlisted(&summary);
     assert!(missing.is_empty(), "docs/SUMMARY.md needs one line for each of {missing:#?}");
-    for page in ["mount.md", "decisions/0005-view.md"] {
+    for page in ["reference/mount.md", "decisions/0005-view.md"] {
         let without = summary.replace(&format!("]({page})"), "]");
         assert_eq!(unlisted(&without), [root().join("docs").join(page)]);
     }
@@ -108,7 +110,7 @@ fn is_in_the_book(page: &Path, link: &str) -> bool {
 #[test]
 fn links_and_diagrams_work_in_the_book() {
     for link in ["../README.md#limits", "decisions", "SUMMARY.md"] {
-        assert!(!is_in_the_book(&root().join("docs/mount.md"), link), "{link}");
+        assert!(!is_in_the_book(&root().join("docs/index.md"), link), "{link}");
     }
     for page in chapters(&root().join("docs")) {
         let text = read(&page);
@@ -119,21 +121,19 @@ fn links_and_diagrams_work_in_the_book() {
 
 #[test]
 fn pages_for_users_and_operators_name_no_sources() {
-    let index = read(&root().join("docs/index.md"));
-    let tables = index.split_once("| to use it |").unwrap().1.split_once("| to develop it |").unwrap().0;
-    assert!(links(tables).count() > 10);
-    for page in links(tables) {
-        let text = read(&root().join("docs").join(page));
-        assert_eq!(sources_named(&text).next(), None, "{page}: name it in docs/promises.md instead");
+    for page in ["docs/guide", "docs/reference"].into_iter().flat_map(pages_in) {
+        let text = read(&page);
+        let named = sources_named(&text).next();
+        assert_eq!(named, None, "{}: name it in docs/internals/promises.md instead", page.display());
     }
 }
 
 #[test]
 fn the_tests_of_the_promises_exist() {
-    let text = read(&root().join("docs/promises.md"));
+    let text = read(&root().join("docs/internals/promises.md"));
     assert!(sources_named(&text).count() > 50);
     let missing: Vec<&str> = sources_named(&text).filter(|path| !root().join(path).exists()).collect();
-    assert!(missing.is_empty(), "docs/promises.md names {missing:?}");
+    assert!(missing.is_empty(), "docs/internals/promises.md names {missing:?}");
 }
 
 /// The cells of each row below the heads of the tables.
@@ -158,12 +158,33 @@ fn each_kernel_workaround_has_a_row_whose_file_and_test_exist() {
     assert!(row("`src/lib.rs`", "`is_complete` in `tests/tidy/pages.rs`"));
     assert!(!row("`src/none.rs`", "`is_complete` in `tests/tidy/pages.rs`"));
     assert!(!row("`src/lib.rs`", "`is_compl` in `tests/tidy/pages.rs`"));
-    let text = read(&root().join("docs/kernel-workarounds.md"));
+    let text = read(&root().join("src/mount/fs/kernel/README.md"));
     let broken = Vec::from_iter(workarounds(&text).filter(|row| !is_complete(row)));
     assert!(broken.is_empty(), "{broken:#?}");
-    for file in std::fs::read_dir(root().join("src/mount/fs/kernel")).unwrap() {
-        let name = file.unwrap().file_name().into_string().unwrap();
-        let is_listed = text.contains(&format!("| `src/mount/fs/kernel/{name}` |"));
-        assert!(is_listed || ["inode.rs", "tests.rs"].contains(&&*name), "{name} has no row");
+    let no_workarounds =
+        ["kernel/README.md", "kernel/tests.rs", "kernel_inode/mod.rs", "kernel_inode/owner.rs"];
+    for folder in ["kernel", "kernel_inode"] {
+        for file in std::fs::read_dir(root().join("src/mount/fs").join(folder)).unwrap() {
+            let name = format!("{folder}/{}", file.unwrap().file_name().display());
+            let is_listed = text.contains(&format!("| `src/mount/fs/{name}` |"));
+            assert!(is_listed || no_workarounds.contains(&&*name), "{name} has no row");
+        }
+    }
+}
+
+#[test]
+fn each_alert_links_to_a_section_of_the_troubleshooting_pages() {
+    let index = root().join("docs/guide/troubleshooting/index.md");
+    let has_section = |alert: &str| {
+        let rest = alert.split("runbook: \"/usr/share/doc/pohmelfs/docs/guide/troubleshooting/").nth(1);
+        let link = rest.and_then(|rest| rest.split('"').next());
+        link.is_some_and(|link| link.contains('#') && leads_somewhere(&index, link))
+    };
+    let rules = read(&root().join("monitoring/alerts.yml"));
+    let alerts = Vec::from_iter(rules.split("- alert: ").skip(1));
+    assert!(alerts.len() > 20);
+    for alert in alerts {
+        assert!(has_section(alert), "{alert}");
+        assert!(!has_section(&alert.replace(".md#", ".md#none-")), "{alert}");
     }
 }

@@ -137,7 +137,8 @@ pub fn lines_with<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usiz
     let part = |c: char| c.is_alphanumeric() || c == '_';
     code.lines().enumerate().filter_map(move |(number, line)| {
         let found = line.match_indices(word).any(|(at, _)| {
-            let (before, after) = (&line[..at], &line[at + word.len()..]);
+            let before = &line[..at];
+            let after = &line[at + word.len()..];
             // In `x.rand`, `self::sled` and `crate::x::rand`, the word names one of our own items, not the
             // external crate. Such a match does not count.
             let after_a_path = before.ends_with("::") || before.ends_with('.');
@@ -228,7 +229,8 @@ pub fn paths_used(code: &str) -> Vec<Vec<String>> {
         let Some(list) = list.and_then(|list| list.rsplit_once('}')).map(|(list, _)| list) else {
             return paths.push(path);
         };
-        let (mut depth, mut from) = (0, 0);
+        let mut depth = 0;
+        let mut from = 0;
         for (at, c) in list.char_indices().chain([(list.len(), ',')]) {
             depth += i32::from(c == '{') - i32::from(c == '}');
             if c == ',' && depth == 0 {

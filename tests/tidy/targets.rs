@@ -1,6 +1,6 @@
 //! A filter of `--log` that was written for a release selects the same modules today.
 //!
-//! `targets.txt` has the targets under which releases 0.3 to 0.5 log.
+//! `targets.txt` has the targets under which releases 0.3 to 0.6 log.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,9 +17,11 @@ fn target(path: &str) -> Option<String> {
 }
 
 #[test]
-fn a_module_that_moves_keeps_its_released_log_target() {
+fn each_released_log_target_still_selects_a_module() {
     let targets: BTreeSet<String> = sources().iter().filter_map(|source| target(&source.path)).collect();
+    let is_used = |name: &str| targets.iter().any(|target| target.starts_with(name));
+    let selects = |filter| logs::compat::with_moved_targets(filter).split(',').any(is_used);
     let released = include_str!("targets.txt").lines();
-    let lost = Vec::from_iter(released.filter(|target| !targets.contains(*target)));
-    assert!(lost.is_empty(), "a module that has moved needs a row in `TARGETS` of src/logs: {lost:#?}");
+    let lost = Vec::from_iter(released.filter(|target| !selects(target)));
+    assert!(lost.is_empty(), "a module that has moved needs a row in src/logs: {lost:#?}");
 }

@@ -1,9 +1,9 @@
-//! The gate leaves out tests that are marked as variants of another test. These rules make sure that it
-//! still tests each promise with real processes.
+//! A gate runs only a share of the tests that are marked as variants of another test. These rules make sure
+//! that every gate tests each promise with real processes.
 
 use super::source::{Source, sources};
 
-/// `scripts/before-release` finds a variant by this text, on the line above the function.
+/// `scripts/helpers/variants` finds a variant by this text, on the line above the function.
 const MARK: &str = "#[ignore = \"variant of ";
 
 struct Test<'a> {
@@ -18,7 +18,8 @@ pub fn process_folders() -> impl Iterator<Item = &'static str> {
 }
 
 fn tests_in(source: &Source) -> Vec<Test<'_>> {
-    let (mut tests, mut attributes) = (Vec::new(), Vec::new());
+    let mut tests = Vec::new();
+    let mut attributes = Vec::new();
     for line in source.text.lines().map(str::trim) {
         if line.starts_with("#[") {
             attributes.push(line);
@@ -72,8 +73,28 @@ fn every_variant_names_a_test_of_the_gate() {
         for (at, _) in file.text.match_indices(MARK) {
             let is_above_function = file.text[at..].lines().nth(1).is_some_and(|line| line.contains("fn "));
             let is_found = is_above_function && file.path.starts_with("tests/");
-            assert!(is_found, "{}: scripts/before-release would not find a variant", file.path);
+            assert!(is_found, "{}: scripts/helpers/variants would not find a variant", file.path);
         }
+    }
+}
+
+#[test]
+fn the_shares_together_have_each_variant_once() {
+    let names_in = |share: &str| {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/helpers/variants");
+        let output = std::process::Command::new(script).arg(share).output().unwrap();
+        let filter = String::from_utf8(output.stdout).unwrap();
+        let names = filter.strip_prefix("test(/(^|::)(")?.strip_suffix(")$/)\n")?;
+        Some(Vec::from_iter(names.split('|').map(str::to_owned)))
+    };
+    let files = sources();
+    let variants = files.iter().flat_map(tests_in).filter(|test| test.variant_of.is_some());
+    let mut marked = Vec::from_iter(variants.map(|test| test.name));
+    marked.sort_unstable();
+    let of_shares = (1..100).map_while(|share| names_in(&share.to_string())).flatten().collect();
+    for mut names in [names_in("all").unwrap(), of_shares] {
+        names.sort_unstable();
+        assert_eq!(names, marked);
     }
 }
 
@@ -81,7 +102,8 @@ fn every_variant_names_a_test_of_the_gate() {
 fn every_promise_keeps_a_test_with_real_processes_in_the_gate() {
     let mut files = sources();
     files.retain(|file| process_folders().any(|folder| file.path.starts_with(&format!("tests/{folder}/"))));
-    let promises = include_str!("../../docs/promises.md").lines().filter(|line| line.starts_with("- "));
+    let promises =
+        include_str!("../../docs/internals/promises.md").lines().filter(|line| line.starts_with("- "));
     let left: Vec<&str> = promises.filter(|promise| has_left_the_gate(promise, &files)).collect();
     assert!(left.is_empty(), "the gate runs none of the tests with real processes of {left:#?}");
 }

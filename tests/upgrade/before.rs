@@ -159,8 +159,9 @@ async fn a_dump_of_an_earlier_release_is_restored_and_gets_snapshots() {
     cluster.start_all();
     cluster.ready().await;
     cluster.at_newest_level().await;
-    let (client, old, file) =
-        (cluster.client().await, content_of("old", 90_000), cluster.root().join("dump"));
+    let client = cluster.client().await;
+    let old = content_of("old", 90_000);
+    let file = cluster.root().join("dump");
     client.mkdir("/d", 0o755).await.unwrap();
     client.write("/f", old.clone()).await.unwrap();
     client.link("/f", "/d/link").await.unwrap();

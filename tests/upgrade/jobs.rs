@@ -15,7 +15,8 @@ use super::{cluster_of, restart_as, says, upgrade};
 async fn workers_lists_every_job_and_the_error_of_a_schedule() {
     let mut cluster = cluster_of(Shape { meta: 1, data: 1, ..Shape::default() }, "0.1.0,1-2,1-2").await;
     cluster.at_level(2).await;
-    let (client, dirs) = (cluster.client().await, ["/one", "/two"]);
+    let client = cluster.client().await;
+    let dirs = ["/one", "/two"];
     for dir in dirs {
         client.mkdir(dir, 0o755).await.unwrap();
     }
@@ -50,5 +51,5 @@ async fn workers_lists_every_job_and_the_error_of_a_schedule() {
     let log = cluster.nodes[0].log_text();
     let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("no snapshot of")));
     assert_eq!(warnings.len(), 1, "{log}");
-    says(warnings[0], &["WARN", "pohmelfs::meta::schedules"]);
+    says(warnings[0], &["WARN", "pohmelfs::meta::jobs::schedules"]);
 }

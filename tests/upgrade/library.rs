@@ -94,7 +94,8 @@ async fn a_raw_query_about_a_claimed_file_is_answered() {
     let cluster = Cluster::keyless(1, 1).await;
     let addresses = cluster.addresses();
     let connect = async || Client::connect(&addresses, ClientOptions::default()).await.unwrap();
-    let (writer, reader) = (connect().await, connect().await);
+    let writer = connect().await;
+    let reader = connect().await;
     let file = writer.open("/claimed", OpenOptions::writing()).await.unwrap();
     until("the writer has a claim", async || {
         file.write_coherently(&Cred::root(), 0, "unpublished".into()).await.unwrap();

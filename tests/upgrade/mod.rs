@@ -17,8 +17,8 @@ use serde_json::Value;
 
 /// An older program, with the first format level and the first version of the protocol.
 const OLDER: &str = "0.0.9,1-1,1-1";
-/// An imaginary future program, which knows format levels 1 to 8 and protocol versions 1 to 3.
-const NEWER: &str = "9.9.9,1-8,1-3";
+/// An imaginary future program, which knows format levels 1 to 9 and protocol versions 1 to 3.
+const NEWER: &str = "9.9.9,1-9,1-3";
 
 /// Runs `pohmelfs cluster upgrade`; returns the outcome ("done" or "already so"), or the complaint.
 fn upgrade(cluster: &Cluster) -> Result<String, String> {

@@ -2,6 +2,8 @@
 
 use pohmelfs_kit::{Load, Shape, until};
 
+use pohmelfs::wire::health::HealthCode;
+
 use super::{OLDER, cluster_of, fails_as, is_led_by, label, restart_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,7 +35,8 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
         let programs: Vec<_> = status.meta.iter().map(|m| m.version.as_str()).collect();
         assert_eq!(programs[index], env!("CARGO_PKG_VERSION"));
         assert_eq!((programs[2], status.level, status.level_possible), ("0.0.9", 1, Some(1)));
-        assert!(status.level_note.unwrap().contains("meta-3"), "who is left is named");
+        let left = cluster.finding(HealthCode::UpgradeUnfinished).await.nodes;
+        assert!(status.level_note.is_some() && left.contains(&status.meta[2].node), "who is left is named");
         until("the programs of the data servers to be known", async || {
             let status = cluster.cluster_status().await?;
             let known = status.data.iter().all(|d| d.version == env!("CARGO_PKG_VERSION"));
@@ -45,7 +48,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     restart_as(&mut cluster, 2, None).await;
     load.progress(10).await;
     let status = cluster.cluster_status().await.unwrap();
-    assert_eq!((status.level, status.level_possible), (1, Some(7)), "an operator says when");
+    assert_eq!((status.level, status.level_possible), (1, Some(8)), "an operator says when");
     // Until the level is raised, a server may go back to the older program.
     restart_as(&mut cluster, 1, Some(OLDER)).await;
     load.progress(10).await;
@@ -58,7 +61,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     })
     .await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
-    cluster.at_level(7).await;
+    cluster.at_level(8).await;
     label(&cluster, "farm").unwrap();
     until("the label to be known", async || match cluster.cluster_status().await?.label {
         label if label == "farm" => Ok(()),
@@ -72,7 +75,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 7", "knows level 1", "start the program that ran here before"]);
+    says(&told, &["format level 8", "knows level 1", "start the program that ran here before"]);
     load.progress(10).await;
     // If that server comes back with an empty disk, it learns the format level from the other servers.
     let kept = cluster.nodes[late].dir.with_extension("kept");
@@ -80,7 +83,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     // If the other servers are too busy to answer, the restarted server waits, and learns the format level
     // later.
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 7", "knows level 1"]);
+    says(&told, &["format level 8", "knows level 1"]);
     if cluster.nodes[late].dir.exists() {
         cluster.nodes[late].wipe();
     }

@@ -9,14 +9,14 @@ use super::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut cluster = cluster_of(Shape::keyless().meta_only(), NEWER).await;
     // A new cluster begins at the newest level that all its founders know.
-    cluster.at_level(8).await;
+    cluster.at_level(9).await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
     let load = Load::creators(&cluster, "/load", 2).await;
     load.progress(10).await;
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, None).await;
-    says(&told, &["format level 8", "knows level 1 to 7", "start the program that ran here before"]);
+    says(&told, &["format level 9", "knows level 1 to 8", "start the program that ran here before"]);
     load.progress(10).await;
     cluster.nodes[late].pretend = Some(NEWER.into());
     cluster.nodes[late].start();
@@ -27,7 +27,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut node = cluster.dismiss(fourth);
     let status = until("the older server to give up", async || node.ended().ok_or("it runs".into())).await;
     assert!(!status.success());
-    says(&node.log_text(), &["the servers in `peers`", "format level 8"]);
+    says(&node.log_text(), &["the servers in `peers`", "format level 9"]);
     let output = cluster.command(&["cluster", "add", "4", &address]);
     assert!(!output.status.success());
     load.finish(&cluster).await.assert_clean("load beside programs that do not fit");
@@ -40,7 +40,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
 #[ignore = "variant of an_older_program_can_neither_start_in_nor_join_a_newer_cluster"]
 async fn an_older_program_is_not_added_to_a_newer_cluster() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
-    cluster.at_level(7).await;
+    cluster.at_level(8).await;
     let fourth = cluster.prepare_stranger(4);
     // Give the new server only a peer that does not exist. Otherwise its peers would tell it that its program
     // is too old.
@@ -62,7 +62,7 @@ async fn an_older_program_is_not_added_to_a_newer_cluster() {
         &told,
         &[
             "metadata server 4 runs program 0.0.9",
-            "format level 7",
+            "format level 8",
             "install the program of the other servers",
         ],
     );
@@ -78,7 +78,7 @@ async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
     // Pick a follower, but not server 0, because the test asks server 0 for the status.
     let odd = if cluster.leader().await == 2 { 1 } else { 2 };
     cluster.nodes[odd].kill();
-    cluster.nodes[odd].pretend = Some("9.9.9,1-7,7-9".into());
+    cluster.nodes[odd].pretend = Some("9.9.9,1-8,7-9".into());
     cluster.nodes[odd].start();
     let name = cluster.nodes[odd].name.clone();
     let reason = until("a word about it", async || {
@@ -113,7 +113,7 @@ async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
         node.pretend = None;
     }
     cluster.start_all();
-    cluster.at_level(7).await;
+    cluster.at_level(8).await;
 }
 
 /// A new cluster gets the newest format level when its last founder is back, even if the cluster is already
@@ -136,5 +136,5 @@ async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_bac
     assert_eq!(cluster.meta_status(0).await.unwrap().1.level, 1, "a silent founder may be older");
     cluster.nodes[2].pretend = None;
     cluster.nodes[2].start();
-    cluster.at_level(7).await;
+    cluster.at_level(8).await;
 }

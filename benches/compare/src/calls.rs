@@ -36,7 +36,9 @@ pub fn rate(workers: usize, time: Duration, call: &(dyn Fn(usize, usize) + Sync)
 /// As [`rate`], but `call` returns false when it has run out of work. Then all workers stop, because the rest
 /// of the time would measure fewer workers.
 pub fn rate_while(workers: usize, time: Duration, call: &(dyn Fn(usize, usize) -> bool + Sync)) -> f64 {
-    let (stop, total, began) = (AtomicBool::new(false), AtomicUsize::new(0), Instant::now());
+    let stop = AtomicBool::new(false);
+    let total = AtomicUsize::new(0);
+    let began = Instant::now();
     let took = together(workers, &|worker| {
         let goes_on = || began.elapsed() < time && !stop.load(Ordering::Relaxed);
         let count = (0..).take_while(|&number| (number == 0 || goes_on()) && call(worker, number)).count();
@@ -60,7 +62,8 @@ impl Calls {
         time: Duration,
         call: impl Fn(usize, usize) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Self {
-        let (call, began) = (Arc::new(call), Instant::now());
+        let call = Arc::new(call);
+        let began = Instant::now();
         let spawn = |caller| {
             let call = call.clone();
             tokio::spawn(async move {

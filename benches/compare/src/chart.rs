@@ -40,9 +40,11 @@ pub fn svg(title: &str, counts: &[usize], lines: &[(String, Vec<f64>)]) -> Strin
     let dashed = "stroke='#777' stroke-dasharray='5 4'";
     svg += &(path(&format!("{LEFT},{BOTTOM} {RIGHT},{TOP}"), dashed) + &legend(0, dashed, "all links full"));
     for (place, ((name, rates), colour)) in lines.iter().zip(COLOURS).enumerate() {
-        let (mut points, how) = (Vec::new(), format!("stroke='{colour}' stroke-width='2.5'"));
+        let mut points = Vec::new();
+        let how = format!("stroke='{colour}' stroke-width='2.5'");
         for (at, (count, rate)) in counts.iter().zip(rates).enumerate() {
-            let (x, y) = (x(*count as f64), y(*rate));
+            let x = x(*count as f64);
+            let y = y(*rate);
             let is_highest = lines.iter().all(|(_, others)| others[at] <= *rate);
             points.push(format!("{x},{y}"));
             svg += &format!("<circle cx='{x}' cy='{y}' r='4' fill='{colour}'/>\n");

@@ -31,7 +31,8 @@ pub struct Link {
 
 impl Link {
     pub fn new(round_trip: Duration) -> Self {
-        let (near, far) = (tun("near"), tun("far"));
+        let near = tun("near");
+        let far = tun("far");
         let up = |device, own, peer| {
             format!("ip address add {own} peer {peer} dev {device} && ip link set {device} mtu {MTU} up")
         };
@@ -54,7 +55,8 @@ impl Link {
     pub fn to_switch() -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(10);
         let number = NEXT.fetch_add(1, Relaxed);
-        let (name, ip) = (format!("port{number}"), format!("{SUBNET}.{number}"));
+        let name = format!("port{number}");
+        let ip = format!("{SUBNET}.{number}");
         sh(&format!("touch {name}.net && unshare --net={name}.net ip link set lo up"));
         sh(&format!(
             "ip link add {name} mtu 9000 master switch up type veth peer {name} mtu 9000 netns ./{name}.net"

@@ -1,7 +1,7 @@
 //! The benchmark program: starts clusters and the installed peers, measures them in turns, and prints tables.
 //!
-//! `scripts/bench` builds and runs it; `docs/performance.md` describes the suites. To add a row, call
-//! [`table::Table::add`] in a suite. To add a suite, list it in [`suites::ALL`].
+//! `scripts/bench` builds and runs it; `docs/reference/performance.md` describes the suites. To add a row,
+//! call [`table::Table::add`] in a suite. To add a suite, list it in [`suites::ALL`].
 //! Not here: benchmarks of one part in one process (`cargo bench`).
 #![allow(clippy::unwrap_used, reason = "a measurement that fails is no measurement")]
 
@@ -76,7 +76,8 @@ fn measure(plan: &Plan, suite: &Suite) -> Result<(), String> {
     if plan.when_idle {
         results::wait_until_idle()?;
     }
-    let (setup, tables) = (setup(plan), (suite.measure)(plan));
+    let setup = setup(plan);
+    let tables = (suite.measure)(plan);
     if let Some(file) = &plan.keep {
         return results::keep(file, &tables[0]);
     }

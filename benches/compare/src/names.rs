@@ -38,7 +38,8 @@ impl Names {
             wait(async {
                 let client = ours.cluster.client().await;
                 assert!(client.start_write_back());
-                let (mark, first) = (client.sync_mark(), self.dirs.len());
+                let mark = client.sync_mark();
+                let first = self.dirs.len();
                 let parent = client.mkdir(format!("/fill-{first}"), 0o755).await.unwrap().inode;
                 for number in first..end.min(first + BATCH) {
                     let name = Name::new(number.to_string()).unwrap();
@@ -57,9 +58,11 @@ impl Names {
 
     /// Looks up random files.
     pub fn lookups(&self, client: &Client, time: Duration) -> Calls {
-        let (client, dirs) = (client.clone(), self.dirs.clone());
+        let client = client.clone();
+        let dirs = self.dirs.clone();
         Calls::measure(CALLERS, time, move |_, _| {
-            let (client, dir) = (client.clone(), dirs[random_range(0..dirs.len())]);
+            let client = client.clone();
+            let dir = dirs[random_range(0..dirs.len())];
             let name = file(random_range(0..DIR_LEN));
             Box::pin(async move {
                 client.lookup(dir, &name).await.unwrap();
@@ -70,9 +73,11 @@ impl Names {
     /// Creates files in random ones of at most `dir_count` directories, which are spread over the namespace.
     pub fn creates(&self, client: &Client, time: Duration, dir_count: usize) -> Calls {
         let dirs: Vec<_> = self.dirs.iter().copied().step_by(self.dirs.len().div_ceil(dir_count)).collect();
-        let (client, stamp) = (client.clone(), rand::random::<u64>());
+        let client = client.clone();
+        let stamp = rand::random::<u64>();
         Calls::measure(CALLERS, time, move |caller, number| {
-            let (client, dir) = (client.clone(), dirs[random_range(0..dirs.len())]);
+            let client = client.clone();
+            let dir = dirs[random_range(0..dirs.len())];
             let name = Name::new(format!("new-{stamp}-{caller}-{number}")).unwrap();
             Box::pin(async move {
                 client.create_at(dir, name, 0o644, true).await.unwrap();

@@ -69,7 +69,8 @@ impl Ours {
         let mut places =
             vec![Place { ip: HOST.into(), variables, ..Place::default() }; shape.meta + shape.data];
         for (place, link) in places.iter_mut().rev().zip(links.iter().rev()) {
-            (place.ip, place.launcher) = (link.ip.clone(), link.launcher().map(Into::into).into());
+            place.ip = link.ip.clone();
+            place.launcher = link.launcher().map(Into::into).into();
         }
         let mut cluster = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), Turn::UNLIMITED, &places);
         cluster.nodes.iter_mut().for_each(|node| node.program = Some(build.program.clone()));

@@ -9,7 +9,8 @@ use clap::Parser;
 
 use crate::machine::sh;
 
-/// Measures POHMELFS and the installed peers in turns, and prints Markdown. See docs/performance.md.
+/// Measures POHMELFS and the installed peers in turns, and prints Markdown. See
+/// docs/reference/performance.md.
 #[derive(Clone, Parser, PartialEq)]
 #[command(bin_name = "scripts/bench")]
 pub struct Plan {
@@ -20,7 +21,8 @@ pub struct Plan {
     /// One run at small sizes: shows that a suite works, not how fast the product is
     #[arg(long)]
     pub quick: bool,
-    /// Let `results` write docs/results.md and the README's figures. Needs all peers and an idle machine
+    /// Let `results` write docs/reference/results.md and the README's figures. Needs all peers and an idle
+    /// machine
     #[arg(long)]
     pub write: bool,
     /// Measure only these parts of a suite

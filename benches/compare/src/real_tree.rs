@@ -25,8 +25,12 @@ const HOLES_FROM: usize = 3_000_000;
 type Listing = Vec<(Name, u64)>;
 
 static MODEL: LazyLock<Vec<Listing>> = LazyLock::new(|| {
-    let (mut left, mut model, mut count) = (vec![PathBuf::from("/usr")], Vec::new(), 0);
-    while let Some(dir) = left.pop().filter(|_| count < MODEL_MAX) {
+    let mut left = vec![PathBuf::from("/usr")];
+    let mut model = Vec::new();
+    let mut count = 0;
+    while let Some(dir) = left.pop()
+        && count < MODEL_MAX
+    {
         let mut files = Vec::new();
         // What the user may not read is left out.
         for entry in dir.read_dir().into_iter().flatten().flatten() {
@@ -73,7 +77,8 @@ impl RealTree {
             wait(async {
                 let client = ours.cluster.client().await;
                 assert!(client.start_write_back());
-                let (mark, end) = (client.sync_mark(), files.min(self.file_count + BATCH));
+                let mark = client.sync_mark();
+                let end = files.min(self.file_count + BATCH);
                 let top = client.mkdir_all(format!("/tree/{}", self.file_count), 0o755).await.unwrap().inode;
                 while self.file_count < end {
                     self.add_directory(&client, top).await;
@@ -89,7 +94,9 @@ impl RealTree {
         let name = Name::new(format!("dir-{}", self.dirs.len())).unwrap();
         let parent = client.mkdir_at(top, name, 0o755).await.unwrap().inode;
         for (name, size) in &MODEL[self.dirs.len() % MODEL.len()] {
-            let (name, kind, content) = (name.clone(), FileKind::File, Bytes::new());
+            let name = name.clone();
+            let kind = FileKind::File;
+            let content = Bytes::new();
             let make =
                 MakeNode { parent, name, kind, mode: 0o644, umask: 0, rdev: 0, content, exclusive: true };
             let file = client.make_shared(make).await.unwrap().1.unwrap();

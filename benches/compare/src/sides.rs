@@ -24,7 +24,8 @@ pub struct Side {
 impl Side {
     /// Both commands get the mount point as their last argument.
     pub fn new(column: &str, mount: Command, mut unmount: Command, link: Option<&Link>) -> Self {
-        let (root, mut mount) = (new_dir(), link.map(|link| link.behind(&mount)).unwrap_or(mount));
+        let root = new_dir();
+        let mut mount = link.map(|link| link.behind(&mount)).unwrap_or(mount);
         output(mount.arg(&root));
         unmount.arg(&root);
         Self { column: column.into(), root, mount, unmount }
@@ -105,7 +106,8 @@ impl Moose {
 
     /// Starts the master and the chunk servers, each behind its link if it has one.
     pub fn start<'l>(link: Option<&Link>, servers: impl IntoIterator<Item = Option<&'l Link>>) -> Self {
-        let (dir, master) = (new_dir(), link.map_or(HOST, |link| &link.ip).to_owned());
+        let dir = new_dir();
+        let master = link.map_or(HOST, |link| &link.ip).to_owned();
         fs::write(dir.join("metadata.mfs"), "MFSM NEW").unwrap();
         start_moosefs("mfsmaster", link, dir, "EXPORTS_FILENAME", "* / rw,alldirs,admin,maproot=0:0", "");
         for (port, link) in (9431..).zip(servers) {

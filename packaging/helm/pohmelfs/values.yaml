@@ -9,7 +9,7 @@ keys: pohmelfs-keys
 cluster: []
 
 # Each server needs a node of its own among those of its kind, and a storage class other than this chart's.
-# The counts cannot shrink, and that of `meta` cannot change: see docs/kubernetes.md.
+# The counts cannot shrink, and that of `meta` cannot change: see docs/reference/kubernetes.md.
 servers:
   meta: {count: 3, size: 20Gi, storageClass: "", resources: {}, nodeSelector: {}, tolerations: [], priorityClassName: ""}
   data: {count: 3, size: 100Gi, storageClass: "", resources: {}, nodeSelector: {}, tolerations: [], priorityClassName: ""}

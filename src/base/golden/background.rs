@@ -22,7 +22,7 @@ pub(super) fn requests() -> Vec<MetaRequest> {
     .into()
 }
 
-pub(super) fn steps() -> [PendingStep; 9] {
+pub(super) fn steps() -> [PendingStep; 11] {
     let visit = Visit { range: 300, after: Timestamp(1), kept: 1 << 100, due: Timestamp(2) };
     [
         PendingStep::SetPacking(Some(300)),
@@ -41,6 +41,8 @@ pub(super) fn steps() -> [PendingStep; 9] {
             crate::types::BlockId { session: crate::types::SessionId(6), index: 7 },
             300,
         )]),
+        PendingStep::ListStaged(vec![(crate::types::InodeId(20), 8192)]),
+        PendingStep::Backfilled(Some(vec![5, 7])),
     ]
 }
 

@@ -4,19 +4,29 @@ use std::sync::Arc;
 
 use crate::types::audit::*;
 use crate::types::feed::*;
+use crate::types::objects::Note;
 use crate::types::{Cred, FileKind, InodeId, KeySerial, Name, SessionId, Timestamp, Update, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::traffic::RequestKind;
 
 const CURSOR: Cursor = Cursor { mark: 7, next: (300, 2) };
 
-fn origin(via: Option<Via>) -> Arc<Origin> {
-    Arc::new(Origin { key: Some((KeySerial(9), "k".into())), address: "a".into(), label: "l".into(), via })
+fn origin(via: Option<Via>) -> Arc<AuditOrigin> {
+    Arc::new(AuditOrigin {
+        key: Some((KeySerial(9), "k".into())),
+        address: "a".into(),
+        label: "l".into(),
+        via,
+    })
 }
 
-pub(super) fn steps() -> [AuditStep; 2] {
+pub(super) fn steps() -> [AuditStep; 3] {
     let via = Via::Request { name: "n".into(), id: "i".into(), uid: 5, address: "b".into() };
-    [AuditStep::Origin(origin(Some(via))), AuditStep::Order(origin(None), "o".into())]
+    [
+        AuditStep::Origin(origin(Some(via))),
+        AuditStep::Order(origin(None), "o".into()),
+        AuditStep::OrderEnded(origin(None), "o".into(), OrderOutcome::Done),
+    ]
 }
 
 fn audited(change: Reported) -> FeedAnswer {
@@ -39,12 +49,44 @@ fn audited(change: Reported) -> FeedAnswer {
     FeedAnswer::Audited { entries, next: CURSOR, has_more: true }
 }
 
-pub(super) fn updates() -> [Update; 4] {
+fn audit_page() -> FeedAnswer {
+    use OrderOutcome::*;
+    let outcomes = [Received, Done, Unchanged, Refused("r".into()), Unknown("u".into())];
+    let values = [AttributeValue::Removed, AttributeValue::Bytes("v".into()), AttributeValue::Withheld(7)];
+    let mut effects = vec![
+        Effect::Mode(1),
+        Effect::Owner(2),
+        Effect::Group(3),
+        Effect::Size(4),
+        Effect::AccessTime(Timestamp(5)),
+        Effect::ModificationTime(Timestamp(6)),
+        Effect::Note(Note::Tags, "t".into()),
+        Effect::Public(true),
+        Effect::Restored,
+    ];
+    effects.extend(values.map(|value| Effect::Attribute(Box::new(("n".into(), value)))));
+    let entry =
+        |kind| Audited { fact: Fact::Deed(Deed::new(kind, "d".into()), CURSOR), stamp: Stamp::default() };
+    let entries = vec![
+        (entry(DeedKind::AclSet), effects),
+        (entry(DeedKind::OrderEnded), outcomes.map(Effect::Outcome).to_vec()),
+    ];
+    FeedAnswer::AuditPage(AuditPage {
+        gap: Some(CURSOR),
+        entries,
+        next: CURSOR,
+        has_more: true,
+        newest: (8, 9),
+    })
+}
+
+pub(super) fn updates() -> [Update; 5] {
     [
         FeedUpdate::Mark(InodeId(3)),
         FeedUpdate::Closed(vec![InodeId(4)]),
         FeedUpdate::Pin(InodeId(3)),
         FeedUpdate::Audit(InodeId(3)),
+        FeedUpdate::Logged(Box::new(LogProgress { name: "h:/l".into(), cursor: CURSOR, is_stopped: true })),
     ]
     .map(Update::Feed)
 }
@@ -59,6 +101,7 @@ pub(super) fn requests() -> Vec<MetaRequest> {
         attributed,
         MetaRequest::Audit(query),
         MetaRequest::NoteOrder(origin(None), "o".into()),
+        MetaRequest::NoteOutcome(origin(None), "o".into(), OrderOutcome::Done),
     ]
 }
 
@@ -79,7 +122,9 @@ pub(super) fn replies() -> Vec<MetaReply> {
     });
     let audited = audited(changes[0].clone());
     let page = FeedAnswer::Page { changes: changes.into(), next: CURSOR, has_more: true };
-    let answers = [page, FeedAnswer::Forgotten, FeedAnswer::Unmarked, audited].map(Ok).map(MetaReply::Feed);
+    let answers = [page, FeedAnswer::Forgotten, FeedAnswer::Unmarked, audited, audit_page()]
+        .map(Ok)
+        .map(MetaReply::Feed);
     answers
         .into_iter()
         .chain([MetaReply::Unclosed { files: vec![InodeId(4)], reply: vec![3].into() }])

@@ -99,7 +99,8 @@ fn golden_words() {
 
 #[test]
 fn golden_meta_messages() {
-    let (node, after) = (NodeId(101), Some(block().id));
+    let node = NodeId(101);
+    let after = Some(block().id);
     let update = UpdateRequest {
         session: SessionId(300),
         request: RequestId(5),
@@ -183,6 +184,8 @@ fn golden_meta_messages() {
             vec![MetaRequest::Page(crate::wire::PageTopic::Stop { nodes: vec![NodeId(300)] })],
             vec![MetaRequest::Page(crate::wire::PageTopic::Lineage)],
             super::sites::requests(),
+            vec![MetaRequest::Findings { node, json: "[]".into() }],
+            vec![MetaRequest::ExpectRestore],
         ]
         .concat(),
     );
@@ -269,7 +272,8 @@ fn golden_topics() {
 
 #[test]
 fn golden_members_messages() {
-    let (node, address) = (NodeId(4), NodeAddress(ADDRESS.into()));
+    let node = NodeId(4);
+    let address = NodeAddress(ADDRESS.into());
     let requests = vec![
         MembersRequest::Add { node, address: address.clone() },
         MembersRequest::Promote { node },
@@ -506,6 +510,7 @@ fn golden_status_keys() {
             _ => into.push(place.to_owned()),
         }
     }
+    use crate::wire::health::{Finding, HealthCode};
     use crate::wire::status::*;
     let kept = Some(KeptStatus::default());
     let server = ServerStatus {
@@ -540,7 +545,9 @@ fn golden_status_keys() {
     };
     let site = sites::SiteStatus { name: String::new(), nodes: vec![NodeId(1)] };
     let both = sites::SitesStatus { sites: vec![site], tie_breakers: vec![NodeId(1)], ..Default::default() };
-    let cluster = sites::ClusterReport { status: cluster, sites: Some(both) };
+    let findings = vec![Finding::new(HealthCode::DiskFailed, "bad", "mend").on([NodeId(1)]).causing("worse")];
+    let server = ServerReport { status: server, findings: findings.clone() };
+    let cluster = sites::ClusterReport { status: cluster, sites: Some(both), findings };
     let path = PathStatus {
         servers: vec![ServerAddress::default()],
         extents: vec![ExtentStatus { servers: vec![ServerAddress::default()], ..ExtentStatus::default() }],

@@ -124,7 +124,7 @@ pub fn check(name: &str, samples: Vec<Sample>) {
     assert!(
         wrong.is_empty(),
         "the bytes of {name} changed:\n{}\n\nReleased servers, clients and disks do not understand the new bytes. A changed record needs a new \
-         record version and a new format level; a changed message needs a new protocol version (docs/protocol.md, \"Versions\"). The \
+         record version and a new format level; a changed message needs a new protocol version (docs/internals/protocol.md, \"Versions\"). The \
          old bytes must stay readable. If they were never released: POHMELFS_GOLDEN=write.",
         wrong.join("\n")
     );

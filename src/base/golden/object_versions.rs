@@ -48,7 +48,9 @@ pub(super) fn query() -> Query {
 }
 
 fn all_updates() -> Vec<VersionsUpdate> {
-    let (now, expect, bypass) = (Timestamp(7), Expect::Absent, || Some("i".to_owned()));
+    let now = Timestamp(7);
+    let expect = Expect::Absent;
+    let bypass = || Some("i".to_owned());
     let put =
         Put { parent: DIR, name: name(), below: vec![], expect, body: Body::Dir, umask: 0o22, notes: vec![] };
     let sources = vec![Source { mode: 0o640, uid: 5, gid: 6, list: None }];
@@ -73,11 +75,15 @@ fn all_updates() -> Vec<VersionsUpdate> {
         VersionsUpdate::AllowBypass("i".into()),
         VersionsUpdate::Seal(SealUpdate::Abort(DIR)),
         VersionsUpdate::WriteOff(delete),
+        VersionsUpdate::StrengthenLock(DIR, Some(default)),
+        VersionsUpdate::Amend(Amendment::Owner { inode: DIR, uid: 5, gid: Some(6) }),
     ]
 }
 
 fn all_queries() -> Vec<VersionsQuery> {
-    let (bucket, names, notes) = (vec![name()], vec![name(), name()], vec![Note::Head]);
+    let bucket = vec![name()];
+    let names = vec![name(), name()];
+    let notes = vec![Note::Head];
     let [prefix, delimiter, from] = ["p", "/", "f"].map(bytes::Bytes::from);
     vec![
         VersionsQuery::Find(FindKey {
@@ -93,6 +99,7 @@ fn all_queries() -> Vec<VersionsQuery> {
         VersionsQuery::Buckets(Some(DIR)),
         VersionsQuery::Allowances,
         VersionsQuery::Owns(KeySerial(7), SessionId(300)),
+        VersionsQuery::LockKeepers,
     ]
 }
 
@@ -118,11 +125,13 @@ fn refusals() -> Vec<Refusal> {
         Refusal::BadPeriod,
         Refusal::OverLimit(30),
         Refusal::LockNeedsVersioning,
+        Refusal::WeakerDefault,
     ]
 }
 
 fn answers() -> Vec<Sample> {
-    let (attr, replaced) = (super::samples::found().attr, Some((Timestamp(7), 8)));
+    let attr = super::samples::found().attr;
+    let replaced = Some((Timestamp(7), 8));
     let version =
         Some(ObjectVersion { id: ID, attr, is_marker: false, is_oldest: true, replaced, lock: LOCK });
     let entries = vec![ListedVersion { key: "k".into(), version: version.clone(), head: "h".into() }];
@@ -185,7 +194,8 @@ fn golden_seals() {
         Obstacle::History,
         Obstacle::Locked,
     ];
-    let (sealing, bucket) = (Some(Epoch(4)), Some(name()));
+    let sealing = Some(Epoch(4));
+    let bucket = Some(name());
     let info = SealInfo { has_seals: true, sealing, bucket, free_dir: Some(DIR), has_below: false };
     let all = [
         of("SealUpdate", updates),

@@ -8,7 +8,10 @@ fn name() -> Name {
 }
 
 pub(crate) fn access_key() -> AccessKey {
-    let (id, secret, path, bucket) = ("i".into(), "s".into(), vec![name()], Some(name()));
+    let id = "i".into();
+    let secret = "s".into();
+    let path = vec![name()];
+    let bucket = Some(name());
     AccessKey { name: "n".into(), id, secret, uid: 5, gid: 6, path, bucket, read_only: true }
 }
 
@@ -30,7 +33,11 @@ pub(super) fn updates() -> Vec<Update> {
         ObjectUpdate::Note(parent, Note::Tags, "t".into()),
         ObjectUpdate::Sort(parent),
     ];
-    let keys = [AccessKeyUpdate::Add(Box::new(access_key())), AccessKeyUpdate::Revoke("n".into())];
+    let keys = [
+        AccessKeyUpdate::Add(Box::new(access_key())),
+        AccessKeyUpdate::Revoke("n".into()),
+        AccessKeyUpdate::AddKeepingLocks(Box::new(access_key())),
+    ];
     let sources = vec![Source { mode: 0o640, uid: 5, gid: 6, list: Some("l".into()) }];
     let later = [Clearing::ForKey, Clearing::InBucket, Clearing::Bucket]
         .map(|clearing| ObjectUpdate::Clear(Unlink { parent, name: name(), dir: true }, clearing))
@@ -53,7 +60,8 @@ pub(super) fn list() -> Query {
 
 #[test]
 fn golden_answers_about_objects() {
-    let (attr, notes) = (super::samples::found().attr, vec![(Note::Head, "h".into())]);
+    let attr = super::samples::found().attr;
+    let notes = vec![(Note::Head, "h".into())];
     let trail = Trail { steps: vec![attr.clone()], may_change: false, may_read: true, notes, extents: None };
     let keys = vec![ListedKey { key: "k".into(), attr, head: "h".into() }];
     let page = KeyPage { keys, end: false, unsorted: Some(InodeId(3)) };

@@ -390,6 +390,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.push(Op::ContinueEdit(InodeId(3)));
     all.extend(super::sites::steps().map(Op::Sites));
     all.extend(super::feed::steps().map(Op::Audit));
+    all.push(Op::Clock { now: Timestamp(5), command_count: 3 });
     all
 }
 

@@ -13,7 +13,7 @@ const WAIVER: Waiver = Waiver { session: SessionId(6), entered: Epoch(7) };
 fn plan() -> SitePlan {
     SitePlan {
         names: ["a", "b"].map(|name| DomainLabel(name.into())),
-        places: [(NodeId(5), Place::TieBreaker), (NODE, Place::In(Site::Second))].into(),
+        places: [(NodeId(5), ServerPlace::TieBreaker), (NODE, ServerPlace::In(Site::Second))].into(),
         preferred: Some(Site::First),
     }
 }
@@ -32,7 +32,7 @@ pub(crate) fn sites() -> Sites {
 pub(super) fn steps() -> [SiteStep; 12] {
     [
         SiteStep::Order(SiteOrder::Set(plan())),
-        SiteStep::Order(SiteOrder::Place { nodes: vec![NODE], place: Place::TieBreaker }),
+        SiteStep::Order(SiteOrder::Place { nodes: vec![NODE], place: ServerPlace::TieBreaker }),
         SiteStep::Order(SiteOrder::Prefer(Some(Site::Second))),
         SiteStep::Order(SiteOrder::Off),
         SiteStep::Order(SiteOrder::TakeOver(Site::First)),

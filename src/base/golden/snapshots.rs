@@ -5,7 +5,9 @@ use bytes::Bytes;
 use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::*;
-use crate::types::{Cred, Epoch, InodeId, Name, Query, QueryReply, SessionId, Timestamp, Update};
+use crate::types::{
+    Copied, Cred, Epoch, InodeId, Name, Query, QueryReply, SessionId, SwapPiece, Timestamp, Update,
+};
 use crate::wire::message::{MetaReply, MetaRequest};
 
 const DIR: InodeId = InodeId(300);
@@ -55,7 +57,8 @@ pub(super) fn updates() -> [Update; 9] {
     use SnapshotUpdate::{
         BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Remove, Schedule,
     };
-    let (dir, number) = (DIR, 2);
+    let dir = DIR;
+    let number = 2;
     [
         Create(new()),
         Remove { dir, number },
@@ -70,10 +73,20 @@ pub(super) fn updates() -> [Update; 9] {
     .map(|update| Update::Snapshot(Box::new(update)))
 }
 
-pub(super) fn steps() -> [SnapshotStep; 3] {
+pub(super) fn steps() -> [SnapshotStep; 5] {
     let take =
         SnapshotStep::Take { new: Box::new(new()), period_secs: 7, due: Timestamp(5), next: Timestamp(6) };
-    [SnapshotStep::Name, SnapshotStep::Sweep, take]
+    let list = SnapshotStep::ListStaged(vec![OldPlace { file: InodeId(8), era: 2, end: 8192 }]);
+    let piece = SwapPiece {
+        inode: InodeId(8),
+        clone_count: 0,
+        offset: 2,
+        len: 3,
+        was: Copied::Inline(7),
+        block_offset: 4,
+    };
+    let swap = SnapshotStep::Swap { block: super::policies::BLOCK, pieces: vec![(5, piece)] };
+    [SnapshotStep::Name, SnapshotStep::Sweep, take, list, swap]
 }
 
 pub(super) fn requests() -> Vec<MetaRequest> {

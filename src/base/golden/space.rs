@@ -79,7 +79,8 @@ pub(super) fn requests() -> Vec<MetaRequest> {
 pub(super) fn replies() -> Vec<MetaReply> {
     let usage = Some(Usage { used: 1, size: 2, files: 3, dirs: 4 });
     let quota = Quota { account: Account::Dir(DIR), path: b"/a".into(), limit: LIMIT, usage };
-    let (removed, expires) = (Timestamp(5), Timestamp(6));
+    let removed = Timestamp(5);
+    let expires = Timestamp(6);
     let item = Trashed {
         inode: DIR,
         path: b"a".into(),

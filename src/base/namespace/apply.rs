@@ -29,6 +29,7 @@ const SKEW_MAX: i64 = 60 * Timestamp::NANOS;
 /// When the view cannot be read: the node must stop.
 pub fn apply(txn: &mut Txn<'_>, command: &Command) -> Result<Reply, ViewError> {
     txn.events.begin_command();
+    txn.present.begin_command(command);
     let saved = |txn: &mut Txn<'_>| snapshots::saving(txn, &command.op, &|txn| decide(txn, command));
     for_caller(super::rewrite::following(txn, command, &saved))
 }
@@ -59,7 +60,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         }
         ops::claim::admit(txn, *session, update)?;
         ops::delegation::admit(txn, update)?;
-        let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
+        let at = later(txn, command.at)?;
+        let rights = access::rights_of(&txn.records, cred)?;
         let caller = Caller { at, session: *session, request: *request, cred, rights };
         edits::admit(&txn.records, (*session, *request), update)?;
         txn.deferrable = update.writes().then_some((*session, *request));
@@ -109,6 +111,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Machines(step) => machines::step(txn, step),
         Op::Sites(step) => super::site_steps::step(txn, at, step),
         Op::Audit(step) => Ok(feed::deeds::step(txn, at, step)?),
+        Op::Clock { .. } => Ok(UpdateReply::Done),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::pending::PendingStep;
 use crate::types::sessions::SessionStep;
+use crate::types::snapshots::SnapshotStep;
 use crate::types::space::SpaceStep;
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
@@ -102,7 +104,7 @@ pub enum Op {
     Space(SpaceStep),
     /// A step of the work for snapshots.
     #[doc(hidden)]
-    Snapshots(crate::types::snapshots::SnapshotStep),
+    Snapshots(SnapshotStep),
     /// A session lapses, or loses what it has kept.
     #[doc(hidden)]
     Sessions(SessionStep),
@@ -117,7 +119,7 @@ pub enum Op {
     Machines(crate::types::machines::MachineStep),
     /// Sets the policy of packing, or records the rewriter's progress.
     #[doc(hidden)]
-    Pending(crate::types::pending::PendingStep),
+    Pending(PendingStep),
     /// A step of the long edit of a file.
     #[doc(hidden)]
     ContinueEdit(InodeId),
@@ -127,6 +129,14 @@ pub enum Op {
     /// Tells an audit who has sent an update or an order.
     #[doc(hidden)]
     Audit(crate::types::audit::AuditStep),
+    /// Begins a log entry whose commands have later times than the leader's wall clock.
+    #[doc(hidden)]
+    Clock {
+        /// What that clock shows.
+        now: Timestamp,
+        /// The number of commands that follow in the entry.
+        command_count: u64,
+    },
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -182,14 +192,18 @@ impl Op {
             Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
             Self::Tiers(_) => (Level::TIERS, 0),
             Self::Sites(_) => (Level::SITES, 0),
-            Self::Audit(_) => (Level::AUDIT, crate::types::audit::DETAIL_LEN_MAX),
+            Self::Audit(step) => (step.level(), crate::types::audit::DETAIL_LEN_MAX),
+            Self::Clock { .. } => (Level::PRESENT_TIME, 0),
+            Self::Pending(PendingStep::ListStaged(_) | PendingStep::Backfilled(_))
+            | Self::Snapshots(SnapshotStep::ListStaged(_)) => (Level::OLD_EXTENTS, 0),
+            Self::Snapshots(SnapshotStep::Swap { pieces, .. }) => (Level::OLD_EXTENTS, 52 * pieces.len()),
             Self::Pending(_) => (Level::PACKS, 0),
             Self::ContinueEdit(_) => (Level::LONG_EDITS, 0),
             Self::Upkeep(_) => (Level::UPKEEP, 0),
             Self::LimitRate(_) => (Level::AUTO_RATE, 0),
             Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),
             Self::Rights(_) => (Level::RIGHTS, 0),
-            Self::Machines(_) => (Level::MACHINES, 0),
+            Self::Machines(step) => (step.level(), 0),
             Self::Rewrite(RewriteStep::Swap { pieces, .. }) => (Level::POLICIES, 48 * pieces.len()),
             Self::Rewrite(RewriteStep::Order(_) | RewriteStep::Adopt(_) | RewriteStep::Release(_)) => {
                 (Level::POLICIES, 0)

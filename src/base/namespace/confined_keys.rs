@@ -65,7 +65,7 @@ pub fn judge(
         if matches!(uses, [] | [(ROOT_INODE, Use::Walk([]))]) {
             return Ok(Verdict::Allowed);
         }
-        let Some(mut bounds) = Bounds::of(view, key)? else { return Ok(Verdict::NoDirectory) };
+        let Some(mut bounds) = KeyBounds::of(view, key)? else { return Ok(Verdict::NoDirectory) };
         for (id, used) in uses {
             match bounds.judge(*id, *used, reached.contains(id))? {
                 Verdict::Allowed => {}
@@ -112,7 +112,9 @@ pub(super) fn follow(view: &dyn View, key: &KeyInfo) -> Step<(KeyPath, Option<In
 }
 
 pub(super) fn follow_path(view: &dyn View, path: &str) -> Step<(KeyPath, Option<InodeId>)> {
-    let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
+    let mut way = Vec::new();
+    let mut top = ROOT_INODE;
+    let rule = hash_rule(view)?;
     for name in path.split('/').filter(|name| !name.is_empty()) {
         let Ok(name) = Name::new(name) else { return Ok((way, None)) };
         let entry = dentry::find(view, rule, top, &name)?.map(|(_, entry)| entry);
@@ -123,7 +125,7 @@ pub(super) fn follow_path(view: &dyn View, path: &str) -> Step<(KeyPath, Option<
     Ok((way, Some(top)))
 }
 
-pub(super) struct Bounds<'v> {
+pub(super) struct KeyBounds<'v> {
     view: &'v dyn View,
     users: KeyUsers,
     pub(super) way: KeyPath,
@@ -133,13 +135,13 @@ pub(super) struct Bounds<'v> {
     climbed: usize,
 }
 
-impl<'v> Bounds<'v> {
+impl<'v> KeyBounds<'v> {
     /// `None` if the key's directory is missing.
     pub(super) fn of(view: &'v dyn View, key: &KeyInfo) -> Step<Option<Self>> {
         Self::new(view, key.path.as_deref().unwrap_or("/"), key.users)
     }
 
-    /// As [`Bounds::of`], for any key with this path and these users.
+    /// As [`KeyBounds::of`], for any key with this path and these users.
     pub(super) fn new(view: &'v dyn View, path: &str, users: KeyUsers) -> Step<Option<Self>> {
         let (way, top) = follow_path(view, path)?;
         Ok(top.map(|top| Self { view, users, way, inside: [top].into(), climbed: 0 }))
@@ -175,7 +177,8 @@ impl<'v> Bounds<'v> {
             if dir == ROOT_INODE || is_too_far || !may(self.users, &above, Access::EXEC) {
                 return Ok(false);
             }
-            (dir, parent) = (parent, above.parent);
+            dir = parent;
+            parent = above.parent;
         }
         self.inside.extend(passed);
         Ok(true)

@@ -59,7 +59,7 @@ pub fn checked_delegations(view: &dyn View) -> Result<Vec<Claim>, ViewError> {
     let mut all = Vec::new();
     scan(view, &keys::all_delegations(), |key, value| {
         let number = Delegation::decode(value)?.number;
-        let session = keys::first(key).filter(|_| OwnerUpdate::is_checked(number));
+        let session = if OwnerUpdate::is_checked(number) { keys::first(key) } else { None };
         all.extend(session.map(|session| Claim::of_grant(SessionId(session), number, Claim::ALL_INODES)));
         Ok(ControlFlow::Continue(()))
     })?;

@@ -8,13 +8,13 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::clients::records as clients;
-use super::contents::routes::Route;
+use super::contents::routes::BlockRoute;
 use super::contents::{dump_history, dump_retention, pending, staged};
 use super::dentry::HashRule;
 use super::edits::records as edits;
 use super::holders::{inode_lists, reserved_ids, writers};
 use super::locks::claims::{LockClaim, LockClaims};
-use super::locks::{LockCount, StoredLock, Waiting};
+use super::locks::{LockCount, Standing, StoredLock, Waiting};
 use super::ops::fixture::Bench;
 use super::restore::{Lineage, Restored};
 use super::servers::{machines, rate_limit, signatures, tiers};
@@ -106,8 +106,8 @@ fn samples() -> Vec<Sample> {
     let recovery = vec![
         of("", &golden::rights::signing()),
         of("", &super::ops::rights::Revoked { at: Timestamp(300) }),
-        of("parts", &Route::Parts(vec![GroupId(2), GroupId(300)])),
-        of("group", &Route::Group(GroupId(1))),
+        of("parts", &BlockRoute::Parts(vec![GroupId(2), GroupId(300)])),
+        of("group", &BlockRoute::Group(GroupId(1))),
         of("", &golden::recovery::orders()),
         of("", &golden::policies::policy()),
         of("", &golden::tiers::RULE),
@@ -118,6 +118,7 @@ fn samples() -> Vec<Sample> {
         of("", &pending::Packing { is_chosen: true, after_ms: Some(300), unqueued: Some(2) }),
         of("", &pending::Pack(300)),
         of("", &staged::Weight(300)),
+        of("", &staged::Unlisted(Some(vec![5, 7]))),
         of("", &pending::Thinned { near: InodeId(300), at: Timestamp(9) }),
         of("", &pending::Crawls { has_new_policy: true, is_thinned: false, schedule: CrawlSchedule::OWED }),
         of("", &Dirty { due: Timestamp(1), visited: Timestamp(2), fresh: 3, older: 1 << 100 }),
@@ -134,7 +135,7 @@ fn of_files_and_servers() -> Vec<Sample> {
         group: 5,
         groups: vec![Named { id: 7, perm: 4 }],
     };
-    let entry = Entry { inode: InodeId(300), kind: FileKind::Symlink, name: Name::new("ab").unwrap() };
+    let entry = DentryRecord { inode: InodeId(300), kind: FileKind::Symlink, name: Name::new("ab").unwrap() };
     let orphan = Orphan { at: Timestamp(-1), sessions_below: SessionId(9), freeing: true, born: None };
     let born = Some(Born { session: SessionId(8), linkable: true });
     let attr = sample_inode(FileKind::File).attr(InodeId(4));
@@ -144,9 +145,9 @@ fn of_files_and_servers() -> Vec<Sample> {
         pid: 300,
         range: LockRange { first: 2, last: u64::MAX },
         write: true,
-        waiting: None,
+        standing: Standing::Held,
     };
-    let waiting = Some(Waiting { request: RequestId(5), heeds_waiters: true });
+    let waiting = Standing::Waiting(Waiting { request: RequestId(5), heeds_waiters: true });
     let node = |state| DataNode {
         node: NodeId(1),
         name: "d".into(),
@@ -195,8 +196,8 @@ fn of_files_and_servers() -> Vec<Sample> {
         ),
         of("", &super::store::records::Delegation { number: 7, ids: 300..364 }),
         of_inode("with an access list", &Inode { acl: Some(Box::new(acl)), ..sample_inode(FileKind::File) }),
-        of("", &Slot { chain: 1, entry: Some(entry) }),
-        of("tombstone", &Slot { chain: 2, entry: None }),
+        of("", &DirSlot { chain: 1, entry: Some(entry) }),
+        of("tombstone", &DirSlot { chain: 2, entry: None }),
         of(
             "block",
             &StoredExtent { len: 900, source: ExtentSource::Block { block: block(), block_offset: 7 } },
@@ -230,10 +231,12 @@ fn of_files_and_servers() -> Vec<Sample> {
         of("", &super::feed::pins::Pin),
         of("", &super::feed::marks::Mark { since: Timestamp(3), until: Timestamp(4) }),
         of("", &super::feed::closes::Closer(2)),
+        of("", &audit_logs()),
         of("", &crate::types::audit::Actor { uid: Some(5), origin: Some(std::sync::Arc::default()) }),
         of("", &Label { label: "lab".into() }),
         of("held", &held),
-        of("waiting", &StoredLock { waiting, ..held }),
+        of("waiting", &StoredLock { standing: waiting, ..held }),
+        of("retained", &StoredLock { standing: Standing::Retained, ..held }),
         of("", &LockCount { count: 251 }),
         ("healthy groups".into(), Healthy::encode(&[GroupId(1), GroupId(258)]).to_vec()),
     ];
@@ -247,13 +250,16 @@ fn of_files_and_servers() -> Vec<Sample> {
 }
 
 fn long_edits() -> Vec<Sample> {
-    use edits::{Count, Lock, Task, Work};
+    use edits::{Count, EditLock, Task, Work};
     let request = (SessionId(300), RequestId(5));
     let task = |name, work| of(name, &Task { after: 3, last: 300, work });
     vec![
-        of("counting", &Lock::Counting(Count { request, digest: 9, below: 7, covered: 6, is_idle: true })),
-        of("rewriting", &Lock::Rewriting { surplus: -300 }),
-        of("copied", &Lock::Copied),
+        of(
+            "counting",
+            &EditLock::Counting(Count { request, digest: 9, below: 7, covered: 6, is_idle: true }),
+        ),
+        of("rewriting", &EditLock::Rewriting { surplus: -300 }),
+        of("copied", &EditLock::Copied),
         task("delete", Work::Delete),
         task("fill", Work::Fill),
         task("lower", Work::Lower(2)),
@@ -289,7 +295,8 @@ fn values() -> Vec<Sample> {
     }
 
     let blocks = |indexes: [u64; 2]| indexes.map(|index| BlockId { session: bench.session, index });
-    let (gone, there) = (blocks([1, 1023]), blocks([2, 1024]));
+    let gone = blocks([1, 1023]);
+    let there = blocks([2, 1024]);
     for ids in [gone, there] {
         let extent = |(id, offset)| {
             let block = BlockRef { id, group: GroupId(1), len: 100, checksum: Checksum(4) };
@@ -303,8 +310,8 @@ fn values() -> Vec<Sample> {
     assert_eq!(block_refs(&bench.view, &gone).unwrap(), [BlockUse::Reclaimed; 2]);
     let bitmap = bench.view.get(&keys::reclaimed(gone[0])).unwrap().unwrap();
     all.push(("bitmap of reclaimed blocks".to_owned(), bitmap.to_vec()));
-    all.push(of("", &super::dentry::sorted::Progress::DONE));
-    all.push(of("", &super::dentry::sorted::Target(InodeId(300))));
+    all.push(of("", &super::dentry::sorted::SortProgress::DONE));
+    all.push(of("", &super::dentry::sorted::SortedTarget(InodeId(300))));
     all.push(of("", &golden::objects::access_key()));
     all.extend(version_values());
     all.extend(client_samples());
@@ -324,20 +331,24 @@ fn machine_samples() -> [Sample; 5] {
     [
         of("", &golden::machines::settings()),
         of("", &machines::Maintenance(Timestamp(5))),
-        of("", &machines::Reservation(golden::machines::address())),
+        of("", &machines::IdReservation(golden::machines::address())),
         of("", &golden::sites::sites()),
         of("", &site_records::Waived(crate::types::Epoch(7))),
     ]
 }
 
-fn client_samples() -> [Sample; 7] {
+fn client_samples() -> [Sample; 8] {
     use super::ops::lapsed_claims::{LapsedClaim, LapsedClaims};
     use crate::types::{LockKind, LockOwner, LockRange};
-    let (at, client) = (Timestamp(5), golden::sessions::client());
+    let at = Timestamp(5);
+    let client = golden::sessions::client();
     let session = Session { ttl_ms: 300, label: "l".into(), opened: Timestamp(4), oldest: RequestId(2) };
-    let (locked, files) = (vec![InodeId(3)], vec![InodeId(4)]);
-    let (owner, range) = (LockOwner { kind: LockKind::Flock, id: 2 }, LockRange::WHOLE);
-    let lock = StoredLock { session: SessionId(6), owner, pid: 7, range, write: true, waiting: None };
+    let locked = vec![InodeId(3)];
+    let files = vec![InodeId(4)];
+    let owner = LockOwner { kind: LockKind::Flock, id: 2 };
+    let range = LockRange::WHOLE;
+    let lock =
+        StoredLock { session: SessionId(6), owner, pid: 7, range, write: true, standing: Standing::Held };
     [
         of("", &client),
         of("", &clients::Lapsed { session, client: Some(client), at, locked, files, is_evicted: true }),
@@ -352,6 +363,7 @@ fn client_samples() -> [Sample; 7] {
             }]),
         ),
         of("", &clients::Fences(vec![golden::sessions::fence()])),
+        of("", &crate::types::sessions::SessionKind::Mount),
         of(
             "",
             &LockClaims(vec![LockClaim {
@@ -367,13 +379,18 @@ fn version_values() -> Vec<Sample> {
     use super::store::version_records::{HistoryEntry, Successor, Tip, Versioned};
     use crate::golden::object_versions::{LOCK, VERSIONING, key};
 
-    let (number, inode, mtime, older) = (400, InodeId(3), Timestamp(2), Some(5));
+    let number = 400;
+    let inode = InodeId(3);
+    let mtime = Timestamp(2);
+    let older = Some(5);
     let newer = Some(Successor { number: 401, at: Timestamp(6), ran_ms: 7 });
     let lock = version_records::StoredLock { shown: LOCK, due_ms: 8 };
-    let (session, until) = (SessionId(6), Timestamp(7));
+    let session = SessionId(6);
+    let until = Timestamp(7);
     let sealing =
         Some(seal_records::Sealing { dir: inode, epoch: Epoch(4), session, until, is_walking: true });
-    let (way, obstacles) = (vec![(inode, Cookie(5))], vec![("p".into(), seals::Obstacle::HardLink)]);
+    let way = vec![(inode, Cookie(5))];
+    let obstacles = vec![("p".into(), seals::Obstacle::HardLink)];
     vec![
         of("", &VERSIONING),
         of(
@@ -386,6 +403,7 @@ fn version_values() -> Vec<Sample> {
         of("", &object_locks::ComplianceLimit(30)),
         of("", &object_locks::LockCount(2)),
         of("", &object_locks::Bypass),
+        of("", &object_locks::Keeper),
         of("", &seal_records::Seals { bucket_count: 2, last_number: number, sealing }),
         of("", &seal_records::SealWalk { silent: [session].into(), way, obstacles }),
         of("", &seal_records::Allowances([inode].into())),
@@ -568,8 +586,14 @@ fn further_keys(id: BlockId) -> Vec<(&'static str, Vec<u8>)> {
         ("contested file", keys::clients::key(keys::clients::CONTESTED, 14).to_vec()),
         ("lapsed claims", keys::clients::key(keys::clients::CLAIMS, 14).to_vec()),
         ("fences", keys::clients::key(keys::clients::FENCES, 6).to_vec()),
+        ("kind of a session", keys::clients::key(keys::clients::KIND, 6).to_vec()),
         ("lock claims", keys::clients::key(keys::clients::LOCK_CLAIMS, 14).to_vec()),
         ("staged extent", staged::key(InodeId(20), 8192)),
+        (
+            "staged extent of a snapshot",
+            staged::old_key(crate::types::snapshots::OldPlace { file: InodeId(20), era: 2, end: 8192 }),
+        ),
+        ("backfill of staged extents", staged::BACKFILL.to_vec()),
         ("history entry", version_records::entry_key(&golden::object_versions::key(), 400)),
         ("tip of a history", version_records::tip_key(&golden::object_versions::key())),
         ("versioned inode", version_records::key(version_records::VERSIONED, InodeId(2)).to_vec()),
@@ -578,6 +602,7 @@ fn further_keys(id: BlockId) -> Vec<(&'static str, Vec<u8>)> {
         ("count of retentions", object_locks::retention_key(300)),
         ("count of legal holds", object_locks::HOLDS.to_vec()),
         ("bypass of governance", object_locks::bypass_key("i")),
+        ("keeper of locks", object_locks::keeper_key("i")),
         ("seals", seal_records::SEALS.to_vec()),
         ("walk of a sealing", seal_records::WALK.to_vec()),
         ("allowances of versioning", seal_records::ALLOWANCES.to_vec()),
@@ -593,4 +618,10 @@ fn golden_site_keys() {
 fn sample_range_claim() -> super::store::records::StoredRangeClaim {
     let ranges = vec![1..2, 5..300];
     super::store::records::StoredRangeClaim { claim: (SessionId(300), 7), rank: 2, ranges, has_lapsed: true }
+}
+
+fn audit_logs() -> super::feed::audit_logs::AuditLogs {
+    let cursor = "7-12c-2".parse().unwrap();
+    let progress = crate::types::feed::LogProgress { name: "h:/l".into(), cursor, is_stopped: true };
+    super::feed::audit_logs::AuditLogs(vec![super::feed::AuditLog { progress, reported: Timestamp(4) }])
 }

@@ -25,7 +25,8 @@ const SPARE_MAX: u64 = 1 << 30;
 
 pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Publish) -> Step<UpdateReply> {
     let base = if asked.append { txn.inode(asked.inode)?.size } else { 0 };
-    let (mut inline_len, mut added) = (0, 0);
+    let mut inline_len = 0;
+    let mut added = 0;
     for extent in &asked.extents {
         if let ExtentSource::Inline(bytes) = &extent.source {
             inline_len += bytes.len();
@@ -54,8 +55,8 @@ fn can_destage(txn: &mut Txn<'_>, old: u64, new: u64) -> Result<bool, ViewError>
     if old >= ALWAYS_CHECKED && old.div_ceil(ROOM_CHECK_STEP) == new.div_ceil(ROOM_CHECK_STEP) {
         return Ok(true);
     }
-    let (nodes, sites) =
-        (tiers::standard_nodes(&txn.records)?, crate::namespace::sites::sites(&txn.records)?);
+    let nodes = tiers::standard_nodes(&txn.records)?;
+    let sites = crate::namespace::sites::sites(&txn.records)?;
     let (total, free) = room_for_files(nodes, txn.founded()?.layout, sites.as_ref());
     Ok(free >= new.next_multiple_of(ROOM_CHECK_STEP) + (total / 16).min(SPARE_MAX))
 }

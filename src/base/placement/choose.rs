@@ -31,6 +31,15 @@ impl Demand {
         let rule = usize::from(self.write_rule.unwrap_or(map.layout.durable_min));
         if self.class.code().is_some() { map.width(self.class) } else { rule.clamp(1, map.width(self.class)) }
     }
+
+    /// What a writer asks for next if no group of this class takes its block.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fallback(self, map: &ClusterMap) -> Option<Self> {
+        let keeps_rule = self.write_rule.is_none_or(|rule| rule <= map.layout.replica_count);
+        (self.class != StorageClass::DEFAULT && keeps_rule)
+            .then_some(Self { class: StorageClass::DEFAULT, ..self })
+    }
 }
 
 /// A chosen group.
@@ -96,7 +105,8 @@ pub fn choose_by_load<'m>(
     avoid: &[NodeId],
     load: impl Fn(NodeId) -> u64,
 ) -> Option<Choice<'m>> {
-    let (class, width) = (demand.class, map.width(demand.class));
+    let class = demand.class;
+    let width = map.width(demand.class);
     let usable = |id: &NodeId| {
         !avoid.contains(id)
             && !sites.is_some_and(|sites| sites.is_absent(*id))
@@ -170,7 +180,8 @@ fn apart<'m>(map: &ClusterMap, groups: Vec<&'m Group>) -> Vec<&'m Group> {
 fn roomier<'m>(room: impl Fn(&Group) -> u64, groups: &[&'m Group], seed: u64) -> Option<&'m Group> {
     let count = u64::try_from(groups.len()).ok().filter(|c| *c > 0)?;
     let draw = |n: u64| usize::try_from(n % count).ok().and_then(|i| groups.get(i).copied());
-    let (a, b) = (draw(seed)?, draw((seed >> 32) ^ (seed << 7))?);
+    let a = draw(seed)?;
+    let b = draw((seed >> 32) ^ (seed << 7))?;
     Some(if room(b) > room(a) { b } else { a })
 }
 
@@ -181,7 +192,7 @@ mod tests {
     use super::*;
     use crate::placement::form_groups;
     use crate::placement::testing::{map_of, set_state};
-    use crate::types::sites::{Place, Site, SitePlan, SiteState};
+    use crate::types::sites::{ServerPlace, Site, SitePlan, SiteState};
     use crate::types::{DomainLabel, NodeState};
 
     fn ready(domains: &[&str]) -> ClusterMap {
@@ -222,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_block_stays_in_one_domain_only_if_the_other_is_down_or_the_rule_is_one() {
-        let (mut map, far) = (ready(&["a", "a", "a", "b"]), NodeId(104));
+        let mut map = ready(&["a", "a", "a", "b"]);
+        let far = NodeId(104);
         set_state(&mut map, far, NodeState::Down);
         let new = form_groups(&map);
         map.groups.extend(new.into_iter().map(|g| (g.group, g)));
@@ -241,7 +253,8 @@ mod tests {
 
     #[test]
     fn no_block_is_coded_into_too_few_domains_during_an_outage() {
-        let (mut map, class) = (ready(&["a", "a", "b", "c"]), StorageClass::coded(2, 1).unwrap());
+        let mut map = ready(&["a", "a", "b", "c"]);
+        let class = StorageClass::coded(2, 1).unwrap();
         for state in [NodeState::Up, NodeState::Down] {
             set_state(&mut map, NodeId(104), state);
             let new = crate::placement::form_groups_in(&map, class, |_| true);
@@ -322,7 +335,7 @@ mod tests {
         let groups = form_groups(&map);
         map.groups.extend(groups.into_iter().map(|g| (g.group, g)));
         let nodes = [101, 102, 103, 104].map(NodeId);
-        let places = [Site::First, Site::First, Site::Second, Site::Second].map(Place::In);
+        let places = [Site::First, Site::First, Site::Second, Site::Second].map(ServerPlace::In);
         let names = ["a", "b"].map(|name| DomainLabel(name.to_owned()));
         let both =
             Sites::new(SitePlan { names, places: nodes.into_iter().zip(places).collect(), preferred: None });

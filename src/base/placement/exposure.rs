@@ -1,6 +1,6 @@
 //! Finds erasure codes whose blocks do not survive the loss of one failure domain.
 //!
-//! `pohmelfs policy` warns of such a code. Not here: the health (`meta/status/risks`).
+//! `pohmelfs policy` warns of such a code. Not here: the health (`meta/survival`).
 //! Holds: a cluster with one failure domain has no exposure, because replicas would not survive either.
 
 use std::collections::BTreeSet;
@@ -18,7 +18,8 @@ pub struct Exposure {
 /// The exposure of `class`, if one of its groups keeps more shards in a domain than the code can lose.
 #[doc(hidden)]
 pub fn exposure(map: &ClusterMap, class: StorageClass) -> Option<Exposure> {
-    let (spare, width) = (usize::from(class.code()?.parity_count), map.width(class));
+    let spare = usize::from(class.code()?.parity_count);
+    let width = map.width(class);
     let up = by_domain(map, map.data.values().filter(|s| s.state.takes_blocks()).map(|s| &s.node));
     if up.len() < 2 {
         return None;
@@ -52,7 +53,8 @@ mod tests {
     #[test]
     fn a_code_is_exposed_if_one_of_several_domains_has_more_shards_than_it_can_lose() {
         let exposed = |domains: &str, class: &str| {
-            let (mut map, class) = (map_of(&Vec::from_iter(domains.split(' '))), class.parse().unwrap());
+            let mut map = map_of(&Vec::from_iter(domains.split(' ')));
+            let class = class.parse().unwrap();
             let groups = form_groups_in(&map, class, |_| true);
             map.groups.extend(groups.into_iter().map(|group| (group.group, group)));
             exposure(&map, class).map(|exposure| exposure.what)

@@ -39,14 +39,16 @@ pub fn form_groups_in(
 fn pool<'m>(topology: &Topology<'m>, share: usize, may_join: impl Fn(NodeId) -> bool) -> Vec<&'m DataNode> {
     let all = Vec::from_iter(topology.map.data.values().filter(|server| may_join(server.node)));
     let mut pool = Vec::from_iter(all.iter().copied().filter(|server| server.state.takes_blocks()));
-    for site in Site::BOTH.into_iter().filter(|_| topology.sites.is_some() && share > 0) {
-        let there = all.iter().copied().filter(|server| topology.site(server.node) == Some(site));
-        // If a silent server could take the place of a running one, repair would undo each new group.
-        let lacking = match there.clone().filter(|server| server.state.takes_blocks()).count() {
-            0 => usize::MAX,
-            count => share.saturating_sub(count),
-        };
-        pool.extend(there.filter(|server| is_silent(server)).take(lacking));
+    if topology.sites.is_some() && share > 0 {
+        for site in Site::BOTH {
+            let there = all.iter().copied().filter(|server| topology.site(server.node) == Some(site));
+            // If a silent server could take the place of a running one, repair would undo each new group.
+            let lacking = match there.clone().filter(|server| server.state.takes_blocks()).count() {
+                0 => usize::MAX,
+                count => share.saturating_sub(count),
+            };
+            pool.extend(there.filter(|server| is_silent(server)).take(lacking));
+        }
     }
     pool
 }
@@ -64,7 +66,7 @@ pub fn form_groups_across(
 
 /// What a class lacks.
 #[derive(Default)]
-pub(super) struct Lack {
+pub(super) struct ClassLack {
     pub groups: Vec<Group>,
     /// The existing groups that count for their stayers. It may be empty if no group is lacking.
     pub whole: BTreeSet<GroupId>,
@@ -75,11 +77,12 @@ pub(super) fn find_lack(
     sites: Option<&Sites>,
     class: StorageClass,
     may_join: impl Fn(NodeId) -> bool,
-) -> Lack {
-    let (replica_count, topology) = (map.width(class), Topology::new(map, sites));
+) -> ClassLack {
+    let replica_count = map.width(class);
+    let topology = Topology::new(map, sites);
     let up = pool(&topology, replica_count / 2, may_join);
     if up.len() < replica_count {
-        return Lack::default();
+        return ClassLack::default();
     }
     // With fewer domains than replicas, some members must share a domain. Members are then spread over the
     // domains as evenly as possible.
@@ -94,7 +97,8 @@ pub(super) fn find_lack(
     let whole = map.groups_of(class).filter(is_whole).filter(counts);
     let whole = whole.filter(|group| suits_sites(&topology, class, map.stayers(group)));
     let wanted = wanted_per_node(up.len(), replica_count);
-    let (mut groups, mut served_count) = (Vec::<BTreeSet<NodeId>>::new(), 0);
+    let mut groups = Vec::<BTreeSet<NodeId>>::new();
+    let mut served_count = 0;
     let mut group_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for stayers in whole.clone().map(|group| map.stayers(group)) {
         for node in stayers {
@@ -105,7 +109,7 @@ pub(super) fn find_lack(
         // Stop as soon as every server has enough groups: a large cluster has far more groups than the check
         // needs to see.
         if served_count == up.len() {
-            return Lack::default();
+            return ClassLack::default();
         }
         groups.push(stayers.iter().copied().collect());
     }
@@ -139,7 +143,7 @@ pub(super) fn find_lack(
             }
         }
     }
-    Lack { groups: new, whole: whole.map(|group| group.group).collect() }
+    ClassLack { groups: new, whole: whole.map(|group| group.group).collect() }
 }
 
 /// True if `members` are divided evenly between the sites, and those of a fast group share no machine.

@@ -26,7 +26,8 @@ impl Facts {
             (site, by_domain(domains, standard), by_domain(domains, all))
         }));
         let job = |group: &Group| {
-            let (class, width) = (group.group.class(), map.width(group.group.class()));
+            let class = group.group.class();
+            let width = map.width(group.group.class());
             // A group with too few members, in all or in a site, needs a repair, with one exception: the
             // group is empty, its class is not the default, and the cluster has too few servers for it.
             let may_be_short = || {

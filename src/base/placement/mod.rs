@@ -42,7 +42,7 @@ pub use quorum::{Quorum, has_spread_groups, is_in_site, spans_domains, survives_
 #[doc(hidden)]
 pub use returned_servers::{Places, reinstate};
 #[doc(hidden)]
-pub use reuse::{Shortage, forms_at_once};
+pub use reuse::{Shortage, forms_at_once, trim_lack};
 #[doc(hidden)]
 pub use topology::{by_site, is_absent, places_by_site, site_of, survives_a_site};
 
@@ -52,7 +52,7 @@ pub use topology::{by_site, is_absent, places_by_site, site_of, survives_a_site}
 pub mod testing {
     //! Small maps for tests: servers 101, 102, ... in given failure domains, all up.
 
-    use crate::types::sites::{Place, SitePlan, Sites};
+    use crate::types::sites::{ServerPlace, SitePlan, Sites};
     use crate::types::{
         Capacity, ClusterMap, DataNode, DomainLabel, NodeAddress, NodeId, NodeState, Timestamp,
     };
@@ -85,7 +85,7 @@ pub mod testing {
         for server in map.data.values_mut() {
             sites.configured.insert(server.node, server.domain.clone());
             server.domain.0.truncate(1);
-            sites.places.insert(server.node, Place::In(sites.named(&server.domain.0).unwrap()));
+            sites.places.insert(server.node, ServerPlace::In(sites.named(&server.domain.0).unwrap()));
         }
         (map, sites)
     }

@@ -12,7 +12,7 @@ use super::quorum::survives_a_domain;
 use super::topology::{Topology, all_sites, site_of};
 use crate::types::sites::{Site, Sites};
 use crate::types::{
-    BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, RecoveryStep, StorageClass, Tier,
+    BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, RecoveryStep, StorageClass,
 };
 
 /// A plan has at most this many moves, so that its command stays small.
@@ -63,7 +63,8 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
 /// [`plan`] for a cluster that may have sites.
 #[must_use]
 pub fn plan_in(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>) -> Plan {
-    let (topology, pools) = (Topology::new(map, sites), facts.pools(sites));
+    let topology = Topology::new(map, sites);
+    let pools = facts.pools(sites);
     let mut planner = Planner::new(&topology, facts);
     planner.plan.uneven_len = pools.iter().map(|pool| planner.uneven_len(pool)).fold(0, u64::saturating_add);
     let mut jobs = facts.jobs_in(map, sites);
@@ -167,7 +168,7 @@ pub fn newcomers<'g>(map: &ClusterMap, group: &'g Group) -> &'g [NodeId] {
 /// position of `old`.
 pub(super) fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>) -> Group {
     let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
-    let place = stayers.iter().position(|node| Some(*node) == old).filter(|_| is_coded(group));
+    let place = if is_coded(group) { stayers.iter().position(|node| Some(*node) == old) } else { None };
     let mut stayers: Vec<NodeId> = stayers.iter().copied().filter(|node| Some(*node) != old).collect();
     stayers.insert(place.unwrap_or(stayers.len()), new);
     let leavers = leavers.iter().copied().filter(|node| *node != new);
@@ -212,16 +213,18 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn new(topology: &'a Topology<'a>, facts: &'a Facts) -> Self {
         let map = topology.map;
-        let (mut kept, mut incoming) = (BTreeMap::new(), BTreeMap::new());
+        let mut kept = BTreeMap::new();
+        let mut incoming = BTreeMap::new();
         for group in map.groups.values() {
-            let (stayers, len) = (map.stayers(group), facts.size(group.group).len);
+            let stayers = map.stayers(group);
+            let len = facts.size(group.group).len;
             for node in stayers {
                 *kept.entry(*node).or_default() += len;
             }
-            for node in
-                newcomers(map, group).iter().filter(|_| len > 0 && facts.copying.contains(&group.group))
-            {
-                *incoming.entry(*node).or_default() += 1;
+            if len > 0 && facts.copying.contains(&group.group) {
+                for node in newcomers(map, group).iter() {
+                    *incoming.entry(*node).or_default() += 1;
+                }
             }
         }
         let (roomy, planned, plan) = Default::default();
@@ -299,14 +302,18 @@ impl<'a> Planner<'a> {
         // An evicted stayer goes first, and evens the sites out if it can.
         let is_heavy =
             site.is_some() && self.topology.heavy_site(stayers) == site && evicted.clone().next().is_none();
-        let surplus =
-            here.clone().filter(|_| is_heavy).max_by_key(|n| (neighbours(**n), self.fullness(**n, 0)));
+        let surplus = if is_heavy {
+            here.clone().max_by_key(|n| (neighbours(**n), self.fullness(**n, 0)))
+        } else {
+            None
+        };
         let crowded = here.filter(|n| self.is_at_rest(group) && neighbours(**n) > 0);
-        let crowded = crowded
-            .max_by_key(|n| (neighbours(**n), self.fullness(**n, 0)))
-            .copied()
-            .or_else(|| self.facts.slow_member(self.topology, group).filter(|_| self.is_at_rest(group)))
-            .map(|n| (Job::Rebalance, Some(n)));
+        let slow = || {
+            let member = self.facts.slow_member(self.topology, group)?;
+            self.is_at_rest(group).then_some(member)
+        };
+        let crowded = crowded.max_by_key(|n| (neighbours(**n), self.fullness(**n, 0))).copied();
+        let crowded = slow().or(crowded).map(|n| (Job::Rebalance, Some(n)));
         let all = is_short.then_some((Job::Repair, None)).into_iter().chain(evicted).chain(crowded);
         let all = all.chain(surplus.map(|n| (Job::Repair, Some(*n))));
         all.filter(|(job, _)| !self.facts.orders.paused.contains(job)).min()
@@ -343,16 +350,11 @@ impl<'a> Planner<'a> {
     /// The servers that may take the place of `old` in `group`.
     fn candidates(&self, group: &Group, job: Job, old: Option<NodeId>) -> Vec<NodeId> {
         // A replica in a shared domain is better than none, so only a rebalance insists on another domain.
-        // A fast group always does: the two tiers of a machine are two servers.
-        let is_in_good_domain = |node: &NodeId| {
-            if group.group.class().tier() == Tier::Fast {
-                return self.neighbours(group, *node, old) == 0;
-            }
-            job != Job::Rebalance
-                || old.is_some_and(|from| {
-                    self.neighbours(group, *node, old) < self.neighbours(group, from, old)
-                })
-        };
+        let crowding = |node: NodeId| self.neighbours(group, node, old);
+        let is_slow = old.is_some_and(|from| self.facts.tier(from) < group.group.class().tier());
+        let separates = |node: NodeId| job != Job::Rebalance || Some(crowding(node)) < old.map(crowding);
+        let is_in_good_domain =
+            |node: &NodeId| separates(*node) || (is_slow && Some(crowding(*node)) == old.map(crowding));
         let mut nodes: Vec<NodeId> = if self.facts.size(group.group).len == 0 {
             self.facts.takers.keys().copied().filter(is_in_good_domain).collect()
         } else {
@@ -362,8 +364,7 @@ impl<'a> Planner<'a> {
         let leavers = group.members[self.map.stayers(group).len()..].iter().copied();
         nodes.extend(leavers.filter(|node| self.facts.takers.contains_key(node) && is_in_good_domain(node)));
         // A rebalance that separates no domains is there to reach the fast tier.
-        let needs_fast =
-            job == Job::Rebalance && old.is_some_and(|from| self.neighbours(group, from, old) == 0);
+        nodes.retain(|node| separates(*node) || self.facts.fast.contains(node));
         // A repair that replaces a sound server is there to reach the other site.
         let surplus =
             old.filter(|from| job == Job::Repair && self.facts.evicts(group.group, *from).is_none());
@@ -371,14 +372,14 @@ impl<'a> Planner<'a> {
             self.facts.may_keep(group.group, *node)
                 && self.topology.may_replace(group, job, old, *node)
                 && surplus.is_none_or(|from| self.topology.site(from) != self.topology.site(*node))
-                && (!needs_fast || self.facts.fast.contains(node))
+                && self.facts.may_stand_beside(self.topology, group, old, *node)
         });
         nodes
     }
 
     /// Gives a group one of the stayers that it needs.
     fn mend(&mut self, group: &Group, site: Option<Site>) {
-        let vacancy = self.vacancy(group, site).filter(|_| !self.planned.contains(&group.group));
+        let vacancy = if self.planned.contains(&group.group) { None } else { self.vacancy(group, site) };
         let Some((job, old)) = vacancy else { return };
         let len = self.facts.size(group.group).len;
         let is_leaver = |node: NodeId| group.members.contains(&node);
@@ -399,7 +400,8 @@ impl<'a> Planner<'a> {
         let incoming_max = if is_urgent { 2 * INCOMING_MAX } else { INCOMING_MAX };
         let is_busy = |node: NodeId| len > 0 && self.incoming(node) >= incoming_max;
         let best = fitting.min_by_key(|&node| {
-            let (shares, fullness) = (self.neighbours(group, node, old), self.fullness(node, len));
+            let shares = self.neighbours(group, node, old);
+            let fullness = self.fullness(node, len);
             // If the emptiest server is busy, a repair prefers a fuller server that is not busy and has room
             // to spare. A later rebalance may then have to move the same bytes again, to the emptier server.
             // Only a repair is urgent enough to be worth that cost.
@@ -408,7 +410,7 @@ impl<'a> Planner<'a> {
             // Last copies go to as many servers as possible.
             let queue = (!is_spare, if is_urgent && is_spare { self.incoming(node) } else { 0 });
             // The disks of a source are busy already, so what it reads counts like what it writes.
-            let read_len = self.outgoing.get(&node).copied().filter(|_| is_spare).unwrap_or(0);
+            let read_len = if is_spare { self.outgoing.get(&node).copied().unwrap_or(0) } else { 0 };
             let load = self.fullness(node, len + read_len);
             (place, !is_leaver(node), Some(node) != successor, queue, load, self.kept(node), node)
         });
@@ -495,7 +497,8 @@ impl<'a> Planner<'a> {
             // A rack with larger disks is always emptier than the others. But it may already hold a replica
             // of every group, and then it can take none of them. To save time, check this once for each
             // domain, not once for each server.
-            let (groups, mut judged) = (&movable[&from], BTreeMap::new());
+            let groups = &movable[&from];
+            let mut judged = BTreeMap::new();
             let welcome = emptier.filter(|&&to| {
                 let takes_any = || groups.iter().any(|group| self.keeps_apart(group, from, to));
                 *judged.entry(self.domain(to)).or_insert_with(takes_any)
@@ -533,7 +536,8 @@ impl<'a> Planner<'a> {
     /// no split. If all groups need a split, takes the smallest. Also returns the maximum number of bytes
     /// that this move may carry.
     fn offer(&self, groups: &[&'a Group], from: NodeId, to: NodeId) -> Option<(&'a Group, u64)> {
-        let (source, target) = (self.facts.takers.get(&from)?, self.facts.takers.get(&to)?);
+        let source = self.facts.takers.get(&from)?;
+        let target = self.facts.takers.get(&to)?;
         let step = (source.total.min(target.total) / STEPS_PER_SERVER).max(BLOCK);
         // Free space is reported in whole blocks, so the target must stay emptier than the source by a
         // margin. Otherwise the rounding could make a later plan move the blocks back.

@@ -20,7 +20,8 @@ pub type Places = BTreeMap<(GroupId, NodeId), Option<usize>>;
 #[must_use]
 pub fn reinstate(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>, places: &Places) -> Vec<Group> {
     let topology = Topology::new(map, sites);
-    let (mut changed, mut fit) = (BTreeMap::new(), BTreeMap::new());
+    let mut changed = BTreeMap::new();
+    let mut fit = BTreeMap::new();
     for (&(id, node), place) in places {
         if *fit.entry(node).or_insert_with(|| has_its_blocks(map, facts, node))
             && facts.evicts(id, node).is_none()
@@ -88,7 +89,8 @@ mod tests {
         back: &[(u64, Option<usize>)],
         change: impl FnOnce(&mut Facts),
     ) -> Vec<u64> {
-        let (mut map, group) = (map_of(&["a", "b", "c", "d", "e", "a"]), class.group_ids().start().next());
+        let mut map = map_of(&["a", "b", "c", "d", "e", "a"]);
+        let group = class.group_ids().start().next();
         map.groups.insert(group, Group { group, members: members.iter().copied().map(NodeId).collect() });
         let mut facts = Facts {
             takers: map

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::choose::{Demand, choose_in_sites};
 use super::facts::{Facts, GAP_MAX, Space};
-use super::form::{Lack, find_lack};
+use super::form::{ClassLack, find_lack};
 use super::moves::with_stayer;
 use super::quorum::{Quorum, has_spread_groups, spans_domains, survives_a_domain};
 use super::returned_servers::Places;
@@ -20,31 +20,55 @@ use crate::types::{ClusterMap, Group, Job, NodeId, NodeState, StorageClass, Tier
 /// A reuse copies at most 1/500 of a server's space to it. No server can have more than 500 larger groups.
 const SMALL_PER_SERVER: u64 = 500;
 
+/// Cuts `lacking`, the groups that one class lacks, down to what writers with `write_rule` need, if the
+/// class is at its bound and has lost or regained its second failure domain. No group can be reused for that.
+pub fn trim_lack(map: &ClusterMap, sites: Option<&Sites>, write_rule: u8, lacking: &mut Vec<Group>) {
+    let Some(first) = lacking.first() else { return };
+    let class = first.group.class();
+    if map.groups_of(class).count() < 2 * free_count(map, class) || !changes_quorum(map, sites, first) {
+        return;
+    }
+    let demand = Demand { class, write_rule: Some(write_rule) };
+    let is_needed = is_spread(map, first) || choose_in_sites(map, sites, demand, 0, 0, &[]).is_none();
+    lacking.truncate(usize::from(is_needed));
+}
+
+/// The number of groups up to which a class forms them freely.
+fn free_count(map: &ClusterMap, class: StorageClass) -> usize {
+    map.data.values().filter(|server| server.state != NodeState::Removed).count() * map.width(class)
+}
+
+fn is_spread(map: &ClusterMap, group: &Group) -> bool {
+    spans_domains(group.members.iter().filter_map(|node| map.data.get(node)))
+}
+
+/// True if the group `wanted` follows the loss or the return of the second domain. Old blocks must not move
+/// into the last running domain. And the write quorum counts a second domain only once it has a group, so
+/// that cannot wait.
+fn changes_quorum(map: &ClusterMap, sites: Option<&Sites>, wanted: &Group) -> bool {
+    let class = wanted.group.class();
+    if sites.is_some() || class.code().is_some() {
+        return false;
+    }
+    if is_spread(map, wanted) {
+        !spans_domains(Quorum::candidates(map, class))
+    } else {
+        has_spread_groups(map, class)
+    }
+}
+
 /// True if `lacking`, the groups that one class lacks, are formed without a search for groups to reuse.
 #[must_use]
 pub fn forms_at_once(map: &ClusterMap, sites: Option<&Sites>, lacking: &[Group]) -> bool {
     let Some(first) = lacking.first() else { return true };
     let class = first.group.class();
-    let server_count = map.data.values().filter(|server| server.state != NodeState::Removed).count();
-    // Old blocks must not move into the last running domain. And the write quorum counts a second domain only
-    // once it has a group, so that cannot wait.
-    let changes_quorum = || {
-        if spans_domains(first.members.iter().filter_map(|node| map.data.get(node))) {
-            !spans_domains(Quorum::candidates(map, class))
-        } else {
-            has_spread_groups(map, class)
-        }
-    };
     // A new leader may need minutes to count the blocks, which is too long for writers without any group.
     let ends_stall = || {
         first.members.iter().filter_map(|node| map.data.get(node)).all(|server| server.state.takes_blocks())
             && choose_in_sites(map, sites, Demand { class, write_rule: None }, 0, 0, &[]).is_none()
     };
-    let is_urgent = || {
-        (sites.is_none() && class.code().is_none() && changes_quorum())
-            || (class == StorageClass::DEFAULT && ends_stall())
-    };
-    map.groups_of(class).count() <= server_count * map.width(class)
+    let is_urgent = || changes_quorum(map, sites, first) || (class == StorageClass::DEFAULT && ends_stall());
+    map.groups_of(class).count() <= free_count(map, class)
         || (!is_premature(map, sites, first) && is_urgent())
 }
 
@@ -54,7 +78,7 @@ fn is_premature(map: &ClusterMap, sites: Option<&Sites>, group: &Group) -> bool 
     let class = group.group.class();
     sites.is_none()
         && class.code().is_none()
-        && !spans_domains(group.members.iter().filter_map(|node| map.data.get(node)))
+        && !is_spread(map, group)
         && Quorum::of(map, class, Demand { class, write_rule: None }.durable_min(map)).spans_domains
 }
 
@@ -65,7 +89,7 @@ pub struct Shortage<'a> {
     sites: Option<&'a Sites>,
     facts: &'a Facts,
     formed: Vec<Group>,
-    reusing: Vec<(StorageClass, Lack)>,
+    reusing: Vec<(StorageClass, ClassLack)>,
 }
 
 impl<'a> Shortage<'a> {
@@ -81,6 +105,8 @@ impl<'a> Shortage<'a> {
             } else {
                 facts.lack(map, sites, class)
             };
+            // The policies are not known here, and one of them may demand all replicas.
+            trim_lack(map, sites, class.width().unwrap_or(map.layout.replica_count), &mut lack.groups);
             if !forms_at_once(map, sites, &lack.groups) {
                 shortage.drop_useless(class, &mut lack);
                 shortage.reusing.push((class, lack));
@@ -100,9 +126,11 @@ impl<'a> Shortage<'a> {
     /// The groups that move, and the new ones. A group is formed wherever none can be reused.
     #[must_use]
     pub fn supply(&self, places: &Places) -> (Vec<Group>, Vec<Group>) {
-        let (map, paused) = (self.map, &self.facts.orders.paused);
+        let map = self.map;
+        let paused = &self.facts.orders.paused;
         let may_move = ![Job::Repair, Job::Rebalance, Job::CatchUp].iter().any(|job| paused.contains(job));
-        let (mut moves, mut formed) = (BTreeMap::new(), self.formed.clone());
+        let mut moves = BTreeMap::new();
+        let mut formed = self.formed.clone();
         for (class, lack) in &self.reusing {
             let mut counts = self.counts(lack.whole.iter().filter_map(|id| map.groups.get(id)));
             let mut unmet = Vec::new();
@@ -121,8 +149,10 @@ impl<'a> Shortage<'a> {
                     unmet.push(wanted.members.clone());
                     continue;
                 };
-                for node in map.stayers(old).iter().filter(|_| lack.whole.contains(&old.group)) {
-                    counts.entry(*node).and_modify(|count| *count -= 1);
+                if lack.whole.contains(&old.group) {
+                    for node in map.stayers(old).iter() {
+                        counts.entry(*node).and_modify(|count| *count -= 1);
+                    }
                 }
                 moves.insert(new.group, new);
             }
@@ -144,7 +174,7 @@ impl<'a> Shortage<'a> {
 
     /// Drops the groups that no writer would choose, and the groups that only serve servers from which
     /// a rebalance would take them again.
-    fn drop_useless(&self, class: StorageClass, lack: &mut Lack) {
+    fn drop_useless(&self, class: StorageClass, lack: &mut ClassLack) {
         let map = self.map;
         lack.groups.retain(|group| !is_premature(map, self.sites, group));
         if class.code().is_some() && has_spread_groups(map, class) {
@@ -166,7 +196,8 @@ impl<'a> Shortage<'a> {
 
     /// True if `group` is small and can be read, and no other job would undo its move to `wanted`.
     fn may_move(&self, group: &Group, wanted: &[NodeId], places: &Places) -> bool {
-        let (facts, stayers) = (self.facts, self.map.stayers(group));
+        let facts = self.facts;
+        let stayers = self.map.stayers(group);
         let len = facts.size(group.group).len;
         let takes = |node: &NodeId| match facts.takers.get(node) {
             Some(space) => stayers.contains(node) || len <= space.free.min(space.total / SMALL_PER_SERVER),

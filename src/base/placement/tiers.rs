@@ -1,15 +1,15 @@
 //! Which data servers may keep the groups of each tier.
 //!
-//! Holds: only fast groups get fast servers, and a fast group never gets two servers of one failure domain.
+//! Holds: only fast groups get fast servers, and a fast group never gets both tiers of one machine.
 //! If no fast server can repair or take over a fast group, a standard one does, until a fast one has room.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{Facts, Space, domain_count};
-use super::form::{Lack, find_lack};
+use super::form::{ClassLack, find_lack};
 use super::topology::Topology;
 use crate::types::sites::Sites;
-use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass, Tier};
+use crate::types::{ClusterMap, DomainLabel, Group, GroupId, NodeId, StorageClass, Tier};
 
 impl Facts {
     /// The tier of a data server.
@@ -34,7 +34,14 @@ impl Facts {
     pub fn width_max(&self, map: &ClusterMap, tier: Tier) -> usize {
         match tier {
             Tier::Standard => self.takers_of(tier).count(),
-            Tier::Fast => domain_count(map, self.takers.keys()),
+            Tier::Fast => {
+                let mut fast_by_machine = BTreeMap::<_, usize>::new();
+                for node in self.takers.keys() {
+                    *fast_by_machine.entry(machine(map, *node)).or_default() +=
+                        usize::from(self.fast.contains(node));
+                }
+                fast_by_machine.into_values().map(|count| count.max(1)).sum()
+            }
         }
     }
 
@@ -58,9 +65,9 @@ impl Facts {
         self.lack(map, sites, class).groups
     }
 
-    pub(super) fn lack(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> Lack {
+    pub(super) fn lack(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> ClassLack {
         if sites.is_none() && class.tier() == Tier::Fast && self.fast_domain_count(map) < map.width(class) {
-            return Lack::default();
+            return ClassLack::default();
         }
         find_lack(map, sites, class, |node| {
             self.tier(node) == class.tier()
@@ -69,14 +76,42 @@ impl Facts {
         })
     }
 
+    /// True if `new` may take the place of `old` beside the other stayers of `group`. The two tiers of a
+    /// machine are two servers, so a standard one would add no safety to the fast replica next to it.
+    pub(super) fn may_stand_beside(
+        &self,
+        topology: &Topology<'_>,
+        group: &Group,
+        old: Option<NodeId>,
+        new: NodeId,
+    ) -> bool {
+        let map = &*topology.domains;
+        let is_apart = |other: &NodeId| {
+            if topology.sites.is_some() {
+                return domain_count(map, [other, &new]) == 2;
+            }
+            machine(map, *other) != machine(map, new)
+                || (self.fast.contains(other) && self.fast.contains(&new))
+        };
+        group.group.class().tier() == Tier::Standard
+            || topology.map.stayers(group).iter().filter(|other| Some(**other) != old).all(is_apart)
+    }
+
     /// A standard server in a fast group whose place a fast server could take, if it has room.
     pub(super) fn slow_member(&self, topology: &Topology<'_>, group: &Group) -> Option<NodeId> {
-        let (stayers, map) = (topology.map.stayers(group), &*topology.domains);
+        let stayers = topology.map.stayers(group);
+        let map = &*topology.domains;
         let has_successor = |old: &NodeId| {
             let others = || stayers.iter().filter(|node| *node != old);
             let mut fast =
                 self.takers_of(Tier::Fast).filter(|(new, _)| topology.site(**new) == topology.site(*old));
-            fast.any(|(new, _)| domain_count(map, others().chain([new])) > domain_count(map, others()))
+            let beside =
+                |node: &NodeId| others().filter(|other| domain_count(map, [*other, node]) == 1).count();
+            fast.any(|(new, _)| {
+                !stayers.contains(new)
+                    && beside(new) <= beside(old)
+                    && self.may_stand_beside(topology, group, Some(*old), *new)
+            })
         };
         stayers
             .iter()
@@ -84,6 +119,11 @@ impl Facts {
             .filter(|node| self.tier(*node) < group.group.class().tier())
             .find(has_successor)
     }
+}
+
+/// What tells the machines of data servers apart.
+fn machine(map: &ClusterMap, node: NodeId) -> Option<(&DomainLabel, &str)> {
+    map.data.get(&node).map(|server| (&server.domain, server.address.host()))
 }
 
 /// The classes that should have groups. A directory may inherit its tier from one place and its number of
@@ -144,6 +184,30 @@ mod tests {
         let (mut map, mut facts) = cluster("a b c", "a b c");
         [103, 106].into_iter().for_each(|node| lose(&mut facts, node));
         assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 103].into());
+    }
+
+    /// Machine N has the fast server 100 + N and the standard one 104 + N. The rooms are named last.
+    fn two_rooms() -> (ClusterMap, Facts) {
+        let (mut map, facts) = cluster("1 2 3 4", "1 2 3 4");
+        for server in map.data.values_mut() {
+            server.address.0 = format!("host-{}:1", server.domain.0);
+            server.domain.0 = format!("room-{}", server.node.0 % 2);
+        }
+        (map, facts)
+    }
+
+    #[test]
+    fn two_rooms_repair_a_fast_group_on_the_machines_that_are_left() {
+        let (mut map, mut facts) = two_rooms();
+        [104, 108].into_iter().for_each(|node| lose(&mut facts, node));
+        assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 103].into());
+        assert_eq!(facts.width_max(&map, Tier::Fast), 3, "so the dead machine can be retired");
+        lose(&mut facts, 103);
+        assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 107].into());
+        facts.lost.remove(&NodeId(103));
+        facts.takers.insert(NodeId(103), ROOMY);
+        assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 103].into());
+        assert_eq!(facts.jobs(&map), []);
     }
 
     #[test]

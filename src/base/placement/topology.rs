@@ -60,7 +60,8 @@ impl<'a> Topology<'a> {
 
     /// True if there are enough servers to give a group of `class` all its stayers.
     pub(super) fn can_fill(&self, facts: &Facts, class: StorageClass) -> bool {
-        let (tier, width) = (class.tier(), self.map.width(class));
+        let tier = class.tier();
+        let width = self.map.width(class);
         let Some(sites) = self.sites else { return facts.width_max(self.map, tier) >= width };
         let counts = |server: &&DataNode| {
             facts.tier(server.node) <= tier

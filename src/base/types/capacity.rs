@@ -29,7 +29,8 @@ pub fn fitting(places: &[Storage], copies: u64) -> u64 {
         places.iter().map(taken).sum::<u128>() >= u128::from(copies) * u128::from(count)
     };
     let all = places.iter().fold(0_u64, |sum, place| sum.saturating_add(place.room));
-    let (mut low, mut high) = (0, all / copies);
+    let mut low = 0;
+    let mut high = all / copies;
     while low < high {
         let middle = low + (high - low).div_ceil(2);
         if fits(middle) {

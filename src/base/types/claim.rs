@@ -168,8 +168,10 @@ mod tests {
     /// Released programs send and expect these numbers.
     #[test]
     fn the_highest_bit_of_the_number_tells_the_kind() {
-        let (session, inode) = (SessionId(3), InodeId(9));
-        let (writes, flush) = (Claim { session, number: (1 << 60) - 1, inode }, Claim::of_flush(session, !0));
+        let session = SessionId(3);
+        let inode = InodeId(9);
+        let writes = Claim { session, number: (1 << 60) - 1, inode };
+        let flush = Claim::of_flush(session, !0);
         for (claim, number, inode, kind) in [
             (writes, (1 << 60) - 1, 9, ClaimKind::Writes),
             (Claim::of_locks(session, !0, inode), (1 << 61) - 1, 9, ClaimKind::Locks),

@@ -38,7 +38,7 @@ fn error(what: &'static str, type_name: &'static str, cause: &bincode::ErrorKind
 /// for each type, and a further pass over each value.
 fn within_limit(len: bincode::Result<u64>, type_name: &'static str) -> Result<usize, CodecError> {
     let len = len.map_err(|e| error("encode", type_name, &e))?;
-    let allowed = usize::try_from(len).ok().filter(|_| len <= ENCODED_LEN_MAX);
+    let allowed = if len <= ENCODED_LEN_MAX { usize::try_from(len).ok() } else { None };
     allowed.ok_or_else(|| error("encode", type_name, &bincode::ErrorKind::SizeLimit))
 }
 
@@ -102,7 +102,8 @@ mod tests {
         // The length of such a text takes five bytes.
         let longest = "x".repeat(usize::try_from(ENCODED_LEN_MAX).unwrap() - 5);
         assert_eq!(encode(&longest).unwrap().len() as u64, ENCODED_LEN_MAX);
-        let (too_long, mut out) = (longest + "x", vec![7]);
+        let too_long = longest + "x";
+        let mut out = vec![7];
         assert!(encode(&too_long).is_err());
         assert!(encode_into(&too_long, &mut out).is_err());
         assert_eq!(out, [7]);

@@ -33,6 +33,10 @@ pub fn seal(attr: &Attr) -> Vec<u8> {
     [&[VERSION][..], &attr.inode.0.to_be_bytes(), &attr.btime.0.to_be_bytes()].concat()
 }
 
+/// The length of a [`seal`].
+#[doc(hidden)]
+pub const SEAL_LEN: usize = 1 + 8 + 8;
+
 /// The rights of the file that is copied or replaced.
 #[derive(Clone, Copy, Debug)]
 pub struct Original<'a> {

@@ -109,7 +109,8 @@ pub fn unpack_records(packed: &Bytes) -> Option<Vec<(Bytes, Bytes)>> {
         usize::try_from(u32::from_le_bytes(four)).ok()
     };
     while at < packed.len() {
-        let (key_len, value_len) = (len_at(at)?, len_at(at + 4)?);
+        let key_len = len_at(at)?;
+        let value_len = len_at(at + 4)?;
         let key_at = at + 8;
         let value_at = key_at.checked_add(key_len)?;
         let end = value_at.checked_add(value_len).filter(|end| *end <= packed.len())?;

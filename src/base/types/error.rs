@@ -66,7 +66,7 @@ fs_errors! {
     /// EFBIG: beyond the largest size.
     TooBig = 1008, 27, "file too large (EFBIG): the largest size is 2^63 - 1 bytes";
     /// ENOSPC.
-    NoSpace = 1009, 28, "no space left on the servers (ENOSPC): remove files, or see `pohmelfs status` for the disks that are full";
+    NoSpace = 1009, 28, "no space left on the servers (ENOSPC): remove files, unless `pohmelfs status` shows that disks have failed";
     /// EMLINK.
     TooManyLinks = 1010, 31, "too many links (EMLINK)";
     /// ENAMETOOLONG.

@@ -5,13 +5,15 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::audit::{Deed, Stamp};
+use super::audit::{Deed, Effect, Stamp};
 use super::{Cred, FileKind, InodeId, Name, RequestId, SessionId};
 
 /// A reader renews its mark this often.
 pub const RENEW_MS: u64 = 5 * 60_000;
 /// So a mark outlives its reader by at least an hour.
 pub const MARK_MS: u64 = 60 * 60_000 + RENEW_MS;
+/// The writer of an audit log reports its progress at least this often.
+pub const REPORT_MS: u64 = 60_000;
 /// The most files in one [`FeedUpdate::Closed`]: as many as a batch can write.
 pub const CLOSED_MAX: usize = super::OwnerUpdate::STEPS_MAX;
 
@@ -115,6 +117,8 @@ pub enum FeedUpdate {
     Pin(InodeId),
     /// Like `Mark`. While it lasts, all events get their actors.
     Audit(InodeId),
+    /// Tells the status how far an audit log has come.
+    Logged(Box<LogProgress>),
 }
 
 /// Asks for the changes below a marked directory.
@@ -146,6 +150,51 @@ pub enum FeedAnswer {
         next: Cursor,
         has_more: bool,
     },
+    /// Takes the place of `Audited` and `Forgotten` for an audit whose program knows format level 8.
+    AuditPage(AuditPage),
+}
+
+/// Entries of an audit with their effects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditPage {
+    /// Set if events may be missing. The entries then begin here, at the oldest event that the server has
+    /// after the reader's cursor.
+    pub gap: Option<Cursor>,
+    pub entries: Vec<(Audited, Vec<Effect>)>,
+    pub next: Cursor,
+    pub has_more: bool,
+    /// The position after the server's newest event, in whichever directory.
+    pub newest: Position,
+}
+
+impl AuditPage {
+    /// A page without entries, at `next`.
+    #[must_use]
+    pub const fn empty(next: Cursor) -> Self {
+        Self { gap: None, entries: Vec::new(), next, has_more: false, newest: (0, 0) }
+    }
+
+    /// True if the server has events after `cursor`.
+    #[must_use]
+    pub fn has_events_after(&self, cursor: Cursor) -> bool {
+        cursor.next < self.newest
+    }
+}
+
+/// How far an audit log has come.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogProgress {
+    /// The host and the path of its file.
+    pub name: String,
+    /// All lines before this cursor are durable.
+    pub cursor: Cursor,
+    /// True if its writer ends in good order.
+    pub is_stopped: bool,
+}
+
+impl LogProgress {
+    /// Enough for a host name and a usual path.
+    pub const NAME_LEN_MAX: usize = 512;
 }
 
 /// One entry of an audit.

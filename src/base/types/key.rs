@@ -46,7 +46,7 @@ impl FromStr for KeySerial {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let is_serial = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let number = u64::from_str_radix(text, 16).ok().filter(|_| is_serial);
+        let number = if is_serial { u64::from_str_radix(text, 16).ok() } else { None };
         number.map(Self).ok_or("the serial of a key has 16 hexadecimal digits")
     }
 }

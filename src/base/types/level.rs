@@ -13,7 +13,7 @@
 //!          groups move and are split; orders and policies of operators; leases, claims, delegations
 //!          and access times; signed tokens
 //! level 4  safeguards against the loss of acknowledged changes
-//! level 5  and later ones: what `docs/data-on-disk.md` lists for them
+//! level 5  and later ones: what `docs/internals/data-on-disk.md` lists for them
 //! ```
 //!
 //! Not here: versions of the protocol, which `wire/hello` agrees on for each connection.
@@ -110,6 +110,13 @@ impl Level {
     /// Buckets keep versions of their objects, and lock them.
     #[doc(hidden)]
     pub const VERSIONS: Self = Self(7);
+    /// From this level on, new versions and audit lines are dated by the leader's wall clock.
+    #[doc(hidden)]
+    pub const PRESENT_TIME: Self = Self(8);
+    /// From this level on, deleted versions pass through the trash, default retentions count calendar years,
+    /// access keys may be bound to keep locks, and a bucket with versions can change its owner.
+    #[doc(hidden)]
+    pub const VERSION_SAFEGUARDS: Self = Self(8);
     /// From this level on, small files may be packed, and the state has the rewriter's pending work.
     #[doc(hidden)]
     pub const PACKS: Self = Self(6);
@@ -127,6 +134,9 @@ impl Level {
     /// From this level on, the feed of changes can name their authors.
     #[doc(hidden)]
     pub const AUDIT: Self = Self(7);
+    /// From this level on, audits learn how orders end, and their logs report their progress.
+    #[doc(hidden)]
+    pub const AUDIT_OUTCOMES: Self = Self(8);
     /// Programs that know this level answer the probes of `pohmelfs bench`, at any level of their cluster.
     #[doc(hidden)]
     pub const PROBES: Self = Self(7);
@@ -136,6 +146,9 @@ impl Level {
     /// From this level on, a session may claim the locks of a file.
     #[doc(hidden)]
     pub const LOCK_CLAIMS: Self = Self(7);
+    /// From this level on, a session may retain locks that keep out only other sessions.
+    #[doc(hidden)]
+    pub const RETAINED_LOCKS: Self = Self(8);
     /// From this level on, a change of very many extents takes several commands.
     #[doc(hidden)]
     pub const LONG_EDITS: Self = Self(6);
@@ -155,8 +168,17 @@ impl Level {
     /// From this level on, the state has the shared settings, maintenance, and reserved ids.
     #[doc(hidden)]
     pub const MACHINES: Self = Self(6);
+    /// From this level on, a restore keeps the two sites of its dump if they fit the new voters.
+    #[doc(hidden)]
+    pub const RESTORED_SITES: Self = Self(8);
+    /// From this level on, a session may declare its kind.
+    #[doc(hidden)]
+    pub const SESSION_KINDS: Self = Self(8);
+    /// From this level on, all staged extents are counted, and the extents of snapshots can be rewritten.
+    #[doc(hidden)]
+    pub const OLD_EXTENTS: Self = Self(8);
     /// The newest level that this program knows.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
 }
 
 impl Default for Level {

@@ -5,7 +5,7 @@ use std::ops::Index;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Drain, NodeAddress, NodeId, Timestamp};
+use super::{Drain, Level, NodeAddress, NodeId, Timestamp};
 
 /// A configuration key of the metadata servers that holds for the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,4 +120,13 @@ pub enum MachineStep {
     Reserve { node: NodeId, address: NodeAddress },
     /// The maintenance of these servers ends at `until`, or now.
     Maintain { nodes: Vec<NodeId>, until: Option<Timestamp> },
+}
+
+impl MachineStep {
+    /// The format level that a program must know to apply this step. A new variant gets the newest level.
+    pub(crate) const fn level(&self) -> Level {
+        match self {
+            Self::Configure(_) | Self::Maintain { .. } | Self::Reserve { .. } => Level::MACHINES,
+        }
+    }
 }

@@ -9,11 +9,15 @@ mod attr;
 #[doc(hidden)]
 pub mod audit;
 mod block;
+#[doc(hidden)]
+pub mod calendar;
 mod capacity;
 mod claim;
 mod class;
 mod cluster;
 pub mod codec;
+#[doc(hidden)]
+pub mod compat;
 #[doc(hidden)]
 pub mod copies;
 mod cred;

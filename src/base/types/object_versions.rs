@@ -70,14 +70,14 @@ impl ObjectKey {
         if self.key.len() > KEY_LEN_MAX {
             return Err(FsError::NameTooLong);
         }
-        let name = |bytes: &[u8]| Name::new(bytes).ok().filter(|_| bytes != UPLOADS.as_bytes());
+        let name = |bytes: &[u8]| if bytes == UPLOADS.as_bytes() { None } else { Name::new(bytes).ok() };
         let parts = self.key.strip_suffix(b"/").unwrap_or(&self.key).split(|byte| *byte == b'/');
         parts.map(name).collect::<Option<_>>().ok_or(FsError::Invalid)
     }
 }
 
-/// Who may end a retention early.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Who may end a retention early. The stricter mode is the greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LockMode {
     /// An access key with the flag for that.
     Governance,
@@ -108,6 +108,15 @@ impl Period {
             Self::Years(years) => years.saturating_mul(365).saturating_add(years.div_ceil(4)),
         }
     }
+
+    /// Its length by the calendar, if it begins at `start`.
+    #[must_use]
+    pub fn days_from(self, start: Timestamp) -> u64 {
+        match self {
+            Self::Days(days) => days.into(),
+            Self::Years(years) => super::calendar::days_in_years(start, years),
+        }
+    }
 }
 
 /// What operators have decided about locks.
@@ -124,6 +133,8 @@ impl LockRules {
     pub const DEFAULT_DAYS: u32 = Period::Years(10).days();
     /// The longest limit or default retention, as in S3.
     pub const DAYS_MAX: u32 = Period::Years(100).days();
+    /// How far the clock of an S3 client may be from that of its gateway.
+    pub const SKEW_MS_MAX: u64 = 15 * 60_000;
 }
 
 /// The retention of new versions that ask for none.
@@ -131,6 +142,19 @@ impl LockRules {
 pub struct DefaultRetention {
     pub mode: LockMode,
     pub period: Period,
+}
+
+impl DefaultRetention {
+    /// True if it protects a version at least as well as `other`, on whichever day the version is made.
+    #[must_use]
+    pub fn covers(self, other: Self) -> bool {
+        let lasts = match (self.period, other.period) {
+            (Period::Years(years), Period::Years(others)) => years >= others,
+            (Period::Years(years), Period::Days(days)) => years.saturating_mul(365) >= days,
+            (Period::Days(days), period) => days >= period.days(),
+        };
+        lasts && self.mode >= other.mode
+    }
 }
 
 /// What protects a version.
@@ -265,6 +289,12 @@ pub enum Amendment {
     Mode(InodeId, u32),
     SetXattr(SetXattr),
     RemoveXattr(RemoveXattr),
+    /// chown
+    Owner {
+        inode: InodeId,
+        uid: u32,
+        gid: Option<u32>,
+    },
 }
 
 /// A change of one version's lock.
@@ -304,6 +334,8 @@ pub enum VersionsUpdate {
     /// Deletes a version in spite of its retention. The sender vouches that bytes of it are lost, and needs a
     /// server's key. A gateway never sends this. The outcome is `Deleted`.
     WriteOff(Delete),
+    /// As `ConfigureLock`, but the refusal is `WeakerDefault` unless the new default covers the old one.
+    StrengthenLock(InodeId, Option<DefaultRetention>),
 }
 
 /// What a [`VersionsUpdate`] has done. New variants go to the end.
@@ -351,6 +383,10 @@ pub enum Refusal {
     OverLimit(u32),
     #[error("a bucket with object lock must have versioning enabled")]
     LockNeedsVersioning,
+    #[error(
+        "this access key was made with --keep-locks, so it may not lower or remove the default retention"
+    )]
+    WeakerDefault,
 }
 
 /// The answer to a [`VersionsUpdate`].
@@ -372,6 +408,8 @@ pub enum VersionsQuery {
     Allowances,
     /// Whether the session is this key's, as an `Option<bool>` that is `None` unless it is open.
     Owns(KeySerial, SessionId),
+    /// The ids of the access keys that keep locks, as a `Vec<String>`.
+    LockKeepers,
 }
 
 /// The buckets with versions in a tree.
@@ -464,7 +502,10 @@ impl VersionListing {
     /// What follows a page of [`Self::all`].
     #[must_use]
     pub fn behind(page: &VersionPage) -> Option<Self> {
-        let last = page.entries.last().filter(|_| !page.end)?;
+        let last = page.entries.last()?;
+        if page.end {
+            return None;
+        }
         Some(Self { from: last.key.clone(), after: Some(last.version.as_ref()?.id), ..Self::all() })
     }
 }

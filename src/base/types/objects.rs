@@ -225,7 +225,7 @@ impl ListedKey {
     /// The key of the directory, if the entry is [`ListedKey::empty_prefix`].
     #[must_use]
     pub fn as_empty_prefix(&self) -> Option<&[u8]> {
-        self.key.strip_suffix(&[EMPTY_PREFIX]).filter(|_| self.attr.kind == FileKind::Dir)
+        if self.attr.kind == FileKind::Dir { self.key.strip_suffix(&[EMPTY_PREFIX]) } else { None }
     }
 }
 
@@ -280,6 +280,14 @@ impl fmt::Debug for AccessKey {
     }
 }
 
+/// An access key with all that restricts it.
+#[derive(Clone, Debug)]
+pub struct Credential {
+    pub key: AccessKey,
+    /// True if it may add protection to versions, but weaken none.
+    pub keeps_locks: bool,
+}
+
 /// A change of the access keys. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessKeyUpdate {
@@ -287,4 +295,6 @@ pub enum AccessKeyUpdate {
     Add(Box<AccessKey>),
     /// Removes the one with this name or id.
     Revoke(String),
+    /// Adds one that may write, but weaken no object lock. Older gateways take it for a read-only key.
+    AddKeepingLocks(Box<AccessKey>),
 }

@@ -1,7 +1,7 @@
 //! The text of an order in the audit log: a name, and arguments as `key=value`.
 //!
-//! Holds: names and keys are an interface (`docs/audit.md`), and no text has a secret.
-//! Not here: the orders that are no updates (`wire/order_text`).
+//! Holds: names and keys are an interface (`docs/reference/audit.md`), and no text has a secret.
+//! Not here: the orders that are no updates (`wire/request_properties`).
 
 use std::fmt::Display;
 
@@ -15,7 +15,7 @@ use super::snapshots::{NewSnapshot, SnapshotUpdate};
 use super::space::{Account, SpaceUpdate};
 
 /// An order without a name of its own still gets a line.
-pub(crate) const OTHER: &str = "other";
+const OTHER: &str = "other";
 
 /// The values of a list or an `Option` with commas between them, or `none`.
 pub(crate) fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
@@ -37,16 +37,8 @@ pub(crate) fn bounded(mut text: String) -> String {
 pub(crate) fn of_update(update: &Update) -> String {
     bounded(match update {
         Update::SetLabel(set) => format!("label_set label={}", quoted(&set.label)),
-        Update::AccessKey(AccessKeyUpdate::Add(key)) => {
-            let AccessKey { name, id, secret: _, uid, gid, path, bucket, read_only } = &**key;
-            let path = Vec::from_iter(path.iter().map(ToString::to_string)).join("/");
-            let (name, id, path) = (quoted(name), quoted(id), quoted(format!("/{path}")));
-            let bucket = list(bucket.as_ref().map(quoted));
-            format!(
-                "access_key_add name={name} id={id} uid={uid} gid={gid} read_only={read_only} \
-                 bucket={bucket} path={path}"
-            )
-        }
+        Update::AccessKey(AccessKeyUpdate::Add(key)) => of_new_key(key, ""),
+        Update::AccessKey(AccessKeyUpdate::AddKeepingLocks(key)) => of_new_key(key, " keep_locks=true"),
         Update::AccessKey(AccessKeyUpdate::Revoke(key)) => format!("access_key_revoke key={}", quoted(key)),
         Update::Session(update) => match &**update {
             SessionUpdate::Evict { session, barred_ms } => {
@@ -60,7 +52,8 @@ pub(crate) fn of_update(update: &Update) -> String {
                 Account::User(uid) => format!("uid={uid}"),
                 Account::Group(gid) => format!("gid={gid}"),
             };
-            let (bytes, inodes) = (list(limit.bytes), list(limit.inodes));
+            let bytes = list(limit.bytes);
+            let inodes = list(limit.inodes);
             format!("quota_set {account} bytes={bytes} inodes={inodes} force={force}")
         }
         Update::Space(SpaceUpdate::SetTrash { dir, keep_ms }) => {
@@ -74,7 +67,8 @@ pub(crate) fn of_update(update: &Update) -> String {
             VersionsUpdate::Seal(SealUpdate::End { dir, .. }) => format!("versioning_end inode={dir}"),
             VersionsUpdate::LimitCompliance(days) => format!("versioning_limit days={days}"),
             VersionsUpdate::WriteOff(lost) => {
-                let (bucket, key) = (lost.key.bucket, quoted(String::from_utf8_lossy(&lost.key.key)));
+                let bucket = lost.key.bucket;
+                let key = quoted(String::from_utf8_lossy(&lost.key.key));
                 format!("versioning_write_off inode={bucket} version={} key={key}", list(lost.version))
             }
             VersionsUpdate::AllowBypass(id) => format!("access_key_bypass id={}", quoted(id)),
@@ -82,6 +76,19 @@ pub(crate) fn of_update(update: &Update) -> String {
         },
         _ => OTHER.into(),
     })
+}
+
+fn of_new_key(key: &AccessKey, flags: &str) -> String {
+    let AccessKey { name, id, secret: _, uid, gid, path, bucket, read_only } = key;
+    let path = Vec::from_iter(path.iter().map(ToString::to_string)).join("/");
+    let name = quoted(name);
+    let id = quoted(id);
+    let path = quoted(format!("/{path}"));
+    let bucket = list(bucket.as_ref().map(quoted));
+    format!(
+        "access_key_add name={name} id={id} uid={uid} gid={gid} read_only={read_only}{flags} \
+         bucket={bucket} path={path}"
+    )
 }
 
 fn of_snapshot(update: &SnapshotUpdate) -> String {

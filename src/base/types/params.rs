@@ -183,7 +183,7 @@ impl Publish {
 
     /// The time that [`Publish::written`] has marked.
     pub(crate) fn written_at(&self) -> Option<Timestamp> {
-        self.mtime.filter(|_| self.grow_to == Some(0) && !self.extents.is_empty())
+        if self.grow_to == Some(0) && !self.extents.is_empty() { self.mtime } else { None }
     }
 }
 

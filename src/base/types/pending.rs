@@ -103,4 +103,8 @@ pub enum PendingStep {
     Rewind,
     /// Takes thinned blocks out of their queue, each unless its number of extents has changed again.
     Surveyed(Vec<(BlockId, u64)>),
+    /// Enters these extents, each named by its file and its end, into the index of staged extents.
+    ListStaged(Vec<(InodeId, u64)>),
+    /// The index of staged extents is complete below this key, or altogether.
+    Backfilled(Option<Vec<u8>>),
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{HeldLock, InodeId, Lock, LockKind, LockRange, RequestId, SessionId};
+use super::{HeldLock, InodeId, Lock, LockKind, LockRange, RequestId, SessionId, Unlock};
 
 /// An update that concerns sessions. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,23 @@ pub enum SessionUpdate {
     ClaimLocks(InodeId),
     /// Ends that claim, and enters the locks that are `held` now. `None`: those from its beginning.
     ReturnLocks { file: InodeId, held: Option<Vec<HeldLock>> },
+    /// Says what kind of client has the session. Until then its label decides.
+    DeclareKind(SessionKind),
+    /// Copies the locks that `unlock` would release to the owner of the same kind with the id `keeper`. The
+    /// copies keep out only other sessions, until that owner unlocks them.
+    RetainLocks { unlock: Unlock, keeper: u64 },
+}
+
+/// What the cluster may expect of the client of a session. Nobody verifies it. New variants go to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SessionKind {
+    /// A command, a gateway, or another program that uses the library.
+    Program,
+    /// A mount. The sealing of a bucket waits for its report of open files.
+    Mount,
+    /// A mount of release 0.1 or 0.2. It cannot confirm a flush, and may keep writes without a claim.
+    MountWithoutFlush,
 }
 
 /// A lost lock that programs on a mount have not given up yet. Nobody verifies it.
@@ -135,7 +152,9 @@ impl SessionUpdate {
                     && open.len() <= ClientInfo::FILES_MAX
             }
             Self::Forget(sessions) => sessions.len() <= Resume::EARLIER_MAX,
-            Self::Evict { .. } | Self::ClaimLocks(_) => true,
+            Self::Evict { .. } | Self::ClaimLocks(_) | Self::RetainLocks { .. } | Self::DeclareKind(_) => {
+                true
+            }
             Self::ReturnLocks { held, .. } => {
                 held.as_ref().is_none_or(|held| held.len() <= Self::CLAIMED_LOCKS_MAX)
             }

@@ -51,7 +51,7 @@ impl BlockRef {
     /// The erasure code of this block; none if it has replicas, or is itself a shard.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
-        self.group.class().code().filter(|_| self.id.shard_number().is_none())
+        if self.id.shard_number().is_none() { self.group.class().code() } else { None }
     }
 
     /// The number of bytes that each stayer of the block's group stores for this block.
@@ -82,7 +82,8 @@ impl BlockRef {
     /// length of each part.
     #[doc(hidden)]
     pub fn cut(self, offset: u32, len: u32) -> impl Iterator<Item = (u32, u32)> {
-        let (piece_len, end) = (self.piece_len(), offset + len);
+        let piece_len = self.piece_len();
+        let end = offset + len;
         (offset / piece_len..end.div_ceil(piece_len)).map(move |number| {
             let start = offset.max(number * piece_len);
             (start, end.min((number + 1) * piece_len) - start)

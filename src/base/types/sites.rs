@@ -36,12 +36,12 @@ impl Site {
 
 /// Where a server stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Place {
+pub enum ServerPlace {
     In(Site),
     TieBreaker,
 }
 
-impl Place {
+impl ServerPlace {
     #[must_use]
     pub const fn site(self) -> Option<Site> {
         if let Self::In(site) = self { Some(site) } else { None }
@@ -65,7 +65,7 @@ pub enum SiteState {
 pub struct SitePlan {
     pub names: [DomainLabel; 2],
     /// Metadata and data servers, which need not have started yet.
-    pub places: BTreeMap<NodeId, Place>,
+    pub places: BTreeMap<NodeId, ServerPlace>,
     pub preferred: Option<Site>,
 }
 
@@ -74,7 +74,7 @@ pub struct SitePlan {
 pub struct Sites {
     pub names: [DomainLabel; 2],
     /// Metadata and data servers, also those that have not started yet or have left.
-    pub places: BTreeMap<NodeId, Place>,
+    pub places: BTreeMap<NodeId, ServerPlace>,
     /// The site that goes on if only the link breaks.
     pub preferred: Option<Site>,
     pub state: SiteState,
@@ -118,7 +118,7 @@ impl Sites {
     }
 
     #[must_use]
-    pub fn place(&self, node: NodeId) -> Option<Place> {
+    pub fn place(&self, node: NodeId) -> Option<ServerPlace> {
         self.places.get(&node).copied()
     }
 
@@ -129,7 +129,7 @@ impl Sites {
 
     #[must_use]
     pub fn is_tie_breaker(&self, node: NodeId) -> bool {
-        self.place(node) == Some(Place::TieBreaker)
+        self.place(node) == Some(ServerPlace::TieBreaker)
     }
 
     /// The sites that must have a write before it is acknowledged.
@@ -198,13 +198,18 @@ impl Sites {
     /// its host, or by the first server of its machine. `None` in a third place, and beside the tie-breaker.
     pub fn site_for(&self, spec: &NodeSpec, beside: impl Iterator<Item = NodeId>) -> Option<Site> {
         let places = BTreeSet::from_iter(beside.filter_map(|node| self.place(node)));
-        let of_host = places.first().copied().filter(|_| places.len() == 1);
-        if of_host == Some(Place::TieBreaker) {
+        let of_host = if places.len() == 1 { places.first().copied() } else { None };
+        if of_host == Some(ServerPlace::TieBreaker) {
             return None;
         }
         let first = NodeId(spec.node.0 % ServerKind::FAST_STEP);
-        let of_first = self.place(first).filter(|_| self.configured.get(&first) == Some(&spec.domain));
-        self.place(spec.node).or(self.named(&spec.domain.0).map(Place::In)).or(of_host).or(of_first)?.site()
+        let of_first =
+            if self.configured.get(&first) == Some(&spec.domain) { self.place(first) } else { None };
+        self.place(spec.node)
+            .or(self.named(&spec.domain.0).map(ServerPlace::In))
+            .or(of_host)
+            .or(of_first)?
+            .site()
     }
 }
 
@@ -216,7 +221,7 @@ pub enum SiteOrder {
     /// Gives new servers their place, before they join.
     Place {
         nodes: Vec<NodeId>,
-        place: Place,
+        place: ServerPlace,
     },
     Prefer(Option<Site>),
     /// Converts back.

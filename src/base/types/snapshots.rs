@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{InodeId, Name, SessionId, Timestamp};
+use super::{BlockRef, InodeId, Name, SessionId, SwapPiece, Timestamp};
 
 /// A directory and all below it, as it was at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,8 +93,8 @@ impl Snapshot {
     #[must_use]
     pub fn last_backups(newest_first: &[Self]) -> BTreeMap<InodeId, Timestamp> {
         let oldest_first = || newest_first.iter().rev();
-        let (all, received) =
-            (oldest_first().filter(|one| one.is_backup), oldest_first().filter(|one| one.is_received()));
+        let all = oldest_first().filter(|one| one.is_backup);
+        let received = oldest_first().filter(|one| one.is_received());
         let mut last = BTreeMap::new();
         for one in all.chain(received) {
             let time = last.entry(one.dir).or_default();
@@ -232,9 +232,11 @@ impl SnapshotUpdate {
     pub(super) const fn weight(&self) -> usize {
         match self {
             Self::Create(new) | Self::BeginRebuild(new) | Self::FinishRebuild(new) => {
-                let (mut len, mut rest) = (new.name.len(), new.silent.as_slice());
+                let mut len = new.name.len();
+                let mut rest = new.silent.as_slice();
                 while let [label, others @ ..] = rest {
-                    (len, rest) = (len + 1 + label.len(), others);
+                    len = len + 1 + label.len();
+                    rest = others;
                 }
                 len
             }
@@ -258,6 +260,20 @@ pub enum SnapshotStep {
     Sweep,
     /// Takes the snapshot that was `due`, and removes those that the period no longer keeps.
     Take { new: Box<NewSnapshot>, period_secs: u32, due: Timestamp, next: Timestamp },
+    /// Enters these old extents into the index of staged extents.
+    ListStaged(Vec<OldPlace>),
+    /// Lets old extents refer to `block`. Each piece is a whole extent, and comes with its era.
+    Swap { block: BlockRef, pieces: Vec<(u32, SwapPiece)> },
+}
+
+/// Names an extent that only snapshots have.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldPlace {
+    pub file: InodeId,
+    pub era: u32,
+    /// The first byte of the file after the extent.
+    pub end: u64,
 }
 
 /// Which snapshots to list.
@@ -300,7 +316,7 @@ pub struct Flush {
 }
 
 impl Flush {
-    /// The label of a mount begins so if the mount can confirm a flush. Older mounts lack the second word.
+    /// The label of a mount begins so. Below format level 8, the cluster knows a mount only by that.
     pub const MOUNT: &str = "mount at ";
     /// Most entries of [`Snapshot::silent`].
     pub const SILENT_MAX: usize = 16;

@@ -224,7 +224,10 @@ impl Level {
     fn write_run(&mut self, next: &mut Encoder<'_>) -> Result<(), ScratchError> {
         let length = |len: usize| u32::try_from(len).map(u32::to_be_bytes).map_err(|_| damaged());
         let start = self.runs.last().map_or(0, |last| last.end);
-        let (mut end, mut chunk, mut entry, mut has_more) = (start, Vec::new(), Vec::new(), true);
+        let mut end = start;
+        let mut chunk = Vec::new();
+        let mut entry = Vec::new();
+        let mut has_more = true;
         while has_more {
             has_more = next(&mut entry)?;
             if has_more {

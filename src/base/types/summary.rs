@@ -116,7 +116,9 @@ mod tests {
         let stored = BTreeSet::from_iter(blocks.iter().flat_map(|id| [*id, id.shard(0), id.shard(3)]));
         for after in blocks.iter().copied().map(Some).chain([None]) {
             for &last in blocks.iter().filter(|last| after < Some(**last)) {
-                let (range, mut at, mut met) = (IdRange { after, last }, after, Vec::new());
+                let range = IdRange { after, last };
+                let mut at = after;
+                let mut met = Vec::new();
                 while let Some(&id) = stored.iter().find(|id| Some(**id) > at) {
                     met.extend(range.contains(id).then_some(id));
                     at = if range.contains(id) { Some(id) } else { range.skip(id) };

@@ -32,7 +32,7 @@ impl StoragePolicy {
     #[must_use]
     pub fn fast_class(self, cluster: Layout) -> Option<StorageClass> {
         let is_fast = matches!(self.tier, Some(TierRule::Fast { .. }));
-        StorageClass::fast(self.policy.layout(cluster).replica_count).filter(|_| is_fast)
+        if is_fast { StorageClass::fast(self.policy.layout(cluster).replica_count) } else { None }
     }
 
     /// The age at which files leave the fast tier.

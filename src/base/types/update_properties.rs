@@ -9,7 +9,7 @@
 
 use super::feed::FeedUpdate;
 use super::object_versions::{Amendment, Delete, LockChange, VersionsUpdate};
-use super::objects::{AccessKey, Body, KEY_LEN_MAX, Note, ObjectUpdate, Put};
+use super::objects::{AccessKey, AccessKeyUpdate, Body, KEY_LEN_MAX, Note, ObjectUpdate, Put};
 use super::seals::SealUpdate;
 use super::sessions::SessionUpdate;
 use super::snapshots::SnapshotUpdate;
@@ -186,11 +186,15 @@ impl Update {
             },
             Self::Object(update) => return of_object(update),
             Self::Versions(update) => return of_versions(update),
+            Self::AccessKey(AccessKeyUpdate::AddKeepingLocks(_)) => {
+                (8, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX))
+            }
             Self::AccessKey(_) => (4, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX)),
             Self::Session(update) => return of_session(update),
             Self::Feed(FeedUpdate::Mark(dir)) => (5, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
             Self::Feed(FeedUpdate::Pin(dir)) => (6, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
             Self::Feed(FeedUpdate::Audit(dir)) => (7, Stays, Admin, Sent, reads(*dir, Use::Read), Plain(0)),
+            Self::Feed(FeedUpdate::Logged(log)) => (8, Stays, Admin, Sent, NOTHING, Plain(log.name.len())),
             Self::Feed(FeedUpdate::Closed(files)) => {
                 (5, Stays, Read, Sent, NOTHING, Plain(size_of_val(files.as_slice())))
             }
@@ -235,7 +239,7 @@ impl Update {
     pub(crate) fn written_file(&self) -> Option<InodeId> {
         let only_asks =
             matches!(self, Self::ClaimRanges(_, RangeClaim::Check { .. } | RangeClaim::CheckRanges { .. }));
-        self.subject().filter(|_| self.writes() && !only_asks)
+        if self.writes() && !only_asks { self.subject() } else { None }
     }
 
     /// True if the update begins a claim on a file that exists.
@@ -314,9 +318,11 @@ const fn of_session(update: &SessionUpdate) -> Description<'_> {
     let (need, reach) = match update {
         // The root makes the answer pass the guard, which adds the tokens for the replies in it.
         SessionUpdate::Resume(_) => (Need::Read, reads(ROOT_INODE, Use::Walk(&[]))),
-        SessionUpdate::Forget(_) | SessionUpdate::Fences(_) | SessionUpdate::ReturnLocks { .. } => {
-            (Need::Read, NOTHING)
-        }
+        SessionUpdate::Forget(_)
+        | SessionUpdate::Fences(_)
+        | SessionUpdate::DeclareKind(_)
+        | SessionUpdate::RetainLocks { .. }
+        | SessionUpdate::ReturnLocks { .. } => (Need::Read, NOTHING),
         // A claim is no stronger than the locks that the key was allowed to take.
         SessionUpdate::ClaimLocks(file) => (Need::Read, Reach { locked: Some(*file), ..NOTHING }),
         SessionUpdate::Evict { .. } => (Need::Admin, NOTHING),
@@ -326,6 +332,8 @@ const fn of_session(update: &SessionUpdate) -> Description<'_> {
         SessionUpdate::Resume(_) | SessionUpdate::Forget(_) | SessionUpdate::Evict { .. } => Level::LAPSES,
         SessionUpdate::Fences(_) => Level::FENCES,
         SessionUpdate::ClaimLocks(_) | SessionUpdate::ReturnLocks { .. } => Level::LOCK_CLAIMS,
+        SessionUpdate::RetainLocks { .. } => Level::RETAINED_LOCKS,
+        SessionUpdate::DeclareKind(_) => Level::SESSION_KINDS,
     };
     Description { level, space: Space::Stays, need, delivery: Delivery::Sent, reach, payload }
 }
@@ -376,6 +384,7 @@ const fn of_object(update: &ObjectUpdate) -> Description<'_> {
     Description { level, space, need: Need::WholeWrite, delivery: Delivery::Sent, reach, payload }
 }
 
+/// `WholeWrite` here also needs an admin's key (`meta/rights/locks`). `Admin` would make a change an order.
 const fn of_versions(update: &VersionsUpdate) -> Description<'_> {
     use Need::WholeWrite;
     use Payload::Plain;
@@ -405,7 +414,7 @@ const fn of_versions(update: &VersionsUpdate) -> Description<'_> {
             let (space, reach, len) = match amendment {
                 Amendment::Note(inode, _, bytes) => (Grows, changes(*inode), bytes.len()),
                 Amendment::Clear(name, _) => (Stays, removes(name), 0),
-                Amendment::Mode(inode, _) => (Stays, changes(*inode), 0),
+                Amendment::Mode(inode, _) | Amendment::Owner { inode, .. } => (Stays, changes(*inode), 0),
                 Amendment::SetXattr(set) => (Grows, changes(set.inode), set.name.len() + set.value.len()),
                 Amendment::RemoveXattr(old) => (Stays, changes(old.inode), old.name.len()),
             };
@@ -418,9 +427,14 @@ const fn of_versions(update: &VersionsUpdate) -> Description<'_> {
         }
         VersionsUpdate::LimitCompliance(_) => (Stays, Need::Admin, NOTHING, Plain(0)),
         VersionsUpdate::AllowBypass(id) => (Stays, Need::Admin, NOTHING, Plain(id.len())),
-        VersionsUpdate::ConfigureLock(dir, _) => (Stays, WholeWrite, reads(*dir, Use::Checked), Plain(0)),
+        VersionsUpdate::ConfigureLock(dir, _) | VersionsUpdate::StrengthenLock(dir, _) => {
+            (Stays, WholeWrite, reads(*dir, Use::Checked), Plain(0))
+        }
     };
-    Description { level: Level::VERSIONS, space, need, delivery: Delivery::Sent, reach, payload }
+    let is_later =
+        matches!(update, VersionsUpdate::StrengthenLock(..) | VersionsUpdate::Amend(Amendment::Owner { .. }));
+    let level = if is_later { Level::VERSION_SAFEGUARDS } else { Level::VERSIONS };
+    Description { level, space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const fn has_settled(put: &Put) -> bool {
@@ -522,7 +536,11 @@ impl<'u> Payload<'u> {
             }
             Self::Sessions(SessionUpdate::Fences(fences)) => 256 * fences.len(),
             Self::Sessions(
-                SessionUpdate::Forget(_) | SessionUpdate::Evict { .. } | SessionUpdate::ClaimLocks(_),
+                SessionUpdate::Forget(_)
+                | SessionUpdate::Evict { .. }
+                | SessionUpdate::ClaimLocks(_)
+                | SessionUpdate::RetainLocks { .. }
+                | SessionUpdate::DeclareKind(_),
             ) => 128,
             Self::Sessions(SessionUpdate::ReturnLocks { held, .. }) => 64 * held.as_ref().map_or(0, Vec::len),
         }

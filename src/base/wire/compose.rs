@@ -21,7 +21,7 @@ pub struct Composition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Destination {
     pub group: GroupId,
-    /// The stayers of the group, in their order.
+    /// The stayers of the group, in their order. Replicas may go to a write quorum only.
     pub keepers: Vec<NodeId>,
     /// The block frees more than it takes, so it may use a part of each keeper's reserve.
     pub may_borrow: bool,
@@ -72,7 +72,9 @@ impl Composition {
         let Destination { group, keepers, .. } = &self.destination;
         (1..=BLOCK_LEN_MAX).contains(&self.len)
             && self.id.shard_number().is_none()
-            && group.class().width().map_or(!keepers.is_empty(), |width| keepers.len() == usize::from(width))
+            && !keepers.is_empty()
+            && (group.class().code().is_none()
+                || group.class().width().map(usize::from) == Some(keepers.len()))
             && fit(&self.inline, payload_len)
             && self.spans.iter().all(is_readable)
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::types::{BlockId, ClusterId, Level, NodeAddress, NodeId, RetryClass, codec};
 
-use super::VersionRange;
+use super::{VersionRange, compat};
 
 /// Whether a request that failed may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -23,19 +23,21 @@ pub enum Applied {
     Maybe,
 }
 
-/// True if the `reason` of a refusal says that the request is of a later release than the server. Released
-/// servers tell that only by the text of their `CodecError`.
-pub(super) fn is_unknown_request(reason: &str) -> bool {
-    reason.starts_with("cannot decode")
-}
-
 fn refusal(reason: &str) -> String {
-    if is_unknown_request(reason) {
+    if compat::is_unknown_request(reason) {
         "the server does not know this request: upgrade the servers".into()
     } else {
         format!(
             "the request was refused ({reason}): the caller made a mistake, or caller and server differ in version"
         )
+    }
+}
+
+/// The errors that describe the state of a cluster need no number beside their sentence.
+fn other_text(code: u16, text: &str) -> String {
+    match code {
+        TWO_CLUSTERS | SITE_UNAVAILABLE | UNBALANCED => text.to_owned(),
+        _ => format!("error {code}: {text}"),
     }
 }
 
@@ -186,7 +188,7 @@ pub enum RpcError {
         reason: String,
     },
     /// An error without a variant of its own.
-    #[error("error {code}: {text}")]
+    #[error("{}", other_text(*.code, .text))]
     Other {
         /// Its code.
         code: u16,
@@ -205,6 +207,8 @@ const WRONG_SERVICE: u16 = 2013;
 const BAD_KEY: u16 = 2014;
 /// The code of [`RpcError::barred`].
 const BARRED: u16 = 2018;
+/// The code of [`RpcError::two_clusters`].
+const TWO_CLUSTERS: u16 = 2020;
 /// The code of [`RpcError::site_unavailable`].
 const SITE_UNAVAILABLE: u16 = 3005;
 /// The code of [`RpcError::unbalanced`].
@@ -224,6 +228,13 @@ impl RpcError {
     #[must_use]
     pub const fn is_wrong_service(&self) -> bool {
         self.code() == WRONG_SERVICE
+    }
+
+    /// The error of a caller whose addresses lead to different clusters.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn two_clusters(text: String) -> Self {
+        Self::Other { code: TWO_CLUSTERS, text, retry: RetryClass::Never, applied: Applied::No }
     }
 
     /// The error for an evicted client that gets no new session yet.
@@ -254,7 +265,7 @@ impl RpcError {
         self.code() == SITE_UNAVAILABLE
     }
 
-    /// The error for a change of the voters that a cluster with two sites does not allow.
+    /// The error for a change of the voters that two sites or locked versions do not allow.
     #[doc(hidden)]
     #[must_use]
     pub const fn unbalanced(text: String) -> Self {
@@ -278,6 +289,34 @@ impl RpcError {
     #[must_use]
     pub const fn is_bad_key(&self) -> bool {
         self.code() == BAD_KEY
+    }
+
+    /// True if the server's program is older than the request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unknown_request(&self) -> bool {
+        matches!(self, Self::Refused { reason } if compat::is_unknown_request(reason))
+    }
+
+    /// The refusal of a server that cannot send its state to a peer, because its level has no checkpoints.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_checkpoints() -> Self {
+        Self::Refused { reason: compat::NO_CHECKPOINTS.into() }
+    }
+
+    /// True for the refusal that [`Self::without_checkpoints`] makes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_without_checkpoints(&self) -> bool {
+        matches!(self, Self::Refused { reason } if compat::is_without_checkpoints(reason))
+    }
+
+    /// True if the server is not ready because its cluster is being restored.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_restoring(&self) -> bool {
+        matches!(self, Self::NotReady { reason } if compat::is_restoring(reason))
     }
 
     /// Error code on the wire and in JSON: 2xxx exchange, 3xxx metadata server, 4xxx data server.
@@ -490,7 +529,6 @@ pub(crate) mod tests {
     fn a_request_that_cannot_be_decoded_asks_for_an_upgrade() {
         let reason = codec::decode::<Applied>(&[9]).unwrap_err().to_string();
         assert!(RpcError::Refused { reason }.to_string().ends_with("upgrade the servers"));
-        assert!(!is_unknown_request("more than 4096 claims"));
     }
 
     /// If a peer of a newer version answers with an error that this version does not have, the caller still

@@ -244,7 +244,8 @@ impl Header {
             return Err(FrameError::Flags(flags.0));
         }
         let (meta_max, payload_max) = limit(kind);
-        let (meta_max, payload_max) = (meta_max.min(META_LEN_MAX), payload_max.min(PAYLOAD_LEN_MAX));
+        let meta_max = meta_max.min(META_LEN_MAX);
+        let payload_max = payload_max.min(PAYLOAD_LEN_MAX);
         if header.meta_len > meta_max {
             return Err(FrameError::MetaTooLong { kind, len: header.meta_len, max: meta_max });
         }
@@ -383,7 +384,8 @@ mod tests {
     use super::*;
 
     fn sample() -> (Header, &'static [u8], &'static [u8]) {
-        let (meta, payload) = (&b"meta"[..], &b"payload"[..]);
+        let meta = &b"meta"[..];
+        let payload = &b"payload"[..];
         let mut header =
             Header::over(1, 0x300, Flags::REQUEST, 0x0102_0304_0506_0708, meta, payload).unwrap();
         header.deadline_ms = 1500;
@@ -532,7 +534,9 @@ mod tests {
         ) {
             let header = Header::over(1, kind, Flags::RESPONSE, id, &meta, &payload).unwrap();
             let bytes = bytes_of(&header, &meta, &payload);
-            let (mut decoder, mut buffer, mut found) = (Decoder::new(widest), BytesMut::new(), Vec::new());
+            let mut decoder = Decoder::new(widest);
+            let mut buffer = BytesMut::new();
+            let mut found = Vec::new();
             for piece in bytes.chunks(cut) {
                 buffer.extend_from_slice(piece);
                 while let Some(frame) = decoder.next(&mut buffer).unwrap() {

@@ -115,7 +115,8 @@ impl Hello {
     /// A hello of this build, without a cluster or node id.
     #[must_use]
     pub fn new(role: Role, name: impl Into<String>) -> Self {
-        let (versions, program) = (VersionRange::OURS, Program::this());
+        let versions = VersionRange::OURS;
+        let program = Program::this();
         Self { role, versions, cluster: None, node: None, name: name.into(), program }
     }
 

@@ -245,16 +245,25 @@ pub enum MetaRequest {
     Sites(super::sites::SitesRequest),
     /// An encoded `Update` or `Change`, with its origin. A gateway may state only the `via`.
     #[doc(hidden)]
-    Attributed(std::sync::Arc<crate::types::audit::Origin>, bytes::Bytes),
+    Attributed(std::sync::Arc<crate::types::audit::AuditOrigin>, bytes::Bytes),
     /// Like `Feed`, with actors and deeds.
     #[doc(hidden)]
     Audit(crate::types::feed::FeedQuery),
     /// A server has received this order during an audit.
     #[doc(hidden)]
-    NoteOrder(std::sync::Arc<crate::types::audit::Origin>, String),
+    NoteOrder(std::sync::Arc<crate::types::audit::AuditOrigin>, String),
     /// Measure something on the server that is asked.
     #[doc(hidden)]
     Probe(super::probe::Probe),
+    /// As `Troubles`, with codes: a list of `health::Finding` in JSON.
+    #[doc(hidden)]
+    Findings { node: NodeId, json: String },
+    /// The order of a `NoteOrder` has ended.
+    #[doc(hidden)]
+    NoteOutcome(std::sync::Arc<crate::types::audit::AuditOrigin>, String, crate::types::audit::OrderOutcome),
+    /// A dump is about to be restored: an empty server may found a cluster without its former voters.
+    #[doc(hidden)]
+    ExpectRestore,
 }
 
 impl MetaRequest {

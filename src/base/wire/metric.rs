@@ -39,6 +39,7 @@ metrics! {
     INFO = "pohmelfs_info", Gauge, "Always 1; labels: version, role, node, name, cluster.";
     READY = "pohmelfs_ready", Gauge, "1 if the server can do its work now, else 0.";
     TROUBLES = "pohmelfs_troubles", Gauge, "Number of problems of a running server; /status names them.";
+    FINDINGS = "pohmelfs_findings", Gauge, "Number of troubles and notes of this server, for the codes that it has now; labels: code, severity.";
     UPTIME = "pohmelfs_uptime_seconds", Gauge, "Seconds since the server started.";
     RESIDENT = "pohmelfs_resident_bytes", Gauge, "Resident memory of the process.";
     WORKER_ERRORS = "pohmelfs_worker_errors_total", Counter, "Errors of a background task; label: worker.";
@@ -67,8 +68,11 @@ metrics! {
     META_LEASE_FILL = "pohmelfs_meta_lease_fill_ratio", Gauge,
         "On the leader: part of the table of leases that is in use. From 1 on, clients lose their oldest leases.";
     META_INODES = "pohmelfs_meta_inodes", Gauge, "Inodes in the namespace.";
+    META_STAGED = "pohmelfs_meta_staged_bytes", Gauge, "Bytes of inline writes, in files and snapshots, that wait in the metadata for a block.";
     META_EPOCH = "pohmelfs_meta_map_epoch", Gauge, "Epoch of the cluster map.";
     META_SCANNED = "pohmelfs_meta_scanned_blocks_total", Counter, "Block records that this server has read so that data servers can compare their blocks with the metadata.";
+    META_AUDIT_UNREAD = "pohmelfs_meta_audit_unread_bytes", Gauge, "Memory of the events that the slowest audit log has not stored. At 64 MiB, it loses events.";
+    META_AUDIT_LAG = "pohmelfs_meta_audit_lag_seconds", Gauge, "Age of the oldest event that an audit log has not stored.";
     DATA_TOTAL = "pohmelfs_data_directory_total_bytes", Gauge, "Size of a directory's filesystem; label: directory.";
     DATA_FREE = "pohmelfs_data_directory_free_bytes", Gauge, "Bytes that new blocks may still take; label: directory.";
     DATA_DIRECTORY_OK = "pohmelfs_data_directory_ok", Gauge, "1 if a directory works, else 0; label: directory.";
@@ -86,6 +90,7 @@ metrics! {
     DATA_COMPARED = "pohmelfs_data_compared", Gauge, "1 if this data server has compared all its blocks with the metadata since it was last down, else 0.";
     CLUSTER_HEALTH = "pohmelfs_cluster_health", Gauge, "0: ok, 1: degraded, 2: down.";
     CLUSTER_REASONS = "pohmelfs_cluster_health_reasons", Gauge, "Number of reasons for which the health is not ok; label: health.";
+    CLUSTER_FINDINGS = "pohmelfs_cluster_findings", Gauge, "Number of health reasons and notes, for every code; labels: code, severity.";
     CLUSTER_HAS_LEADER = "pohmelfs_cluster_has_leader", Gauge, "1 if a majority runs and has a leader, else 0.";
     CLUSTER_VOTERS = "pohmelfs_cluster_voters", Gauge, "Metadata servers that count in majorities.";
     CLUSTER_SPARE_VOTERS = "pohmelfs_cluster_spare_voters", Gauge, "Voters that may still fail; below 0 there is no majority.";

@@ -6,6 +6,7 @@
 #[doc(hidden)]
 pub mod background;
 pub mod claims;
+mod compat;
 #[doc(hidden)]
 pub mod compose;
 mod data;
@@ -14,6 +15,8 @@ pub mod disks;
 pub mod dump;
 mod error;
 pub mod frame;
+#[doc(hidden)]
+pub mod health;
 mod hello;
 #[doc(hidden)]
 pub mod history;
@@ -33,6 +36,8 @@ pub mod recovery;
 pub mod relay;
 #[doc(hidden)]
 pub mod renewal;
+#[doc(hidden)]
+pub mod request_properties;
 pub mod rights;
 #[doc(hidden)]
 pub mod sites;

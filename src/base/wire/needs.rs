@@ -1,20 +1,19 @@
-//! Role-based access control: which role the caller's key needs for each kind of request.
+//! Role-based access control: holds the caller's key against what a request needs.
 //!
 //! `meta/rights/guard` and `data/guard` apply the rule before anything else. Holds: no wildcard match arm
-//! allows a request, so a new kind of request needs a decision here, and a row in `docs/security.md`.
+//! allows a request, so a confined key may send a new kind of request only after a decision here.
 //! Not here: which files a confined key may use (`types/uses`, `namespace/confined_keys`), and the need of
-//! each update (`types/update_properties`).
+//! each request and update (`request_properties`, `types/update_properties`).
 
 use super::background::BackgroundRequest;
 use super::claims::{ClaimsRequest, Peek};
-use super::message::{ChangeRequest, DataRequest, MetaRequest, Topic};
+use super::message::{ChangeRequest, MetaRequest};
 use super::owners::OwnerRequest;
-use super::rights::{Denial, RightsRequest};
-use super::sites::SitesRequest;
+use super::request_properties::Sessions;
+use super::rights::Denial;
 use super::{Role, RpcError};
 pub use crate::types::Need;
-use crate::types::object_versions::VersionsQuery;
-use crate::types::{Access, InodeId, KeyInfo, KeyRole, Query, ROOT_INODE, SessionId, Update, Use};
+use crate::types::{InodeId, KeyInfo, KeyRole, ROOT_INODE, SessionId, Update, Use};
 
 impl Need {
     /// Checks that `key` meets the need.
@@ -42,15 +41,6 @@ impl Need {
         }
     }
 
-    /// The same need, but with the added condition that the key is not confined.
-    const fn whole(self) -> Self {
-        match self {
-            Self::Read => Self::WholeRead,
-            Self::Write => Self::WholeWrite,
-            Self::WholeRead | Self::WholeWrite | Self::Admin | Self::Server => self,
-        }
-    }
-
     /// What a caller needs in order to name this role in its hello.
     #[must_use]
     pub const fn of_role(role: Role) -> Self {
@@ -63,73 +53,7 @@ impl Need {
     /// What a request to a metadata server needs.
     #[must_use]
     pub fn of_meta(request: &MetaRequest) -> Self {
-        match request {
-            MetaRequest::Update(request) => Self::of_update(&request.update),
-            MetaRequest::Query { query, .. } => Self::of_query(query),
-            MetaRequest::Space { query, .. } if query.uses().is_some() => Self::Read,
-            MetaRequest::Space { .. } | MetaRequest::Page(_) => Self::WholeRead,
-            MetaRequest::KeepAlive(_)
-            | MetaRequest::Renew(_)
-            | MetaRequest::Status
-            | MetaRequest::Accepted
-            | MetaRequest::FilesFree
-            | MetaRequest::Policy(_)
-            | MetaRequest::TieredPolicy(_)
-            | MetaRequest::Background(BackgroundRequest::Packing)
-            | MetaRequest::Peek(_)
-            | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
-            | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
-            MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
-            MetaRequest::Past { .. } | MetaRequest::Feed(_) | MetaRequest::FeedOfUsers(_) => Self::Read,
-            MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::MakeRoom => Self::Write,
-            MetaRequest::Sites(request) => request.need(),
-            MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
-            MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
-            // The reply contains records, which may show files that a confined key must not see. So the key
-            // must not be confined.
-            MetaRequest::Change(change) => Self::of_update(&change.update.update).whole(),
-            MetaRequest::Records(_)
-            | MetaRequest::Watch { .. }
-            | MetaRequest::Lease(_)
-            | MetaRequest::Show(
-                Topic::Activity | Topic::History | Topic::Files { .. } | Topic::Usage { .. },
-            ) => Self::WholeRead,
-            MetaRequest::Background(BackgroundRequest::Summaries { .. } | BackgroundRequest::IsRateAuto) => {
-                Self::Server
-            }
-            MetaRequest::Background(BackgroundRequest::SetRateAuto | BackgroundRequest::SetPacking(_)) => {
-                Self::Admin
-            }
-            MetaRequest::Attributed(..) | MetaRequest::Audit(_) => Self::Admin,
-            MetaRequest::Check
-            | MetaRequest::Progress
-            | MetaRequest::Probe(_)
-            | MetaRequest::Blocks { .. }
-            | MetaRequest::Fates { .. }
-            | MetaRequest::Members(_)
-            | MetaRequest::Machines(_)
-            | MetaRequest::Dump(_)
-            | MetaRequest::Backup(_)
-            | MetaRequest::Restore(_)
-            | MetaRequest::Order(_)
-            | MetaRequest::SetTier(_)
-            | MetaRequest::Rights(RightsRequest::Revoke(_) | RightsRequest::Replace(_)) => Self::Admin,
-            MetaRequest::Register { .. }
-            | MetaRequest::RegisterFast { .. }
-            | MetaRequest::Heartbeat(_)
-            | MetaRequest::ReclaimList { .. }
-            | MetaRequest::Reclaimed { .. }
-            | MetaRequest::Grace { .. }
-            | MetaRequest::Replaced { .. }
-            | MetaRequest::Configured { .. }
-            | MetaRequest::Troubles { .. }
-            | MetaRequest::Report(_)
-            | MetaRequest::Homes { .. }
-            | MetaRequest::History(_)
-            | MetaRequest::Level
-            | MetaRequest::NoteOrder(..)
-            | MetaRequest::Rights(RightsRequest::Signing) => Self::Server,
-        }
+        request.describe().need
     }
 
     /// What a request about leases or delegations needs of a tenant's key, in place of [`Need::of_meta`]. The
@@ -160,136 +84,19 @@ impl Need {
     pub fn of_update(update: &Update) -> Self {
         update.describe().need
     }
-
-    /// What a query needs.
-    #[must_use]
-    pub const fn of_query(query: &Query) -> Self {
-        match query {
-            Query::Access { access, .. } if access.0 & Access::WRITE.0 != 0 => Self::Write,
-            Query::Ahead { .. } => Self::WholeRead,
-            Query::Versions(_, query) if matches!(**query, VersionsQuery::Buckets(_)) => Self::Read,
-            Query::Object(..) | Query::Versions(..) => Self::WholeRead,
-            // The secrets would still open the files after the caller's key is revoked.
-            Query::AccessKeys => Self::Admin,
-            Query::Lookup { .. }
-            | Query::Walk { .. }
-            | Query::GetAttr { .. }
-            | Query::Access { .. }
-            | Query::ReadLink { .. }
-            | Query::ReadDir { .. }
-            | Query::GetXattr { .. }
-            | Query::ListXattr { .. }
-            | Query::Extents { .. }
-            | Query::StatFs
-            | Query::Map { .. }
-            | Query::Parent { .. }
-            | Query::TestLock { .. }
-            | Query::LockWaits { .. }
-            | Query::Steps { .. }
-            | Query::List { .. }
-            | Query::Cuts { .. }
-            | Query::Seal { .. }
-            | Query::Permissions { .. }
-            | Query::Here { .. } => Self::Read,
-        }
-    }
-
-    /// What a request to a data server needs.
-    #[must_use]
-    pub const fn of_data(request: &DataRequest) -> Self {
-        match request {
-            DataRequest::Get { .. } | DataRequest::Status | DataRequest::Ping => Self::Read,
-            DataRequest::Put { .. }
-            | DataRequest::PutChunk { .. }
-            | DataRequest::Assemble { .. }
-            | DataRequest::Relay(_) => Self::Write,
-            DataRequest::GetChunk { .. }
-            | DataRequest::Compose(_)
-            | DataRequest::PutComposed { .. }
-            | DataRequest::Import { .. }
-            | DataRequest::RebuildShard { .. } => Self::Server,
-            DataRequest::Stat { .. }
-            | DataRequest::Verify { .. }
-            | DataRequest::List { .. }
-            | DataRequest::AcceptState
-            | DataRequest::Probe(_)
-            | DataRequest::Disk { .. }
-            | DataRequest::Directory { .. } => Self::Admin,
-        }
-    }
 }
 
 /// The sessions in whose name a request acts. A client's key must have opened each of them.
 #[must_use]
 pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
-    match request {
-        MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
-            if matches!(request.update, Update::OpenSession(_)) { Vec::new() } else { vec![request.session] }
-        }
-        MetaRequest::Abandon(blocks) => {
+    match request.describe().sessions {
+        Sessions::Nobody => Vec::new(),
+        Sessions::One(session) => vec![session],
+        Sessions::OfBlocks(blocks) => {
             let runs = blocks.chunk_by(|a, b| a.block.session == b.block.session);
             runs.map(|run| run[0].block.session).collect()
         }
-        MetaRequest::Sites(SitesRequest::Waive(own) | SitesRequest::Return(own)) => vec![own.session],
-        MetaRequest::KeepAlive(keep_alive) => vec![keep_alive.session],
-        MetaRequest::Renew(renewal) => vec![renewal.keep_alive.session],
-        MetaRequest::Lease(lease) => Vec::from_iter((lease.session != SessionId(0)).then_some(lease.session)),
-        MetaRequest::Claims(ClaimsRequest::Watch(session))
-        | MetaRequest::Owner(OwnerRequest::Records { session, .. })
-        | MetaRequest::Rights(RightsRequest::Tokens(session)) => vec![*session],
-        MetaRequest::Claims(ClaimsRequest::End(claims)) => claims.iter().map(|claim| claim.session).collect(),
-        MetaRequest::Peek(Peek::Tell(question, _)) => vec![question.session],
-        MetaRequest::Query { .. }
-        | MetaRequest::Claims(ClaimsRequest::Recall(_))
-        | MetaRequest::Peek(Peek::Ask(_) | Peek::Yielded(_))
-        | MetaRequest::Owner(OwnerRequest::WritesBack)
-        | MetaRequest::Rights(_)
-        | MetaRequest::Records(_)
-        | MetaRequest::Watch { .. }
-        | MetaRequest::Status
-        | MetaRequest::Accepted
-        | MetaRequest::FilesFree
-        | MetaRequest::MakeRoom
-        | MetaRequest::Policy(_)
-        | MetaRequest::TieredPolicy(_)
-        | MetaRequest::Show(_)
-        | MetaRequest::Past { .. }
-        | MetaRequest::Feed(_)
-        | MetaRequest::FeedOfUsers(_)
-        | MetaRequest::Attributed(..)
-        | MetaRequest::Audit(_)
-        | MetaRequest::NoteOrder(..)
-        | MetaRequest::Flush(_)
-        | MetaRequest::FlushBelow(..)
-        | MetaRequest::Space { .. }
-        | MetaRequest::Page(_)
-        | MetaRequest::Check
-        | MetaRequest::Progress
-        | MetaRequest::Probe(_)
-        | MetaRequest::Blocks { .. }
-        | MetaRequest::Fates { .. }
-        | MetaRequest::Members(_)
-        | MetaRequest::Machines(_)
-        | MetaRequest::Dump(_)
-        | MetaRequest::Backup(_)
-        | MetaRequest::Restore(_)
-        | MetaRequest::Order(_)
-        | MetaRequest::SetTier(_)
-        | MetaRequest::Register { .. }
-        | MetaRequest::RegisterFast { .. }
-        | MetaRequest::Heartbeat(_)
-        | MetaRequest::ReclaimList { .. }
-        | MetaRequest::Reclaimed { .. }
-        | MetaRequest::Grace { .. }
-        | MetaRequest::Replaced { .. }
-        | MetaRequest::Configured { .. }
-        | MetaRequest::Troubles { .. }
-        | MetaRequest::Report(_)
-        | MetaRequest::History(_)
-        | MetaRequest::Level
-        | MetaRequest::Background(_)
-        | MetaRequest::Sites(_)
-        | MetaRequest::Homes { .. } => Vec::new(),
+        Sessions::OfClaims(claims) => claims.iter().map(|claim| claim.session).collect(),
     }
 }
 

@@ -17,7 +17,7 @@ pub struct KeepAlive {
 
 /// A question about many orphans, or its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Survey {
+pub struct OrphanSurvey {
     /// Drawn by each leader, so that it takes no answer to a question of another one.
     pub leader: u64,
     /// The question covers the orphans that the leader has found up to this round.
@@ -26,7 +26,7 @@ pub struct Survey {
     pub ranges: Vec<(InodeId, InodeId)>,
 }
 
-impl Survey {
+impl OrphanSurvey {
     /// Most ranges of a survey. They take about as many bytes as the rest of a keep-alive.
     pub const RANGES_MAX: usize = 32;
 }
@@ -36,7 +36,7 @@ impl Survey {
 pub struct Renewal {
     pub keep_alive: KeepAlive,
     /// The answer to the survey of an earlier reply.
-    pub answer: Option<Survey>,
+    pub answer: Option<OrphanSurvey>,
     /// An orphan that the client has opened, perhaps after it has denied its range.
     pub opened: Option<InodeId>,
 }
@@ -47,7 +47,7 @@ pub struct Renewed {
     /// Orphans that the client answers for at once, one by one.
     pub ask: Vec<InodeId>,
     /// The client answers this with its next keep-alive, whenever that is due.
-    pub survey: Option<Survey>,
+    pub survey: Option<OrphanSurvey>,
     /// True if the orphan in `opened` is being freed.
     pub is_too_late: bool,
     pub epoch: Epoch,

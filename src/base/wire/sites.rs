@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::types::sites::{Site, SiteOrder, SitePlan, Sites, Waiver};
-use crate::types::{ClusterMap, Epoch, FilesOrder, Need, NodeId, SessionId};
+use crate::types::{ClusterMap, Epoch, FilesOrder, NodeId, SessionId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SitesRequest {
@@ -22,17 +22,6 @@ pub enum SitesRequest {
     SetWithExceptions(SitePlan),
     /// The order for a policy with one replica, from an operator who accepts the same.
     Exception(FilesOrder),
-}
-
-impl SitesRequest {
-    /// A conversion gives a waiver to the sessions of read-only keys too.
-    pub(super) const fn need(&self) -> Need {
-        match self {
-            Self::Map { .. } | Self::View | Self::Return(_) => Need::Read,
-            Self::Waive(_) => Need::Write,
-            Self::Order(_) | Self::SetWithExceptions(_) | Self::Exception(_) => Need::Admin,
-        }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,12 +10,16 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use self::states::{MemberRole, RaftState};
 use super::message::{Kept, Trouble};
 use super::traffic::Traffic;
 use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
 #[doc(hidden)]
 pub mod clients;
+#[doc(hidden)]
+pub mod compat;
+mod findings;
 #[doc(hidden)]
 pub mod holdings;
 mod jobs;
@@ -26,7 +30,11 @@ mod reports;
 pub mod sites;
 mod source;
 mod space;
+#[doc(hidden)]
+pub mod states;
 
+#[doc(hidden)]
+pub use findings::ServerReport;
 pub use jobs::{UpkeepStatus, WorkStatus, WorkerStatus};
 pub use key::KeyStatus;
 pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, percent_encode};
@@ -37,6 +45,7 @@ pub use source::{StatusError, StatusSource, report_in, report_reply};
 #[doc(hidden)]
 pub use space::Disks;
 pub use space::{SpaceStatus, TierStatus};
+pub use states::state_word;
 
 /// The role of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -120,7 +129,7 @@ pub struct TroubleStatus {
 }
 
 impl TroubleStatus {
-    /// The first words of the one trouble that makes a cluster `down`: newer files are missing.
+    /// The first words by which releases up to 0.6 know the one trouble that makes a cluster `down`.
     #[doc(hidden)]
     pub const WENT_BACK: &str = "the metadata went back to an older state";
 
@@ -543,13 +552,15 @@ impl MetaNodeStatus {
     /// True if it counts in majorities.
     #[must_use]
     pub fn is_voter(&self) -> bool {
-        matches!(self.role.as_str(), "voter" | "leaving")
+        matches!(self.role(), Some(MemberRole::Voter | MemberRole::Leaving))
     }
 
     /// True if it can vote now. A server with a new disk answers, but has no vote until it has caught up.
     #[must_use]
     pub fn may_vote(&self) -> bool {
-        self.reachable && self.is_voter() && !matches!(self.raft_state.as_str(), "joining" | "blank")
+        self.reachable
+            && self.is_voter()
+            && !matches!(self.raft_state(), Some(RaftState::Joining | RaftState::Blank))
     }
 }
 
@@ -606,7 +617,7 @@ impl DataNodeStatus {
     /// True if its heartbeats arrive.
     #[must_use]
     pub fn answers(&self) -> bool {
-        matches!(self.state.as_str(), "up" | "draining")
+        matches!(self.state(), Some(NodeState::Up | NodeState::Draining))
     }
 }
 
@@ -638,18 +649,6 @@ pub struct Totals {
     pub inode_count: u64,
     /// Live sessions.
     pub session_count: u64,
-}
-
-/// The word for the state of a data server in JSON.
-#[must_use]
-pub const fn state_word(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Up => "up",
-        NodeState::Suspect => "suspect",
-        NodeState::Down => "down",
-        NodeState::Draining => "draining",
-        NodeState::Removed => "removed",
-    }
 }
 
 /// A cluster id for JSON; `None` if it is unknown (0).

@@ -36,7 +36,8 @@ impl RequestKind {
     pub const ALL: [Self; 4] = [Self::Query, Self::Update, Self::Read, Self::Write];
 
     /// The kind of an encoded request in a frame of kind `frame`; `None` for requests that are not counted.
-    /// Only the first byte is read, which is the position of the variant in its enum (`docs/protocol.md`).
+    /// Only the first byte is read, which is the position of the variant in its enum
+    /// (`docs/internals/protocol.md`).
     #[must_use]
     pub const fn of(frame: u16, request: &[u8]) -> Option<Self> {
         match (frame, request) {
@@ -114,7 +115,8 @@ impl RequestTally {
             if count > 0 && rank <= count {
                 return Some(lower + u64::try_from(u128::from(upper - lower) * rank / count).ok()?);
             }
-            (rank, lower) = (rank - count, upper);
+            rank -= count;
+            lower = upper;
         }
         (rank > 0).then_some(lower)
     }

@@ -20,7 +20,8 @@ pub(super) const INCOMPLETE: u8 = 3;
 
 /// Shows `progress` while `work` runs.
 pub(super) async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
-    let (bytes, inodes) = (progress::bytes(None), progress::things(None, "inodes"));
+    let bytes = progress::bytes(None);
+    let inodes = progress::things(None, "inodes");
     let mut work = Box::pin(work);
     loop {
         if let Ok(done) = runtime::timeout(Duration::from_millis(200), &mut work).await {
@@ -40,11 +41,7 @@ pub(in super::super) fn doubt(snapshot: &Snapshot) -> Option<String> {
 
 /// Warns if the directory at `path` has histories of S3 objects, which no copy carries.
 pub(super) async fn warn_of_versions(client: &Client, dir: InodeId, path: &Path) -> Result<(), ClientError> {
-    let found = match client.versioned_buckets(dir).await {
-        // What a snapshot has may be a single file, or be gone or out of the caller's reach by now.
-        Err(error) if error.fs().is_some() || error.is_about_key() => return Ok(()),
-        found => found?,
-    };
+    let found = client.uncopied_histories(dir).await?;
     if let Some(subject) = keepers_of_versions(&found, path) {
         text::complain(&format!(
             "{subject} versions of S3 objects, but the copy has only the current versions, and no locks"
@@ -67,7 +64,10 @@ fn keepers_of_versions(found: &VersionedBuckets, top: &Path) -> Option<String> {
 
 /// The exit code for a copy. Warns if the copy lacks files.
 pub(super) fn outcome(copy: &Origin) -> ExitCode {
-    let (true, Ok(list)) = (copy.is_incomplete(), copy.list_name()) else { return ExitCode::SUCCESS };
+    if !copy.is_incomplete() {
+        return ExitCode::SUCCESS;
+    }
+    let Ok(list) = copy.list_name() else { return ExitCode::SUCCESS };
     text::complain(&format!("{} lacks files that could not be read: its file {list} names them", copy.name));
     INCOMPLETE.into()
 }
@@ -89,7 +89,8 @@ pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> 
     warn_of_left_out(progress);
     let totals = progress.totals();
     let Some(mut json) = json else {
-        let (words, size) = (text::shown(words.as_bytes()), text::size(totals.bytes, false));
+        let words = text::shown(words.as_bytes());
+        let size = text::size(totals.bytes, false);
         return format!("{words}: {} inodes, {size}\n", totals.inodes);
     };
     for (key, count) in [("inodes", totals.inodes), ("bytes", totals.bytes), ("left_out", totals.left_out)] {

@@ -84,7 +84,8 @@ async fn receive(
         // The last stream that has arrived is given again, which checks that the target is unchanged.
         let passed = arrived_count(client, files, target).await.saturating_sub(1);
         for file in &files[passed..] {
-            let (mut input, progress) = (open(file).await?, Progress::default());
+            let mut input = open(file).await?;
+            let progress = Progress::default();
             let work = Box::pin(client.receive_snapshot(&mut input, target, if_changed, &progress));
             let name = &newest.insert(showing(&progress, work).await.map_err(|e| about(file, e))?).name;
             done(args.json.then(|| json!({ "snapshot": name })), &format!("received {name}"), &progress)?;
@@ -115,12 +116,14 @@ async fn arrived_count(client: &Client, files: &[PathBuf], target: &Path) -> usi
 async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
     let mut headers = Vec::new();
     for file in files {
-        let (mut input, progress) = (open(file).await?, Progress::default());
+        let mut input = open(file).await?;
+        let progress = Progress::default();
         let header =
             showing(&progress, backup::verify(&mut input, &progress)).await.map_err(|e| about(file, e))?;
         headers.push(header.clone());
-        let (name, taken, base) =
-            (header.snapshot.name, header.snapshot.at, header.base.map(|base| base.name));
+        let name = header.snapshot.name;
+        let taken = header.snapshot.at;
+        let base = header.base.map(|base| base.name);
         let json =
             json.then(|| json!({ "snapshot": name, "taken": text::local(taken).to_rfc3339(), "base": base }));
         let kind = base.map_or("full".into(), |base| format!("since {base}"));
@@ -136,7 +139,8 @@ async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
 }
 
 async fn unpack(files: &[PathBuf], target: &Path, args: &ReceiveArgs) -> Result<ExitCode, Failure> {
-    let (progress, mut damage) = (Progress::default(), None);
+    let progress = Progress::default();
+    let mut damage = None;
     let mut unpacker = Unpacker::new(target, &progress).map_err(|e| about(target, e))?;
     for file in files {
         (unpacker, damage) =

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use super::super::connect::connect;
+use super::super::connect::{RateLimit, connect};
 use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, Global, text};
 use super::common::{done, showing, summary, warn_of_versions};
@@ -37,6 +37,8 @@ pub(in super::super) struct SendArgs {
     /// Resume an interrupted stream. `pohmelfs receive --token` prints the token
     #[arg(long, value_name = "TOKEN", conflicts_with = "to")]
     resume: Option<Position>,
+    #[command(flatten)]
+    rate: RateLimit,
     /// Print the summary as JSON; without --to, on standard error
     #[arg(long)]
     json: bool,
@@ -49,6 +51,7 @@ pub(in super::super) async fn run(global: &Global, args: &SendArgs) -> Result<Ex
         ));
     }
     let client = connect(global, ClientOptions::default()).await?;
+    args.rate.apply(&client);
     let sent = Box::pin(send(&client, args)).await;
     client.close().await;
     sent
@@ -67,14 +70,16 @@ async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
         io::ErrorKind::BrokenPipe => Failure::new("the receiver went away before the end of the stream"),
         _ => Failure::new(error),
     })?;
-    let (snapshot, since) = (job.snapshot.snapshot(), job.since.as_ref().map(SnapshotPart::snapshot));
+    let snapshot = job.snapshot.snapshot();
+    let since = job.since.as_ref().map(SnapshotPart::snapshot);
     // A part is no backup of the snapshot's directory.
     if job.snapshot.is_whole()
         && let Err(error) = client.mark_snapshot_sent(snapshot, since).await
     {
         text::complain(&format!("the stream is whole, but the cluster has not noted this backup: {error}"));
     }
-    let (name, base) = (&snapshot.name, since.map(|since| &since.name));
+    let name = &snapshot.name;
+    let base = since.map(|since| &since.name);
     let json = args.json.then(|| json!({ "snapshot": name, "base": base, "resumed": is_resumed }));
     let words = format!("sent {}{name}", if is_resumed { "the rest of " } else { "" });
     if args.to.is_some() {

@@ -48,7 +48,8 @@ pub(in super::super) async fn diff(client: &Client, args: &DiffArgs) -> Result<E
             Change::Renamed(from) => ('R', "renamed", Some(from.as_os_str().as_bytes())),
             _ => ('M', "modified", None),
         };
-        let (path, is_dir) = (one.path.as_os_str().as_bytes(), one.kind == FileKind::Dir);
+        let path = one.path.as_os_str().as_bytes();
+        let is_dir = one.kind == FileKind::Dir;
         if args.json {
             let mut line = json!({ "change": word, "directory": is_dir });
             text::put_path(&mut line, path);
@@ -82,7 +83,8 @@ pub(in super::super) struct RollbackArgs {
 }
 
 pub(in super::super) async fn rollback(client: &Client, args: &RollbackArgs) -> Result<ExitCode, Failure> {
-    let (to, progress) = (args.to.find_part(client).await?, Progress::default());
+    let to = args.to.find_part(client).await?;
+    let progress = Progress::default();
     match client.stat(&args.to.dir).await {
         _ if !to.is_whole() => {}
         Ok(dir) if dir.inode == to.inode() => {}

@@ -22,7 +22,7 @@ const SECONDS_MIN: f64 = 0.3;
 
 /// The utilization of one resource during a load.
 #[derive(Debug, Serialize)]
-pub(super) struct Usage {
+pub(super) struct Utilization {
     kind: &'static str,
     what: String,
     share: f64,
@@ -72,7 +72,7 @@ pub(super) fn usage(
     [before, after]: [&BTreeMap<String, Counters>; 2],
     own: [u64; 2],
     seconds: f64,
-) -> Vec<Usage> {
+) -> Vec<Utilization> {
     if seconds < SECONDS_MIN {
         return Vec::new();
     }
@@ -80,7 +80,8 @@ pub(super) fn usage(
         let worked = new.iter().filter_map(|(id, ms)| Some((*id, ms.checked_sub(*old.get(id)?)?)));
         worked.map(|(id, ms)| (id, (ms as f64 / 1000.0 / seconds).min(1.0))).collect()
     };
-    let (mut found, mut moved) = (BTreeMap::new(), BTreeMap::from([(HERE, own)]));
+    let mut found = BTreeMap::new();
+    let mut moved = BTreeMap::from([(HERE, own)]);
     for (name, new) in after {
         let Some(old) = before.get(name) else { continue };
         let all = shares(&old.busy.processors, &new.busy.processors);
@@ -112,15 +113,15 @@ pub(super) fn usage(
     }
     let mut usage: Vec<_> = found
         .into_iter()
-        .filter_map(|((kind, what), share)| Some(Usage { kind, what, share: share? }))
+        .filter_map(|((kind, what), share)| Some(Utilization { kind, what, share: share? }))
         .collect();
     usage.sort_by(|a, b| b.share.total_cmp(&a.share));
     usage
 }
 
 /// The bound in a word, and the evidence.
-pub(super) fn judge(usage: &[Usage], waits: Option<Waits>, median_ms: f64) -> (&'static str, String) {
-    let told = |used: &Usage| format!("{} at {:.0} %", used.what, used.share * 100.0);
+pub(super) fn judge(usage: &[Utilization], waits: Option<Waits>, median_ms: f64) -> (&'static str, String) {
+    let told = |used: &Utilization| format!("{} at {:.0} %", used.what, used.share * 100.0);
     let mut saturated = usage.iter().filter(|used| used.share >= SATURATED);
     if let Some(used) = saturated.clone().find(|used| used.kind != "disk") {
         return (used.kind, told(used));
@@ -129,8 +130,11 @@ pub(super) fn judge(usage: &[Usage], waits: Option<Waits>, median_ms: f64) -> (&
         Some(used) => format!("the busiest that was measured: {}", told(used)),
         None => "no utilization is known: try a larger --seconds or --size".to_owned(),
     };
-    if let Some(waits) = waits.filter(|_| median_ms > 0.0) {
-        let (network, flush) = (waits.network as f64 / 1000.0, waits.flush as f64 / 1000.0);
+    if let Some(waits) = waits
+        && median_ms > 0.0
+    {
+        let network = waits.network as f64 / 1000.0;
+        let flush = waits.flush as f64 / 1000.0;
         let parts = format!("of {median_ms:.2} ms, round trips explain {network:.2} and flushes {flush:.2}");
         if (MOST..REFUTED).contains(&((network + flush) / median_ms)) {
             return (if flush > network { "flush" } else { "round trip" }, parts);
@@ -145,20 +149,22 @@ pub(super) fn judge(usage: &[Usage], waits: Option<Waits>, median_ms: f64) -> (&
 
 #[cfg(test)]
 mod tests {
-    use super::super::hardware::{Disk, Link};
+    use super::super::hardware::{Disk, MeasuredLink};
     use super::*;
     use crate::types::NodeId;
     use crate::wire::probe::{Flushes, LinkSpeed};
 
     /// The leader `a` has a fast disk, `b` has a slow one, and `c` is far away.
     fn cluster() -> (Hardware, ClusterStatus) {
-        let (mut hardware, mut meta) = (Hardware::default(), Vec::new());
+        let mut hardware = Hardware::default();
+        let mut meta = Vec::new();
         for (id, from, to, round_trip_micros, median_micros) in
             [(1, HERE, "a", 100, 50), (2, "a", "b", 200, 4000), (3, "a", "c", 9000, 50)]
         {
-            let (node, flushes) = (NodeId(id), Flushes { median_micros, ..Flushes::default() });
+            let node = NodeId(id);
+            let flushes = Flushes { median_micros, ..Flushes::default() };
             let speed = LinkSpeed { round_trip_micros, send_rate: 1000, receive_rate: 5000 };
-            hardware.links.push(Link { from: from.into(), to: to.into(), speed });
+            hardware.links.push(MeasuredLink { from: from.into(), to: to.into(), speed });
             hardware.disks.push(Disk {
                 member: Member::Meta(node),
                 server: to.into(),

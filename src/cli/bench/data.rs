@@ -9,10 +9,10 @@ use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::super::progress::{self, Counted};
+use super::super::progress::{self, ProgressIo};
 use super::super::text::{self, print};
 use super::super::{Failure, Global};
-use super::samples::{Line, Samples};
+use super::samples::{ResultLine, Samples};
 use crate::client::{Client, ClientError, PutOptions};
 use crate::config::units;
 use crate::runtime;
@@ -38,7 +38,7 @@ pub(super) struct DataArgs {
 #[derive(Debug, Serialize)]
 struct DataLine {
     #[serde(flatten)]
-    line: Line,
+    line: ResultLine,
     bytes: u64,
     bytes_per_second: f64,
 }
@@ -70,7 +70,7 @@ async fn measure(client: &Client, dir: &str, args: &DataArgs) -> Result<Vec<Data
     let put = files.iter().enumerate().map(|(i, path)| async move {
         let from = runtime::now();
         client
-            .put(Counted(Noise::new(i as u64, args.size), bar.clone()), path, PutOptions::default())
+            .put(ProgressIo(Noise::new(i as u64, args.size), bar.clone()), path, PutOptions::default())
             .await?;
         Ok::<_, ClientError>(runtime::now() - from)
     });
@@ -81,7 +81,7 @@ async fn measure(client: &Client, dir: &str, args: &DataArgs) -> Result<Vec<Data
     let begin = runtime::now();
     let get = files.iter().map(|path| async move {
         let from = runtime::now();
-        client.get(path, Counted(Nowhere, bar.clone())).await?;
+        client.get(path, ProgressIo(Nowhere, bar.clone())).await?;
         Ok::<_, ClientError>(runtime::now() - from)
     });
     let mut gets = Samples::default();

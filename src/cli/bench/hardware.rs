@@ -9,10 +9,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::Serialize;
 
+use crate::cli::compat;
 use crate::client::Client;
 use crate::net::Key;
 use crate::net::probe::{self, Target};
-use crate::types::{ClusterMap, Level, NodeState};
+use crate::types::{ClusterMap, NodeState};
 use crate::wire::message::{DataReply, DataRequest};
 use crate::wire::probe::{Busy, Flushes, LinkSpeed, Member, Probe, Probed};
 use crate::wire::status::{DataCounters, ServerStatus};
@@ -28,7 +29,7 @@ const COUNTERS_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default, Serialize)]
 pub(super) struct Hardware {
     pub(super) disks: Vec<Disk>,
-    pub(super) links: Vec<Link>,
+    pub(super) links: Vec<MeasuredLink>,
     /// What was not measured, and why.
     pub(super) notes: BTreeSet<String>,
     /// The servers that answer probes.
@@ -47,7 +48,7 @@ pub(super) struct Disk {
 }
 
 #[derive(Serialize)]
-pub(super) struct Link {
+pub(super) struct MeasuredLink {
     pub(super) from: String,
     pub(super) to: String,
     #[serde(flatten)]
@@ -90,8 +91,8 @@ impl Hardware {
 
     async fn add_server(&mut self, name: &str, target: Target) -> Result<(), String> {
         target.channel.settle().await;
-        if target.channel.peer_program().is_some_and(|program| program.levels.last < Level::PROBES) {
-            return Err("its release is older than 0.6: upgrade it".into());
+        if let Some(why) = compat::why_no_probes(&target.channel) {
+            return Err(why);
         }
         let Probed::Disks(disks) = target.ask(Probe::Disks).await.map_err(|e| e.to_string())? else {
             return Err("unexpected answer".into());
@@ -119,9 +120,10 @@ impl Hardware {
                 answers.push((host_of(from), from.ask(Probe::Link(to.member)).await));
             }
             for (from, answer) in answers {
-                let (from, to) = (from.to_owned(), host_of(to).to_owned());
+                let from = from.to_owned();
+                let to = host_of(to).to_owned();
                 match answer {
-                    Ok(Probed::Link(speed)) => self.links.push(Link { from, to, speed }),
+                    Ok(Probed::Link(speed)) => self.links.push(MeasuredLink { from, to, speed }),
                     Ok(_) => self.notes.extend([format!("the link from {from} to {to}: unexpected answer")]),
                     Err(why) => self.notes.extend([format!("the link from {from} to {to}: {why}")]),
                 }

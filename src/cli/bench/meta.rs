@@ -14,7 +14,7 @@ use futures::stream::{self, TryStreamExt as _};
 
 use super::super::text::{self, print};
 use super::super::{Failure, Global};
-use super::samples::{Line, Samples};
+use super::samples::{ResultLine, Samples};
 use crate::cli::progress;
 use crate::client::{Client, ClientError};
 use crate::runtime::{self, Instant};
@@ -92,7 +92,7 @@ pub(super) async fn run(global: &Global, args: &MetaArgs) -> Result<(), Failure>
     show(&lines?, args.json)
 }
 
-async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<Line>, ClientError> {
+async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<ResultLine>, ClientError> {
     let time = args.seconds;
     let trees = if args.no_lookups { Vec::new() } else { make_names(clients, dir, args).await? };
     let rest = if trees.is_empty() { Duration::ZERO } else { REST };
@@ -228,7 +228,9 @@ pub(super) async fn repeat<T, F>(time: Duration, call: impl Fn(u64) -> F) -> Res
 where
     F: Future<Output = Result<T, ClientError>>,
 {
-    let (window, mut samples, mut number) = (Window::of(time), Samples::default(), 0);
+    let window = Window::of(time);
+    let mut samples = Samples::default();
+    let mut number = 0;
     loop {
         let from = runtime::now();
         if from >= window.end {
@@ -249,7 +251,7 @@ fn name(caller: usize, number: u64) -> Name {
         .unwrap_or_else(|e| unreachable!("a generated name is invalid: {e}"))
 }
 
-fn show(lines: &[Line], json: bool) -> Result<(), Failure> {
+fn show(lines: &[ResultLine], json: bool) -> Result<(), Failure> {
     if json {
         return print(&(serde_json::to_string_pretty(lines).map_err(Failure::new)? + "\n"));
     }

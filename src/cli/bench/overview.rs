@@ -10,11 +10,11 @@ use futures::future::{LocalBoxFuture, try_join_all};
 use serde::Serialize;
 
 use super::super::{Failure, Global, progress, status, text};
-use super::bounds::{self, Usage, Waits};
+use super::bounds::{self, Utilization, Waits};
 use super::data::{self, Noise, Nowhere};
-use super::hardware::{Disk, Hardware, Link};
+use super::hardware::{Disk, Hardware, MeasuredLink};
 use super::meta;
-use super::samples::{Line, Samples};
+use super::samples::{ResultLine, Samples};
 use crate::client::{Client, ClientError, OpenOptions, PutOptions};
 use crate::runtime;
 use crate::wire::status::ClusterStatus;
@@ -50,11 +50,11 @@ struct Report {
 #[derive(Serialize)]
 struct Row {
     #[serde(flatten)]
-    line: Line,
+    line: ResultLine,
     bytes_per_second: Option<f64>,
     bound: &'static str,
     evidence: String,
-    usage: Vec<Usage>,
+    usage: Vec<Utilization>,
 }
 
 pub(super) async fn run(global: &Global, args: &OverviewArgs) -> Result<(), Failure> {
@@ -73,8 +73,8 @@ pub(super) async fn run(global: &Global, args: &OverviewArgs) -> Result<(), Fail
     let map = client.map();
     let hardware =
         progress::waiting("disks and links", Box::pin(Hardware::measure(&map, key.as_ref()))).await;
-    let (report, time) =
-        (Report { hardware, rows: Vec::new() }, args.seconds.unwrap_or(Duration::from_secs(3)));
+    let report = Report { hardware, rows: Vec::new() };
+    let time = args.seconds.unwrap_or(Duration::from_secs(3));
     let mut run = Run { client: client.clone(), status, time, report };
     let outcome = Box::pin(super::in_own_directory(&client, parent, async |dir| {
         Box::pin(run.large_file(&dir, args.size)).await?;
@@ -104,8 +104,10 @@ enum Shape {
 
 impl Run {
     async fn large_file(&mut self, dir: &str, size: Option<u64>) -> Result<(), ClientError> {
-        let (client, path) = (&self.client.clone(), &format!("{dir}/large"));
-        let (inode, mut totals) = (client.stat(dir).await?.inode, client.statfs().await?);
+        let client = &self.client.clone();
+        let path = &format!("{dir}/large");
+        let inode = client.stat(dir).await?.inode;
+        let mut totals = client.statfs().await?;
         client.narrow_to_quotas(inode, &mut totals, &mut None).await?;
         let room = totals.free / 10;
         let size = size.unwrap_or(room.clamp(1 << 20, 1 << 30));
@@ -128,7 +130,9 @@ impl Run {
     }
 
     async fn synced_writes(&mut self, dir: &str) -> Result<(), ClientError> {
-        let (client, time, page) = (&self.client.clone(), self.time, &Bytes::from(vec![1_u8; SMALL_LEN]));
+        let client = &self.client.clone();
+        let time = self.time;
+        let page = &Bytes::from(vec![1_u8; SMALL_LEN]);
         let table = client.open(format!("{dir}/table"), OpenOptions::writing()).await?;
         table.mark_as_scratch();
         let file = &table;
@@ -164,7 +168,8 @@ impl Run {
 
     async fn names(&mut self, dir: &str) -> Result<(), ClientError> {
         self.client.pause_caching(Duration::MAX);
-        let (clients, time) = ([self.client.clone()], self.time);
+        let clients = [self.client.clone()];
+        let time = self.time;
         let servers = self.status.meta.iter().filter(|server| server.reachable);
         let waits = Waits::nearest(&self.report.hardware, servers.map(|server| server.address.as_str()));
         for callers in [1, 64] {
@@ -197,7 +202,8 @@ impl Run {
         let before = hardware.counters(&self.client).await;
         let began = runtime::now();
         let samples = progress::waiting(what, load).await?;
-        let (took, between) = (began.elapsed(), asked.elapsed());
+        let took = began.elapsed();
+        let between = asked.elapsed();
         let after = hardware.counters(&self.client).await;
         let (line, waits, moved) = match shape {
             Shape::Calls(callers, waits) => (samples.line(what, callers, self.time), waits, None),
@@ -213,7 +219,8 @@ impl Run {
 }
 
 async fn once<T>(call: impl Future<Output = Result<T, ClientError>>) -> Result<Samples, ClientError> {
-    let (from, mut samples) = (runtime::now(), Samples::default());
+    let from = runtime::now();
+    let mut samples = Samples::default();
     call.await?;
     samples.push(from.elapsed());
     Ok(samples)
@@ -229,7 +236,7 @@ fn show(report: &Report, json: bool) -> Result<(), Failure> {
     let disks = hardware.disks.iter().map(|Disk { server, path, flushes, .. }| {
         [format!("{server}: {path}"), ms(flushes.median_micros), ms(flushes.max_micros)]
     });
-    let links = hardware.links.iter().map(|Link { from, to, speed }| {
+    let links = hardware.links.iter().map(|MeasuredLink { from, to, speed }| {
         [format!("{from} to {to}"), ms(speed.round_trip_micros), mb(speed.send_rate), mb(speed.receive_rate)]
     });
     let loads = rows.iter().map(|Row { line, bytes_per_second, bound, .. }| {

@@ -12,7 +12,7 @@ pub(super) struct Samples {
 
 /// One line of a result.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Line {
+pub(super) struct ResultLine {
     /// The kind of operation.
     pub(super) what: &'static str,
     /// Number of callers, or of files, that were active at the same time.
@@ -42,7 +42,7 @@ impl Samples {
 
     /// Computes the figures.
     #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-    pub(super) fn line(mut self, what: &'static str, callers: usize, took: Duration) -> Line {
+    pub(super) fn line(mut self, what: &'static str, callers: usize, took: Duration) -> ResultLine {
         self.micros.sort_unstable();
         let at = |percent: usize| {
             let index = (self.micros.len() * percent / 100).min(self.micros.len().saturating_sub(1));
@@ -50,7 +50,15 @@ impl Samples {
         };
         let seconds = took.as_secs_f64();
         let count = self.micros.len();
-        Line { what, callers, count, seconds, rate: count as f64 / seconds, p50_ms: at(50), p99_ms: at(99) }
+        ResultLine {
+            what,
+            callers,
+            count,
+            seconds,
+            rate: count as f64 / seconds,
+            p50_ms: at(50),
+            p99_ms: at(99),
+        }
     }
 }
 

@@ -30,8 +30,9 @@ pub(in crate::cli) async fn list(
     site: Site,
     json: bool,
 ) -> Result<(), Failure> {
-    let (name, mut servers) = (sites.name(site), BTreeSet::new());
-    for server in status.data.iter().filter(|d| sites.site_of(d.node) == Some(site) && d.state != "removed") {
+    let name = sites.name(site);
+    let mut servers = BTreeSet::new();
+    for server in status.data.iter().filter(|d| sites.site_of(d.node) == Some(site) && !d.is_removed()) {
         if server.answers() {
             servers.insert(server.node);
         } else {
@@ -52,7 +53,9 @@ pub(in crate::cli) async fn list(
 
 /// The number of blocks that `servers` cannot read, and what refers to them.
 async fn search(client: &Client, servers: &BTreeSet<NodeId>) -> Result<(usize, Holders), Failure> {
-    let (mut harmed, mut count, mut after) = (BTreeMap::new(), 0, None);
+    let mut harmed = BTreeMap::new();
+    let mut count = 0;
+    let mut after = None;
     let bar = progress::things(None, "blocks");
     loop {
         let (blocks, next) = block_page(client, after).await?;
@@ -114,7 +117,8 @@ pub(super) fn is_readable(block: BlockRef, good: &BTreeSet<BlockId>) -> bool {
 }
 
 fn show(site: &str, block_count: usize, holders: &Holders, json: bool) -> Result<(), Failure> {
-    let (mut out, paths) = (Out::new(), Vec::from_iter(holders.files.values().flatten()));
+    let mut out = Out::new();
+    let paths = Vec::from_iter(holders.files.values().flatten());
     let is_complete = block_count.max(paths.len()) < HARMED_MAX;
     if json {
         let files = Vec::from_iter(paths.iter().map(|path| {

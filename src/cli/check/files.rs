@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::{Client, ClientError};
+use crate::net::Capabilities;
 use crate::types::object_versions::{VersionId, VersionListing};
 use crate::types::snapshots::Snapshot;
 use crate::types::{
@@ -28,7 +29,7 @@ pub(super) enum Harm {
 
 /// What keeps a file that has no name.
 #[derive(Debug)]
-pub(super) enum Keeper {
+pub(super) enum FileKeeper {
     Trash,
     /// As `DIR@NAME`.
     Snapshot(String),
@@ -42,7 +43,7 @@ pub(super) struct Holders {
     /// The paths of files, by the harm of their worst block.
     pub(super) files: BTreeMap<Harm, Vec<Vec<u8>>>,
     /// Removed or earlier files with bytes that cannot be read, each with the path that it had.
-    pub(super) kept: Vec<(Keeper, Vec<u8>)>,
+    pub(super) kept: Vec<(FileKeeper, Vec<u8>)>,
     /// True if a version of an object cannot be read, be it current or not.
     pub(super) has_versions: bool,
     /// The number of blocks that cannot be read, and for which nothing was found.
@@ -56,7 +57,9 @@ pub(super) async fn find(
     max: usize,
 ) -> Result<Holders, ClientError> {
     let lost = blocks.iter().filter(|(_, harm)| **harm == Harm::Unreadable).map(|(id, _)| *id);
-    let (untraced, suspects, found) = (lost.collect(), BTreeSet::new(), Holders::default());
+    let untraced = lost.collect();
+    let suspects = BTreeSet::new();
+    let found = Holders::default();
     let bar = crate::cli::progress::things(None, "files searched");
     let mut search = Search { bar, client, blocks, max, untraced, suspects, found };
     let has_lost = !search.untraced.is_empty();
@@ -121,7 +124,7 @@ impl Search<'_> {
             {
                 for (key, version) in page.nameless() {
                     if self.harm_of(None, version.attr.inode).await? == Some(Harm::Unreadable) {
-                        self.keep(Keeper::History(version.id), [&top[..], key].concat());
+                        self.keep(FileKeeper::History(version.id), [&top[..], key].concat());
                         self.found.has_versions = true;
                     }
                 }
@@ -136,7 +139,7 @@ impl Search<'_> {
         while let Some(item) = items.next().transpose()? {
             if item.kind == FileKind::File && self.harm_of(None, item.inode).await? == Some(Harm::Unreadable)
             {
-                self.keep(Keeper::Trash, item.path);
+                self.keep(FileKeeper::Trash, item.path);
             }
         }
         Ok(())
@@ -145,14 +148,18 @@ impl Search<'_> {
     /// Walks a snapshot for as long as some block is untraced. Walking all of them could take days.
     async fn trace_in(&mut self, snapshot: &Snapshot) -> Result<(), ClientError> {
         let mut pages = vec![(snapshot.dir, Cookie::default())];
-        while let Some((inode, after)) = pages.pop().filter(|_| !self.untraced.is_empty()) {
+        while let Some((inode, after)) = pages.pop()
+            && !self.untraced.is_empty()
+        {
             let query = Query::ReadDir { inode, after, limit: PAGE, with_attrs: false };
             let (entries, end) = match unless_hidden(self.client.query_at(snapshot.number, query).await)? {
                 Some(QueryReply::Page { entries, end }) => (entries, end),
                 Some(other) => return Err(ClientError::Protocol(format!("{other:?} in answer to ReadDir"))),
                 None => continue,
             };
-            pages.extend(entries.last().filter(|_| !end).map(|last| (inode, last.cookie)));
+            if !end {
+                pages.extend(entries.last().map(|last| (inode, last.cookie)));
+            }
             for entry in entries {
                 if entry.kind == FileKind::Dir {
                     pages.push((entry.inode, Cookie::default()));
@@ -167,20 +174,24 @@ impl Search<'_> {
     /// Names the suspects that have an unreadable block in a snapshot.
     async fn name_in(&mut self, snapshot: &Snapshot) -> Result<(), ClientError> {
         let room = self.max.saturating_sub(self.found.kept.len());
-        let inodes: Vec<InodeId> = self.suspects.iter().copied().filter(|_| room > 0).collect();
+        let inodes: Vec<InodeId> =
+            if room > 0 { self.suspects.iter().copied().collect() } else { Vec::new() };
         for (inode, paths) in inodes.iter().zip(self.client.paths_at(snapshot.number, &inodes).await?) {
             if let Some(names) = paths.first()
                 && self.harm_of(Some(snapshot), *inode).await? == Some(Harm::Unreadable)
             {
                 let top = snapshot.path.trim_end_matches('/').as_bytes();
                 let path: Vec<&[u8]> = [top].into_iter().chain(names.iter().map(|n| n.as_bytes())).collect();
-                self.keep(Keeper::Snapshot(format!("{}@{}", snapshot.path, snapshot.name)), path.join(&b'/'));
+                self.keep(
+                    FileKeeper::Snapshot(format!("{}@{}", snapshot.path, snapshot.name)),
+                    path.join(&b'/'),
+                );
             }
         }
         Ok(())
     }
 
-    fn keep(&mut self, keeper: Keeper, path: Vec<u8>) {
+    fn keep(&mut self, keeper: FileKeeper, path: Vec<u8>) {
         if self.found.kept.len() < self.max {
             self.found.kept.push((keeper, path));
         }
@@ -189,7 +200,8 @@ impl Search<'_> {
     /// The harm of the worst block of a file, as it is now or in a snapshot.
     async fn harm_of(&mut self, at: Option<&Snapshot>, file: InodeId) -> Result<Option<Harm>, ClientError> {
         self.bar.inc(1);
-        let (mut worst, mut offset) = (None, 0);
+        let mut worst = None;
+        let mut offset = 0;
         while let Some((extents, end)) = unless_hidden(self.extents(at, file, offset).await)? {
             for extent in &extents {
                 if let ExtentSource::Block { block, .. } = &extent.source {
@@ -233,7 +245,7 @@ impl Search<'_> {
 fn unless_hidden<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     let is_hidden = |error| matches!(error, FsError::NotFound | FsError::Stale | FsError::Denied);
     match result {
-        Err(error) if error.fs().is_some_and(is_hidden) || error.is_unknown_to_servers() => Ok(None),
+        Err(error) if error.fs().is_some_and(is_hidden) || Capabilities::is_lacking(&error) => Ok(None),
         other => other.map(Some),
     }
 }

@@ -21,13 +21,14 @@ use futures::stream;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use self::files::{Harm, Holders, Keeper};
+use self::files::{FileKeeper, Harm, Holders};
 use super::connect::connect;
 use super::long_request::{self, Checked};
 use super::status::channels_to;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::net::Capabilities;
 use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 use crate::wire::status::Disks;
@@ -181,11 +182,14 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
     }
     show_kept(&report.holders, &mut out)?;
     if let Report { snapshot_count: count @ 1.., kept_records, kept_bytes, .. } = *report {
-        writeln!(out, "{count} snapshots keep {kept_records} records and {}", text::size(kept_bytes, false))?;
+        let snapshots = text::counted(count as u64, "snapshot");
+        let verb = if count == 1 { "keeps" } else { "keep" };
+        let records = text::counted(kept_records, "record");
+        writeln!(out, "{snapshots} {verb} {records} and {}", text::size(kept_bytes, false))?;
     }
     writeln!(
         out,
-        "{} inodes, {} blocks; replicas: {} good, {} missing, {} corrupt, {} not tested; {} blocks lost; {} problems",
+        "{} inodes, {} blocks; replicas: {} good, {} missing, {} corrupt, {} not tested; {} blocks lost; {}",
         report.inode_count,
         report.block_count,
         report.replicas_good,
@@ -193,7 +197,7 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
         report.replicas_corrupt,
         report.replicas_untested,
         report.blocks_lost,
-        report.problem_count
+        text::counted(report.problem_count, "problem")
     )?;
     if !args.deep {
         writeln!(
@@ -205,11 +209,13 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
 }
 
 fn kept_json(holders: &Holders) -> Vec<serde_json::Value> {
-    let kept = |(keeper, path): &(Keeper, Vec<u8>)| {
+    let kept = |(keeper, path): &(FileKeeper, Vec<u8>)| {
         let mut file = match keeper {
-            Keeper::Trash => json!({ "in": "trash", "snapshot": null }),
-            Keeper::Snapshot(name) => json!({ "in": "snapshot", "snapshot": name }),
-            Keeper::History(id) => json!({ "in": "version", "snapshot": null, "version_id": id.to_string() }),
+            FileKeeper::Trash => json!({ "in": "trash", "snapshot": null }),
+            FileKeeper::Snapshot(name) => json!({ "in": "snapshot", "snapshot": name }),
+            FileKeeper::History(id) => {
+                json!({ "in": "version", "snapshot": null, "version_id": id.to_string() })
+            }
         };
         text::put_path(&mut file, path);
         file
@@ -221,9 +227,9 @@ fn kept_json(holders: &Holders) -> Vec<serde_json::Value> {
 fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
     for (keeper, path) in &holders.kept {
         let place = match keeper {
-            Keeper::Trash => "the trash".into(),
-            Keeper::Snapshot(name) => format!("the snapshot {name}"),
-            Keeper::History(id) => format!("the version {id}"),
+            FileKeeper::Trash => "the trash".into(),
+            FileKeeper::Snapshot(name) => format!("the snapshot {name}"),
+            FileKeeper::History(id) => format!("the version {id}"),
         };
         writeln!(
             out,
@@ -260,7 +266,7 @@ fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
 
 async fn count_snapshots(client: &Client, report: &mut Report) -> Result<(), ClientError> {
     let snapshots = match client.with_cred(crate::types::Cred::root()).all_snapshots().await {
-        Err(error) if error.is_unknown_to_servers() => Vec::new(),
+        Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
         listed => listed?,
     };
     report.snapshot_count = snapshots.len();
@@ -302,7 +308,8 @@ async fn check(client: &Client, namespace: Checked, deep: bool) -> Result<Report
     violations.into_iter().for_each(|v| report.problem(format!("namespace: {v}")));
     count_snapshots(client, &mut report).await?;
     let bar = super::progress::things(Some(total), "blocks");
-    let (mut after, mut repeats) = (None, 0);
+    let mut after = None;
+    let mut repeats = 0;
     loop {
         let map = client.refresh_map().await?;
         let (blocks, next) = block_page(client, after).await?;
@@ -374,7 +381,9 @@ async fn check_page(
     let mut bad: Vec<(NodeId, BlockRef, ReplicaState)> = Vec::new();
     // Checking a page of blocks takes long. So advance the bar after each answer, by that answer's share of
     // the page.
-    let (start, page_len, mut answered) = (bar.position(), blocks.len(), 0);
+    let start = bar.position();
+    let page_len = blocks.len();
+    let mut answered = 0;
     let asked: usize = by_node.values().map(Vec::len).sum();
     while let Some((node, blocks, answer)) = answers.next().await {
         answered += blocks.len();
@@ -477,7 +486,7 @@ async fn check_coded(
     let mut answers = stream::iter(questions)
         .map(|(node, asked)| async move { (node, asked, ask(client, node, asked, deep).await) })
         .buffer_unordered(VERIFY_IN_FLIGHT);
-    let mut found: BTreeMap<BlockId, Vec<shards::Found>> = BTreeMap::new();
+    let mut found: BTreeMap<BlockId, Vec<shards::ShardFinding>> = BTreeMap::new();
     while let Some((node, asked, answer)) = answers.next().await {
         report.servers.extend(answer.is_ok().then_some(node));
         if let Err(reason) = &answer {
@@ -486,7 +495,7 @@ async fn check_coded(
             report.problem(format!("node {node}: {count} shards not tested: {reason}"));
         }
         for (shard, (state, is_readable)) in asked.iter().zip(answer.unwrap_or_default()) {
-            let one = shards::Found { node, shard: shard.id, state, is_readable };
+            let one = shards::ShardFinding { node, shard: shard.id, state, is_readable };
             found.entry(shard.id.whole()).or_default().push(one);
         }
     }

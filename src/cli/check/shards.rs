@@ -7,7 +7,7 @@ use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::ReplicaState;
 
 /// What a server said about a shard.
-pub(super) struct Found {
+pub(super) struct ShardFinding {
     pub node: NodeId,
     pub shard: BlockId,
     pub state: ReplicaState,
@@ -15,7 +15,7 @@ pub(super) struct Found {
 }
 
 /// The state of a coded block.
-pub(super) struct Verdict {
+pub(super) struct ShardsVerdict {
     pub good_count: u64,
     /// The shards that are missing or damaged, each with a sentence about it.
     pub bad: Vec<(ReplicaState, String)>,
@@ -32,10 +32,11 @@ pub(super) fn questions(map: &ClusterMap, block: BlockRef) -> Vec<(NodeId, Block
     members().flat_map(|node| block.shards().map(move |shard| (node, shard))).collect()
 }
 
-pub(super) fn judge(map: &ClusterMap, block: BlockRef, found: &[Found]) -> Verdict {
+pub(super) fn judge(map: &ClusterMap, block: BlockRef, found: &[ShardFinding]) -> ShardsVerdict {
     let about = |shard: BlockRef| found.iter().filter(move |found| found.shard == shard.id);
     let is_good = |shard: &BlockRef| about(*shard).any(|found| found.state == ReplicaState::Good);
-    let (good_count, needed) = (block.shards().filter(is_good).count(), block.group.class().needed());
+    let good_count = block.shards().filter(is_good).count();
+    let needed = block.group.class().needed();
     let bad =
         block.shards().enumerate().filter(|(_, shard)| !is_good(shard)).filter_map(|(number, shard)| {
             let (state, what) = match map.keeper(&shard) {
@@ -52,5 +53,9 @@ pub(super) fn judge(map: &ClusterMap, block: BlockRef, found: &[Found]) -> Verdi
             Some((state, format!("block {}: shard {number} {what}; {left}", block.id)))
         });
     let readable = block.shards().filter(|shard| about(*shard).any(|found| found.is_readable));
-    Verdict { good_count: good_count as u64, bad: bad.collect(), is_readable: readable.count() >= needed }
+    ShardsVerdict {
+        good_count: good_count as u64,
+        bad: bad.collect(),
+        is_readable: readable.count() >= needed,
+    }
 }

@@ -22,6 +22,7 @@ use crate::types::object_versions::{
 use crate::types::objects::Expect;
 use crate::types::{BlockRef, Extent, ExtentSource, FsError, InodeId, Name, NodeId, NodeState, ROOT_INODE};
 use crate::wire::message::{DataReply, DataRequest, ReplicaState};
+use crate::wire::status::states::DiskCondition;
 use crate::wire::status::{DirectoryStatus, ServerStatus};
 
 /// Versions that are examined at a time. The read of a lost block may wait for its whole timeout.
@@ -60,13 +61,14 @@ pub(in crate::cli) async fn run(client: &Client, args: &WriteOffArgs) -> Result<
         return Err(Failure::new("name a bucket with object lock: `pohmelfs versioning list` shows them"));
     };
     let servers = witnesses(client, &args.gone).await?;
-    let (mut lines, mut values) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut values = Vec::new();
     let mut found = Box::pin(search(client, &servers, dir)).await?;
     // Versions with a legal hold come first, so that a hold stops the command before it deletes anything.
     found.sort_by_key(|lost| !lost.is_held());
     for lost in found {
-        let (path, id) =
-            ([&b"/"[..], &bucket.path[..], &b"/"[..], &lost.key.key[..]].concat(), lost.version.id);
+        let path = [&b"/"[..], &bucket.path[..], &b"/"[..], &lost.key.key[..]].concat();
+        let id = lost.version.id;
         let line = format!("{} in the version {id}", text::shown(&path));
         if args.yes {
             let stopped = |why: Failure| {
@@ -90,7 +92,8 @@ pub(in crate::cli) async fn run(client: &Client, args: &WriteOffArgs) -> Result<
 
 /// The data servers that may have a block. Fails unless each of them answers for all its disks.
 async fn witnesses(client: &Client, gone: &[u64]) -> Result<Vec<NodeId>, Failure> {
-    let (map, mut servers) = (client.refresh_map().await?, Vec::new());
+    let map = client.refresh_map().await?;
+    let mut servers = Vec::new();
     for server in map.data.values() {
         let node = server.node;
         let refusal = |why: String| Failure::new(format!("data server {node} may have the bytes: {why}"));
@@ -123,8 +126,8 @@ async fn disks(client: &Client, node: NodeId) -> Result<Vec<DirectoryStatus>, St
 }
 
 fn require_disks(disks: &[DirectoryStatus]) -> Result<(), String> {
-    for DirectoryStatus { path, state, .. } in disks {
-        if !["ok", "full", "read-only"].into_iter().any(|word| state.starts_with(word)) {
+    for disk @ DirectoryStatus { path, state, .. } in disks {
+        if !disk.state().is_some_and(DiskCondition::is_readable) {
             return Err(format!("bring its disk {path} back ({state}), or run `pohmelfs disk replace`"));
         }
     }
@@ -132,7 +135,8 @@ fn require_disks(disks: &[DirectoryStatus]) -> Result<(), String> {
 }
 
 async fn search(client: &Client, servers: &[NodeId], bucket: InodeId) -> Result<Vec<Lost>, Failure> {
-    let (mut found, mut next) = (Vec::new(), Some(VersionListing::all()));
+    let mut found = Vec::new();
+    let mut next = Some(VersionListing::all());
     let bar = progress::things(None, "versions searched");
     while let Some(listing) = next {
         let page = client.list_versions(bucket, listing).await?;
@@ -176,13 +180,14 @@ async fn examine(
 
 /// The extents of a version that lie in blocks. A version that was deleted meanwhile has none.
 async fn parts_of(client: &Client, inode: InodeId) -> Result<Vec<(Extent, BlockRef)>, ClientError> {
-    let (mut parts, mut next) = (Vec::new(), Some(0));
+    let mut parts = Vec::new();
+    let mut next = Some(0);
     while let Some(offset) = next {
         let page = match client.extents_page(inode, offset, u64::MAX - offset).await {
             Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => return Ok(Vec::new()),
             page => page?,
         };
-        next = page.extents.last().filter(|_| !page.end).map(Extent::end);
+        next = if page.end { None } else { page.extents.last().map(Extent::end) };
         for extent in page.extents {
             if let ExtentSource::Block { block, .. } = extent.source {
                 parts.push((extent, block));
@@ -200,7 +205,8 @@ async fn lacking(
     blocks: &[BlockRef],
     deep: bool,
 ) -> Result<Vec<BlockRef>, Failure> {
-    let (mut left, mut good) = (blocks.to_vec(), BTreeSet::new());
+    let mut left = blocks.to_vec();
+    let mut good = BTreeSet::new();
     for &node in servers {
         let whole = left.iter().copied().filter(|block| block.code().is_none());
         let parts = Vec::from_iter(whole.chain(left.iter().flat_map(|block| block.shards())));
@@ -235,12 +241,14 @@ async fn delete(
     }
     let path = bucket.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
     let path = path.map(Name::new).collect::<Result<Vec<_>, _>>().map_err(Failure::new)?;
-    let (depth, names, version) =
-        (path.len(), lost.key.names().map_err(Failure::new)?, Some(lost.version.id));
+    let depth = path.len();
+    let names = lost.key.names().map_err(Failure::new)?;
+    let version = Some(lost.version.id);
     let find = FindKey { bucket: path, names: names.clone(), version, ..FindKey::default() };
     let found = client.find_key(find).await?;
     let seen = SeenPath::new(found.trail.steps.get(depth..).unwrap_or_default(), &names, found.heir, false);
-    let (key, now) = (lost.key.clone(), runtime::wall_clock());
+    let key = lost.key.clone();
+    let now = runtime::wall_clock();
     let order = Delete { key, version, expect: Expect::Any, bypass: None, now, seen };
     client.change_versions(VersionsUpdate::WriteOff(order)).await?.map(drop).map_err(Failure::new)
 }
@@ -263,7 +271,8 @@ mod tests {
         client.allow_versioning(ROOT_INODE, true).await.unwrap().unwrap();
         client.seal_bucket(dir, true).await.unwrap().unwrap();
         for name in ["large", "small"] {
-            let (key, now) = (ObjectKey { bucket: dir, key: name.into() }, runtime::wall_clock());
+            let key = ObjectKey { bucket: dir, key: name.into() };
+            let now = runtime::wall_clock();
             let retention = Some(Retention { mode: LockMode::Compliance, until: now.plus_millis(3_600_000) });
             let change = LockChange::Retention { retention, bypass: None };
             let lock = VersionsUpdate::Lock { key, version: None, change, now };
@@ -274,7 +283,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_locked_version_goes_only_if_every_server_says_that_it_lacks_a_block() {
-        let (fake, servers) = (Fake::start(1, 2).await, [NodeId(101), NodeId(102)]);
+        let fake = Fake::start(1, 2).await;
+        let servers = [NodeId(101), NodeId(102)];
         let client = fake.client().await.with_cred(Cred::root());
         let bucket = Box::pin(vault(&client)).await;
         let reader = fake.client_within(Duration::from_secs(2)).await.with_cred(Cred::root());

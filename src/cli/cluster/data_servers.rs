@@ -13,8 +13,9 @@ use super::super::{Failure, text};
 use super::operator::Operator;
 use super::workers::{progress, tell};
 use crate::runtime::{self, Instant};
-use crate::types::{Drain, Job, NodeId};
+use crate::types::{Drain, Job, NodeId, NodeState};
 use crate::wire::recovery::{Order, Ordered};
+use crate::wire::status::states::WorkState;
 use crate::wire::status::{ClusterStatus, DataNodeStatus};
 
 /// Pause between two checks of a drain's progress.
@@ -43,14 +44,14 @@ pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Fail
         return Ok(NodeId(id));
     }
     // After a restore, a server of the dump and the server that took over its name are both members.
-    let namesakes = status.data.iter().filter(|d| d.name == word && d.state != "removed");
+    let namesakes = status.data.iter().filter(|d| d.name == word && !d.is_removed());
     let namesakes: Vec<String> = namesakes.map(|d| format!("{} ({})", d.node, d.state)).collect();
     if namesakes.len() > 1 {
         let ids = namesakes.join(" or ");
         return Err(Failure::usage(format!("several data servers are called {word:?}: give the id, {ids}")));
     }
     // A new server may have the same name as a removed server. Prefer the server that is not removed.
-    let data = status.data.iter().filter(|d| d.name == word).min_by_key(|d| d.state == "removed");
+    let data = status.data.iter().filter(|d| d.name == word).min_by_key(|d| d.is_removed());
     let meta = status.meta.iter().find(|m| m.name == word);
     meta.map(|m| m.node).or(data.map(|d| d.node)).ok_or_else(|| {
         Failure::usage(format!(
@@ -97,13 +98,14 @@ pub(super) async fn await_removal(
 ) -> Result<String, Failure> {
     note_background();
     let began = runtime::now();
-    let (mut answered, mut told): (Instant, (Instant, String)) = (began, (began, String::new()));
+    let mut answered: Instant = began;
+    let mut told: (Instant, String) = (began, String::new());
     let mut unordered_count = 0;
     loop {
         match operator.look().await {
             Ok(status) => {
                 answered = runtime::now();
-                if let Some(server) = find(&status, node).filter(|server| server.state == "removed") {
+                if let Some(server) = find(&status, node).filter(|server| server.is_removed()) {
                     return Ok(server.name.clone());
                 }
                 // The leader's list of drains may be newer than the list of servers. Then a finished drain is
@@ -144,9 +146,12 @@ pub(super) fn note_background() {
 
 /// One line about the progress of a drain.
 fn describe(status: &ClusterStatus, node: NodeId) -> Option<String> {
-    let (server, upkeep) = (find(status, node)?, status.upkeep.as_ref()?);
+    let server = find(status, node)?;
+    let upkeep = status.upkeep.as_ref()?;
     // If the server is down, the leader reports the moves of its groups as repair, not as drain.
-    let repair = upkeep.of(Job::Repair.name()).filter(|work| server.state == "down" && work.state != "idle");
+    let repair = upkeep
+        .of(Job::Repair.name())
+        .filter(|work| server.state() == Some(NodeState::Down) && work.state() != Some(WorkState::Idle));
     let work = repair.or(upkeep.of(Job::Drain.name()))?;
     Some(format!("{}: {} blocks, {}", server.name, server.block_count, progress(work)))
 }
@@ -158,9 +163,12 @@ pub(super) fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     }
     let header = ["data", "node", "state", "address", "domain", "program", "blocks", "full"];
     let rows = status.data.iter().map(|d| {
-        let is_member = d.state != "removed";
-        let full =
-            d.total.saturating_sub(d.free).saturating_mul(100).checked_div(d.total).filter(|_| is_member);
+        let is_member = !d.is_removed();
+        let full = if is_member {
+            d.total.saturating_sub(d.free).saturating_mul(100).checked_div(d.total)
+        } else {
+            None
+        };
         let words = [&d.name, &d.node.to_string(), &d.state, &d.address, &d.domain];
         let mut row = Vec::from(words.map(|word| Cell::new(text::shown(word.as_bytes()))));
         let blocks = known((is_member && d.compared.is_some()).then_some(d.block_count));

@@ -18,6 +18,7 @@ use crate::types::{Job, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 use crate::wire::recovery::{DirectoryDrain, DirectoryOrder, Ordered};
+use crate::wire::status::states::WorkState;
 
 /// Longest wait for an answer: the server may have to write into each of its directories.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
@@ -43,7 +44,9 @@ impl Drain<'_> {
             return refuse(&reason, self.json);
         }
         let shift = status.upkeep.as_ref().and_then(|upkeep| upkeep.of(Job::Shift.name()));
-        if shift.is_some_and(|work| work.state == "paused") && self.order != DirectoryOrder::Keep {
+        if shift.is_some_and(|work| work.state() == Some(WorkState::Paused))
+            && self.order != DirectoryOrder::Keep
+        {
             text::note("the job shift is paused: run `pohmelfs workers resume shift` to move blocks\n");
         }
         let client = connect(global, ClientOptions::default()).await?;
@@ -100,7 +103,8 @@ pub(in crate::cli) async fn await_drained(
     look: impl AsyncFn() -> Result<DirectoryDrain, RpcError>,
 ) -> Result<(), Failure> {
     let began = runtime::now();
-    let (mut answered, mut told) = (began, began);
+    let mut answered = began;
+    let mut told = began;
     while timeout.is_none_or(|timeout| began.elapsed() < timeout) {
         match look().await {
             Ok(drain) if drain.is_retired => return Ok(()),

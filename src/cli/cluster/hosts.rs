@@ -42,8 +42,8 @@ impl<'s> Servers<'s> {
         if meta.is_empty() && data.is_empty() {
             return Err(unknown(status, word));
         }
-        meta.retain(|m| m.role != "removed");
-        data.retain(|d| d.state != "removed");
+        meta.retain(|m| !m.is_removed());
+        data.retain(|d| !d.is_removed());
         Ok(Self { meta, data })
     }
 
@@ -62,7 +62,7 @@ impl<'s> Servers<'s> {
 }
 
 fn unknown(status: &ClusterStatus, word: &str) -> Failure {
-    let data = status.data.iter().filter(|d| d.state != "removed").map(|d| (&d.name, &d.address));
+    let data = status.data.iter().filter(|d| !d.is_removed()).map(|d| (&d.name, &d.address));
     let mut all = status.meta.iter().map(|m| (&m.name, &m.address)).chain(data);
     Failure::usage(match all.find(|(name, _)| *name == word) {
         Some((_, address)) => {
@@ -94,11 +94,14 @@ impl RetireArgs {
     }
 
     pub(in crate::cli) async fn run(&self, operator: &mut Operator, json: bool) -> Result<ExitCode, Failure> {
-        let (status, host) = (operator.look().await?, &self.host);
+        let status = operator.look().await?;
+        let host = &self.host;
         let old = Servers::on(&status, host)?;
         let heirs = self.successor.as_ref().map(|word| Servers::on(&status, word)).transpose()?;
         let state = if self.follows_join {
-            "This machine has joined, and both are members now: repeat the command to finish the replacement"
+            "This machine has joined, and both are members now: repeat the command to finish the replacement. If \
+             further machines are replaced, do so as soon as they have joined, because their commands may wait \
+             for this one"
         } else {
             "Nothing was changed"
         };
@@ -174,8 +177,8 @@ fn staying_voters<'s>(
 /// Why the cluster cannot do without the voters among `old`.
 fn keeps_voters(status: &ClusterStatus, old: &Servers<'_>) -> Option<String> {
     let going = old.meta.iter().find(|m| m.is_voter())?;
-    let (before, left) =
-        (status.meta.iter().filter(|m| m.is_voter()).count(), staying_voters(status, old).count());
+    let before = status.meta.iter().filter(|m| m.is_voter()).count();
+    let left = staying_voters(status, old).count();
     let running = Vec::from_iter(staying_voters(status, old).filter(|m| m.may_vote()));
     let seed = &running.first().unwrap_or(going).address;
     let add =
@@ -188,7 +191,7 @@ fn keeps_voters(status: &ClusterStatus, old: &Servers<'_>) -> Option<String> {
             running.len()
         ))
     } else {
-        (left < VOTERS_MIN && before >= VOTERS_MIN).then(|| {
+        (left < VOTERS_MIN && before >= VOTERS_MIN && !is_given_up(status, going)).then(|| {
             format!(
                 "{left} metadata servers would be left, which survive no failure. {add}; or accept that with `pohmelfs \
                  cluster remove {}`",
@@ -196,6 +199,18 @@ fn keeps_voters(status: &ClusterStatus, old: &Servers<'_>) -> Option<String> {
             )
         })
     }
+}
+
+/// True for a dead voter on a host whose data servers an operator has taken out, as `sites give-up` does. It
+/// will not return, so the other voters survive no more with it than without it.
+fn is_given_up(status: &ClusterStatus, voter: &MetaNodeStatus) -> bool {
+    let address = NodeAddress(voter.address.clone());
+    let is_beside = |data: &&DataNodeStatus| NodeAddress(data.address.clone()).host() == address.host();
+    let is_taken_out = |data: &&DataNodeStatus| {
+        data.is_removed() || status.upkeep.iter().any(|upkeep| upkeep.draining.contains(&data.node.0))
+    };
+    let beside = Vec::from_iter(status.data.iter().filter(is_beside));
+    !voter.reachable && !beside.is_empty() && beside.iter().all(is_taken_out)
 }
 
 /// Why two sites cannot do without the voters among `old`. A dead voter protects nothing, and may go.
@@ -230,7 +245,8 @@ pub(super) struct MaintenanceArgs {
 
 impl MaintenanceArgs {
     pub(super) async fn run(&self, operator: &mut Operator, json: bool) -> Result<ExitCode, Failure> {
-        let (status, host) = (operator.look().await?, &self.host);
+        let status = operator.look().await?;
+        let host = &self.host;
         let servers = Servers::on(&status, host)?;
         if servers.nodes().is_empty() {
             return refuse(&format!("{host} is retired"), json);
@@ -241,7 +257,8 @@ impl MaintenanceArgs {
         let Some(length) = self.length else {
             return tell(&ordered, &format!("{host} is not in maintenance"), json);
         };
-        let (names, length) = (servers.names(), units::period_text(length));
+        let names = servers.names();
+        let length = units::period_text(length);
         let effect = format!("for {length}, no other server takes the place of {names}");
         if ordered != Ordered::Done {
             return tell(&ordered, &effect, json);
@@ -279,12 +296,14 @@ impl MaintenanceArgs {
 mod tests {
     use super::*;
     use crate::types::DomainLabel;
-    use crate::types::sites::{Place, SitePlan};
+    use crate::types::sites::{ServerPlace, SitePlan};
 
     #[test]
     fn a_running_voter_retires_only_if_a_majority_survives_either_site() {
-        let (a, b, outside) = (Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker);
-        let why = |places: &[Place], reachable: bool| {
+        let a = ServerPlace::In(Site::First);
+        let b = ServerPlace::In(Site::Second);
+        let outside = ServerPlace::TieBreaker;
+        let why = |places: &[ServerPlace], reachable: bool| {
             let sites = Sites::new(SitePlan {
                 names: ["a", "b"].map(|name| DomainLabel(name.into())),
                 places: (1..).map(NodeId).zip(places.iter().copied()).collect(),
@@ -303,6 +322,25 @@ mod tests {
         assert!(why(&[a, a, b, b, outside], true).contains("without site b"));
         assert!(why(&[outside, a, a, b, b], true).contains("sites off"));
         assert_eq!([why(&[a, a, b, b, outside], false), why(&[a, a, a, b, b, outside], true)], ["", ""]);
+    }
+
+    #[test]
+    fn one_of_three_voters_retires_if_its_dead_machine_was_given_up() {
+        let may_retire = |runs: bool, state: &str| {
+            let meta = (1..=3).map(|id| MetaNodeStatus {
+                node: NodeId(id),
+                address: format!("host{id}:7000"),
+                role: "voter".into(),
+                reachable: runs || id > 1,
+                ..Default::default()
+            });
+            let data =
+                DataNodeStatus { address: "host1:7020".into(), state: state.into(), ..Default::default() };
+            let status = ClusterStatus { meta: meta.collect(), data: vec![data], ..Default::default() };
+            keeps_voters(&status, &Servers::on(&status, "host1").unwrap()).is_none()
+        };
+        assert!(may_retire(false, "removed"));
+        assert!(!may_retire(false, "down") && !may_retire(true, "removed"));
     }
 
     #[test]

@@ -33,6 +33,7 @@ use crate::types::{Drain, Level, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::recovery::{DirectoryOrder, Order};
 use crate::wire::status::ClusterStatus;
+use crate::wire::status::states::MemberRole;
 use data_servers::{Waiting, node_of, take_out};
 pub(super) use directories::await_drained;
 use operator::PAUSE;
@@ -241,7 +242,8 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
     let (outcome, wanted) = match &args.command {
         Command::Members => return operator.look().await.and_then(|status| printer.show_members(&status)),
         Command::Add { node, address, promote, wait } => {
-            let (node, address) = (NodeId(*node), checked(address)?);
+            let node = NodeId(*node);
+            let address = checked(address)?;
             let outcome = operator.add(node, address.clone(), promote.then(|| wait.timeout)).await?;
             let learner = MembersRequest::Add { node, address };
             (outcome, if *promote { MembersRequest::Promote { node } } else { learner })
@@ -332,7 +334,8 @@ async fn replace(
 ) -> Result<ExitCode, Failure> {
     let operator = &mut printer.operator;
     let status = operator.look().await?;
-    let (old, new) = (node_of(&status, old)?, node_of(&status, new)?);
+    let old = node_of(&status, old)?;
+    let new = node_of(&status, new)?;
     if data_servers::find(&status, old).is_some() {
         if let Some((server, address)) = data_servers::find(&status, new).zip(address)
             && server.address != address.0
@@ -484,12 +487,14 @@ fn explained(refusal: &Refusal, wanted: &MembersRequest, status: Option<&Cluster
 
 /// Whether the list of members shows the change.
 fn shows(status: &ClusterStatus, wanted: &MembersRequest) -> bool {
-    let role = |node: NodeId| status.meta.iter().find(|m| m.node == node).map_or("", |m| m.role.as_str());
+    let role = |node: NodeId| status.meta.iter().find(|m| m.node == node)?.role();
     match *wanted {
-        MembersRequest::Add { node, .. } => !role(node).is_empty(),
-        MembersRequest::Promote { node } => !status.is_changing && role(node) == "voter",
+        MembersRequest::Add { node, .. } => role(node).is_some(),
+        MembersRequest::Promote { node } => !status.is_changing && role(node) == Some(MemberRole::Voter),
         MembersRequest::Remove { node } => status.removed.contains(&node),
-        MembersRequest::Replace { old, new } => status.removed.contains(&old) && role(new) == "voter",
+        MembersRequest::Replace { old, new } => {
+            status.removed.contains(&old) && role(new) == Some(MemberRole::Voter)
+        }
         MembersRequest::RaiseLevel => status.level_possible.is_none_or(|possible| status.level >= possible),
         MembersRequest::TransferLeader { from, to } => {
             status.leader.is_some_and(|leader| to.map_or(leader != from, |to| leader == to))

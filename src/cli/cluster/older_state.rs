@@ -8,11 +8,10 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::super::connect::connect;
-use super::super::{Failure, Global};
+use super::super::{Failure, Global, compat};
 use super::workers::{refuse, tell};
 use crate::client::ClientOptions;
 use crate::types::NodeState;
-use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 use crate::wire::recovery::Ordered;
 
@@ -27,13 +26,13 @@ pub(super) async fn accept(global: &Global, json: bool) -> Result<ExitCode, Fail
     let answers =
         join_all(servers.iter().map(|server| client.ask_data(server.node, &request, ANSWER_MAX))).await;
     client.close().await;
-    let (mut count, mut failed) = (0, Vec::new());
+    let mut count = 0;
+    let mut failed = Vec::new();
     for (server, answer) in servers.iter().zip(answers) {
-        match answer {
+        match answer.or_else(compat::or_state_accepted) {
             Ok(DataReply::StateAccepted(was_older)) => count += usize::from(was_older),
-            // An older program does not know the request, and accepts every state.
-            Err(RpcError::Refused { .. }) => {}
             Ok(other) => failed.push(format!("{} (unexpected answer {other:?})", server.name)),
+            Err(error) if error.denial().is_some() => return refuse(&error.to_string(), json),
             Err(error) => failed.push(format!("{} ({error})", server.name)),
         }
     }

@@ -7,23 +7,22 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::super::{status, text};
 use super::Failure;
+use crate::cli::sender::{RequestSender, RetryLimit, call};
 use crate::cli::{Global, progress};
 use crate::net::{Channel, Key};
 use crate::runtime::{self, Instant};
 use crate::types::sites::{SiteOrder, Sites};
-use crate::types::{Epoch, Level, NodeAddress, NodeId, codec};
+use crate::types::{Epoch, Level, NodeAddress, NodeId};
+use crate::wire::PageTopic;
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
-use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::{Order, Ordered};
-use crate::wire::rights::Denial;
 use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::status::ClusterStatus;
 use crate::wire::status::sites::ClusterReport;
-use crate::wire::{PageTopic, RpcError};
+use crate::wire::status::states::MemberRole;
 
 /// Longest wait for the outcome of a change, elections included.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -123,8 +122,7 @@ impl Operator {
         }
         // Check `old` before anything changes, so that no server is added to replace a non-member.
         let request = MembersRequest::Replace { old, new };
-        let role = status.meta.iter().find(|m| m.node == old).map(|m| m.role.as_str());
-        if !matches!(role, Some("voter" | "leaving")) {
+        if !status.meta.iter().any(|m| m.node == old && m.is_voter()) {
             // The status does not show `old` as a voter, but may come from a server that has not seen the
             // last change of members yet. So send the request to the leader, which checks `old` first. If the
             // leader objects only to `new`, then `old` is valid, and the replacement can go on.
@@ -171,10 +169,10 @@ impl Operator {
 
     /// As [`Self::look`], with the sites.
     pub(super) async fn look_with_sites(&mut self) -> Result<ClusterReport, Failure> {
-        let ClusterReport { status, sites } = status::ask_with_sites(&self.channels).await?;
+        let ClusterReport { status, sites, findings } = status::ask_with_sites(&self.channels).await?;
         // Add new members to `channels`, because the servers that were given at first may leave the cluster.
         // The leader comes first, so that no server has to forward the request.
-        for member in status.meta.iter().filter(|m| m.role == "voter" && m.reachable) {
+        for member in status.meta.iter().filter(|m| m.role() == Some(MemberRole::Voter) && m.reachable) {
             let address = NodeAddress(member.address.clone());
             if !self.channels.iter().any(|(known, _)| *known == address) {
                 self.channels.extend(status::channels(&[address], self.key.as_ref()));
@@ -185,7 +183,7 @@ impl Operator {
         let teller = status.meta.iter().find(|m| m.name == status.answered_by).map(|m| &m.address);
         self.channels
             .sort_by_key(|(address, _)| (Some(&address.0) != leader.as_ref(), Some(&address.0) != teller));
-        Ok(ClusterReport { status, sites })
+        Ok(ClusterReport { status, sites, findings })
     }
 
     /// What stopping these servers would break now, as ends of sentences. Only the leader is asked, because
@@ -241,51 +239,29 @@ impl Operator {
 
     /// Sends a request to one server after another, the leader first, until one answers.
     pub(in crate::cli) async fn send(&mut self, request: &MetaRequest) -> Result<MetaReply, Failure> {
-        let bytes = codec::encode(request).map_err(Failure::new)?;
         let deadline = runtime::now() + CHANGE_TIMEOUT;
         let leaderless = runtime::now() + LEADERLESS_MAX;
-        let (mut is_sent, mut last) = (false, String::new());
-        while runtime::now() < deadline {
+        let advice = "the outcome is unknown: repeat the command (the change is not made twice)";
+        let mut sender = RequestSender::new(RetryLimit::Until(deadline), advice);
+        let mut is_sent = false;
+        loop {
             // Send nothing while there is no leader: each server would only keep the request waiting until
             // the timeout.
-            if self.look().await?.leader.is_none() {
-                let why = "no metadata leader is known: a majority of metadata servers must run";
+            while sender.begins_round() && self.look().await?.leader.is_none() {
                 if !is_sent && runtime::now() >= leaderless {
+                    let why = "no metadata leader is known: a majority of metadata servers must run";
                     return Err(Failure::new(format!("{why}; nothing was changed")));
                 }
-                runtime::sleep(PAUSE).await;
-                continue;
+                sender.pause().await?;
             }
             is_sent = true;
-            for (address, channel) in &self.channels {
-                let left = deadline.saturating_duration_since(runtime::now()).min(ATTEMPT_TIMEOUT);
-                let error = match channel.call(kind::META, bytes.clone(), Bytes::new(), left).await {
-                    Ok(reply) => {
-                        return codec::decode(&reply.meta)
-                            .map_err(|e| Failure::new(format!("{address}: {e}")));
-                    }
-                    Err(e) => e,
-                };
-                if let (
-                    RpcError::Refused { .. },
-                    MetaRequest::Order(_) | MetaRequest::Machines(_) | MetaRequest::Sites(_),
-                ) = (&error, request)
-                {
-                    return Err(Failure::new(format!(
-                        "{address} does not know this command: install this program on all metadata servers, then run `pohmelfs cluster upgrade` ({error})"
-                    )));
-                }
-                let is_forbidden = matches!(error.denial(), Some(Denial::Forbidden)) || error.is_unbalanced();
-                if is_forbidden || matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. }) {
-                    return Err(Failure::new(format!("{address}: {error}")));
-                }
-                last = format!("{address}: {error}");
+            let (_, channel) = sender.target(&self.channels)?;
+            let left = deadline.saturating_duration_since(runtime::now()).min(ATTEMPT_TIMEOUT);
+            match call(channel, request, left).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => sender.failed(&self.channels, &error).await?,
             }
-            runtime::sleep(PAUSE).await;
         }
-        Err(Failure::new(format!(
-            "the outcome is unknown: repeat the command (the change is not made twice). Last error: {last}"
-        )))
     }
 
     /// Repeats a request until `node` has caught up, and prints the progress of `node`.
@@ -344,7 +320,9 @@ impl Progress {
             text::note(&format!("metadata server {node} is catching up{rest}\n"));
             self.said = Some((runtime::now(), lag));
         }
-        if let Some(lag) = lag.filter(|_| progress::is_watched()) {
+        if let Some(lag) = lag
+            && progress::is_watched()
+        {
             let bar = self.bar.get_or_insert_with(|| progress::things(Some(lag), "log entries"));
             let total = bar.length().unwrap_or(0).max(lag);
             bar.set_length(total);

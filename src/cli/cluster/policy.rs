@@ -16,6 +16,7 @@ use super::operator::Operator;
 use super::workers::tell;
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
+use crate::net::Capabilities;
 use crate::placement::{Exposure, exposure};
 use crate::types::pending::PackingStatus;
 use crate::types::{
@@ -96,7 +97,7 @@ struct Values {
     #[arg(long, requires = "replicas")]
     one_site: bool,
     /// Write quorum: replicas that must be durable before a write is acknowledged [default: as before, but at
-    /// most the number of replicas]
+    /// most the number of replicas; 2 if the cluster goes from one replica to three or more]
     #[arg(long, value_name = "COUNT", value_parser = replicas())]
     write_rule: Option<u8>,
     /// Size of a full block: a power of two from 64KiB to 4MiB
@@ -151,8 +152,9 @@ fn replicas() -> clap::builder::RangedI64ValueParser<u8> {
 
 fn block_size(word: &str) -> Result<u32, &'static str> {
     let len = units::bytes(word).and_then(|len| u32::try_from(len).ok());
-    len.filter(|_| Policy { block_len: len, ..Policy::default() }.check().is_ok())
-        .ok_or("give a power of two from 64KiB to 4MiB")
+    let policy = Policy { block_len: len, ..Policy::default() };
+    let len = if policy.check().is_ok() { len } else { None };
+    len.ok_or("give a power of two from 64KiB to 4MiB")
 }
 
 fn erasure(word: &str) -> Result<Erasure, &'static str> {
@@ -171,7 +173,7 @@ fn tier(word: &str) -> Result<Tier, &'static str> {
 fn cold_after(word: &str) -> Result<u64, &'static str> {
     // Require a unit, because a bare 30 could mean seconds or days.
     let is_clear = word.trim() == "0" || word.trim().ends_with(char::is_alphabetic);
-    let time = units::time(word, Duration::from_secs(1)).filter(|_| is_clear);
+    let time = if is_clear { units::time(word, Duration::from_secs(1)) } else { None };
     time.and_then(|time| u64::try_from(time.as_millis()).ok())
         .ok_or("give a time with its unit, such as 12h or 30d")
 }
@@ -201,7 +203,11 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
             return Err(Failure::usage("--pack-after is for the whole cluster: leave out the path"));
         }
         _ if attr.kind != FileKind::Dir => return Err(no_directory(path)),
-        PolicyCommand::Set { values, .. } => {
+        PolicyCommand::Set { mut values, .. } => {
+            if attr.inode == ROOT_INODE {
+                values.write_rule =
+                    values.write_rule.or(implied_quorum(client.map().layout, values.replicas));
+            }
             check_one_site(
                 values.replicas,
                 values.one_site,
@@ -233,7 +239,8 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
             return told;
         }
     }
-    let (map, policy) = (client.refresh_map().await?, client.tiered_policy(attr.inode).await?);
+    let map = client.refresh_map().await?;
+    let policy = client.tiered_policy(attr.inode).await?;
     if !(args.json && new.is_some()) {
         print(&render(policy, map.layout, packing(client).await?, args.json))?;
     }
@@ -267,7 +274,13 @@ async fn warn_of_locks(client: &Client, dir: InodeId) -> Result<(), Failure> {
     Ok(())
 }
 
-/// More replicas leave the write rule as it is. With two, a rule of 1 is usual: writes outlast one server.
+/// The write rule of a cluster that leaves a single replica behind. Its rule of 1 was nobody's choice, so it
+/// gets the rule of a new cluster with that many replicas.
+fn implied_quorum(old: Layout, replicas: Option<u8>) -> Option<u8> {
+    (old.replica_count == 1 && replicas? > 2).then_some(2)
+}
+
+/// A write rule that may have been chosen stays. With two replicas, 1 is usual: writes outlast one server.
 fn quorum_warning(old: Layout, new: Layout) -> Option<String> {
     (new.replica_count > old.replica_count.max(2) && (old.durable_min, new.durable_min) == (1, 1)).then(|| {
         format!(
@@ -297,7 +310,7 @@ async fn packing(client: &Client) -> Result<PackingStatus, Failure> {
     match client.request(&request, ClientOptions::default().call_timeout).await {
         Ok(MetaReply::Background(BackgroundReply::Packing(packing))) => Ok(packing),
         Ok(other) => Err(Failure::new(format!("unexpected answer {other:?}"))),
-        Err(error) if error.is_unknown_to_servers() => Ok(PackingStatus::default()),
+        Err(error) if Capabilities::is_lacking(&error) => Ok(PackingStatus::default()),
         Err(error) => Err(error.into()),
     }
 }
@@ -360,7 +373,8 @@ fn with(old: StoragePolicyOf, mut values: Values) -> Result<StoragePolicy, Failu
         }
         Some(Tier::Fast) => {
             let cold_ms = values.cold_after;
-            values.cold_after = cold_ms.filter(|_| matches!(values.erasure, Some(Erasure::On { .. })));
+            values.cold_after =
+                if matches!(values.erasure, Some(Erasure::On { .. })) { cold_ms } else { None };
             Some(TierRule::Fast { cold_ms })
         }
         Some(Tier::Standard) => Some(TierRule::Standard),
@@ -391,12 +405,13 @@ fn with_redundancy(old: PolicyOf, values: Values) -> Result<Policy, Failure> {
 fn without(StoragePolicy { policy: own, tier }: StoragePolicy, names: Names) -> StoragePolicy {
     let keeps = |is_named: bool| !is_named && names != Names::default();
     let policy = Policy {
-        replica_count: own.replica_count.filter(|_| keeps(names.replicas)),
-        durable_min: own.durable_min.filter(|_| keeps(names.write_rule)),
-        block_len: own.block_len.filter(|_| keeps(names.block_size)),
-        erasure: own.erasure.filter(|_| keeps(names.erasure)),
+        replica_count: if keeps(names.replicas) { own.replica_count } else { None },
+        durable_min: if keeps(names.write_rule) { own.durable_min } else { None },
+        block_len: if keeps(names.block_size) { own.block_len } else { None },
+        erasure: if keeps(names.erasure) { own.erasure } else { None },
     };
-    StoragePolicy { policy, tier: tier.filter(|_| keeps(names.tier)) }
+    let tier = if keeps(names.tier) { tier } else { None };
+    StoragePolicy { policy, tier }
 }
 
 /// Changes the tier, and then the other values. If these are refused, the tier is taken back.
@@ -449,7 +464,7 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     let order = |old, new| Order::Files(FilesOrder::Policy { dir, old, new });
     let Policy { replica_count, durable_min, .. } = new;
     // `check_one_site` has got the operator's consent.
-    if dir != ROOT_INODE && replica_count == Some(1) && operator.look().await?.level >= Level::SITES.0 {
+    if dir != ROOT_INODE && replica_count == Some(1) && operator.look_with_sites().await?.sites.is_some() {
         let exception = SitesRequest::Exception(FilesOrder::Policy { dir, old, new });
         return operator.until_judged(&MetaRequest::Sites(exception)).await;
     }
@@ -475,7 +490,8 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
 }
 
 fn render(of: StoragePolicyOf, cluster: Layout, packing: PackingStatus, json: bool) -> String {
-    let (policy, demotion_ms) = (of.without_tiers(), of.effective().demotion_ms());
+    let policy = of.without_tiers();
+    let demotion_ms = of.effective().demotion_ms();
     let tier = Tier::fast_if(of.effective().fast_class(cluster).is_some());
     let Layout { replica_count, durable_min, block_len } = policy.effective().layout(cluster);
     let (erasure, cold_ms, in_words) = match policy.effective().coding() {
@@ -551,6 +567,13 @@ mod tests {
         for (old, new, warns) in [((1, 1), (3, 1), true), ((1, 1), (3, 2), false), ((3, 1), (3, 1), false)] {
             assert_eq!(quorum_warning(layout(old), layout(new)).is_some(), warns, "{old:?} to {new:?}");
         }
+    }
+
+    #[test]
+    fn the_write_rule_rises_again_with_the_replicas_that_have_lowered_it() {
+        let from = |replica_count| Layout { replica_count, durable_min: 1, block_len: 1 };
+        assert_eq!([2, 3, 5].map(|count| implied_quorum(from(1), Some(count))), [None, Some(2), Some(2)]);
+        assert_eq!([implied_quorum(from(1), None), implied_quorum(from(3), Some(4))], [None, None]);
     }
 
     #[test]

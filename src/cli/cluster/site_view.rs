@@ -9,9 +9,10 @@ use serde_json::json;
 
 use super::data_servers::{LOOK, SILENCE_MAX, TELL};
 use super::operator::Operator;
+use crate::cli::status::advice;
 use crate::cli::{Failure, text};
 use crate::runtime;
-use crate::types::sites::{Place, Site, SiteState, Sites};
+use crate::types::sites::{ServerPlace, Site, SiteState, Sites};
 use crate::types::{Level, NodeId};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::sites::{SitesReply, SitesRequest, SitesView};
@@ -38,7 +39,8 @@ pub(super) async fn wait(
     json: bool,
 ) -> Result<ExitCode, Failure> {
     let began = runtime::now();
-    let (mut answered, mut told) = (began, (began, String::new()));
+    let mut answered = began;
+    let mut told = (began, String::new());
     loop {
         let line = match ask(operator).await {
             Ok((cluster, Some(view))) if is_safe(&view, &cluster) => {
@@ -97,23 +99,29 @@ fn headline(view: &SitesView, told: &ClusterReport) -> String {
     verdict(view, told).1.to_owned()
 }
 
-pub(in crate::cli) fn place_name(sites: &Sites, place: Place) -> String {
+pub(in crate::cli) fn place_name(sites: &Sites, place: ServerPlace) -> String {
     place.site().map_or_else(|| "tie-breaker".to_owned(), |site| format!("site {}", sites.name(site)))
 }
 
 /// The id, name and address of each member in `place`.
-fn members<'s>(sites: &Sites, status: &'s ClusterStatus, place: Place) -> Vec<(NodeId, &'s str, &'s str)> {
-    let meta = status.meta.iter().filter(|m| m.role != "removed").map(|m| (m.node, &*m.name, &*m.address));
-    let data = status.data.iter().filter(|d| d.state != "removed").map(|d| (d.node, &*d.name, &*d.address));
+fn members<'s>(
+    sites: &Sites,
+    status: &'s ClusterStatus,
+    place: ServerPlace,
+) -> Vec<(NodeId, &'s str, &'s str)> {
+    let meta = status.meta.iter().filter(|m| !m.is_removed()).map(|m| (m.node, &*m.name, &*m.address));
+    let data = status.data.iter().filter(|d| !d.is_removed()).map(|d| (d.node, &*d.name, &*d.address));
     meta.chain(data).filter(|(node, ..)| sites.place(*node) == Some(place)).collect()
 }
 
 fn render(view: &SitesView, told: &ClusterReport) -> String {
-    let (sites, mut lines) = (&view.sites, vec![headline(view, told)]);
-    let reason = told.status.reasons.iter().find(|reason| reason.what == lines[0]);
-    lines.extend(reason.map(|reason| format!("  {}", reason.hint)));
-    for place in [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker] {
-        let mark = if sites.preferred.map(Place::In) == Some(place) { " (preferred)" } else { "" };
+    let sites = &view.sites;
+    let mut lines = vec![headline(view, told)];
+    if let Some(reason) = told.findings.iter().find(|finding| finding.code().is_about_sites()) {
+        lines.extend(advice(reason).iter().map(|line| format!("  {line}")));
+    }
+    for place in [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker] {
+        let mark = if sites.preferred.map(ServerPlace::In) == Some(place) { " (preferred)" } else { "" };
         lines.push(format!("\n{}{mark}", place_name(sites, place)));
         for (node, name, address) in members(sites, &told.status, place) {
             let state = if view.silent.contains(&node) { "silent" } else { "answers" };
@@ -125,14 +133,14 @@ fn render(view: &SitesView, told: &ClusterReport) -> String {
 
 fn to_json(view: &SitesView, told: &ClusterReport) -> serde_json::Value {
     let sites = &view.sites;
-    let servers = |place: Place| {
+    let servers = |place: ServerPlace| {
         Vec::from_iter(members(sites, &told.status, place).into_iter().map(|(node, name, address)| {
             json!({ "node": node, "name": name, "address": address, "answers": !view.silent.contains(&node) })
         }))
     };
     let both = Site::BOTH.map(|site| {
         let groups_left = view.groups_left[site.index()];
-        json!({ "name": sites.name(site), "servers": servers(Place::In(site)), "groups_left": groups_left })
+        json!({ "name": sites.name(site), "servers": servers(ServerPlace::In(site)), "groups_left": groups_left })
     });
     let state = match sites.state {
         _ if view.halted.is_some() => "halted",
@@ -149,7 +157,7 @@ fn to_json(view: &SitesView, told: &ClusterReport) -> serde_json::Value {
         "ahead": ahead,
         "preferred": preferred,
         "sites": both,
-        "tie_breakers": servers(Place::TieBreaker),
+        "tie_breakers": servers(ServerPlace::TieBreaker),
         "bytes_left": view.bytes_left,
         "seconds_left": view.seconds_left,
     })

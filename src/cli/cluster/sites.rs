@@ -17,7 +17,7 @@ use crate::cli::check::affected;
 use crate::cli::{Failure, Global, text};
 use crate::config::sites::{NO_SITE, SiteFlags, placed_twice};
 use crate::types::NodeId;
-use crate::types::sites::{Place, Site, SiteOrder, SitePlan, Sites};
+use crate::types::sites::{ServerPlace, Site, SiteOrder, SitePlan, Sites};
 use crate::wire::message::MetaRequest;
 use crate::wire::recovery::Ordered;
 use crate::wire::sites::SitesRequest;
@@ -150,7 +150,11 @@ impl SitesArgs {
             }
             Action::Place { nodes, site, .. } => SiteOrder::Place {
                 nodes: nodes.iter().map(|word| node_of(&status, word)).collect::<Result<_, _>>()?,
-                place: site.as_deref().map(named).transpose()?.map_or(Place::TieBreaker, Place::In),
+                place: site
+                    .as_deref()
+                    .map(named)
+                    .transpose()?
+                    .map_or(ServerPlace::TieBreaker, ServerPlace::In),
             },
             Action::Prefer { site } => SiteOrder::Prefer((site != NO_SITE).then(|| named(site)).transpose()?),
             Action::Off | Action::GiveUp { .. } if known.is_none() => {
@@ -193,7 +197,9 @@ const fn effect(order: &SiteOrder) -> &'static str {
     match order {
         SiteOrder::Set(_) => "a site may be lost once `pohmelfs cluster sites wait` has returned",
         SiteOrder::Place { .. } => "the servers have their place, and may join",
-        SiteOrder::Prefer(Some(_)) => "this site goes on if the link breaks while the sites are in step",
+        SiteOrder::Prefer(Some(_)) => {
+            "this site goes on if the link breaks while the sites are in step, unless the other would do better alone"
+        }
         SiteOrder::Prefer(None) => "the leader's site goes on if the link breaks",
         SiteOrder::Off => "the cluster has no sites; `pohmelfs policy get` shows how many replicas it keeps",
         SiteOrder::TakeOver(_) => {
@@ -253,7 +259,10 @@ mod tests {
             plan_of(&status, SiteFlags::parse(&sites, Some(tie_breaker), None).unwrap())
         };
         let places = Vec::from_iter(of("meta-2", "3").unwrap().places.into_values());
-        assert_eq!(places, [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker]);
+        assert_eq!(
+            places,
+            [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker]
+        );
         for (second, tie_breaker, wanted) in [
             ("meta-1", "3", "in both sites"),
             ("host2", "2", "inside a site"),

@@ -20,6 +20,7 @@ use crate::types::{Job, Orders};
 use crate::wire::background::BackgroundRequest;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::{Order, Ordered};
+use crate::wire::status::states::WorkState;
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 
 /// Longest wait for a leader that reports the background work. This is enough time for several elections.
@@ -121,7 +122,9 @@ async fn look(operator: &mut Operator) -> Result<UpkeepStatus, Failure> {
         // If that round fails, show its error.
         let is_told = |upkeep: &UpkeepStatus| {
             upkeep.of(Job::Repair.name()).is_some()
-                || upkeep.of("upkeep").is_some_and(|work| work.state == "waiting" && work.error_count > 0)
+                || upkeep
+                    .of("upkeep")
+                    .is_some_and(|work| work.state() == Some(WorkState::Waiting) && work.error_count > 0)
         };
         if let Some(upkeep) = operator.look().await?.upkeep.filter(is_told) {
             return Ok(upkeep);
@@ -183,7 +186,7 @@ pub(super) fn progress(work: &WorkStatus) -> String {
     if let Some(time) = time_left(work) {
         line += &format!(" at {}/s, about {time}", text::size(work.rate, false));
     }
-    if work.state == "paused" {
+    if work.state() == Some(WorkState::Paused) {
         line += &format!("; the {} is paused", work.name);
     } else if !work.waits_for.is_empty() {
         line += &format!("; the {} waits for {}", work.name, work.waits_for);

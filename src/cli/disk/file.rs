@@ -53,7 +53,8 @@ impl ConfigFile {
 
     fn servers(path: &Path, set: &[(String, String)]) -> Result<Vec<Self>, Failure> {
         let (machine, fast) = files::load_with_fast(path, set)?;
-        let (servers, meta) = (machine.servers_with(fast.as_ref()), machine.meta);
+        let servers = machine.servers_with(fast.as_ref());
+        let meta = machine.meta;
         let parts = [("data", machine.data), ("fast", fast)].into_iter();
         Ok(parts
             .filter_map(|(part, config)| {
@@ -75,7 +76,10 @@ impl ConfigFile {
 
     /// The user and group of the packaged service, if this is its file.
     pub(super) fn service_owner(&self) -> Option<(u32, u32)> {
-        let user = uzers::get_user_by_name("pohmelfs").filter(|_| self.path == Path::new(MACHINE_FILE))?;
+        let user = uzers::get_user_by_name("pohmelfs")?;
+        if self.path != Path::new(MACHINE_FILE) {
+            return None;
+        }
         Some((user.uid(), user.primary_group_id()))
     }
 
@@ -83,7 +87,8 @@ impl ConfigFile {
     /// its disk.
     pub(super) fn directory(&self, path: &Path) -> Result<String, Failure> {
         let path = absolute(path)?;
-        let (named, all) = (path.join(&self.config.name), self.config.directories.iter());
+        let named = path.join(&self.config.name);
+        let all = self.config.directories.iter();
         // Compare the names first, because a look at a dead disk may hang.
         let found = all.clone().find(|dir| **dir == path || **dir == named).cloned().unwrap_or_else(|| {
             let has_metadata = self.meta.iter().any(|meta| meta.directory.parent() == Some(path.as_path()));

@@ -160,8 +160,8 @@ impl Disks {
                 Ok((has_changed, format!("{name} does not use {path}; {}", self.farewell(&path, *loss))))
             }
             Command::Replace { old, new, sharing, loss } => {
-                let (new, old) =
-                    (self.directory(new.as_ref().unwrap_or(old)).await?, self.directory(old).await?);
+                let new = self.directory(new.as_ref().unwrap_or(old)).await?;
+                let old = self.directory(old).await?;
                 if new == old {
                     return Ok((self.renew(&old, *sharing).await?, format!("{name} stores blocks in {old}")));
                 }
@@ -183,9 +183,13 @@ impl Disks {
     /// The data directory that an operator means by `path`. A path that the server has or misses means
     /// itself, because the status prints such paths in its advice.
     async fn directory(&self, path: &Path) -> Result<String, Failure> {
-        let (meant, exact) = (self.file.directory(path)?, file::absolute(path)?);
+        let meant = self.file.directory(path)?;
+        let exact = file::absolute(path)?;
         let is_inner = Path::new(&meant).parent() == Some(exact.as_path());
-        let Some(exact) = exact.to_str().filter(|_| is_inner) else { return Ok(meant) };
+        let Some(exact) = exact.to_str() else { return Ok(meant) };
+        if !is_inner {
+            return Ok(meant);
+        }
         match self.server.order(exact, DiskOrder::Look).await {
             Ok(found) if found.is_known => Ok(exact.to_owned()),
             // `renew` can help a server that does not run.
@@ -275,7 +279,8 @@ impl Disks {
     }
 
     fn unknown(&self, path: &str, found: &DiskAnswer) -> Failure {
-        let (name, all) = (&self.file.config.name, found.directories.join(", "));
+        let name = &self.file.config.name;
+        let all = found.directories.join(", ");
         Failure::new(format!("{path} is not a directory of {name}, which has {all}"))
     }
 

@@ -58,7 +58,8 @@ pub(super) fn renew_metadata(
     (user, group): (u32, u32),
 ) -> Result<(), Failure> {
     let Some((meta, disk)) = file.meta.as_ref().zip(path.parent()) else { return Ok(()) };
-    let (name, directory) = (&meta.name, &meta.directory);
+    let name = &meta.name;
+    let directory = &meta.directory;
     if directory.parent() != Some(disk)
         || !share_filesystem(path, disk)
         || directory.try_exists().map_err(cannot("look at", directory))?

@@ -53,7 +53,8 @@ impl NewDirectory {
         }
         let names = fs::read_dir(place).and_then(|names| names.map(|name| Ok(name?.path())).collect());
         let names: Vec<PathBuf> = names.map_err(cannot("list", place))?;
-        let beside = names.iter().map(PathBuf::as_path).filter(|_| !may_share);
+        let beside = if may_share { &[] } else { &names[..] };
+        let beside = beside.iter().map(PathBuf::as_path);
         let mut owners = place.ancestors().chain(beside).filter_map(|dir| Some((dir, directory_owner(dir)?)));
         if let Some((dir, node)) = owners.find(|(_, node)| *node != config.node_id()) {
             return refuse(&format!(

@@ -7,9 +7,8 @@ use bytes::Bytes;
 
 use crate::cli::cluster::await_drained;
 use crate::cli::keys::own::of_server;
-use crate::cli::{Failure, text};
+use crate::cli::{Failure, compat, text};
 use crate::config::DataConfig;
-use crate::data::REMOVED;
 use crate::net::{Channel, ChannelOptions};
 use crate::runtime;
 use crate::types::{NodeAddress, codec};
@@ -64,15 +63,7 @@ impl LocalServer {
         match self.call(&DataRequest::Disk { path: path.into(), order }, timeout).await {
             Ok(DataReply::Disk(answer)) => Ok(answer),
             Ok(other) => Err(internal(format!("{other:?} in answer to Disk"))),
-            Err(RpcError::Refused { reason }) if order == DiskOrder::Look && !reason.contains(REMOVED) => {
-                Err(RpcError::Refused {
-                    reason: format!(
-                        "{} may run an older release: restart it with this one ({reason})",
-                        self.name
-                    ),
-                })
-            }
-            Err(error) => Err(error),
+            Err(error) => Err(compat::advise_restart(&self.name, error)),
         }
     }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::super::Failure;
 use super::super::text;
-use super::file::{DumpReader, Header};
+use super::file::{DumpHeader, DumpReader};
 use crate::namespace::{
     DumpRecord, Restored, SuperblockInfo, ViewError, dump_record, dumped_lineage, is_dumped_bucket,
     is_dumped_sites,
@@ -22,8 +22,8 @@ const BUFFER_LEN: usize = 1 << 20;
 
 /// What a dump contains.
 #[derive(Debug)]
-pub(crate) struct Contents {
-    pub(crate) header: Header,
+pub(crate) struct DumpContents {
+    pub(crate) header: DumpHeader,
     /// Identity and counters of the namespace; `None` until that record was read.
     pub(crate) superblock: Option<SuperblockInfo>,
     /// Data servers in the dump's cluster map.
@@ -42,9 +42,9 @@ pub(crate) struct Contents {
     pub(crate) len: u64,
 }
 
-impl Contents {
+impl DumpContents {
     /// Starts with the header of a dump; no record is counted yet.
-    pub(crate) fn new(header: Header) -> Self {
+    pub(crate) fn new(header: DumpHeader) -> Self {
         Self {
             header,
             superblock: None,

@@ -9,8 +9,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use super::super::{Failure, progress, text};
-use super::contents::Contents;
-use super::file::{DumpWriter, Header};
+use super::contents::DumpContents;
+use super::file::{DumpHeader, DumpWriter};
 use crate::meta::salvage::{Salvaged, salvage};
 use crate::runtime;
 
@@ -20,10 +20,11 @@ pub(super) async fn dump(
     directory: &Path,
     beside: Option<&Path>,
     out: impl Write,
-) -> Result<Contents, Failure> {
+) -> Result<DumpContents, Failure> {
     let _locks = lock(directory)?;
     let scratch = Scratch::make(beside)?;
-    let (from, to) = (directory.to_owned(), scratch.0.clone());
+    let from = directory.to_owned();
+    let to = scratch.0.clone();
     let read = runtime::blocking("read directory", move || salvage(&from, &to));
     let Salvaged { frozen, stamp, notes } =
         progress::waiting("reading the directory", read).await.map_err(Failure::new)?;
@@ -31,9 +32,9 @@ pub(super) async fn dump(
     notes.iter().for_each(|note| text::complain(note));
 
     let unwritten = |e: io::Error| Failure::new(format!("the dump cannot be written: {e}"));
-    let header = Header { stamp, program: env!("CARGO_PKG_VERSION").to_owned() };
+    let header = DumpHeader { stamp, program: env!("CARGO_PKG_VERSION").to_owned() };
     let mut writer = DumpWriter::new(BufWriter::with_capacity(1 << 20, out), &header).map_err(unwritten)?;
-    let mut contents = Contents::new(header);
+    let mut contents = DumpContents::new(header);
     for packed in (0..).map_while(|number| frozen.packed(number).transpose()) {
         for (key, value) in &writer.block(&packed.map_err(Failure::new)?).map_err(unwritten)? {
             contents.add(key, value).map_err(Failure::new)?;
@@ -48,7 +49,8 @@ pub(super) async fn dump(
 /// Takes the locks that a running server holds, without making their files.
 fn lock(directory: &Path) -> Result<Vec<File>, Failure> {
     let failed = |path: &Path, e: io::Error| Failure::new(format!("{}: {e}", path.display()));
-    let (parts, mut locks) = (["log", "state"].map(|part| directory.join(part)), Vec::new());
+    let parts = ["log", "state"].map(|part| directory.join(part));
+    let mut locks = Vec::new();
     for path in parts.iter().map(|part| part.join("lock")) {
         let file = match File::open(&path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,

@@ -36,7 +36,7 @@ const TRAILER_REST: usize = 32;
 
 /// The header of a dump.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Header {
+pub(crate) struct DumpHeader {
     /// Which state the dump holds.
     pub(crate) stamp: DumpStamp,
     /// Version of the program that wrote the dump, for people.
@@ -45,7 +45,7 @@ pub(crate) struct Header {
 
 /// Why a dump is not usable.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum DumpFault {
     /// The file could not be read; another try may succeed.
     Io(io::Error),
     /// The bytes are not those that were written.
@@ -56,7 +56,7 @@ pub(crate) enum Fault {
     Stream,
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for DumpFault {
     fn from(e: io::Error) -> Self {
         match e.kind() {
             io::ErrorKind::UnexpectedEof => Self::Damaged("the file ends too early".into()),
@@ -65,7 +65,7 @@ impl From<io::Error> for Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for DumpFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(e) => e.fmt(f),
@@ -97,7 +97,7 @@ pub(crate) struct DumpWriter<W> {
 
 impl<W: Write> DumpWriter<W> {
     /// Begins a dump.
-    pub(crate) fn new(out: W, header: &Header) -> io::Result<Self> {
+    pub(crate) fn new(out: W, header: &DumpHeader) -> io::Result<Self> {
         let body = codec::encode(header).map_err(io::Error::other)?;
         let mut bytes = Vec::with_capacity(body.len() + 20);
         bytes.extend_from_slice(MAGIC);
@@ -119,8 +119,8 @@ impl<W: Write> DumpWriter<W> {
     /// Writes a block of packed records, whose keys follow those of earlier blocks. Returns the records.
     pub(crate) fn block(&mut self, packed: &Bytes) -> io::Result<Vec<(Bytes, Bytes)>> {
         let wrong = || io::Error::other("the server sent records out of order");
-        let records =
-            unpack_records(packed).filter(|_| packed.len() <= DUMP_BLOCK_LEN_MAX).ok_or_else(wrong)?;
+        let records = if packed.len() <= DUMP_BLOCK_LEN_MAX { unpack_records(packed) } else { None };
+        let records = records.ok_or_else(wrong)?;
         for (key, value) in &records {
             if *key <= self.last_key {
                 return Err(wrong());
@@ -158,7 +158,7 @@ impl<W: Write> DumpWriter<W> {
 
 /// A block of a dump.
 #[derive(Debug)]
-pub(crate) struct Block {
+pub(crate) struct DumpFileBlock {
     /// The number of the block, from 0.
     pub(crate) number: u32,
     /// The records, packed as on the wire.
@@ -171,7 +171,7 @@ pub(crate) struct Block {
 pub(crate) struct DumpReader<R> {
     input: R,
     /// The header that was read.
-    pub(crate) header: Header,
+    pub(crate) header: DumpHeader,
     tally: Tally,
     blocks: u32,
     last_key: Bytes,
@@ -179,44 +179,46 @@ pub(crate) struct DumpReader<R> {
 
 impl<R: Read> DumpReader<R> {
     /// Reads the header.
-    pub(crate) fn new(mut input: R) -> Result<Self, Fault> {
+    pub(crate) fn new(mut input: R) -> Result<Self, DumpFault> {
         let no_dump =
-            || Fault::Damaged("it does not begin like a dump (`pohmelfs dump FILE` makes one)".into());
+            || DumpFault::Damaged("it does not begin like a dump (`pohmelfs dump FILE` makes one)".into());
         let mut head = [0; 16];
         match input.read_exact(&mut head) {
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Err(no_dump()),
             other => other?,
         }
         if !head.starts_with(MAGIC) {
-            return Err(if head.starts_with(STREAM_MAGIC) { Fault::Stream } else { no_dump() });
+            return Err(if head.starts_with(STREAM_MAGIC) { DumpFault::Stream } else { no_dump() });
         }
         // Magic, version and length keep their places in every future version.
-        let (version, len) = (u32_at(&head, 8), u32_at(&head, 12) as usize);
+        let version = u32_at(&head, 8);
+        let len = u32_at(&head, 12) as usize;
         if len > HEADER_LEN_MAX {
-            return Err(Fault::Damaged("its header is too long".into()));
+            return Err(DumpFault::Damaged("its header is too long".into()));
         }
         let body = read(&mut input, len)?;
         if u32_at(&read(&mut input, 4)?, 0) != crc32c::crc32c_append(crc32c::crc32c(&head), &body) {
-            return Err(Fault::Damaged("wrong checksum of the header".into()));
+            return Err(DumpFault::Damaged("wrong checksum of the header".into()));
         }
         if version != VERSION {
-            return Err(Fault::Version(version));
+            return Err(DumpFault::Version(version));
         }
-        let header = codec::decode(&body).map_err(|e| Fault::Damaged(e.to_string()))?;
+        let header = codec::decode(&body).map_err(|e| DumpFault::Damaged(e.to_string()))?;
         Ok(Self { input, header, tally: Tally::default(), blocks: 0, last_key: Bytes::new() })
     }
 
     /// The next block, or `None` when the dump is complete and its sums are correct.
-    pub(crate) fn block(&mut self) -> Result<Option<Block>, Fault> {
+    pub(crate) fn block(&mut self) -> Result<Option<DumpFileBlock>, DumpFault> {
         let number = self.blocks;
-        let damaged = |what: &str| Fault::Damaged(format!("block {number} {what}"));
+        let damaged = |what: &str| DumpFault::Damaged(format!("block {number} {what}"));
         let len_bytes = read(&mut self.input, 4)?;
         let len = u32_at(&len_bytes, 0) as usize;
         if len == 0 {
             return self.trailer(&len_bytes).map(|()| None);
         }
         let head = read(&mut self.input, HEAD_REST)?;
-        let (found, records_len) = (u32_at(&head, 0), u32_at(&head, 4) as usize);
+        let found = u32_at(&head, 0);
+        let records_len = u32_at(&head, 4) as usize;
         let longest = lz4_flex::block::get_maximum_output_size(DUMP_BLOCK_LEN_MAX);
         if found != number || len > longest || records_len > DUMP_BLOCK_LEN_MAX {
             return Err(damaged("has an invalid header"));
@@ -240,19 +242,19 @@ impl<R: Read> DumpReader<R> {
             self.last_key = key.clone();
         }
         self.blocks += 1;
-        Ok(Some(Block { number, packed, records }))
+        Ok(Some(DumpFileBlock { number, packed, records }))
     }
 
-    fn trailer(&mut self, zero: &[u8]) -> Result<(), Fault> {
+    fn trailer(&mut self, zero: &[u8]) -> Result<(), DumpFault> {
         let rest = read(&mut self.input, TRAILER_REST)?;
         if u32_at(&rest, 28) != crc32c::crc32c_append(crc32c::crc32c(zero), &rest[..28]) {
-            return Err(Fault::Damaged("wrong checksum of the trailer".into()));
+            return Err(DumpFault::Damaged("wrong checksum of the trailer".into()));
         }
         if rest != self.tally.trailer(self.blocks)[4..] || self.tally != self.header.stamp.tally {
-            return Err(Fault::Damaged("its records do not match its checksum".into()));
+            return Err(DumpFault::Damaged("its records do not match its checksum".into()));
         }
         if self.input.read(&mut [0])? != 0 {
-            return Err(Fault::Damaged("bytes follow its end".into()));
+            return Err(DumpFault::Damaged("bytes follow its end".into()));
         }
         Ok(())
     }
@@ -265,7 +267,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 /// Reads exactly `len` bytes. The caller bounds `len`.
-fn read(input: &mut impl Read, len: usize) -> Result<Vec<u8>, Fault> {
+fn read(input: &mut impl Read, len: usize) -> Result<Vec<u8>, DumpFault> {
     let mut bytes = vec![0; len];
     input.read_exact(&mut bytes)?;
     Ok(bytes)
@@ -327,7 +329,7 @@ fn sample(blocks: &[&[(&[u8], &[u8])]]) -> io::Result<Vec<u8>> {
     for (key, value) in blocks.iter().copied().flatten() {
         stamp.tally.add(key, value);
     }
-    let mut writer = DumpWriter::new(Vec::new(), &Header { stamp, program: "0.1.0".into() })?;
+    let mut writer = DumpWriter::new(Vec::new(), &DumpHeader { stamp, program: "0.1.0".into() })?;
     for block in blocks {
         let mut packed = bytes::BytesMut::new();
         block.iter().for_each(|(key, value)| crate::types::pack_record(&mut packed, key, value));
@@ -340,7 +342,7 @@ fn sample(blocks: &[&[(&[u8], &[u8])]]) -> io::Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn read_all(bytes: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Fault> {
+    fn read_all(bytes: &[u8]) -> Result<Vec<(Bytes, Bytes)>, DumpFault> {
         let mut reader = DumpReader::new(bytes)?;
         let mut all = Vec::new();
         while let Some(block) = reader.block()? {
@@ -393,22 +395,24 @@ mod tests {
             for bit in 0..8 {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;
-                assert!(matches!(read_all(&flipped), Err(Fault::Damaged(_))), "byte {at}, bit {bit}");
+                assert!(matches!(read_all(&flipped), Err(DumpFault::Damaged(_))), "byte {at}, bit {bit}");
             }
         }
     }
 
     #[test]
     fn missing_repeated_and_foreign_blocks_are_noticed() {
-        let (bytes, other) = (whole(), sample(&[&[(b"a", b"two")]]).unwrap());
+        let bytes = whole();
+        let other = sample(&[&[(b"a", b"two")]]).unwrap();
         let block = |bytes: &[u8], from: usize| from + 16 + u32_at(bytes, from) as usize;
         let first = 16 + u32_at(&bytes, 12) as usize + 4;
-        let (second, third) = (block(&bytes, first), block(&bytes, block(&bytes, first)));
+        let second = block(&bytes, first);
+        let third = block(&bytes, block(&bytes, first));
         let without = [&bytes[..second], &bytes[third..]].concat();
         let twice = [&bytes[..third], &bytes[second..]].concat();
         let swapped = [&bytes[..first], &other[first..block(&other, first)], &bytes[second..]].concat();
         for wrong in [without, twice, swapped] {
-            assert!(matches!(read_all(&wrong), Err(Fault::Damaged(_))));
+            assert!(matches!(read_all(&wrong), Err(DumpFault::Damaged(_))));
         }
     }
 
@@ -425,7 +429,7 @@ mod tests {
     #[test]
     fn a_dump_with_a_wrong_sum_is_not_finished() {
         let stamp = DumpStamp::default();
-        let header = Header { stamp, program: String::new() };
+        let header = DumpHeader { stamp, program: String::new() };
         let mut writer = DumpWriter::new(Vec::new(), &header).unwrap();
         let mut packed = bytes::BytesMut::new();
         crate::types::pack_record(&mut packed, b"k", b"v");

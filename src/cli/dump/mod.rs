@@ -26,20 +26,21 @@ use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
-use self::contents::Contents;
-use self::file::{DumpWriter, Header};
+use self::contents::DumpContents;
+use self::file::{DumpHeader, DumpWriter};
 use super::backup::sync_dir;
 use super::interrupt::unless_interrupted;
 use super::long_request::{self, Unanswered};
+use super::sender::{RequestSender, RetryLimit, call, require_one_cluster};
 use super::status::channels;
 use super::text;
-use super::{Failure, Global};
+use super::{Failure, Global, compat};
 use crate::config;
 use crate::net::Channel;
-use crate::types::{Level, NodeAddress, codec};
+use crate::types::NodeAddress;
 use crate::wire::RpcError;
 use crate::wire::dump::{BackupRequest, DumpReply, DumpRequest};
-use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Longest wait for one block of the copy.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,8 +93,8 @@ pub(super) struct DumpArgs {
 
 /// Why an attempt to copy from one server failed.
 enum Failed {
-    /// The server has not begun, so the next one is asked.
-    NotBegun(String),
+    /// The server has not begun, so the next one may be asked.
+    NotBegun(RpcError),
     /// The server has failed in the middle. The operator decides whether another one should try.
     Here(String),
     /// Another attempt would fail too, whichever server is asked.
@@ -137,8 +138,12 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
     let mut target =
         if args.rotate.is_some() { Target::rotating(&args.file).await? } else { Target::new(&args.file)? };
     let channels = channels(&servers, global.key()?.as_ref());
-    let mut last = String::new();
-    for (address, channel) in channels.iter().cycle().take(ROUNDS * channels.len()) {
+    require_one_cluster(&channels, &[]).await?;
+    let advice = "no metadata server could send a complete dump; nothing was written. If a majority of the \
+                  servers is lost for good, `--from SERVER --as-it-is` dumps the state of one that is left";
+    let mut sender = RequestSender::new(RetryLimit::Rounds(ROUNDS), advice);
+    loop {
+        let (address, channel) = sender.target(&channels)?;
         // After a signal, dropping `target` removes the incomplete file.
         match unless_interrupted(attempt(channel, args.as_it_is, &mut target)).await? {
             Ok((contents, unprotected)) => {
@@ -147,7 +152,7 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
                 }
                 return report(args, &target.file, &contents, unprotected.as_deref());
             }
-            Err(Failed::NotBegun(reason)) => last = format!("{address}: {reason}"),
+            Err(Failed::NotBegun(error)) => sender.failed(&channels, &error).await?,
             Err(Failed::Here(reason)) if target.is_untouched() => {
                 return Err(Failure::new(format!(
                     "{address}: {reason}; nothing was written: run the command again, or ask another server with --from"
@@ -161,17 +166,13 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
             Err(Failed::Everywhere(failure)) => return Err(failure),
         }
     }
-    Err(Failure::new(format!(
-        "no metadata server could send a complete dump; nothing was written. Last error: {last}. If a majority of the \
-         servers is lost for good, `--from SERVER --as-it-is` dumps the state of one that is left"
-    )))
 }
 
 /// Says what a complete dump contains. `unprotected` is the reason if the cluster may not retain its blocks.
 fn report(
     args: &DumpArgs,
     file: &Path,
-    contents: &Contents,
+    contents: &DumpContents,
     unprotected: Option<&str>,
 ) -> Result<ExitCode, Failure> {
     let mut value = contents.json();
@@ -214,7 +215,7 @@ impl Target {
         if file == Path::new("-") {
             return Ok(Self { file: file.into(), rotates: false, temporary: None, begun: false });
         }
-        let name = file.file_name().filter(|_| !file.is_dir());
+        let name = if file.is_dir() { None } else { file.file_name() };
         let name = name.ok_or_else(|| {
             Failure::usage(format!("{} is not a file name: name the file to write", file.display()))
         })?;
@@ -242,7 +243,7 @@ impl Target {
     }
 
     /// Settles the name of a complete dump. Fails if it would displace one that it cannot stand in for.
-    fn admit(&mut self, contents: &Contents) -> Result<(), Failure> {
+    fn admit(&mut self, contents: &DumpContents) -> Result<(), Failure> {
         if self.rotates {
             self.file = rotation::destination(&self.file, contents)?;
         }
@@ -323,27 +324,26 @@ async fn attempt(
     channel: &Channel,
     as_it_is: bool,
     target: &mut Target,
-) -> Result<(Contents, Option<String>), Failed> {
+) -> Result<(DumpContents, Option<String>), Failed> {
     let begin = if as_it_is { DumpRequest::BeginAsIs } else { DumpRequest::Begin };
     let request = MetaRequest::Dump(begin);
     let begun = match Box::pin(long_request::ask(channel, &request, "the server copies its state")).await {
         Ok(MetaReply::Dump(begun)) => begun,
         Ok(other) => return Err(unexpected(&other)),
         Err(Unanswered::NotBegun(error) | Unanswered::StoreFailed(error)) => {
-            return Err(Failed::NotBegun(error.to_string()));
+            return Err(Failed::NotBegun(error));
         }
         Err(Unanswered::Interrupted(why)) => return Err(Failed::Here(why)),
     };
     let (dump, stamp, block_count) = match begun {
         DumpReply::Begun { dump, stamp, block_count } => (dump, stamp, block_count),
         DumpReply::TooMany => {
-            return Err(Failed::NotBegun(
-                "the server is busy with other dumps: try again when they are done".into(),
-            ));
+            let reason = "it is busy with other dumps".into();
+            return Err(Failed::NotBegun(RpcError::NotReady { reason }));
         }
         other => return Err(unexpected(&other)),
     };
-    let header = Header { stamp, program: env!("CARGO_PKG_VERSION").to_owned() };
+    let header = DumpHeader { stamp, program: env!("CARGO_PKG_VERSION").to_owned() };
     let writing = async {
         let contents = copy(channel, dump, block_count, header, target.open()?).await?;
         target.admit(&contents).map_err(Failed::Everywhere)?;
@@ -361,25 +361,22 @@ async fn attempt(
 
 /// Tells the cluster that the dump is written. Fails unless the cluster confirms that it retains the blocks.
 async fn confirm(channel: &Channel, written: BackupRequest) -> Result<(), String> {
-    let meta = codec::encode(&MetaRequest::Backup(written)).map_err(|e| e.to_string())?;
-    let Err(error) = channel.call_patiently(kind::META, meta, Bytes::new(), None, BLOCK_TIMEOUT).await else {
+    let Err(error) = call(channel, &MetaRequest::Backup(written), BLOCK_TIMEOUT).await else {
         return Ok(());
     };
-    if channel.peer_program().is_some_and(|program| !program.levels.has(Level::SAFEGUARDS)) {
-        return Err("the server runs an older release, which does not confirm dumps".into());
-    }
-    Err(format!("the cluster has not confirmed the dump ({error})"))
+    Err(compat::why_unconfirmed(channel)
+        .unwrap_or_else(|| format!("the cluster has not confirmed the dump ({error})")))
 }
 
 async fn copy(
     channel: &Channel,
     dump: u64,
     block_count: u32,
-    header: Header,
+    header: DumpHeader,
     out: Output,
-) -> Result<Contents, Failed> {
+) -> Result<DumpContents, Failed> {
     let mut writer = DumpWriter::new(BufWriter::with_capacity(1 << 20, out), &header)?;
-    let mut contents = Contents::new(header);
+    let mut contents = DumpContents::new(header);
     let bar = super::progress::things(Some(block_count.into()), "parts");
     let asked = (0..block_count).map(|number| async move {
         match ask(channel, DumpRequest::Block { dump, number }).await? {
@@ -403,10 +400,7 @@ async fn copy(
 }
 
 async fn ask(channel: &Channel, request: DumpRequest) -> Result<DumpReply, Failed> {
-    let meta = codec::encode(&MetaRequest::Dump(request)).map_err(|e| Failed::Everywhere(Failure::new(e)))?;
-    let reply = channel.call_patiently(kind::META, meta, Bytes::new(), None, BLOCK_TIMEOUT).await;
-    let reply = reply.map_err(|e: RpcError| Failed::Here(e.to_string()))?;
-    match codec::decode(&reply.meta) {
+    match call(channel, &MetaRequest::Dump(request), BLOCK_TIMEOUT).await {
         Ok(MetaReply::Dump(reply)) => Ok(reply),
         Ok(other) => Err(unexpected(&other)),
         Err(e) => Err(Failed::Here(e.to_string())),

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use chrono::DateTime;
 
-use super::contents::Contents;
-use super::file::{DumpReader, Fault};
+use super::contents::DumpContents;
+use super::file::{DumpFault, DumpReader};
 use crate::cli::backup::sync_dir;
 use crate::cli::{Failure, text};
 use crate::runtime;
@@ -36,17 +36,17 @@ pub(super) async fn next_in(dir: &Path) -> Result<PathBuf, Failure> {
 
 /// The clusters that have held the filesystem of `new`, the oldest first. Each comes with the last log index
 /// that went into `new`.
-fn history(new: &Contents) -> impl Iterator<Item = (ClusterId, LogIndex)> {
+fn history(new: &DumpContents) -> impl Iterator<Item = (ClusterId, LogIndex)> {
     let own = (new.header.stamp.cluster, new.header.stamp.index);
     new.lineage.iter().map(|restored| (restored.cluster, restored.index)).chain([own])
 }
 
 /// The place of `old` in the history of `new`; `None` if it is no earlier state of that filesystem.
-fn place(old: &DumpStamp, new: &Contents) -> Option<(usize, LogIndex)> {
+fn place(old: &DumpStamp, new: &DumpContents) -> Option<(usize, LogIndex)> {
     Some((history(new).position(|(cluster, last)| cluster == old.cluster && old.index <= last)?, old.index))
 }
 
-fn stamp_of(file: &Path) -> Result<DumpStamp, Fault> {
+fn stamp_of(file: &Path) -> Result<DumpStamp, DumpFault> {
     Ok(DumpReader::new(File::open(file)?)?.header.stamp)
 }
 
@@ -70,7 +70,7 @@ fn beside(file: &Path) -> Result<Vec<PathBuf>, Failure> {
 
 /// Moves `file` aside if it is the dump of another cluster, unless `new` descends from it. Fails instead if
 /// `new` has no files, or if the other name holds anything but an earlier dump of that cluster.
-pub(super) fn make_way(file: &Path, new: &Contents) -> Result<(), Failure> {
+pub(super) fn make_way(file: &Path, new: &DumpContents) -> Result<(), Failure> {
     let is_foreign = |old: &DumpStamp| old.cluster != new.header.stamp.cluster && place(old, new).is_none();
     let Some(old) = stamp_of(file).ok().filter(is_foreign) else { return Ok(()) };
     let mut aside = file.to_owned();
@@ -91,7 +91,7 @@ pub(super) fn make_way(file: &Path, new: &Contents) -> Result<(), Failure> {
 
 /// Where a rotated dump goes: to `file`, or into a subdirectory if the dumps beside `file` are of another
 /// filesystem. Among them, it would pass for their newest.
-pub(super) fn destination(file: &Path, new: &Contents) -> Result<PathBuf, Failure> {
+pub(super) fn destination(file: &Path, new: &DumpContents) -> Result<PathBuf, Failure> {
     if new.inode_count <= 1 {
         return Err(Failure::new(
             "the cluster has no files, so no dump was written or removed. If it has lost its metadata, restore \
@@ -102,8 +102,8 @@ pub(super) fn destination(file: &Path, new: &Contents) -> Result<PathBuf, Failur
     if stamps.is_empty() || history(new).any(|(cluster, _)| stamps.iter().any(|old| old.cluster == cluster)) {
         return Ok(file.into());
     }
-    let (top, own) =
-        (file.with_file_name(""), file.with_file_name(format!("cluster-{}", new.header.stamp.cluster)));
+    let top = file.with_file_name("");
+    let own = file.with_file_name(format!("cluster-{}", new.header.stamp.cluster));
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&own);
     made.and_then(|()| sync_dir(&top)).map_err(|e| failed(&own, &e))?;
     text::complain(&format!(
@@ -116,7 +116,7 @@ pub(super) fn destination(file: &Path, new: &Contents) -> Result<PathBuf, Failur
 }
 
 /// Keeps `count` dumps in the history of `new`, which is durable in `file`.
-pub(super) fn prune(file: &Path, new: &Contents, count: usize) -> Result<(), Failure> {
+pub(super) fn prune(file: &Path, new: &DumpContents, count: usize) -> Result<(), Failure> {
     let mut earlier = Vec::new();
     for old in beside(file)?.into_iter().filter(|old| old != file) {
         let stays =
@@ -140,18 +140,18 @@ pub(super) fn prune(file: &Path, new: &Contents, count: usize) -> Result<(), Fai
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::{DumpWriter, Header};
+    use super::super::file::{DumpHeader, DumpWriter};
     use super::*;
     use crate::namespace::Restored;
     use crate::types::{StateHash, Timestamp};
 
-    fn state(cluster: u128, index: u64) -> Contents {
+    fn state(cluster: u128, index: u64) -> DumpContents {
         let stamp = DumpStamp { cluster: ClusterId(cluster), index: LogIndex(index), ..DumpStamp::default() };
-        Contents { inode_count: 2, ..Contents::new(Header { stamp, program: String::new() }) }
+        DumpContents { inode_count: 2, ..DumpContents::new(DumpHeader { stamp, program: String::new() }) }
     }
 
     /// Rotates two dumps, and returns the hours of those that are in `dir` then.
-    fn rotate(dir: &Path, hour: u8, new: &Contents) -> Vec<u8> {
+    fn rotate(dir: &Path, hour: u8, new: &DumpContents) -> Vec<u8> {
         let name = |hour| dir.join(format!("hourly-{hour}Z.dump"));
         let file = destination(&name(hour), new).unwrap();
         DumpWriter::new(File::create(&file).unwrap(), &new.header).unwrap();
@@ -168,20 +168,23 @@ mod tests {
         rotate(dir, 1, &state(1, 20));
         assert_eq!(rotate(dir, 2, &state(1, 30)), [0, 1, 2], "a wrong clock plays no part");
         let newest = dir.join("hourly-2Z.dump");
-        assert!(destination(&newest, &Contents { inode_count: 1, ..state(2, 99) }).is_err());
+        assert!(destination(&newest, &DumpContents { inode_count: 1, ..state(2, 99) }).is_err());
         for hour in 3..6 {
             assert_eq!(rotate(dir, hour, &state(2, 99)), [0, 1, 2], "another cluster");
         }
         assert_eq!(dir.join(format!("cluster-{}", ClusterId(2))).read_dir().unwrap().count(), 2);
         assert_eq!(rotate(dir, 6, &state(1, 15)), [0, 1, 2, 6], "the metadata went back");
-        let (cluster, index) = (ClusterId(1), LogIndex(20));
+        let cluster = ClusterId(1);
+        let index = LogIndex(20);
         let from = Restored { cluster, dump: StateHash::default(), index, floor: 0, at: Timestamp(0) };
-        let restored = Contents { lineage: vec![from], ..state(3, 5) };
+        let restored = DumpContents { lineage: vec![from], ..state(3, 5) };
         assert_eq!(rotate(dir, 7, &restored), [0, 1, 2, 7]);
         assert_eq!(rotate(dir, 8, &restored), [0, 2, 7, 8], "a newer dump than the restored one stays");
         let aside = dir.join(format!("hourly-2Z.dump.cluster-{cluster}"));
         make_way(&newest, &state(1, 40)).unwrap();
-        assert!(make_way(&newest, &Contents { inode_count: 1, ..state(2, 99) }).is_err() && newest.exists());
+        assert!(
+            make_way(&newest, &DumpContents { inode_count: 1, ..state(2, 99) }).is_err() && newest.exists()
+        );
         make_way(&newest, &restored).unwrap();
         fs::copy(dir.join("hourly-7Z.dump"), &newest).unwrap();
         make_way(&newest, &state(2, 99)).unwrap();

@@ -11,7 +11,7 @@ use std::path::Path;
 use futures::future::join_all;
 use serde_json::json;
 
-use super::contents::{self, Contents};
+use super::contents::{self, DumpContents};
 use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, check, status, text};
 use crate::client::{Client, ClientOptions};
@@ -31,7 +31,7 @@ struct Census {
 }
 
 pub(super) async fn run(global: &Global, file: &Path, as_json: bool) -> Result<(), Failure> {
-    let contents = Contents::verify(file)?;
+    let contents = DumpContents::verify(file)?;
     let census = Box::pin(ask_cluster(global, file, &contents)).await;
     let mut out = text::Out::new();
     if as_json {
@@ -56,7 +56,7 @@ pub(super) async fn run(global: &Global, file: &Path, as_json: bool) -> Result<(
     out.end()
 }
 
-async fn ask_cluster(global: &Global, file: &Path, contents: &Contents) -> Result<Census, Failure> {
+async fn ask_cluster(global: &Global, file: &Path, contents: &DumpContents) -> Result<Census, Failure> {
     let channels = status::channels(&global.servers()?, global.key()?.as_ref());
     let cluster = status::ask(&channels).await?;
     if cluster.leader.is_none() {
@@ -67,7 +67,9 @@ async fn ask_cluster(global: &Global, file: &Path, contents: &Contents) -> Resul
     }
     let retained = retained_in(file)?;
     let client = connect(global, ClientOptions::default()).await?;
-    let (map, dumped, mut census) = (client.map(), contents.header.stamp.cluster, Census::default());
+    let map = client.map();
+    let dumped = contents.header.stamp.cluster;
+    let mut census = Census::default();
     if map.cluster != dumped {
         let lineage = status::report::<Vec<String>>(&channels, MetaRequest::Page(PageTopic::Lineage)).await;
         census.unrelated = match lineage {
@@ -87,7 +89,8 @@ async fn ask_cluster(global: &Global, file: &Path, contents: &Contents) -> Resul
 
 /// The blocks that the dumped cluster retained for earlier dumps.
 fn retained_in(file: &Path) -> Result<BTreeSet<BlockId>, Failure> {
-    let ((mut reader, bar), mut retained) = (contents::open(file)?, BTreeSet::new());
+    let (mut reader, bar) = contents::open(file)?;
+    let mut retained = BTreeSet::new();
     while let Some(part) = reader.block().map_err(Failure::new)? {
         for (key, value) in &part.records {
             retained.extend(dumped_retention(key, value).map_err(Failure::new)?.map(|block| block.id));
@@ -127,7 +130,9 @@ impl Census {
 
     /// Asks the members of each block's group, and then all servers: the block may have moved since the dump.
     async fn count(&mut self, client: &Client, mut blocks: Vec<BlockRef>) {
-        let (map, total, mut good) = (client.map(), blocks.len(), BTreeSet::new());
+        let map = client.map();
+        let total = blocks.len();
+        let mut good = BTreeSet::new();
         let servers = || map.data.values().filter(|server| server.state != NodeState::Removed);
         self.silent.extend(servers().filter(|one| one.state == NodeState::Down).map(|one| one.node));
         for asks_all in [false, true] {
@@ -171,7 +176,8 @@ impl Census {
     }
 
     fn words(&self) -> String {
-        let (absent, total) = (self.absent, self.found + self.absent);
+        let absent = self.absent;
+        let total = self.found + self.absent;
         match self.doubt() {
             _ if absent == 0 => format!("all {total} blocks of its files still exist"),
             Some(doubt) => format!("warning: {absent} of {total} blocks were not found: {doubt}"),

@@ -31,7 +31,7 @@ pub(super) type Kept = Result<(), ClientError>;
 
 /// The attributes of a local file, or of a file in the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Attributes {
+pub(super) struct FileAttributes {
     pub(super) kind: FileKind,
     pub(super) mode: u32,
     pub(super) uid: u32,
@@ -44,14 +44,14 @@ pub(super) struct Attributes {
     pub(super) mode_without_foreign_list: Option<u32>,
 }
 
-impl From<&Attr> for Attributes {
+impl From<&Attr> for FileAttributes {
     fn from(attr: &Attr) -> Self {
         let Attr { kind, mode, uid, gid, atime, mtime, .. } = *attr;
         Self { kind, mode, uid, gid, atime, mtime, xattrs: Vec::new(), mode_without_foreign_list: None }
     }
 }
 
-impl From<&Metadata> for Attributes {
+impl From<&Metadata> for FileAttributes {
     fn from(local: &Metadata) -> Self {
         let time = |secs, nanos: i64| Timestamp::from_parts(secs, u32::try_from(nanos).unwrap_or(0));
         let kind = match FileType::from_raw_mode(local.mode()) {
@@ -63,14 +63,16 @@ impl From<&Metadata> for Attributes {
             FileType::BlockDevice => FileKind::BlockDev,
             FileType::RegularFile | FileType::Unknown => FileKind::File,
         };
-        let (atime, mtime) =
-            (time(local.atime(), local.atime_nsec()), time(local.mtime(), local.mtime_nsec()));
-        let (mode, uid, gid) = (local.mode() & MODE_BITS, local.uid(), local.gid());
+        let atime = time(local.atime(), local.atime_nsec());
+        let mtime = time(local.mtime(), local.mtime_nsec());
+        let mode = local.mode() & MODE_BITS;
+        let uid = local.uid();
+        let gid = local.gid();
         Self { kind, mode, uid, gid, atime, mtime, xattrs: Vec::new(), mode_without_foreign_list: None }
     }
 }
 
-impl Attributes {
+impl FileAttributes {
     pub(super) fn of_open(file: &File, metadata: &Metadata) -> io::Result<Self> {
         Self::from(metadata).with_local(|to| flistxattr(file, to), |name, to| fgetxattr(file, name, to))
     }
@@ -136,12 +138,12 @@ pub(super) trait Settable {
     async fn xattr_names(&self) -> Result<Vec<Bytes>, ClientError>;
     /// Sets an extended attribute, or removes it.
     async fn set_xattr(&self, name: &Bytes, value: Option<&Bytes>) -> Result<(), ClientError>;
-    async fn set_mode_and_times(&self, mode: u32, source: &Attributes) -> Result<(), ClientError>;
+    async fn set_mode_and_times(&self, mode: u32, source: &FileAttributes) -> Result<(), ClientError>;
 }
 
 /// Decides what copies keep, and counts what they lose.
 #[derive(Debug, Default)]
-pub(super) struct Keeper {
+pub(super) struct AttributeKeeper {
     pub(super) preserves: bool,
     /// The caller, on the side of the copies.
     pub(super) uid: u32,
@@ -155,7 +157,7 @@ pub(super) struct Keeper {
     opened: AtomicU64,
 }
 
-impl Keeper {
+impl AttributeKeeper {
     pub(super) fn local(preserves: bool, Cred { uid, gid, groups }: Cred) -> Self {
         Self { preserves, uid, gid, groups, ..Self::default() }
     }
@@ -176,17 +178,17 @@ impl Keeper {
     }
 
     /// See [`Original::suits_group`].
-    pub(super) fn suits_group(&self, source: &Attributes, gid: u32) -> bool {
+    pub(super) fn suits_group(&self, source: &FileAttributes, gid: u32) -> bool {
         source.original().suits_group(gid, self.gid)
     }
 
     /// The mode of a copy with this owner and group, and without the access list of its source.
-    pub(super) fn mode(&self, source: &Attributes, uid: u32, gid: u32) -> u32 {
+    pub(super) fn mode(&self, source: &FileAttributes, uid: u32, gid: u32) -> u32 {
         source.original().mode_of_copy(uid, gid, self.gid)
     }
 
     /// True if a copy must not have an extended attribute of this name, unless it gets that from `source`.
-    fn removes(&self, source: &Attributes, name: &[u8]) -> bool {
+    fn removes(&self, source: &FileAttributes, name: &[u8]) -> bool {
         match name {
             ACCESS_LIST => self.preserves || source.is_for_its_group(),
             _ if !self.preserves => false,
@@ -198,8 +200,9 @@ impl Keeper {
         }
     }
 
-    /// The mode that `copy` needs, if [`Keeper::apply`] would leave its owner, group and extended attributes.
-    fn mode_if_alike(&self, source: &Attributes, copy: &Attributes) -> Option<u32> {
+    /// The mode that `copy` needs, if [`AttributeKeeper::apply`] would leave its owner, group and extended
+    /// attributes.
+    fn mode_if_alike(&self, source: &FileAttributes, copy: &FileAttributes) -> Option<u32> {
         let may_give_group = self.uid == 0 || self.gid == source.gid || self.groups.contains(&source.gid);
         let needs_group = may_give_group && (self.preserves || !self.suits_group(source, copy.gid));
         let is_given = |name: &[u8]| self.preserves && source.xattr(name).is_some();
@@ -215,22 +218,23 @@ impl Keeper {
     }
 
     /// True if `copy` has all that it would get from `source`, apart from the times.
-    pub(super) fn has_rights(&self, source: &Attributes, copy: &Attributes) -> bool {
+    pub(super) fn has_rights(&self, source: &FileAttributes, copy: &FileAttributes) -> bool {
         self.mode_if_alike(source, copy)
             .is_some_and(|mode| mode == copy.mode || copy.kind == FileKind::Symlink)
     }
 
-    /// Like [`Keeper::has_rights`], on a filesystem that stores no modes.
-    pub(super) fn has_rights_but_mode(&self, source: &Attributes, copy: &Attributes) -> bool {
+    /// Like [`AttributeKeeper::has_rights`], on a filesystem that stores no modes.
+    pub(super) fn has_rights_but_mode(&self, source: &FileAttributes, copy: &FileAttributes) -> bool {
         !self.preserves || self.mode_if_alike(source, copy).is_some()
     }
 
-    /// Like [`Keeper::apply`], for a copy that others may be using. `now` includes its extended attributes.
+    /// Like [`AttributeKeeper::apply`], for a copy that others may be using. `now` includes its extended
+    /// attributes.
     pub(super) async fn mend(
         &self,
-        source: &Attributes,
+        source: &FileAttributes,
         copy: &impl Settable,
-        now: &Attributes,
+        now: &FileAttributes,
     ) -> Result<Kept, ClientError> {
         let is_dir = source.kind == FileKind::Dir;
         if !is_dir {
@@ -252,9 +256,9 @@ impl Keeper {
     /// than before, or than its source. `whole` is `old` with its extended attributes, if they can be read.
     pub(super) fn mode_to_fill(
         &self,
-        source: &Attributes,
-        old: &Attributes,
-        whole: Option<&Attributes>,
+        source: &FileAttributes,
+        old: &FileAttributes,
+        whole: Option<&FileAttributes>,
     ) -> Result<u32, ClientError> {
         if self.preserves && self.owns(old.uid) && whole.is_some_and(|old| self.has_rights(source, old)) {
             return Ok(old.mode | 0o700);
@@ -277,11 +281,13 @@ impl Keeper {
     /// Gives `copy`, which has the attributes `now`, those of `source`.
     pub(super) async fn apply(
         &self,
-        source: &Attributes,
+        source: &FileAttributes,
         copy: &impl Settable,
-        now: &Attributes,
+        now: &FileAttributes,
     ) -> Result<Kept, ClientError> {
-        let (mut uid, mut gid, mut kept) = (now.uid, now.gid, Ok(()));
+        let mut uid = now.uid;
+        let mut gid = now.gid;
+        let mut kept = Ok(());
         if self.preserves && self.uid == 0 && uid != source.uid {
             match copy.chown(Some(source.uid), source.gid).await {
                 Ok(()) => (uid, gid) = (source.uid, source.gid),
@@ -306,24 +312,27 @@ impl Keeper {
                 }
             }
         }
-        let (mut mode, with_list) = (self.mode(source, uid, gid), source.original().mode_with_list(uid, gid));
+        let mut mode = self.mode(source, uid, gid);
+        let with_list = source.original().mode_with_list(uid, gid);
         // The access list comes last: it sets the mode, which may forbid the owner to set other attributes.
         let (list, others): (Vec<_>, Vec<_>) =
             source.xattrs.iter().partition(|(name, _)| name == ACCESS_LIST);
-        for (name, value) in others.into_iter().chain(list).filter(|_| self.preserves) {
-            let set = match name == ACCESS_LIST && with_list.is_none() {
-                true => Err(refusal("the copy has another group")),
-                false => copy.set_xattr(name, Some(value)).await,
-            };
-            match set {
-                Ok(()) if name == ACCESS_LIST => mode = with_list.unwrap_or(mode),
-                Ok(()) => {}
-                Err(error) if !self.is_in_cluster && error.errno() == Errno::NOSPC.raw_os_error() => {
-                    let cause = "the file's extended attributes are too large for the target filesystem \
+        if self.preserves {
+            for (name, value) in others.into_iter().chain(list) {
+                let set = match name == ACCESS_LIST && with_list.is_none() {
+                    true => Err(refusal("the copy has another group")),
+                    false => copy.set_xattr(name, Some(value)).await,
+                };
+                match set {
+                    Ok(()) if name == ACCESS_LIST => mode = with_list.unwrap_or(mode),
+                    Ok(()) => {}
+                    Err(error) if !self.is_in_cluster && error.errno() == Errno::NOSPC.raw_os_error() => {
+                        let cause = "the file's extended attributes are too large for the target filesystem \
                                  (ext4 holds about 4 KiB), or that filesystem is full";
-                    kept = Err(refusal(format!("cannot keep {}: {cause}", text::shown(name))));
+                        kept = Err(refusal(format!("cannot keep {}: {cause}", text::shown(name))));
+                    }
+                    Err(error) => kept = Err(refusal(format!("cannot keep {}: {error}", text::shown(name)))),
                 }
-                Err(error) => kept = Err(refusal(format!("cannot keep {}: {error}", text::shown(name)))),
             }
         }
         copy.set_mode_and_times(mode, source).await?;
@@ -332,7 +341,7 @@ impl Keeper {
     }
 
     /// Counts what a finished copy with this owner, group and mode has lost.
-    pub(super) fn count(&self, source: &Attributes, uid: u32, gid: u32, mode: u32) {
+    pub(super) fn count(&self, source: &FileAttributes, uid: u32, gid: u32, mode: u32) {
         self.lost_owners.fetch_add(((uid, gid) != (source.uid, source.gid)).into(), Ordering::Relaxed);
         self.lost_xattrs.fetch_add((!self.preserves && !source.xattrs.is_empty()).into(), Ordering::Relaxed);
         self.lost_rights.fetch_add((source.original().mode & !mode != 0).into(), Ordering::Relaxed);

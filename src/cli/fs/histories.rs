@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::super::text;
-use super::tree::Entry;
+use super::tree::TreeEntry;
 use super::{Failures, join};
 use crate::client::{Client, ClientError};
 use crate::types::InodeId;
@@ -30,7 +30,7 @@ impl Histories {
     pub(super) async fn list(
         &self,
         client: &Client,
-        entries: &mut Vec<Entry>,
+        entries: &mut Vec<TreeEntry>,
         failures: &mut Failures,
     ) -> Result<(), ClientError> {
         for (path, bucket) in &self.0 {
@@ -40,7 +40,7 @@ impl Histories {
                     Ok(page) => {
                         for (_, version) in page.nameless() {
                             let path = path.join(version.id.to_string());
-                            entries.push(Entry { path, attr: version.attr.clone() });
+                            entries.push(TreeEntry { path, attr: version.attr.clone() });
                         }
                         next = VersionListing::behind(&page);
                     }

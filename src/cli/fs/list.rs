@@ -10,7 +10,7 @@ use clap::Args;
 use super::super::Failure;
 use super::super::text::{self, Out};
 use super::format::attr_json;
-use super::tree::{self, Entry};
+use super::tree::{self, TreeEntry};
 use crate::client::Client;
 use crate::types::{Attr, FileKind};
 
@@ -86,7 +86,8 @@ pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, F
     let client = &tree::reader(client, &args.path).await?;
     let attr = client.stat(&args.path).await?;
     let bar = tree::bar_beside_output();
-    let (mut dir_count, mut file_count) = (0u64, 0u64);
+    let mut dir_count = 0u64;
+    let mut file_count = 0u64;
     let mut failures = super::Failures::default();
     if args.json {
         out.json(&tree_json(&args.path, &attr, 0))?;
@@ -95,8 +96,8 @@ pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, F
         writeln!(out)?;
     }
     // Walk depth first, in the order of names. The next entry to show is on top of the stack.
-    let mut stack: Vec<(usize, String, bool, Entry)> = Vec::new();
-    let push = |stack: &mut Vec<_>, depth: usize, indent: &str, entries: Vec<Entry>| {
+    let mut stack: Vec<(usize, String, bool, TreeEntry)> = Vec::new();
+    let push = |stack: &mut Vec<_>, depth: usize, indent: &str, entries: Vec<TreeEntry>| {
         for (i, entry) in entries.into_iter().rev().enumerate() {
             stack.push((depth, indent.to_owned(), i == 0, entry));
         }

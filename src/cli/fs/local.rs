@@ -52,7 +52,9 @@ impl LocalFile {
 
 /// The holes of a file, in order.
 pub(super) fn holes_of(file: &File, metadata: &Metadata) -> io::Result<Vec<Range<u64>>> {
-    let (mut holes, mut at, size) = (Vec::new(), 0, metadata.len());
+    let mut holes = Vec::new();
+    let mut at = 0;
+    let size = metadata.len();
     // Only a file that takes less space than its size is worth the search. cp(1) decides in the same way.
     while at < size && metadata.blocks() < size / 512 {
         let start = match seek(file, SeekFrom::Hole(at)) {
@@ -75,7 +77,9 @@ pub(super) fn holes_of(file: &File, metadata: &Metadata) -> io::Result<Vec<Range
 
 impl BlockReader for LocalFile {
     async fn fill(&mut self, mut room: Buffer, mut filled: usize) -> io::Result<(Buffer, usize)> {
-        let (file, holes, mut at) = (self.file.clone(), self.holes.clone(), self.at);
+        let file = self.file.clone();
+        let holes = self.holes.clone();
+        let mut at = self.at;
         let (room, filled, at) = runtime::blocking("read local file", move || {
             while filled < room.len() {
                 let mut len = room.len() - filled;
@@ -107,7 +111,9 @@ impl BlockReader for LocalFile {
 
 impl BlockWriter for LocalFile {
     async fn take(&mut self, bytes: Bytes) -> io::Result<()> {
-        let (file, at, len) = (self.file.clone(), self.at, bytes.len() as u64);
+        let file = self.file.clone();
+        let at = self.at;
+        let len = bytes.len() as u64;
         runtime::blocking("write local file", move || write(&file, &bytes, at)).await?;
         self.advance(len);
         Ok(())
@@ -115,7 +121,8 @@ impl BlockWriter for LocalFile {
 
     async fn take_hole(&mut self, len: u64) -> io::Result<()> {
         self.advance(len);
-        let (file, size) = (self.file.clone(), self.at);
+        let file = self.file.clone();
+        let size = self.at;
         runtime::blocking("extend local file", move || file.set_len(size)).await
     }
 

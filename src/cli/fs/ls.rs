@@ -17,7 +17,7 @@ use super::super::text::{self, Out};
 use super::super::{Failure, progress};
 use super::Failures;
 use super::format::{Format, Owners, attr_json};
-use super::tree::{self, Entry};
+use super::tree::{self, TreeEntry};
 use crate::client::{Client, ClientError};
 use crate::types::{Attr, FileKind};
 
@@ -95,7 +95,8 @@ struct Listing<'a> {
 
 pub(super) async fn run(client: &Client, args: &LsArgs) -> Result<ExitCode, Failure> {
     let mut failures = Failures::default();
-    let (mut given, mut readers) = (Vec::new(), BTreeMap::new());
+    let mut given = Vec::new();
+    let mut readers = BTreeMap::new();
     for path in &args.paths {
         let Some(reader) = failures.unless_refused(tree::reader(client, path).await)? else { continue };
         let client = &*readers.entry(path.as_path()).or_insert(reader);
@@ -104,13 +105,13 @@ pub(super) async fn run(client: &Client, args: &LsArgs) -> Result<ExitCode, Fail
             Err(e) if e.is_not_found() => client.lstat(path).await,
             resolved => resolved.map(|resolved| resolved.found.attr),
         };
-        given.extend(failures.unless_refused(attr)?.map(|attr| Entry { path: path.clone(), attr }));
+        given.extend(failures.unless_refused(attr)?.map(|attr| TreeEntry { path: path.clone(), attr }));
     }
     sort(&mut given, args);
     let terminal = io::stdout().is_terminal();
     let mut listing =
         Listing { readers, client, args, out: Out::new(), terminal, owners: Owners::default(), failures };
-    let is_opened = |entry: &Entry| entry.attr.kind == FileKind::Dir && !args.directory;
+    let is_opened = |entry: &TreeEntry| entry.attr.kind == FileKind::Dir && !args.directory;
     for run in given.chunk_by(|a, b| !is_opened(a) && !is_opened(b)) {
         match run {
             [dir] if is_opened(dir) => listing.directories(dir.clone()).await?,
@@ -127,7 +128,7 @@ impl Listing<'_> {
     }
 
     /// Lists a directory, and with `-R` those below it.
-    async fn directories(&mut self, top: Entry) -> Result<(), Failure> {
+    async fn directories(&mut self, top: TreeEntry) -> Result<(), Failure> {
         let titles = (self.args.paths.len() > 1 || self.args.recursive) && !self.args.format.json;
         let all = tree::bar_beside_output();
         let mut dirs = vec![top];
@@ -149,18 +150,18 @@ impl Listing<'_> {
             self.out.flush()?;
             if self.args.recursive {
                 let is_below =
-                    |e: &Entry| e.attr.kind == FileKind::Dir && !matches!(last(&e.path), b"." | b"..");
+                    |e: &TreeEntry| e.attr.kind == FileKind::Dir && !matches!(last(&e.path), b"." | b"..");
                 dirs.extend(entries.into_iter().rev().filter(is_below));
             }
         }
         Ok(())
     }
 
-    async fn entries(&self, dir: &Entry, bar: &ProgressBar) -> Result<Vec<Entry>, ClientError> {
+    async fn entries(&self, dir: &TreeEntry, bar: &ProgressBar) -> Result<Vec<TreeEntry>, ClientError> {
         let mut entries = Vec::new();
         if self.args.all {
             for path in [".", ".."].map(|dots| dir.path.join(dots)) {
-                entries.push(Entry { attr: self.reader(&path).stat(&path).await?, path });
+                entries.push(TreeEntry { attr: self.reader(&path).stat(&path).await?, path });
             }
         }
         entries.extend(tree::entries(self.reader(&dir.path), &dir.path, &dir.attr, bar).await?);
@@ -168,7 +169,7 @@ impl Listing<'_> {
         Ok(entries)
     }
 
-    async fn show(&mut self, entries: &[Entry], name: fn(&Path) -> &[u8]) -> Result<(), Failure> {
+    async fn show(&mut self, entries: &[TreeEntry], name: fn(&Path) -> &[u8]) -> Result<(), Failure> {
         let args = self.args;
         if args.format.json {
             return Ok(entries.iter().try_for_each(|e| self.out.json(&attr_json(&e.path, &e.attr)))?);
@@ -251,7 +252,7 @@ fn mark(attr: &Attr) -> &'static str {
     }
 }
 
-fn sort(entries: &mut [Entry], args: &LsArgs) {
+fn sort(entries: &mut [TreeEntry], args: &LsArgs) {
     if args.time {
         entries.sort_by_key(|e| Reverse(e.attr.mtime));
     } else if args.size {

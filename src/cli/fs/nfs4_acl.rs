@@ -40,7 +40,10 @@ fn read(mut list: &[u8]) -> Option<Rights> {
     let count = if list.is_empty() { 0 } else { list.try_get_u32().ok()? };
     for _ in 0..count {
         let mut word = || list.try_get_u32().ok();
-        let (kind, flags, rights, len) = (word()?, word()?, word()?, word()? as usize);
+        let kind = word()?;
+        let flags = word()?;
+        let rights = word()?;
+        let len = word()? as usize;
         let who = list.get(..len)?;
         list = list.get(len.next_multiple_of(4)..)?;
         // READ_DATA is 1, WRITE_DATA 2, and EXECUTE 0x20.

@@ -19,9 +19,10 @@ use super::super::text::{self, Out};
 use super::super::{Failure, progress};
 use super::format::{Format, Owners};
 use super::histories::Histories;
-use super::tree::{self, Entry};
+use super::tree::{self, TreeEntry};
 use super::{FILES_IN_FLIGHT, Failures};
 use crate::client::{Client, ClientError, Located, Place};
+use crate::net::Capabilities;
 use crate::types::space::{Account, Usage};
 use crate::types::{Attr, FileKind, FsError, InodeId, StorageClass};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -162,7 +163,8 @@ async fn kept_sums(
     depth: usize,
 ) -> Result<Option<Sums>, ClientError> {
     let asking = async {
-        let (mut sums, mut todo) = (Sums::new(), vec![(top.to_owned(), inode, depth)]);
+        let mut sums = Sums::new();
+        let mut todo = vec![(top.to_owned(), inode, depth)];
         while let Some((path, dir, depth)) = todo.pop() {
             let Some(Usage { used, size, files, dirs, .. }) = client.quota(Account::Dir(dir)).await?.usage
             else {
@@ -181,7 +183,7 @@ async fn kept_sums(
         Ok::<_, ClientError>(Some(sums))
     };
     match asking.await {
-        Err(error) if error.fs().is_some() || error.is_unknown_to_servers() => Ok(None),
+        Err(error) if error.fs().is_some() || Capabilities::is_lacking(&error) => Ok(None),
         other => other,
     }
 }
@@ -190,14 +192,15 @@ async fn sum_up(
     client: &Client,
     args: &DuArgs,
     top: &Path,
-    entries: &[Entry],
+    entries: &[TreeEntry],
     failures: &mut Failures,
 ) -> Result<Sums, ClientError> {
     let bar = progress::things(Some(entries.len() as u64), "files");
     let locate =
         async |entry| (entry, if args.stored { ranges(client, entry).await } else { Ok(Vec::new()) });
     let mut located = stream::iter(entries).map(&locate).buffered(FILES_IN_FLIGHT);
-    let (mut sums, mut seen) = (Sums::new(), BTreeSet::new());
+    let mut sums = Sums::new();
+    let mut seen = BTreeSet::new();
     while let Some((entry, ranges)) = located.next().await {
         let mut blocks = Vec::new();
         for range in failures.unless_refused(ranges)?.unwrap_or_default() {
@@ -227,7 +230,7 @@ async fn sum_up(
 }
 
 /// Where the bytes of an entry are. A file that was removed meanwhile has none.
-async fn ranges(client: &Client, entry: &Entry) -> Result<Vec<Located>, ClientError> {
+async fn ranges(client: &Client, entry: &TreeEntry) -> Result<Vec<Located>, ClientError> {
     if entry.attr.kind != FileKind::File || entry.attr.used == 0 {
         return Ok(Vec::new());
     }
@@ -239,11 +242,13 @@ async fn ranges(client: &Client, entry: &Entry) -> Result<Vec<Located>, ClientEr
 }
 
 fn show(sums: &Sums, histories: &Histories, args: &DuArgs) -> Result<(), Failure> {
-    let (mut out, owners) = (Out::new(), Owners::default());
+    let mut out = Out::new();
+    let owners = Owners::default();
     for ((dir, owner), sum) in sums {
         let path = dir.as_os_str().as_bytes();
         let stored: u64 = sum.stored.values().sum();
-        let (mut counts, mut codes) = (Vec::new(), Vec::new());
+        let mut counts = Vec::new();
+        let mut codes = Vec::new();
         for copies in sum.stored.keys() {
             match copies {
                 Copies::Replicas(count) => counts.push(*count),
@@ -285,7 +290,8 @@ fn show(sums: &Sums, histories: &Histories, args: &DuArgs) -> Result<(), Failure
         writeln!(out)?;
     }
     out.end()?;
-    if let Some(((top, _), _)) = sums.first_key_value().filter(|_| !args.format.json)
+    if let Some(((top, _), _)) = sums.first_key_value()
+        && !args.format.json
         && let Some(totals) = histories.totals(top)
     {
         text::complain(&format!(
@@ -301,7 +307,9 @@ fn show(sums: &Sums, histories: &Histories, args: &DuArgs) -> Result<(), Failure
 
 /// The total bytes of all replicas and shards, including those of blocks that are retained for a dump.
 async fn stored(client: &Client) -> Result<u64, Failure> {
-    let (map, mut sum, mut after) = (client.map(), 0, None);
+    let map = client.map();
+    let mut sum = 0;
+    let mut after = None;
     loop {
         let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
         let MetaReply::Blocks { blocks, next } = client.request(&request, PAGE_TIMEOUT).await? else {

@@ -70,7 +70,8 @@ async fn a_tree_goes_in_and_comes_out_the_same() {
     std::fs::File::open(local.join("large")).unwrap().set_times(old).unwrap();
     std::fs::File::open(local.join("a/empty")).unwrap().set_times(old).unwrap();
 
-    let (from, back) = (local.to_str().unwrap(), temp.path().join("back"));
+    let from = local.to_str().unwrap();
+    let back = temp.path().join("back");
     ok(&client, &["mkdir", "/in"]).await;
     ok(&client, &["put", "-r", from, "/in"]).await;
     assert_eq!(client.stat("/in/tree/a/twin").await.unwrap().nlink, 2);

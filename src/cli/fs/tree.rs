@@ -10,6 +10,7 @@ use super::super::snapshot_path::SnapshotPath;
 use super::super::{progress, text};
 use super::join;
 use crate::client::{Client, ClientError};
+use crate::net::Capabilities;
 use crate::types::{Access, Attr, FileKind, InodeId};
 
 /// Directories listed at the same time.
@@ -17,7 +18,7 @@ const DIRS_IN_FLIGHT: usize = 16;
 
 /// A file or directory, with its path.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct TreeEntry {
     pub(super) path: PathBuf,
     pub(super) attr: Attr,
 }
@@ -32,7 +33,7 @@ pub(super) async fn reader(client: &Client, path: &Path) -> Result<Client, Clien
         return Ok(client.clone());
     }
     match client.snapshot_part(dir, &name).await {
-        Err(error) if error.is_unknown_to_servers() => Ok(client.clone()),
+        Err(error) if Capabilities::is_lacking(&error) => Ok(client.clone()),
         part => part.map(|part| client.showing(path, part.snapshot().number, part.inode())),
     }
 }
@@ -52,14 +53,14 @@ pub(super) async fn entries(
     dir: &Path,
     attr: &Attr,
     bar: &ProgressBar,
-) -> Result<Vec<Entry>, ClientError> {
+) -> Result<Vec<TreeEntry>, ClientError> {
     if attr.kind == FileKind::Dir {
         require_listable(client, attr.inode).await.map_err(|e| e.at(dir))?;
     }
     let mut stream = client.readdir_at(attr.inode, true);
     let mut entries = Vec::new();
     while let Some((name, attr)) = stream.next_with_attr().await.map_err(|e| e.at(dir))? {
-        entries.push(Entry { path: join(dir, name.as_bytes()), attr });
+        entries.push(TreeEntry { path: join(dir, name.as_bytes()), attr });
         bar.inc(1);
     }
     entries.sort_by(|a, b| a.path.cmp(&b.path));
@@ -79,7 +80,7 @@ pub(super) async fn list_tree(
     root: &Path,
     attr: Attr,
     failed: impl FnMut(ClientError) -> Result<(), ClientError>,
-) -> Result<Vec<Entry>, ClientError> {
+) -> Result<Vec<TreeEntry>, ClientError> {
     let mut all = Vec::new();
     visit(client, root, attr, |entry| all.push(entry), failed).await?;
     all.sort_by(|a, b| a.path.cmp(&b.path));
@@ -91,11 +92,11 @@ pub(super) async fn visit(
     client: &Client,
     root: &Path,
     attr: Attr,
-    mut found: impl FnMut(Entry),
+    mut found: impl FnMut(TreeEntry),
     mut failed: impl FnMut(ClientError) -> Result<(), ClientError>,
 ) -> Result<(), ClientError> {
     let bar = &progress::things(None, "names found");
-    let mut queue = vec![Entry { path: root.to_owned(), attr }];
+    let mut queue = vec![TreeEntry { path: root.to_owned(), attr }];
     let mut running = FuturesUnordered::new();
     loop {
         while running.len() < DIRS_IN_FLIGHT

@@ -10,12 +10,13 @@ use clap::{Args, Subcommand};
 use comfy_table::Cell;
 use serde_json::json;
 
-use super::folder::{ADMIN, DAYS, Entry, FOLDER, Folder};
+use super::folder::{ADMIN, DAYS, FOLDER, KeyEntry, KeyFolder};
 use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, status, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::Host;
 use crate::config::sites::SiteFlags;
+use crate::net::Capabilities;
 use crate::runtime::wall_clock;
 use crate::types::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 
@@ -100,7 +101,10 @@ Copy each file over the old one. Running programs use it within seconds.")]
         name: String,
     },
     /// Make, list and revoke the access keys of S3
-    #[command(subcommand, after_help = "Examples:\n  pohmelfs keys s3 add backup\n  pohmelfs keys s3 list")]
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  pohmelfs keys s3 add backup --keep-locks\n  pohmelfs keys s3 list"
+    )]
     S3(super::s3::Command),
     /// Print a login token, which is needed to see files in the dashboard and over HTTP
     #[command(after_help = "Examples:\n  pohmelfs keys login --key admin.key")]
@@ -162,10 +166,10 @@ impl KeysArgs {
     /// The directory to work in. If the usual one has no authority, the one beside the caller's key is meant,
     /// as after `pohmelfs try`. Only `init` is about a new cluster.
     fn dir(&self, global: &Global) -> PathBuf {
-        let is_usual = matches!(self.command, Command::Init { .. }) || Folder::exists(Path::new(FOLDER));
+        let is_usual = matches!(self.command, Command::Init { .. }) || KeyFolder::exists(Path::new(FOLDER));
         let beside =
             global.named_key().and_then(|key| Some(std::path::absolute(key).ok()?.parent()?.to_owned()));
-        let beside = beside.filter(|dir| !is_usual && Folder::exists(dir));
+        let beside = beside.filter(|dir| !is_usual && KeyFolder::exists(dir));
         self.dir.clone().or(beside).unwrap_or_else(|| FOLDER.into())
     }
 }
@@ -181,18 +185,18 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
             init(dir, &hosts.map_err(Failure::usage)?)?
         }
         Command::Server { name, alias, days } => {
-            let file = Folder::open(dir)?.add(Entry::of_server(name, alias, *days))?;
+            let file = KeyFolder::open(dir)?.add(KeyEntry::of_server(name, alias, *days))?;
             format!("Wrote {}\nCopy the key to its host. {SERVER_USE}", file.display())
         }
         Command::Client(client) => {
-            let file = Folder::open(dir)?.add(client.entry()?)?;
+            let file = KeyFolder::open(dir)?.add(client.entry()?)?;
             format!(
                 "Wrote {}\nCopy the key to its machine, and use it with --key, -o key= or POHMELFS_KEY.\n",
                 file.display()
             )
         }
-        Command::List { json } => list(&Folder::open(dir)?.entries, *json),
-        Command::Renew(args) => renew(Folder::open(dir)?, args)?,
+        Command::List { json } => list(&KeyFolder::open(dir)?.entries, *json),
+        Command::Renew(args) => renew(KeyFolder::open(dir)?, args)?,
         Command::Revoke { name } => revoke(&as_admin(global, dir), dir, name).await?,
         Command::S3(command) => Box::pin(super::s3::run(&as_admin(global, dir), command)).await?,
         Command::Login { hours } => {
@@ -211,12 +215,12 @@ const SERVER_USE: &str = "On the host, install the key with\n\
 /// Returns a copy of the global flags. If the user gave no key, the copy names the admin's key in `dir`,
 /// provided that this file exists.
 fn as_admin(global: &Global, dir: &Path) -> Global {
-    let admin = Some(Folder::file(dir, ADMIN)).filter(|file| file.exists());
+    let admin = Some(KeyFolder::file(dir, ADMIN)).filter(|file| file.exists());
     Global { key_file: global.named_key().or(admin), ..global.clone() }
 }
 
 fn init(dir: &Path, hosts: &[Host]) -> Result<String, Failure> {
-    let files = Folder::init(dir, hosts)?;
+    let files = KeyFolder::init(dir, hosts)?;
     let lines: String = files.iter().map(|file| format!("  {}\n", file.display())).collect();
     let servers = if files.is_empty() {
         "`pohmelfs keys server HOST` makes the key of a machine that runs servers.\n".to_owned()
@@ -226,14 +230,14 @@ fn init(dir: &Path, hosts: &[Host]) -> Result<String, Failure> {
     Ok(format!(
         "The authority is in {}. Keep it secret, and keep a backup.\nYour own key is {}\n\n{servers}",
         dir.display(),
-        Folder::file(dir, ADMIN).display()
+        KeyFolder::file(dir, ADMIN).display()
     ))
 }
 
 impl ClientArgs {
-    fn entry(&self) -> Result<Entry, Failure> {
+    fn entry(&self) -> Result<KeyEntry, Failure> {
         let mut entry =
-            Entry::new(&self.name, if self.admin { KeyRole::Admin } else { KeyRole::Client }, self.days);
+            KeyEntry::new(&self.name, if self.admin { KeyRole::Admin } else { KeyRole::Client }, self.days);
         if let Some(path) = &self.path {
             if !path.starts_with('/') {
                 return Err(Failure::usage(format!(
@@ -254,8 +258,8 @@ impl ClientArgs {
     }
 }
 
-fn list(entries: &[Entry], json: bool) -> String {
-    let state = |entry: &Entry| match () {
+fn list(entries: &[KeyEntry], json: bool) -> String {
+    let state = |entry: &KeyEntry| match () {
         () if entry.revoked => "revoked",
         () if entry.key.expires < wall_clock() => "expired",
         () if entry.key.expires_soon(wall_clock()) => "expiring",
@@ -268,7 +272,7 @@ fn list(entries: &[Entry], json: bool) -> String {
     };
     let path = |key: &KeyInfo| key.path.clone().unwrap_or_else(|| "/".to_owned());
     if json {
-        let each = entries.iter().map(|entry @ Entry { key, .. }| {
+        let each = entries.iter().map(|entry @ KeyEntry { key, .. }| {
             json!({
                 "name": key.name, "serial": key.serial.to_string(), "role": key.role.to_string(),
                 "path": path(key), "read_only": key.read_only, "users": users(key),
@@ -277,10 +281,11 @@ fn list(entries: &[Entry], json: bool) -> String {
         });
         return format!("{:#}\n", each.collect::<serde_json::Value>());
     }
-    let rows = entries.iter().map(|entry @ Entry { key, .. }| {
+    let rows = entries.iter().map(|entry @ KeyEntry { key, .. }| {
         let files = path(key) + if key.read_only { " (read-only)" } else { "" };
         let expires = text::local(key.expires).format("%Y-%m-%d").to_string();
-        let (role, serial) = (key.role.to_string(), key.serial.to_string());
+        let role = key.role.to_string();
+        let serial = key.serial.to_string();
         [key.name.as_str(), &role, &files, &users(key), &expires, state(entry), &serial]
             .map(Cell::new)
             .to_vec()
@@ -288,7 +293,7 @@ fn list(entries: &[Entry], json: bool) -> String {
     status::table(&["name", "role", "files", "users", "expires", "state", "serial"], rows, &[], None)
 }
 
-fn renew(folder: Folder, args: &RenewArgs) -> Result<String, Failure> {
+fn renew(folder: KeyFolder, args: &RenewArgs) -> Result<String, Failure> {
     let mut chosen: Vec<usize> = args.names.iter().map(|name| folder.find(name)).collect::<Result<_, _>>()?;
     if let Some(entry) = chosen.iter().map(|index| &folder.entries[*index]).find(|entry| entry.revoked) {
         return Err(Failure::usage(format!("the key {} was revoked: make a new one", entry.key.name)));
@@ -317,9 +322,9 @@ fn renew(folder: Folder, args: &RenewArgs) -> Result<String, Failure> {
 async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failure> {
     // With a serial, the command also works on a machine that lacks the directory of the keys.
     let (serial, listed) = match name.parse::<KeySerial>() {
-        Ok(serial) if !Folder::exists(dir) => (serial, None),
+        Ok(serial) if !KeyFolder::exists(dir) => (serial, None),
         _ => {
-            let folder = Folder::open(dir)?;
+            let folder = KeyFolder::open(dir)?;
             let index = folder.find(name)?;
             (folder.entries[index].key.serial, Some((folder, index)))
         }
@@ -348,7 +353,7 @@ async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failu
         && client
             .access_keys()
             .await
-            .map_or_else(|error| !error.is_unknown_to_servers(), |all| !all.is_empty());
+            .map_or_else(|error| !Capabilities::is_lacking(&error), |all| !all.is_empty());
     client.close().await;
     revoked?;
     let is_client =

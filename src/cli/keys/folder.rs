@@ -1,4 +1,4 @@
-//! [`Folder`]: the directory in which an operator keeps the authority and its keys.
+//! [`KeyFolder`]: the directory in which an operator keeps the authority and its keys.
 //!
 //! ```text
 //! authority.secret    signs keys
@@ -39,7 +39,7 @@ const LIST: &str = "keys.json";
 
 /// One key of the list in `keys.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct KeyEntry {
     pub(super) key: KeyInfo,
     /// The names under which browsers reach a server.
     pub(super) hosts: Vec<String>,
@@ -48,7 +48,7 @@ pub(super) struct Entry {
     pub(super) revoked: bool,
 }
 
-impl Entry {
+impl KeyEntry {
     pub(super) fn new(name: &str, role: KeyRole, days: u16) -> Self {
         let key = KeyInfo::new(KeySerial(runtime::random_u64()), name.trim().to_ascii_lowercase(), role);
         Self { key, hosts: Vec::new(), days, revoked: false }
@@ -63,14 +63,14 @@ impl Entry {
 }
 
 /// An opened directory of keys, with their authority.
-pub(in crate::cli) struct Folder {
+pub(in crate::cli) struct KeyFolder {
     path: PathBuf,
     authority: Authority,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<KeyEntry>,
     _lock: File,
 }
 
-impl Folder {
+impl KeyFolder {
     /// Makes the directory, the authority, an admin's key, and a key for each host, unless they exist
     /// already. Returns the key files of the hosts.
     pub(in crate::cli) fn init(path: &Path, hosts: &[Host]) -> Result<Vec<PathBuf>, Failure> {
@@ -82,8 +82,8 @@ impl Folder {
             save_authority(path, &Authority::new()?)?;
         }
         let mut folder = Self::read(path, lock)?;
-        folder.add_missing(Entry::new(ADMIN, KeyRole::Admin, DAYS))?;
-        hosts.iter().map(|host| folder.add_missing(Entry::of_server(host, &[], DAYS))).collect()
+        folder.add_missing(KeyEntry::new(ADMIN, KeyRole::Admin, DAYS))?;
+        hosts.iter().map(|host| folder.add_missing(KeyEntry::of_server(host, &[], DAYS))).collect()
     }
 
     /// The file of the key `name` in the directory `path`.
@@ -106,7 +106,8 @@ impl Folder {
     }
 
     fn read(path: &Path, lock: File) -> Result<Self, Failure> {
-        let (secret, list) = (path.join(AUTHORITY), path.join(LIST));
+        let secret = path.join(AUTHORITY);
+        let list = path.join(LIST);
         let authority = Authority::from_text(&read_secret(&secret)?).map_err(|e| e.at(&secret))?;
         let entries = match fs::read_to_string(&list) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -120,8 +121,9 @@ impl Folder {
 
     /// The index of the newest key with this name, or of the key with this serial.
     pub(super) fn find(&self, word: &str) -> Result<usize, Failure> {
-        let is_meant =
-            |entry: &Entry| entry.key.name.eq_ignore_ascii_case(word) || word.parse() == Ok(entry.key.serial);
+        let is_meant = |entry: &KeyEntry| {
+            entry.key.name.eq_ignore_ascii_case(word) || word.parse() == Ok(entry.key.serial)
+        };
         let unknown = || Failure::usage(format!("there is no key {word}: `pohmelfs keys list` shows all"));
         self.entries.iter().rposition(is_meant).ok_or_else(unknown)
     }
@@ -130,7 +132,7 @@ impl Folder {
         self.entries.iter().position(|entry| entry.key.name == name && !entry.revoked)
     }
 
-    fn add_missing(&mut self, entry: Entry) -> Result<PathBuf, Failure> {
+    fn add_missing(&mut self, entry: KeyEntry) -> Result<PathBuf, Failure> {
         let file = Self::file(&self.path, &entry.key.name);
         match self.in_use(&entry.key.name).filter(|index| self.entries[*index].key.role == entry.key.role) {
             Some(_) if file.exists() => Ok(file),
@@ -140,7 +142,7 @@ impl Folder {
     }
 
     /// Makes a new key, and returns its file.
-    pub(super) fn add(&mut self, entry: Entry) -> Result<PathBuf, Failure> {
+    pub(super) fn add(&mut self, entry: KeyEntry) -> Result<PathBuf, Failure> {
         let name = &entry.key.name;
         if self.in_use(name).is_some() {
             return Err(Failure::usage(format!(
@@ -161,9 +163,11 @@ impl Folder {
     /// Writes the file of a key with a new certificate, whose days of validity count from now.
     pub(super) fn issue(&mut self, index: usize) -> Result<PathBuf, Failure> {
         let in_days = |days: i64| Timestamp::from_parts(runtime::wall_clock().secs() + days * DAY_SECS, 0);
-        let Entry { key, hosts, days, .. } = &mut self.entries[index];
-        (key.begins, key.expires) = (in_days(-EARLY_DAYS), in_days((*days).into()));
-        let (file, text) = (Self::file(&self.path, &key.name), self.authority.issue_for(key, hosts)?);
+        let KeyEntry { key, hosts, days, .. } = &mut self.entries[index];
+        key.begins = in_days(-EARLY_DAYS);
+        key.expires = in_days((*days).into());
+        let file = Self::file(&self.path, &key.name);
+        let text = self.authority.issue_for(key, hosts)?;
         self.save()?;
         write_secret(&file, text.as_bytes(), None)?;
         Ok(file)

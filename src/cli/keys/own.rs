@@ -48,9 +48,13 @@ impl Global {
         // command needs the file, `Global::servers` reports them.
         let source = Source { file: Some(MACHINE_FILE.into()), ..Source::default() };
         let Ok(machine) = Machine::load(&source) else { return Ok(None) };
-        let (own, asked) = (machine.cluster(), self.servers()?);
+        let own = machine.cluster();
+        let asked = self.servers()?;
         let is_own = asked.iter().any(|asked| own.iter().any(|own| own.eq_ignore_ascii_case(&asked.0)));
-        let Some(server) = machine.servers().next().filter(|_| is_own) else { return Ok(None) };
+        let Some(server) = machine.servers().next() else { return Ok(None) };
+        if !is_own {
+            return Ok(None);
+        }
         match of_server(&server.key_file, server.allow_keyless) {
             Err(_) if server.allow_keyless => Ok(None),
             Err(why) if !rustix::process::geteuid().is_root() => {

@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, status};
 use crate::client::{Client, ClientOptions};
+use crate::net::Capabilities;
 use crate::s3::new_access_key;
 use crate::types::object_versions::VersionsUpdate;
-use crate::types::objects::{AccessKey, AccessKeyUpdate};
+use crate::types::objects::{AccessKey, AccessKeyUpdate, Credential};
 use crate::types::{Cred, FileKind, FsError, Name, ROOT_INODE};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -19,7 +20,7 @@ pub(super) enum Command {
     /// Make an access key, and print its secret
     #[command(after_help = "\
 Examples:
-  pohmelfs keys s3 add backup
+  pohmelfs keys s3 add backup --keep-locks
   pohmelfs keys s3 add ann --uid 1000 --path /home/ann
   pohmelfs keys s3 add frame --bucket photos --read-only")]
     Add(AddArgs),
@@ -56,6 +57,9 @@ pub(super) struct AddArgs {
     /// Allow deleting versions that are locked in governance mode, and shortening their retention
     #[arg(long, conflicts_with = "read_only")]
     bypass_governance: bool,
+    /// Allow adding object locks, but not lifting a legal hold, lowering a retention or suspending versioning
+    #[arg(long, conflicts_with_all = ["read_only", "bypass_governance"])]
+    keep_locks: bool,
     /// The user whose rights the key has [default: you]
     #[arg(long, value_parser = id())]
     uid: Option<u32>,
@@ -109,31 +113,30 @@ async fn add(client: &Client, args: &AddArgs) -> Result<String, Failure> {
     let path: Vec<Name> = names.map(Name::new).collect::<Result<_, _>>().map_err(|_| wrong())?;
     let trail = client.with_cred(Cred::root()).find_object(ROOT_INODE, &path, &[], false).await?;
     trail.steps.get(path.len()).filter(|end| end.kind == FileKind::Dir).ok_or_else(wrong)?;
-    let (uid, gid) =
-        (args.uid.unwrap_or(client.cred().uid), args.gid.or(args.uid).unwrap_or(client.cred().gid));
+    let uid = args.uid.unwrap_or(client.cred().uid);
+    let gid = args.gid.or(args.uid).unwrap_or(client.cred().gid);
     let key = AccessKey {
         path,
         bucket: args.bucket.clone(),
         read_only: args.read_only,
         ..new_access_key(args.name.clone(), uid, gid)
     };
-    client.change_access_keys(AccessKeyUpdate::Add(Box::new(key.clone()))).await.map_err(
-        |error| match error.fs() {
-            Some(FsError::Exists) => {
-                Failure::new(format!("the access key {} exists: revoke it, or choose another name", key.name))
-            }
-            Some(FsError::TooBig) => Failure::new(format!(
-                "a cluster has at most {} access keys: revoke one",
-                AccessKey::COUNT_MAX
-            )),
-            Some(FsError::Invalid) => Failure::usage("--path is too long for an access key"),
-            _ => error.into(),
-        },
-    )?;
+    let update = if args.keep_locks { AccessKeyUpdate::AddKeepingLocks } else { AccessKeyUpdate::Add };
+    client.change_access_keys(update(Box::new(key.clone()))).await.map_err(|error| match error.fs() {
+        Some(FsError::Exists) => {
+            Failure::new(format!("the access key {} exists: revoke it, or choose another name", key.name))
+        }
+        Some(FsError::TooBig) => {
+            Failure::new(format!("a cluster has at most {} access keys: revoke one", AccessKey::COUNT_MAX))
+        }
+        Some(FsError::Invalid) => Failure::usage("--path is too long for an access key"),
+        _ => error.into(),
+    })?;
     if args.bypass_governance {
         allow_bypass(client, &key).await?;
     }
-    let mut shown = described(&key, args.bypass_governance);
+    let mut shown =
+        described(&Credential { key: key.clone(), keeps_locks: args.keep_locks }, args.bypass_governance);
     shown["secret"] = json!(key.secret);
     Ok(if args.json { format!("{shown:#}\n") } else { exports(&key) + "\n" })
 }
@@ -160,30 +163,31 @@ fn path_of(names: &[Name]) -> String {
     format!("/{}", Vec::from_iter(names.iter().map(Name::to_string)).join("/"))
 }
 
-fn described(key: &AccessKey, bypasses: bool) -> Value {
+fn described(Credential { key, keeps_locks }: &Credential, bypasses: bool) -> Value {
     json!({
         "name": key.name, "id": key.id, "uid": key.uid, "gid": key.gid, "path": path_of(&key.path),
         "bucket": key.bucket.as_ref().map(Name::to_string), "read_only": key.read_only,
-        "bypass_governance": bypasses,
+        "bypass_governance": bypasses, "keep_locks": keeps_locks,
     })
 }
 
 async fn list(client: &Client, json: bool) -> Result<String, Failure> {
-    let keys = client.access_keys().await?;
+    let keys = client.s3_credentials().await?;
     let bypassers = match client.lock_rules().await {
-        Err(error) if error.is_unknown_to_servers() => Vec::new(),
+        Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
         rules => rules?.bypassers,
     };
     if json {
-        let all = keys.iter().map(|key| described(key, bypassers.contains(&key.id)));
+        let all = keys.iter().map(|one| described(one, bypassers.contains(&one.key.id)));
         return Ok(format!("{:#}\n", Value::from_iter(all)));
     }
-    let rows = keys.iter().map(|key| {
+    let rows = keys.iter().map(|Credential { key, keeps_locks }| {
         let bucket = key.bucket.as_ref().map_or("*".to_owned(), Name::to_string);
         let buckets =
             format!("{}/{bucket}", path_of(&key.path).trim_end_matches('/')).escape_debug().to_string();
         let may = match (key.read_only, bypassers.contains(&key.id)) {
             (true, _) => "read",
+            (false, _) if *keeps_locks => "read, write, keep locks",
             (false, false) => "read, write",
             (false, true) => "read, write, bypass governance",
         };

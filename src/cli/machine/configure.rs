@@ -74,7 +74,8 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
             let (machine, fast) =
                 files::load_with_fast(file.as_ref().unwrap_or(&source.config), &source.set)?;
             check_keys(&machine)?;
-            let (mut values, mut text) = (json!(machine), understood(&machine, fast.as_ref()));
+            let mut values = json!(machine);
+            let mut text = understood(&machine, fast.as_ref());
             if let Some(fast) = fast {
                 values["fast"] = json!(fast);
             }
@@ -109,7 +110,8 @@ fn check_keys(machine: &Machine) -> Result<(), Failure> {
     for server in machine.servers() {
         // The file belongs to the user of the service, so another user learns nothing from a refusal.
         if rustix::fs::access(&server.key_file, Access::READ_OK) == Err(Errno::ACCESS) {
-            let (file, name) = (server.key_file.display(), &server.name);
+            let file = server.key_file.display();
+            let name = &server.name;
             text::note(&format!("the key file {file} of {name} is not checked: run this as root\n"));
         } else {
             of_server(&server.key_file, server.allow_keyless)

@@ -18,7 +18,8 @@ pub(in crate::cli) fn existing(disk: &Path, server: &DataConfig) -> Option<PathB
         let inner = disk.read_dir().ok()?.flatten().map(|entry| entry.path());
         let mut own =
             inner.filter(|path| share_filesystem(path, disk) && is_own(path) && has_first_name(path));
-        own.next().filter(|_| own.next().is_none())
+        let first = own.next()?;
+        own.next().is_none().then_some(first)
     })
 }
 
@@ -65,8 +66,8 @@ pub(super) const ONLY_FAST: &str = "--fast-dirs chooses no disk for the standard
 
 /// Why `server` must not begin to store blocks in `directory`.
 pub(super) fn objection(directory: &Path, server: &DataConfig, may_share: bool) -> Option<String> {
-    let (owned, parent) =
-        (directory.ancestors().find_map(|dir| Some((dir, directory_owner(dir)?))), directory.parent()?);
+    let owned = directory.ancestors().find_map(|dir| Some((dir, directory_owner(dir)?)));
+    let parent = directory.parent()?;
     let place = if directory.exists() { directory } else { parent };
     match owned {
         Some((dir, node)) if node != server.node_id() => Some(format!(

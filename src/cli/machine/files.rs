@@ -33,7 +33,8 @@ pub(in crate::cli) fn load_with_fast(
         return Err(Failure::usage(format!("{name} does not exist: `pohmelfs init` writes a configuration")));
     }
     Machine::load_with_fast(&Source { flags: set.to_vec(), ..Source::file_and_env(file) }).map_err(|error| {
-        let (text, prefix) = (error.to_string(), format!("{name}: "));
+        let text = error.to_string();
+        let prefix = format!("{name}: ");
         if !file.is_file() || std::fs::File::open(file).is_err() {
             return Failure::usage(text);
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::Parser;
 
-use super::process::Process;
+use super::process::ServerProcess;
 use crate::cli::keys::s3::exports;
 use crate::cli::s3::S3Args;
 use crate::cli::{Failure, Global};
@@ -16,10 +16,10 @@ use crate::types::NodeAddress;
 use crate::types::objects::AccessKeyUpdate;
 
 /// The keys and values of `[s3]`.
-pub(super) type Settings = BTreeMap<String, String>;
+pub(super) type GatewaySettings = BTreeMap<String, String>;
 
 /// Reads and checks `[s3]`, if the configuration has it.
-pub(super) fn settings(file: &Path, set: &[(String, String)]) -> Result<Option<Settings>, Failure> {
+pub(super) fn settings(file: &Path, set: &[(String, String)]) -> Result<Option<GatewaySettings>, Failure> {
     // A pipe has been read to its end already.
     let source = Source {
         flags: set.to_vec(),
@@ -38,14 +38,20 @@ pub(super) fn settings(file: &Path, set: &[(String, String)]) -> Result<Option<S
     }
 }
 
-fn words(settings: &Settings) -> impl Iterator<Item = String> {
+fn words(settings: &GatewaySettings) -> impl Iterator<Item = String> {
     let flags = settings.iter().map(|(key, value)| format!("--{}={value}", key.replace('_', "-")));
     std::iter::once("s3".to_owned()).chain(flags)
 }
 
 /// A gateway with the key of the server `beside`.
-pub(super) fn process(global: &Global, settings: &Settings, beside: Server, cluster: &[String]) -> Process {
-    let (key_file, listen) = (beside.key_file.clone(), settings.get("listen").cloned().unwrap_or_default());
+pub(super) fn process(
+    global: &Global,
+    settings: &GatewaySettings,
+    beside: Server,
+    cluster: &[String],
+) -> ServerProcess {
+    let key_file = beside.key_file.clone();
+    let listen = settings.get("listen").cloned().unwrap_or_default();
     // Like a data server, it stops before the metadata servers.
     let server = Server {
         part: Part::Data,
@@ -55,7 +61,7 @@ pub(super) fn process(global: &Global, settings: &Settings, beside: Server, clus
         directories: Vec::new(),
         ..beside
     };
-    let mut process = Process::without_arguments(global, server);
+    let mut process = ServerProcess::without_arguments(global, server);
     process
         .command
         .args(words(settings))

@@ -11,7 +11,7 @@ use clap::Args;
 use super::join::{Join, JoinArgs};
 use super::place::Wish;
 use super::{disks, files, systemd};
-use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
+use crate::cli::keys::folder::{ADMIN, FOLDER, KeyFolder};
 use crate::cli::{Failure, Global, text};
 use crate::config::draft::Draft;
 use crate::config::sites::SiteFlags;
@@ -47,7 +47,8 @@ pub(in crate::cli) struct InitArgs {
     /// One of two sites and its machines; give it twice. With --join: only the name of this machine's site
     #[arg(long, value_name = "NAME=HOSTS", conflicts_with = "hosts")]
     site: Vec<String>,
-    /// The machine outside both sites, which only votes. With --join: this machine, without HOST
+    /// The machine outside both sites. It votes, and stores all names, small files and S3 secrets, but no
+    /// blocks. With --join: this machine, without HOST
     #[arg(long, value_name = "HOST", conflicts_with = "hosts")]
     tie_breaker: Option<Option<String>>,
     /// The site that goes on if only the link between the sites breaks
@@ -141,7 +142,8 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         )));
     }
     if !args.joining.join.is_empty() {
-        let (out, this) = ((!args.start).then_some(&*args.out), args.this.as_ref());
+        let out = (!args.start).then_some(&*args.out);
+        let this = args.this.as_ref();
         let join = Join {
             args: &args.joining,
             plan,
@@ -175,19 +177,21 @@ async fn found(global: &Global, args: &InitArgs, mut plan: Plan) -> Result<ExitC
         let own = &machines[own_index(&plan.hosts, args.this.as_ref()).await?];
         let key = (!args.no_keys).then(|| systemd::read_key(global.key_file.as_deref())).transpose()?;
         let own = own.clone().with_key(Path::new(if key.is_some() { systemd::KEY_FILE } else { "" }));
-        if let Some(data) = own.data.as_ref().filter(|_| args.names_only_fast_disks()) {
+        if let Some(data) = own.data.as_ref()
+            && args.names_only_fast_disks()
+        {
             disks::require_default_chosen(data, None, disks::ONLY_FAST)?;
         }
         // Released command lines name directories on the root filesystem without --shared.
-        for disk in
-            args.data_dirs.iter().chain(&args.fast_dirs).filter(|_| !args.shared && own.data.is_some())
-        {
-            if disks::share_filesystem(disk, Path::new("/")) {
-                text::note(&format!(
-                    "{} is a part of the root filesystem. If that is not meant, mount a disk elsewhere, and \
+        if !args.shared && own.data.is_some() {
+            for disk in args.data_dirs.iter().chain(&args.fast_dirs) {
+                if disks::share_filesystem(disk, Path::new("/")) {
+                    text::note(&format!(
+                        "{} is a part of the root filesystem. If that is not meant, mount a disk elsewhere, and \
                      move to it with `pohmelfs disk replace`\n",
-                    disk.display()
-                ));
+                        disk.display()
+                    ));
+                }
             }
         }
         let states =
@@ -218,7 +222,8 @@ fn write_all(
     let mut planned = Vec::new();
     for (host, machine) in hosts.iter().zip(machines) {
         let key = if args.no_keys { PathBuf::new() } else { name(host, "key") };
-        let (path, machine) = (args.out.join(name(host, "toml")), machine.clone().with_key(&key));
+        let path = args.out.join(name(host, "toml"));
+        let machine = machine.clone().with_key(&key);
         planned.push(args.draft(&path, &machine, founding)?);
     }
     let mut commands = String::new();
@@ -240,11 +245,11 @@ fn write_all(
         return Ok(format!("Wrote a file for each host. Run each one on its host:\n{commands} /mnt\n"));
     }
     let folder = args.out.join(FOLDER);
-    for (host, file) in hosts.iter().zip(Folder::init(&folder, hosts)?) {
+    for (host, file) in hosts.iter().zip(KeyFolder::init(&folder, hosts)?) {
         // Make `HOST.key` a symlink instead of a copy, so that it still leads to the current key after a
         // renewal.
-        let (link, target) =
-            (args.out.join(name(host, "key")), Path::new(FOLDER).join(file.file_name().unwrap_or_default()));
+        let link = args.out.join(name(host, "key"));
+        let target = Path::new(FOLDER).join(file.file_name().unwrap_or_default());
         if !link.read_link().is_ok_and(|there| there == target) {
             std::os::unix::fs::symlink(target, &link).map_err(files::cannot("make the link", &link))?;
         }
@@ -253,7 +258,7 @@ fn write_all(
         "Wrote HOST.toml and HOST.key for each host. Copy both files to their host, and run there:\n\
          {commands} --key {} /mnt\n\
          Keep {} secret, and keep a backup: `pohmelfs keys` needs it.\n",
-        files::quoted(&Folder::file(&folder, ADMIN)),
+        files::quoted(&KeyFolder::file(&folder, ADMIN)),
         files::quoted(&folder)
     ))
 }

@@ -20,8 +20,8 @@ use crate::cli::{Failure, Global, text};
 use crate::config::draft::{Draft, are_on};
 use crate::config::{DataConfig, Host, MACHINE_FILE, Machine, MetaConfig, Peer, Plan};
 use crate::types::machines::{MachineRequest, ServerKind, Settings};
-use crate::types::sites::{Place, SiteOrder, Sites};
-use crate::types::{Cred, Epoch, Layout, Level, NodeAddress, NodeId, Query, QueryReply, Tier};
+use crate::types::sites::{ServerPlace, SiteOrder, Sites};
+use crate::types::{Cred, Epoch, Layout, Level, NodeAddress, NodeId, NodeState, Query, QueryReply, Tier};
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::recovery::Ordered;
 use crate::wire::status::ClusterStatus;
@@ -113,12 +113,12 @@ impl Join<'_> {
         let (machine, fast) = draft.load().map_err(Failure::usage)?;
         let data = Vec::from_iter(machine.data.iter().chain(&fast));
         self.check_tiers(&cluster, &data, old.as_ref())?;
-        let meta = machine.meta.as_ref().filter(|_| adds_meta);
+        let meta = if adds_meta { machine.meta.as_ref() } else { None };
         cluster.place(place, machine.meta.as_ref(), &data).await?;
         // With sites, one voter more or less would upset their balance, so the vote passes in one step.
         let outgoing = old_meta().find(|meta| meta.is_voter() && place.is_some()).map(|meta| meta.node);
         let has_rest = old.as_ref().is_some_and(|old| outgoing.is_none() || old.nodes().len() > 1);
-        let retired = self.args.replace.as_deref().filter(|_| has_rest);
+        let retired = if has_rest { self.args.replace.as_deref() } else { None };
         if self.out.is_some() {
             files::save(&draft)?;
             let steps = next_steps(&draft, &host, meta, votes, outgoing, retired);
@@ -160,13 +160,13 @@ impl Join<'_> {
         cluster: &Cluster<'_>,
         had: &Machine,
         old: Option<&Servers<'_>>,
-    ) -> Result<Option<Place>, Failure> {
+    ) -> Result<Option<ServerPlace>, Failure> {
         let mut before = cluster.own().nodes();
         before.extend(old.into_iter().flat_map(|old| old.nodes()));
         let voters = Vec::from_iter(voters(cluster.status).iter().map(|peer| NodeId(peer.node)));
         let place = self.wish.place(cluster.sites.as_ref(), &before, &voters)?;
         let has_blocks = had.data.is_some() || !self.data_disks.is_empty() || !self.fast_disks.is_empty();
-        if place == Some(Place::TieBreaker) && has_blocks {
+        if place == Some(ServerPlace::TieBreaker) && has_blocks {
             return Err(Failure::usage(
                 "a tie-breaker stores no blocks: choose a machine without a data server, and leave out --data-dirs \
                  and --fast-dirs",
@@ -223,7 +223,9 @@ impl Join<'_> {
         let Some(tier) = roles.tier else { return Ok(None) };
         let shared = old.and_then(|old| old.data.first()).filter(|data| data.domain != data.name);
         let data = cluster.data(self.args.domain.as_ref().or(shared.map(|data| &data.domain)), tier).await?;
-        if let Some(doubt) = roles.doubt(!cluster.own().data.is_empty()).filter(|_| !self.may_share) {
+        if let Some(doubt) = roles.doubt(!cluster.own().data.is_empty())
+            && !self.may_share
+        {
             let former_size =
                 cluster.own().data.iter().find(|own| own.node == data.node_id()).map(|own| own.total);
             disks::require_default_chosen(&data, former_size, doubt)?;
@@ -244,18 +246,21 @@ impl Join<'_> {
         let flag = |tier| if tier == Tier::Fast { "--fast-dirs" } else { "--data-dirs" };
         for own in cluster.own().data {
             if !own.answers() && data.iter().all(|new| new.node_id() != own.node) {
-                let (name, flag) = (&own.name, flag(own.tier));
+                let name = &own.name;
+                let flag = flag(own.tier);
                 text::note(&format!(
                     "{name} of this machine stays down: repeat the command with its disks in {flag}, or run \
                      `pohmelfs cluster remove {name}`\n"
                 ));
             }
         }
-        let mut going = old.iter().flat_map(|old| &old.data).filter(|old| old.state != "draining");
+        let mut going =
+            old.iter().flat_map(|old| &old.data).filter(|old| old.state() != Some(NodeState::Draining));
         let Some(lacking) = going.find(|old| data.iter().all(|new| new.tier != old.tier)) else {
             return Ok(());
         };
-        let (name, flag) = (&lacking.name, flag(lacking.tier));
+        let name = &lacking.name;
+        let flag = flag(lacking.tier);
         let why = format!(
             "this machine has no disks to replace {name}: give {flag}, or first run `pohmelfs cluster remove {name}`"
         );
@@ -377,7 +382,8 @@ fn voters(status: &ClusterStatus) -> Vec<Peer> {
 fn set_voters(draft: &mut Draft, voters: &[Peer]) {
     let addresses = Vec::from_iter(voters.iter().map(|peer| peer.address.clone()));
     if !draft.set_peers(voters) {
-        let (file, all) = (draft.path.display(), addresses.join(", "));
+        let file = draft.path.display();
+        let all = addresses.join(", ");
         text::note(&format!(
             "edit `peers` in {file}, which this command cannot update: the voters are {all}\n"
         ));
@@ -388,8 +394,8 @@ fn set_voters(draft: &mut Draft, voters: &[Peer]) {
 impl Cluster<'_> {
     /// The members at the addresses of this machine.
     fn own(&self) -> Servers<'_> {
-        let meta = self.status.meta.iter().filter(|m| self.host.has(&m.address) && m.role != "removed");
-        let data = self.status.data.iter().filter(|d| self.host.has(&d.address) && d.state != "removed");
+        let meta = self.status.meta.iter().filter(|m| self.host.has(&m.address) && !m.is_removed());
+        let data = self.status.data.iter().filter(|d| self.host.has(&d.address) && !d.is_removed());
         Servers { meta: meta.collect(), data: data.collect() }
     }
 
@@ -419,13 +425,14 @@ impl Cluster<'_> {
     /// Fails unless the servers in the file are members, or have got their ids from this cluster.
     async fn check_file(&mut self, had: &Machine, adds_meta: bool, file: &Path) -> Result<(), Failure> {
         let data = had.data.iter().map(|data| (ServerKind::Data, data.node_id(), data.address()));
-        let meta = had.meta.iter().filter(|_| adds_meta || had.data.is_none());
+        let meta = if adds_meta || had.data.is_none() { had.meta.as_ref() } else { None };
+        let meta = meta.into_iter();
         for (kind, node, address) in
             data.chain(meta.map(|meta| (ServerKind::Meta, meta.node_id(), meta.address())))
         {
             let is_it = |id: NodeId, at: &str| id == node && at == address.0;
             let is_member = self.status.meta.iter().any(|m| is_it(m.node, &m.address))
-                || self.status.data.iter().any(|d| is_it(d.node, &d.address) && d.state != "removed");
+                || self.status.data.iter().any(|d| is_it(d.node, &d.address) && !d.is_removed());
             if !is_member && self.reserve(kind, address.clone()).await?.0 != node {
                 return Err(Failure::new(format!(
                     "{} has the server {node}, which was removed, or does not belong to this cluster at {address}: stop \
@@ -452,7 +459,7 @@ impl Cluster<'_> {
     /// A new data server, or the one that this host ran before it was installed anew.
     async fn data(&mut self, domain: Option<&String>, tier: Tier) -> Result<DataConfig, Failure> {
         let address = self.host.address_of(ServerKind::Data);
-        let former = self.status.data.iter().find(|d| d.address == address.0 && d.state != "removed");
+        let former = self.status.data.iter().find(|d| d.address == address.0 && !d.is_removed());
         let (node, name) = match former {
             Some(former) if former.answers() => return Err(runs_already(&former.name, &address)),
             Some(former) => (former.node, former.name.clone()),
@@ -484,7 +491,8 @@ impl Cluster<'_> {
     }
 
     async fn layout(&mut self) -> Result<Layout, Failure> {
-        let (query, epoch) = (Query::Map { newer_than: Epoch(0) }, Epoch(0));
+        let query = Query::Map { newer_than: Epoch(0) };
+        let epoch = Epoch(0);
         let request = MetaRequest::Query { cred: Cred::root(), query, epoch, reading: Reading::Exact };
         match self.operator.send(&request).await? {
             MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } => Ok(map.layout),
@@ -495,7 +503,7 @@ impl Cluster<'_> {
     /// Takes a removed server of fast disks out of `draft`, and adds one on `fast_disks`.
     fn set_fast(&self, draft: &mut Draft, fast_disks: &[PathBuf]) -> Result<(), Failure> {
         let (_, fast) = draft.load().map_err(Failure::usage)?;
-        let is_removed = |node| self.status.data.iter().any(|d| d.node == node && d.state == "removed");
+        let is_removed = |node| self.status.data.iter().any(|d| d.node == node && d.is_removed());
         if let Some(fast) = fast.filter(|fast| is_removed(fast.node_id())) {
             text::note(&format!("{} was removed from the cluster, so its part [fast] goes too\n", fast.name));
             draft.remove_fast().map_err(Failure::usage)?;
@@ -506,8 +514,7 @@ impl Cluster<'_> {
     /// The first id for `fast` that has not belonged to another server.
     fn fast_id(&self, fast: &DataConfig) -> u64 {
         let mut id = fast.node;
-        while self.status.data.iter().any(|d| d.node.0 == id && (d.state == "removed" || d.name != fast.name))
-        {
+        while self.status.data.iter().any(|d| d.node.0 == id && (d.is_removed() || d.name != fast.name)) {
             id = id.wrapping_add(ServerKind::FAST_STEP);
         }
         id
@@ -516,7 +523,7 @@ impl Cluster<'_> {
     /// Gives new servers their place. A cluster with sites admits none without.
     async fn place(
         &mut self,
-        place: Option<Place>,
+        place: Option<ServerPlace>,
         meta: Option<&MetaConfig>,
         data: &[&DataConfig],
     ) -> Result<(), Failure> {
@@ -540,7 +547,8 @@ impl Cluster<'_> {
         votes: bool,
         outgoing: Option<NodeId>,
     ) -> Result<(), Failure> {
-        let (node, address) = (meta.node_id(), meta.address());
+        let node = meta.node_id();
+        let address = meta.address();
         let added = match outgoing {
             Some(old) => self.operator.replace(old, node, address, CATCH_UP_MAX).await?,
             None => self.operator.add(node, address, votes.then_some(CATCH_UP_MAX)).await?,
@@ -562,13 +570,14 @@ impl Cluster<'_> {
     }
 
     async fn await_member(&mut self, data: &DataConfig) -> Result<(), Failure> {
-        let (began, name) = (runtime::now(), &data.name);
+        let began = runtime::now();
+        let name = &data.name;
         let mut untold = Machine { meta: None, data: Some(data.clone()) }.servers().next();
         while began.elapsed() < REGISTER_MAX {
             // The metadata server of this machine may be restarting.
             let members = self.operator.look().await.map(|status| status.data).unwrap_or_default();
             match members.iter().find(|d| d.node == data.node_id() && d.address == data.address().0) {
-                Some(own) if own.state == "removed" => {
+                Some(own) if own.is_removed() => {
                     return Err(Failure::new(format!("{name} was removed: take it out of {MACHINE_FILE}")));
                 }
                 Some(own) if own.answers() => return text::print(&format!("  {name} is a member\n")),
@@ -603,7 +612,8 @@ fn next_steps(
     outgoing: Option<NodeId>,
     retired: Option<&str>,
 ) -> String {
-    let (file, verb) = (files::quoted(&draft.path), if draft.stored.is_some() { "Restart" } else { "Run" });
+    let file = files::quoted(&draft.path);
+    let verb = if draft.stored.is_some() { "Restart" } else { "Run" };
     let promote = if votes { " --promote" } else { "" };
     let add = meta.map(|meta| match outgoing {
         Some(old) => format!("  pohmelfs cluster replace {old} {} {}\n", meta.node, meta.address()),

@@ -7,7 +7,7 @@ use crate::cli::Failure;
 use crate::cli::cluster::site_view::{NO_SITES, place_name};
 use crate::cli::cluster::sites::site_named;
 use crate::types::NodeId;
-use crate::types::sites::{Place, Site, Sites};
+use crate::types::sites::{ServerPlace, Site, Sites};
 
 /// The flags about the place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,14 +35,14 @@ impl<'a> Wish<'a> {
         sites: Option<&Sites>,
         before: &[NodeId],
         voters: &[NodeId],
-    ) -> Result<Option<Place>, Failure> {
+    ) -> Result<Option<ServerPlace>, Failure> {
         let Some(sites) = sites else {
             return if self == Self::AsBefore { Ok(None) } else { Err(Failure::usage(NO_SITES)) };
         };
         let mut former = before.iter().filter_map(|node| sites.place(*node));
         let place = match self {
-            Self::Site(name) => Place::In(site_named(sites, name)?),
-            Self::TieBreaker => Place::TieBreaker,
+            Self::Site(name) => ServerPlace::In(site_named(sites, name)?),
+            Self::TieBreaker => ServerPlace::TieBreaker,
             Self::AsBefore => former.next().ok_or_else(|| {
                 let [first, second] = Site::BOTH.map(|site| sites.name(site));
                 Failure::usage(format!(
@@ -59,7 +59,7 @@ impl<'a> Wish<'a> {
             )));
         }
         let is_rival = |voter: &NodeId| sites.is_tie_breaker(*voter) && !before.contains(voter);
-        if place == Place::TieBreaker && voters.iter().any(is_rival) {
+        if place == ServerPlace::TieBreaker && voters.iter().any(is_rival) {
             return Err(Failure::usage("the cluster has a tie-breaker: give its host with --replace HOST"));
         }
         Ok(Some(place))
@@ -67,10 +67,11 @@ impl<'a> Wish<'a> {
 }
 
 /// The warning for one more voter in `place`, if the cluster then has no majority without that site.
-pub(super) fn imbalance(sites: &Sites, voters: &[NodeId], place: Place) -> Option<String> {
+pub(super) fn imbalance(sites: &Sites, voters: &[NodeId], place: ServerPlace) -> Option<String> {
     let site = place.site()?;
     let count = |site: Site| voters.iter().filter(|node| sites.site_of(**node) == Some(site)).count();
-    let (name, other) = (sites.name(site), sites.name(site.other()));
+    let name = sites.name(site);
+    let other = sites.name(site.other());
     (count(site) >= count(site.other())).then(|| {
         format!(
             "warning: with this voter, the loss of site {name} stops the cluster. Add one to site {other} next, \
@@ -88,7 +89,7 @@ mod tests {
     #[test]
     fn a_joining_machine_needs_a_place_and_keeps_that_of_its_predecessor() {
         let voters = [1, 2, 3].map(NodeId);
-        let places = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker];
+        let places = [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker];
         let sites = Sites::new(SitePlan {
             names: ["a", "b"].map(|name| DomainLabel(name.into())),
             places: voters.into_iter().zip(places).collect(),
@@ -96,7 +97,7 @@ mod tests {
         });
         let of = |wish: Wish<'_>, before: &[NodeId]| wish.place(Some(&sites), before, &voters);
         assert_eq!(of(Wish::Site("b"), &[]).unwrap(), Some(places[1]));
-        assert_eq!(of(Wish::AsBefore, &voters[2..]).unwrap(), Some(Place::TieBreaker));
+        assert_eq!(of(Wish::AsBefore, &voters[2..]).unwrap(), Some(ServerPlace::TieBreaker));
         assert_eq!(Wish::AsBefore.place(None, &[], &voters).unwrap(), None);
         assert!(imbalance(&sites, &voters, places[0]).unwrap().contains("--site b"));
         assert_eq!(imbalance(&sites, &voters[1..], places[0]), None);

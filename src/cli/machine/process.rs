@@ -51,13 +51,13 @@ pub(super) async fn why_not_ready(server: &Server) -> Result<Option<String>, Fai
 }
 
 /// A server that can be started, again and again.
-pub(super) struct Process {
+pub(super) struct ServerProcess {
     pub(super) server: Server,
     pub(super) command: Command,
     child: Option<Child>,
 }
 
-impl Process {
+impl ServerProcess {
     pub(super) fn new(global: &Global, server: Server, file: &Path) -> Self {
         let mut process = Self::without_arguments(global, server);
         process.command.arg(process.server.part.name()).arg("--config").arg(file);
@@ -108,7 +108,7 @@ impl Process {
 }
 
 /// Stops all servers gracefully. Kills them if a further signal comes, or if they take too long.
-pub(super) async fn stop_all(processes: &mut [Process], stop: &mut Stop) -> Result<(), Failure> {
+pub(super) async fn stop_all(processes: &mut [ServerProcess], stop: &mut Stop) -> Result<(), Failure> {
     let in_order = async {
         // Data servers go first, so that they do not wait for metadata servers that are gone.
         for part in [Part::Data, Part::Meta] {

@@ -63,8 +63,10 @@ mod tests {
 
     #[test]
     fn a_machine_gets_the_tiers_of_its_predecessor_and_of_its_flags() {
-        let (disk, none) = ([PathBuf::from("/disk")], Wishes::default());
-        let (data, fast) = (Wishes { data_disks: &disk, ..none }, Wishes { fast_disks: &disk, ..none });
+        let disk = [PathBuf::from("/disk")];
+        let none = Wishes::default();
+        let data = Wishes { data_disks: &disk, ..none };
+        let fast = Wishes { fast_disks: &disk, ..none };
         let of = |wishes, before: Option<&[Tier]>| {
             let roles = Roles::of(wishes, before);
             (roles.tier, roles.data_disks.len(), roles.fast_disks.len(), roles.doubt(false).is_some())

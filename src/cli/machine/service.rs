@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::process::{LOOK_GAP, Process, stop_all};
+use super::process::{LOOK_GAP, ServerProcess, stop_all};
 use super::{files, gateway};
 use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, key_value, logging, run_to_end};
@@ -57,12 +57,14 @@ pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCod
             config.display()
         )));
     }
-    let mut processes: Vec<Process> = machine
+    let mut processes: Vec<ServerProcess> = machine
         .servers_with(fast.as_ref())
         .into_iter()
-        .map(|server| Process::new(global, server, config))
+        .map(|server| ServerProcess::new(global, server, config))
         .collect();
-    if let Some(process) = processes.last_mut().filter(|_| fast.is_some()) {
+    if let Some(process) = processes.last_mut()
+        && fast.is_some()
+    {
         process.command.arg(FAST_FLAG);
     }
     for process in &mut processes {
@@ -99,13 +101,14 @@ impl Schedule {
     fn ended(&mut self, now: Instant, is_error: bool) {
         let is_soon = now - self.start < PAUSE.max;
         self.pause = if is_soon { PAUSE.after(self.pause) } else { PAUSE.min };
-        (self.start, self.cannot_start) = (now + self.pause, is_soon && is_error);
+        self.start = now + self.pause;
+        self.cannot_start = is_soon && is_error;
     }
 }
 
 /// Starts the servers, and restarts every server that ends. Runs forever, unless it returns an error.
 /// A gateway comes after the `server_count` servers, and does not keep the command running by itself.
-async fn keep_running(processes: &mut [Process], server_count: usize) -> Result<ExitCode, Failure> {
+async fn keep_running(processes: &mut [ServerProcess], server_count: usize) -> Result<ExitCode, Failure> {
     for (index, process) in processes.iter_mut().enumerate() {
         process.start()?;
         if process.server.part == Part::Data && index < server_count {

@@ -72,11 +72,15 @@ pub(super) fn require_disks<'d>(disks: impl IntoIterator<Item = &'d Path>) -> Re
 /// state of each server. With `may_share`, new directories for blocks may be on the root filesystem.
 pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>, may_share: bool) -> Result<String, Failure> {
     let (machine, fast) = draft.load().map_err(Failure::usage)?;
-    let (file, is_new, servers) = (&draft.path, draft.stored.is_none(), machine.servers_with(fast.as_ref()));
+    let file = &draft.path;
+    let is_new = draft.stored.is_none();
+    let servers = machine.servers_with(fast.as_ref());
     let user =
         uzers::get_user_by_name(USER).ok_or_else(|| Failure::new(format!("there is no user {USER}")))?;
-    let (had, all) = (stored_data_servers(draft)?, Vec::from_iter(machine.data.iter().chain(&fast)));
-    let (mut directories, mut all_run) = (Vec::new(), had.len() == all.len());
+    let had = stored_data_servers(draft)?;
+    let all = Vec::from_iter(machine.data.iter().chain(&fast));
+    let mut directories = Vec::new();
+    let mut all_run = had.len() == all.len();
     for server in &servers {
         let data = all.iter().find(|data| data.name == server.name);
         let is_added = is_new || data.is_some_and(|data| had.iter().all(|old| old.node != data.node));
@@ -131,7 +135,9 @@ fn require_owner(directories: &[&PathBuf], user: &uzers::User) -> Result<(), Fai
             found.uid() != user.uid() && found.mode() & bit == 0
         })
     };
-    let (write, search, state) = (0o2, 0o1, Path::new(STATE_DIRECTORY));
+    let write = 0o2;
+    let search = 0o1;
+    let state = Path::new(STATE_DIRECTORY);
     let all = || directories.iter().map(|directory| directory.as_path());
     let closed = all().filter(|dir| IDENTITY_FILES.iter().any(|name| denies(&dir.join(name), write)));
     let above = (all().any(|dir| dir.starts_with(state)) && denies(state, search)).then_some(state);
@@ -149,7 +155,8 @@ fn require_owner(directories: &[&PathBuf], user: &uzers::User) -> Result<(), Fai
 }
 
 async fn states(servers: &[Server]) -> Result<String, Failure> {
-    let (began, mut lines) = (runtime::now(), String::new());
+    let began = runtime::now();
+    let mut lines = String::new();
     for server in servers.iter().filter(|server| !server.http_listen.is_empty()) {
         let name = &server.name;
         lines += &loop {

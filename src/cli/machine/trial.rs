@@ -14,14 +14,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::files::{cannot, quoted};
 use super::gateway;
-use super::process::{LOOK_GAP, Process, stop_all, this_program, why_not_ready};
+use super::process::{LOOK_GAP, ServerProcess, stop_all, this_program, why_not_ready};
 use super::trial_dir::TrialDir;
+use crate::cli::compat::says_removed;
 use crate::cli::keys::own::of_server;
 use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::Part;
-use crate::data::REMOVED;
 use crate::mount::table;
 use crate::runtime;
 use crate::types::{Cred, NodeAddress, SetAttr};
@@ -83,7 +83,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &TryArgs) -> Result<ExitC
 
 struct Trial {
     dir: TrialDir,
-    processes: Vec<Process>,
+    processes: Vec<ServerProcess>,
 }
 
 impl Trial {
@@ -92,7 +92,7 @@ impl Trial {
         let mut again = signal(SignalKind::user_defined1())?;
         for server in self.dir.servers(args.servers, args.port, !args.no_keys)? {
             let file = self.dir.file(&server.name, "toml");
-            self.processes.push(Process::new(global, server, &file));
+            self.processes.push(ServerProcess::new(global, server, &file));
         }
         let mount_point = self.dir.mount_point();
         if table::at(&mount_point).is_none() {
@@ -128,7 +128,8 @@ impl Trial {
     fn report_ended(&mut self) -> Result<(), Failure> {
         for process in &mut self.processes {
             if let Some(status) = process.ended()? {
-                let (name, own) = (&process.server.name, std::process::id());
+                let name = &process.server.name;
+                let own = std::process::id();
                 text::note(&format!("{name} has ended, {status}; `kill -USR1 {own}` starts it again\n"));
             }
         }
@@ -140,7 +141,8 @@ impl Trial {
         loop {
             let mut waiting = None;
             for process in &mut self.processes {
-                let (ended, name) = (process.ended()?, &process.server.name);
+                let ended = process.ended()?;
+                let name = &process.server.name;
                 if let Some(status) = ended {
                     let file = self.dir.file(name, "log");
                     let log = fs::read_to_string(&file).map_err(cannot("read", &file))?;
@@ -151,7 +153,7 @@ impl Trial {
                     let why =
                         why_not_ready(&process.server).await.unwrap_or_else(|failure| Some(failure.message));
                     // A data server that was drained never becomes ready, and the cluster does not need it.
-                    let why = why.filter(|why| why != REMOVED);
+                    let why = why.filter(|why| !says_removed(why));
                     waiting = why.map(|why| format!("{name} is not ready after {READY_TIMEOUT:?}: {why}"));
                 }
             }
@@ -203,7 +205,8 @@ impl Trial {
     /// be root. Then waits until blocks can be stored. Returns the number of replicas.
     async fn prepare(&self) -> Result<u8, Failure> {
         let client = self.connect().await?;
-        let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
+        let user = rustix::process::geteuid();
+        let group = rustix::process::getegid();
         let mark = self.dir.new_mark();
         if mark.exists() {
             if !user.is_root() {
@@ -243,8 +246,9 @@ impl Trial {
         let key = quoted(&self.dir.admin_key());
         let [export, flag] = [format!("  export POHMELFS_KEY={key}\n"), format!(" --key {key}")]
             .map(|text| if has_keys { text } else { String::new() });
-        let line = |process: &Process| {
-            let (server, id) = (&process.server, process.id().unwrap_or_default());
+        let line = |process: &ServerProcess| {
+            let server = &process.server;
+            let id = process.id().unwrap_or_default();
             format!("  {}  {}  process {id}\n", server.name, server.address)
         };
         format!(
@@ -267,7 +271,8 @@ impl Trial {
 fn program() -> String {
     let called = PathBuf::from(std::env::args_os().next().unwrap_or_else(|| "pohmelfs".into()));
     let is_on_path = called.components().count() == 1;
-    quoted(&std::path::absolute(&called).ok().filter(|_| !is_on_path).unwrap_or(called))
+    let absolute = if is_on_path { None } else { std::path::absolute(&called).ok() };
+    quoted(&absolute.unwrap_or(called))
 }
 
 /// Unmounts `dir` while the servers still run, by force if it is in use.

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use super::files::{self, cannot};
 use crate::cli::Failure;
-use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
+use crate::cli::keys::folder::{ADMIN, FOLDER, KeyFolder};
 use crate::config::{Machine, Part, Plan, Server};
 use crate::{net, runtime};
 
@@ -78,7 +78,7 @@ impl TrialDir {
     }
 
     pub(super) fn admin_key(&self) -> PathBuf {
-        Folder::file(&self.path.join(FOLDER), ADMIN)
+        KeyFolder::file(&self.path.join(FOLDER), ADMIN)
     }
 
     pub(super) fn mount_point(&self) -> PathBuf {
@@ -154,8 +154,8 @@ impl TrialDir {
         fs::write(self.new_mark(), "").map_err(cannot("write", &self.new_mark()))?;
         let mut key = PathBuf::new();
         if has_keys {
-            Folder::init(&self.path.join(FOLDER), &[SERVERS.parse().map_err(Failure::new)?])?;
-            key = Folder::file(Path::new(FOLDER), SERVERS);
+            KeyFolder::init(&self.path.join(FOLDER), &[SERVERS.parse().map_err(Failure::new)?])?;
+            key = KeyFolder::file(Path::new(FOLDER), SERVERS);
         }
         for Machine { meta, data } in machines.into_iter().map(|machine| machine.with_key(&key)) {
             for single in [Machine { meta, data: None }, Machine { meta: None, data }] {

@@ -16,7 +16,7 @@ use super::Failure;
 
 /// The outcome of a mount, which the child writes as one line of JSON.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Outcome {
+pub(super) struct MountOutcome {
     /// Why nothing is mounted. `None`: the mount succeeded, and the directory answers.
     pub(super) failure: Option<String>,
     /// Set if the new mount is served by the process of an existing mount. Names the directory of that
@@ -55,7 +55,7 @@ pub(super) fn start(dir: &Path, log_file: Option<PathBuf>) -> Result<ExitCode, F
         // If the child ends without writing a line, `said` stays empty, which is handled below.
         let _ = BufReader::new(out).read_line(&mut said);
     }
-    let Ok(outcome) = serde_json::from_str::<Outcome>(&said) else {
+    let Ok(outcome) = serde_json::from_str::<MountOutcome>(&said) else {
         return Err(Failure::new(format!("the mount ended without a message: see {}", log_file.display())));
     };
     if let Some(why) = outcome.failure {
@@ -86,7 +86,7 @@ pub(super) fn detach() {
 }
 
 /// In the child: reports the outcome. If the parent is gone, there is nothing to do.
-pub(super) fn tell(outcome: &Outcome) {
+pub(super) fn tell(outcome: &MountOutcome) {
     let line = serde_json::to_string(outcome).unwrap_or_default();
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());

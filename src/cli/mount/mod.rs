@@ -7,6 +7,7 @@ mod daemon;
 mod detach;
 mod helper;
 mod options;
+mod remount;
 mod replace;
 mod role;
 mod stats;
@@ -26,13 +27,13 @@ pub(super) use self::stats::{StatsArgs, run as stats};
 pub(super) use self::umount::{UmountArgs, run as umount};
 
 use self::replace::{Old, Requests};
-use self::role::{Launch, Role};
+use self::role::{Launch, MountRole};
 use self::supervisor::Supervisor;
 pub(super) use self::warm::{WarmArgs, run as warm};
 use super::snapshot_path::SnapshotPath;
 use super::{Failure, Global, logging, run_to_end, runtime};
 use crate::mount::caches::Caches;
-use crate::mount::fuse::{Transport, remount};
+use crate::mount::fuse::Transport;
 use crate::mount::service::{Extras, MountOptions, Predecessor, Service};
 use crate::mount::table;
 
@@ -98,20 +99,21 @@ pub(crate) struct MountArgs {
 
 /// Runs `pohmelfs mount`.
 pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure> {
-    let Some(dir) = args.dir.as_deref().filter(|_| !args.replace) else {
+    let dir = if args.replace { None } else { args.dir.as_deref() };
+    let Some(dir) = dir else {
         return super::tool(global, replace::run(args.dir.as_deref()));
     };
     let launch = Launch::of_this_process().map_err(Failure::usage)?;
     let small = Global { threads: Some(1), ..global.clone() };
     match &launch.role {
-        Some(Role::StandIn(group)) => super::tool(&small, replace::stand_in(*group)),
-        Some(Role::Supervisor(served)) => super::tool(&small, supervisor::run(&launch, served)),
-        Some(Role::Successor) => mount(global, args, dir, &launch).inspect_err(|failure| {
+        Some(MountRole::StandIn(group)) => super::tool(&small, replace::stand_in(*group)),
+        Some(MountRole::Supervisor(served)) => super::tool(&small, supervisor::run(&launch, served)),
+        Some(MountRole::Successor) => mount(global, args, dir, &launch).inspect_err(|failure| {
             if let (Ok(link), Ok(runtime)) = (role::parent(), runtime(&small)) {
                 run_to_end(runtime, link.fail(failure.message.clone()));
             }
         }),
-        Some(Role::Reviver(_)) | None => mount(global, args, dir, &launch),
+        Some(MountRole::Reviver(_)) | None => mount(global, args, dir, &launch),
     }
 }
 
@@ -119,9 +121,10 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
     launch.enter_home();
     let given = options::parse(&args.options.join(","), args.sloppy).map_err(Failure::usage)?;
     if given.remount {
-        return if args.fake { Ok(ExitCode::SUCCESS) } else { change_options(global, args, dir, &given) };
+        return if args.fake { Ok(ExitCode::SUCCESS) } else { remount::run(global, args, dir, &given) };
     }
-    let (atime, caches) = (given.atime(), given.caches(dir, args.memory).map_err(Failure::usage)?);
+    let atime = given.atime();
+    let caches = given.caches(dir, args.memory).map_err(Failure::usage)?;
     let (subdir, snapshot) = what_to_show(args, &given)?;
     let notify = dirs_to_notify(args, &given, snapshot.is_some())?;
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
@@ -176,12 +179,13 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         session_ttl: given.session_ttl,
     };
     // A program that another one has started is in the namespace already.
-    let ended = helper::enter(args.namespace.as_deref().filter(|_| launch.role.is_none()))
+    let namespace = if launch.role.is_none() { args.namespace.as_deref() } else { None };
+    let ended = helper::enter(namespace)
         .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, manner, options, extras, caches))));
     if args.tell
         && let Err(failure) = &ended
     {
-        daemon::tell(&daemon::Outcome { failure: Some(failure.message.clone()), ..Default::default() });
+        daemon::tell(&daemon::MountOutcome { failure: Some(failure.message.clone()), ..Default::default() });
     }
     ended
 }
@@ -236,40 +240,12 @@ fn dirs_to_notify(
     }
 }
 
-/// Runs `mount -o remount`. As on a disk, what was written is durable once the mount is read-only.
-fn change_options(
-    global: &Global,
-    args: &MountArgs,
-    dir: &Path,
-    given: &options::Given,
-) -> Result<ExitCode, Failure> {
-    helper::enter(args.namespace.as_deref())?;
-    remount(dir, &given.fuse, given.sync).map_err(Failure::new)?;
-    // This is no error, because mount(8) passes on all options of fstab, whether they have changed or not.
-    let (list, mounted) = (args.options.join(","), table::at(dir));
-    let mut fixed = options::fixed_in(&list);
-    fixed.retain(|name| mounted.as_ref().is_none_or(|mounted| !mounted.has(name)));
-    if !fixed.is_empty() {
-        let names = fixed.join(", ");
-        super::text::complain(&format!(
-            "a remount does not change {names}: for that, unmount and mount again"
-        ));
-    }
-    let Some(mounted) = mounted.filter(|_| given.fuse.read_only) else {
-        return Ok(ExitCode::SUCCESS);
-    };
-    super::tool(global, async {
-        let (_, stored) = umount::store(&mounted).await;
-        stored.map_err(|left| Failure::new(format!("{left}\nthe mount is read-only all the same")))?;
-        Ok(ExitCode::SUCCESS)
-    })
-}
-
 /// True if the requested subdirectory of the cluster is already mounted on `dir`. This check is for
 /// `mount -a`. That command skips what is already mounted, but it recognizes only mounts of a whole
 /// filesystem. So it tries to mount a subdirectory again on every run.
 fn is_mounted_so(args: &MountArgs, dir: &Path) -> bool {
-    let there = args.source.as_ref().filter(|_| args.namespace.is_none()).and_then(|source| {
+    let source = if args.namespace.is_none() { args.source.as_ref() } else { None };
+    let there = source.and_then(|source| {
         let entry = table::at(dir)?;
         (entry.source == *source && entry.root != Path::new("/")).then_some(entry)
     });
@@ -289,8 +265,8 @@ struct Manner<'a> {
 impl Manner<'_> {
     fn predecessor(self) -> Result<Predecessor, Failure> {
         Ok(match &self.launch.role {
-            Some(Role::Successor) => Predecessor::Running(role::parent().map_err(Failure::new)?),
-            Some(Role::Reviver(served)) => Predecessor::Dead(served.clone(), role::parent().ok()),
+            Some(MountRole::Successor) => Predecessor::Running(role::parent().map_err(Failure::new)?),
+            Some(MountRole::Reviver(served)) => Predecessor::Dead(served.clone(), role::parent().ok()),
             _ => Predecessor::None,
         })
     }
@@ -304,7 +280,7 @@ impl Manner<'_> {
         }
         let supervisor =
             if self.is_supervised { Supervisor::start(service, self.launch) } else { Supervisor::default() };
-        if matches!(self.launch.role, Some(Role::Successor)) {
+        if matches!(self.launch.role, Some(MountRole::Successor)) {
             // The working directory may lie on the mount by now.
             let _ = rustix::process::chdir("/");
             if let Err(error) = async { role::parent()?.send(&()).await }.await {
@@ -312,7 +288,7 @@ impl Manner<'_> {
             }
         } else if self.tell {
             let shares_with = service.shares_with().map(|dir| dir.display().to_string());
-            daemon::tell(&daemon::Outcome {
+            daemon::tell(&daemon::MountOutcome {
                 failure: None,
                 shares_with,
                 warnings: service.warnings().to_vec(),
@@ -331,9 +307,10 @@ async fn serve(
 ) -> Result<ExitCode, Failure> {
     let Manner { launch, tell, .. } = manner;
     // The rings of a successor may hold requests, so a signal must wait until it serves.
-    let may_abort = !matches!(launch.role, Some(Role::Successor));
+    let may_abort = !matches!(launch.role, Some(MountRole::Successor));
     let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
-    let (mut term, mut int) = (on(SignalKind::terminate())?, on(SignalKind::interrupt())?);
+    let mut term = on(SignalKind::terminate())?;
+    let mut int = on(SignalKind::interrupt())?;
     let mut hang_up = on(SignalKind::hangup())?;
     let mut starting = Box::pin(Service::start_with(dir, options, extras));
     // If a signal comes first, the future `starting` is dropped unfinished, which leaves nothing mounted.
@@ -353,7 +330,8 @@ async fn serve(
     if tell && service.shares_with().is_some() {
         return Ok(ExitCode::SUCCESS);
     }
-    let (mut has_refused, mut has_let_go) = (false, false);
+    let mut has_refused = false;
+    let mut has_let_go = false;
     loop {
         let signal = tokio::select! {
             () = service.gone() => {

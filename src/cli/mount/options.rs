@@ -167,10 +167,24 @@ fn is_passed_over(name: &str) -> bool {
     PASSED_OVER.contains(&name) || name.starts_with("x-") || name.starts_with("comment")
 }
 
-/// The names of the options in a list that a remount cannot change.
-pub(super) fn fixed_in(list: &str) -> Vec<&str> {
-    let names = list.split(',').filter_map(|option| option.trim().split('=').next());
-    names.filter(|name| !name.is_empty() && !OF_REMOUNT.contains(name) && !is_passed_over(name)).collect()
+/// The names of the options in `list` that a remount cannot apply, and that differ from the `present` ones.
+pub(super) fn unapplied<'l>(list: &'l str, present: &str) -> Vec<&'l str> {
+    // `Given` has room for descriptors, which have no equality. Its debug form shows each parsed value.
+    let meaning = |list: &str| parse(list, true).map(|given| format!("{given:?}"));
+    let before = meaning(present);
+    let mut names = Vec::new();
+    for option in list.split(',').map(str::trim) {
+        let name = option.split_once('=').map_or(option, |(name, _)| name);
+        if OF_REMOUNT.contains(&name) || name == "connect_timeout" {
+            continue;
+        }
+        let is_repeated = present.split(',').any(|old| old.trim() == option);
+        let is_same = before.is_ok() && meaning(&format!("{present},{option}")) == before;
+        if !is_repeated && !is_same {
+            names.push(name);
+        }
+    }
+    names
 }
 
 /// Parses a list of options. Of two contradicting options the last one counts, as in mount(8). With `sloppy`,
@@ -361,7 +375,11 @@ mod tests {
     #[test]
     fn a_remount_names_only_the_options_that_it_cannot_change() {
         let list = "suid,remount,ro,relatime,user_id=0,_netdev,x-a=b,,timeout=5, noatime";
-        assert_eq!(fixed_in(list), ["timeout", "noatime"]);
+        assert_eq!(unapplied(list, ""), ["timeout", "noatime"]);
+        let present = "separate,key=/k,log=/l,notify=a,memory=1G";
+        assert_eq!(unapplied(present, present), [""; 0]);
+        assert_eq!(unapplied("memory=1024M,nopagecache,connect_timeout=9", present), [""; 0]);
+        assert_eq!(unapplied("key=/new,log=/l,notify=b", present), ["key", "notify"]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::super::signals::Stop;
 use super::super::{Failure, text};
-use super::role::{Launch, Role};
+use super::role::{Launch, MountRole};
 use super::supervisor::Supervisor;
 use crate::mount::fuse::mountinfo::MountEntry;
 use crate::mount::ipc::IpcStream;
@@ -50,13 +50,16 @@ pub(super) async fn run(dir: Option<&Path>) -> Result<ExitCode, Failure> {
         })?],
         None => table::all(),
     };
-    let (user, mut devices, mut failures) = (rustix::process::geteuid(), BTreeSet::new(), Vec::new());
+    let user = rustix::process::geteuid();
+    let mut devices = BTreeSet::new();
+    let mut failures = Vec::new();
     mounts.retain(|mounted| {
         (dir.is_some() || user.is_root() || user.as_raw() == mounted.owner)
             && devices.insert(mounted.device.clone())
     });
     for mounted in mounts {
-        let (dir, version) = (mounted.dir.display(), env!("CARGO_PKG_VERSION"));
+        let dir = mounted.dir.display();
+        let version = env!("CARGO_PKG_VERSION");
         match ask(&mounted).await {
             // The other mounts are replaced even if this line cannot be printed.
             Ok(pid) => {
@@ -159,7 +162,7 @@ impl Old<'_> {
             logs::debug!(%error, "the command has left");
         }
         if self.is_awaited {
-            let role = Role::StandIn(Pid::from_child(&child).as_raw_nonzero().get());
+            let role = MountRole::StandIn(Pid::from_child(&child).as_raw_nonzero().get());
             let error =
                 self.launch.command(&program, &role, &[]).map_or_else(|e| e, |mut command| command.exec());
             logs::error!(%error, "cannot wait for the new program: it goes on in the background");
@@ -170,7 +173,7 @@ impl Old<'_> {
     fn start(&self, program: &Path) -> io::Result<(Child, IpcStream)> {
         let (ours, theirs) = UnixStream::pair()?;
         let link = IpcStream::new(ours, None)?;
-        let mut command = self.launch.command(program, &Role::Successor, &self.service.servers())?;
+        let mut command = self.launch.command(program, &MountRole::Successor, &self.service.servers())?;
         if self.is_awaited {
             // All later successors stay in this group, and become children of this process.
             set_child_subreaper(Some(getpid()))?;
@@ -183,7 +186,8 @@ impl Old<'_> {
 /// Keeps the process of a foreground mount alive: passes signals on, and ends as the last successor does.
 pub(super) async fn stand_in(group: i32) -> Result<ExitCode, Failure> {
     let group = Pid::from_raw(group.max(0)).ok_or_else(|| Failure::usage("no such process group"))?;
-    let (mut stop, _hang_up) = (Stop::listen()?, signal(SignalKind::hangup()).map_err(Failure::new)?);
+    let mut stop = Stop::listen()?;
+    let _hang_up = signal(SignalKind::hangup()).map_err(Failure::new)?;
     let mut ended = Box::pin(runtime::blocking("wait for the successors", move || {
         let mut code = ExitCode::SUCCESS;
         loop {

@@ -22,7 +22,7 @@ const SERVERS: &str = "POHMELFS_MOUNT_SERVERS";
 
 /// Programs of other versions read this.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Role {
+pub(super) enum MountRole {
     /// Takes the mount over from the program at its standard input.
     Successor,
     /// Waits for the successors in this process group, in the place of a program in the foreground.
@@ -37,7 +37,7 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct Launch {
     /// `None`: by a user.
-    pub(super) role: Option<Role>,
+    pub(super) role: Option<MountRole>,
     home: std::ffi::OsString,
 }
 
@@ -64,7 +64,10 @@ impl Launch {
         &self,
         given: Result<Vec<NodeAddress>, Failure>,
     ) -> Result<Vec<NodeAddress>, Failure> {
-        let Some(learnt) = env::var(SERVERS).ok().filter(|_| self.role.is_some()) else { return given };
+        let Some(learnt) = env::var(SERVERS).ok() else { return given };
+        if self.role.is_none() {
+            return given;
+        }
         let mut all: Vec<_> = learnt.split(',').map(|address| NodeAddress(address.to_owned())).collect();
         for address in given.unwrap_or_default() {
             if !all.contains(&address) {
@@ -75,7 +78,12 @@ impl Launch {
     }
 
     /// Without `servers`, the command gets those that this process got.
-    pub(super) fn command(&self, program: &Path, role: &Role, servers: &[String]) -> io::Result<Command> {
+    pub(super) fn command(
+        &self,
+        program: &Path,
+        role: &MountRole,
+        servers: &[String],
+    ) -> io::Result<Command> {
         let mut command = Command::new(program);
         if !servers.is_empty() {
             command.env(SERVERS, servers.join(","));
@@ -103,7 +111,7 @@ mod tests {
         let served = r#"{"connection":{"minor":50,"sys_inode":51},"root":{"Unix":[47]}}"#;
         let text =
             format!(r#"["Successor",{{"StandIn":7}},{{"Supervisor":{served}}},{{"Reviver":{served}}}]"#);
-        let roles: Vec<Role> = serde_json::from_str(&text).unwrap();
+        let roles: Vec<MountRole> = serde_json::from_str(&text).unwrap();
         assert_eq!(serde_json::to_string(&roles).unwrap(), text);
     }
 }

@@ -13,8 +13,8 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use super::super::Failure;
-use super::daemon::Outcome;
-use super::role::{self, Launch, Role};
+use super::daemon::MountOutcome;
+use super::role::{self, Launch, MountRole};
 use crate::mount::ipc::IpcStream;
 use crate::mount::service::Service;
 use crate::mount::service::crash_recovery::{AtStake, Served};
@@ -38,8 +38,11 @@ impl Supervisor {
         let Some(served) = service.served() else { return Self::default() };
         let start = || {
             let (ours, theirs) = UnixStream::pair()?;
-            let mut command =
-                launch.command(&std::env::current_exe()?, &Role::Supervisor(served), &service.servers())?;
+            let mut command = launch.command(
+                &std::env::current_exe()?,
+                &MountRole::Supervisor(served),
+                &service.servers(),
+            )?;
             command.arg0("pohmelfs-supervisor").stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
             IpcStream::new(ours, Some(REPORT_PERIOD))
         };
@@ -73,7 +76,8 @@ impl Supervisor {
 pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Failure> {
     // Ask now: after an upgrade, the answer would name a deleted file.
     let program = std::env::current_exe().map_err(Failure::new)?;
-    let (link, submounts) = (role::parent().map_err(Failure::new)?, served.submounts());
+    let link = role::parent().map_err(Failure::new)?;
+    let submounts = served.submounts();
     let last = tokio::select! {
         biased;
         last = last_report(&link) => last,
@@ -95,7 +99,7 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
             logs::warn!("the directory is unmounted, and is not mounted anew");
             return Ok(ExitCode::SUCCESS);
         }
-        let command = launch.command(&program, &Role::Reviver(served.clone()), &last.servers);
+        let command = launch.command(&program, &MountRole::Reviver(served.clone()), &last.servers);
         match async { recover(command?, &submounts).await }.await {
             Ok(()) => {
                 logs::warn!("mounted anew: programs must open their files and enter their directories again")
@@ -136,7 +140,7 @@ async fn recover(mut command: Command, submounts: &Submounts) -> io::Result<()> 
             BufReader::new(out).read_line(&mut said)?;
         }
         match serde_json::from_str(&said) {
-            Ok(Outcome { failure: None, .. }) => Ok(()),
+            Ok(MountOutcome { failure: None, .. }) => Ok(()),
             // The child has logged its reason.
             _ => Err(io::Error::other(child.wait()?.to_string())),
         }

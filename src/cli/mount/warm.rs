@@ -44,8 +44,11 @@ enum Visited {
 /// Runs `pohmelfs warm`.
 pub(crate) async fn run(args: &WarmArgs) -> Result<ExitCode, Failure> {
     let mut waiting = args.paths.iter().rev().map(|path| start(path)).collect::<Result<Vec<_>, _>>()?;
-    let (bar, mut running) = (progress::bytes(None), FuturesUnordered::new());
-    let (mut file_count, mut len, mut code) = (0_u64, 0, ExitCode::SUCCESS);
+    let bar = progress::bytes(None);
+    let mut running = FuturesUnordered::new();
+    let mut file_count = 0_u64;
+    let mut len = 0;
+    let mut code = ExitCode::SUCCESS;
     loop {
         while running.len() < usize::from(args.jobs)
             && let Some((path, device)) = waiting.pop()
@@ -95,7 +98,8 @@ fn visit(path: &Path, device: u64, bar: &ProgressBar) -> io::Result<Visited> {
             .collect::<Result<_, _>>()
             .map(Visited::Entries);
     }
-    let (mut buffer, mut len) = (vec![0; usize::try_from(found.len()).unwrap_or(READ_LEN).min(READ_LEN)], 0);
+    let mut buffer = vec![0; usize::try_from(found.len()).unwrap_or(READ_LEN).min(READ_LEN)];
+    let mut len = 0;
     // Each part has its own open. Otherwise the mount would take a long file for a scan, and not keep it.
     for part in 1..=found.len().div_ceil(Reader::SCAN_AFTER) {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

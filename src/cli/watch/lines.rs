@@ -5,18 +5,20 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use chrono::{DateTime, SecondsFormat};
 use serde_json::{Value, json};
 
 use crate::cli::text;
 use crate::client::{Change, ChangedName, Cursor};
-use crate::types::audit::{Actor, Deed, Via};
+use crate::s3::{audited_note, audited_setting};
+use crate::types::audit::{Actor, AttributeValue, Deed, Effect, Via};
+use crate::types::calendar::rfc3339;
+use crate::types::compat::host_by_label;
 use crate::types::feed::{Audited, Fact};
 use crate::types::{FileKind, Timestamp};
 use crate::wire::status::kind_word;
 
 /// The fields of an audit that a line of text has behind its path, each with its place in the JSON.
-const IN_TEXT: [(&str, &str); 10] = [
+const IN_TEXT: [(&str, &str); 14] = [
     ("time", "/time"),
     ("uid", "/uid"),
     ("key", "/key"),
@@ -27,15 +29,19 @@ const IN_TEXT: [(&str, &str); 10] = [
     ("lifecycle", "/s3/lifecycle"),
     ("version_id", "/version_id"),
     ("detail", "/detail"),
+    ("set", "/set"),
+    ("restored", "/restored"),
+    ("outcome", "/outcome"),
+    ("reason", "/reason"),
 ];
 
 /// An event in both forms.
-pub(super) struct Line {
+pub(super) struct EventLine {
     object: Value,
     paths: String,
 }
 
-impl Line {
+impl EventLine {
     fn new(event: &str, path: Option<&[u8]>, cursor: Cursor) -> Self {
         let mut object = json!({"event": event, "cursor": cursor.to_string()});
         if let Some(path) = path {
@@ -91,20 +97,53 @@ impl Line {
     }
 
     pub(super) fn at(mut self, at: Timestamp) -> Self {
-        self.object["time"] =
-            DateTime::from_timestamp_nanos(at.0).to_rfc3339_opts(SecondsFormat::Micros, true).into();
+        self.object["time"] = rfc3339(at).into();
+        self
+    }
+
+    pub(super) fn with(mut self, effects: &[Effect]) -> Self {
+        let object = &mut self.object;
+        for effect in effects {
+            match effect {
+                Effect::Mode(mode) => object["set"]["mode"] = format!("{mode:04o}").into(),
+                Effect::Owner(uid) => object["set"]["uid"] = (*uid).into(),
+                Effect::Group(gid) => object["set"]["gid"] = (*gid).into(),
+                Effect::Size(size) => object["set"]["size"] = (*size).into(),
+                Effect::AccessTime(at) => object["set"]["atime"] = rfc3339(*at).into(),
+                Effect::ModificationTime(at) => object["set"]["mtime"] = rfc3339(*at).into(),
+                Effect::Public(is_public) => object["set"]["public"] = (*is_public).into(),
+                Effect::Attribute(attribute) => {
+                    let (field, value) = of_attribute(&attribute.0, &attribute.1);
+                    object["set"][field] = value;
+                }
+                Effect::Note(note, bytes) => {
+                    let (field, value) =
+                        audited_note(*note, bytes).unwrap_or_else(|| ("hex", hex(bytes).into()));
+                    object["set"][field] = value;
+                }
+                Effect::Restored => object["restored"] = true.into(),
+                Effect::Outcome(outcome) => {
+                    object["outcome"] = outcome.word().into();
+                    if let Some(reason) = outcome.reason() {
+                        object["reason"] = reason.into();
+                    }
+                }
+            }
+        }
         self
     }
 
     fn by(mut self, actor: &Actor) -> Self {
-        let (object, origin) = (&mut self.object, actor.origin.as_deref());
-        let (key, label) = (origin.and_then(|of| of.key.as_ref()), origin.map(|of| of.label.as_str()));
+        let object = &mut self.object;
+        let origin = actor.origin.as_deref();
+        let key = origin.and_then(|of| of.key.as_ref());
+        let label = origin.map(|of| of.label.as_str());
         object["uid"] = actor.uid.into();
         object["key"] = key.map(|(_, name)| name.as_str()).into();
         object["key_serial"] = key.map(|(serial, _)| serial.to_string()).into();
         object["address"] = origin.map(|of| of.address.as_str()).into();
         object["client"] = label.into();
-        object["host"] = label.and_then(|label| label.rsplit_once(" on ")).map(|(_, host)| host).into();
+        object["host"] = label.and_then(host_by_label).into();
         match origin.and_then(|of| of.via.as_ref()) {
             Some(Via::Request { name, id, uid, address }) => {
                 // A gateway takes some steps of a request as root.
@@ -127,10 +166,31 @@ impl Line {
             let value = self.object.pointer(place).filter(|value| !value.is_null())?;
             Some(format!("{name}={}", escaped(value)))
         }));
-        let (event, tab) =
-            (self.object["event"].as_str().unwrap_or_default(), if fields.is_empty() { "" } else { "\t" });
+        let event = self.object["event"].as_str().unwrap_or_default();
+        let tab = if fields.is_empty() { "" } else { "\t" };
         format!("{event:<9} {}{tab}{}\n", self.paths, fields.join(" "))
     }
+}
+
+/// The field of `set` for an extended attribute, with its value.
+fn of_attribute(name: &[u8], value: &AttributeValue) -> (&'static str, Value) {
+    let plain = |field: &str, value: Value| ("xattr", json!({"name": text::shown(name), field: value}));
+    match value {
+        AttributeValue::Removed => {
+            audited_setting(name, None).unwrap_or_else(|| plain("removed", true.into()))
+        }
+        AttributeValue::Withheld(len) => plain("length", (*len).into()),
+        AttributeValue::Bytes(bytes) => {
+            audited_setting(name, Some(bytes)).unwrap_or_else(|| match str::from_utf8(bytes) {
+                Ok(value) if !value.contains(char::is_control) => plain("value", value.into()),
+                _ => plain("hex", hex(bytes).into()),
+            })
+        }
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
 }
 
 /// JSON without the characters that steer a terminal, end a line, or turn the direction of the text.
@@ -150,17 +210,18 @@ fn escaped(value: &Value) -> String {
 mod tests {
     use super::*;
     use crate::types::KeySerial;
-    use crate::types::audit::{DeedKind, Origin};
+    use crate::types::audit::{AuditOrigin, DeedKind};
 
     #[test]
     fn a_line_names_its_actor_and_keeps_names_as_text() {
         let odd = "a\n\t\u{1b}[2J\u{9b}\u{2028}\"";
         let via = Via::Request { name: odd.into(), id: "ID".into(), uid: 7, address: "192.0.2.2".into() };
-        let (key, label) = (Some((KeySerial(1), "gateway".into())), "pohmelfs 3 on web".into());
-        let origin = Origin { key, address: "192.0.2.1".into(), label, via: Some(via) };
+        let key = Some((KeySerial(1), "gateway".into()));
+        let label = "pohmelfs 3 on web".into();
+        let origin = AuditOrigin { key, address: "192.0.2.1".into(), label, via: Some(via) };
         let deed = Deed { path: Some(odd.into()), ..Deed::new(DeedKind::HoldSet, "on".into()) };
         let stamp = (Timestamp(1_000), Actor { uid: Some(0), origin: Some(origin.into()) });
-        let line = Line::audited(
+        let line = EventLine::audited(
             Path::new("/b"),
             Audited { fact: Fact::Deed(deed, "1-2-3".parse().unwrap()), stamp },
         );

@@ -9,11 +9,14 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::client::Cursor;
+
+/// More than a torn line and a whole one take, with the longest paths.
+const TAIL_LEN: u64 = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Bookmark {
@@ -30,7 +33,8 @@ impl Bookmark {
 
     fn parse(bytes: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(bytes).ok()?.split(' ');
-        let (inode, len) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let inode = words.next()?.parse().ok()?;
+        let len = words.next()?.parse().ok()?;
         let bookmark = Self { inode, len, cursor: words.next()?.parse().ok()? };
         (bookmark.text().as_bytes() == bytes).then_some(bookmark)
     }
@@ -39,6 +43,8 @@ impl Bookmark {
 pub(super) struct LogFile {
     path: PathBuf,
     bookmark: Option<Bookmark>,
+    /// The bookmark that is known to be durable.
+    saved: Option<Bookmark>,
     _lock: File,
 }
 
@@ -62,16 +68,18 @@ fn cursor_in(line: &[u8]) -> Option<Cursor> {
 }
 
 impl LogFile {
+    /// Needs no room for an existing log. So on a full disk, the writer still renews its mark and reports.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("give the path of a regular file"));
         }
-        let (lock, saved) = (open(&beside(path, ".lock"))?, beside(path, ".cursor"));
+        let lock = open(&beside(path, ".lock"))?;
+        let saved = beside(path, ".cursor");
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::other("another `pohmelfs watch` writes it"),
             TryLockError::Error(error) => error,
         })?;
-        let mut log = Self { path: std::path::absolute(path)?, bookmark: None, _lock: lock };
+        let mut log = Self { path: std::path::absolute(path)?, bookmark: None, saved: None, _lock: lock };
         let damaged =
             || io::Error::other(format!("{} is damaged: remove it to go on after a gap", saved.display()));
         match fs::read(&saved) {
@@ -86,6 +94,23 @@ impl LogFile {
         self.bookmark.map(|bookmark| bookmark.cursor)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The cursor of the last whole line in the newest file, for a log that has lost its bookmark.
+    pub(super) fn last_written(&self) -> io::Result<Option<Cursor>> {
+        let files = self.files()?.into_iter().filter(|(_, found)| found.len() > 0);
+        let newest =
+            files.max_by_key(|(path, found)| (*path == self.path, found.mtime(), found.mtime_nsec()));
+        let Some((path, found)) = newest else { return Ok(None) };
+        let mut file = File::open(path)?;
+        let mut tail = Vec::new();
+        file.seek(SeekFrom::Start(found.len().saturating_sub(TAIL_LEN)))?;
+        file.read_to_end(&mut tail)?;
+        Ok(tail.split_inclusive(|byte| *byte == b'\n').rev().find_map(cursor_in))
+    }
+
     /// True if there are earlier lines, but no bookmark says where they end.
     pub(super) fn has_gap(&self) -> io::Result<bool> {
         for (path, found) in self.files()? {
@@ -98,6 +123,9 @@ impl LogFile {
 
     /// Appends whole lines, or none, which lead from the cursor `from` to the cursor `to`.
     pub(super) fn append(&mut self, from: Cursor, lines: &str, to: Cursor) -> io::Result<()> {
+        if let Some(recovered) = self.bookmark {
+            self.save(recovered)?;
+        }
         // After a rotation, this is a new file.
         let mut file = open(&self.path)?;
         if let Some(last) = file.metadata()?.len().checked_sub(1)
@@ -106,7 +134,8 @@ impl LogFile {
             file.write_all(b"\n")?;
         }
         let found = file.metadata()?;
-        let (inode, len) = (found.ino(), found.len());
+        let inode = found.ino();
+        let len = found.len();
         if !lines.is_empty() {
             // The gap after a lost bookmark must be in the log before there is a new bookmark.
             if self.bookmark.is_some() {
@@ -155,28 +184,32 @@ impl LogFile {
                 let text = format!("it was edited: remove {} to go on after a gap", saved.display());
                 return Err(io::Error::other(text));
             }
-            let (mut reader, mut line) = (BufReader::new(&file), Vec::new());
+            let mut reader = BufReader::new(&file);
+            let mut line = Vec::new();
             reader.seek(SeekFrom::Start(bookmark.len))?;
             while reader.read_until(b'\n', &mut line)? > 0
                 && let Some(cursor) = cursor_in(&line)
             {
-                (bookmark.len, bookmark.cursor) = (bookmark.len + line.len() as u64, cursor);
+                bookmark.len += line.len() as u64;
+                bookmark.cursor = cursor;
                 line.clear();
             }
             file.set_len(bookmark.len)?;
             file.sync_data()?;
         }
-        self.save(bookmark)
+        self.bookmark = Some(bookmark);
+        Ok(())
     }
 
     fn save(&mut self, bookmark: Bookmark) -> io::Result<()> {
-        if self.bookmark != Some(bookmark) {
+        if self.saved != Some(bookmark) {
             let new = beside(&self.path, ".cursor.new");
             let mut file = File::create(&new)?;
             file.write_all(bookmark.text().as_bytes())?;
             file.sync_data()?;
             fs::rename(new, beside(&self.path, ".cursor"))?;
             File::open(self.dir())?.sync_all()?;
+            self.saved = Some(bookmark);
             self.bookmark = Some(bookmark);
         }
         Ok(())
@@ -219,13 +252,15 @@ mod tests {
             [0, 1, len - 1, len, len + 5, 2 * len].into_iter().flat_map(|cut| [(cut, false), (cut, true)])
         {
             let dir = tempfile::tempdir().unwrap();
-            let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
+            let path = dir.path().join("log");
+            let old = dir.path().join("log.1");
             LogFile::open(&path).unwrap().append(cursor(0), &lines(1..=1), cursor(1)).unwrap();
             open(&path).unwrap().write_all(&lines(2..=3).as_bytes()[..cut]).unwrap();
             if is_rotated {
                 fs::rename(&path, &old).unwrap();
             }
-            let (mut log, last) = (LogFile::open(&path).unwrap(), 1 + cut / len);
+            let mut log = LogFile::open(&path).unwrap();
+            let last = 1 + cut / len;
             assert_eq!((log.cursor(), log.has_gap().unwrap()), (Some(cursor(last)), false));
             log.append(cursor(last), &lines(last + 1..=4), cursor(4)).unwrap();
             assert_eq!(
@@ -251,7 +286,8 @@ mod tests {
     #[test]
     fn a_second_writer_and_a_damaged_bookmark_are_refused_and_a_lost_one_is_a_gap() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, saved) = (dir.path().join("log"), dir.path().join("log.cursor"));
+        let path = dir.path().join("log");
+        let saved = dir.path().join("log.cursor");
         let refusal = || LogFile::open(&path).err().unwrap().to_string();
         let mut log = LogFile::open(&path).unwrap();
         assert!(!log.has_gap().unwrap() && refusal().contains("another"));
@@ -261,5 +297,8 @@ mod tests {
         assert!(refusal().contains("damaged"));
         fs::remove_file(&saved).unwrap();
         assert!(LogFile::open(&path).unwrap().has_gap().unwrap());
+        open(&path).unwrap().write_all(lines(2..=3).trim_end().as_bytes()).unwrap();
+        fs::rename(&path, dir.path().join("log.1")).unwrap();
+        assert_eq!(LogFile::open(&path).unwrap().last_written().unwrap(), Some(cursor(2)));
     }
 }

@@ -2,8 +2,9 @@
 
 mod lines;
 pub(crate) mod log_file;
+mod progress;
 
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,18 +12,22 @@ use std::time::Duration;
 
 use clap::Args;
 
-use self::lines::Line;
+use self::lines::EventLine;
 use self::log_file::LogFile;
+use self::progress::Reporter;
 use super::connect::connect_as;
-use super::text::{self, Out};
-use super::{Failure, Global};
+use super::interrupt::{raise_again, unless_interrupted};
+use super::{Failure, Global, text};
 use crate::client::{Client, ClientError, ClientOptions, Cursor, Watch, WatchItem};
 use crate::runtime;
 use crate::types::Cred;
+use crate::types::feed::AuditPage;
 use crate::wire::RpcError;
 
 /// Some outages fail each call at once, and each failure prints a line.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a signal waits for servers that do not answer.
+const STOP_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -72,12 +77,40 @@ impl WatchArgs {
         ))
     }
 
-    /// The gap of an audit, with the time at which it ends.
-    fn gap(&self, cursor: Cursor) -> Line {
+    /// The gap of an audit, with a time by which it has ended.
+    fn gap(&self, cursor: Cursor) -> EventLine {
         if self.audit_log.is_some() {
             text::complain("the log has a gap: some changes may be missing");
         }
-        Line::gap(&self.path, cursor).at(runtime::wall_clock())
+        EventLine::gap(&self.path, cursor).at(runtime::wall_clock())
+    }
+
+    fn lines_of(&self, page: &AuditPage) -> Vec<EventLine> {
+        let entries = page.entries.iter();
+        let lines =
+            entries.map(|(entry, effects)| EventLine::audited(&self.path, entry.clone()).with(effects));
+        page.gap.map(|cursor| self.gap(cursor)).into_iter().chain(lines).collect()
+    }
+
+    fn top(&self) -> String {
+        text::shown(self.path.as_os_str().as_bytes())
+    }
+
+    fn announce(&self, watch: &Watch) {
+        text::note(&format!("pohmelfs: watching {} since {}\n", self.top(), watch.cursor()));
+    }
+
+    /// Pauses after an error that may pass, and fails after any other.
+    async fn bear(&self, error: ClientError) -> Result<(), Failure> {
+        if self.waits_out(&error) {
+            text::complain(&format!("{error}; still trying"));
+            runtime::sleep(RETRY_PAUSE).await;
+            Ok(())
+        } else if error.is_not_found() {
+            Err(Failure::new(format!("{} was removed", self.top())))
+        } else {
+            Err(error.at(&self.path).into())
+        }
     }
 }
 
@@ -85,13 +118,35 @@ pub(super) async fn run(global: &Global, args: &WatchArgs) -> Result<ExitCode, F
     let log = args.audit_log.as_deref().map(LogFile::open).transpose().map_err(|e| args.log_failure(&e))?;
     let role = if args.is_audit() { "audit" } else { "watch" };
     let client = connect_as(global, role, ClientOptions::default()).await?;
-    // Changes that nobody would read are lost.
-    let ended = tokio::select! {
-        ended = Box::pin(follow(&client, args, log)) => ended,
-        ended = until_unread(), if args.audit_log.is_none() => ended,
+    let mut log = log.map(|file| (Reporter::new(client.clone(), file.path()), file));
+    let work = async {
+        if let Some((reporter, file)) = &mut log {
+            return Box::pin(keep_log(&client, args, file, reporter)).await;
+        }
+        // Changes that nobody would read are lost.
+        tokio::select! {
+            ended = Box::pin(print(&client, args)) => ended,
+            ended = until_unread() => ended,
+        }
     };
-    client.close().await;
-    ended
+    let signal = match unless_interrupted(work).await {
+        Ok(ended) => {
+            client.close().await;
+            return ended;
+        }
+        Err(signal) => signal,
+    };
+    let stopping = async {
+        if let Some((reporter, _)) = &mut log {
+            reporter.stop().await;
+        }
+        client.close().await;
+    };
+    if runtime::timeout(STOP_MAX, stopping).await.is_err() {
+        text::complain("the cluster does not answer, so the session stays until it lapses");
+    }
+    raise_again(&signal);
+    Err(signal)
 }
 
 async fn until_unread() -> Result<ExitCode, Failure> {
@@ -100,52 +155,69 @@ async fn until_unread() -> Result<ExitCode, Failure> {
     }
 }
 
-async fn follow(client: &Client, args: &WatchArgs, mut log: Option<LogFile>) -> Result<ExitCode, Failure> {
-    let mut watch = if args.is_audit() {
-        let since = log.as_ref().map_or(args.since, LogFile::cursor);
-        client.with_cred(Cred::root()).audit(&args.path, since).await?
+async fn keep_log(
+    client: &Client,
+    args: &WatchArgs,
+    log: &mut LogFile,
+    reporter: &mut Reporter,
+) -> Result<ExitCode, Failure> {
+    let failure = |error: io::Error| args.log_failure(&error);
+    let has_gap = log.has_gap().map_err(failure)?;
+    let since = if has_gap { log.last_written().map_err(failure)? } else { log.cursor() };
+    let mut watch = client.with_cred(Cred::root()).audit(&args.path, since).await?;
+    reporter.begin(watch.cursor()).await;
+    let first = if has_gap { args.gap(watch.cursor()).json() } else { String::new() };
+    log.append(watch.cursor(), &first, watch.cursor()).map_err(failure)?;
+    args.announce(&watch);
+    loop {
+        let from = watch.cursor();
+        match watch.next_audited().await {
+            Ok(page) => {
+                let lines: String = args.lines_of(&page).iter().map(EventLine::json).collect();
+                log.append(from, &lines, page.next).map_err(failure)?;
+                reporter.follow(&page).await;
+            }
+            Err(error) => {
+                if error.is_not_found() {
+                    reporter.stop().await;
+                }
+                args.bear(error).await?;
+            }
+        }
+    }
+}
+
+async fn print(client: &Client, args: &WatchArgs) -> Result<ExitCode, Failure> {
+    let mut watch = if args.actors {
+        client.with_cred(Cred::root()).audit(&args.path, args.since).await?
     } else {
         client.watch(&args.path, args.since).await?
     };
-    let failure = |error: io::Error| args.log_failure(&error);
-    if let Some(log) = &mut log {
-        let first =
-            if log.has_gap().map_err(failure)? { args.gap(watch.cursor()).json() } else { String::new() };
-        log.append(watch.cursor(), &first, watch.cursor()).map_err(failure)?;
-    }
-    let (top, mut out) = (text::shown(args.path.as_os_str().as_bytes()), Out::new());
-    text::note(&format!("pohmelfs: watching {top} since {}\n", watch.cursor()));
-    let form = if args.json || log.is_some() { Line::json } else { Line::text };
+    args.announce(&watch);
+    let form = if args.json { EventLine::json } else { EventLine::text };
     loop {
-        let from = watch.cursor();
-        let lines: String = match next_lines(&mut watch, args).await {
-            Ok(lines) => lines.iter().map(form).collect(),
-            Err(error) if args.waits_out(&error) => {
-                text::complain(&format!("{error}; still trying"));
-                runtime::sleep(RETRY_PAUSE).await;
-                continue;
+        match next_lines(&mut watch, args).await {
+            Ok(lines) => {
+                let lines: String = lines.iter().map(form).collect();
+                // A full pipe must not keep a signal waiting.
+                runtime::blocking("print", move || text::print(&lines)).await?;
             }
-            Err(error) if error.is_not_found() => return Err(Failure::new(format!("{top} was removed"))),
-            Err(error) => return Err(error.at(&args.path).into()),
-        };
-        match &mut log {
-            Some(log) => log.append(from, &lines, watch.cursor()).map_err(failure)?,
-            None => out.write_all(lines.as_bytes()).and_then(|()| out.flush())?,
+            Err(error) => args.bear(error).await?,
         }
     }
 }
 
 /// The lines of the next page.
-async fn next_lines(watch: &mut Watch, args: &WatchArgs) -> Result<Vec<Line>, ClientError> {
-    if args.is_audit() {
-        let Some(entries) = watch.next_audited().await? else { return Ok(vec![args.gap(watch.cursor())]) };
-        return Ok(entries.into_iter().map(|entry| Line::audited(&args.path, entry)).collect());
+async fn next_lines(watch: &mut Watch, args: &WatchArgs) -> Result<Vec<EventLine>, ClientError> {
+    if args.actors {
+        return Ok(args.lines_of(&watch.next_audited().await?));
     }
-    let (mut ready, mut lines) = (Some(watch.next().await?), Vec::new());
+    let mut ready = Some(watch.next().await?);
+    let mut lines = Vec::new();
     while let Some(item) = ready {
         lines.push(match item {
-            WatchItem::Change(change) => Line::change(&args.path, &change),
-            _ => Line::gap(&args.path, watch.cursor()),
+            WatchItem::Change(change) => EventLine::change(&args.path, &change),
+            _ => EventLine::gap(&args.path, watch.cursor()),
         });
         ready = watch.next_ready();
     }

@@ -13,16 +13,16 @@ use bytes::Bytes;
 use futures::SinkExt;
 use futures::channel::mpsc::Sender;
 
-use super::changes::{Changes, CommonInode};
-use super::frozen::Frozen;
-use super::step::{Action, Names, Step, temporary_dir};
-use super::walk::{Visit, Walk};
+use super::changes::{CommonInode, TreeChanges};
+use super::frozen::FrozenTree;
+use super::step::{Action, Names, TreeStep, temporary_dir};
+use super::walk::{TreeVisit, Walk};
 use crate::ClientError;
 use crate::types::{FileKind, InodeId, Name, Seen};
 
 /// One step, or an inode whose steps need more queries.
-pub(super) enum Job {
-    Step(Step),
+pub(super) enum ArrangeJob {
+    Step(TreeStep),
     /// An inode that only the new tree has. A directory was made already.
     New(Names, Seen),
     CommonInode(CommonInode),
@@ -31,8 +31,8 @@ pub(super) enum Job {
 }
 
 struct Arranger<'a> {
-    old: Option<&'a Frozen>,
-    jobs: Sender<Job>,
+    old: Option<&'a FrozenTree>,
+    jobs: Sender<ArrangeJob>,
     /// Where each lost name is now; `None` if it was removed.
     moved: HashMap<Names, Option<Names>>,
     /// The inodes in the temporary directory, with their old and their present path.
@@ -44,18 +44,19 @@ struct Arranger<'a> {
 /// Sends the jobs that turn `old`, or an empty directory, into `new`. `all_attributes` adds the
 /// unchanged inodes.
 pub(super) async fn arrange(
-    old: Option<&Frozen>,
-    new: &Frozen,
+    old: Option<&FrozenTree>,
+    new: &FrozenTree,
     all_attributes: bool,
-    jobs: Sender<Job>,
+    jobs: Sender<ArrangeJob>,
 ) -> Result<(), ClientError> {
     let (moved, waiting, linked) = Default::default();
     let mut arranger = Arranger { old, jobs, moved, waiting, linked };
     let Some(old) = old else {
         return arranger.attach(Walk::new(new, Names::new(), new.seen(new.top()).await?)).await;
     };
-    let mut changes = Changes::between(old, new).await?;
-    let (lost, kept) = (std::mem::take(&mut changes.lost), &changes.kept);
+    let mut changes = TreeChanges::between(old, new).await?;
+    let lost = std::mem::take(&mut changes.lost);
+    let kept = &changes.kept;
     let temporary = temporary_dir(old.origin().id, new.origin().id)?;
     let has_moves = lost.values().any(|seen| kept.contains_key(&seen.attr.inode));
     if has_moves {
@@ -85,22 +86,22 @@ pub(super) async fn arrange(
     let mut kept = Vec::from_iter(changes.kept.into_values());
     kept.sort_unstable_by(|a, b| b.path.cmp(&a.path));
     for kept in kept {
-        arranger.send(Job::CommonInode(kept)).await?;
+        arranger.send(ArrangeJob::CommonInode(kept)).await?;
     }
     Ok(())
 }
 
 /// Sends the jobs for the inodes of both trees, with their paths in `old`.
 pub(super) async fn kept_in_place(
-    old: &Frozen,
-    new: &Frozen,
-    mut jobs: Sender<Job>,
+    old: &FrozenTree,
+    new: &FrozenTree,
+    mut jobs: Sender<ArrangeJob>,
 ) -> Result<(), ClientError> {
-    let kept = Changes::between(old, new).await?.kept;
+    let kept = TreeChanges::between(old, new).await?.kept;
     let old_paths = old.paths(&Vec::from_iter(kept.keys().copied())).await?;
     for (kept, mut paths) in kept.into_values().zip(old_paths) {
         if let Some(path) = paths.pop() {
-            jobs.send(Job::CommonInode(CommonInode { path, ..kept }))
+            jobs.send(ArrangeJob::CommonInode(CommonInode { path, ..kept }))
                 .await
                 .map_err(|_| ClientError::Closed)?;
         }
@@ -112,8 +113,8 @@ impl Arranger<'_> {
     async fn attach(&mut self, mut walk: Walk<'_>) -> Result<(), ClientError> {
         while let Some(visit) = walk.next().await? {
             match visit {
-                Visit::Left(path, dir) => self.send(Job::New(path, dir)).await?,
-                Visit::Entry(path, seen) => match self.reuse(&path, &seen).await? {
+                TreeVisit::Left(path, dir) => self.send(ArrangeJob::New(path, dir)).await?,
+                TreeVisit::Entry(path, seen) => match self.reuse(&path, &seen).await? {
                     Some(action) => self.step(path, action).await?,
                     None if seen.attr.kind == FileKind::Dir => {
                         if !path.is_empty() {
@@ -121,21 +122,21 @@ impl Arranger<'_> {
                         }
                         walk.enter(path, seen).await?;
                     }
-                    None => self.send(Job::New(path, seen)).await?,
+                    None => self.send(ArrangeJob::New(path, seen)).await?,
                 },
             }
         }
         Ok(())
     }
 
-    async fn add_unchanged(&mut self, new: &Frozen, changes: &Changes) -> Result<(), ClientError> {
+    async fn add_unchanged(&mut self, new: &FrozenTree, changes: &TreeChanges) -> Result<(), ClientError> {
         // Steps at two names of one inode could run at the same time.
         let mut linked = HashSet::new();
         for dir in Vec::from_iter(changes.kept_dirs()) {
             let mut walk = Walk::new(new, dir.path.clone(), dir.new.clone());
             while let Some((path, seen)) = changes.next_unchanged(&mut walk).await? {
                 if seen.attr.kind == FileKind::Dir || seen.attr.nlink == 1 || linked.insert(seen.attr.inode) {
-                    self.send(Job::Unchanged(path, seen)).await?;
+                    self.send(ArrangeJob::Unchanged(path, seen)).await?;
                 }
             }
         }
@@ -144,7 +145,8 @@ impl Arranger<'_> {
 
     /// How an inode gets the name `path`, if the target has the inode already.
     async fn reuse(&mut self, path: &Names, seen: &Seen) -> Result<Option<Action>, ClientError> {
-        let (inode, has_links) = (seen.attr.inode, seen.attr.kind != FileKind::Dir && seen.attr.nlink > 1);
+        let inode = seen.attr.inode;
+        let has_links = seen.attr.kind != FileKind::Dir && seen.attr.nlink > 1;
         if let Some(first) = self.linked.get(&inode) {
             return Ok(Some(Action::LinkFrom(first.clone())));
         }
@@ -155,7 +157,10 @@ impl Arranger<'_> {
             self.moved.insert(old_path, Some(path.clone()));
             return Ok(Some(Action::MoveFrom(place)));
         }
-        let Some(old) = self.old.filter(|_| has_links) else { return Ok(None) };
+        let Some(old) = self.old else { return Ok(None) };
+        if !has_links {
+            return Ok(None);
+        }
         let old_paths = old.paths(&[inode]).await?;
         Ok(old_paths.iter().flatten().filter_map(|path| self.follow(path)).min().map(Action::LinkFrom))
     }
@@ -169,10 +174,10 @@ impl Arranger<'_> {
     }
 
     async fn step(&mut self, path: Names, action: Action) -> Result<(), ClientError> {
-        self.send(Job::Step(Step { path, action })).await
+        self.send(ArrangeJob::Step(TreeStep { path, action })).await
     }
 
-    async fn send(&mut self, job: Job) -> Result<(), ClientError> {
+    async fn send(&mut self, job: ArrangeJob) -> Result<(), ClientError> {
         self.jobs.send(job).await.map_err(|_| ClientError::Closed)
     }
 }

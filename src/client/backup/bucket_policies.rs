@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use super::frozen::Frozen;
+use super::frozen::FrozenTree;
 use super::room::is_refusal;
 use super::step::{Names, relative};
 use crate::types::copies::seal;
@@ -44,7 +44,7 @@ impl BucketPolicies {
     }
 
     /// True if a policy names the file at `path` of `tree`.
-    pub(super) async fn cover(&self, tree: &Frozen, path: &[Name]) -> Result<bool, ClientError> {
+    pub(super) async fn cover(&self, tree: &FrozenTree, path: &[Name]) -> Result<bool, ClientError> {
         for (dir, key) in (0..path.len()).map(|len| path.split_at(len)) {
             if self.of_dir(tree, dir).await?.is_some_and(|policy| may_name(&policy, &relative(key))) {
                 return Ok(true);
@@ -53,7 +53,7 @@ impl BucketPolicies {
         Ok(self.above.iter().any(|(way, policy)| may_name(policy, &way.join(relative(path)))))
     }
 
-    async fn of_dir(&self, tree: &Frozen, path: &[Name]) -> Result<Option<String>, ClientError> {
+    async fn of_dir(&self, tree: &FrozenTree, path: &[Name]) -> Result<Option<String>, ClientError> {
         if let Some(policy) = self.by_dir.lock().get(path) {
             return Ok(policy.clone());
         }

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 
 use futures::future::{try_join, try_join_all};
 
-use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
+use super::frozen::{FrozenTree, QUERIES_IN_FLIGHT};
 use super::step::{Names, child};
-use super::walk::{Visit, Walk};
+use super::walk::{TreeVisit, Walk};
 use crate::ClientError;
 use crate::types::{FileKind, FsError, InodeId, Name, Seen};
 
 /// The differences between an old and a new tree.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct TreeChanges {
     /// Names that only the old tree has, by their old paths.
     pub(super) lost: BTreeMap<Names, Seen>,
     /// Names that directories of both trees have only in the new tree, by their new paths.
@@ -37,8 +37,8 @@ pub(super) struct CommonInode {
 /// One old and one new path of inodes that both trees have.
 type Places = BTreeMap<InodeId, (Names, Names)>;
 
-impl Changes {
-    pub(super) async fn between(old: &Frozen, new: &Frozen) -> Result<Self, ClientError> {
+impl TreeChanges {
+    pub(super) async fn between(old: &FrozenTree, new: &FrozenTree) -> Result<Self, ClientError> {
         if let Some(((name, was), (other, is))) = old.only().zip(new.only())
             && name == other
         {
@@ -60,9 +60,11 @@ impl Changes {
             )
             .await?;
             for ((dir, name), (was, is)) in names.iter().zip(found) {
-                let (old_path, new_path) = (child(&places[dir].0, name), child(&places[dir].1, name));
+                let old_path = child(&places[dir].0, name);
+                let new_path = child(&places[dir].1, name);
                 let inode = |seen: &Option<Seen>| seen.as_ref().map(|seen| seen.attr.inode);
-                let (was, is) = (was.filter(|_| !old.hides(&old_path)), is.filter(|_| !new.hides(&new_path)));
+                let was = if old.hides(&old_path) { None } else { was };
+                let is = if new.hides(&new_path) { None } else { is };
                 if inode(&was) != inode(&is) {
                     changes.lost.extend(was.map(|was| (old_path, was)));
                     changes.gained.extend(is.map(|is| (new_path, is)));
@@ -87,10 +89,10 @@ impl Changes {
         walk: &mut Walk<'_>,
     ) -> Result<Option<(Names, Seen)>, ClientError> {
         while let Some(visit) = walk.next().await? {
-            let (Visit::Entry(path, seen) | Visit::Left(path, seen)) = &visit;
+            let (TreeVisit::Entry(path, seen) | TreeVisit::Left(path, seen)) = &visit;
             let has_changed = self.kept.contains_key(&seen.attr.inode) || self.gained.contains_key(path);
             match visit {
-                Visit::Entry(path, dir)
+                TreeVisit::Entry(path, dir)
                     if dir.attr.kind == FileKind::Dir && (!has_changed || walk.is_at_start()) =>
                 {
                     match walk.enter(path, dir).await {
@@ -99,7 +101,7 @@ impl Changes {
                     }
                 }
                 _ if has_changed => {}
-                Visit::Entry(path, seen) | Visit::Left(path, seen) => return Ok(Some((path, seen))),
+                TreeVisit::Entry(path, seen) | TreeVisit::Left(path, seen) => return Ok(Some((path, seen))),
             }
         }
         Ok(None)
@@ -111,15 +113,17 @@ impl Changes {
 
     /// Compares two trees of one entry. Their tops may be different directories.
     async fn of_entry(
-        old: &Frozen,
-        new: &Frozen,
+        old: &FrozenTree,
+        new: &FrozenTree,
         path: Names,
         [was, is]: [Option<Seen>; 2],
     ) -> Result<Self, ClientError> {
-        let (mut changes, tops) =
-            (Self::default(), try_join(old.seen(old.top()), new.seen(new.top())).await?);
+        let mut changes = Self::default();
+        let tops = try_join(old.seen(old.top()), new.seen(new.top())).await?;
         changes.keep(&[], CommonInode { path: Names::new(), old: tops.0, new: tops.1 }, true);
-        match (was.filter(|_| !old.hides(&path)), is.filter(|_| !new.hides(&path))) {
+        let was = if old.hides(&path) { None } else { was };
+        let is = if new.hides(&path) { None } else { is };
+        match (was, is) {
             (Some(was), Some(is)) if was.attr.inode == is.attr.inode && is.attr.kind != FileKind::Dir => {
                 let (old, new, has_changed) = compare(old, new, is.attr.inode).await?;
                 changes.keep(&path, CommonInode { path: path.clone(), old, new }, has_changed);
@@ -147,7 +151,7 @@ impl Changes {
 }
 
 /// An inode in both trees, and whether it has changed. New tags of S3 do not raise the version.
-async fn compare(old: &Frozen, new: &Frozen, id: InodeId) -> Result<(Seen, Seen, bool), ClientError> {
+async fn compare(old: &FrozenTree, new: &FrozenTree, id: InodeId) -> Result<(Seen, Seen, bool), ClientError> {
     let (was, is) = try_join(old.seen(id), new.seen(id)).await?;
     let has_changed = was.attr.version != is.attr.version
         || old.has_gaps_in(id)

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use futures::future::{try_join, try_join_all};
 
-use super::changes::{Changes, CommonInode};
-use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
-use super::plan::Plan;
-use super::step::{Action, Attributes, Names, relative};
-use super::walk::{Visit, Walk};
+use super::changes::{CommonInode, TreeChanges};
+use super::frozen::{FrozenTree, QUERIES_IN_FLIGHT};
+use super::plan::BackupPlan;
+use super::step::{Action, CopiedAttributes, Names, relative};
+use super::walk::{TreeVisit, Walk};
 use crate::ClientError;
 use crate::types::objects::UPLOADS;
 use crate::types::{Attr, Extent, FileKind, INLINE_LEN_MAX, InodeId, Seen};
@@ -50,16 +50,18 @@ pub enum Change {
 }
 
 /// The differences, sorted by path. A file that was replaced by an equal clone, as in a rollback, is none.
-pub(super) async fn diff(old: &Frozen, new: &Frozen) -> Result<Vec<Difference>, ClientError> {
-    let Changes { lost, gained, kept } = Changes::between(old, new).await?;
-    let (mut removed, mut moved, mut all) = (BTreeMap::new(), HashMap::new(), Vec::new());
+pub(super) async fn diff(old: &FrozenTree, new: &FrozenTree) -> Result<Vec<Difference>, ClientError> {
+    let TreeChanges { lost, gained, kept } = TreeChanges::between(old, new).await?;
+    let mut removed = BTreeMap::new();
+    let mut moved = HashMap::new();
+    let mut all = Vec::new();
     let mut note = |path: &Names, seen: &Seen, change| {
         all.push(Difference { path: relative(path), kind: seen.attr.kind, change });
     };
     for (path, seen) in lost {
         let mut walk = Walk::new(old, path, seen);
         while let Some(visit) = walk.next().await? {
-            let Visit::Entry(path, seen) = visit else { continue };
+            let TreeVisit::Entry(path, seen) = visit else { continue };
             removed.insert(path.clone(), seen.clone());
             if kept.contains_key(&seen.attr.inode) {
                 moved.insert(seen.attr.inode, path);
@@ -72,7 +74,7 @@ pub(super) async fn diff(old: &Frozen, new: &Frozen) -> Result<Vec<Difference>, 
     for (path, seen) in gained {
         let mut walk = Walk::new(new, path, seen);
         while let Some(visit) = walk.next().await? {
-            let Visit::Entry(path, seen) = visit else { continue };
+            let TreeVisit::Entry(path, seen) = visit else { continue };
             let inode = seen.attr.inode;
             if kept.contains_key(&inode) && removed.get(&path).is_some_and(|old| old.attr.inode == inode) {
                 removed.remove(&path);
@@ -110,11 +112,11 @@ pub(super) async fn diff(old: &Frozen, new: &Frozen) -> Result<Vec<Difference>, 
 /// The path of some difference that concerns none of the `expected` inodes. Below format level 5, this is all
 /// that a receive can learn of the changes of others.
 pub(super) async fn unexpected_change(
-    old: &Frozen,
-    new: &Frozen,
+    old: &FrozenTree,
+    new: &FrozenTree,
     expected: &BTreeSet<InodeId>,
 ) -> Result<Option<PathBuf>, ClientError> {
-    let Changes { lost, gained, kept } = Changes::between(old, new).await?;
+    let TreeChanges { lost, gained, kept } = TreeChanges::between(old, new).await?;
     // The removal of an expected directory also removes the hard links in that directory. Skip those links.
     let gone = lost.iter().filter(|(_, seen)| !kept.contains_key(&seen.attr.inode));
     if let Some((path, _)) = gone.chain(&gained).find(|(_, seen)| !expected.contains(&seen.attr.inode)) {
@@ -128,13 +130,14 @@ pub(super) async fn unexpected_change(
     Ok(None)
 }
 
-async fn is_modified(old: &Frozen, new: &Frozen, pair: &CommonInode) -> Result<bool, ClientError> {
-    let (was, is) = (&pair.old.attr, &pair.new.attr);
+async fn is_modified(old: &FrozenTree, new: &FrozenTree, pair: &CommonInode) -> Result<bool, ClientError> {
+    let was = &pair.old.attr;
+    let is = &pair.new.attr;
     let facts = |attr: &Attr| {
         let links = (was.inode != is.inode).then_some(attr.nlink);
         (attr.kind != FileKind::Dir).then_some((attr.kind, attr.rdev, attr.size, attr.mtime, links))
     };
-    let rights = |set: Attributes| (set.mode, set.uid, set.gid, set.xattrs);
+    let rights = |set: CopiedAttributes| (set.mode, set.uid, set.gid, set.xattrs);
     if facts(was) != facts(is)
         || rights(old.attributes(&pair.old).await?) != rights(new.attributes(&pair.new).await?)
         || old.notes(&pair.old).await? != new.notes(&pair.new).await?
@@ -145,7 +148,8 @@ async fn is_modified(old: &Frozen, new: &Frozen, pair: &CommonInode) -> Result<b
         return Ok(old.read_link(was.inode).await? != new.read_link(is.inode).await?);
     }
     // A program may have set the old time again after a write.
-    let (plan, mut next) = (Plan::new(Some(old.clone()), new.clone()), Some(0));
+    let plan = BackupPlan::new(Some(old.clone()), new.clone());
+    let mut next = Some(0);
     while let Some(from) = next {
         let (actions, later) = plan.window(Some(was), is, from).await?;
         for (action, extents) in actions {
@@ -160,12 +164,13 @@ async fn is_modified(old: &Frozen, new: &Frozen, pair: &CommonInode) -> Result<b
 
 /// True if packing has only moved the bytes of these extents of the new file.
 async fn are_repacked(
-    old: &Frozen,
-    new: &Frozen,
+    old: &FrozenTree,
+    new: &FrozenTree,
     pair: &CommonInode,
     extents: Vec<Extent>,
 ) -> Result<bool, ClientError> {
-    let (was, is) = (pair.old.attr.inode, pair.new.attr.inode);
+    let was = pair.old.attr.inode;
+    let is = pair.new.attr.inode;
     if extents.iter().any(|extent| extent.end() > INLINE_LEN_MAX as u64) {
         return Ok(false);
     }

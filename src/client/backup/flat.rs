@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::step::{Action, Names, Step};
+use super::step::{Action, Names, TreeStep};
 use crate::types::{Name, NameError};
 
 pub(super) struct Flat {
@@ -18,12 +18,15 @@ impl Flat {
     }
 
     /// Rewrites the next steps.
-    pub(super) fn rewrite<T: Default>(&mut self, steps: Vec<(Step, T)>) -> Result<Vec<(Step, T)>, NameError> {
+    pub(super) fn rewrite<T: Default>(
+        &mut self,
+        steps: Vec<(TreeStep, T)>,
+    ) -> Result<Vec<(TreeStep, T)>, NameError> {
         let mut all = Vec::new();
-        for (Step { mut path, mut action }, source) in steps {
+        for (TreeStep { mut path, mut action }, source) in steps {
             if path == std::slice::from_ref(&self.dir) {
                 let left = std::mem::take(&mut self.waiting).into_iter();
-                all.extend(left.map(|path| (Step { path, action: Action::Remove }, T::default())));
+                all.extend(left.map(|path| (TreeStep { path, action: Action::Remove }, T::default())));
                 continue;
             }
             if let Action::MoveFrom(from) | Action::LinkFrom(from) = &mut action {
@@ -34,7 +37,7 @@ impl Flat {
                 self.waiting.remove(from);
                 self.waiting.extend(waits.then(|| path.clone()));
             }
-            all.push((Step { path, action }, source));
+            all.push((TreeStep { path, action }, source));
         }
         Ok(all)
     }

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::frozen::Frozen;
-use super::origins::Origins;
+use super::frozen::FrozenTree;
+use super::origins::OldPaths;
 use super::room::is_refusal;
-use super::step::{Action, Attributes, Names, Step};
-use super::walk::{Visit, Walk};
+use super::step::{Action, CopiedAttributes, Names, TreeStep};
+use super::walk::{TreeVisit, Walk};
 use crate::types::snapshots::Snapshot;
 use crate::types::space::{Account, SpaceAnswer, SpaceQuery};
 use crate::types::{FileKind, FsError, InodeId, Name, ROOT_INODE, Seen};
@@ -31,8 +31,8 @@ struct Change {
 
 pub(super) struct Forecast<'a> {
     client: &'a Client,
-    old: Frozen,
-    origins: Origins,
+    old: FrozenTree,
+    origins: OldPaths,
     /// The old inodes that were looked up, by directory and name. The top has neither.
     known: HashMap<Option<(InodeId, Name)>, Seen>,
     /// The steps of the present inode have written so many bytes, and added at least so many.
@@ -50,12 +50,13 @@ impl<'a> Forecast<'a> {
         if matches!(client.ask_space(SpaceQuery::Payer(old.dir)).await?, SpaceAnswer::Payer(None)) {
             return Ok(None);
         }
-        let (old, (origins, known, changes, left)) = (Frozen::open(client, old).await?, Default::default());
+        let old = FrozenTree::open(client, old).await?;
+        let (origins, known, changes, left) = Default::default();
         Ok(Some(Self { client, old, origins, known, written: 0, added: 0, changes, left, has_links: false }))
     }
 
     /// Notes the next step. False if the caller cannot see what it changes, which ends the forecast.
-    pub(super) async fn follow(&mut self, step: Step) -> Result<bool, ClientError> {
+    pub(super) async fn follow(&mut self, step: TreeStep) -> Result<bool, ClientError> {
         let counted = Box::pin(self.count(&step)).await;
         self.origins.follow(step);
         match counted {
@@ -103,7 +104,7 @@ impl<'a> Forecast<'a> {
         Ok(())
     }
 
-    async fn count(&mut self, step: &Step) -> Result<(), ClientError> {
+    async fn count(&mut self, step: &TreeStep) -> Result<(), ClientError> {
         let path = &step.path;
         let ranges = match &step.action {
             Action::Write(ranges) => &ranges[..],
@@ -125,8 +126,10 @@ impl<'a> Forecast<'a> {
                 self.added -= i128::from(end.saturating_sub(*size));
             }
             Action::MoveFrom(from) if !step.sets_aside() => {
-                let (from, kept) = (self.origins.of(from).unwrap_or_default(), self.above(path).await?);
-                let (kept, mut dir) = (BTreeSet::from_iter(kept), self.old.top());
+                let from = self.origins.of(from).unwrap_or_default();
+                let kept = self.above(path).await?;
+                let kept = BTreeSet::from_iter(kept);
+                let mut dir = self.old.top();
                 for name in &from {
                     self.left.extend(Some(Account::Dir(dir)).filter(|dir| !kept.contains(dir)));
                     dir = self.look_up(Some((dir, name.clone()))).await?.attr.inode;
@@ -141,10 +144,11 @@ impl<'a> Forecast<'a> {
 
     async fn count_removal(&mut self, path: &Names) -> Result<(), ClientError> {
         let Some(top) = self.before(path).await? else { return Ok(()) };
-        let (above, old) = (self.above(path).await?, self.old.clone());
+        let above = self.above(path).await?;
+        let old = self.old.clone();
         let mut walk = Walk::new(&old, path.clone(), top);
         while let Some(visit) = walk.next().await? {
-            let Visit::Entry(path, seen) = visit else { continue };
+            let TreeVisit::Entry(path, seen) = visit else { continue };
             let lost = [-self.charge(&seen).await?, -1];
             self.add(&above, lost);
             self.add(&[Account::User(seen.attr.uid), Account::Group(seen.attr.gid)], lost);
@@ -155,9 +159,11 @@ impl<'a> Forecast<'a> {
         Ok(())
     }
 
-    async fn count_inode(&mut self, path: &Names, set: &Attributes) -> Result<(), ClientError> {
-        let (written, added) = (std::mem::take(&mut self.written), std::mem::take(&mut self.added));
-        let (above, caller) = (self.above(path).await?, self.client.cred().uid);
+    async fn count_inode(&mut self, path: &Names, set: &CopiedAttributes) -> Result<(), ClientError> {
+        let written = std::mem::take(&mut self.written);
+        let added = std::mem::take(&mut self.added);
+        let above = self.above(path).await?;
+        let caller = self.client.cred().uid;
         let owners = match caller {
             0 => vec![Account::User(set.uid), Account::Group(set.gid)],
             _ => vec![Account::User(caller)],
@@ -166,7 +172,8 @@ impl<'a> Forecast<'a> {
             self.add(&[above, owners].concat(), [written, 1]);
             return Ok(());
         };
-        let (was, is) = (self.charge(&old).await?, written.max(i128::from(old.attr.used) + added));
+        let was = self.charge(&old).await?;
+        let is = written.max(i128::from(old.attr.used) + added);
         self.has_links |= old.attr.kind != FileKind::Dir && old.attr.nlink > 1;
         self.add(&above, [is - was, 0]);
         for owner in [Account::User(old.attr.uid), Account::Group(old.attr.gid)] {
@@ -194,7 +201,8 @@ impl<'a> Forecast<'a> {
 
     /// The old directories above a path, after the steps so far.
     async fn above(&mut self, path: &[Name]) -> Result<Vec<Account>, ClientError> {
-        let (mut dirs, mut dir) = (Vec::new(), Some(self.old.top()));
+        let mut dirs = Vec::new();
+        let mut dir = Some(self.old.top());
         for (len, noted) in self.origins.along(path).into_iter().enumerate().take(path.len()) {
             dir = match (noted, dir.zip(path[..len].last().cloned())) {
                 (Some(Some(origin)), _) => Some(self.find(&origin).await?.attr.inode),

@@ -11,7 +11,7 @@ use super::index::Index;
 use super::marks::Receipt;
 use super::originals::Originals;
 use super::snapshot_path::SnapshotPart;
-use super::step::{Attributes, Names};
+use super::step::{CopiedAttributes, Names};
 use super::stream::Origin;
 use super::view::SnapshotView;
 use crate::connection::unexpected;
@@ -35,7 +35,7 @@ pub(super) fn staging_inside(target: InodeId) -> Result<Name, ClientError> {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Frozen {
+pub(super) struct FrozenTree {
     view: SnapshotView,
     top: InodeId,
     /// The top, unless it is the directory of the snapshot.
@@ -59,7 +59,7 @@ struct Gaps {
     by_dir: BTreeMap<InodeId, Vec<Name>>,
 }
 
-impl Deref for Frozen {
+impl Deref for FrozenTree {
     type Target = SnapshotView;
 
     fn deref(&self) -> &SnapshotView {
@@ -67,7 +67,7 @@ impl Deref for Frozen {
     }
 }
 
-impl Frozen {
+impl FrozenTree {
     #[macros::boxed(Self)]
     pub(super) async fn open(client: &Client, snapshot: &Snapshot) -> Result<Self, ClientError> {
         Self::of(client, &snapshot.into()).await
@@ -77,13 +77,15 @@ impl Frozen {
     pub(super) async fn of(client: &Client, part: &SnapshotPart) -> Result<Self, ClientError> {
         let snapshot = &part.snapshot;
         let origin = Origin { id: part.id(), name: snapshot.name.clone(), at: snapshot.taken };
-        let (view, top) = (client.as_key_user().view_of(snapshot.number), part.top);
+        let view = client.as_key_user().view_of(snapshot.number);
+        let top = part.top;
         let below = (top != snapshot.dir).then_some(top);
         let only = match &part.only {
             Some(name) => Some((name.clone(), view.child(top, name).await?)),
             None => None,
         };
-        let (mut hidden, older) = (vec![staging_inside(top)?], Name::new(STAGING)?);
+        let mut hidden = vec![staging_inside(top)?];
+        let older = Name::new(STAGING)?;
         // A user may have chosen that name too.
         let proof = async {
             let dir = view.child(top, &older).await?.ok_or(FsError::NotFound)?.attr.inode;
@@ -132,7 +134,8 @@ impl Frozen {
             return Ok(self);
         }
         let paths = self.paths(files).await?.concat();
-        let (dirs, mut by_dir) = (self.dirs_of(&paths).await?, BTreeMap::<_, Vec<_>>::new());
+        let dirs = self.dirs_of(&paths).await?;
+        let mut by_dir = BTreeMap::<_, Vec<_>>::new();
         for (name, dir) in paths.iter().filter_map(|path| path.split_last()) {
             by_dir.entry(dirs[dir].attr.inode).or_default().push(name.clone());
         }
@@ -147,15 +150,18 @@ impl Frozen {
 
     /// The tree without these directories, as the source of a stream.
     pub(super) async fn without_closed(self) -> Result<Self, ClientError> {
-        let (origin, closed) = (self.origin.clone(), self.closed());
+        let origin = self.origin.clone();
+        let closed = self.closed();
         Ok(Self { origin, ..self.without(&closed).await? })
     }
 
     /// The directories in which these paths end.
     pub(super) async fn dirs_of(&self, paths: &[Names]) -> Result<BTreeMap<Names, Seen>, ClientError> {
-        let (top, mut dirs) = (self.seen(self.top).await?, BTreeMap::new());
+        let top = self.seen(self.top).await?;
+        let mut dirs = BTreeMap::new();
         for path in paths {
-            let (way, mut dir) = (&path[..path.len().saturating_sub(1)], top.clone());
+            let way = &path[..path.len().saturating_sub(1)];
+            let mut dir = top.clone();
             if !dirs.contains_key(way) {
                 for name in way {
                     dir = self.child(dir.attr.inode, name).await?.ok_or(FsError::NotFound)?;
@@ -204,7 +210,8 @@ impl Frozen {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
-        let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let mut inodes = BTreeSet::new();
+        let mut names = BTreeSet::new();
         if let Some((ours, theirs)) = self.index.as_ref().zip(other.index.as_ref()) {
             (inodes, names) = ours.touched_until(theirs);
         } else {
@@ -263,7 +270,7 @@ impl Frozen {
         if let PastAnswer::Notes(notes) = answer { Ok(notes) } else { Err(unexpected(&answer)) }
     }
 
-    pub(super) async fn attributes(&self, seen: &Seen) -> Result<Attributes, ClientError> {
+    pub(super) async fn attributes(&self, seen: &Seen) -> Result<CopiedAttributes, ClientError> {
         let Attr { inode, mode, uid, gid, atime, mtime, .. } = seen.attr;
         let mut names = if seen.bare { Vec::new() } else { self.xattr_names(inode).await? };
         // Servers of earlier releases list marks.
@@ -272,7 +279,7 @@ impl Frozen {
         for name in names {
             xattrs.push((name.clone(), self.xattr(inode, name).await?));
         }
-        let mut set = Attributes { mode, uid, gid, atime, mtime, xattrs };
+        let mut set = CopiedAttributes { mode, uid, gid, atime, mtime, xattrs };
         set.sort_xattrs();
         Ok(match &self.originals {
             Some(originals) => originals.restore(seen.attr.kind, set),

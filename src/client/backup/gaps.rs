@@ -15,14 +15,14 @@ use futures::StreamExt;
 use futures::channel::mpsc::channel;
 use futures::future::try_join;
 
-use super::arrange::{Job, arrange};
-use super::frozen::Frozen;
+use super::arrange::{ArrangeJob, arrange};
+use super::frozen::FrozenTree;
 use super::index::Index;
-use super::plan::{Plan, STEPS_AHEAD, Written};
+use super::plan::{BackupPlan, STEPS_AHEAD, WrittenExtents};
 use super::ranges;
-use super::step::{Action, Attributes, Names, Step, relative};
+use super::step::{Action, CopiedAttributes, Names, TreeStep, relative};
 use super::stream::{DATA_LEN_MAX, Input, Reader, bad};
-use super::walk::{Visit, Walk};
+use super::walk::{TreeVisit, Walk};
 use crate::types::snapshots::Snapshot;
 use crate::types::{Extent, ExtentSource, FileKind, FsError, InodeId};
 use crate::{Client, ClientError};
@@ -32,10 +32,10 @@ const PATHS_MAX: usize = 1024;
 
 /// The plan for all that the caller can read of `new`. The receiver's copy of `old` lacks `gaps`.
 pub(super) async fn plan_readable(
-    old: Option<Frozen>,
+    old: Option<FrozenTree>,
     gaps: &[InodeId],
-    new: Frozen,
-) -> Result<Plan, ClientError> {
+    new: FrozenTree,
+) -> Result<BackupPlan, ClientError> {
     match Box::pin(plan_if_open(old.clone(), gaps, new.clone())).await {
         Err(error) if error.fs() == Some(FsError::Denied) => {}
         plan => return plan,
@@ -44,11 +44,15 @@ pub(super) async fn plan_readable(
         Some(old) => Some(indexed(old).await?.without(gaps).await?),
         None => None,
     };
-    Ok(Plan { allows_gaps: true, ..Plan::new(old, indexed(new).await?.without_closed().await?) })
+    Ok(BackupPlan { allows_gaps: true, ..BackupPlan::new(old, indexed(new).await?.without_closed().await?) })
 }
 
 /// Fails with [`FsError::Denied`] if the plan would meet a directory that the caller may not read.
-async fn plan_if_open(mut old: Option<Frozen>, gaps: &[InodeId], new: Frozen) -> Result<Plan, ClientError> {
+async fn plan_if_open(
+    mut old: Option<FrozenTree>,
+    gaps: &[InodeId],
+    new: FrozenTree,
+) -> Result<BackupPlan, ClientError> {
     if let Some(whole) = old.take() {
         old = Some(whole.without(gaps).await?);
     }
@@ -56,7 +60,7 @@ async fn plan_if_open(mut old: Option<Frozen>, gaps: &[InodeId], new: Frozen) ->
         let (sender, mut jobs) = channel(STEPS_AHEAD);
         let check = async {
             while let Some(job) = jobs.next().await {
-                if let Job::CommonInode(kept) = job
+                if let ArrangeJob::CommonInode(kept) = job
                     && kept.new.attr.kind == FileKind::Dir
                 {
                     new.may_read(&kept.new.attr).await?;
@@ -66,14 +70,15 @@ async fn plan_if_open(mut old: Option<Frozen>, gaps: &[InodeId], new: Frozen) ->
         };
         try_join(Box::pin(arrange(old.as_ref(), &new, false, sender)), check).await?;
     }
-    Ok(Plan { allows_gaps: true, ..Plan::new(old, new) })
+    Ok(BackupPlan { allows_gaps: true, ..BackupPlan::new(old, new) })
 }
 
-async fn indexed(mut tree: Frozen) -> Result<Frozen, ClientError> {
-    let (mut index, mut dirs) = (Index::default(), Vec::new());
+async fn indexed(mut tree: FrozenTree) -> Result<FrozenTree, ClientError> {
+    let mut index = Index::default();
+    let mut dirs = Vec::new();
     let mut walk = Walk::new(&tree, Names::new(), tree.seen(tree.top()).await?);
     while let Some(visit) = walk.next().await? {
-        let Visit::Entry(path, seen) = visit else { continue };
+        let TreeVisit::Entry(path, seen) = visit else { continue };
         let inode = seen.attr.inode;
         dirs.truncate(path.len());
         index.names.extend(dirs.last().zip(path.last()).map(|(dir, name)| (*dir, name.clone(), inode)));
@@ -94,11 +99,14 @@ async fn indexed(mut tree: Frozen) -> Result<Frozen, ClientError> {
 
 /// The last steps of a stream that lacks these files of `tree`.
 pub(super) async fn closing_steps(
-    tree: &Frozen,
+    tree: &FrozenTree,
     files: &BTreeSet<InodeId>,
-) -> Result<Vec<(Step, Written)>, ClientError> {
-    let (files, mut steps, mut list) = (Vec::from_iter(files.iter().copied()), Vec::new(), String::new());
-    let mut add = |path: &Names, action, written| steps.push((Step { path: path.clone(), action }, written));
+) -> Result<Vec<(TreeStep, WrittenExtents)>, ClientError> {
+    let files = Vec::from_iter(files.iter().copied());
+    let mut steps = Vec::new();
+    let mut list = String::new();
+    let mut add =
+        |path: &Names, action, written| steps.push((TreeStep { path: path.clone(), action }, written));
     let mut all = tree.paths(&files).await?;
     for (file, paths) in files.iter().zip(&mut all) {
         // A directory is left out as if it were a file.
@@ -119,14 +127,17 @@ pub(super) async fn closing_steps(
             list += &format!("{} {:?}\n", file.0, relative(path));
         }
     }
-    let (path, at, cred) = (vec![tree.origin().list_name()?], tree.origin().at, tree.client.cred());
+    let path = vec![tree.origin().list_name()?];
+    let at = tree.origin().at;
+    let cred = tree.client.cred();
     add(&path, Action::Make { kind: FileKind::File, rdev: 0, content: Bytes::new() }, None);
     let list = Extent { offset: 0, len: list.len() as u64, source: ExtentSource::Inline(list.into()) };
     for (write, extents) in ranges::actions(&[], &[list], DATA_LEN_MAX) {
         add(&path, write, Some((tree.top(), extents)));
     }
-    let (uid, gid) = (cred.uid, cred.gid);
-    let private = Attributes { mode: 0o600, uid, gid, atime: at, mtime: at, xattrs: Vec::new() };
+    let uid = cred.uid;
+    let gid = cred.gid;
+    let private = CopiedAttributes { mode: 0o600, uid, gid, atime: at, mtime: at, xattrs: Vec::new() };
     add(&path, Action::Set(private), None);
     let changed = [all.concat(), vec![path]].concat();
     for (path, dir) in tree.dirs_of(&changed).await?.into_iter().rev() {
@@ -150,7 +161,8 @@ pub(super) fn parse(list: &[u8]) -> io::Result<Vec<InodeId>> {
 #[macros::boxed]
 pub async fn gaps_of_stream(input: Input<'_>) -> io::Result<Vec<InodeId>> {
     let (header, mut reader) = Reader::open(input).await?;
-    let (path, mut list) = ([header.snapshot.list_name().map_err(io::Error::other)?], Vec::new());
+    let path = [header.snapshot.list_name().map_err(io::Error::other)?];
+    let mut list = Vec::new();
     while let Some((step, data)) = reader.next().await? {
         if step.path == path {
             list.extend_from_slice(&data);
@@ -164,7 +176,7 @@ impl Client {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn gaps_of(&self, copy: &Snapshot) -> Result<Vec<InodeId>, ClientError> {
-        let tree = Frozen::open(self, copy).await?;
+        let tree = FrozenTree::open(self, copy).await?;
         let list = tree.child(tree.top(), &tree.origin().list_name()?).await?.ok_or(FsError::NotFound)?.attr;
         let len = u32::try_from(list.size).map_err(io::Error::other)?;
         Ok(parse(&Box::pin(tree.read(list.inode, 0, len)).await?.concat())?)

@@ -37,7 +37,8 @@ impl Client {
         let owner = LockOwner { kind: LockKind::Posix, id };
         let range = LockRange { first: number.into(), last: number.into() };
         let lock = Lock { inode: dir, owner, pid: std::process::id(), range, write: false, wait: false };
-        let (client, mut is_possible) = (self.clone(), take(self, lock).await);
+        let client = self.clone();
+        let mut is_possible = take(self, lock).await;
         let renewal = runtime::spawn("snapshot-in-use", async move {
             while is_possible {
                 runtime::sleep(LOOK_PAUSE).await;
@@ -68,7 +69,8 @@ async fn take(client: &Client, lock: Lock) -> bool {
 
 impl Drop for InUse {
     fn drop(&mut self) {
-        let (client, Lock { inode, owner, .. }) = (self.client.clone(), self.lock);
+        let client = self.client.clone();
+        let Lock { inode, owner, .. } = self.lock;
         if client.has_locked(inode, owner) {
             self.client.core.connection.tasks.spawn("snapshot-unused", async move {
                 if let Err(error) = client.release_owner(inode, owner).await {

@@ -24,7 +24,8 @@ impl Index {
 
     /// The inodes and the names that may differ in `other`. New tags of S3 do not raise a version.
     pub(super) fn touched_until(&self, other: &Self) -> (BTreeSet<InodeId>, BTreeSet<(InodeId, Name)>) {
-        let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let mut inodes = BTreeSet::new();
+        let mut names = BTreeSet::new();
         for (id, (was, _)) in &self.inodes {
             let differs = |is: &Seen| was.attr.version != is.attr.version || !was.bare || !is.bare;
             inodes.extend(other.inodes.get(id).is_some_and(|(is, _)| differs(is)).then_some(*id));

@@ -13,11 +13,11 @@ use serde::ser::{self, SerializeMap};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::frozen::Frozen;
+use super::frozen::FrozenTree;
 use super::ranges;
-use super::step::{Attributes, Names, relative};
+use super::step::{CopiedAttributes, Names, relative};
 use super::stream::{DATA_LEN_MAX, encode};
-use super::walk::{Visit, Walk};
+use super::walk::{TreeVisit, Walk};
 use crate::runtime::{self, scratch};
 use crate::types::copies::SEALED_PREFIX;
 use crate::types::snapshots::Snapshot;
@@ -31,10 +31,10 @@ const PAGE_LEN: usize = 4096;
 
 /// The entries of a tree, by their inodes and quoted paths.
 #[doc(hidden)]
-pub struct Inventory(Sorter<(u64, String), Entry>);
+pub struct Inventory(Sorter<(u64, String), InventoryEntry>);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct InventoryEntry {
     /// Equal for the names of one inode.
     inode: u64,
     /// `None` if they cannot be read.
@@ -42,12 +42,12 @@ pub(super) struct Entry {
     attributes: u64,
 }
 
-impl Entry {
+impl InventoryEntry {
     pub(super) fn new(
         inode: u64,
         (kind, rdev): (FileKind, u64),
         contents: Option<u64>,
-        set: &Attributes,
+        set: &CopiedAttributes,
     ) -> io::Result<Self> {
         let mode = (kind != FileKind::Symlink).then_some(set.mode);
         // A copy of a bucket keeps its own settings.
@@ -64,11 +64,11 @@ impl Default for Inventory {
 }
 
 /// Entries by their paths. Each further name of an inode has the first one.
-type ByPath = Sorted<String, (Entry, Option<String>)>;
+type ByPath = Sorted<String, (InventoryEntry, Option<String>)>;
 
 #[doc(hidden)]
 impl Inventory {
-    pub(super) async fn add(&mut self, path: &[Name], entry: Entry) -> io::Result<()> {
+    pub(super) async fn add(&mut self, path: &[Name], entry: InventoryEntry) -> io::Result<()> {
         scratch::push(&mut self.0, (entry.inode, format!("{:?}", relative(path))), entry).await
     }
 
@@ -78,7 +78,8 @@ impl Inventory {
     }
 
     fn by_path(self) -> io::Result<ByPath> {
-        let (mut by_inode, mut by_path) = (self.0.finish()?, scratch::sorter());
+        let mut by_inode = self.0.finish()?;
+        let mut by_path = scratch::sorter();
         while let Some(((inode, first), entry)) = by_inode.pop()? {
             while let Some(((_, path), entry)) = by_inode.pop_if(|next| next.0 == inode)? {
                 by_path.push(path, (entry, Some(first.clone())))?;
@@ -94,11 +95,12 @@ impl Inventory {
     }
 }
 
-struct Map(RefCell<Sorted<(u64, String), Entry>>);
+struct Map(RefCell<Sorted<(u64, String), InventoryEntry>>);
 
 impl Serialize for Map {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (mut entries, mut map) = (self.0.borrow_mut(), serializer.serialize_map(None)?);
+        let mut entries = self.0.borrow_mut();
+        let mut map = serializer.serialize_map(None)?;
         while let Some(((_, path), entry)) = entries.pop().map_err(ser::Error::custom)? {
             map.serialize_entry(&path, &entry)?;
         }
@@ -120,7 +122,7 @@ impl<'de> Visitor<'de> for Inventory {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some((path, entry)) = map.next_entry::<String, Entry>()? {
+        while let Some((path, entry)) = map.next_entry::<String, InventoryEntry>()? {
             self.0.push((entry.inode, path), entry).map_err(de::Error::custom)?;
         }
         Ok(self)
@@ -138,8 +140,8 @@ impl Mismatches {
             let what = match (ours?.map(|found| found.1), theirs?.map(|found| found.1)) {
                 (_, None) => "is missing on the target",
                 (None, _) => "is only on the target",
-                (_, Some((Entry { contents: None, .. }, _))) => "cannot be read on the target",
-                (Some((Entry { contents: None, .. }, _)), _) => "cannot be read on the source",
+                (_, Some((InventoryEntry { contents: None, .. }, _))) => "cannot be read on the target",
+                (Some((InventoryEntry { contents: None, .. }, _)), _) => "cannot be read on the source",
                 (Some((a, _)), Some((b, _))) if a.contents != b.contents => "has other contents",
                 (Some((a, _)), Some((b, _))) if a.attributes != b.attributes => "has other attributes",
                 (Some((_, a)), Some((_, b))) if a != b => "has other hard links",
@@ -161,23 +163,25 @@ impl Iterator for Mismatches {
 
 /// The digest of a file whose bytes come in ascending order. Pages of zeros do not count.
 #[derive(Default)]
-pub(super) struct Contents {
+pub(super) struct ContentsDigest {
     digest: u64,
     page_index: u64,
     page: Vec<u8>,
 }
 
-impl Contents {
+impl ContentsDigest {
     pub(super) fn add(&mut self, mut offset: u64, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let (index, within) = (offset / PAGE_LEN as u64, offset % PAGE_LEN as u64);
+            let index = offset / PAGE_LEN as u64;
+            let within = offset % PAGE_LEN as u64;
             if index != self.page_index {
                 self.turn_to(index);
             }
             self.page.resize(usize::try_from(within).unwrap_or(0), 0);
             let (first, rest) = bytes.split_at(bytes.len().min(PAGE_LEN - self.page.len()));
             self.page.extend_from_slice(first);
-            (offset, bytes) = (offset + first.len() as u64, rest);
+            offset += first.len() as u64;
+            bytes = rest;
         }
     }
 
@@ -205,32 +209,33 @@ impl Client {
         gaps: &[InodeId],
         read: impl Fn(),
     ) -> Result<Inventory, ClientError> {
-        Frozen::open(self, snapshot).await?.without(gaps).await?.inventory(read).await
+        FrozenTree::open(self, snapshot).await?.without(gaps).await?.inventory(read).await
     }
 
     /// The inventory of a received night, with the attributes that a restore gives back.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn inventory_of_night(&self, night: &Snapshot) -> Result<Inventory, ClientError> {
-        Frozen::open(self, night).await?.with_originals(night, |_| true).await?.inventory(|| {}).await
+        FrozenTree::open(self, night).await?.with_originals(night, |_| true).await?.inventory(|| {}).await
     }
 }
 
-impl Frozen {
+impl FrozenTree {
     async fn inventory(&self, read: impl Fn()) -> Result<Inventory, ClientError> {
         let mut walk = Walk::new(self, Names::new(), self.seen(self.top()).await?);
-        let (mut inventory, list) = (Inventory::default(), [self.origin().list_name()?]);
+        let mut inventory = Inventory::default();
+        let list = [self.origin().list_name()?];
         loop {
             let mut batch = Vec::new();
             while batch.len() < FILES_IN_FLIGHT
                 && let Some(visit) = walk.next().await?
             {
                 match visit {
-                    Visit::Entry(path, dir) if dir.attr.kind == FileKind::Dir => {
+                    TreeVisit::Entry(path, dir) if dir.attr.kind == FileKind::Dir => {
                         walk.enter(path, dir).await?
                     }
-                    Visit::Entry(path, _) if path == list => {}
-                    Visit::Entry(path, seen) | Visit::Left(path, seen) => batch.push((path, seen)),
+                    TreeVisit::Entry(path, _) if path == list => {}
+                    TreeVisit::Entry(path, seen) | TreeVisit::Left(path, seen) => batch.push((path, seen)),
                 }
             }
             if batch.is_empty() {
@@ -246,17 +251,18 @@ impl Frozen {
 }
 
 #[macros::boxed]
-async fn entry(tree: &Frozen, seen: &Seen) -> Result<Entry, ClientError> {
+async fn entry(tree: &FrozenTree, seen: &Seen) -> Result<InventoryEntry, ClientError> {
     let contents = match Box::pin(contents(tree, &seen.attr)).await {
         Err(ClientError::BlockLost { .. } | ClientError::Fs(FsError::Denied)) => None,
         read => Some(read?),
     };
     let Attr { inode, kind, rdev, .. } = seen.attr;
-    Ok(Entry::new(inode.0, (kind, rdev), contents, &tree.attributes(seen).await?)?)
+    Ok(InventoryEntry::new(inode.0, (kind, rdev), contents, &tree.attributes(seen).await?)?)
 }
 
-async fn contents(tree: &Frozen, attr: &Attr) -> Result<u64, ClientError> {
-    let (mut contents, mut at) = (Contents::default(), 0);
+async fn contents(tree: &FrozenTree, attr: &Attr) -> Result<u64, ClientError> {
+    let mut contents = ContentsDigest::default();
+    let mut at = 0;
     if attr.kind == FileKind::Symlink {
         let target = tree.read_link(attr.inode).await?;
         contents.add(0, &target);
@@ -286,15 +292,19 @@ mod tests {
     /// The long paths make both sorts use their files.
     #[tokio::test]
     async fn large_inventories_differ_where_their_entries_do() {
-        let (mut ours, mut theirs) = (Inventory::default(), Inventory::default());
+        let mut ours = Inventory::default();
+        let mut theirs = Inventory::default();
         let above = vec![Name::new("d".repeat(250)).unwrap(); 16];
         for number in (0..1200).rev() {
             let path = [&above[..], &[Name::new(format!("{number:04}")).unwrap()]].concat();
-            let entry = Entry { inode: number % 600, contents: Some(0), attributes: 0 };
+            let entry = InventoryEntry { inode: number % 600, contents: Some(0), attributes: 0 };
             ours.add(&path, entry).await.unwrap();
             let inode = if number == 700 { 0 } else { 9000 - entry.inode };
             if number != 1100 {
-                theirs.add(&path, Entry { inode, attributes: (number == 5).into(), ..entry }).await.unwrap();
+                theirs
+                    .add(&path, InventoryEntry { inode, attributes: (number == 5).into(), ..entry })
+                    .await
+                    .unwrap();
             }
         }
         let lines = ours.differences(theirs).await.unwrap();

@@ -15,7 +15,7 @@ use rustix::fs::{self, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Uid
 use rustix::io::Errno;
 
 use super::progress::Progress;
-use super::step::{Action, Attributes, Step, advice_for, private_mode, relative};
+use super::step::{Action, CopiedAttributes, TreeStep, advice_for, private_mode, relative};
 use super::stream::bad;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::{FileKind, Name, Timestamp};
@@ -29,7 +29,7 @@ pub(super) struct LocalTree {
     /// `None` once the tree is whole.
     undo: Option<Undo>,
     /// The attributes that the top gets at the end.
-    last: Option<Attributes>,
+    last: Option<CopiedAttributes>,
     /// The inodes in the tree, with its top. `progress` counts one for each stream that changes it.
     inode_count: u64,
     progress: Progress,
@@ -65,7 +65,7 @@ impl LocalTree {
         })
     }
 
-    pub(super) fn run(&mut self, steps: Vec<(Step, Bytes)>) -> io::Result<()> {
+    pub(super) fn run(&mut self, steps: Vec<(TreeStep, Bytes)>) -> io::Result<()> {
         for (step, data) in steps {
             let named = |e: io::Error| io::Error::new(e.kind(), format!("{:?}: {e}", relative(&step.path)));
             match &step.action {
@@ -93,7 +93,7 @@ impl LocalTree {
         Ok(())
     }
 
-    fn step(&mut self, step: &Step, mut data: Bytes) -> io::Result<()> {
+    fn step(&mut self, step: &TreeStep, mut data: Bytes) -> io::Result<()> {
         let (dir, name) = self.spot(&step.path)?;
         if matches!(
             step.action,
@@ -147,9 +147,10 @@ impl LocalTree {
         Ok((dir, last.as_bytes()))
     }
 
-    fn set(&self, dir: &OwnedFd, name: &[u8], set: &Attributes) -> io::Result<()> {
+    fn set(&self, dir: &OwnedFd, name: &[u8], set: &CopiedAttributes) -> io::Result<()> {
         let kind = unlock(dir, name)?;
-        let (uid, gid) = (Some(Uid::from_raw(set.uid)), Some(Gid::from_raw(set.gid)));
+        let uid = Some(Uid::from_raw(set.uid));
+        let gid = Some(Gid::from_raw(set.gid));
         if !self.if_possible(fs::chownat(dir, name, uid, gid, NO_FOLLOW))? {
             is_possible(fs::chownat(dir, name, None, gid, NO_FOLLOW))?;
         }
@@ -292,7 +293,9 @@ fn names_in(dir: &OwnedFd) -> io::Result<Vec<Vec<u8>>> {
 /// Removes a tree without recursion, because a stream chooses the depth. Returns how many inodes are gone.
 fn remove(dir: &OwnedFd, name: &[u8]) -> io::Result<u64> {
     let mut count = 0;
-    let (mut dir, mut left, mut above) = (dir.try_clone()?, vec![name.to_vec()], Vec::new());
+    let mut dir = dir.try_clone()?;
+    let mut left = vec![name.to_vec()];
+    let mut above = Vec::new();
     loop {
         if let Some(name) = left.pop() {
             let is_last_name = fs::statat(&dir, &name[..], NO_FOLLOW)?.st_nlink == 1;
@@ -305,7 +308,8 @@ fn remove(dir: &OwnedFd, name: &[u8]) -> io::Result<u64> {
                 removed => count += removed.map(|()| u64::from(is_last_name))?,
             }
         } else if let Some((name, rest)) = above.pop() {
-            (dir, left) = (open_dir(&dir, b"..")?, rest);
+            dir = open_dir(&dir, b"..")?;
+            left = rest;
             fs::unlinkat(&dir, &name[..], AtFlags::REMOVEDIR)?;
             count += 1;
         } else {
@@ -323,10 +327,11 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("pohmelfs-unpack-{}", crate::runtime::random_u64()));
         let mut tree = LocalTree::new(&dir, Progress::default()).unwrap();
         // No filesystem takes this list.
-        let (at, xattrs) = (Timestamp(1), vec![("system.posix_acl_access".into(), "?".into())]);
-        let set = Action::Set(Attributes { mode: 0o660, uid: 0, gid: 0, atime: at, mtime: at, xattrs });
+        let at = Timestamp(1);
+        let xattrs = vec![("system.posix_acl_access".into(), "?".into())];
+        let set = Action::Set(CopiedAttributes { mode: 0o660, uid: 0, gid: 0, atime: at, mtime: at, xattrs });
         let make = Action::Make { kind: FileKind::File, rdev: 0, content: Bytes::new() };
-        let step = |action| (Step { path: vec![Name::new("f").unwrap()], action }, Bytes::new());
+        let step = |action| (TreeStep { path: vec![Name::new("f").unwrap()], action }, Bytes::new());
         tree.run(vec![step(make), step(set)]).unwrap();
         assert_eq!(fs::stat(dir.join("f")).unwrap().st_mode & 0o777, 0o600);
     }

@@ -53,7 +53,9 @@ fn ask(view: &MemoryView, uid: u32, query: &Query) -> FsResult<QueryReply> {
 }
 
 fn node(fake: &Fake, view: &MemoryView, attr: Attr) -> Node {
-    let (inode, mut all, mut xattrs_len) = (attr.inode, Vec::new(), 0);
+    let inode = attr.inode;
+    let mut all = Vec::new();
+    let mut xattrs_len = 0;
     let value = |query| match ask(view, 0, &query) {
         Ok(QueryReply::Xattr(value)) => value,
         other => panic!("{other:?}"),
@@ -79,7 +81,8 @@ fn node(fake: &Fake, view: &MemoryView, attr: Attr) -> Node {
         all.extend(both);
     }
     let reads = |uid: &u32| ask(view, *uid, &Query::Access { inode, access: Access::READ }).is_ok();
-    let (charge, readers) = (attr.used + xattrs_len.saturating_sub(4096), (1..5).filter(reads).collect());
+    let charge = attr.used + xattrs_len.saturating_sub(4096);
+    let readers = (1..5).filter(reads).collect();
     Node { attr, contents: xxh3_64(&all), charge, readers }
 }
 
@@ -88,7 +91,9 @@ fn names(path: &Path) -> Vec<Name> {
 }
 
 fn tree(fake: &Fake, top: &str) -> Tree {
-    let (view, mut all, mut left) = (fake.world.view(), Tree::new(), vec![PathBuf::new()]);
+    let view = fake.world.view();
+    let mut all = Tree::new();
+    let mut left = vec![PathBuf::new()];
     while let Some(path) = left.pop() {
         let find = ObjectQuery::Find {
             path: names(&Path::new(top).join(&path)),
@@ -177,13 +182,18 @@ impl World {
 
     /// Returns the name of the call, and for a copy or a replacement its source and its result.
     async fn call(&mut self) -> Result<(&'static str, Option<[PathBuf; 2]>), ClientError> {
-        let (uid, len) = (self.pick(&[0, 1, 1, 2, 3]), self.pick(&[0, 900, 6000, 9000]));
-        let (client, bytes) = (self.root.with_cred(user(uid)), vec![self.dice.random::<u8>(); len]);
-        let (any, file) = (self.path(&[FileKind::Dir, FileKind::File]), self.path(&[FileKind::File]));
+        let uid = self.pick(&[0, 1, 1, 2, 3]);
+        let len = self.pick(&[0, 900, 6000, 9000]);
+        let client = self.root.with_cred(user(uid));
+        let bytes = vec![self.dice.random::<u8>(); len];
+        let any = self.path(&[FileKind::Dir, FileKind::File]);
+        let file = self.path(&[FileKind::File]);
         let dirs = [self.path(&[FileKind::Dir]), self.path(&[FileKind::Dir]), PathBuf::new()];
-        let (dir, text) = (self.pick(&dirs), self.pick(&["a", "b", "c"]));
-        let (new, parent, at) =
-            (dir.join(text), self.now[&dir].attr.inode, |path: &Path| Path::new("/home").join(path));
+        let dir = self.pick(&dirs);
+        let text = self.pick(&["a", "b", "c"]);
+        let new = dir.join(text);
+        let parent = self.now[&dir].attr.inode;
+        let at = |path: &Path| Path::new("/home").join(path);
         match self.dice.random_range(0..if self.now.len() < 3 { 5 } else { 20 }) {
             0 | 1 => client.mkdir(at(&new), 0o777).await.map(drop)?,
             2..=4 => client.write(at(&new), bytes).boxed().await?,
@@ -191,7 +201,8 @@ impl World {
             7..=9 => client.rename(at(&any), at(&new), RenameMode::Replace).await.map(drop)?,
             10 | 11 => client.setxattr(at(&any), format!("user.{text}"), vec![7; len / 3]).await?,
             12 | 13 => {
-                let (mode, gid) = (self.pick(&[0o777, 0o770, 0o750, 0o705]), self.pick(&[1, 3, 50]));
+                let mode = self.pick(&[0o777, 0o770, 0o750, 0o705]);
+                let gid = self.pick(&[1, 3, 50]);
                 let set = SetAttr { mode: Some(mode), uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
                 self.root.setattr(at(&any), set, false).await?;
             }
@@ -200,9 +211,11 @@ impl World {
                 return Ok(("copy", Some([file, new])));
             }
             14..=18 => {
-                let (mut draft, name) =
-                    (client.draft_from(&bytes[..], parent).boxed().await?, Name::new(text)?);
-                let (body, notes, below) = (draft.body(), vec![(Note::Head, text.into())], Vec::new());
+                let mut draft = client.draft_from(&bytes[..], parent).boxed().await?;
+                let name = Name::new(text)?;
+                let body = draft.body();
+                let notes = vec![(Note::Head, text.into())];
+                let below = Vec::new();
                 let mut put = Put { parent, name, below, expect: Expect::Any, body, umask: 0o22, notes };
                 if self.now.contains_key(&new) {
                     return draft.put(put).await.map(|_| ("replacement", Some([new.clone(), new])));
@@ -246,7 +259,8 @@ impl World {
             }
         }
         for (account, max) in &self.limits {
-            let (old, new) = (usage(&before, *account), usage(&self.now, *account));
+            let old = usage(&before, *account);
+            let new = usage(&self.now, *account);
             assert!(new.0 <= max.0.max(old.0) && new.1 <= max.1.max(old.1), "{account:?} is overfull");
         }
     }
@@ -271,7 +285,8 @@ impl World {
     }
 
     async fn remove_and_restore(&mut self) {
-        let (path, before) = (Path::new("/home").join(self.path(&[FileKind::Dir])), self.now.clone());
+        let path = Path::new("/home").join(self.path(&[FileKind::Dir]));
+        let before = self.now.clone();
         self.fit_quotas(&before, (0, 0)).await;
         self.root.empty_trash(&self.root.trash("/").await.unwrap()).await.unwrap();
         self.root.remove_tree(&path).await.unwrap();
@@ -280,7 +295,8 @@ impl World {
     }
 
     async fn send(&mut self) {
-        let (name, base) = (format!("night-{}", self.nights.len()), self.nights.last().map(|(base, _)| base));
+        let name = format!("night-{}", self.nights.len());
+        let base = self.nights.last().map(|(base, _)| base);
         let (snapshot, stream) = night(&self.root, &name, base).await;
         let (bytes, inodes) = usage(&self.now, Account::Dir(snapshot.dir));
         self.limit(Account::User(KEEPER), (bytes, inodes + 1)).await;
@@ -334,7 +350,8 @@ async fn the_ways_back_keep_their_rules_in_random_histories() {
         set(&root, "/home", 0o777, 0, 0).await;
         root.mkdir("/tmp", 0o777).await.unwrap();
         root.set_trash("/", Some(Duration::from_secs(9999))).await.unwrap();
-        let (now, dice) = (tree(&fake, "/home"), StdRng::seed_from_u64(seed));
+        let now = tree(&fake, "/home");
+        let dice = StdRng::seed_from_u64(seed);
         let mut world = World {
             fake,
             root,

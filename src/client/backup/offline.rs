@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
 
 use super::local::LocalTree;
 use super::progress::Progress;
-use super::step::{Action, Names, Step, child, relative};
+use super::step::{Action, Names, TreeStep, child, relative};
 use super::stream::{DATA_LEN_MAX, Header, Input, Origin, Position, Reader, Resumption, bad};
 use crate::runtime;
 use crate::types::{FileKind, Name};
@@ -31,8 +31,10 @@ pub async fn verify(input: Input<'_>, progress: &Progress) -> io::Result<Header>
 /// Reads only the header of a file, and checks that the file ends like a stream.
 #[doc(hidden)]
 pub async fn glance(file: &mut (impl AsyncRead + AsyncSeek + Send + Unpin)) -> io::Result<Header> {
-    let (header, end) = (open_whole(file).await?.0, Position::default().encode(None, &[])?);
-    let (len, mut found) = (file.seek(io::SeekFrom::End(0)).await?, [0; 16]);
+    let header = open_whole(file).await?.0;
+    let end = Position::default().encode(None, &[])?;
+    let len = file.seek(io::SeekFrom::End(0)).await?;
+    let mut found = [0; 16];
     file.seek(io::SeekFrom::Start(len.saturating_sub(end.len() as u64))).await?;
     file.read_exact(&mut found).await?;
     if end.starts_with(&found) {
@@ -48,8 +50,8 @@ pub async fn glance(file: &mut (impl AsyncRead + AsyncSeek + Send + Unpin)) -> i
 #[must_use]
 pub fn gap(streams: &[Header]) -> Option<usize> {
     let unreached = |given: Option<u128>| {
-        let (mut reached, mut left) =
-            (BTreeSet::from_iter(given), Vec::from_iter(streams.iter().enumerate()));
+        let mut reached = BTreeSet::from_iter(given);
+        let mut left = Vec::from_iter(streams.iter().enumerate());
         left.sort_by_key(|(_, stream)| stream.snapshot.at);
         loop {
             let len = left.len();
@@ -84,11 +86,13 @@ pub async fn good_part(input: Input<'_>) -> io::Result<(Position, u64)> {
 #[doc(hidden)]
 #[macros::boxed]
 pub async fn resumable_part(input: Input<'_>) -> io::Result<(Resumption, u64)> {
-    let (mut good, mut len) = (Resumption::default(), 0);
+    let mut good = Resumption::default();
+    let mut len = 0;
     let read = async {
         let (_, mut reader) = open_whole(input).await?;
         while reader.next().await?.is_some() {
-            (good.position, len) = (reader.position, reader.offset);
+            good.position = reader.position;
+            len = reader.offset;
             good.gaps.append(&mut reader.gaps);
         }
         io::Result::Ok(())
@@ -130,7 +134,7 @@ pub struct Damage {
 struct Unfinished(BTreeSet<Names>);
 
 impl Unfinished {
-    fn follow(&mut self, Step { path, action }: &Step) {
+    fn follow(&mut self, TreeStep { path, action }: &TreeStep) {
         match action {
             Action::Make { kind: FileKind::File, .. }
             | Action::Write(_)
@@ -151,7 +155,7 @@ impl Unfinished {
                 Name::new(format!("partial-{:016x}", runtime::random_u64())).map_err(io::Error::other)?;
             let path = child(&from[..from.len() - 1], &name);
             partial.push((relative(&from), relative(&path)));
-            tree.run(vec![(Step { path, action: Action::MoveFrom(from) }, Bytes::new())])?;
+            tree.run(vec![(TreeStep { path, action: Action::MoveFrom(from) }, Bytes::new())])?;
         }
         tree.keep_closed();
         Ok(Damage { cause, partial })
@@ -194,9 +198,11 @@ impl Unpacker {
                 "the stream {what}: give one full stream, then each later one in order"
             )));
         }
-        let (mut end, mut unfinished) = (None, Unfinished::default());
+        let mut end = None;
+        let mut unfinished = Unfinished::default();
         while end.is_none() {
-            let (mut steps, full) = (Vec::new(), reader.offset + DATA_LEN_MAX);
+            let mut steps = Vec::new();
+            let full = reader.offset + DATA_LEN_MAX;
             while end.is_none() && reader.offset < full {
                 match reader.next().await {
                     Ok(Some((step, data))) => {

@@ -10,7 +10,7 @@ use std::sync::Once;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::step::Attributes;
+use super::step::CopiedAttributes;
 use super::stream::encode;
 use crate::types::copies::{ACCESS_LIST, ORIGINAL_PREFIX, SEALED_PREFIX};
 use crate::types::{Attr, Cred, FileKind, MODE_BITS, XATTR_SHORT_LEN_MAX, codec};
@@ -35,8 +35,13 @@ fn needs_root(name: &[u8]) -> bool {
 
 /// What `caller` can set on its inode `copy` in place of `set`, and whether that keeps everything. The
 /// caller can read the result, as later streams and a restore require.
-pub(super) fn stand_in(set: &Attributes, copy: &Attr, caller: &Cred) -> io::Result<(Attributes, bool)> {
-    let (uid, gid) = (copy.uid, if caller.in_group(set.gid) { set.gid } else { copy.gid });
+pub(super) fn stand_in(
+    set: &CopiedAttributes,
+    copy: &Attr,
+    caller: &Cred,
+) -> io::Result<(CopiedAttributes, bool)> {
+    let uid = copy.uid;
+    let gid = if caller.in_group(set.gid) { set.gid } else { copy.gid };
     let original = set.original(copy.kind);
     let with_list = original.mode_with_list(uid, gid);
     let mut mode = with_list.unwrap_or(original.mode_of_copy(uid, gid, gid));
@@ -45,7 +50,7 @@ pub(super) fn stand_in(set: &Attributes, copy: &Attr, caller: &Cred) -> io::Resu
         mode &= !0o2000;
     }
     let is_withheld = |name: &Bytes| needs_root(name) || name.starts_with(ORIGINAL_PREFIX);
-    let mut kept = Attributes { mode, uid, gid, ..set.clone() };
+    let mut kept = CopiedAttributes { mode, uid, gid, ..set.clone() };
     kept.xattrs.retain(|(name, _)| !is_withheld(name) && (name != ACCESS_LIST || with_list.is_some()));
     if kept == *set {
         return Ok((kept, true));
@@ -82,7 +87,7 @@ impl Originals {
     }
 
     /// The inverse of [`stand_in`].
-    pub(super) fn restore(&self, kind: FileKind, mut set: Attributes) -> Attributes {
+    pub(super) fn restore(&self, kind: FileKind, mut set: CopiedAttributes) -> CopiedAttributes {
         let parts = set.xattrs.iter().filter(|(name, _)| name.starts_with(ORIGINAL_PREFIX));
         let bytes = Vec::from_iter(parts.flat_map(|(_, part)| part.iter().copied()));
         let record = codec::decode::<Record>(&bytes).ok().filter(|record| {
@@ -109,6 +114,6 @@ impl Originals {
         set.xattrs.retain(|(name, _)| !name.starts_with(ORIGINAL_PREFIX) && name != ACCESS_LIST);
         set.xattrs.extend(xattrs);
         set.sort_xattrs();
-        Attributes { mode, uid, gid, ..set }
+        CopiedAttributes { mode, uid, gid, ..set }
     }
 }

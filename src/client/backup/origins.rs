@@ -3,22 +3,22 @@
 //! Holds for the order of `arrange`: nothing moves or goes after it has got a name below it.
 
 use super::path_map::PathMap;
-use super::step::{Action, Names, Step};
+use super::step::{Action, Names, TreeStep};
 use crate::types::Name;
 
 /// The old path of each name that steps have made, at the edge of the old tree. `None` for a new inode.
 #[derive(Default)]
-pub(super) struct Origins(PathMap<Option<Option<Names>>>);
+pub(super) struct OldPaths(PathMap<Option<Option<Names>>>);
 
-impl Origins {
+impl OldPaths {
     /// Notes the next step. If it changes an inode of the old tree, returns it with that inode's old path.
-    pub(super) fn follow(&mut self, Step { path, action }: Step) -> Option<Step> {
+    pub(super) fn follow(&mut self, TreeStep { path, action }: TreeStep) -> Option<TreeStep> {
         let origin = match &action {
             Action::Make { .. } if self.of(&path).is_none() => return None,
             Action::Make { .. } => None,
             Action::MoveFrom(from) | Action::LinkFrom(from) => self.of(from),
             Action::Remove => return None,
-            _ => return Some(Step { path: self.of(&path)?, action }),
+            _ => return Some(TreeStep { path: self.of(&path)?, action }),
         };
         *self.0.entry(&path) = Some(origin);
         None

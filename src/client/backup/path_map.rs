@@ -47,7 +47,8 @@ impl<T: Default> PathMap<T> {
     pub(super) fn entry_through(&mut self, path: &[Name], mut visit: impl FnMut(&mut T)) -> &mut T {
         let mut at = 0;
         for name in path {
-            let (new, node) = (self.nodes.len(), &mut self.nodes[at]);
+            let new = self.nodes.len();
+            let node = &mut self.nodes[at];
             visit(&mut node.value);
             at = node.children.get(name).copied().unwrap_or(new);
             if at == new {
@@ -66,7 +67,8 @@ impl<T: Default> PathMap<T> {
 
     /// Moves a name with everything below it. `None` if the name or its new directory is missing.
     pub(super) fn rename(&mut self, from: &[Name], to: &[Name]) -> Option<()> {
-        let (node, (name, dir)) = (self.remove(from)?, to.split_last()?);
+        let node = self.remove(from)?;
+        let (name, dir) = to.split_last()?;
         self.children(dir)?.insert(name.clone(), node);
         Some(())
     }

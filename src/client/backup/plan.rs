@@ -9,10 +9,10 @@ use futures::future::{ready, try_join};
 use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
 
-use super::arrange::{Job, arrange, kept_in_place};
-use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
+use super::arrange::{ArrangeJob, arrange, kept_in_place};
+use super::frozen::{FrozenTree, QUERIES_IN_FLIGHT};
 use super::ranges;
-use super::step::{Action, Names, Step, relative};
+use super::step::{Action, Names, TreeStep, relative};
 use crate::error::At;
 use crate::types::objects::Notes;
 use crate::types::{Attr, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, Seen};
@@ -24,15 +24,15 @@ const WINDOW_LEN: u64 = 1 << 30;
 pub(super) const STEPS_AHEAD: usize = 2048;
 
 /// Where the bytes of a write are: a file of the new snapshot, and its extents in the written ranges.
-pub(super) type Written = Option<(InodeId, Vec<Extent>)>;
+pub(super) type WrittenExtents = Option<(InodeId, Vec<Extent>)>;
 /// A step of a plan.
-pub(super) type Planned = Result<(Step, Written), ClientError>;
+pub(super) type Planned = Result<(TreeStep, WrittenExtents), ClientError>;
 
 /// Two trees to compare. Without `old`, the first one is an empty directory.
 #[derive(Clone)]
-pub(super) struct Plan {
-    pub(super) old: Option<Frozen>,
-    pub(super) new: Frozen,
+pub(super) struct BackupPlan {
+    pub(super) old: Option<FrozenTree>,
+    pub(super) new: FrozenTree,
     /// Most bytes of one write.
     pub(super) write_len_max: u64,
     /// The steps carry their bytes. Otherwise they share the blocks of the snapshot.
@@ -56,10 +56,10 @@ struct Rest {
     size: u64,
 }
 
-type Part = (Vec<(Step, Written)>, Option<Rest>);
+type Part = (Vec<(TreeStep, WrittenExtents)>, Option<Rest>);
 
-impl Plan {
-    pub(super) const fn new(old: Option<Frozen>, new: Frozen) -> Self {
+impl BackupPlan {
+    pub(super) const fn new(old: Option<FrozenTree>, new: FrozenTree) -> Self {
         Self {
             old,
             new,
@@ -73,7 +73,8 @@ impl Plan {
 
     /// The steps. A task of their own plans them, so that no query times out behind a slow consumer.
     pub(super) fn steps(&self) -> BoxStream<'static, Planned> {
-        let (plan, (sender, steps)) = (self.clone(), channel(STEPS_AHEAD));
+        let plan = self.clone();
+        let (sender, steps) = channel(STEPS_AHEAD);
         let task = runtime::spawn("backup-plan", async move { Box::pin(plan.run(sender)).await });
         let failure =
             |ended: Option<Result<(), ClientError>>| ended.unwrap_or(Err(ClientError::Closed)).err();
@@ -100,29 +101,31 @@ impl Plan {
             }
             Ok(())
         };
-        let arranging = match self.old.as_ref().filter(|_| self.only_kept) {
+        let kept = if self.only_kept { self.old.as_ref() } else { None };
+        let arranging = match kept {
             Some(old) => kept_in_place(old, &self.new, sender).boxed(),
             None => arrange(self.old.as_ref(), &self.new, self.all_attributes, sender).boxed(),
         };
         try_join(arranging, expand).await.map(drop)
     }
 
-    async fn begin(&self, job: Job) -> Result<Part, ClientError> {
+    async fn begin(&self, job: ArrangeJob) -> Result<Part, ClientError> {
         let (path, old, new) = match job {
-            Job::Step(step) => return Ok((vec![(step, None)], None)),
-            Job::Unchanged(path, seen) => {
+            ArrangeJob::Step(step) => return Ok((vec![(step, None)], None)),
+            ArrangeJob::Unchanged(path, seen) => {
                 let action = Action::Set(self.new.attributes(&seen).await.at(relative(&path))?);
-                return Ok((vec![(Step { path, action }, None)], None));
+                return Ok((vec![(TreeStep { path, action }, None)], None));
             }
-            Job::New(path, new) => (path, None, new),
-            Job::CommonInode(kept) => (kept.path, Some(kept.old), kept.new),
+            ArrangeJob::New(path, new) => (path, None, new),
+            ArrangeJob::CommonInode(kept) => (kept.path, Some(kept.old), kept.new),
         };
-        let (shown, size) = (relative(&path), old.as_ref().map_or(0, |old| old.attr.size));
+        let shown = relative(&path);
+        let size = old.as_ref().map_or(0, |old| old.attr.size);
         let Attr { inode, kind, rdev, .. } = new.attr;
         match self.new.may_read(&new.attr).await {
             Err(ClientError::Fs(FsError::Denied)) if self.allows_gaps && kind == FileKind::File => {
                 let make = old.is_none().then(|| Action::Make { kind, rdev, content: Bytes::new() });
-                let step = |action| (Step { path: path.clone(), action }, Some((inode, Vec::new())));
+                let step = |action| (TreeStep { path: path.clone(), action }, Some((inode, Vec::new())));
                 return Ok((make.into_iter().chain([Action::Write(Vec::new())]).map(step).collect(), None));
             }
             allowed => allowed.at(&shown)?,
@@ -157,7 +160,7 @@ impl Plan {
             );
             actions.push((Action::Set(self.new.attributes(&rest.new).await?), Vec::new()));
         }
-        let step = |(action, extents)| (Step { path: rest.path.clone(), action }, Some((inode, extents)));
+        let step = |(action, extents)| (TreeStep { path: rest.path.clone(), action }, Some((inode, extents)));
         Ok((actions.into_iter().map(step).collect(), next.map(|from| Rest { from, ..rest })))
     }
 
@@ -204,7 +207,8 @@ impl Plan {
         new: &Attr,
         from: u64,
     ) -> Result<(Vec<(Action, Vec<Extent>)>, Option<u64>), ClientError> {
-        let (mut sides, mut next) = ([Vec::new(), Vec::new()], u64::MAX);
+        let mut sides = [Vec::new(), Vec::new()];
+        let mut next = u64::MAX;
         for (extents, side) in sides.iter_mut().zip([self.old.as_ref().zip(old), Some((&self.new, new))]) {
             if let Some((tree, attr)) = side
                 && attr.used > 0
@@ -212,7 +216,8 @@ impl Plan {
                 let size = attr.size.min(new.size);
                 let (within, later) =
                     tree.extents(attr.inode, from..size.min(from + WINDOW_LEN), size).await?;
-                (*extents, next) = (within, next.min(later.unwrap_or(u64::MAX)));
+                *extents = within;
+                next = next.min(later.unwrap_or(u64::MAX));
             }
         }
         let next = (next < u64::MAX).then_some(next - next % WINDOW_LEN);

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 
 use super::bucket_policies::BucketPolicies;
-use super::changes::Changes;
-use super::frozen::Frozen;
+use super::changes::TreeChanges;
+use super::frozen::FrozenTree;
 use super::marks;
 use super::progress::Progress;
 use super::step::relative;
@@ -23,11 +23,11 @@ pub const CLOSED_BY_ACL: &str = "trusted.pohmelfs.s3.closed";
 pub(super) const PUBLIC: Note = Note::Cors;
 
 pub(super) struct Privacy {
-    pub(super) present: Frozen,
+    pub(super) present: FrozenTree,
     /// The states before the last rollbacks, the newest first. One that was interrupted may have removed a
     /// private object, and not yet made the old one.
-    pub(super) earlier: Vec<Frozen>,
-    pub(super) restored: Frozen,
+    pub(super) earlier: Vec<FrozenTree>,
+    pub(super) restored: FrozenTree,
     pub(super) policies: BucketPolicies,
 }
 
@@ -37,7 +37,7 @@ enum Found<'a> {
     /// The caller may not look.
     Unknown,
     /// True if the modes of the whole path let everybody read it.
-    Inode(&'a Frozen, Box<Seen>, bool),
+    Inode(&'a FrozenTree, Box<Seen>, bool),
 }
 
 impl Privacy {
@@ -67,7 +67,7 @@ impl Privacy {
     /// True if `file` has the ACL `public-read` in `tree`, and must not have it at `path`.
     async fn has_withdrawn_note(
         &self,
-        tree: &Frozen,
+        tree: &FrozenTree,
         path: &[Name],
         file: &Seen,
     ) -> Result<bool, ClientError> {
@@ -105,7 +105,7 @@ impl Privacy {
     /// of another one.
     pub(super) async fn guard_unchanged(&self, progress: &Progress) -> Result<(), ClientError> {
         let new = &self.restored;
-        let changes = Changes::between(&self.present, new).await?;
+        let changes = TreeChanges::between(&self.present, new).await?;
         for dir in Vec::from_iter(changes.kept_dirs()) {
             let exposes = match self.find(&dir.path, FileKind::Dir).await? {
                 Found::Nothing => false,
@@ -127,7 +127,8 @@ impl Privacy {
 
     /// True if the file had to be changed.
     async fn guard(&self, path: &[Name], file: &Seen) -> Result<bool, ClientError> {
-        let (tree, inode) = (&self.restored, file.attr.inode);
+        let tree = &self.restored;
+        let inode = file.attr.inode;
         let is_withdrawn = self.has_withdrawn_note(tree, path, file).await?;
         if is_withdrawn && !self.is_confined() {
             tree.client.change_object(ObjectUpdate::Note(inode, PUBLIC, Bytes::new())).await?;
@@ -156,7 +157,7 @@ impl Privacy {
     }
 }
 
-async fn find_in<'a>(tree: &'a Frozen, path: &[Name]) -> Result<Found<'a>, ClientError> {
+async fn find_in<'a>(tree: &'a FrozenTree, path: &[Name]) -> Result<Found<'a>, ClientError> {
     let mut trail = match tree.trail(tree.top(), path).await {
         Err(error) if error.fs() == Some(FsError::Denied) => return Ok(Found::Unknown),
         trail => trail?,
@@ -166,7 +167,7 @@ async fn find_in<'a>(tree: &'a Frozen, path: &[Name]) -> Result<Found<'a>, Clien
     Ok(trail.pop().map_or(Found::Nothing, |seen| Found::Inode(tree, Box::new(seen), is_open)))
 }
 
-async fn public_note(tree: &Frozen, seen: &Seen) -> Result<Option<Bytes>, ClientError> {
+async fn public_note(tree: &FrozenTree, seen: &Seen) -> Result<Option<Bytes>, ClientError> {
     if seen.attr.kind != FileKind::File {
         return Ok(None);
     }

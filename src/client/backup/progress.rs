@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::step::{Action, Step};
+use super::step::{Action, TreeStep};
 use crate::types::FileKind;
 
 /// What a copy has done.
@@ -27,6 +27,7 @@ pub struct Totals {
 pub struct Progress {
     totals: Arc<Mutex<Totals>>,
     is_cancelled: Arc<AtomicBool>,
+    lacks_versions: Arc<AtomicBool>,
     unreadable: Arc<Mutex<Vec<(PathBuf, String)>>>,
     public: Arc<Mutex<Option<(u64, PathBuf)>>>,
     private: Arc<Mutex<Option<(u64, PathBuf)>>>,
@@ -42,6 +43,13 @@ impl Progress {
     /// Makes a clone or a rollback fail soon. Unlike a dropped future, a clone then removes its parts.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// True if the source of a clone keeps versions of S3 objects. The clone has only the current versions,
+    /// and no locks.
+    #[must_use]
+    pub fn lacks_versions(&self) -> bool {
+        self.lacks_versions.load(Ordering::Relaxed)
     }
 
     /// The files that a stream has left out, each with the reason.
@@ -65,6 +73,10 @@ impl Progress {
         self.private.lock().clone()
     }
 
+    pub(super) fn note_lack_of_versions(&self) {
+        self.lacks_versions.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn count_private(&self, path: PathBuf) {
         self.private.lock().get_or_insert((0, path)).0 += 1;
     }
@@ -85,14 +97,14 @@ impl Progress {
         }
     }
 
-    pub(super) fn count_bytes(&self, step: &Step) {
+    pub(super) fn count_bytes(&self, step: &TreeStep) {
         self.totals.lock().bytes += match &step.action {
             Action::Make { kind: FileKind::File, content, .. } => content.len() as u64,
             _ => step.data_len(),
         };
     }
 
-    pub(super) fn count_inode(&self, step: &Step) {
+    pub(super) fn count_inode(&self, step: &TreeStep) {
         self.totals.lock().inodes += u64::from(matches!(step.action, Action::Set(_)));
     }
 
@@ -100,7 +112,7 @@ impl Progress {
         self.totals.lock().inodes = count;
     }
 
-    pub(super) fn count(&self, step: &Step) {
+    pub(super) fn count(&self, step: &TreeStep) {
         self.count_bytes(step);
         self.count_inode(step);
     }

@@ -43,7 +43,9 @@ pub(super) fn actions(old: &[Extent], new: &[Extent], len_max: u64) -> Vec<(Acti
         old.iter().chain(new).flat_map(|extent| [extent.offset, extent.end()]).collect();
     edges.sort_unstable();
     edges.dedup();
-    let (mut holes, mut zeros, mut written) = (Vec::new(), Vec::new(), Vec::new());
+    let mut holes = Vec::new();
+    let mut zeros = Vec::new();
+    let mut written = Vec::new();
     for range in edges.windows(2).map(|pair| pair[0]..pair[1]) {
         let of = |all: &[Extent]| part(all.get(all.partition_point(|e| e.end() <= range.start))?, &range);
         match (of(old), of(new)) {
@@ -59,7 +61,8 @@ pub(super) fn actions(old: &[Extent], new: &[Extent], len_max: u64) -> Vec<(Acti
 }
 
 fn writes(written: &[Extent], len_max: u64) -> Vec<(Action, Vec<Extent>)> {
-    let (mut writes, mut room) = (Vec::<(Vec<Range<u64>>, Vec<Extent>)>::new(), 0);
+    let mut writes = Vec::<(Vec<Range<u64>>, Vec<Extent>)>::new();
+    let mut room = 0;
     for extent in written {
         let mut at = extent.offset;
         while at < extent.end() {
@@ -69,7 +72,8 @@ fn writes(written: &[Extent], len_max: u64) -> Vec<(Action, Vec<Extent>)> {
                 room = len_max;
             }
             let range = at..at + room.min(extent.end() - at);
-            (room, at) = (room - (range.end - at), range.end);
+            room -= range.end - at;
+            at = range.end;
             if let Some((ranges, extents)) = writes.last_mut() {
                 extents.extend(part(extent, &range));
                 join(ranges, range);

@@ -12,17 +12,18 @@ use futures::{FutureExt, StreamExt};
 
 use super::bucket_policies::BucketPolicies;
 use super::forecast::Forecast;
-use super::frozen::Frozen;
+use super::frozen::FrozenTree;
 use super::marks::{self, HEIR};
-use super::plan::{Plan, STEPS_AHEAD};
+use super::plan::{BackupPlan, STEPS_AHEAD};
 use super::privacy::Privacy;
 use super::progress::Progress;
 use super::room::is_refusal;
 use super::snapshot_path::SnapshotPart;
 use super::step::relative;
 use super::stream::Origin;
-use super::target::{Source, Target};
+use super::target::{TargetTree, WriteSource};
 use crate::connection::unexpected;
+use crate::net::Capabilities;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, SnapshotUpdate, Which};
 use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name};
@@ -64,7 +65,7 @@ impl Rebuilder {
         while self.is_watched() {
             match self.client.create_snapshot_by(SnapshotUpdate::BeginRebuild, dir, name, None).boxed().await
             {
-                Err(error) if error.is_unknown_to_servers() => {
+                Err(error) if Capabilities::is_lacking(&error) => {
                     self.is_watched.store(false, Ordering::Relaxed)
                 }
                 Err(error) if error.fs() == Some(FsError::WouldBlock) && runtime::now() < until => {
@@ -152,11 +153,11 @@ impl Rebuilder {
         all.retain(|one| between.contains(&one.number) && one.name.starts_with(self.stem));
         let mut earlier = Vec::new();
         for one in all.iter().rev().take(EARLIER_MAX) {
-            earlier.push(Frozen::open(&self.client, one).await?);
+            earlier.push(FrozenTree::open(&self.client, one).await?);
         }
         let policies = BucketPolicies::around(&self.client, present.snapshot.path.as_ref()).await?;
-        let (present, restored) =
-            (Frozen::of(&self.client, present).await?, Frozen::of(&self.client, to).await?);
+        let present = FrozenTree::of(&self.client, present).await?;
+        let restored = FrozenTree::of(&self.client, to).await?;
         Ok(Privacy { present, earlier, restored, policies })
     }
 
@@ -164,7 +165,8 @@ impl Rebuilder {
         let client = &self.client;
         let Some(mut forecast) = Forecast::begin(client, &old.snapshot).await? else { return Ok(()) };
         let mut steps =
-            Plan::new(Some(Frozen::of(client, old).await?), Frozen::of(client, new).await?).steps();
+            BackupPlan::new(Some(FrozenTree::of(client, old).await?), FrozenTree::of(client, new).await?)
+                .steps();
         while let Some(planned) = steps.next().await {
             if !forecast.follow(planned?.0).await? {
                 return Ok(());
@@ -201,14 +203,17 @@ impl Rebuilder {
         progress: &Progress,
     ) -> Result<(), ClientError> {
         let client = &self.client;
-        let mut plan = Plan::new(Some(Frozen::of(client, old).await?), Frozen::of(client, new).await?);
+        let mut plan =
+            BackupPlan::new(Some(FrozenTree::of(client, old).await?), FrozenTree::of(client, new).await?);
         if let Some(privacy) = privacy {
             privacy.guard_unchanged(progress).boxed().await?;
         }
         plan.only_kept = true;
-        run(&plan, &Target::new(client, old.top, progress).preparing(), &Progress::default()).boxed().await?;
+        run(&plan, &TargetTree::new(client, old.top, progress).preparing(), &Progress::default())
+            .boxed()
+            .await?;
         plan.only_kept = false;
-        let target = Target::new(client, old.top, progress).between(old.id(), new.id()).boxed().await?;
+        let target = TargetTree::new(client, old.top, progress).between(old.id(), new.id()).boxed().await?;
         run(&plan, &target.heeding(privacy), progress).boxed().await?;
         self.pass_settings_of(old, None).boxed().await?;
         self.pass_settings_of(new, plan.old.as_ref()).boxed().await
@@ -218,7 +223,7 @@ impl Rebuilder {
     async fn pass_settings_of(
         &self,
         part: &SnapshotPart,
-        present: Option<&Frozen>,
+        present: Option<&FrozenTree>,
     ) -> Result<(), ClientError> {
         if part.is_whole() {
             return self.pass_settings_below(&part.snapshot, &[], present).await;
@@ -241,9 +246,11 @@ impl Rebuilder {
         &self,
         of: &Snapshot,
         way: &[Name],
-        present: Option<&Frozen>,
+        present: Option<&FrozenTree>,
     ) -> Result<(), ClientError> {
-        let (dir, number, mut next) = (of.dir, of.number, self.is_watched().then_some(InodeId(0)));
+        let dir = of.dir;
+        let number = of.number;
+        let mut next = self.is_watched().then_some(InodeId(0));
         while let Some(after) = next {
             let answer = self.client.ask_past(PastQuery::Removed { number, after }).boxed().await?;
             let PastAnswer::Removed(page, rest) = answer else { return Err(unexpected(&answer)) };
@@ -284,7 +291,7 @@ impl Rebuilder {
     async fn inherit_once(
         &self,
         inherit: SnapshotUpdate,
-        present: &Frozen,
+        present: &FrozenTree,
         path: &[Name],
     ) -> Result<(), ClientError> {
         let before = match present.trail(present.top(), path).await {
@@ -312,7 +319,11 @@ impl Rebuilder {
 
 /// Does the steps of a plan, and counts their bytes in `progress`. A plan for one entry leaves the
 /// attributes of the top alone.
-pub(super) async fn run(plan: &Plan, target: &Target<'_>, progress: &Progress) -> Result<(), ClientError> {
+pub(super) async fn run(
+    plan: &BackupPlan,
+    target: &TargetTree<'_>,
+    progress: &Progress,
+) -> Result<(), ClientError> {
     let mut batches = plan.steps().chunks(STEPS_AHEAD);
     let mut next = batches.next().await;
     while let Some(batch) = next {
@@ -325,7 +336,7 @@ pub(super) async fn run(plan: &Plan, target: &Target<'_>, progress: &Progress) -
             progress.count_bytes(&step);
             steps.push((
                 step,
-                written.map_or(Source::None, |(file, all)| Source::Snapshot(&plan.new, file, all)),
+                written.map_or(WriteSource::None, |(file, all)| WriteSource::Snapshot(&plan.new, file, all)),
             ));
         }
         let (done, planned) = futures::future::join(target.run(steps), batches.next()).await;
@@ -341,7 +352,8 @@ pub(super) async fn free_names(
     dir: InodeId,
     stem: &str,
 ) -> Result<Vec<String>, ClientError> {
-    let (all, stem) = (client.list_snapshots(Which::Of(dir), None).boxed().await?, format!("{stem}-"));
+    let all = client.list_snapshots(Which::Of(dir), None).boxed().await?;
+    let stem = format!("{stem}-");
     let used = all.iter().filter_map(|one| one.name.strip_prefix(&stem)?.parse::<u32>().ok()).max();
     let numbers = (u64::from(used.unwrap_or(0)) + 1..).take(Snapshot::OF_DIR_MAX);
     Ok(numbers.map(|number| format!("{stem}{number}")).collect())

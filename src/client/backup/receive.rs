@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 use futures::FutureExt;
 
 use super::diff::{Difference, unexpected_change};
-use super::frozen::{Frozen, staging_inside};
+use super::frozen::{FrozenTree, staging_inside};
 use super::marks::{Receipt, keeper};
 use super::progress::Progress;
 use super::rebuild::{self, Rebuilder, partial};
 use super::staging::{self, Staging};
 use super::stream::{Header, Input, Origin, Position, Reader, Resumption};
-use super::target::Target;
+use super::target::TargetTree;
 use crate::error::At;
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::{Cookie, FsError, InodeId, LockKind, LockRange, Name, ROOT_INODE, SetAttr, SetTime};
@@ -133,7 +133,8 @@ impl Client {
     /// If the caller could not receive there, or the receive still runs.
     #[macros::boxed]
     pub async fn abort_receive(&self, target: impl AsRef<Path>) -> Result<(), ClientError> {
-        let (rebuilder, target) = (Rebuilder::connect(self).await?, target.as_ref());
+        let rebuilder = Rebuilder::connect(self).await?;
+        let target = target.as_ref();
         let abort = async {
             let mut staging = Staging::lock(&rebuilder.client, target).await?;
             recover(&rebuilder, target).await?;
@@ -231,6 +232,8 @@ impl Receiver<'_> {
         let mut staging = Staging::lock(self.client, self.target).boxed().await.at(self.target)?;
         let received = self.receive(&mut reader, &mut staging).boxed().await;
         match received {
+            // A nightly backup resumes by itself, so its error needs no advice.
+            Err(error) if staging.is_worth_keeping() && self.night.is_some() => Err(error),
             Err(error) if staging.is_worth_keeping() => Err(partial(
                 error,
                 "what has arrived is kept for `send --resume`, until `receive --abort`".into(),
@@ -330,7 +333,10 @@ impl Receiver<'_> {
         fit: Fit,
         staging: &mut Staging<'_>,
     ) -> Result<Snapshot, ClientError> {
-        let (rebuilder, client, dir, unseen) = (self.rebuilder, self.client, mark.dir, Progress::default());
+        let rebuilder = self.rebuilder;
+        let client = self.client;
+        let dir = mark.dir;
+        let unseen = Progress::default();
         let mut began_with = mark.clone();
         match fit {
             Fit::Tidied(base) => {
@@ -344,7 +350,7 @@ impl Receiver<'_> {
             }
             Fit::Ready | Fit::Done(_) => {}
         }
-        let mut target = Target::new(client, dir, self.progress);
+        let mut target = TargetTree::new(client, dir, self.progress);
         let all_attributes = self.night.is_some_and(|night| night.all_attributes);
         if self.night.is_some() {
             target = target.for_backup(all_attributes);
@@ -353,7 +359,7 @@ impl Receiver<'_> {
             if began_with != *mark {
                 staging.foresee(&began_with).boxed().await?;
             }
-            staging.prepare(&Target::new(client, dir, &unseen).preparing()).boxed().await?;
+            staging.prepare(&TargetTree::new(client, dir, &unseen).preparing()).boxed().await?;
             // Where the cluster watches, the inodes only improve a message: not worth those of a whole tree.
             if !all_attributes || !rebuilder.is_watched() {
                 target = target.collecting();
@@ -406,7 +412,10 @@ impl Receiver<'_> {
             let path = self.unexpected_change(old, &present, reached).boxed().await.ok().flatten();
             return client.remove_snapshot(&present).await.and(Err(self.disturbed(path)));
         };
-        let Some(reached) = reached.filter(|_| !self.rebuilder.is_watched()) else { return Ok(made) };
+        let Some(reached) = reached else { return Ok(made) };
+        if self.rebuilder.is_watched() {
+            return Ok(made);
+        }
         let error = match self.unexpected_change(old, &made, &reached).boxed().await {
             Ok(None) => return Ok(made),
             Ok(path) => self.disturbed(path),
@@ -426,13 +435,15 @@ impl Receiver<'_> {
         new: &Snapshot,
         reached: &BTreeSet<InodeId>,
     ) -> Result<Option<PathBuf>, ClientError> {
-        let (old, new) = (Frozen::open(self.client, old).await?, Frozen::open(self.client, new).await?);
+        let old = FrozenTree::open(self.client, old).await?;
+        let new = FrozenTree::open(self.client, new).await?;
         unexpected_change(&old, &new, reached).await
     }
 
     /// Judges the target as it would be after [`recover`], and changes nothing.
     async fn fit(&self, staging: &Staging<'_>) -> Result<Fit, ClientError> {
-        let (client, Header { snapshot: new, base, .. }) = (self.client, &self.header);
+        let client = self.client;
+        let Header { snapshot: new, base, .. } = &self.header;
         let (dir, all) = look(client, self.target).await?;
         let present = unfinished(&all);
         let incomplete = new.incomplete().id;
@@ -489,10 +500,14 @@ impl Receiver<'_> {
             let (entries, _) = self.client.readdir_page(dir, Cookie(0), 3, false).await?;
             return Ok(entries.into_iter().map(|entry| entry.name).collect());
         };
-        let (view, mut names, mut next) = (self.client.view_of(snapshot.number), Vec::new(), Some(Cookie(0)));
-        while let Some(after) = next.filter(|_| names.len() < 3) {
+        let view = self.client.view_of(snapshot.number);
+        let mut names = Vec::new();
+        let mut next = Some(Cookie(0));
+        while let Some(after) = next
+            && names.len() < 3
+        {
             let (entries, end) = view.list(dir, after, 3).await?;
-            next = entries.last().filter(|_| !end).map(|last| last.cookie);
+            next = if end { None } else { entries.last().map(|last| last.cookie) };
             names.extend(entries.into_iter().map(|entry| entry.name));
         }
         Ok(names)

@@ -70,7 +70,8 @@ mod tests {
     fn a_name_keeps_its_id_through_random_moves_and_removals() {
         for seed in 0..40 {
             let mut dice = rand::rngs::StdRng::seed_from_u64(seed);
-            let (mut renames, mut made) = (Renames::default(), Vec::new());
+            let mut renames = Renames::default();
+            let mut made = Vec::new();
             let mut tree = BTreeMap::from([(Names::new(), renames.id(&[]))]);
             for _ in 0..80 {
                 let [from, mut to] =

@@ -10,9 +10,9 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
 
-use super::inventory::{Contents, Entry, Inventory};
+use super::inventory::{ContentsDigest, Inventory, InventoryEntry};
 use super::renames::{NameId, Renames};
-use super::step::{Action, Attributes, Step, relative};
+use super::step::{Action, CopiedAttributes, TreeStep, relative};
 use super::stream::{Reader, bad};
 use crate::runtime::scratch;
 use crate::types::sorter::Sorter;
@@ -24,7 +24,7 @@ const EDITS_MAX: usize = 16;
 struct Inode {
     kind: (FileKind, u64),
     size: u64,
-    set: Option<Attributes>,
+    set: Option<CopiedAttributes>,
     /// By their offsets in the file. They do not overlap.
     pieces: BTreeMap<u64, Piece>,
     /// Its further names, also those that were removed.
@@ -48,7 +48,7 @@ enum Edit {
     Write(Vec<(u64, Piece)>),
     Punch(Range<u64>),
     Resize(u64),
-    Set(Attributes),
+    Set(CopiedAttributes),
 }
 
 /// An inode is known by the id of the name with which it was made.
@@ -67,8 +67,10 @@ pub async fn inventory_of_streams(
     streams: &mut [impl AsyncRead + AsyncSeek + Send + Unpin],
 ) -> io::Result<Inventory> {
     let Tree { renames, links, edits, .. } = Tree::read(streams).await?;
-    let (path_of, mut edits) = (renames.into_paths(), edits.finish()?);
-    let (mut inventory, mut number) = (Inventory::default(), 0);
+    let path_of = renames.into_paths();
+    let mut edits = edits.finish()?;
+    let mut inventory = Inventory::default();
+    let mut number = 0;
     while let Some(id) = edits.peek().cloned() {
         let mut inode = None;
         while let Some((_, some)) = edits.pop_if(|next| *next == id)? {
@@ -83,7 +85,7 @@ pub async fn inventory_of_streams(
         let set =
             inode.set.as_ref().ok_or_else(|| bad(format!("{:?} gets no attributes", relative(first))))?;
         number += 1;
-        let entry = Entry::new(number, inode.kind, Some(inode.digest(streams).await?), set)?;
+        let entry = InventoryEntry::new(number, inode.kind, Some(inode.digest(streams).await?), set)?;
         for path in &paths {
             inventory.add(path, entry).await?;
         }
@@ -97,7 +99,8 @@ fn misfit(path: &[Name]) -> io::Error {
 
 impl Tree {
     async fn read(streams: &mut [impl AsyncRead + Send + Unpin]) -> io::Result<Self> {
-        let (renames, mut list) = (Renames::default(), None);
+        let renames = Renames::default();
+        let mut list = None;
         let last =
             (renames.id(&[]), vec![Edit::Make((FileKind::Dir, 0), Piece { stream: 0, at: 0, len: 0 })]);
         let mut tree = Self { renames, links: BTreeMap::new(), edits: scratch::sorter(), last };
@@ -121,8 +124,9 @@ impl Tree {
     }
 
     /// The bytes of the step lie before `end` in their stream: a small file is the last field of its record.
-    async fn step(&mut self, step: Step, stream: usize, end: u64) -> io::Result<()> {
-        let (mut at, path) = (end - step.data_len(), &step.path);
+    async fn step(&mut self, step: TreeStep, stream: usize, end: u64) -> io::Result<()> {
+        let mut at = end - step.data_len();
+        let path = &step.path;
         let inode = self.inode(step.paths().last().unwrap_or(path));
         let edit = match step.action {
             Action::Make { kind, rdev, content } => {
@@ -191,7 +195,7 @@ impl Inode {
     }
 
     async fn digest(&self, streams: &mut [impl AsyncRead + AsyncSeek + Unpin]) -> io::Result<u64> {
-        let mut contents = Contents::default();
+        let mut contents = ContentsDigest::default();
         for (&offset, piece) in &self.pieces {
             let mut bytes = vec![0; usize::try_from(piece.len).map_err(io::Error::other)?];
             streams[piece.stream].seek(SeekFrom::Start(piece.at)).await?;

@@ -1,20 +1,21 @@
 //! What the quotas leave for the temporary files of a receive or a rollback.
 
 use crate::connection::unexpected;
+use crate::net::Capabilities;
 use crate::types::InodeId;
 use crate::types::space::{Account, SpaceAnswer, SpaceQuery};
 use crate::{Client, ClientError};
 
 /// [`u64::MAX`] stands for no limit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct TargetRoom {
     pub(super) bytes: u64,
     pub(super) inodes: u64,
     /// More bytes do not fit, even in place of all present ones.
     pub(super) capacity: u64,
 }
 
-impl Room {
+impl TargetRoom {
     /// The room in the quotas of `dir` and of the directories above it.
     pub(super) async fn below(client: &Client, dir: InodeId) -> Result<Self, ClientError> {
         let answer = client.ask_space(SpaceQuery::Room(dir)).await?;
@@ -25,7 +26,8 @@ impl Room {
 
     /// The room for what the caller makes in `dir`. A quota that the caller may not see counts as full.
     pub(super) async fn of_caller(client: &Client, dir: InodeId) -> Result<Self, ClientError> {
-        let (mut room, caller) = (Self::below(client, dir).await?, client.cred());
+        let mut room = Self::below(client, dir).await?;
+        let caller = client.cred();
         let answer = client.ask_space(SpaceQuery::Payer(dir)).await?;
         let SpaceAnswer::Payer(payer) = answer else { return Err(unexpected(&answer)) };
         let Some(((_, gid), mode)) = payer.and_then(|(payer, mode)| Some((payer.owner?, mode))) else {
@@ -37,7 +39,8 @@ impl Room {
                 Err(error) if is_refusal(&error) => return Ok(Self { bytes: 0, inodes: 0, ..room }),
                 quota => quota?,
             };
-            let (limit, usage) = (quota.limit, quota.usage.unwrap_or_default());
+            let limit = quota.limit;
+            let usage = quota.usage.unwrap_or_default();
             let free = |max: Option<u64>, used| max.map_or(u64::MAX, |max| max.saturating_sub(used));
             room.bytes = room.bytes.min(free(limit.bytes, usage.used));
             room.inodes = room.inodes.min(free(limit.inodes, usage.inodes()));
@@ -55,5 +58,5 @@ impl Room {
 }
 
 pub(super) fn is_refusal(error: &ClientError) -> bool {
-    error.fs().is_some() || error.is_about_key() || error.is_unknown_to_servers()
+    error.fs().is_some() || error.is_about_key() || Capabilities::is_refusal(error)
 }

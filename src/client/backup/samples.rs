@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::FutureExt;
 
-use super::step::{Action, Attributes, Names, Step, waves};
+use super::step::{Action, CopiedAttributes, Names, TreeStep, waves};
 use super::stream::{Header, Origin, Reader, encode};
 use crate::types::objects::Note;
 use crate::types::{FileKind, Name, Timestamp};
@@ -16,18 +16,18 @@ fn names(path: &str) -> Names {
     path.split('/').filter_map(|name| Name::new(name).ok()).collect()
 }
 
-fn step(path: &str, action: Action) -> Step {
-    Step { path: names(path), action }
+fn step(path: &str, action: Action) -> TreeStep {
+    TreeStep { path: names(path), action }
 }
 
-fn make(path: &str, kind: FileKind, content: &str) -> Step {
+fn make(path: &str, kind: FileKind, content: &str) -> TreeStep {
     step(path, Action::Make { kind, rdev: 0, content: content.to_owned().into() })
 }
 
-fn stream(steps: &[Step]) -> Vec<u8> {
+fn stream(steps: &[TreeStep]) -> Vec<u8> {
     let mut at = header().start;
     let frames = steps.iter().map(Some).chain([None]).map(|step| {
-        let data = Bytes::from_iter((0..step.map_or(0, Step::data_len)).map(|_| b'x'));
+        let data = Bytes::from_iter((0..step.map_or(0, TreeStep::data_len)).map(|_| b'x'));
         at.encode(step, &[data])
     });
     [header().encode()]
@@ -42,8 +42,10 @@ fn sealed(record: &[u8]) -> Vec<u8> {
     [header().encode(), header().start.seal(record)].into_iter().flatten().flatten().collect()
 }
 
-fn every_action() -> Vec<Step> {
-    let (atime, mtime, xattrs) = (Timestamp(2), Timestamp(3), vec![("user.a".into(), "b".into())]);
+fn every_action() -> Vec<TreeStep> {
+    let atime = Timestamp(2);
+    let mtime = Timestamp(3);
+    let xattrs = vec![("user.a".into(), "b".into())];
     vec![
         make("d", FileKind::Dir, ""),
         make("d/f", FileKind::File, "0123456789"),
@@ -55,7 +57,7 @@ fn every_action() -> Vec<Step> {
         step("h", Action::MoveFrom(names("d/g"))),
         step("d", Action::Remove),
         step("h", Action::Note(Note::Tags, "t".into())),
-        step("h", Action::Set(Attributes { mode: 0o640, uid: 4, gid: 5, atime, mtime, xattrs })),
+        step("h", Action::Set(CopiedAttributes { mode: 0o640, uid: 4, gid: 5, atime, mtime, xattrs })),
     ]
 }
 

@@ -11,13 +11,13 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter};
 
-use super::frozen::Frozen;
+use super::frozen::FrozenTree;
 use super::gaps::{closing_steps, plan_readable};
 use super::in_use::InUse;
-use super::plan::{Plan, Planned, Written};
+use super::plan::{BackupPlan, Planned, WrittenExtents};
 use super::progress::Progress;
 use super::snapshot_path::SnapshotPart;
-use super::step::{Action, DEPTH_MAX, Step, relative};
+use super::step::{Action, DEPTH_MAX, TreeStep, relative};
 use super::stream::{DATA_LEN_MAX, Header, Position, Resumption, bad};
 use crate::runtime::{self, Task};
 use crate::types::snapshots::Snapshot;
@@ -41,7 +41,7 @@ pub struct Sending {
 
 /// The steps of a plan, and then those that close its gaps.
 struct Steps {
-    plan: Plan,
+    plan: BackupPlan,
     planned: BoxStream<'static, Planned>,
     gaps: BTreeSet<InodeId>,
     reasons: Vec<(PathBuf, String)>,
@@ -114,38 +114,43 @@ impl Client {
         resume: &Resumption,
     ) -> Result<Sending, ClientError> {
         let in_use = self.use_scheduled([Some(part.snapshot()), since.map(SnapshotPart::snapshot)]).await;
-        let (mut old, tree) = (None, Frozen::of(self, part).await?);
+        let mut old = None;
+        let tree = FrozenTree::of(self, part).await?;
         if let Some(since) = since {
-            old = Some(Frozen::of(self, since).await?);
+            old = Some(FrozenTree::of(self, since).await?);
         }
         let plan = if let Some((gaps, all_attributes)) = lacking {
-            Plan { all_attributes, ..Box::pin(plan_readable(old, gaps, tree)).await? }
+            BackupPlan { all_attributes, ..Box::pin(plan_readable(old, gaps, tree)).await? }
         } else {
             let caller = tree.client.cred().uid;
-            Plan::new(old, Box::pin(tree.with_originals(part.snapshot(), |keeper| keeper == caller)).await?)
+            BackupPlan::new(
+                old,
+                Box::pin(tree.with_originals(part.snapshot(), |keeper| keeper == caller)).await?,
+            )
         };
         Sending::new(plan, resume, in_use).await
     }
 }
 
 impl Steps {
-    fn new(plan: Plan) -> Result<Self, ClientError> {
+    fn new(plan: BackupPlan) -> Result<Self, ClientError> {
         let list = plan.old.as_ref().filter(|old| old.has_gaps()).map(|old| old.origin().list_name());
         let first =
-            list.transpose()?.map(|list| Ok((Step { path: vec![list], action: Action::Remove }, None)));
+            list.transpose()?.map(|list| Ok((TreeStep { path: vec![list], action: Action::Remove }, None)));
         let planned = stream::iter(first).chain(plan.steps()).fuse().boxed();
         let gaps = BTreeSet::from_iter(plan.new.closed());
         Ok(Self { plan, planned, gaps, reasons: Vec::new(), is_closing: false })
     }
 
     /// The closing steps come only when `all_are_read`, because each read may add a gap.
-    async fn next(&mut self, all_are_read: bool) -> Result<Option<(Step, Written)>, ClientError> {
+    async fn next(&mut self, all_are_read: bool) -> Result<Option<(TreeStep, WrittenExtents)>, ClientError> {
         loop {
             match self.planned.try_next().await? {
                 Some((_, Some((file, _)))) if self.gaps.contains(&file) => {}
                 None if all_are_read && !self.gaps.is_empty() && !self.is_closing => {
                     let closing = Box::pin(closing_steps(&self.plan.new, &self.gaps)).await?;
-                    (self.planned, self.is_closing) = (stream::iter(closing).map(Ok).boxed(), true);
+                    self.planned = stream::iter(closing).map(Ok).boxed();
+                    self.is_closing = true;
                 }
                 next => return Ok(next),
             }
@@ -153,7 +158,7 @@ impl Steps {
     }
 
     /// Makes `step` the last one of its file.
-    fn give_up(&mut self, step: &mut Step, file: Option<InodeId>, reason: impl ToString) {
+    fn give_up(&mut self, step: &mut TreeStep, file: Option<InodeId>, reason: impl ToString) {
         step.action = Action::Write(Vec::new());
         self.gaps.extend(file);
         self.reasons.push((relative(&step.path), reason.to_string()));
@@ -161,11 +166,11 @@ impl Steps {
 }
 
 impl Sending {
-    async fn new(plan: Plan, resume: &Resumption, in_use: Vec<InUse>) -> Result<Self, ClientError> {
+    async fn new(plan: BackupPlan, resume: &Resumption, in_use: Vec<InUse>) -> Result<Self, ClientError> {
         let base = plan.old.as_ref().map(|old| old.origin().clone());
         let mut header = Header::new(plan.new.origin().clone(), base);
-        let (mut steps, mut at) =
-            (Steps::new(Plan { write_len_max: DATA_LEN_MAX, is_stream: true, ..plan })?, header.start);
+        let mut steps = Steps::new(BackupPlan { write_len_max: DATA_LEN_MAX, is_stream: true, ..plan })?;
+        let mut at = header.start;
         if resume.position.stream == at.stream {
             while at.step_count < resume.position.step_count
                 && let Some((mut step, written)) = steps.next(true).await?
@@ -209,23 +214,30 @@ impl Sending {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn append(self, output: Output<'_>, progress: &Progress) -> Result<(), ClientError> {
-        let (mut at, tree, mut steps) = (self.header.start, self.steps.plan.new.clone(), self.steps);
+        let mut at = self.header.start;
+        let tree = self.steps.plan.new.clone();
+        let mut steps = self.steps;
         let mut output = BufWriter::with_capacity(256 << 10, output);
         let core = &tree.client.core;
         let ahead_len_max = DATA_LEN_MAX
             .saturating_mul(core.transfers.depth_max() as u64)
             .min(core.connection.options.memory_max.max(1) as u64);
-        let (mut ahead, mut ahead_len) = (VecDeque::<(Step, Option<InodeId>, Option<Reading>)>::new(), 0);
+        let mut ahead = VecDeque::<(TreeStep, Option<InodeId>, Option<Reading>)>::new();
+        let mut ahead_len = 0;
         loop {
             while ahead.len() < AHEAD_MAX
                 && ahead_len < ahead_len_max
                 && let Some((step, written)) = steps.next(ahead.is_empty()).await?
             {
                 let file = written.as_ref().map(|(file, _)| *file);
-                let reading = written.filter(|_| step.data_len() > 0).map(|(file, extents)| {
-                    let tree = tree.clone();
-                    runtime::spawn("backup-read", async move { tree.read_extents(file, &extents).await })
-                });
+                let reading = if step.data_len() > 0 {
+                    written.map(|(file, extents)| {
+                        let tree = tree.clone();
+                        runtime::spawn("backup-read", async move { tree.read_extents(file, &extents).await })
+                    })
+                } else {
+                    None
+                };
                 ahead_len += step.data_len();
                 ahead.push_back((step, file, reading));
             }
@@ -252,7 +264,8 @@ impl Sending {
                 }
                 read => read.map_err(|error| error.at(relative(&step.path)))?,
             };
-            output.write_all(&at.encode(Some(&step), &pieces)?).await?;
+            let frame = at.encode(Some(&step), &pieces)?;
+            core.connection.outbound.write(&mut output, &frame).await?;
             progress.count(&step);
         }
         progress.give_up(steps.reasons);

@@ -78,7 +78,8 @@ impl SnapshotPart {
         }
         // Copies of a snapshot share its id, and give the same inode numbers to other files.
         let Snapshot { id, dir, number, .. } = self.snapshot;
-        let (numbers, name) = ([dir.0, number.into(), self.top.0].map(u64::to_le_bytes), self.only.as_ref());
+        let numbers = [dir.0, number.into(), self.top.0].map(u64::to_le_bytes);
+        let name = self.only.as_ref();
         let name = name.map_or(&[][..], |name| name.as_bytes());
         xxh3_128(&[&id.to_le_bytes()[..], numbers.as_flattened(), name].concat())
     }
@@ -112,7 +113,8 @@ impl Client {
 
     async fn find_part(&self, path: &Path, name: &str) -> Result<SnapshotPart, ClientError> {
         let bound = Path::new(self.core.connection.tokens.path().unwrap_or("/"));
-        let (mut living, mut named) = (Vec::new(), None);
+        let mut living = Vec::new();
+        let mut named = None;
         for dir in path.ancestors() {
             if dir != path && !dir.starts_with(bound) {
                 break;
@@ -170,9 +172,12 @@ impl Client {
 
     /// A part as the only entry of the directory above it, if its path has led through that directory.
     pub(super) async fn as_entry(&self, part: &SnapshotPart) -> Result<SnapshotPart, ClientError> {
-        let Some(name) = part.path.file_name().filter(|_| part.is_dir() && part.path != part.start) else {
+        let Some(name) = part.path.file_name() else {
             return Ok(part.clone());
         };
+        if !part.is_dir() || part.path == part.start {
+            return Ok(part.clone());
+        }
         let top = self.view_of(part.snapshot.number).parent(part.top).await?;
         Ok(SnapshotPart { top, only: Some(Name::new(name.as_bytes())?), ..part.clone() })
     }
@@ -201,7 +206,8 @@ impl Client {
                 return Err(FsError::NotDir.into());
             }
             let Some(seen) = view.child(part.top, name).await? else {
-                let (name, way) = (&part.snapshot.name, relative(&way));
+                let name = &part.snapshot.name;
+                let way = relative(&way);
                 return Err(missing(format!("{}@{name} has no {}", from.display(), way.display())));
             };
             part.inode = seen.attr.inode;

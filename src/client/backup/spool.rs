@@ -42,7 +42,8 @@ impl Spool {
     /// Keeps only the first `len` bytes of the file.
     pub(super) async fn cut(&mut self, len: u64) -> Result<(), ClientError> {
         self.held.clear();
-        (self.filed_len, self.len) = (len, len);
+        self.filed_len = len;
+        self.len = len;
         let Some(file) = &self.file else { return Ok(()) };
         Box::pin(file.truncate(len)).await.map(drop)
     }
@@ -60,7 +61,9 @@ impl Spool {
 
     /// Begins to upload the buffer, and waits until at most `running` uploads are left.
     async fn upload(&mut self, running: usize) -> Result<(), ClientError> {
-        let (client, dir, bytes) = (self.client.clone(), self.dir, std::mem::take(&mut self.buffer));
+        let client = self.client.clone();
+        let dir = self.dir;
+        let bytes = std::mem::take(&mut self.buffer);
         self.uploads.push_back(runtime::spawn("backup-upload", async move {
             Ok(Box::pin(client.draft_from(std::io::Cursor::new(bytes), dir)).await?.into_extents())
         }));
@@ -97,8 +100,11 @@ impl Spool {
 
     /// Up to `len` of the stored bytes.
     pub(super) async fn read(&self, at: u64, len: u32) -> Result<Vec<u8>, ClientError> {
-        let (core, mut bytes) = (&self.client.core, Vec::new());
-        if let Some(file) = self.file.as_ref().filter(|_| at < self.filed_len) {
+        let core = &self.client.core;
+        let mut bytes = Vec::new();
+        if let Some(file) = self.file.as_ref()
+            && at < self.filed_len
+        {
             bytes.extend_from_slice(&file.read_at(at, len as usize).await?);
         }
         for extent in self.held_in(&(at..at + u64::from(len))) {

@@ -20,14 +20,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::forecast::Forecast;
 use super::frozen::{CHECKPOINT, STAGING, staging_inside};
-use super::origins::Origins;
+use super::origins::OldPaths;
 use super::progress::Progress;
 use super::rebuild::{self, busy};
-use super::room::{Room, is_refusal};
+use super::room::{TargetRoom, is_refusal};
 use super::spool::Spool;
-use super::step::{Action, Step};
+use super::step::{Action, TreeStep};
 use super::stream::{Header, Position, Reader, Resumption, bad, encode};
-use super::target::{self, Source, Target};
+use super::target::{self, TargetTree, WriteSource};
 use crate::types::snapshots::Snapshot;
 use crate::types::{
     Access, Attr, FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, ROOT_INODE, Unlock,
@@ -72,7 +72,8 @@ async fn place(client: &Client, target: &Path) -> Result<(InodeId, Name, bool), 
         Err(error) if is_refusal(&error) => error,
         place => return place.map(|(parent, name)| (parent, name, false)),
     };
-    let (top, older) = (client.stat(target).await.map_err(|_| error)?.inode, Name::new(STAGING)?);
+    let top = client.stat(target).await.map_err(|_| error)?.inode;
+    let older = Name::new(STAGING)?;
     // Release 0.3 has left a stream under this name, or a user has chosen it.
     let proof = async {
         let steps = client.lookup(client.lookup(top, &older).await?.attr.inode, &Name::new("steps")?).await?;
@@ -97,12 +98,13 @@ async fn place_outside(client: &Client, target: &Path) -> Result<(InodeId, Name)
         return Ok(beside);
     }
     let name = named(&[&spot.parent.0.to_le_bytes()[..], b"/", spot.name.as_bytes()].concat())?;
-    let (mut dir, mut free) = (spot.parent, None);
+    let mut dir = spot.parent;
+    let mut free = None;
     let climb = async {
         loop {
             if client.child(dir, &name).await?.is_some() {
                 free = Some(dir);
-            } else if free.is_none() && Room::below(client, dir).await?.is_unlimited() {
+            } else if free.is_none() && TargetRoom::below(client, dir).await?.is_unlimited() {
                 free = client.access(dir, Access::WRITE).await.is_ok().then_some(dir);
             }
             if dir == ROOT_INODE {
@@ -202,7 +204,9 @@ impl<'a> Staging<'a> {
     }
 
     async fn open(&mut self) -> Result<(), ClientError> {
-        let (client, parent, name) = (self.client, self.parent, self.name.clone());
+        let client = self.client;
+        let parent = self.parent;
+        let name = self.name.clone();
         let dir = match client.mkdir_at(parent, name.clone(), 0o700).await {
             Err(error) if error.is_exists() => client.lookup(parent, &name).await?.attr,
             made => made?,
@@ -245,7 +249,9 @@ impl<'a> Staging<'a> {
         self.steps.cut(self.stored.steps_len).await?;
         self.bytes.cut(self.stored.bytes_len).await?;
         loop {
-            let (mut batch, mut batch_len, mut end) = (Vec::new(), 0, None);
+            let mut batch = Vec::new();
+            let mut batch_len = 0;
+            let mut end = None;
             while end.is_none() && batch_len < BATCH_LEN && reader.offset < stored_at + CHECKPOINT_DISTANCE {
                 let before = reader.offset;
                 match self.next(reader).await {
@@ -273,9 +279,10 @@ impl<'a> Staging<'a> {
 
     /// The next step. Fails if the sender is silent while another receiver waits: nothing else tells a dead
     /// line from a sender that plans for long.
-    pub(super) async fn next(&self, reader: &mut Reader<'_>) -> io::Result<Option<(Step, Bytes)>> {
+    pub(super) async fn next(&self, reader: &mut Reader<'_>) -> io::Result<Option<(TreeStep, Bytes)>> {
         let Some(dir) = self.dir else { return reader.next().await };
-        let (client, has_heard) = (self.client, Arc::clone(&reader.has_heard));
+        let client = self.client;
+        let has_heard = Arc::clone(&reader.has_heard);
         let displaced = async {
             loop {
                 // The other receiver waits four times as long.
@@ -296,13 +303,14 @@ impl<'a> Staging<'a> {
     }
 
     async fn store(&mut self, position: Position, gaps: &[u64]) -> Result<(), ClientError> {
-        let (steps_len, bytes_len) = (self.steps.len, self.bytes.len);
+        let steps_len = self.steps.len;
+        let bytes_len = self.bytes.len;
         if [self.bytes.store().await?, self.steps.store().await?] == [true; 2] {
             if let Some(steps) = &self.steps.file {
                 self.client.setxattr_at(steps.inode(), GAPS, encode(&gaps)?, XattrMode::Any).await?;
             }
             self.set_checkpoint(Checkpoint { position, steps_len, bytes_len }).await
-        } else if bytes_len > Room::of_caller(self.client, self.parent).await?.capacity {
+        } else if bytes_len > TargetRoom::of_caller(self.client, self.parent).await?.capacity {
             Err(FsError::Quota.into())
         } else {
             Ok(())
@@ -317,7 +325,7 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    fn check(&self, step: &Step) -> io::Result<()> {
+    fn check(&self, step: &TreeStep) -> io::Result<()> {
         if !step.is_valid() || (self.is_inside && step.paths().any(|path| path.first() == Some(&self.name))) {
             return Err(bad(format!("the stream uses the name {}: run `receive --abort` first", self.name)));
         }
@@ -327,8 +335,10 @@ impl<'a> Staging<'a> {
     /// Removes the directory if a quota may lack the room for both the stream and its files. Its own files
     /// stay open, and no longer count. The stream cannot be resumed then.
     pub(super) async fn make_room(&mut self) -> Result<(), ClientError> {
-        let room = Room::of_caller(self.client, self.parent).await?;
-        let (mut bytes, mut inodes, mut at) = (self.steps.len + self.bytes.len, 1, 0);
+        let room = TargetRoom::of_caller(self.client, self.parent).await?;
+        let mut bytes = self.steps.len + self.bytes.len;
+        let mut inodes = 1;
+        let mut at = 0;
         while !room.is_unlimited()
             && let Some(batch) = self.batch(&mut at).await?
         {
@@ -345,9 +355,8 @@ impl<'a> Staging<'a> {
 
     /// Fails if a quota will refuse the steps in a target that is equal to `old`.
     pub(super) async fn foresee(&self, old: &Snapshot) -> Result<(), ClientError> {
-        let (Some(mut forecast), mut at) = (Forecast::begin(self.client, old).await?, 0) else {
-            return Ok(());
-        };
+        let Some(mut forecast) = Forecast::begin(self.client, old).await? else { return Ok(()) };
+        let mut at = 0;
         while let Some(batch) = self.batch(&mut at).await? {
             for step in batch {
                 if !forecast.follow(step).await? {
@@ -358,11 +367,12 @@ impl<'a> Staging<'a> {
         forecast.judge().await
     }
 
-    /// Gives a [preparing](Target::preparing) target its steps.
-    pub(super) async fn prepare(&self, target: &Target<'_>) -> Result<(), ClientError> {
-        let (mut origins, mut at) = (Origins::default(), 0);
+    /// Gives a [preparing](TargetTree::preparing) target its steps.
+    pub(super) async fn prepare(&self, target: &TargetTree<'_>) -> Result<(), ClientError> {
+        let mut origins = OldPaths::default();
+        let mut at = 0;
         while let Some(batch) = self.batch(&mut at).await? {
-            let kept = batch.into_iter().filter_map(|step| Some((origins.follow(step)?, Source::None)));
+            let kept = batch.into_iter().filter_map(|step| Some((origins.follow(step)?, WriteSource::None)));
             let kept = Vec::from_iter(kept);
             target.run(kept).await?;
         }
@@ -370,12 +380,13 @@ impl<'a> Staging<'a> {
     }
 
     /// Does all stored steps, and lets `header` follow them.
-    pub(super) async fn play(&self, target: &Target<'_>, header: &mut Header) -> Result<(), ClientError> {
-        let (mut steps_at, mut bytes_at) = (0, 0);
+    pub(super) async fn play(&self, target: &TargetTree<'_>, header: &mut Header) -> Result<(), ClientError> {
+        let mut steps_at = 0;
+        let mut bytes_at = 0;
         while let Some(batch) = self.batch(&mut steps_at).await? {
             let mut steps = Vec::new();
             for step in batch {
-                let source = Source::Stream(&self.bytes, bytes_at);
+                let source = WriteSource::Stream(&self.bytes, bytes_at);
                 bytes_at += step.data_len();
                 header.follow(&step);
                 steps.push((step, source));
@@ -386,7 +397,7 @@ impl<'a> Staging<'a> {
     }
 
     /// The batch of steps at the offset `at`, which moves behind it.
-    async fn batch(&self, at: &mut u64) -> Result<Option<Vec<Step>>, ClientError> {
+    async fn batch(&self, at: &mut u64) -> Result<Option<Vec<TreeStep>>, ClientError> {
         if *at >= self.steps.len {
             return Ok(None);
         }
@@ -394,7 +405,8 @@ impl<'a> Staging<'a> {
             || bad(format!("somebody has changed the directory {}: send the stream again", self.name));
         let len = self.steps.read(*at, 8).await?.as_slice().try_get_u64_le().map_err(|_| changed())?;
         let len = u32::try_from(len.min(codec::ENCODED_LEN_MAX)).map_err(|_| changed())?;
-        let steps: Vec<Step> = codec::decode(&self.steps.read(*at + 8, len).await?).map_err(|_| changed())?;
+        let steps: Vec<TreeStep> =
+            codec::decode(&self.steps.read(*at + 8, len).await?).map_err(|_| changed())?;
         steps.iter().try_for_each(|step| self.check(step))?;
         *at += 8 + u64::from(len);
         Ok(Some(steps))

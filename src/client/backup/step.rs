@@ -28,7 +28,7 @@ pub(super) type Names = Vec<Name>;
 
 /// One change of a tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Step {
+pub(super) struct TreeStep {
     pub(super) path: Names,
     pub(super) action: Action,
 }
@@ -56,14 +56,14 @@ pub(super) enum Action {
     Reserve(Range<u64>),
     Resize(u64),
     /// The last step for each inode that has changed.
-    Set(Attributes),
+    Set(CopiedAttributes),
     /// Replaces a note of S3; no bytes remove it. It follows the writes, which would remove an ETag.
     Note(Note, Bytes),
 }
 
 /// All attributes that a copy keeps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Attributes {
+pub(super) struct CopiedAttributes {
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
@@ -73,7 +73,7 @@ pub(super) struct Attributes {
     pub(super) xattrs: Vec<(Bytes, Bytes)>,
 }
 
-impl Attributes {
+impl CopiedAttributes {
     /// The same without any right for "others".
     pub(super) fn closed_to_others(&self) -> Self {
         let mut closed = Self { mode: self.mode & !0o7, ..self.clone() };
@@ -99,7 +99,7 @@ impl Attributes {
     }
 }
 
-impl Step {
+impl TreeStep {
     /// The number of bytes that come with a valid step.
     pub(super) fn data_len(&self) -> u64 {
         let Action::Write(ranges) = &self.action else { return 0 };
@@ -163,7 +163,7 @@ pub(super) fn temporary_dir(old: u128, new: u128) -> Result<Name, NameError> {
 
 /// Sorts steps into waves. The steps of one wave may run in any order, because none of their paths begins
 /// with another one, and none needs the room that another one makes.
-pub(super) fn waves<T>(steps: Vec<(Step, T)>) -> Vec<Vec<(Step, T)>> {
+pub(super) fn waves<T>(steps: Vec<(TreeStep, T)>) -> Vec<Vec<(TreeStep, T)>> {
     // The first wave that is free of steps at a path, and the first that is free of steps below it.
     let mut free = PathMap::<(usize, usize)>::default();
     let mut numbers = Vec::with_capacity(steps.len());

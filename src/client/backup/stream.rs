@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::step::{Action, Step};
+use super::step::{Action, TreeStep};
 use crate::types::snapshots::Snapshot;
 use crate::types::{Name, NameError, Timestamp, codec};
 
@@ -97,7 +97,7 @@ impl Header {
     }
 
     /// Notes the next step. The list of missing files makes the snapshot an incomplete one.
-    pub(super) fn follow(&mut self, step: &Step) {
+    pub(super) fn follow(&mut self, step: &TreeStep) {
         if let ([name], Action::Make { .. }) = (&step.path[..], &step.action)
             && self.snapshot.list_name().is_ok_and(|list| list == *name)
         {
@@ -131,7 +131,7 @@ pub struct Resumption {
 
 impl Position {
     /// Moves behind a step. Access times do not count, because snapshots do not freeze them.
-    pub(super) fn pass(&mut self, step: &Step) -> io::Result<()> {
+    pub(super) fn pass(&mut self, step: &TreeStep) -> io::Result<()> {
         let mut action = step.action.clone();
         if let Action::Set(set) = &mut action {
             set.atime = Timestamp(0);
@@ -142,7 +142,7 @@ impl Position {
     }
 
     /// The frame of the next step, or of the end. Moves behind the step.
-    pub(super) fn encode(&mut self, step: Option<&Step>, data: &[Bytes]) -> io::Result<Vec<u8>> {
+    pub(super) fn encode(&mut self, step: Option<&TreeStep>, data: &[Bytes]) -> io::Result<Vec<u8>> {
         let frame = frame(self.digest, &encode(&step)?, data)?;
         step.map_or(Ok(()), |step| self.pass(step))?;
         Ok(frame)
@@ -238,14 +238,15 @@ impl<'a> Reader<'a> {
         if header.base.iter().chain([&header.snapshot]).any(|origin| origin.name.contains(char::is_control)) {
             return Err(reader.invalid("the name of a snapshot has control characters"));
         }
-        (reader.position, reader.offset) = (header.start, reader.consumed);
+        reader.position = header.start;
+        reader.offset = reader.consumed;
         Ok((header, reader))
     }
 
     /// The next step with its bytes; `None` at the end of a whole stream.
-    pub(super) async fn next(&mut self) -> io::Result<Option<(Step, Bytes)>> {
+    pub(super) async fn next(&mut self) -> io::Result<Option<(TreeStep, Bytes)>> {
         let (record, data) = self.frame().await?;
-        let Some(step) = codec::decode::<Option<Step>>(&record).map_err(|e| self.invalid(e))? else {
+        let Some(step) = codec::decode::<Option<TreeStep>>(&record).map_err(|e| self.invalid(e))? else {
             return match self.input.read(&mut [0]).await? {
                 0 => Ok(None),
                 _ => Err(bad("more bytes follow the end of the stream: give one stream at a time")),
@@ -285,7 +286,8 @@ impl<'a> Reader<'a> {
         if self.array::<8>().await? == checksum.to_le_bytes() {
             return Ok(());
         }
-        let (from, to) = (self.offset, self.consumed);
+        let from = self.offset;
+        let to = self.consumed;
         Err(bad(format!("the stream is damaged between bytes {from} and {to}: copy or send it again")))
     }
 

@@ -14,16 +14,18 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::flat::Flat;
-use super::frozen::Frozen;
+use super::frozen::FrozenTree;
 use super::originals::stand_in;
 use super::path_map::PathMap;
 use super::privacy::{CLOSED_BY_ACL, PUBLIC, Privacy};
 use super::progress::Progress;
-use super::room::{Room, is_refusal};
+use super::room::{TargetRoom, is_refusal};
 use super::spool::{Spool, publish};
-use super::step::{Action, Attributes, Step, advice_for, private_mode, relative, temporary_dir, waves};
+use super::step::{
+    Action, CopiedAttributes, TreeStep, advice_for, private_mode, relative, temporary_dir, waves,
+};
 use super::stream::bad;
-use crate::connection::metadata::closes::Writing;
+use crate::connection::metadata::closes::OpenForWriting;
 use crate::connection::unexpected;
 use crate::types::copies::{ACCESS_LIST, MARK_PREFIX, SEALED_PREFIX, seal};
 use crate::types::objects::{Note, ObjectUpdate};
@@ -42,17 +44,17 @@ const KNOWN_MAX: usize = 50_000;
 
 /// Where the bytes of a write are.
 #[derive(Default)]
-pub(super) enum Source<'a> {
+pub(super) enum WriteSource<'a> {
     #[default]
     None,
     /// In these extents of a file of a snapshot.
-    Snapshot(&'a Frozen, InodeId, Vec<Extent>),
+    Snapshot(&'a FrozenTree, InodeId, Vec<Extent>),
     /// In a stream, from this offset on.
     Stream(&'a Spool, u64),
 }
 
 /// A directory that is being changed.
-pub(super) struct Target<'a> {
+pub(super) struct TargetTree<'a> {
     client: &'a Client,
     /// The user for whom the cluster takes the client.
     caller: Cred,
@@ -68,12 +70,12 @@ pub(super) struct Target<'a> {
     flat: Option<Mutex<Flat>>,
     known: Mutex<PathMap<Option<Seen>>>,
     /// The files that steps have begun to fill. They count as closed when they have their attributes.
-    writing: Mutex<BTreeMap<InodeId, Writing>>,
+    writing: Mutex<BTreeMap<InodeId, OpenForWriting>>,
     /// The inodes that steps have made, or had in their paths. `None` unless the target collects inodes.
     reached: Option<Mutex<BTreeSet<InodeId>>>,
 }
 
-impl<'a> Target<'a> {
+impl<'a> TargetTree<'a> {
     pub(super) fn new(client: &'a Client, top: InodeId, progress: &'a Progress) -> Self {
         let caller = client.as_key_user().cred().clone();
         Self {
@@ -103,7 +105,7 @@ impl<'a> Target<'a> {
     /// Tells the target the ids of the two snapshots. Under a quota of inodes, whatever moves then waits at
     /// the top: both states may leave no inode for a temporary directory.
     pub(super) async fn between(self, old: u128, new: u128) -> Result<Self, ClientError> {
-        let is_limited = Room::of_caller(self.client, self.top).await?.inodes < u64::MAX;
+        let is_limited = TargetRoom::of_caller(self.client, self.top).await?.inodes < u64::MAX;
         Ok(Self { flat: is_limited.then_some(Mutex::new(Flat::new(temporary_dir(old, new)?))), ..self })
     }
 
@@ -126,7 +128,7 @@ impl<'a> Target<'a> {
         self.progress.leave_out();
     }
 
-    /// Makes the target collect the inodes for [`Target::into_reached`].
+    /// Makes the target collect the inodes for [`TargetTree::into_reached`].
     pub(super) fn collecting(self) -> Self {
         Self { reached: Some(Mutex::default()), ..self }
     }
@@ -164,7 +166,7 @@ impl<'a> Target<'a> {
         Ok(attr)
     }
 
-    pub(super) async fn run(&self, mut steps: Vec<(Step, Source<'_>)>) -> Result<(), ClientError> {
+    pub(super) async fn run(&self, mut steps: Vec<(TreeStep, WriteSource<'_>)>) -> Result<(), ClientError> {
         if self.known.lock().node_count() > KNOWN_MAX {
             *self.known.lock() = PathMap::default();
         }
@@ -172,7 +174,9 @@ impl<'a> Target<'a> {
             steps = flat.lock().rewrite(steps)?;
         }
         for wave in waves(steps) {
-            let (mut waiting, mut running, mut outcome) = (wave.iter(), FuturesUnordered::new(), Ok(()));
+            let mut waiting = wave.iter();
+            let mut running = FuturesUnordered::new();
+            let mut outcome = Ok(());
             loop {
                 while outcome.is_ok()
                     && running.len() < UPDATES_IN_FLIGHT
@@ -188,7 +192,7 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    async fn counted_step(&self, step: &Step, source: &Source<'_>) -> Result<(), ClientError> {
+    async fn counted_step(&self, step: &TreeStep, source: &WriteSource<'_>) -> Result<(), ClientError> {
         self.progress.go_on()?;
         let named = |error: ClientError| error.at(relative(&step.path));
         if self.is_preparing {
@@ -199,9 +203,9 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    async fn prepare(&self, step: &Step) -> Result<(), ClientError> {
+    async fn prepare(&self, step: &TreeStep) -> Result<(), ClientError> {
         let set = match &step.action {
-            Action::Punch(_) | Action::Resize(_) => return self.step(step, &Source::None).await,
+            Action::Punch(_) | Action::Resize(_) => return self.step(step, &WriteSource::None).await,
             Action::Set(set) => set,
             _ => return Ok(()),
         };
@@ -210,15 +214,16 @@ impl<'a> Target<'a> {
         // Root holds an inode that changes hands, so that it counts for neither of its owners.
         let moves = self.caller.is_root() && !step.path.is_empty();
         let between = |old: u32, new: u32| if moves && old != new { 0 } else { old };
-        let (uid, gid) = (between(attr.uid, set.uid), between(attr.gid, set.gid));
+        let uid = between(attr.uid, set.uid);
+        let gid = between(attr.gid, set.gid);
         let original = set.original(attr.kind);
         let allowed = original.mode_with_list(uid, gid).unwrap_or(original.mode_of_copy(uid, gid, gid));
         let mode = attr.mode & (allowed | 0o1700 | if attr.kind == FileKind::Dir { 0o6000 } else { 0 });
         if (uid, gid, mode) != (attr.uid, attr.gid, attr.mode)
             && (self.caller.is_root() || self.caller.uid == uid)
         {
-            let (uid, gid) =
-                (Some(uid).filter(|uid| *uid != attr.uid), Some(gid).filter(|gid| *gid != attr.gid));
+            let uid = Some(uid).filter(|uid| *uid != attr.uid);
+            let gid = Some(gid).filter(|gid| *gid != attr.gid);
             let mode = (attr.kind != FileKind::Symlink).then_some(mode);
             self.client
                 .setattr_at(attr.inode, SetAttr { mode, uid, gid, ..SetAttr::default() }, false)
@@ -228,7 +233,7 @@ impl<'a> Target<'a> {
     }
 
     /// Long attributes count in quotas. Access lists and labels stay, because they keep users out.
-    async fn drop_shrinking_xattrs(&self, path: &[Name], set: &Attributes) -> Result<(), ClientError> {
+    async fn drop_shrinking_xattrs(&self, path: &[Name], set: &CopiedAttributes) -> Result<(), ClientError> {
         let Seen { attr: Attr { inode, .. }, bare: false, .. } = self.find(path).await? else {
             return Ok(());
         };
@@ -260,12 +265,16 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    async fn step(&self, step: &Step, source: &Source<'_>) -> Result<(), ClientError> {
-        let (client, Step { path, action }) = (self.client, step);
+    async fn step(&self, step: &TreeStep, source: &WriteSource<'_>) -> Result<(), ClientError> {
+        let client = self.client;
+        let TreeStep { path, action } = step;
         match action {
             Action::Make { kind, rdev, content } => {
                 let (dir, name) = self.spot(path).await?;
-                let (parent, kind, rdev, content) = (dir.attr.inode, *kind, *rdev, content.clone());
+                let parent = dir.attr.inode;
+                let kind = *kind;
+                let rdev = *rdev;
+                let content = content.clone();
                 let mode = private_mode(kind);
                 let make = MakeNode { parent, name, kind, mode, umask: 0, rdev, content, exclusive: true };
                 let mut attr = self.make(make).await?;
@@ -278,9 +287,10 @@ impl<'a> Target<'a> {
                 self.remember(path, Seen { attr, ..dir });
             }
             Action::MoveFrom(from) => {
-                let ((from_dir, from_name), (to_dir, to_name)) =
-                    (self.spot(from).await?, self.spot(path).await?);
-                let (from_parent, to_parent) = (from_dir.attr.inode, to_dir.attr.inode);
+                let (from_dir, from_name) = self.spot(from).await?;
+                let (to_dir, to_name) = self.spot(path).await?;
+                let from_parent = from_dir.attr.inode;
+                let to_parent = to_dir.attr.inode;
                 let moved = self.unlocked(from).await?;
                 if step.sets_aside() {
                     self.close(&moved.attr).await?;
@@ -308,7 +318,9 @@ impl<'a> Target<'a> {
             Action::Punch(range) | Action::Reserve(range) => {
                 let is_hole = matches!(action, Action::Punch(_));
                 let mode = if is_hole { FallocateMode::Punch } else { FallocateMode::ZeroKeepSize };
-                let (inode, offset, len) = (self.file(path).await?, range.start, range.end - range.start);
+                let inode = self.file(path).await?;
+                let offset = range.start;
+                let len = range.end - range.start;
                 client.change_range(RangeChange { inode, offset, len, mode }).await?;
             }
             Action::Resize(size) => {
@@ -369,11 +381,11 @@ impl<'a> Target<'a> {
         &self,
         to: InodeId,
         ranges: &[Range<u64>],
-        source: &Source<'_>,
+        source: &WriteSource<'_>,
     ) -> Result<(), ClientError> {
         match *source {
-            Source::None => Err(FsError::Invalid.into()),
-            Source::Snapshot(tree, file, ref extents) => match publish(self.client, to, extents).await {
+            WriteSource::None => Err(FsError::Invalid.into()),
+            WriteSource::Snapshot(tree, file, ref extents) => match publish(self.client, to, extents).await {
                 // A rewrite has replaced a block since the plan was made, or the block's token has expired.
                 Err(error) if error.fs() == Some(FsError::BadExtent) || error.is_about_key() => {
                     for range in ranges {
@@ -384,7 +396,7 @@ impl<'a> Target<'a> {
                 }
                 published => published,
             },
-            Source::Stream(spool, mut at) => {
+            WriteSource::Stream(spool, mut at) => {
                 for ranges in ranges.chunks(UPDATES_IN_FLIGHT / 16) {
                     let mut writes = Vec::new();
                     for range in ranges {
@@ -406,8 +418,11 @@ impl<'a> Target<'a> {
         to: InodeId,
         to_offset: u64,
     ) -> Result<(), ClientError> {
-        let (from_offset, len) = (from.start, from.end.min(spool.filed_len).saturating_sub(from.start));
-        if let Some(file) = spool.file.as_ref().filter(|_| len > 0) {
+        let from_offset = from.start;
+        let len = from.end.min(spool.filed_len).saturating_sub(from.start);
+        if let Some(file) = spool.file.as_ref()
+            && len > 0
+        {
             self.clone_range(CloneRange { from: file.inode(), from_offset, to, to_offset, len }).await?;
         }
         let mut held = spool.held_in(&from);
@@ -420,7 +435,8 @@ impl<'a> Target<'a> {
             match self.client.core.update(&self.client.cred, Update::Clone(range)).await? {
                 UpdateReply::Cloned { rest: 0, .. } => return Ok(()),
                 UpdateReply::Cloned { len, rest, .. } if len > 0 => {
-                    let (from_offset, to_offset) = (range.from_offset + len, range.to_offset + len);
+                    let from_offset = range.from_offset + len;
+                    let to_offset = range.to_offset + len;
                     range = CloneRange { from_offset, to_offset, len: rest, ..range };
                 }
                 other => return Err(unexpected(&other)),
@@ -428,7 +444,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    async fn set_at(&self, path: &[Name], set: &Attributes) -> Result<(), ClientError> {
+    async fn set_at(&self, path: &[Name], set: &CopiedAttributes) -> Result<(), ClientError> {
         if self.expects_repeats && set.xattrs.is_empty() && !self.records_originals {
             *self.known.lock().entry(path) = None;
             let Seen { attr, bare, .. } = self.find(path).await?;
@@ -449,8 +465,9 @@ impl<'a> Target<'a> {
             seen.attr.mode &= !0o77;
             seen.bare = false;
         }
-        if let Some(privacy) =
-            self.privacy.filter(|_| seen.attr.kind == FileKind::File && set.mode & 0o4 != 0)
+        if let Some(privacy) = self.privacy
+            && seen.attr.kind == FileKind::File
+            && set.mode & 0o4 != 0
             && Box::pin(privacy.must_close(path, &seen)).await?
             && !self.is_private(&seen.attr).await?
         {
@@ -468,15 +485,18 @@ impl<'a> Target<'a> {
     }
 
     /// The owner comes first, because a new owner costs the file its capabilities and its setuid bit.
-    async fn set(&self, Seen { attr, bare, .. }: &Seen, set: &Attributes) -> Result<(), ClientError> {
-        let (client, inode, original) = (self.client, attr.inode, set.original(attr.kind));
+    async fn set(&self, Seen { attr, bare, .. }: &Seen, set: &CopiedAttributes) -> Result<(), ClientError> {
+        let client = self.client;
+        let inode = attr.inode;
+        let original = set.original(attr.kind);
         let _closed_on_return = self.writing.lock().remove(&inode);
         let is_private = !bare && self.is_private(attr).await?;
         let (uid, gid) = self.give(attr, set).await?;
         let with_list = original.mode_with_list(uid, gid);
         let is_wanted = |name: &[u8]| name != ACCESS_LIST || with_list.is_some();
         // The settings of a bucket stay as they are: an old one might open files or expire them.
-        let (seal, mut in_effect) = (seal(attr), Vec::new());
+        let seal = seal(attr);
+        let mut in_effect = Vec::new();
         if !bare {
             for old in client.listxattr_at(inode).await? {
                 if old.starts_with(MARK_PREFIX)
@@ -508,13 +528,14 @@ impl<'a> Target<'a> {
         if is_private {
             mode &= !0o77;
         }
-        let (atime, mtime) = (Some(SetTime::At(set.atime)), Some(SetTime::At(set.mtime)));
+        let atime = Some(SetTime::At(set.atime));
+        let mtime = Some(SetTime::At(set.mtime));
         let mode = (attr.kind != FileKind::Symlink).then_some(mode);
         client.setattr_at(inode, SetAttr { mode, atime, mtime, ..SetAttr::default() }, false).await.map(drop)
     }
 
     /// Sets owner and group, or at least the group, as far as the caller may. Returns those that result.
-    async fn give(&self, attr: &Attr, set: &Attributes) -> Result<(u32, u32), ClientError> {
+    async fn give(&self, attr: &Attr, set: &CopiedAttributes) -> Result<(u32, u32), ClientError> {
         let group = SetAttr { gid: Some(set.gid), ..SetAttr::default() };
         let both = SetAttr { uid: Some(set.uid), ..group };
         if (attr.uid, attr.gid) == (set.uid, set.gid)
@@ -621,7 +642,8 @@ pub(super) async fn remove_temporary(
 
 /// Removes a name with everything below it, also the caller's own read-only directories.
 pub(super) async fn remove(client: &Client, parent: InodeId, name: Name) -> Result<(), ClientError> {
-    let (shown, spot) = (relative(std::slice::from_ref(&name)), Spot { parent, name, must_be_dir: false });
+    let shown = relative(std::slice::from_ref(&name));
+    let spot = Spot { parent, name, must_be_dir: false };
     match Box::pin(client.remove_tree_at(spot.clone(), &shown, || {})).await {
         Err(error) if error.fs() == Some(FsError::Denied) => {}
         removed => return removed.map(drop),
@@ -645,7 +667,7 @@ pub(super) async fn remove(client: &Client, parent: InodeId, name: Name) -> Resu
 async fn in_storing_order<'s>(
     client: &Client,
     inode: InodeId,
-    set: &'s Attributes,
+    set: &'s CopiedAttributes,
 ) -> Result<Vec<&'s (Bytes, Bytes)>, ClientError> {
     let may_exceed = set.xattrs.len() * (XATTR_NAME_LEN_MAX + XATTR_VALUE_LEN_MAX) > XATTR_TOTAL_LEN_MAX;
     let mut ordered = Vec::new();

@@ -42,7 +42,8 @@ async fn dir(client: &Client, path: &str) -> Account {
 
 /// Takes a snapshot of `/home`, and returns it with its stream.
 pub(super) async fn night(client: &Client, name: &str, since: Option<&Snapshot>) -> (Snapshot, Vec<u8>) {
-    let (snapshot, mut stream) = (client.create_snapshot("/home", name).await.unwrap(), Vec::new());
+    let snapshot = client.create_snapshot("/home", name).await.unwrap();
+    let mut stream = Vec::new();
     let sending = client.send_snapshot(&snapshot, since, Position::default()).boxed().await.unwrap();
     sending.write(&mut stream, &Progress::default()).boxed().await.unwrap();
     (snapshot, stream)
@@ -71,7 +72,8 @@ fn find(world: &World, path: &str) -> Option<InodeId> {
 
 /// Calls `act` once, before the first update that finds `path`.
 fn once_there(fake: &Fake, path: &'static str, act: impl FnOnce(&Arc<World>, InodeId) + Send + 'static) {
-    let (world, mut act) = (Arc::downgrade(&fake.world), Some(act));
+    let world = Arc::downgrade(&fake.world);
+    let mut act = Some(act);
     *fake.world.dice.lock() = Some(Box::new(move || {
         let world = world.upgrade().unwrap();
         if let Some(inode) = find(&world, path)
@@ -119,11 +121,14 @@ async fn a_receive_ends_with_its_lock_and_only_a_fitting_stream_takes_it_back() 
 async fn a_snapshot_with_the_bytes_of_another_writer_does_not_get_its_name() {
     let (fake, client) = cluster(Level::NEWEST).await;
     write(&client, "/home/new/file", 9).await;
-    let ((_, full), session) = (night(&client, "mon", None).await, fake.client().await);
-    let (id, request) = (session.session_id().unwrap(), RequestId(1));
+    let (_, full) = night(&client, "mon", None).await;
+    let session = fake.client().await;
+    let id = session.session_id().unwrap();
+    let request = RequestId(1);
     once_there(&fake, "/far/new/file", move |world, inode| {
         let set = SetAttr { size: Some(3), ..SetAttr::default() };
-        let (cred, update) = (Cred::root(), Update::SetAttrs(SetAttrs { inode, set, by_handle: false }));
+        let cred = Cred::root();
+        let update = Update::SetAttrs(SetAttrs { inode, set, by_handle: false });
         world.apply(Op::Client { session: id, request, lowest_unanswered: request, cred, update }).unwrap();
     });
     assert!(receive(&client, "/far", &full).await.unwrap_err().to_string().contains("somebody has changed"));
@@ -158,7 +163,8 @@ async fn every_name_of_a_user_arrives_and_an_expired_upload_is_no_change() {
 async fn a_result_that_fits_the_quotas_is_reached() {
     const LEN: usize = 100_000;
     let (fake, client) = cluster(Level::NEWEST).await;
-    let (bytes, progress) = (LEN as u64 * 3 / 2, Progress::default());
+    let bytes = LEN as u64 * 3 / 2;
+    let progress = Progress::default();
     write(&client, "/home/ann/a/log", LEN).await;
     write(&client, "/home/given", LEN).await;
     set(&client, "/home/given", 0o644, ANN.uid, ANN.gid).await;
@@ -197,7 +203,8 @@ async fn a_users_quota_does_not_count_a_stream_beside_its_files() {
     // The stream finds no inode, too few of them, no byte, and room for a part.
     for (level, bytes, inodes) in [(5, 0, 0), (5, 0, 2), (5, 0, 3), (5, 70_000, 9), (4, 70_000, 9)] {
         let (fake, root) = cluster(Level(level)).await;
-        let (ann, limit) = (root.with_cred(ANN), Limit::new(Some(200_000 + bytes), Some(3 + inodes)));
+        let ann = root.with_cred(ANN);
+        let limit = Limit::new(Some(200_000 + bytes), Some(3 + inodes));
         write(&root, "/home/one", 170_000).await;
         write(&root, "/home/two", 30_000).await;
         root.mkdir("/tmp", 0o777).await.unwrap();
@@ -348,7 +355,8 @@ async fn a_clone_keeps_the_group_or_its_rights_are_taken_away() {
         write(&root, &format!("/home/{name}"), 9).await;
         set(&root, &format!("/home/{name}"), mode, 8, gid).await;
     }
-    let (snapshot, member) = (night(&root, "mon", None).await.0, Cred { groups: vec![50], ..ANN });
+    let snapshot = night(&root, "mon", None).await.0;
+    let member = Cred { groups: vec![50], ..ANN };
     root.with_cred(member).clone_snapshot(&snapshot, "/tmp/clone", &Progress::default()).await.unwrap();
     for (name, _, _, wanted) in cases {
         let attr = root.stat(format!("/tmp/clone/{name}")).await.unwrap();

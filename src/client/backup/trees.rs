@@ -5,12 +5,12 @@ use std::path::Path;
 use futures::FutureExt;
 
 use super::diff::{Difference, diff};
-use super::frozen::Frozen;
-use super::plan::Plan;
+use super::frozen::FrozenTree;
+use super::plan::BackupPlan;
 use super::progress::Progress;
 use super::rebuild::{Rebuilder, free_names, partial, run};
 use super::snapshot_path::SnapshotPart;
-use super::target::{self, Target};
+use super::target::{self, TargetTree};
 use crate::error::At;
 use crate::types::snapshots::Snapshot;
 use crate::types::{Access, FsError, InodeId, Name, Rename, RenameMode};
@@ -47,7 +47,8 @@ impl Client {
             if first.top == second.top || first.path != second.path {
                 return self.compare_parts(first, second).boxed().await;
             }
-            let (first, second) = (self.as_entry(first).await?, self.as_entry(second).await?);
+            let first = self.as_entry(first).await?;
+            let second = self.as_entry(second).await?;
             return self.compare_parts(&first, &second).boxed().await;
         }
         let (dir, first) = self.place_of(first).boxed().await?;
@@ -61,13 +62,13 @@ impl Client {
         old: &SnapshotPart,
         new: &SnapshotPart,
     ) -> Result<Vec<Difference>, ClientError> {
-        let mut all = diff(&Frozen::of(self, old).await?, &Frozen::of(self, new).await?).await?;
+        let mut all = diff(&FrozenTree::of(self, old).await?, &FrozenTree::of(self, new).await?).await?;
         all.retain(|one| old.only.is_none() || one.path.file_name().is_some());
         Ok(all)
     }
 
     /// Makes the directory `to` as a writable copy of a snapshot, which shares all blocks with it. The copy
-    /// gets its name when it is whole.
+    /// gets its name when it is whole. It has no old S3 versions: see [`Progress::lacks_versions`].
     ///
     /// # Errors
     /// [`FsError::Exists`] if `to` exists; if the caller may not read everything, or a quota is too small.
@@ -121,11 +122,15 @@ impl Client {
         if spot.must_be_dir && !from.is_dir() {
             return Err(ClientError::from(FsError::NotDir).at(to));
         }
+        let histories = self.uncopied_histories(from.inode()).await?;
+        if histories.is_inside || !histories.buckets.is_empty() {
+            progress.note_lack_of_versions();
+        }
         let hidden = Name::new(format!(".pohmelfs-clone-{:016x}", runtime::random_u64()))?;
         let top = self.mkdir_at(spot.parent, hidden.clone(), 0o700).await.at(to)?.inode;
         let cloned = async {
-            let plan = Plan::new(None, Frozen::of(self, from).await?);
-            run(&plan, &Target::new(self, top, progress), progress).boxed().await?;
+            let plan = BackupPlan::new(None, FrozenTree::of(self, from).await?);
+            run(&plan, &TargetTree::new(self, top, progress), progress).boxed().await?;
             let (from_parent, from_name) =
                 from.only.clone().map_or((spot.parent, hidden.clone()), |file| (top, file));
             let mode = RenameMode::NoReplace;

@@ -61,7 +61,9 @@ impl Client {
     #[macros::boxed]
     async fn get_shown_into(&self, inode: InodeId, mut writer: AnyWriter<'_>) -> Result<Attr, ClientError> {
         let Some(number) = self.shown_snapshot() else { return self.get_live(inode, writer).await };
-        let (view, attr, mut at) = (self.view_of(number), self.access(inode, Access::READ).await?, 0);
+        let view = self.view_of(number);
+        let attr = self.access(inode, Access::READ).await?;
+        let mut at = 0;
         let is_hole = |extent: &Extent| extent.source == ExtentSource::Zero;
         while at < u64::MAX {
             let (_, extents, next) = view.page(inode, at..u64::MAX).await?;
@@ -198,7 +200,8 @@ impl SnapshotView {
             .await?
         {
             QueryReply::Extents { attr, extents, end } if end || !extents.is_empty() => {
-                let next = extents.last().filter(|_| !end).map_or(range.end, Extent::end);
+                let last = if end { None } else { extents.last() };
+                let next = last.map_or(range.end, Extent::end);
                 let range = range.start..range.end.min(attr.size);
                 Ok((attr, extents.iter().filter_map(|extent| part(extent, &range)).collect(), next))
             }
@@ -213,7 +216,8 @@ impl SnapshotView {
         range: Range<u64>,
         horizon: u64,
     ) -> Result<(Vec<Extent>, Option<u64>), ClientError> {
-        let (mut within, mut at) = (Vec::new(), range.start);
+        let mut within = Vec::new();
+        let mut at = range.start;
         while at < horizon {
             let (_, page, next) = self.page(inode, at..horizon).await?;
             within.extend(page.iter().filter_map(|extent| part(extent, &range)));
@@ -228,7 +232,9 @@ impl SnapshotView {
     /// Consecutive pieces of `len` bytes in all, or of fewer at the end of the file.
     #[macros::boxed]
     pub async fn read(&self, inode: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
-        let (mut pieces, mut at, mut end) = (Vec::new(), offset, offset.saturating_add(len.into()));
+        let mut pieces = Vec::new();
+        let mut at = offset;
+        let mut end = offset.saturating_add(len.into());
         while at < end {
             let (attr, extents, next) = self.page(inode, at..end).await?;
             end = end.min(attr.size);
@@ -249,7 +255,8 @@ impl SnapshotView {
             }
             _ => None,
         };
-        let (mut pieces, parts) = (Vec::new(), Vec::from_iter(extents.iter().filter_map(in_block)));
+        let mut pieces = Vec::new();
+        let parts = Vec::from_iter(extents.iter().filter_map(in_block));
         let mut gathered = self.client.core.transfers.gather(&parts, Manner::once(Urgency::Now)).into_iter();
         for extents in extents.chunks(PIECES_IN_FLIGHT) {
             let reads = extents.iter().map(|extent| {
@@ -271,12 +278,17 @@ impl SnapshotView {
 
     async fn read_extent(&self, inode: InodeId, extent: Extent) -> Result<Vec<Bytes>, ClientError> {
         let core = &self.client.core;
-        let (mut pieces, mut left, mut patience) = (Vec::new(), vec![extent], None);
+        let mut pieces = Vec::new();
+        let mut left = vec![extent];
+        let mut patience = None;
         while let Some(extent) = left.pop() {
             let len = u32::try_from(extent.len).map_err(|_| unexpected(&extent))?;
             match &extent.source {
                 ExtentSource::Zero => pieces.push(vec![0; len as usize].into()),
-                ExtentSource::Inline(bytes) if bytes.len() == len as usize => pieces.push(bytes.clone()),
+                ExtentSource::Inline(bytes) if bytes.len() == len as usize => {
+                    core.connection.inbound.pass(bytes.len()).await;
+                    pieces.push(bytes.clone());
+                }
                 ExtentSource::Inline(_) => return Err(unexpected(&extent)),
                 ExtentSource::Block { block, block_offset } => {
                     match Box::pin(core.transfers.read_block(block, *block_offset, len, core.deadline()))
@@ -289,6 +301,9 @@ impl SnapshotView {
                                 self.extents(inode, extent.offset..extent.end(), extent.end()).await?;
                             let is_hopeless = !unread.transient && now == [extent.clone()];
                             if patience.is_some_and(|until| is_hopeless || runtime::now() > until) {
+                                if !is_hopeless {
+                                    crate::outages::note();
+                                }
                                 return Err(ClientError::BlockLost { block: block.id, tried: unread.tried });
                             }
                             if now.iter().map(|extent| extent.len).sum::<u64>() != extent.len {
@@ -308,7 +323,8 @@ impl SnapshotView {
     /// As [`Client::seek_at`].
     #[macros::boxed]
     pub async fn seek(&self, inode: InodeId, offset: u64, what: SeekFor) -> Result<u64, ClientError> {
-        let (mut at, mut data_end) = (offset, offset);
+        let mut at = offset;
+        let mut data_end = offset;
         loop {
             let (attr, extents, next) = self.page(inode, at..u64::MAX).await?;
             for extent in extents.iter().filter(|extent| extent.source != ExtentSource::Zero) {
@@ -332,7 +348,8 @@ pub(super) fn with_holes(extents: &[Extent], range: Range<u64>) -> Vec<Extent> {
     let hole = |offset: u64, to: u64| {
         (offset < to).then(|| Extent { offset, len: to - offset, source: ExtentSource::Zero })
     };
-    let (mut all, mut at) = (Vec::new(), range.start);
+    let mut all = Vec::new();
+    let mut at = range.start;
     for extent in extents.iter().filter_map(|extent| part(extent, &range)) {
         all.extend(hole(at, extent.offset));
         at = extent.end();

@@ -2,19 +2,19 @@
 
 use std::collections::VecDeque;
 
-use super::frozen::Frozen;
+use super::frozen::FrozenTree;
 use super::step::{Names, child, relative};
 use crate::ClientError;
 use crate::error::At;
 use crate::types::{Cookie, Name, Seen};
 
 pub(super) struct Walk<'a> {
-    tree: &'a Frozen,
-    first: Option<Visit>,
+    tree: &'a FrozenTree,
+    first: Option<TreeVisit>,
     open: Vec<OpenDir>,
 }
 
-pub(super) enum Visit {
+pub(super) enum TreeVisit {
     /// A name. The walk goes into a directory only after [`Walk::enter`].
     Entry(Names, Seen),
     /// A directory after all its entries.
@@ -30,8 +30,8 @@ struct OpenDir {
 }
 
 impl<'a> Walk<'a> {
-    pub(super) const fn new(tree: &'a Frozen, path: Names, seen: Seen) -> Self {
-        Self { tree, first: Some(Visit::Entry(path, seen)), open: Vec::new() }
+    pub(super) const fn new(tree: &'a FrozenTree, path: Names, seen: Seen) -> Self {
+        Self { tree, first: Some(TreeVisit::Entry(path, seen)), open: Vec::new() }
     }
 
     /// True while the walk is in no directory.
@@ -41,7 +41,9 @@ impl<'a> Walk<'a> {
 
     #[macros::boxed]
     pub(super) async fn enter(&mut self, path: Names, dir: Seen) -> Result<(), ClientError> {
-        if let Some((name, entry)) = self.tree.only().filter(|_| path.is_empty()) {
+        if let Some((name, entry)) = self.tree.only()
+            && path.is_empty()
+        {
             let page = entry.iter().map(|seen| (name.clone(), seen.clone())).collect();
             self.open.push(OpenDir { path, dir, page, after: None });
             return Ok(());
@@ -53,20 +55,20 @@ impl<'a> Walk<'a> {
     }
 
     #[macros::boxed]
-    pub(super) async fn next(&mut self) -> Result<Option<Visit>, ClientError> {
+    pub(super) async fn next(&mut self) -> Result<Option<TreeVisit>, ClientError> {
         while let Some(open) = self.open.last_mut() {
             if let Some((name, seen)) = open.page.pop_front() {
                 let path = child(&open.path, &name);
                 if !self.tree.hides(&path) {
-                    return Ok(Some(Visit::Entry(path, seen)));
+                    return Ok(Some(TreeVisit::Entry(path, seen)));
                 }
             } else if let Some(after) = open.after {
                 let (page, end) =
                     self.tree.list(open.dir.attr.inode, after, 1000).await.at(relative(&open.path))?;
-                open.after = page.last().filter(|_| !end).map(|last| last.cookie);
+                open.after = if end { None } else { page.last().map(|last| last.cookie) };
                 open.page = page.into_iter().map(|entry| (entry.name, entry.seen)).collect();
             } else {
-                return Ok(self.open.pop().map(|open| Visit::Left(open.path, open.dir)));
+                return Ok(self.open.pop().map(|open| TreeVisit::Left(open.path, open.dir)));
             }
         }
         Ok(self.first.take())

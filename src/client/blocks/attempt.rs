@@ -13,7 +13,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
-use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
+use super::data_servers::{DataAnswer, DataServer, Leaving, MOVING_MAX, Work};
 use super::flow_control::Flows;
 use super::relayed_upload::RelayedUpload;
 use crate::connection::link_speed::Uplink;
@@ -36,7 +36,7 @@ pub(super) const GROUP_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(2), D
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The group of an attempt, and its members.
-pub(super) struct Target {
+pub(super) struct UploadTarget {
     /// The map from which the group and the quorum follow.
     pub(super) map: Arc<ClusterMap>,
     pub(super) sites: Option<Arc<Sites>>,
@@ -54,9 +54,9 @@ pub(super) struct Target {
     pub(super) may_chunk: bool,
 }
 
-impl Target {
+impl UploadTarget {
     /// True if the write rule is met once the servers `more` have stored the block too.
-    pub(super) fn is_met(&self, attempt: &Attempt, more: &[NodeId]) -> bool {
+    pub(super) fn is_met(&self, attempt: &UploadOutcome, more: &[NodeId]) -> bool {
         let nodes = attempt.stored.iter().chain(more).copied();
         self.quorum.is_met_in(&self.map, self.sites.as_deref(), self.group, nodes)
     }
@@ -87,7 +87,7 @@ impl Target {
 
 /// How an attempt ended.
 #[derive(Default)]
-pub(super) struct Attempt {
+pub(super) struct UploadOutcome {
     /// Members that have stored the block.
     pub(super) stored: Vec<NodeId>,
     pub(super) last_error: Option<String>,
@@ -107,7 +107,7 @@ fn patience(rule_met: bool, usual: Option<Duration>) -> Duration {
 /// For a coded block, the shard that each stayer of the group gets; empty for other blocks.
 type Shards = HashMap<NodeId, (BlockRef, Bytes)>;
 
-async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shards, ClientError> {
+async fn shards(target: &UploadTarget, block: BlockRef, bytes: &Bytes) -> Result<Shards, ClientError> {
     if block.code().is_none() {
         return Ok(Shards::new());
     }
@@ -129,7 +129,7 @@ pub(super) struct Shipment<'a> {
 
 impl<'a> Shipment<'a> {
     pub(super) async fn new(
-        target: &Target,
+        target: &UploadTarget,
         block: BlockRef,
         bytes: Bytes,
         flows: &'a Flows,
@@ -142,7 +142,7 @@ impl<'a> Shipment<'a> {
         Ok(Self { block, bytes, shards, chunked, relays: target.relays(block), flows })
     }
 
-    async fn put(&self, server: Arc<DataServer>) -> (Arc<DataServer>, Result<Answer, RpcError>) {
+    async fn put(&self, server: Arc<DataServer>) -> (Arc<DataServer>, Result<DataAnswer, RpcError>) {
         let (share, bytes) =
             self.shards.get(&server.node).cloned().unwrap_or_else(|| (self.block, self.bytes.clone()));
         let _owed = self.flows.of(server.node).owe(share.len);
@@ -151,7 +151,7 @@ impl<'a> Shipment<'a> {
         {
             return (
                 server,
-                Ok(Answer { reply: DataReply::Stored, payload: Bytes::new(), payload_crc: None }),
+                Ok(DataAnswer { reply: DataReply::Stored, payload: Bytes::new(), payload_crc: None }),
             );
         }
         if let Some(chunked) = &self.chunked
@@ -198,13 +198,18 @@ impl<'a> Shipment<'a> {
 /// Sends the block to the servers of the target, and also to its spare servers if the first ones fail or take
 /// long. Returns when all servers have answered, or when the wait for the silent ones has timed out. Waits
 /// beyond `deadline` only while bytes move.
-pub(super) async fn store(target: &Target, shipment: &Shipment<'_>, deadline: Instant) -> Attempt {
+pub(super) async fn store(
+    target: &UploadTarget,
+    shipment: &Shipment<'_>,
+    deadline: Instant,
+) -> UploadOutcome {
     let began = runtime::now();
     let usual = target.servers.iter().filter_map(|s| s.usual(Work::Put)).max();
     let put = |server| shipment.put(server);
     let mut running: FuturesUnordered<_> = target.servers.iter().cloned().map(put).collect();
     let mut silent: Vec<Leaving> = target.servers.iter().cloned().map(Leaving::new).collect();
-    let (mut spare, mut attempt) = (target.spare.clone(), Attempt::default());
+    let mut spare = target.spare.clone();
+    let mut attempt = UploadOutcome::default();
     let mut pause = target.patience(false, usual).min(STOPPED_TIMEOUT);
     let mut limit = deadline.min(began + target.patience(false, usual));
     let late = limit.min(began + target.patience(true, usual));
@@ -259,8 +264,10 @@ pub(super) async fn store(target: &Target, shipment: &Shipment<'_>, deadline: In
             met_after = Some(at - began);
             let latest = if attempt.is_slow { at + STOPPED_TIMEOUT } else { deadline };
             // The usual time includes the wait behind other blocks, which does not excuse a slow member.
-            let wait = target.patience(true, usual.filter(|_| !silent.iter().all(|to| shipment.is_slow(to))));
-            (limit, pause) = (latest.min(at + wait), wait.min(STOPPED_TIMEOUT));
+            let usual = if silent.iter().all(|to| shipment.is_slow(to)) { None } else { usual };
+            let wait = target.patience(true, usual);
+            limit = latest.min(at + wait);
+            pause = wait.min(STOPPED_TIMEOUT);
         }
     }
 }
@@ -273,18 +280,24 @@ fn keeps_up(shipment: &Shipment<'_>, to: &mut Leaving, pause: Duration, is_early
     !shipment.is_slow(to) && of_chunks.unwrap_or_else(|| is_early && to.is_coming(pause))
 }
 
-impl Attempt {
+impl UploadOutcome {
     /// Takes in the answer of a member.
-    fn note(&mut self, server: &DataServer, result: Result<Answer, RpcError>, id: BlockId, took: Duration) {
+    fn note(
+        &mut self,
+        server: &DataServer,
+        result: Result<DataAnswer, RpcError>,
+        id: BlockId,
+        took: Duration,
+    ) {
         match result {
-            Ok(Answer { reply: DataReply::Stored, .. }) => {
+            Ok(DataAnswer { reply: DataReply::Stored, .. }) => {
                 server.took(Work::Put, took);
                 // End the series of failures without a log line: `took` has already logged that the server
                 // answers again.
                 server.refusals.ended();
                 self.stored.push(server.node);
             }
-            Ok(Answer { reply: other, .. }) => {
+            Ok(DataAnswer { reply: other, .. }) => {
                 self.last_error = Some(format!("node {} answered {other:?} to a put", server.node));
                 server.avoid();
             }

@@ -50,12 +50,12 @@ impl Tally {
 
 /// The bytes of a block. They count in a [`Tally`] until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted {
+pub(crate) struct CountedBytes {
     bytes: Bytes,
     tally: Tally,
 }
 
-impl Counted {
+impl CountedBytes {
     pub(crate) fn new(bytes: Bytes, tally: &Tally) -> Self {
         tally.0.fetch_add(bytes.len(), Ordering::Relaxed);
         Self { bytes, tally: tally.clone() }
@@ -66,7 +66,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountedBytes {
     fn drop(&mut self) {
         self.tally.0.fetch_sub(self.bytes.len(), Ordering::Relaxed);
     }

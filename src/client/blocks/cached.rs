@@ -40,7 +40,7 @@ const AT_A_TIME: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A range of a block.
-pub(crate) type Part = (BlockRef, Range<u32>);
+pub(crate) type BlockPart = (BlockRef, Range<u32>);
 
 /// How missing bytes are fetched.
 #[derive(Clone, Copy, Debug)]
@@ -105,7 +105,7 @@ impl Gathered {
 
 impl Transfers {
     /// The bytes of a part within one page, if [`Transfers::gather`] would take them from the cache.
-    pub(crate) fn cached(&self, (block, range): Part, manner: Manner) -> Option<Bytes> {
+    pub(crate) fn cached(&self, (block, range): BlockPart, manner: Manner) -> Option<Bytes> {
         if range.start / PAGE_LEN != range.end.saturating_sub(1) / PAGE_LEN {
             return None;
         }
@@ -118,7 +118,7 @@ impl Transfers {
 
     /// Finds the bytes of each part. What is missing is requested when the caller waits for it, in the
     /// caller's thread (decision 0014).
-    pub(crate) fn gather(self: &Arc<Self>, parts: &[Part], manner: Manner) -> Vec<Gathered> {
+    pub(crate) fn gather(self: &Arc<Self>, parts: &[BlockPart], manner: Manner) -> Vec<Gathered> {
         self.cover(parts, manner, true, |(block, range)| {
             let bytes = self.clone().fetch(block, range.clone(), manner).boxed().shared();
             Some(Fetch { range, bytes, driver: Driver::Readers(runtime::current_runtime()) })
@@ -129,13 +129,14 @@ impl Transfers {
     /// A request runs while it has one of the `turns`.
     pub(crate) fn fetch_ahead(
         self: &Arc<Self>,
-        parts: &[Part],
+        parts: &[BlockPart],
         manner: Manner,
         turns: &Arc<Semaphore>,
     ) -> Vec<Vec<Arc<Fetch>>> {
         let found = self.cover(parts, manner, false, |(block, range)| {
             let driver = Driver::Task { _room: budget::try_take(&self.ahead, range.len())? };
-            let (fetching, turns) = (self.clone().fetch(block, range.clone(), manner), turns.clone());
+            let fetching = self.clone().fetch(block, range.clone(), manner);
+            let turns = turns.clone();
             // Fetch in the client's runtime: blocks would slow down a thread that answers other calls.
             let _home = self.connection.home.enter();
             let task = runtime::spawn("client-read-ahead", async move {
@@ -157,10 +158,10 @@ impl Transfers {
     /// whether the cache counts its bytes as used.
     fn cover(
         &self,
-        parts: &[Part],
+        parts: &[BlockPart],
         manner: Manner,
         is_use: bool,
-        start: impl Fn(Part) -> Option<Fetch>,
+        start: impl Fn(BlockPart) -> Option<Fetch>,
     ) -> Vec<Gathered> {
         let mut fetches = self.fetches.lock();
         let used_unit = is_use.then_some(manner.unit);
@@ -191,7 +192,7 @@ impl Transfers {
     }
 
     /// The ranges to request for the `missing` parts. Reading through dead bytes is known as data sieving.
-    fn requests(&self, missing: Vec<Part>, manner: Manner) -> Vec<Part> {
+    fn requests(&self, missing: Vec<BlockPart>, manner: Manner) -> Vec<BlockPart> {
         let tokens = &self.connection.tokens;
         let len: u64 = missing.iter().map(|(_, range)| range.len() as u64).sum();
         let is_scan = len >= SCAN_LEN_MIN;
@@ -202,13 +203,14 @@ impl Transfers {
         let may_stretch = is_scan && has_room && manner.urgency == Urgency::Ahead;
         let mut room = (2 * u64::from(STRETCH) * len).min(self.sectors.capacity() / 4);
         // A block has its fragments in the order of the file, so the scan will want the next ones too.
-        let request = |((block, span), part_count): (Part, usize)| {
+        let request = |((block, span), part_count): (BlockPart, usize)| {
             let start = if span.start < SECTOR_LEN { 0 } else { span.start };
             let end = span.start + STRETCH * (span.end - span.start);
             let long = start..end.next_multiple_of(SECTOR_LEN).min(block.len);
             let stretches =
                 may_stretch && part_count >= FRAGMENTS_MIN && tokens.readable(&block, &long).is_some();
-            let (rest, tail) = (block.len - long.end, start..block.len);
+            let rest = block.len - long.end;
+            let tail = start..block.len;
             if stretches
                 && u64::from(rest) <= room.min(REST_MAX.into())
                 && tokens.readable(&block, &tail).is_some()
@@ -222,8 +224,9 @@ impl Transfers {
     }
 
     /// Fetches go before the cache, so that the first use of read-ahead does not count as a second one.
-    fn find(&self, fetches: &Fetches, (block, range): Part, used_unit: Option<u32>) -> Gathered {
-        let (mut slices, mut at) = (Vec::new(), range.start);
+    fn find(&self, fetches: &Fetches, (block, range): BlockPart, used_unit: Option<u32>) -> Gathered {
+        let mut slices = Vec::new();
+        let mut at = range.start;
         while at < range.end {
             let fetch = fetches.next(&block, at).filter(|fetch| fetch.range.start < range.end);
             let until = fetch.as_ref().map_or(range.end, |fetch| fetch.range.start);
@@ -262,7 +265,7 @@ impl Transfers {
     ) -> Result<Bytes, Unread> {
         let Range { start, end } = range;
         let is_in_sectors = start % SECTOR_LEN == 0 && (end % SECTOR_LEN == 0 || end == block.len);
-        let local = self.local.get().filter(|_| is_in_sectors && manner.keep != Keep::Never);
+        let local = if is_in_sectors && manner.keep != Keep::Never { self.local.get() } else { None };
         let bytes = if let Some(local) = local
             && let Some(bytes) = local.get(block, start, end).await
         {
@@ -308,17 +311,20 @@ impl Transfers {
 
 /// Joins the parts that lie near each other in a block, in the order of their first use. `waste_max` says
 /// how many other bytes may come with a number of wanted ones. Each span comes with the count of its parts.
-fn joined(tokens: &Tokens, parts: Vec<Part>, waste_max: fn(u32) -> u32) -> Vec<(Part, usize)> {
+fn joined(tokens: &Tokens, parts: Vec<BlockPart>, waste_max: fn(u32) -> u32) -> Vec<(BlockPart, usize)> {
     let mut spans =
         Vec::from_iter(parts.into_iter().enumerate().map(|(place, part)| (part, place, 0, 1_usize)));
     spans.sort_unstable_by_key(|((block, range), ..)| (block.id, range.start));
     spans.dedup_by(|((block, range), place, ..), ((earlier, span), first, waste, count)| {
-        let (gap, end) = (range.start.saturating_sub(span.end), range.end.max(span.end));
+        let gap = range.start.saturating_sub(span.end);
+        let end = range.end.max(span.end);
         let is_near =
             block == earlier && gap <= GAP_MAX && *waste + gap <= waste_max(end - span.start - *waste - gap);
         let is_near = is_near && tokens.readable(block, &(span.start..end)).is_some();
         if is_near {
-            (span.end, *first, *waste) = (end, *place.min(first), *waste + gap);
+            span.end = end;
+            *first = *place.min(first);
+            *waste += gap;
             *count += 1;
         }
         is_near

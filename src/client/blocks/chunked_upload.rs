@@ -25,8 +25,9 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::data_servers::{Answer, DataServer, MOVING_GAP, MOVING_MAX};
-use super::flow_control::{Flow, Flows, Ticket, Via};
+use super::data_servers::{DataAnswer, DataServer, MOVING_GAP, MOVING_MAX};
+use super::flow_control::{Flow, Flows, SlotTicket, Via};
+use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::{BlockRef, Level, NodeId};
 use crate::wire::RpcError;
@@ -95,7 +96,8 @@ impl ChunkedUpload {
         lag: Duration,
     ) -> Self {
         let member = |server: &Arc<DataServer>| {
-            let (flow, stage) = (flows.of(server.node), Stage::Whole(runtime::now()).into());
+            let flow = flows.of(server.node);
+            let stage = Stage::Whole(runtime::now()).into();
             Member { server: server.clone(), count_before: flow.arrived_count(), flow, stage }
         };
         let chunks = vec![Chunk::default(); block.chunk_count() as usize].into();
@@ -110,12 +112,12 @@ impl ChunkedUpload {
     }
 
     /// Stores the block on one member. `None` if the caller has to send it the whole block.
-    pub(super) async fn put(&self, node: NodeId) -> Option<Result<Answer, RpcError>> {
+    pub(super) async fn put(&self, node: NodeId) -> Option<Result<DataAnswer, RpcError>> {
         let member = self.member(node).filter(|member| member.flow.takes_chunks())?;
         let Member { server, flow, stage, .. } = member;
         server.channel().settle().await;
         // Bytes for a server on this machine do not cross the link, but those that it forwards would.
-        if server.channel().is_local() || server.channel().peer_program()?.levels.last < Level::CHUNKS {
+        if server.channel().is_local() || !Capabilities::peer_knows(server.channel(), Level::CHUNKS) {
             return None;
         }
         *stage.lock() = Stage::Collecting;
@@ -147,8 +149,9 @@ impl ChunkedUpload {
 
     /// Brings `member` chunks in one way, until none is left.
     async fn collect(&self, member: &Member, via: Via) -> Result<(), RpcError> {
-        let ticket = Ticket { flow: member.flow.clone(), via, block: self.block.id };
-        let (node, mut running) = (member.server.node, FuturesUnordered::new());
+        let ticket = SlotTicket { flow: member.flow.clone(), via, block: self.block.id };
+        let node = member.server.node;
+        let mut running = FuturesUnordered::new();
         while !running.is_empty() || self.chunks.lock().iter().any(|chunk| !chunk.takers.contains(&node)) {
             let changed = self.changed.notified();
             let turn = async {
@@ -182,7 +185,8 @@ impl ChunkedUpload {
     }
 
     fn next(&self, member: &Member, via: Via) -> Next<'_> {
-        let (chunks, node) = (self.chunks.lock(), member.server.node);
+        let chunks = self.chunks.lock();
+        let node = member.server.node;
         let on_way =
             || chunks.iter().zip(0..).filter(|(chunk, _)| chunk.holders.is_empty() == (via == Via::Direct));
         let offers = on_way().filter(|(chunk, _)| !chunk.takers.contains(&node)).map(|(chunk, index)| {
@@ -209,10 +213,12 @@ impl ChunkedUpload {
         index: u32,
         source: Option<&Member>,
     ) -> Result<(), RpcError> {
-        let (node, began) = (member.server.node, runtime::now());
+        let node = member.server.node;
+        let began = runtime::now();
         let mut is_held = false;
         if let Some(source) = source {
-            let (from, _serving) = (source.server.node, source.flow.serve());
+            let from = source.server.node;
+            let _serving = source.flow.serve();
             let fetched = self.put_chunk(member, index, Some(from), self.patience(member)).await;
             is_held = fetched.is_ok();
             member.flow.fetched(from, is_held);
@@ -240,7 +246,7 @@ impl ChunkedUpload {
         from: Option<NodeId>,
         timeout: Duration,
     ) -> Result<(), RpcError> {
-        let range = self.block.chunk(index).filter(|_| from.is_none()).unwrap_or_default();
+        let range = if from.is_none() { self.block.chunk(index).unwrap_or_default() } else { 0..0 };
         let payload = self.bytes.slice(range.start as usize..range.end as usize);
         match server
             .call(&DataRequest::PutChunk { block: self.block, index, from }, payload, timeout)

@@ -1,7 +1,7 @@
 //! Copies ranges of files into one new block, for the rewriter: through a data server, or this client.
 //!
-//! Holds: the block is returned only when all its replicas or shards are stored, and is given up otherwise.
-//! Only a block of inline writes follows a write rule.
+//! Holds: the block is returned only when it is on as many servers as the caller demands, and is given up
+//! otherwise.
 //! Not here: swapping the new block into the files.
 
 use std::ops::Range;
@@ -15,6 +15,7 @@ use super::upload::BlockIds;
 use super::waivers::note_stored;
 use crate::ClientError;
 use crate::namespace::rewrite::Rewrite;
+use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::{BlockRef, DataNode, ExtentSource, FsError, Level};
 use crate::wire::RpcError;
@@ -37,7 +38,7 @@ impl Transfers {
     pub(crate) async fn composes(&self, server: &DataNode) -> bool {
         let server = self.data.get(&self.connection.map(), server);
         server.channel().settle().await;
-        server.channel().peer_program().is_some_and(|program| program.levels.last >= Level::COMPOSING)
+        Capabilities::peer_knows(server.channel(), Level::COMPOSING)
     }
 
     /// Lets `server` write the block that `rewrite` describes.
@@ -48,18 +49,22 @@ impl Transfers {
         destination: Destination,
     ) -> Result<(BlockRef, Composed), ClientError> {
         let session = self.connection.session(self.connection.deadline()).await?;
-        let (Destination { group, may_borrow, keepers }, ids) = (destination.clone(), BlockIds::default());
-        let (id, len) = (ids.id(group, &session, &self.data.abandoned), rewrite.len);
+        let Destination { group, may_borrow, keepers } = destination.clone();
+        let ids = BlockIds::default();
+        let id = ids.id(group, &session, &self.data.abandoned);
+        let len = rewrite.len;
         let (inline, payload) = inline(rewrite);
         let order = Composition { id, len, spans: spans(rewrite), inline, destination };
         let request = DataRequest::Compose(order.into());
-        let (server, began) = (self.data.get(&self.connection.map(), server), runtime::now());
+        let server = self.data.get(&self.connection.map(), server);
+        let began = runtime::now();
         loop {
             match server.call(&request, payload.clone(), COMPOSE_MAX).await.map(|answer| answer.reply) {
                 Ok(DataReply::Composed(composed)) => {
                     ids.keep(group);
                     let block = BlockRef { id, group, len, checksum: composed.checksum };
                     note_stored(&session, self.connection.sites().as_deref(), block, &keepers);
+                    self.note_if_lone(block, &keepers);
                     return Ok((block, composed));
                 }
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Compose"))),
@@ -74,18 +79,8 @@ impl Transfers {
         }
     }
 
-    /// Writes the block that `rewrite` describes, whose bytes must all be inline.
-    pub(crate) async fn destage(&self, rewrite: &Rewrite, write_rule: u8) -> Result<BlockRef, ClientError> {
-        let ((_, bytes), deadline) = (inline(rewrite), self.connection.deadline());
-        if bytes.len() != rewrite.len as usize {
-            return Err(FsError::Invalid.into());
-        }
-        let (session, ids) = (self.connection.session(deadline).await?, BlockIds::default());
-        self.upload_in(&session, bytes, &ids, rewrite.class, Some(write_rule), deadline).await
-    }
-
-    /// Call this after the swap of a destaged block: a failure domain may have returned meanwhile.
-    pub(crate) async fn settle_destaged(&self, block: BlockRef) -> Result<(), ClientError> {
+    /// Call this after the swap of a block: a failure domain may have returned meanwhile.
+    pub(crate) async fn settle_swapped(&self, block: BlockRef) -> Result<(), ClientError> {
         if !self.lone.lock().contains_key(&block.id) {
             return Ok(());
         }
@@ -96,8 +91,12 @@ impl Transfers {
         Ok(())
     }
 
-    /// Reads and writes the block that `rewrite` describes.
-    pub(crate) async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
+    /// Reads and writes the block that `rewrite` describes. Without a `write_rule`, it needs all replicas.
+    pub(crate) async fn copy_block(
+        &self,
+        rewrite: &Rewrite,
+        write_rule: Option<u8>,
+    ) -> Result<BlockRef, ClientError> {
         let mut bytes = vec![0; rewrite.len as usize];
         let (pieces, payload) = inline(rewrite);
         copy_pieces(&pieces, &payload, &mut bytes);
@@ -112,16 +111,19 @@ impl Transfers {
             copy_pieces(&span.pieces, &read, &mut bytes);
         }
         let session = self.connection.session(self.connection.deadline()).await?;
-        let all = rewrite
-            .class
-            .width()
-            .unwrap_or(self.connection.refresh_map(self.connection.deadline()).await?.layout.replica_count);
+        let rule = match write_rule {
+            Some(rule) => rule,
+            None => {
+                let map = self.connection.refresh_map(self.connection.deadline()).await?;
+                rewrite.class.width().unwrap_or(map.layout.replica_count)
+            }
+        };
         self.upload_in(
             &session,
             bytes.into(),
             &BlockIds::default(),
             rewrite.class,
-            Some(all),
+            Some(rule),
             self.connection.deadline(),
         )
         .await
@@ -134,7 +136,8 @@ fn short(len: u64) -> u32 {
 
 /// The bytes of `rewrite` that lie in the metadata, and their places.
 fn inline(rewrite: &Rewrite) -> (Vec<Piece>, Bytes) {
-    let (mut pieces, mut all) = (Vec::new(), Vec::new());
+    let mut pieces = Vec::new();
+    let mut all = Vec::new();
     for part in &rewrite.parts {
         if let ExtentSource::Inline(bytes) = &part.extent.source {
             pieces.push(Piece {

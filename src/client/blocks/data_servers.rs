@@ -108,7 +108,7 @@ pub(super) struct Abandoned {
 
 /// What a data server answered.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct DataAnswer {
     pub(crate) reply: DataReply,
     pub(super) payload: Bytes,
     /// Checksum of the payload, computed while it arrived.
@@ -150,7 +150,7 @@ impl DataServer {
         request: &DataRequest,
         payload: Bytes,
         timeout: Duration,
-    ) -> Result<Answer, RpcError> {
+    ) -> Result<DataAnswer, RpcError> {
         self.call_as(Urgency::Now, request, payload, timeout).await
     }
 
@@ -160,13 +160,13 @@ impl DataServer {
         request: &DataRequest,
         payload: Bytes,
         timeout: Duration,
-    ) -> Result<Answer, RpcError> {
+    ) -> Result<DataAnswer, RpcError> {
         let meta = self.tokens.encode(request)?;
         let answer = self.exchange(urgency, request, meta, payload, timeout).await;
         let Reply { meta, payload, payload_crc } = answer.inspect_err(|e| self.tokens.refused(request, e))?;
         let reply = codec::decode(&meta)
             .map_err(|e| RpcError::BadFrame { peer: self.address.clone(), reason: e.to_string() })?;
-        Ok(Answer { reply, payload, payload_crc: payload_crc.map(Checksum) })
+        Ok(DataAnswer { reply, payload, payload_crc: payload_crc.map(Checksum) })
     }
 
     /// Sends an encoded request over the connection that suits it.
@@ -387,10 +387,11 @@ impl Awaited {
 
     /// For a long read: the rate of its server, and the time that the read still needs.
     pub(super) fn outlook(&self) -> Option<(u64, Duration)> {
-        let (ends_at, read_rate) = (self.ends_at?, *self.server.read_rate());
+        let ends_at = self.ends_at?;
+        let read_rate = *self.server.read_rate();
         // A read that others have overtaken may be the last one.
-        let (left, rate) =
-            (ends_at.checked_sub(self.server.received_len()).unwrap_or(read_rate.owed()), read_rate.rate()?);
+        let left = ends_at.checked_sub(self.server.received_len()).unwrap_or(read_rate.owed());
+        let rate = read_rate.rate()?;
         Some((rate, read_rate::time_for(left, rate)))
     }
 
@@ -398,8 +399,8 @@ impl Awaited {
     /// slow link, bytes arrive all the time, and the awaited reply only queues behind earlier replies. But if
     /// replies to later requests have overtaken the awaited reply, the server is slow.
     pub(super) fn is_coming(&mut self) -> bool {
-        let (server, waits_to_leave) =
-            (&self.server, self.server.bulk.any(|c| c.is_delivering(self.server.gap())));
+        let server = &self.server;
+        let waits_to_leave = self.server.bulk.any(|c| c.is_delivering(self.server.gap()));
         let before = std::mem::replace(&mut self.seen, server.received_len());
         // A queue of long reads also moves between two replies, and a disk finishes them in any order.
         let (has_moved, disorder) = match self.ends_at {

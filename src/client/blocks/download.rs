@@ -11,19 +11,20 @@
 //! read takes as long as the link needs.
 //! Not here: what to do when no replica can be read (`file/extents` checks whether the file has changed).
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, FuturesUnordered};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use crate::runtime::{self, Buffer, Instant};
 use crate::types::{BlockRef, Checksum, ClusterMap, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
-use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, Urgency, Work};
+use super::data_servers::{Awaited, DataAnswer, DataServer, MOVING_GAP, MOVING_MAX, Urgency, Work};
 use super::fetches::Unread;
 use super::nearby::Distance;
 use super::transfers::Transfers;
@@ -45,6 +46,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const DISTANCE_COST: Duration = Duration::from_secs(2);
 /// The bytes a second that servers are assumed to send before any is measured.
 const RATE_UNKNOWN: u64 = 1 << 30;
+/// The parts of a throttled read that may be on their way at a time. More than one hides the round trip.
+const THROTTLED_PARTS_MAX: usize = 4;
 
 fn hedge_after(usual: Option<Duration>) -> Duration {
     usual.map_or(HEDGE_UNKNOWN, |usual| (usual * 4).clamp(HEDGE_MIN, HEDGE_MAX))
@@ -180,6 +183,71 @@ impl Transfers {
         urgency: Urgency,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
+        match self.connection.inbound.piece_len() {
+            None => self.read_range(block, offset, len, urgency, deadline).await,
+            Some(part_len) => {
+                let patience = deadline.saturating_duration_since(runtime::now());
+                let read = self.read_throttled(block, offset..offset + len, part_len, urgency, patience);
+                // The throttle may have used up the caller's time.
+                read.await.map_err(|unread| Unread { is_slow: true, ..unread })
+            }
+        }
+    }
+
+    /// Reads a range in parts of `part_len`, each when the throttle lets it pass. All parts are announced at
+    /// once, so blocks arrive one after another. Each part may take as long as `patience`.
+    #[macros::boxed]
+    async fn read_throttled(
+        &self,
+        block: &BlockRef,
+        range: Range<u32>,
+        part_len: u32,
+        urgency: Urgency,
+        patience: Duration,
+    ) -> Result<Bytes, Unread> {
+        let throttle = &self.connection.inbound;
+        let mut reads = Vec::new();
+        let mut offset = range.start;
+        while offset < range.end {
+            let len = (part_len - offset % part_len).min(range.end - offset);
+            let moment = throttle.reserve(len as usize);
+            reads.push(self.read_after(moment, block, offset..offset + len, urgency, patience));
+            offset += len;
+        }
+        let parts = stream::iter(reads).buffered(THROTTLED_PARTS_MAX).try_collect::<Vec<_>>().boxed();
+        let bytes = Bytes::from(parts.await?.concat());
+        if range == (0..block.len) && Checksum::of(&bytes) != block.checksum {
+            // Only a read of the whole block can tell which server has the wrong bytes.
+            return self.read_after(throttle.reserve(bytes.len()), block, range, urgency, patience).await;
+        }
+        Ok(bytes)
+    }
+
+    #[macros::boxed]
+    async fn read_after(
+        &self,
+        moment: Option<Instant>,
+        block: &BlockRef,
+        range: Range<u32>,
+        urgency: Urgency,
+        patience: Duration,
+    ) -> Result<Bytes, Unread> {
+        if let Some(moment) = moment {
+            runtime::sleep_until(moment).await;
+        }
+        let deadline = runtime::now() + patience;
+        self.read_range(block, range.start, range.end - range.start, urgency, deadline).await
+    }
+
+    /// [`Transfers::download`] without the throttle.
+    async fn read_range(
+        &self,
+        block: &BlockRef,
+        offset: u32,
+        len: u32,
+        urgency: Urgency,
+        deadline: Instant,
+    ) -> Result<Bytes, Unread> {
         if block.code().is_some() && block.cut(offset, len).count() > 1 {
             return Box::pin(self.read_pieces(block, offset, len, urgency, deadline)).await;
         }
@@ -193,8 +261,9 @@ impl Transfers {
         let Some(first) = first_part(offset % block.piece_len(), len) else { return Err(unread) };
         // Boxed, because the function is recursive.
         let mut parts = BytesMut::with_capacity(len as usize);
-        parts.extend_from_slice(&Box::pin(self.read_block(block, offset, first, deadline)).await?);
-        let rest = Box::pin(self.read_block(block, offset + first, len - first, deadline));
+        let head = Box::pin(self.read_range(block, offset, first, Urgency::Now, deadline));
+        parts.extend_from_slice(&head.await?);
+        let rest = Box::pin(self.read_range(block, offset + first, len - first, Urgency::Now, deadline));
         parts.extend_from_slice(&rest.await?);
         let bytes = parts.freeze();
         let is_whole = offset == 0 && len == block.len;
@@ -210,10 +279,12 @@ impl Transfers {
         urgency: Urgency,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
-        let parts =
-            block.cut(offset, len).map(|(offset, len)| self.download(block, offset, len, urgency, deadline));
+        let parts = block
+            .cut(offset, len)
+            .map(|(offset, len)| self.read_range(block, offset, len, urgency, deadline));
         let parts = futures::future::try_join_all(parts).await?;
-        let (mut whole, mut filled) = (Buffer::new(len as usize, 0, 0), 0);
+        let mut whole = Buffer::new(len as usize, 0, 0);
+        let mut filled = 0;
         for part in parts {
             whole[filled..][..part.len()].copy_from_slice(&part);
             filled += part.len();
@@ -255,7 +326,8 @@ impl Transfers {
         // `pause` is the time until the next progress check, and `patience` is the time until the read fails.
         // Each check subtracts only `pause` from `patience`, even if much more time has passed. So when a
         // suspended process resumes, it reads the answers that have arrived meanwhile, instead of timing out.
-        let (mut pause, mut patience) = (Duration::ZERO, Duration::ZERO);
+        let mut pause = Duration::ZERO;
+        let mut patience = Duration::ZERO;
         // Time since the last replica was asked.
         let mut waited = Duration::ZERO;
         let mut look_at = runtime::now();
@@ -284,8 +356,8 @@ impl Transfers {
                     // Ask the next replica: no request is running, or the running ones have been silent or
                     // slow for too long.
                     waited = Duration::ZERO;
-                    pause = hedge_after(server.usual(Work::Get).filter(|_| !is_long))
-                        + server.lag(&self.connection);
+                    let usual = if is_long { None } else { server.usual(Work::Get) };
+                    pause = hedge_after(usual) + server.lag(&self.connection);
                     patience = patience.max(deadline.saturating_duration_since(now).min(ATTEMPT_TIMEOUT));
                     silent.push(Awaited::new(server.clone(), len, is_long));
                     running.push(ask(server));
@@ -363,8 +435,8 @@ fn first_part(offset: u32, len: u32) -> Option<u32> {
 }
 
 /// The payload, if it is what was requested.
-fn verify(block: &BlockRef, offset: u32, len: u32, answer: Answer) -> Result<Bytes, RpcError> {
-    let Answer { reply, payload: bytes, payload_crc } = answer;
+fn verify(block: &BlockRef, offset: u32, len: u32, answer: DataAnswer) -> Result<Bytes, RpcError> {
+    let DataAnswer { reply, payload: bytes, payload_crc } = answer;
     if !matches!(reply, DataReply::Bytes) || bytes.len() != len as usize {
         return Err(RpcError::Refused {
             reason: format!("{} bytes instead of {len}, {reply:?}", bytes.len()),
@@ -420,6 +492,23 @@ mod tests {
         let mut read = Vec::new();
         client.get("/f", &mut read).await.unwrap();
         assert!(read == data && began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    }
+
+    /// Each transfer waits for the throttle far longer than a call may take.
+    #[tokio::test]
+    async fn a_limit_slows_a_put_and_a_get_without_a_timeout() {
+        let fake = Fake::start(1, 3).await;
+        let data = Vec::from_iter((0..=250_u8).cycle().take(330_000));
+        let client = fake.client_within(Duration::from_secs(2)).await;
+        client.limit_rate(100_000);
+        let began = runtime::now();
+        client.put(&data[..], "/f", PutOptions::default()).await.unwrap();
+        assert!(began.elapsed() >= Duration::from_secs(3));
+        let began = runtime::now();
+        let mut read = Vec::new();
+        client.get("/f", &mut read).await.unwrap();
+        assert!(began.elapsed() >= Duration::from_secs(3));
+        assert!(read == data);
     }
 
     #[test]

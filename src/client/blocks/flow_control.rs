@@ -92,7 +92,7 @@ impl State {
     /// The block that may take a slot now.
     fn next(&self, via: usize) -> Option<(&BlockId, &Waker)> {
         let Window { grown, taken, waiting } = &self.windows[via];
-        waiting.first_key_value().filter(|_| *taken < WINDOW_MIN[via] + grown)
+        if *taken < WINDOW_MIN[via] + grown { waiting.first_key_value() } else { None }
     }
 
     fn wake(&self, via: usize) {
@@ -188,13 +188,13 @@ impl Flow {
 }
 
 /// The place of one block in the queue for a server's slots.
-pub(super) struct Ticket {
+pub(super) struct SlotTicket {
     pub(super) flow: Arc<Flow>,
     pub(super) via: Via,
     pub(super) block: BlockId,
 }
 
-impl Ticket {
+impl SlotTicket {
     /// Waits for a slot, which is free again when the result is dropped. The block keeps younger ones waiting
     /// until it steps aside.
     pub(super) async fn slot(&self) -> impl Send + use<> {
@@ -216,14 +216,15 @@ impl Ticket {
     }
 
     pub(super) fn step_aside(&self) {
-        let (mut state, via) = (self.flow.state.lock(), self.via as usize);
+        let mut state = self.flow.state.lock();
+        let via = self.via as usize;
         if state.windows[via].waiting.remove(&self.block).is_some() {
             state.wake(via);
         }
     }
 }
 
-impl Drop for Ticket {
+impl Drop for SlotTicket {
     fn drop(&mut self) {
         self.step_aside();
     }

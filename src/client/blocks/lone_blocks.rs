@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use super::attempt::{Shipment, Target, store};
+use super::attempt::{Shipment, UploadTarget, store};
 use super::transfers::Transfers;
 use crate::connection::metadata::session::Session;
 use crate::error::ClientError;
-use crate::placement::{Quorum, spans_domains};
+use crate::placement::{Quorum, has_spread_groups, spans_domains};
 use crate::runtime::{self, Instant};
 use crate::types::{BlockRef, DomainLabel, Extent, ExtentSource, NodeId, NodeState};
 
@@ -31,8 +31,8 @@ impl Transfers {
 
     /// Looks at a block that has met the quorum of `target` on the servers `stored`. False if they lie in one
     /// domain only because the map was outdated.
-    pub(super) async fn accept(&self, block: BlockRef, target: &Target, stored: &[NodeId]) -> bool {
-        let Target { map, quorum, .. } = target;
+    pub(super) async fn accept(&self, block: BlockRef, target: &UploadTarget, stored: &[NodeId]) -> bool {
+        let UploadTarget { map, quorum, .. } = target;
         if target.sites.is_some()
             || quorum.spans_domains
             || quorum.server_count == 1
@@ -42,20 +42,42 @@ impl Transfers {
         }
         let has_others = spans_domains(map.data.values().filter(|s| s.state != NodeState::Removed));
         let home = stored.first().and_then(|node| map.data.get(node));
-        let Some(home) = home.filter(|_| has_others) else { return true };
+        let Some(home) = home else { return true };
+        if !has_others {
+            return true;
+        }
         if let Ok(newest) = self.connection.refresh_map(runtime::now() + Self::REFRESH_MAX).await
             && !Quorum::of(&newest, block.group.class(), quorum.server_count)
                 .is_met(&newest, stored.iter().copied())
         {
             return false;
         }
+        self.note_lone(block, &home.domain);
+        true
+    }
+
+    /// Looks at a block that a data server has composed on `keepers`.
+    pub(super) fn note_if_lone(&self, block: BlockRef, keepers: &[NodeId]) {
+        let (map, sites) = self.connection.map_and_sites();
+        let mut servers = keepers.iter().filter_map(|node| map.data.get(node));
+        if sites.is_none()
+            && block.code().is_none()
+            && keepers.len() > 1
+            && !spans_domains(servers.clone())
+            && has_spread_groups(&map, block.group.class())
+            && let Some(home) = servers.next()
+        {
+            self.note_lone(block, &home.domain);
+        }
+    }
+
+    fn note_lone(&self, block: BlockRef, home: &DomainLabel) {
         let mut lone = self.lone.lock();
         // The unpublished blocks of a session end with it.
         while lone.first_key_value().is_some_and(|(first, _)| first.session < block.id.session) {
             lone.pop_first();
         }
-        lone.insert(block.id, home.domain.clone());
-        true
+        lone.insert(block.id, home.clone());
     }
 
     /// The lone blocks that `extents` refer to.
@@ -126,7 +148,8 @@ impl Transfers {
         Box::pin(async move {
             for &block in blocks {
                 let Some(domain) = self.lone.lock().get(&block.id).cloned() else { continue };
-                let (mut failed_count, read_until) = (0, self.connection.deadline());
+                let mut failed_count = 0;
+                let read_until = self.connection.deadline();
                 while let Err(error) = self.spread(session, block, &domain, is_map_new, failed_count).await {
                     self.connection.check_open()?;
                     session.require_live()?;
@@ -134,7 +157,8 @@ impl Transfers {
                     if deadline.or(is_lost.then_some(read_until)).is_some_and(|end| runtime::now() >= end) {
                         return Err(error);
                     }
-                    (is_map_new, failed_count) = (false, failed_count + 1);
+                    is_map_new = false;
+                    failed_count += 1;
                     runtime::sleep(PAUSE).await;
                 }
                 is_map_new = true;
@@ -153,7 +177,8 @@ impl Transfers {
         is_map_new: bool,
         ran_out: u32,
     ) -> Result<(), ClientError> {
-        let (began, deadline) = (runtime::now(), self.connection.deadline());
+        let began = runtime::now();
+        let deadline = self.connection.deadline();
         let map =
             if is_map_new { self.connection.map() } else { self.connection.refresh_map(deadline).await? };
         let best = Quorum::candidates(&map, block.group.class())
@@ -167,7 +192,7 @@ impl Transfers {
         self.connection.may_store(session, deadline).await?;
         let read = self.read_block(&block, 0, block.len, deadline).await;
         let bytes = read.map_err(|unread| ClientError::BlockLost { block: block.id, tried: unread.tried })?;
-        let target = Target {
+        let target = UploadTarget {
             map,
             sites: None,
             own_site: None,

@@ -41,7 +41,9 @@ pub(crate) async fn follow(transfers: Arc<Transfers>) {
             continue;
         };
         let found = Box::pin(transfers.nearer_site(&map, &sites)).await;
-        if let Some(site) = found.filter(|_| found != connection.own_site()) {
+        if let Some(site) = found
+            && found != connection.own_site()
+        {
             logs::debug!(site = sites.name(site), "this client has found its site");
             connection.set_nearer_site(site);
         }

@@ -9,17 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use super::chunked_upload::CHUNKED_LEN_MIN;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
 use crate::connection::unexpected;
+use crate::net::Capabilities;
+use crate::placement::Demand;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    BlockRef, Erasure, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StorageClass, StoragePolicy,
-    StoragePolicyOf,
+    BlockRef, Erasure, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StoragePolicy, StoragePolicyOf,
 };
-use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Longest wait for the current policy if the client knows an outdated one. After that the client uses the
@@ -50,7 +51,9 @@ impl Transfers {
         match self.connection.request(&MetaRequest::TieredPolicy(inode), deadline).await {
             Ok(MetaReply::TieredPolicy(policy)) => Ok(policy),
             Ok(other) => Err(unexpected(&other)),
-            Err(error) if error.is_unknown_to_servers() => Ok(self.ask_policy(inode, deadline).await?.into()),
+            Err(error) if Capabilities::is_lacking(&error) => {
+                Ok(self.ask_policy(inode, deadline).await?.into())
+            }
             Err(error) => Err(error),
         }
     }
@@ -71,7 +74,7 @@ impl Transfers {
         let policy = match Box::pin(self.ask_tiered_policy(inode, deadline)).await {
             Ok(policy) => policy,
             // The server runs a program too old to know policies, so the cluster has none.
-            Err(ClientError::Rpc { last, .. }) if matches!(*last, RpcError::Refused { .. }) => {
+            Err(error) if Capabilities::is_older_program(&error) => {
                 StoragePolicyOf { is_uniform: true, ..StoragePolicyOf::default() }
             }
             Err(error) => return known.map(|(policy, _)| policy).ok_or(error),
@@ -80,9 +83,12 @@ impl Transfers {
         Ok(policy.effective())
     }
 
-    /// The length of a full block under `policy`.
+    /// The length of a full block under `policy`. A block crosses the link in one burst, so a throttle
+    /// shortens it, though not so far that the client would have to send each replica itself.
     pub(crate) fn block_len(&self, policy: Policy) -> usize {
-        (policy.layout(self.connection.map().layout).block_len as usize).max(INLINE_LEN_MAX)
+        let len_max = self.connection.outbound.piece_len().map_or(u32::MAX, |len| len.max(CHUNKED_LEN_MIN));
+        let len = policy.layout(self.connection.map().layout).block_len.min(len_max);
+        (len as usize).max(INLINE_LEN_MAX)
     }
 
     /// The length of a full block of `inode`.
@@ -104,8 +110,9 @@ impl Transfers {
         ids: &'a BlockIds,
     ) -> BoxFuture<'a, Result<BlockRef, ClientError>> {
         Box::pin(async move {
+            self.connection.outbound.pass(bytes.len()).await;
             let policy = of.policy;
-            let coded = policy.code_on_write().filter(|_| bytes.len() as u64 >= Erasure::LEN_MIN);
+            let coded = if bytes.len() as u64 >= Erasure::LEN_MIN { policy.code_on_write() } else { None };
             if let Some(class) = of.fast_class(self.connection.map().layout).or(coded) {
                 let deadline =
                     runtime::now() + FIRST_CHOICE_MAX.min(self.connection.options.call_timeout / 2);
@@ -119,13 +126,19 @@ impl Transfers {
             if (policy.replica_count, policy.durable_min) == (None, None) {
                 return self.upload(session, bytes, ids, deadline).await;
             }
-            let (cluster, mut class) = (self.connection.map().layout, policy.class());
-            let rule = policy.layout(cluster).durable_min;
+            let cluster = self.connection.map().layout;
+            let write_rule = Some(policy.layout(cluster).durable_min);
+            let mut demand = Demand { class: policy.class(), write_rule };
             loop {
-                match self.upload_in(session, bytes.clone(), ids, class, Some(rule), deadline).await {
-                    Err(_) if class != StorageClass::DEFAULT && rule <= cluster.replica_count => {
-                        class = StorageClass::DEFAULT;
-                    }
+                let stored =
+                    self.upload_in(session, bytes.clone(), ids, demand.class, write_rule, deadline).await;
+                if stored.is_err()
+                    && let Some(fallback) = demand.fallback(&self.connection.map())
+                {
+                    demand = fallback;
+                    continue;
+                }
+                match stored {
                     Err(ClientError::NotDurable { .. }) if runtime::now() + AGAIN_PAUSE < deadline => {
                         runtime::sleep(AGAIN_PAUSE).await;
                     }

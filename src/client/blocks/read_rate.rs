@@ -34,17 +34,23 @@ impl ReadRate {
     /// Notes that `received` bytes have come from the server in all. Call this before each other method.
     pub(super) fn look(&mut self, now: Instant, received: u64) {
         let new = received.saturating_sub(std::mem::replace(&mut self.received, received));
-        let Some(before) = self.busy_at.filter(|_| self.awaited > 0) else { return };
+        let Some(before) = self.busy_at else { return };
+        if self.awaited == 0 {
+            return;
+        }
         let passed = now.saturating_duration_since(before);
         let kept = SPAN.saturating_sub(passed).max(SPAN / 2).min(self.time);
-        (self.len, self.time) = (scaled(self.len, kept, self.time) + new, kept + passed);
-        (self.busy_at, self.arrived) = (Some(now), (self.arrived + new).min(self.awaited));
+        self.len = scaled(self.len, kept, self.time) + new;
+        self.time = kept + passed;
+        self.arrived = (self.arrived + new).min(self.awaited);
+        self.busy_at = Some(now);
     }
 
     /// Notes a request for `len` bytes.
     pub(super) fn begin(&mut self, now: Instant, len: u64) {
         if self.is_outdated(now) {
-            (self.len, self.time) = (0, Duration::ZERO);
+            self.len = 0;
+            self.time = Duration::ZERO;
         }
         self.busy_at = Some(now);
         self.awaited += len;
@@ -69,7 +75,7 @@ impl ReadRate {
     /// The rate, if it is a reason to prefer another server. TCP needs some round trips to reach its speed.
     pub(super) fn proven_rate(&self, now: Instant, round_trip: Duration) -> Option<u64> {
         let is_proven = self.time >= (PROVEN_AFTER + 8 * round_trip).min(SPAN);
-        self.rate().filter(|_| is_proven && !self.is_outdated(now))
+        if is_proven && !self.is_outdated(now) { self.rate() } else { None }
     }
 
     fn is_outdated(&self, now: Instant) -> bool {
@@ -92,7 +98,8 @@ mod tests {
 
     #[test]
     fn a_rate_shows_amid_a_reply_ignores_idle_time_and_expires() {
-        let (mut read_rate, start) = (ReadRate::default(), crate::runtime::now());
+        let mut read_rate = ReadRate::default();
+        let start = crate::runtime::now();
         let at = |ms| start + Duration::from_millis(ms);
         let look = |read_rate: &mut ReadRate, ms, received| {
             read_rate.look(at(ms), received);

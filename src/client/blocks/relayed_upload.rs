@@ -69,7 +69,10 @@ impl RelayedUpload {
 
     /// See [`Leaving::is_coming`]. `None` unless `node` waits for this relay.
     pub(super) fn is_coming(&self, node: NodeId, pause: Duration) -> Option<bool> {
-        let index = self.index_of(node).filter(|_| !self.stored.initialized())?;
+        let index = self.index_of(node)?;
+        if self.stored.initialized() {
+            return None;
+        }
         Some(self.progress[index].lock().is_coming(pause))
     }
 }

@@ -202,8 +202,8 @@ impl SectorCache {
         let head_len = (from.next_multiple_of(PAGE_LEN) - from) as usize;
         self.add_part(block, from, bytes.get(..head_len).unwrap_or(bytes));
         // The first bytes of a page are simply a short page.
-        let (key, tail) =
-            (key(block, PAGE_LEN, at / PAGE_LEN), bytes.get((at - from) as usize..).unwrap_or_default());
+        let key = key(block, PAGE_LEN, at / PAGE_LEN);
+        let tail = bytes.get((at - from) as usize..).unwrap_or_default();
         if tail.len() > self.kept.peek(&key).map_or(0, |known| known.len()) {
             self.kept.insert(key, Bytes::copy_from_slice(tail));
         }
@@ -216,7 +216,8 @@ impl SectorCache {
         }
         let _turn = self.adding.lock();
         let key = key(block, PAGE_PARTS, from / PAGE_LEN);
-        let (known, mut all) = (self.kept.peek(&key).unwrap_or_default(), Vec::new());
+        let known = self.kept.peek(&key).unwrap_or_default();
+        let mut all = Vec::new();
         let adds = |(at, part): &(u32, &[u8])| *at < from || (at - from) as usize + part.len() > bytes.len();
         for (at, part) in std::iter::once((from, bytes)).chain(parts(&known).filter(adds)) {
             if let Ok(len) = u16::try_from(part.len())
@@ -251,7 +252,8 @@ mod tests {
 
     #[test]
     fn packed_files_that_come_one_by_one_are_all_kept_and_the_bytes_between_them_are_not() {
-        let (cache, pack) = (SectorCache::new(32 << 20), Bytes::from_iter((0..=250).cycle().take(20_000)));
+        let cache = SectorCache::new(32 << 20);
+        let pack = Bytes::from_iter((0..=250).cycle().take(20_000));
         let files = || (0..60_u32).map(|index| index * 37 % 60 * 301);
         let bytes = |from: u32, to: u32| pack.slice(from as usize..to as usize);
         files().for_each(|from| cache.put(&block(1), from, &bytes(from, from + 300), Keep::Always));
@@ -264,7 +266,8 @@ mod tests {
 
     #[test]
     fn the_long_tail_of_a_block_is_kept_without_a_copy() {
-        let (cache, short) = (SectorCache::new(32 << 20), BlockRef { len: 1 << 20, ..block(1) });
+        let cache = SectorCache::new(32 << 20);
+        let short = BlockRef { len: 1 << 20, ..block(1) };
         let tail = Bytes::from(vec![1; (1 << 20) - 8192]);
         cache.put(&short, 8192, &tail, Keep::Always);
         assert_eq!(cache.first(&short, 0..20_000, None), (None, 8192));
@@ -283,7 +286,8 @@ mod tests {
 
     #[test]
     fn a_scan_of_ten_times_the_cache_stays_within_it_and_spares_what_is_in_use() {
-        let (cache, full) = (SectorCache::new(64 << 20), Bytes::from(vec![0; BLOCK_LEN_MAX as usize]));
+        let cache = SectorCache::new(64 << 20);
+        let full = Bytes::from(vec![0; BLOCK_LEN_MAX as usize]);
         cache.set_capacity(256 << 20);
         let are_kept =
             || (0..6).all(|index| cache.first(&block(index), 5..70_000, Some(SECTOR_LEN)).0.is_some());

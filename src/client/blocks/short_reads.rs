@@ -128,7 +128,8 @@ mod tests {
     fn each_other_runtime_gets_one_connection_for_short_reads_up_to_the_limit() {
         let id = BlockId { session: SessionId(1), index: 1 };
         let block = BlockRef { id, group: GroupId(1), len: 1 << 20, checksum: Checksum(0) };
-        let (home, hello) = (Local::new().unwrap(), Hello::new(Role::Client, "test"));
+        let home = Local::new().unwrap();
+        let hello = Hello::new(Role::Client, "test");
         let reads = home.run(async { ShortReads::new(hello, ChannelOptions::default()) });
         // No request is sent, so nothing connects.
         let address = NodeAddress("127.0.0.1:1".into());
@@ -151,7 +152,8 @@ mod tests {
         let id = BlockId { session: SessionId(1), index: 1 };
         let block = BlockRef { id, group: GroupId(1), len: 1 << 20, checksum: Checksum(0) };
         let request = DataRequest::Get { block, offset: 0, len: 1 };
-        let (home, hello) = (Local::new().unwrap(), Hello::new(Role::Client, "test"));
+        let home = Local::new().unwrap();
+        let hello = Hello::new(Role::Client, "test");
         let reads = home.run(async { ShortReads::new(hello, ChannelOptions::default()) });
         let story = Box::pin(async {
             let fake = Fake::start(1, 3).await;

@@ -87,7 +87,8 @@ impl Transfers {
 
     /// How many blocks one reader needs in flight to keep all data servers busy.
     pub(crate) fn depth_max(&self) -> usize {
-        let (options, triples) = (&self.connection.options, self.triples());
+        let options = &self.connection.options;
+        let triples = self.triples();
         let usual = options.blocks_in_flight.max(1).saturating_mul(triples);
         self.downloads.get(usual, options.read_ahead_max, || triples)
     }

@@ -23,7 +23,7 @@ use crate::types::{
     BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
 };
 
-use super::attempt::{Attempt, GROUP_TIMEOUT, Shipment, Target, store};
+use super::attempt::{GROUP_TIMEOUT, Shipment, UploadOutcome, UploadTarget, store};
 use super::data_servers::Abandoned;
 use super::transfers::Transfers;
 use super::waivers::note_stored;
@@ -97,7 +97,19 @@ impl Transfers {
         let sites = self.connection.sites();
         let takes =
             |len, full: &[NodeId]| choose_in_sites(map, sites.as_deref(), demand, len, 0, full).is_some();
-        !takes(len, full) && takes(0, &[])
+        !takes(len, full) && takes(0, &[]) && self.diskless_site(map).is_none()
+    }
+
+    /// Names a required site without a working disk, if the other site has one and will go on alone.
+    fn diskless_site(&self, map: &ClusterMap) -> Option<String> {
+        let sites = self.connection.sites()?;
+        let has_disk = |site| {
+            Quorum::candidates(map, StorageClass::DEFAULT)
+                .any(|server| sites.site_of(server.node) == Some(site))
+        };
+        let mut diskless = sites.required().iter().filter(|site| !has_disk(**site));
+        let name = sites.name(*diskless.find(|site| has_disk(site.other()) && sites.has_all(site.other()))?);
+        Some(format!("writes need site {name}, where no disk works: see `pohmelfs status`"))
     }
 
     /// Makes `bytes` (from 1 byte to a full block) durable as a new block. `ids` holds the block ids of
@@ -138,11 +150,13 @@ impl Transfers {
         let len = u32::try_from(bytes.len()).map_err(|_| ClientError::Protocol("block too long".into()))?;
         let checksum = Checksum::of(&bytes);
         let mut last = String::from("no group of data servers accepts blocks");
-        let (mut failed_count, mut ran_out) = (0, 0);
+        let mut failed_count = 0;
+        let mut ran_out = 0;
         let mut is_renewed = false;
         // `has_waited`: the last attempt has run out of time. `insists`: the next one may go to servers that
         // failed lately.
-        let (mut has_waited, mut insists) = (false, class == StorageClass::DEFAULT);
+        let mut has_waited = false;
+        let mut insists = class == StorageClass::DEFAULT;
         // Servers that have answered that they are full. The map may not show that yet: it has only the space
         // that each server last reported.
         let mut full: Vec<NodeId> = Vec::new();
@@ -152,11 +166,12 @@ impl Transfers {
             if let Some(target) = self.target(demand, u64::from(len), &full, insists, failed_count == 0) {
                 let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
-                let target = Target { ran_out, ..target };
+                let target = UploadTarget { ran_out, ..target };
                 let shipment = Shipment::new(&target, block, bytes.clone(), &self.flows).await?;
                 let sent = runtime::now();
                 let attempt = self.store_while_required(&target, &shipment, deadline).await;
-                (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT.min, class == StorageClass::DEFAULT);
+                has_waited = sent.elapsed() >= GROUP_TIMEOUT.min;
+                insists = class == StorageClass::DEFAULT;
                 ran_out += u32::from(has_waited);
                 if target.is_met(&attempt, &[]) && self.accept(block, &target, &attempt.stored).await {
                     self.connection.uplink.carried(shipment.sent_len(), sent.elapsed(), runtime::now());
@@ -201,7 +216,9 @@ impl Transfers {
                         let last = format!("too few data servers are up for the class {class}: {last}");
                         return Err(ClientError::NotDurable { after: began.elapsed(), last });
                     }
-                    Ok(map) => last = self.silent_site(&map).unwrap_or(last),
+                    Ok(map) => {
+                        last = self.silent_site(&map).or_else(|| self.diskless_site(&map)).unwrap_or(last)
+                    }
                     Err(error) => last = error.to_string(),
                 }
                 runtime::sleep(NO_GROUP_PAUSE).await;
@@ -212,7 +229,7 @@ impl Transfers {
         }
     }
 
-    async fn pause_after(&self, failed: &Target, failed_count: u32) {
+    async fn pause_after(&self, failed: &UploadTarget, failed_count: u32) {
         if failed.sites.is_some() {
             // Every group fails while a site is lost, and only a new map ends that.
             self.connection.map_wanted.notify_one();
@@ -232,15 +249,15 @@ impl Transfers {
     /// As [`store`], but gives up as soon as the cluster goes on without a site that the attempt waits for.
     pub(super) async fn store_while_required(
         &self,
-        target: &Target,
+        target: &UploadTarget,
         shipment: &Shipment<'_>,
         deadline: Instant,
-    ) -> Attempt {
+    ) -> UploadOutcome {
         // A dropped attempt counts as one that has failed.
         tokio::select! {
             biased;
             attempt = store(target, shipment, deadline) => attempt,
-            () = self.site_lost(target.sites.as_deref()) => Attempt::default(),
+            () = self.site_lost(target.sites.as_deref()) => UploadOutcome::default(),
         }
     }
 
@@ -265,7 +282,7 @@ impl Transfers {
         full: &[NodeId],
         insists: bool,
         is_first: bool,
-    ) -> Option<Target> {
+    ) -> Option<UploadTarget> {
         let (map, sites) = self.connection.map_and_sites();
         let mut avoided = self.data.avoided();
         avoided.extend(full);
@@ -287,9 +304,10 @@ impl Transfers {
         let (spare, servers): (Vec<_>, Vec<_>) =
             usable.map(|n| self.data.get(&map, n)).partition(|server| avoid.contains(&server.node));
         let lag = servers.iter().map(|server| server.lag(&self.connection)).max().unwrap_or_default();
-        let (group, quorum) = (choice.group.group, Quorum::of(&map, demand.class, demand.durable_min(&map)));
+        let group = choice.group.group;
+        let quorum = Quorum::of(&map, demand.class, demand.durable_min(&map));
         let own_site = self.connection.own_site();
-        Some(Target {
+        Some(UploadTarget {
             map,
             sites,
             own_site,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 
-use super::attempt::{Shipment, Target};
+use super::attempt::{Shipment, UploadTarget};
 use super::transfers::Transfers;
 use crate::connection::metadata::session::Session;
 use crate::connection::unexpected;
@@ -40,7 +40,8 @@ pub(super) fn note_stored(session: &Session, sites: Option<&Sites>, block: Block
     if is_exempt(&block) {
         return;
     }
-    let (mut gaps, class) = (session.gaps.lock(), block.group.class());
+    let mut gaps = session.gaps.lock();
+    let class = block.group.class();
     for site in Site::BOTH {
         let has_it = sites.is_some_and(|sites| is_in_site(sites, site, class, stored.iter().copied()));
         gaps[site.index()].note(block.id.index, has_it);
@@ -93,7 +94,8 @@ impl Transfers {
         blocks: &[BlockRef],
         deadline: Option<Instant>,
     ) -> Result<Permit, ClientError> {
-        let (mut failed_count, mut read_until) = (0, self.connection.deadline());
+        let mut failed_count = 0;
+        let mut read_until = self.connection.deadline();
         loop {
             match self.try_permit(session, blocks, failed_count).await {
                 Ok(Some(permit)) => return Ok(permit),
@@ -130,7 +132,8 @@ impl Transfers {
         for &site in sites.required() {
             let mut copies = Vec::new();
             for block in lacking(session, site, blocks) {
-                let target = Target { ran_out: failed_count, ..self.target_in(site, &map, &sites, block) };
+                let target =
+                    UploadTarget { ran_out: failed_count, ..self.target_in(site, &map, &sites, block) };
                 copies.push(self.copy_into(site, session, block, target));
             }
             if !copies.is_empty() {
@@ -163,8 +166,9 @@ impl Transfers {
     }
 
     /// The members of the block's group in `site`. If none takes a replica, another server there does.
-    fn target_in(&self, site: Site, map: &Arc<ClusterMap>, sites: &Sites, block: BlockRef) -> Target {
-        let (group, class) = (block.group, block.group.class());
+    fn target_in(&self, site: Site, map: &Arc<ClusterMap>, sites: &Sites, block: BlockRef) -> UploadTarget {
+        let group = block.group;
+        let class = block.group.class();
         let is_usable = |node: &&DataNode| {
             sites.site_of(node.node) == Some(site)
                 && node.state.takes_blocks()
@@ -177,7 +181,7 @@ impl Transfers {
             let others = Quorum::candidates(map, class).filter(is_usable).map(server);
             servers.extend(others.min_by_key(|other| (other.is_full(), other.is_avoided())));
         }
-        Target {
+        UploadTarget {
             map: map.clone(),
             // The copy needs this site and no other.
             sites: Some(Arc::new(Sites { state: SiteState::Only(site), ..sites.clone() })),
@@ -197,9 +201,10 @@ impl Transfers {
         site: Site,
         session: &Session,
         block: BlockRef,
-        target: Target,
+        target: UploadTarget,
     ) -> Result<(), ClientError> {
-        let (began, deadline) = (runtime::now(), self.connection.deadline());
+        let began = runtime::now();
+        let deadline = self.connection.deadline();
         let mut last =
             format!("a site lacks block {}, and too few of its data servers are up and have room", block.id);
         if target.servers.len() >= target.quorum.server_count {

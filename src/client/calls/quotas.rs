@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::connection::unexpected;
+use crate::net::Capabilities;
 use crate::reservations::Charge;
 use crate::runtime;
 use crate::types::space::{Account, Limit, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate};
@@ -105,7 +106,7 @@ impl Client {
                 Ok(quotas.into_iter().filter(|quota| quota.account != Account::Dir(dir)).collect())
             }
             Ok(other) => Err(unexpected(&other)),
-            Err(error) if error.is_unknown_to_servers() => Ok(Vec::new()),
+            Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     }
@@ -116,7 +117,8 @@ impl Client {
     /// If the key is bound to a directory or to users.
     #[macros::boxed]
     pub async fn quotas(&self) -> Result<Vec<Quota>, ClientError> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             match self.ask_space(SpaceQuery::Quotas { after }).await? {
                 SpaceAnswer::Quotas { quotas, next } => {
@@ -166,11 +168,13 @@ impl Client {
     ) -> Result<(), ClientError> {
         let room = self.room(inode).await?;
         if let Some((used, free)) = room.bytes {
-            (totals.used, totals.free) = (used, free.min(totals.free));
+            totals.used = used;
+            totals.free = free.min(totals.free);
             totals.total = used.saturating_add(totals.free);
         }
         if let Some((used, free)) = room.inodes {
-            (totals.inode_count, *files_free) = (used, Some(free.min(files_free.unwrap_or(free))));
+            totals.inode_count = used;
+            *files_free = Some(free.min(files_free.unwrap_or(free)));
         }
         Ok(())
     }

@@ -60,7 +60,9 @@ impl Client {
 
     /// The steps run in a task, so that a caller who gives up leaves no bucket half sealed.
     async fn set_versioning(&self, dir: InodeId, is_suspended: bool) -> Ordered {
-        let (core, cred, (tell, told)) = (self.core.clone(), Cred::clone(&self.cred), oneshot::channel());
+        let core = self.core.clone();
+        let cred = Cred::clone(&self.cred);
+        let (tell, told) = oneshot::channel();
         let sealing = on_same_behalf(async move {
             let sealed = Box::pin(seal(&core, &cred, dir, is_suspended)).await;
             if sealed.is_err()
@@ -78,7 +80,8 @@ impl Client {
     /// Makes a bucket without history and locks ordinary again.
     #[macros::boxed]
     pub async fn end_versioning(&self, dir: InodeId) -> Ordered {
-        let (mut from, mut is_trial) = (Bytes::new(), true);
+        let mut from = Bytes::new();
+        let mut is_trial = true;
         loop {
             let end = SealUpdate::End { dir, from, is_trial, now: runtime::wall_clock() };
             match send(&self.core, &self.cred, end).await? {
@@ -136,7 +139,9 @@ impl Client {
 }
 
 async fn seal(core: &Core, cred: &Cred, dir: InodeId, is_suspended: bool) -> Ordered {
-    let (began, deadline, mut asked) = (runtime::now(), core.deadline(), None::<runtime::Instant>);
+    let began = runtime::now();
+    let deadline = core.deadline();
+    let mut asked = None::<runtime::Instant>;
     loop {
         let waits_for_mounts = asked.is_none_or(|at| runtime::now() < at + MOUNTS_PATIENCE);
         match send(core, cred, SealUpdate::Step { dir, is_suspended, waits_for_mounts }).await? {
@@ -192,7 +197,8 @@ mod tests {
     #[tokio::test]
     async fn a_seal_gives_erofs_with_its_reason_until_versioning_ends() {
         let fake = Fake::start(1, 0).await;
-        let (admin, user) = (fake.client().await, fake.client().await);
+        let admin = fake.client().await;
+        let user = fake.client().await;
         let dir = admin.mkdir("/b", 0o755).await.unwrap().inode;
         for path in ["/b/f", "/free"] {
             user.open(path, OpenOptions::writing()).await.unwrap().close().await.unwrap();
@@ -235,6 +241,23 @@ mod tests {
         admin.seal_bucket(dir, false).await.unwrap().unwrap();
         let flushed = file.flush().await;
         assert!(user.lost_count() > 0 && file.overlay().is_empty(), "{flushed:?}");
+    }
+
+    #[tokio::test]
+    async fn a_clone_tells_that_it_lacks_old_versions() {
+        let fake = Fake::start(1, 0).await;
+        let client = fake.client().await;
+        for path in ["/top/b/d", "/plain"] {
+            client.mkdir_all(path, 0o755).await.unwrap();
+        }
+        let bucket = client.stat("/top/b").await.unwrap().inode;
+        client.allow_versioning(bucket, true).await.unwrap().unwrap();
+        client.seal_bucket(bucket, false).await.unwrap().unwrap();
+        for (from, to, lacks) in [("/top", "/1", true), ("/top/b/d", "/2", true), ("/plain", "/3", false)] {
+            let progress = crate::backup::Progress::default();
+            client.clone_tree(from, to, &progress).await.unwrap();
+            assert_eq!(progress.lacks_versions(), lacks, "{from}");
+        }
     }
 
     #[tokio::test]

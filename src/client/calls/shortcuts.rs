@@ -6,6 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
+use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::copies::{ACCESS_LIST, Original, for_any_group};
 use crate::types::{
@@ -113,10 +114,12 @@ impl Client {
     /// Those of [`Client::open`]. Also fails if both paths lead to the same file.
     #[macros::boxed]
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<u64, ClientError> {
-        let (from, to) = (from.as_ref(), to.as_ref());
+        let from = from.as_ref();
+        let to = to.as_ref();
         let source = self.open(from, OpenOptions::reading()).await?;
         let Attr { inode, kind, mode, uid, gid, .. } = source.attr().await.at(from)?;
-        let (mode, list) = (mode & 0o777, self.access_list(inode).await.at(from)?);
+        let mode = mode & 0o777;
+        let list = self.access_list(inode).await.at(from)?;
         let original = Original { kind, mode, uid, gid, list: list.as_deref() };
         if !self.exists(to).await? {
             let spot = self.spot(to).await?;
@@ -141,16 +144,11 @@ impl Client {
         let contents = NewContents::Of(source.inode());
         let replace = Replace { inode: target.inode(), contents, mode: None, mtime: None };
         match self.core.update(&self.cred, Update::Replace(replace)).await {
-            Ok(UpdateReply::Attr(attr)) => return Ok(attr.size),
-            Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Replace"))),
-            Err(error) if error.is_unknown_to_servers() => {}
-            Err(error) => return Err(error.at(to)),
+            Ok(UpdateReply::Attr(attr)) => Ok(attr.size),
+            Ok(other) => Err(ClientError::Protocol(format!("{other:?} to Replace"))),
+            Err(error) if Capabilities::is_lacking(&error) => target.copy_in_steps(&source).await.at(to),
+            Err(error) => Err(error.at(to)),
         }
-        let (attr, len) = target.clone_range(0, &source, 0, 0).await.at(to)?;
-        if attr.size > len {
-            target.truncate(len).await.at(to)?;
-        }
-        Ok(len)
     }
 
     /// Gives a new copy the group of its original where that matters, or takes rights from it.
@@ -172,7 +170,8 @@ impl Client {
             _ => plain,
         };
         if (copy.mode & allowed, gid) != (copy.mode, copy.gid) {
-            let (mode, gid) = (Some(copy.mode & allowed), (gid != copy.gid).then_some(gid));
+            let mode = Some(copy.mode & allowed);
+            let gid = (gid != copy.gid).then_some(gid);
             self.setattr_at(copy.inode, SetAttr { mode, gid, ..SetAttr::default() }, false).await?;
         }
         Ok(())

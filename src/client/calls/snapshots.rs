@@ -7,6 +7,7 @@ use std::path::Path;
 
 use crate::connection::unexpected;
 use crate::error::At;
+use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotUpdate, Touch, Which};
@@ -70,7 +71,7 @@ impl Client {
                 Ok(MetaReply::Flush(next)) => flush = next,
                 Ok(other) => return Err(unexpected(&other)),
                 // If the key may not use the directory, the update that follows reports why.
-                Err(e) if dir.is_some() && (e.is_unknown_to_servers() || e.is_about_key()) => dir = None,
+                Err(e) if dir.is_some() && (Capabilities::is_lacking(&e) || e.is_about_key()) => dir = None,
                 Err(e) => return Err(e),
             }
         }
@@ -106,12 +107,16 @@ impl Client {
             Err(error) => return Err(error),
         };
         if name.is_none() || found.is_empty() {
-            let (all, path) = (self.list_snapshots(Which::All, name).await?, Path::new("/").join(path));
+            let all = self.list_snapshots(Which::All, name).await?;
+            let path = Path::new("/").join(path);
             found.extend(all.into_iter().filter(|snapshot| Path::new(&snapshot.path) == path));
             found.sort_by_key(|snapshot| snapshot.number);
             found.dedup_by_key(|snapshot| snapshot.number);
         }
-        missing.filter(|_| found.is_empty() && name.is_none()).map_or(Ok(found), Err)
+        match missing {
+            Some(error) if found.is_empty() && name.is_none() => Err(error),
+            _ => Ok(found),
+        }
     }
 
     /// The snapshots of all directories that the key may use, the oldest first. A user other than root gets
@@ -131,7 +136,8 @@ impl Client {
         which: Which,
         name: Option<&str>,
     ) -> Result<Vec<Snapshot>, ClientError> {
-        let (mut all, mut next) = (Vec::new(), Some(u32::MAX));
+        let mut all = Vec::new();
+        let mut next = Some(u32::MAX);
         while let Some(upto) = next {
             let answer =
                 self.ask_past(PastQuery::List { which, name: name.map(str::to_owned), upto }).await?;
@@ -246,7 +252,8 @@ impl Client {
     /// If no server answers.
     #[macros::boxed]
     pub async fn snapshot_schedules(&self) -> Result<Vec<Schedule>, ClientError> {
-        let (mut all, mut next) = (Vec::new(), Some(InodeId(0)));
+        let mut all = Vec::new();
+        let mut next = Some(InodeId(0));
         while let Some(after) = next {
             let answer = self.ask_past(PastQuery::Schedules { after }).await?;
             let PastAnswer::Schedules(page, rest) = answer else { return Err(unexpected(&answer)) };
@@ -280,7 +287,10 @@ impl Client {
         other: u32,
         top: Option<InodeId>,
     ) -> Result<Vec<Touch>, ClientError> {
-        let (older, newer, mut all, mut after) = (one.min(other), one.max(other), Vec::new(), None);
+        let older = one.min(other);
+        let newer = one.max(other);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let query = match top {
                 Some(top) => PastQuery::TouchedBelow { top, older, newer, after },

@@ -1,20 +1,16 @@
 //! The calls for versions and locks of objects (decision 0092). A put goes through `Draft::put_version`.
 
-use std::time::Duration;
-
 use serde::de::DeserializeOwned;
 
 use crate::file::objects::ruling_of;
+use crate::net::{Capabilities, Feature};
 use crate::types::object_versions::{
     FindKey, FoundKey, LockRules, Ruling, VersionListing, VersionPage, VersionedBuckets, VersionsQuery,
     VersionsUpdate,
 };
+use crate::types::objects::Credential;
 use crate::types::{InodeId, Level, Query, ROOT_INODE, Update};
-use crate::{Client, ClientError, runtime};
-
-/// After an older server has refused the query, it is not sent for so long, unless the servers are upgraded.
-/// A cluster with such a server has only ordinary buckets.
-const UNKNOWN_PAUSE: Duration = Duration::from_secs(1);
+use crate::{Client, ClientError};
 
 #[doc(hidden)]
 impl Client {
@@ -27,21 +23,15 @@ impl Client {
     /// Looks at a key in a bucket of any kind, at any format level.
     #[macros::boxed]
     pub async fn find_key(&self, find: FindKey) -> Result<FoundKey, ClientError> {
-        let connection = &self.core.connection;
-        let paused_until = *connection.versions_unknown.lock();
-        if paused_until
-            .is_none_or(|until| until <= runtime::now() || !connection.servers.any_lacks(Level::VERSIONS))
-        {
+        let capabilities = self.capabilities();
+        // A refusal counts only while an older server runs: afterwards a bucket may get versions.
+        if capabilities.offers(Feature::Versions) || !capabilities.any_connected_lacks(Level::VERSIONS) {
             match self.ask_versions(ROOT_INODE, VersionsQuery::Find(find.clone())).await {
-                Err(error) if error.is_unknown_to_servers() => {
-                    *connection.versions_unknown.lock() = Some(runtime::now() + UNKNOWN_PAUSE);
-                }
+                Err(error) if capabilities.learn_lack(Feature::Versions, &error) => {}
                 found => return found,
             }
         }
-        let path = [find.bucket, find.names].concat();
-        let trail = self.find_object(ROOT_INODE, &path, &find.notes, find.extents).await?;
-        Ok(FoundKey { trail, ..FoundKey::default() })
+        self.find_unversioned_key(find).await
     }
 
     /// A page of a bucket's history that has an entry, or is the last.
@@ -60,13 +50,40 @@ impl Client {
         self.ask_versions(ROOT_INODE, VersionsQuery::LockRules).await
     }
 
+    /// All access keys with their true rights. [`Client::access_keys`] shows those that keep locks as
+    /// read-only.
+    #[macros::boxed]
+    pub async fn s3_credentials(&self) -> Result<Vec<Credential>, ClientError> {
+        let keys = self.access_keys().await?;
+        let keepers =
+            if keys.iter().any(|key| key.read_only) { self.lock_keepers().await? } else { Vec::new() };
+        let credentials = keys.into_iter().map(|mut key| {
+            let keeps_locks = keepers.contains(&key.id);
+            key.read_only &= !keeps_locks;
+            Credential { key, keeps_locks }
+        });
+        Ok(credentials.collect())
+    }
+
+    /// Older clusters have none.
+    async fn lock_keepers(&self) -> Result<Vec<String>, ClientError> {
+        if self.capabilities().any_connected_lacks(Level::VERSION_SAFEGUARDS) {
+            return Ok(Vec::new());
+        }
+        match self.ask_versions(ROOT_INODE, VersionsQuery::LockKeepers).await {
+            Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
+            ids => ids,
+        }
+    }
+
     /// All buckets with versions at or below `dir`, in the order of their paths. Older clusters have none.
     #[macros::boxed]
     pub async fn versioned_buckets(&self, dir: InodeId) -> Result<VersionedBuckets, ClientError> {
-        let (mut all, mut cursor) = (VersionedBuckets::default(), Some(None));
+        let mut all = VersionedBuckets::default();
+        let mut cursor = Some(None);
         while let Some(after) = cursor {
             let page = match self.ask_versions::<VersionedBuckets>(dir, VersionsQuery::Buckets(after)).await {
-                Err(error) if error.is_unknown_to_servers() => break,
+                Err(error) if Capabilities::is_lacking(&error) => break,
                 page => page?,
             };
             all.is_inside |= page.is_inside;
@@ -75,6 +92,16 @@ impl Client {
         }
         all.buckets.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(all)
+    }
+
+    /// The buckets whose histories and locks a copy of `source` lacks.
+    #[macros::boxed]
+    pub async fn uncopied_histories(&self, source: InodeId) -> Result<VersionedBuckets, ClientError> {
+        match self.versioned_buckets(source).await {
+            // What a snapshot has may be a single file, or be gone or out of the caller's reach by now.
+            Err(error) if error.fs().is_some() || error.is_about_key() => Ok(VersionedBuckets::default()),
+            found => found,
+        }
     }
 
     pub(crate) async fn ask_versions<T: DeserializeOwned>(

@@ -18,14 +18,16 @@ use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 use crate::connection::metadata::retry::ATTEMPT_TIMEOUT;
 use crate::connection::unexpected;
 use crate::error::At;
+use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::feed::{
-    Audited, ChangeKind, Cursor, FeedAnswer, FeedQuery, FeedUpdate, RENEW_MS, Reported, ReportedName,
+    AuditPage, ChangeKind, Cursor, FeedAnswer, FeedQuery, FeedUpdate, LogProgress, RENEW_MS, Reported,
+    ReportedName,
 };
 use crate::types::objects::UPLOADS;
-use crate::types::{FileKind, FsError, InodeId, Name, ROOT_INODE, SessionId, Update, codec};
+use crate::types::{FileKind, FsError, InodeId, Level, Name, ROOT_INODE, SessionId, Update, codec};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, compat};
 
 /// The least time between two questions, so that the changes of a busy tree come in pages.
 const PACE: Duration = Duration::from_millis(25);
@@ -89,7 +91,8 @@ impl Change {
     pub fn of(reported: Reported, is_own: bool) -> Self {
         let Reported { kind, file: (inode, file_kind), at, from, replaced, lives_on, moved, cursor, .. } =
             reported;
-        let (at, from) = (ChangedName::of(at), from.map(ChangedName::of));
+        let at = ChangedName::of(at);
+        let from = from.map(ChangedName::of);
         Self { kind, inode, file_kind, at, from, replaced, lives_on, moved, is_own, cursor }
     }
 }
@@ -124,8 +127,6 @@ pub struct Watch {
     client: Client,
     dir: InodeId,
     page: VecDeque<Reported>,
-    /// What an audit gets in place of `page`.
-    entries: Vec<Audited>,
     /// The cursor after the last change that was handed out, and that after `page`.
     handed: Cursor,
     fetched: Cursor,
@@ -187,6 +188,22 @@ impl Client {
         self.watch_with(question, self.stat(path).await?.inode, since).await.at(path)
     }
 
+    /// Tells the status how far an audit log has come. Does nothing below format level 8.
+    ///
+    /// # Errors
+    /// Without an admin's key; if no server answers.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn report_audit_log(&self, progress: LogProgress) -> Result<(), ClientError> {
+        if self.core.connection.capabilities.any_connected_lacks(Level::AUDIT_OUTCOMES) {
+            return Ok(());
+        }
+        match self.core.update(&self.cred, Update::Feed(FeedUpdate::Logged(Box::new(progress)))).await {
+            Err(error) if Capabilities::is_lacking(&error) => Ok(()),
+            other => other.map(drop),
+        }
+    }
+
     async fn watch_with(
         &self,
         question: Question,
@@ -200,7 +217,6 @@ impl Client {
             client: self.clone(),
             dir,
             page: VecDeque::new(),
-            entries: Vec::new(),
             handed: cursor,
             fetched: cursor,
             own: BTreeSet::from_iter(self.session_id()),
@@ -225,7 +241,7 @@ impl Client {
             return Ok(());
         }
         match self.core.update(&self.cred, Update::Feed(FeedUpdate::Pin(dir))).await {
-            Err(error) if error.is_unknown_to_servers() || matches!(error.fs(), Some(FsError::Denied)) => {
+            Err(error) if Capabilities::is_lacking(&error) || matches!(error.fs(), Some(FsError::Denied)) => {
                 Ok(())
             }
             other => other.map(drop),
@@ -251,7 +267,7 @@ impl Client {
                 let text = "the cluster still indexes its names after an upgrade: try again later";
                 Err(io::Error::new(io::ErrorKind::ResourceBusy, text).into())
             }
-            Err(error) if error.is_unknown_to_servers() => Err(ClientError::Partial {
+            Err(error) if Capabilities::is_lacking(&error) => Err(ClientError::Partial {
                 left: format!("watching needs format level {level}: see `pohmelfs cluster upgrade`"),
                 source: Box::new(error),
             }),
@@ -263,7 +279,7 @@ impl Client {
         loop {
             self.mark_watched(question, dir).await?;
             // A jump of the leader's clock may have ended the mark already.
-            if let FeedAnswer::Page { next, .. } | FeedAnswer::Audited { next, .. } =
+            if let FeedAnswer::Page { next, .. } | FeedAnswer::AuditPage(AuditPage { next, .. }) =
                 self.ask_feed(question, dir, None).await?
             {
                 return Ok(next);
@@ -281,7 +297,7 @@ impl Client {
         let request =
             (question.ask)(FeedQuery { cred: self.cred().clone(), dir, since, waits: since.is_some() });
         match self.core.connection.request(&request, self.core.deadline()).await? {
-            MetaReply::Feed(answer) => Ok(answer?),
+            MetaReply::Feed(answer) => Ok(compat::audits::as_page(answer?)),
             other => Err(unexpected(&other)),
         }
     }
@@ -305,15 +321,30 @@ impl Watch {
         }
     }
 
-    /// The next entries of [`Client::audit`], which may be none after a second. `None` is a gap.
+    /// The next page of [`Client::audit`], which may be empty after a second.
     ///
     /// # Errors
     /// Those of [`Watch::next`].
     #[doc(hidden)]
     #[macros::boxed]
-    pub async fn next_audited(&mut self) -> Result<Option<Vec<Audited>>, ClientError> {
-        let gap = Box::pin(self.fetch()).await?;
-        Ok(gap.is_none().then(|| std::mem::take(&mut self.entries)))
+    pub async fn next_audited(&mut self) -> Result<AuditPage, ClientError> {
+        let Some(began) = Box::pin(self.begin_question()).await? else {
+            return Ok(AuditPage::empty(self.fetched));
+        };
+        let mut answer = Box::pin(self.ask()).await?;
+        // Under a new mark, the servers give what they still have of the earlier one.
+        if answer == FeedAnswer::Unmarked {
+            if !Box::pin(self.renew_mark()).await? {
+                return Ok(AuditPage::empty(self.fetched));
+            }
+            answer = Box::pin(self.ask()).await?;
+        }
+        let FeedAnswer::AuditPage(page) = answer else {
+            let present = Box::pin(self.skip_to_present()).await?;
+            return Ok(AuditPage { gap: Some(present), ..AuditPage::empty(present) });
+        };
+        self.advance(began, page.next, page.has_more, page.entries.len());
+        Ok(page)
     }
 
     /// The next change, if it has arrived already.
@@ -351,67 +382,107 @@ impl Watch {
 
     /// Fetches the next page, or returns a gap.
     async fn fetch(&mut self) -> Result<Option<WatchItem>, ClientError> {
-        runtime::sleep_until(self.next_question).await;
-        let began = runtime::now();
-        self.next_question = began + PACE;
-        if self.marked.elapsed() >= Duration::from_millis(RENEW_MS) {
-            match self.client.mark_watched(self.question, self.dir).await {
-                Err(ClientError::SessionExpired { .. }) => return Ok(None),
-                Err(error) if !error.is_not_found() => return Err(error),
-                // The last changes of a removed directory come before the error.
-                _ => self.marked = began,
-            }
-        }
-        let mut answer = match self.client.ask_feed(self.question, self.dir, Some(self.fetched)).await? {
-            FeedAnswer::Forgotten => self.search().await?,
-            answer => answer,
-        };
-        if let FeedAnswer::Audited { entries, next, has_more } = answer {
-            self.entries = entries;
-            answer = FeedAnswer::Page { changes: Vec::new(), next, has_more };
-        }
+        let Some(began) = self.begin_question().await? else { return Ok(None) };
+        let answer = self.ask().await?;
         self.own.extend(self.client.session_id());
         let FeedAnswer::Page { changes, next, has_more } = answer else {
-            match self.client.present_cursor(self.question, self.dir).await {
-                Err(error) if error.is_not_found() && !self.has_last_gap => self.has_last_gap = true,
-                present => (self.fetched, self.searching) = (present?, None),
-            }
-            return Ok(Some(WatchItem::Gap(self.fetched)));
+            return Ok(Some(WatchItem::Gap(self.skip_to_present().await?)));
         };
-        (self.page, self.handed, self.fetched, self.searching) = (changes.into(), self.fetched, next, None);
-        self.complete_at = if has_more { self.complete_at } else { Some(began) };
-        if has_more {
-            self.next_question = began;
-        } else if self.page.len() + self.entries.len() >= STORM_PACE.1 {
-            self.next_question = began + STORM_PACE.0;
-        }
+        self.advance(began, next, has_more, changes.len());
+        self.page = changes.into();
         self.page.retain(|change| !change.from.iter().chain([&change.at]).all(is_of_upload));
         Ok(None)
     }
 
-    /// Asks all servers for changes that one of them lacks, for example after its restart.
-    async fn search(&mut self) -> Result<FeedAnswer, ClientError> {
-        let (cred, connection) = (self.client.cred().clone(), &self.client.core.connection);
+    /// Waits until the next question is due, and returns that moment. `None` if the caller must try again.
+    async fn begin_question(&mut self) -> Result<Option<Instant>, ClientError> {
+        runtime::sleep_until(self.next_question).await;
+        let began = runtime::now();
+        self.next_question = began + PACE;
+        let is_marked = self.marked.elapsed() < Duration::from_millis(RENEW_MS) || self.renew_mark().await?;
+        Ok(is_marked.then_some(began))
+    }
+
+    /// False if the session has expired. The next call opens a new one.
+    async fn renew_mark(&mut self) -> Result<bool, ClientError> {
+        let began = runtime::now();
+        match self.client.mark_watched(self.question, self.dir).await {
+            Err(ClientError::SessionExpired { .. }) => return Ok(false),
+            Err(error) if !error.is_not_found() => return Err(error),
+            // The last changes of a removed directory come before the error.
+            _ => self.marked = began,
+        }
+        Ok(true)
+    }
+
+    async fn ask(&mut self) -> Result<FeedAnswer, ClientError> {
+        let answer = self.client.ask_feed(self.question, self.dir, Some(self.fetched)).await?;
+        match answer {
+            FeedAnswer::Forgotten | FeedAnswer::AuditPage(AuditPage { gap: Some(_), .. }) => {
+                self.search(answer).await
+            }
+            _ => Ok(answer),
+        }
+    }
+
+    async fn skip_to_present(&mut self) -> Result<Cursor, ClientError> {
+        match self.client.present_cursor(self.question, self.dir).await {
+            Err(error) if error.is_not_found() && !self.has_last_gap => self.has_last_gap = true,
+            present => {
+                self.fetched = present?;
+                self.searching = None;
+            }
+        }
+        Ok(self.fetched)
+    }
+
+    /// Moves past a page with `count` changes, whose question `began` then.
+    fn advance(&mut self, began: Instant, next: Cursor, has_more: bool, count: usize) {
+        self.handed = self.fetched;
+        self.fetched = next;
+        self.searching = None;
+        self.complete_at = if has_more { self.complete_at } else { Some(began) };
+        if has_more {
+            self.next_question = began;
+        } else if count >= STORM_PACE.1 {
+            self.next_question = began + STORM_PACE.0;
+        }
+    }
+
+    /// Asks all servers for changes that the `first` answer lacks, for example after its server's restart. If
+    /// none has them all, returns the answer that reaches back furthest.
+    async fn search(&mut self, first: FeedAnswer) -> Result<FeedAnswer, ClientError> {
+        let cred = self.client.cred().clone();
+        let connection = &self.client.core.connection;
         let request =
             (self.question.ask)(FeedQuery { cred, dir: self.dir, since: Some(self.fetched), waits: false });
         let request = codec::encode(&request).map_err(|e| ClientError::Protocol(e.to_string()))?;
         let began = *self.searching.get_or_insert_with(runtime::now);
         loop {
-            let (servers, mut is_certain) = (connection.servers.list(), true);
+            let servers = connection.servers.list();
+            let mut is_certain = true;
+            // A full backlog moves on, so only the pages of the last round can be continued.
+            let mut pages = Vec::new();
             let mut replies = FuturesUnordered::new();
             for server in servers.iter() {
                 replies.push(server.call(request.clone(), ATTEMPT_TIMEOUT, connection.deadline()));
             }
             while let Some(reply) = replies.next().await {
                 match reply.map(|reply| codec::decode(&reply.meta)) {
-                    Ok(Ok(MetaReply::Feed(Ok(FeedAnswer::Forgotten)))) => {}
-                    Ok(Ok(MetaReply::Feed(answer))) => return Ok(answer?),
+                    Ok(Ok(MetaReply::Feed(answer))) => match compat::audits::as_page(answer?) {
+                        FeedAnswer::Forgotten | FeedAnswer::Unmarked => {}
+                        FeedAnswer::AuditPage(page) if page.gap.is_some() => pages.push(page),
+                        whole => return Ok(whole),
+                    },
                     Ok(other) => return Err(unexpected(&other)),
                     Err(_) => is_certain = false,
                 }
             }
             if is_certain || began.elapsed() >= SEARCH_MAX {
-                return Ok(FeedAnswer::Forgotten);
+                return Ok(pages
+                    .into_iter()
+                    .min_by_key(|page| page.gap)
+                    .map_or(first, FeedAnswer::AuditPage));
             }
             runtime::sleep(SEARCH_PAUSE).await;
         }

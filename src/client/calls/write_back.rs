@@ -4,6 +4,7 @@
 
 use crate::coherence::delegations::{Unstored, WriteBackUse};
 use crate::connection::unexpected;
+use crate::net::Capabilities;
 use crate::types::InodeId;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
@@ -42,7 +43,7 @@ impl Client {
         match self.core.connection.request(&request, self.core.deadline()).await {
             Ok(MetaReply::Owner(OwnerReply::WritesBack(writes_back))) => Ok(writes_back),
             Ok(other) => Err(unexpected(&other)),
-            Err(e) if e.is_unknown_to_servers() || self.core.connection.is_out_of_bounds(&e) => Ok(false),
+            Err(e) if Capabilities::is_lacking(&e) || self.core.connection.is_out_of_bounds(&e) => Ok(false),
             Err(e) => Err(e),
         }
     }

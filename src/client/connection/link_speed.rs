@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_time_rises_at_once_and_falls_by_halves() {
-        let (time, ms) = (Lately::default(), Duration::from_millis);
+        let time = Lately::default();
+        let ms = Duration::from_millis;
         assert_eq!(time.get(), None);
         let seen = [0, 799, 1, 1, 300].map(|took| {
             time.note(ms(took));
@@ -93,7 +94,9 @@ mod tests {
 
     #[test]
     fn the_allowance_follows_what_the_link_has_lately_carried() {
-        let (uplink, now, ms) = (Uplink::default(), crate::runtime::now(), Duration::from_millis);
+        let uplink = Uplink::default();
+        let now = crate::runtime::now();
+        let ms = Duration::from_millis;
         let after = |len, took| {
             uplink.carried(len, ms(took), now);
             uplink.allowance(now)

@@ -9,6 +9,7 @@ pub(crate) mod link_speed;
 pub(crate) mod metadata;
 mod sessions;
 mod sites;
+mod throttle;
 pub(crate) mod tokens;
 
 use std::sync::Arc;
@@ -18,7 +19,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
+use crate::net::{Capabilities, require_one_cluster};
 use crate::runtime::{self, Boxed, Handle, Instant, Tasks};
+use crate::types::sessions::SessionKind;
 use crate::types::sites::{Site, Sites};
 use crate::types::{BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, Query, SessionId, Token, codec};
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
@@ -26,10 +29,11 @@ use crate::wire::needs::Need;
 use crate::wire::rights::RightsRequest;
 use crate::wire::{Applied, RpcError};
 
-use super::connection::metadata::majority_read::{Answer, MajorityReads, Question};
+use super::connection::metadata::majority_read::{FreshAnswer, MajorityReads, Question};
 use super::connection::metadata::retry::{AttemptLimit, Watch, exchange};
 use super::connection::metadata::servers::MetaServers;
 use super::connection::metadata::session::Session;
+use super::connection::throttle::Throttle;
 use super::connection::tokens::Tokens;
 use super::error::ClientError;
 use super::options::ClientOptions;
@@ -37,10 +41,6 @@ use super::options::ClientOptions;
 /// Pause between two requests for the map of a new cluster. The first leader needs a few fsyncs to found the
 /// cluster.
 const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
-
-/// How long the client avoids [`Query::Here`] after an older server refused it. Servers are upgraded one
-/// after the other, within minutes.
-const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
 
 /// A cache whose contents depend on the map or the session. It hears of a new one before the call that has
 /// brought it returns. The connection may hold a lock meanwhile, so no method may wait or use the connection.
@@ -53,10 +53,15 @@ pub(super) trait Observer: Send + Sync {
 /// A client's connection to the metadata servers.
 pub(super) struct Connection {
     pub(super) options: ClientOptions,
+    kind: SessionKind,
     /// The runtime that the client was made in; calls may come from other runtimes.
     pub(super) home: Handle,
     pub(super) servers: MetaServers,
+    pub(super) capabilities: Arc<Capabilities>,
     pub(super) uplink: link_speed::Uplink,
+    /// See `Client::limit_rate`.
+    pub(super) inbound: Throttle,
+    pub(super) outbound: Throttle,
     majority_reads: MajorityReads,
     pub(super) tokens: Arc<Tokens>,
     pub(super) closes: Arc<metadata::closes::Closes>,
@@ -93,10 +98,6 @@ pub(super) struct Connection {
     closed: AtomicBool,
     /// True if the present session is the last one: see `Client::with_only_session`.
     pub(super) is_session_final: AtomicBool,
-    /// The client avoids [`Query::Here`] until this moment, because an older server refused that query.
-    here_unknown: Mutex<Option<Instant>>,
-    /// The same for [`Query::Versions`].
-    pub(super) versions_unknown: Mutex<Option<Instant>>,
 }
 
 /// A request without an id. It may be sent any number of times, because it changes nothing or repeats
@@ -117,16 +118,21 @@ impl Connection {
     /// Makes a connection that has no session and no map yet.
     pub(super) fn new(
         servers: MetaServers,
+        kind: SessionKind,
         options: ClientOptions,
         observers: Vec<Arc<dyn Observer>>,
     ) -> Self {
         Self {
             options,
+            kind,
             home: Handle::current(),
             tokens: servers.tokens.clone(),
             closes: Arc::default(),
+            capabilities: Arc::new(servers.capabilities()),
             servers,
             uplink: link_speed::Uplink::default(),
+            inbound: Throttle::default(),
+            outbound: Throttle::default(),
             majority_reads: MajorityReads::default(),
             observers,
             tasks: Tasks::new(),
@@ -148,8 +154,6 @@ impl Connection {
             judge: Mutex::default(),
             closed: AtomicBool::new(false),
             is_session_final: AtomicBool::new(false),
-            here_unknown: Mutex::default(),
-            versions_unknown: Mutex::default(),
         }
     }
 
@@ -183,16 +187,6 @@ impl Connection {
     /// Marks the client as closed, so that new calls fail.
     pub(super) fn set_closed(&self) {
         self.closed.store(true, Ordering::Relaxed);
-    }
-
-    /// True if an older server refused [`Query::Here`] lately.
-    pub(super) fn is_here_unknown(&self) -> bool {
-        self.here_unknown.lock().is_some_and(|until| runtime::now() < until)
-    }
-
-    /// Notes that a server refused [`Query::Here`].
-    pub(super) fn note_here_unknown(&self) {
-        *self.here_unknown.lock() = Some(runtime::now() + UNKNOWN_PAUSE);
     }
 
     /// Fails if the client is closed, or its key does not allow `query`.
@@ -230,7 +224,7 @@ impl Connection {
         deadline: Instant,
         limit: AttemptLimit,
         watch: &mut impl Watch,
-    ) -> Result<MetaReply, super::connection::metadata::retry::Failure> {
+    ) -> Result<MetaReply, super::connection::metadata::retry::ExchangeFailure> {
         let reply =
             Box::pin(exchange(&self.servers, deadline, limit, || self.probe_wanted.notify_one(), watch))
                 .await?;
@@ -255,7 +249,7 @@ impl Connection {
         query: &Query,
         since: Option<LogIndex>,
         deadline: Instant,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<FreshAnswer, ClientError> {
         self.may_ask(query)?;
         let mut question = Question { cred, query: query.clone(), epoch: self.epoch(), since };
         // Use a majority read, with two exceptions. `LockWaits` is answered only after an event, long after
@@ -277,11 +271,12 @@ impl Connection {
         }
         let request = question.request(Reading::Exact);
         let reply = self.request(&request, deadline).await;
-        if let Some(inode) = query.subject().filter(|_| reply.as_ref().is_err_and(ClientError::is_about_key))
+        if let Some(inode) = query.subject()
+            && reply.as_ref().is_err_and(ClientError::is_about_key)
         {
             self.tokens.denied(inode);
         }
-        let answer = Answer::of(reply?).map_err(|other| unexpected(&other))?;
+        let answer = FreshAnswer::of(reply?).map_err(|other| unexpected(&other))?;
         self.saw_epoch(answer.epoch);
         Ok(answer)
     }
@@ -294,7 +289,9 @@ impl Connection {
     /// Checks that this client's key has the rights in `need`. If not, returns the error that a server would
     /// give.
     pub(super) fn require(&self, need: Need) -> Result<(), ClientError> {
-        let (attempts, after, applied) = (1, Duration::ZERO, Applied::No);
+        let attempts = 1;
+        let after = Duration::ZERO;
+        let applied = Applied::No;
         self.tokens.check(need).map_err(|last| ClientError::Rpc {
             last: last.into(),
             attempts,
@@ -333,7 +330,7 @@ impl Connection {
                 return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
             }
             Ok(other) => return Err(unexpected(&other)),
-            Err(error) if error.is_unknown_to_servers() => {}
+            Err(error) if Capabilities::is_lacking(&error) => {}
             Err(error) => return Err(error),
         }
         self.tokens.asked(session.id());
@@ -353,13 +350,44 @@ impl Connection {
         Ok(())
     }
 
+    /// Finds the cluster, and opens the first session.
+    pub(super) async fn start(&self, deadline: Instant) -> Result<(), ClientError> {
+        let mut started = self.enter_cluster(deadline).await;
+        // A start changes no file, and a session whose answer was lost ends by itself.
+        if let Err(ClientError::Rpc { applied, .. }) = &mut started {
+            *applied = Applied::No;
+        }
+        started
+    }
+
+    async fn enter_cluster(&self, deadline: Instant) -> Result<(), ClientError> {
+        let began = runtime::now();
+        let given = Vec::from_iter(self.servers.list().iter().map(|server| server.channel()));
+        self.first_map(deadline).await?;
+        let members = Vec::from_iter(self.map().meta.values().map(|voter| voter.address.clone()));
+        let compared = runtime::now();
+        require_one_cluster(given, members).await.map_err(|error| ClientError::Rpc {
+            last: Box::new(error),
+            attempts: 1,
+            after: began.elapsed(),
+            applied: Applied::No,
+        })?;
+        // The wait for a dead address must not use up the time for the session.
+        let deadline = deadline + compared.elapsed();
+        if let Some(site) = std::env::var_os("POHMELFS_SITE").filter(|site| !site.is_empty()) {
+            self.tell_site(&site.to_string_lossy())?;
+        }
+        self.session(deadline).await.map(drop).map_err(|error| self.blame_link(error))
+    }
+
     /// Fetches the first map. A new cluster has no map until its first leader has founded it. Until then the
     /// servers answer ESTALE, and this call waits.
     ///
     /// # Errors
     /// When no server has a map before `deadline`.
-    pub(super) async fn first_map(&self, deadline: Instant) -> Result<(), ClientError> {
-        let (began, mut attempts) = (runtime::now(), 0);
+    async fn first_map(&self, deadline: Instant) -> Result<(), ClientError> {
+        let began = runtime::now();
+        let mut attempts = 0;
         loop {
             match self.refresh_map(deadline).await {
                 Err(ClientError::Fs(FsError::Stale)) => attempts += 1,

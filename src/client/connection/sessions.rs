@@ -13,10 +13,13 @@ use super::metadata::retry::{ATTEMPT_TIMEOUT, AttemptLimit};
 use super::metadata::session::Session;
 use super::{Connection, put_off, unexpected};
 use crate::error::ClientError;
+use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::feed::SessionPromise;
-use crate::types::sessions::{ClientInfo, Resume, Resumed, SessionUpdate};
-use crate::types::{Cred, FsError, InodeId, OpenSession, RequestId, SessionId, Update, UpdateReply};
+use crate::types::sessions::{ClientInfo, Resume, Resumed, SessionKind, SessionUpdate};
+use crate::types::{
+    Cred, FsError, InodeId, Level, OpenSession, RequestId, SessionId, Update, UpdateReply, compat,
+};
 use crate::wire::message::{MetaReply, MetaRequest, UpdateRequest};
 use crate::wire::{Applied, Program};
 
@@ -67,7 +70,9 @@ impl Connection {
         let session = loop {
             let session = self.open(last.as_ref(), deadline).await.inspect_err(|error| {
                 // A client whose key is refused cannot count on its locks.
-                if let Some(last) = last.as_ref().filter(|_| error.is_about_key()) {
+                if let Some(last) = last.as_ref()
+                    && error.is_about_key()
+                {
                     last.pass_on(None, None, &[]);
                 }
             })?;
@@ -114,7 +119,34 @@ impl Connection {
         let session = Arc::new(Session::new(session, ttl, last));
         session.confirm(sent);
         self.begin_session_at(epoch);
+        self.declare_kind(&session, deadline).await?;
         Ok(session)
+    }
+
+    /// Tells the cluster the kind of a new session, before any call uses it.
+    async fn declare_kind(&self, session: &Session, deadline: Instant) -> Result<(), ClientError> {
+        // Short commands save the update, because the cluster takes them for programs anyway.
+        let is_assumed =
+            self.kind == SessionKind::Program && compat::kind_by_label(&self.options.label) == self.kind;
+        if is_assumed || self.capabilities.any_connected_lacks(Level::SESSION_KINDS) {
+            return Ok(());
+        }
+        let declaration = Update::Session(Box::new(SessionUpdate::DeclareKind(self.kind)));
+        let ids = session.take(true).await;
+        match self.request(&update(session.id(), ids, declaration), deadline).await {
+            Ok(MetaReply::Updated { result: Ok(_), .. }) => {
+                self.capabilities.note_level(Level::SESSION_KINDS)
+            }
+            // The next request in the session finds that out too, and opens another.
+            Ok(MetaReply::SessionGone | MetaReply::Updated { result: Err(FsError::SessionExpired), .. }) => {}
+            Ok(MetaReply::Updated { result: Err(error), .. }) => return Err(error.into()),
+            Ok(other) => return Err(unexpected(&other)),
+            // Such a cluster goes by the label.
+            Err(error) if Capabilities::is_lacking(&error) => {}
+            Err(error) => return Err(error),
+        }
+        session.finish(ids.0, false);
+        Ok(())
     }
 
     /// Gives `next` what `last` has kept. False if `next` has ended meanwhile too. `attempts` has the other
@@ -128,8 +160,10 @@ impl Connection {
     ) -> Result<bool, ClientError> {
         // Locks that were given up for lost must not come back.
         let first = Some(last.id()).filter(|id| last.lockers().are_held_in(*id));
-        let earlier =
-            Vec::from_iter(first.iter().chain(attempts.iter().filter(|_| first.is_some())).copied());
+        let mut earlier = Vec::from_iter(first.iter().copied());
+        if first.is_some() {
+            earlier.extend(attempts.iter().copied());
+        }
         attempts.drain(..(attempts.len() + 2).saturating_sub(Resume::EARLIER_MAX));
         attempts.push(next.id());
         let unanswered = last.unanswered_requests(Resume::UNANSWERED_MAX);
@@ -141,7 +175,7 @@ impl Connection {
             }
             Ok(MetaReply::Updated { result: Ok(UpdateReply::Resumed(resumed)), .. }) => Some(resumed),
             Ok(other) => return Err(unexpected(&other)),
-            Err(error) if error.is_unknown_to_servers() => None,
+            Err(error) if Capabilities::is_lacking(&error) => None,
             Err(error) => return Err(error),
         };
         next.finish(ids.0, false);
@@ -153,7 +187,8 @@ impl Connection {
         }
         let resumed = reply.flatten();
         let files = last.pass_on(Some(next.id()), resumed.as_ref(), &unanswered);
-        let (session, next) = (last.id().0, next.id().0);
+        let session = last.id().0;
+        let next = next.id().0;
         match resumed {
             Some(Resumed { is_evicted: true, .. }) => logs::error!(
                 session,

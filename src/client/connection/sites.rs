@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use super::metadata::site_gaps::SiteGaps;
 use super::{Connection, unexpected};
 use crate::error::ClientError;
+use crate::net::Capabilities;
 use crate::runtime::Instant;
 use crate::types::sites::{Site, SiteState, Sites};
 use crate::types::{ClusterMap, Cred, Epoch, NodeState, Query, QueryReply};
@@ -59,7 +60,7 @@ impl Connection {
         if map.epoch > known.epoch && may_have_sites(&map) {
             match self.ask_map_and_sites(newer_than, deadline).await {
                 // A server is still too old for sites, so the cluster had none when the map was read.
-                Err(error) if error.is_unknown_to_servers() => {}
+                Err(error) if Capabilities::is_lacking(&error) => {}
                 fetched => return fetched,
             }
         }

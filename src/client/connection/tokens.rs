@@ -138,7 +138,7 @@ impl Tokens {
 
     /// The credentials that a server would use for `cred`. All that the client decides by itself needs them.
     pub(crate) fn mapped<'c>(&self, cred: &'c Cred) -> Cow<'c, Cred> {
-        let key = self.key.as_deref().filter(|_| self.maps_users());
+        let key = if self.maps_users() { self.key.as_deref() } else { None };
         key.map_or(Cow::Borrowed(cred), |key| Cow::Owned(key.users.map(cred)))
     }
 

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 use super::Core;
 use crate::ClientError;
-use crate::blocks::budget::{Counted, Tally};
+use crate::blocks::budget::{CountedBytes, Tally};
+use crate::net::Feature;
 use crate::runtime::{self, Instant, cache};
 use crate::types::sites::Sites;
 use crate::types::{
@@ -33,14 +34,15 @@ const JOURNALS_MAX: usize = 32;
 /// A file leaves its delegation after this many syncs. The cluster cannot refuse a logged step, so it could
 /// not bound the inline bytes of a file that stayed. A journal is removed earlier.
 const DELEGATED_SYNCS_MAX: u32 = 8;
+/// For the same reason, a client logs only this many inline bytes before it lets the cluster judge a publish
+/// again. The trash and snapshots may keep the journals.
+const LOGGED_MAX: usize = 1 << 20;
 /// After the cluster has had no room for inline bytes, the client stores blocks for this long.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// The same after a refusal because of the format level.
-const LEVEL_PAUSE: Duration = Duration::from_secs(5);
 
 /// The way of written bytes to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum WriteRoute {
     /// In blocks, however few they are.
     Blocks,
     /// In blocks, except for up to a page.
@@ -51,7 +53,7 @@ pub(crate) enum Route {
     Inline,
 }
 
-impl Route {
+impl WriteRoute {
     /// How many bytes need no block.
     pub(crate) const fn inline_max(self) -> usize {
         match self {
@@ -82,7 +84,8 @@ pub(crate) struct InlineWrites {
 struct History {
     streaks: BTreeMap<InodeId, Streak>,
     removed_journals: VecDeque<(InodeId, Name)>,
-    level_low_until: Option<Instant>,
+    /// The bytes that were logged since the cluster has last judged a publish.
+    logged_len: usize,
     busy_until: Option<Instant>,
     /// Single pages have a pause of their own, because the cluster takes them even without data servers.
     busy_for_pages_until: Option<Instant>,
@@ -98,9 +101,11 @@ impl History {
 impl InlineWrites {
     /// Counts a sync that has bytes to store.
     pub(crate) fn note_sync(&self, inode: InodeId) -> Streak {
-        let (mut history, now) = (self.history.lock(), runtime::now());
+        let mut history = self.history.lock();
+        let now = runtime::now();
         if let Some(streak) = history.streaks.get_mut(&inode).filter(|streak| now < streak.last + GAP_MAX) {
-            (streak.count, streak.last) = (streak.count.saturating_add(1), now);
+            streak.count = streak.count.saturating_add(1);
+            streak.last = now;
             return *streak;
         }
         let streak = Streak { count: 1, last: now, journal_dir: None };
@@ -125,23 +130,39 @@ impl InlineWrites {
     }
 
     /// The inline bytes of a publish, which count as in flight until the result is dropped.
-    pub(crate) fn begin(&self, publish: &Publish) -> Vec<Counted> {
+    pub(crate) fn begin(&self, publish: &Publish) -> Vec<CountedBytes> {
         let counted = publish.extents.iter().filter_map(|extent| match &extent.source {
-            ExtentSource::Inline(bytes) => Some(Counted::new(bytes.clone(), &self.in_flight)),
+            ExtentSource::Inline(bytes) => Some(CountedBytes::new(bytes.clone(), &self.in_flight)),
             _ => None,
         });
-        counted.collect()
+        let counted = Vec::from_iter(counted);
+        self.note_sent(counted.iter().map(|part| part.bytes().len()).sum());
+        counted
+    }
+
+    fn note_sent(&self, len: usize) {
+        let mut history = self.history.lock();
+        let was_refused = history.busy_until.is_some_and(|until| runtime::now() < until + GAP_MAX);
+        // The cluster takes single pages even while it cannot destage, so they do not put off a question.
+        if !was_refused && (len > INLINE_LEN_MAX || history.logged_len > LOGGED_MAX) {
+            history.logged_len = 0;
+        }
+    }
+
+    /// Counts `len` bytes for the log. False if the cluster must judge them.
+    fn may_log(&self, len: usize) -> bool {
+        let mut history = self.history.lock();
+        history.logged_len = history.logged_len.saturating_add(len);
+        history.logged_len <= LOGGED_MAX
     }
 
     /// Learns from the failure of an inline publish. Returns [`FsError::Busy`] if another route may work.
-    pub(crate) fn failed(&self, sent: &[Counted], error: ClientError) -> ClientError {
-        let (mut history, now) = (self.history.lock(), runtime::now());
-        if error.is_unknown_to_servers() {
-            history.level_low_until = Some(now + LEVEL_PAUSE);
-            return FsError::Busy.into();
-        }
+    pub(crate) fn failed(&self, sent: &[CountedBytes], error: ClientError) -> ClientError {
+        let mut history = self.history.lock();
+        let now = runtime::now();
         if error.fs() == Some(FsError::Busy) {
             history.busy_until = Some(now + BUSY_PAUSE);
+            history.logged_len = LOGGED_MAX;
             if sent.iter().map(|part| part.bytes().len()).sum::<usize>() <= INLINE_LEN_MAX {
                 history.busy_for_pages_until = history.busy_until;
             }
@@ -150,15 +171,13 @@ impl InlineWrites {
     }
 
     /// The route that a recent refusal prescribes for `len` bytes.
-    fn fallback(&self, len: usize) -> Option<Route> {
+    fn fallback(&self, len: usize) -> Option<WriteRoute> {
         let history = self.history.lock();
         let lasts = |until: Option<Instant>| until.is_some_and(|until| runtime::now() < until);
-        if lasts(history.level_low_until) {
-            Some(Route::Usual)
-        } else if len <= INLINE_LEN_MAX {
-            lasts(history.busy_for_pages_until).then_some(Route::Blocks)
+        if len <= INLINE_LEN_MAX {
+            lasts(history.busy_for_pages_until).then_some(WriteRoute::Blocks)
         } else {
-            lasts(history.busy_until).then_some(Route::Usual)
+            lasts(history.busy_until).then_some(WriteRoute::Usual)
         }
     }
 }
@@ -173,12 +192,16 @@ impl Core {
         inode: InodeId,
         streak: Streak,
         len: usize,
-    ) -> Result<Route, ClientError> {
+    ) -> Result<WriteRoute, ClientError> {
         let stays_delegated = streak.count <= DELEGATED_SYNCS_MAX && self.delegations.has(inode);
         let pays = streak.journal_dir.is_some() || (streak.count > 1 && !stays_delegated);
         let len_max = self.connection.sites().map_or(Publish::INLINE_MAX, |_| Sites::INLINE_WRITE_LEN_MAX);
-        if !pays || len > len_max || self.connection.servers.any_lacks(Level::INLINE_WRITES) {
-            return Ok(Route::Usual);
+        if !pays || len > len_max {
+            return Ok(WriteRoute::Usual);
+        }
+        let capabilities = &self.connection.capabilities;
+        if capabilities.any_lacks(Level::INLINE_WRITES) || !capabilities.offers(Feature::InlineWrites) {
+            return Ok(WriteRoute::Usual);
         }
         if let Some(route) = self.inline_writes.fallback(len) {
             return Ok(route);
@@ -191,17 +214,22 @@ impl Core {
                 self.inline_writes.in_flight.len() + len <= self.connection.uplink.allowance(runtime::now());
             let map = self.connection.map();
             if !fits_link || !is_as_redundant(map.meta.len(), map.layout, policy, len) {
-                return Ok(Route::Usual);
+                return Ok(WriteRoute::Usual);
             }
         }
-        Ok(if stays_delegated { Route::Logged } else { Route::Inline })
+        Ok(if stays_delegated && self.inline_writes.may_log(len) {
+            WriteRoute::Logged
+        } else {
+            WriteRoute::Inline
+        })
     }
 }
 
 /// True if the voters give `len` bytes the replicas and the write quorum of their policy. Failure domains add
 /// no condition: a failure that takes the committed bytes would also take the extent that names their block.
 fn is_as_redundant(voter_count: usize, cluster: Layout, policy: Policy, len: usize) -> bool {
-    let (layout, majority) = (policy.layout(cluster), voter_count / 2 + 1);
+    let layout = policy.layout(cluster);
+    let majority = voter_count / 2 + 1;
     let is_coded = policy.code_on_write().is_some() && len as u64 >= Erasure::LEN_MIN;
     !is_coded
         && voter_count >= usize::from(layout.replica_count)
@@ -233,12 +261,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn journals_are_logged_only_while_the_cluster_takes_inline_writes() {
+        const LEN: usize = 64 << 10;
+        let writes = InlineWrites::default();
+        let logged_count = || (0..99).map(|_| writes.may_log(LEN)).take_while(|is_logged| *is_logged).count();
+        assert_eq!(logged_count(), 16);
+        for _ in 0..3 {
+            writes.note_sent(LEN);
+            assert_eq!(writes.failed(&[], FsError::Busy.into()).fs(), Some(FsError::Busy));
+            runtime::sleep(BUSY_PAUSE).await;
+            assert_eq!(logged_count(), 0);
+        }
+        runtime::sleep(GAP_MAX).await;
+        writes.note_sent(LEN);
+        assert_eq!(logged_count(), 16);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_refusal_pauses_single_pages_only_if_it_has_hit_one() {
         let writes = InlineWrites::default();
-        for (len, of_page) in [(8192, None), (4096, Some(Route::Blocks))] {
-            let sent = [Counted::new(vec![7; len].into(), &writes.in_flight)];
+        for (len, of_page) in [(8192, None), (4096, Some(WriteRoute::Blocks))] {
+            let sent = [CountedBytes::new(vec![7; len].into(), &writes.in_flight)];
             assert_eq!(writes.failed(&sent, FsError::Busy.into()).fs(), Some(FsError::Busy));
-            assert_eq!([writes.fallback(4096), writes.fallback(8192)], [of_page, Some(Route::Usual)]);
+            assert_eq!([writes.fallback(4096), writes.fallback(8192)], [of_page, Some(WriteRoute::Usual)]);
             runtime::sleep(BUSY_PAUSE).await;
             assert_eq!([writes.fallback(4096), writes.fallback(8192)], [None, None]);
         }

@@ -35,6 +35,7 @@ use super::losses::LossRecord;
 use super::options::ClientOptions;
 use super::reservations::Reservations;
 use crate::runtime::{Handle, Instant};
+use crate::types::sessions::SessionKind;
 use crate::types::{InodeId, StoragePolicy};
 
 /// The parts that all clones of a client share. Each uses only parts that come after it.
@@ -57,15 +58,21 @@ impl Core {
     /// Makes a core that has no session and no map yet.
     pub(super) fn new(
         servers: MetaServers,
+        kind: SessionKind,
         options: ClientOptions,
         settle: mpsc::UnboundedSender<PendingUpdate>,
     ) -> Self {
-        let (key, tokens) = (servers.key.clone(), servers.tokens.clone());
+        let key = servers.key.clone();
+        let tokens = servers.tokens.clone();
         let data = Arc::new(DataServers::new(options.label.clone(), key, tokens, Handle::current()));
         let records = Arc::<RecordCache>::default();
         let seals = Arc::<seals::SealCache>::default();
-        let connection =
-            Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone(), seals.clone()]));
+        let connection = Arc::new(Connection::new(
+            servers,
+            kind,
+            options,
+            vec![data.clone(), records.clone(), seals.clone()],
+        ));
         let delegations = Arc::<Delegations>::default();
         Self {
             prefetchers: prefetch::Prefetchers::default(),
@@ -74,7 +81,7 @@ impl Core {
             seals,
             losses: delegations.losses.clone(),
             delegations,
-            claims: Arc::default(),
+            claims: Arc::new(Claims::new(connection.capabilities.clone())),
             lock_claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),
             records,

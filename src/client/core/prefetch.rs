@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 
 use super::Core;
 use crate::namespace::Touched;
-use crate::prefetch::{INODES_MAX, Miss, Page, Prefetcher, Window};
+use crate::net::Feature;
+use crate::prefetch::{INODES_MAX, Miss, PrefetchPage, Prefetcher, Window};
 use crate::runtime::{self, Instant};
 use crate::types::{
     Attr, BlockRef, Cookie, Cred, ExtentSource, FileKind, FsResult, InodeId, Name, OwnerUpdate, Query,
@@ -32,15 +33,12 @@ const ROUNDS_MAX: usize = 6;
 const DEPTH_MAX: usize = 32;
 /// A directory counts as listed for this long after a listing, or after a miss below it.
 const LISTED: Duration = Duration::from_secs(30);
-/// The pause after a request was refused. Older servers refuse every one.
-const FAILED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Prefetchers {
     pub(crate) names: Prefetcher,
     contents: Prefetcher,
     listed: Mutex<BTreeMap<InodeId, Instant>>,
-    failed: Mutex<Option<Instant>>,
 }
 
 impl Core {
@@ -55,7 +53,7 @@ impl Core {
     /// they have arrived.
     pub(crate) async fn prefetch_for_removals(&self, dir: InodeId, name: &Name) -> bool {
         let names = self.records.next_removals(dir, name);
-        let pages: Vec<Page> = self.records.read_unleased(|part| {
+        let pages: Vec<PrefetchPage> = self.records.read_unleased(|part| {
             let slots = names.iter().filter_map(|name| part.slot(dir, name));
             slots.map(|(dir, slot)| (dir, Cookie(slot.0.saturating_sub(1)), 1)).collect()
         });
@@ -148,7 +146,10 @@ impl Core {
         let mut path = self.path_of(dir);
         path.retain(|above| *above != ROOT_INODE);
         let is_quick = self.delegations.misses_quickly();
-        let Some(mut window) = self.miss(prefetcher, path).filter(|_| is_quick) else { return Vec::new() };
+        let Some(mut window) = self.miss(prefetcher, path) else { return Vec::new() };
+        if !is_quick {
+            return Vec::new();
+        }
         let _turn = prefetcher.turn.lock().await;
         let with_dirs = prefetcher.includes_dirs(&window, is_dir);
         let cost = |attr: &Attr, _| {
@@ -184,7 +185,8 @@ impl Core {
     }
 
     fn miss(&self, prefetcher: &Prefetcher, path: Vec<InodeId>) -> Option<Window> {
-        let (size, now) = (self.placed(*path.first()?)?.0.size, runtime::now());
+        let size = self.placed(*path.first()?)?.0.size;
+        let now = runtime::now();
         let mut listed = self.prefetchers.listed.lock();
         let renew = |dir| listed.get_mut(dir).filter(|at| now < **at + LISTED).map(|at| *at = now);
         let listed_count = path.iter().map_while(renew).count();
@@ -214,7 +216,8 @@ impl Core {
                     prefetcher.spend(&mut window, None, limit.into());
                     continue;
                 };
-                let (is_new, mut skipped) = (new.contains(&page), 0);
+                let is_new = new.contains(&page);
+                let mut skipped = 0;
                 for entry in entries {
                     if window.is_spent() {
                         end = false;
@@ -235,7 +238,9 @@ impl Core {
                 }
                 prefetcher.spend(&mut window, None, skipped / RECORDS_PER_CREDIT);
                 prefetcher.passed(dir, (!end).then_some(after), runtime::now());
-                coming.extend(self.placed(dir).filter(|_| !end).map(|(attr, _)| (dir, attr.size)));
+                if !end {
+                    coming.extend(self.placed(dir).map(|(attr, _)| (dir, attr.size)));
+                }
             }
             prefetcher.expect(&window, coming);
         }
@@ -243,20 +248,20 @@ impl Core {
     }
 
     /// True if the records have arrived.
-    async fn prefetch_records(&self, pages: Vec<Page>, files: Vec<InodeId>) -> bool {
-        if self.prefetchers.failed.lock().is_some_and(|at| at.elapsed() < FAILED_PAUSE) {
+    async fn prefetch_records(&self, pages: Vec<PrefetchPage>, files: Vec<InodeId>) -> bool {
+        if !self.connection.capabilities.offers(Feature::Prefetch) {
             return false;
         }
         self.records.prefetch_records(&self.connection, Query::Ahead { pages, files }).await.unwrap_or_else(
             |error| {
                 logs::debug!(%error, "cannot fetch records ahead");
-                *self.prefetchers.failed.lock() = Some(runtime::now());
+                self.connection.capabilities.note_refusal(Feature::Prefetch, &error);
                 false
             },
         )
     }
 
-    fn has_page(&self, (inode, after, limit): Page) -> bool {
+    fn has_page(&self, (inode, after, limit): PrefetchPage) -> bool {
         self.guess(&Query::List { inode, after, limit }).is_some()
     }
 

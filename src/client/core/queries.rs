@@ -11,7 +11,7 @@ use crate::ClientError;
 use crate::coherence::claims::delegation_recalls::DelegationRecalls;
 use crate::coherence::claims::exchange;
 use crate::coherence::leases::{Asked, Local};
-use crate::connection::metadata::majority_read::Answer;
+use crate::connection::metadata::majority_read::FreshAnswer;
 use crate::runtime::Instant;
 use crate::types::{Cred, FsResult, InodeId, LogIndex, Query, QueryReply};
 
@@ -69,7 +69,7 @@ impl Core {
         &self,
         cred: &Cred,
         query: Query,
-        mut answer: Answer,
+        mut answer: FreshAnswer,
         deadline: Instant,
     ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
         // Recall each file only once. If the file is claimed again, the writes under the new claim began
@@ -99,7 +99,7 @@ impl Core {
         mut since: Option<LogIndex>,
         only_names: bool,
         deadline: Instant,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<FreshAnswer, ClientError> {
         loop {
             let (resends, mut unprotected) = self.delegations.unprotected_inodes();
             let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
@@ -122,7 +122,7 @@ impl Core {
         mut since: Option<LogIndex>,
         only_names: bool,
         deadline: Instant,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<FreshAnswer, ClientError> {
         let mut is_flushed =
             !self.delegations.is_on() || (since.is_none() && self.delegations.is_log_empty());
         let mut recalls = DelegationRecalls::new(&self.connection, query, only_names);
@@ -151,10 +151,15 @@ impl Core {
         query: &Query,
         since: Option<LogIndex>,
         deadline: Instant,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<FreshAnswer, ClientError> {
         self.connection.may_ask(query)?;
         if let Some(result) = self.answer_by_records(cred, query).await {
-            return Ok(Answer { result, epoch: self.connection.epoch(), as_of: None, claims: Vec::new() });
+            return Ok(FreshAnswer {
+                result,
+                epoch: self.connection.epoch(),
+                as_of: None,
+                claims: Vec::new(),
+            });
         }
         self.connection.query(cred, query, since, deadline).await
     }
@@ -287,7 +292,7 @@ impl Core {
 }
 
 /// True if a change of one of `inodes` may change the answer.
-fn rests_on(query: &Query, answer: &Answer, inodes: &BTreeSet<InodeId>) -> bool {
+fn rests_on(query: &Query, answer: &FreshAnswer, inodes: &BTreeSet<InodeId>) -> bool {
     let shown = answer.result.iter().flat_map(QueryReply::attrs).map(|attr| attr.inode);
     // The answer to a walk does not name the directories on its way.
     matches!(query, Query::Walk { .. }) || shown.chain(query.subject()).any(|inode| inodes.contains(&inode))

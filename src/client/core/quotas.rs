@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use super::Core;
 use crate::ClientError;
-use crate::coherence::delegations::Packing;
+use crate::coherence::delegations::PublishPacking;
 use crate::connection::metadata::session::Session;
 use crate::connection::unexpected;
-use crate::reservations::{Balance, Charge, Charged, Lack};
+use crate::net::Capabilities;
+use crate::reservations::{Balance, Charge, ChargeObstacle, Charged};
 use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, Payer, SpaceAnswer, SpaceQuery, SpaceUpdate};
 use crate::types::{
@@ -47,7 +48,7 @@ impl Core {
         session: &Session,
         cred: &Cred,
         update: &Update,
-        packing: Packing,
+        packing: PublishPacking,
     ) -> Option<UpdateResult> {
         is_loggable(update).then_some(())?;
         let cred = &*self.connection.tokens.mapped(cred);
@@ -94,17 +95,17 @@ impl Core {
         let charge = if self.has_no_quotas() { charge } else { self.with_new_owner(charge)? };
         loop {
             match self.reservations.charge(self.connection.newest_epoch(), session.id(), charge, spends) {
-                Err(Lack::Payer(inode)) => self.derive_payer(inode)?,
+                Err(ChargeObstacle::Payer(inode)) => self.derive_payer(inode)?,
                 charged => return charged,
             }
         }
     }
 
     /// The cost of a `chown` follows from the delegated inode.
-    fn with_new_owner<'e>(&self, charge: Charge<'e>) -> Result<Charge<'e>, Lack> {
+    fn with_new_owner<'e>(&self, charge: Charge<'e>) -> Result<Charge<'e>, ChargeObstacle> {
         if let Charge::Logged(_, Update::SetAttrs(attrs)) = charge
             && attrs.set.uid.or(attrs.set.gid).is_some()
-            && let old = self.delegated_attr(attrs.inode).ok_or(Lack::Room)?
+            && let old = self.delegated_attr(attrs.inode).ok_or(ChargeObstacle::Room)?
             && let owner = (attrs.set.uid.unwrap_or(old.uid), attrs.set.gid.unwrap_or(old.gid))
             && owner != (old.uid, old.gid)
         {
@@ -121,13 +122,13 @@ impl Core {
 
     /// A delegated inode has the quotas of its directory, so one question serves all files there. A file with
     /// several names is an exception: only the cluster knows in which directory it counts.
-    fn derive_payer(&self, inode: InodeId) -> Result<(), Lack> {
+    fn derive_payer(&self, inode: InodeId) -> Result<(), ChargeObstacle> {
         let dir = self.delegations.policy_source(inode);
         match &self.delegated_attr(inode) {
             Some(attr) if attr.kind == FileKind::Dir || attr.nlink == 1 => {
-                self.reservations.follow(dir, attr).then_some(()).ok_or(Lack::Payer(dir))
+                self.reservations.follow(dir, attr).then_some(()).ok_or(ChargeObstacle::Payer(dir))
             }
-            _ => Err(Lack::Payer(inode)),
+            _ => Err(ChargeObstacle::Payer(inode)),
         }
     }
 
@@ -142,18 +143,18 @@ impl Core {
         let mut turn = None;
         for _ in 0..ROUNDS_MAX {
             let asked = match self.charge_now(session, charge, spends) {
-                charged @ (Ok(_) | Err(Lack::Room)) => return Ok(charged),
+                charged @ (Ok(_) | Err(ChargeObstacle::Room)) => return Ok(charged),
                 Err(_) if turn.is_none() => {
                     turn = Some(self.reservations.asking.lock().await);
                     Ok(())
                 }
-                Err(Lack::QuotaState) => self.learn_quota_state().await,
-                Err(Lack::Payer(inode)) => {
+                Err(ChargeObstacle::QuotaState) => self.learn_quota_state().await,
+                Err(ChargeObstacle::Payer(inode)) => {
                     // The inode may exist only in the log so far.
                     self.delegations.flush_log(Some(self.deadline())).await?;
                     self.learn_payer(inode, self.deadline()).await
                 }
-                Err(Lack::Reservation(payer, need)) => self.reserve(session, payer, need).await,
+                Err(ChargeObstacle::Reservation(payer, need)) => self.reserve(session, payer, need).await,
             };
             match asked {
                 // The change is sent at once, and gets an answer of its own.
@@ -162,7 +163,7 @@ impl Core {
                 other => other?,
             }
         }
-        Ok(Err(Lack::Room))
+        Ok(Err(ChargeObstacle::Room))
     }
 
     /// Makes all later changes follow the limits that the cluster has now.
@@ -193,7 +194,7 @@ impl Core {
         let payer = match self.ask_space(&Cred::root(), SpaceQuery::Payer(inode), deadline).await {
             Ok(SpaceAnswer::Payer(payer)) => payer,
             Ok(other) => return Err(unexpected(&other)),
-            Err(error) if error.is_unknown_to_servers() => None,
+            Err(error) if Capabilities::is_lacking(&error) => None,
             Err(error) => return Err(error),
         };
         self.reservations.learn(epoch, inode, payer);
@@ -201,8 +202,8 @@ impl Core {
     }
 
     async fn reserve(&self, session: &Arc<Session>, payer: Payer, need: Amount) -> Result<(), ClientError> {
-        let (epoch, reservation) =
-            (self.connection.newest_epoch(), self.reservations.begin(payer, session.id()));
+        let epoch = self.connection.newest_epoch();
+        let reservation = self.reservations.begin(payer, session.id());
         let update = Update::Space(SpaceUpdate::Reserve { number: reservation.number, payer, need });
         let balance = match self.updates.send(session, &Cred::root(), update, self.deadline()).await {
             Ok(UpdateReply::Lent(amount)) => {

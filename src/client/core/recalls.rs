@@ -24,7 +24,8 @@ pub(crate) async fn serve(core: Arc<Core>) {
 
 async fn answer_recalls(core: &Core) {
     let mut recalls = pin!(stream::repeat(()).then(|()| exchange::recalled(&core.connection)));
-    let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut running = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
     loop {
         // `select!` drops the branch that did not win. No event is lost, because each stream keeps its
         // unfinished futures.

@@ -14,6 +14,7 @@ use super::Core;
 use crate::ClientError;
 use crate::connection::Observer;
 use crate::namespace::Touched;
+use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::seals::SealInfo;
 use crate::types::snapshots::SnapshotUpdate;
@@ -66,7 +67,9 @@ impl SealCache {
         if known.epoch < Some(epoch) || known.free_dirs.len() >= FREE_MAX {
             known.free_dirs.clear();
         }
-        (known.epoch, known.has_seals, known.sealing) = (Some(epoch), info.has_seals, info.sealing);
+        known.epoch = Some(epoch);
+        known.has_seals = info.has_seals;
+        known.sealing = info.sealing;
         known.free_dirs.extend(info.free_dir);
     }
 }
@@ -125,14 +128,14 @@ impl Core {
     /// As [`Core::require_unsealed`], without the cache. With `or_below`, a seal below the inode counts too.
     #[macros::boxed]
     pub(crate) async fn ask_seal(&self, inode: InodeId, or_below: bool) -> Result<(), ClientError> {
-        if self.connection.servers.any_lacks(Level::VERSIONS) {
+        if self.connection.capabilities.any_lacks(Level::VERSIONS) {
             return Ok(());
         }
         // No delegation on the way is recalled: a holder can neither make nor lift a seal.
         let query = Query::Seal { inode, or_below };
         let answer = match self.connection.query(&Cred::root(), &query, None, self.deadline()).await {
             // A key that cannot reach the inode cannot change it either.
-            Err(error) if error.is_unknown_to_servers() || self.connection.is_out_of_bounds(&error) => {
+            Err(error) if Capabilities::is_lacking(&error) || self.connection.is_out_of_bounds(&error) => {
                 return Ok(());
             }
             other => other?,
@@ -161,7 +164,7 @@ impl Core {
     async fn find_seal(&self, cred: &Cred, update: &Update) -> Result<(), ClientError> {
         let has_none = || {
             self.seals.is_free(self.connection.newest_epoch(), None)
-                || self.connection.servers.any_lacks(Level::VERSIONS)
+                || self.connection.capabilities.any_lacks(Level::VERSIONS)
         };
         if matches!(update, Update::Versions(_)) || has_none() {
             return Ok(());

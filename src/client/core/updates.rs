@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Core;
 use crate::ClientError;
 use crate::blocks::waivers::blocks_in;
-use crate::coherence::delegations::Packing;
+use crate::coherence::delegations::PublishPacking;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime::{self, Instant};
@@ -73,7 +73,7 @@ impl Core {
         session.require_live()?;
         crate::fencing::check()?;
         if !self.losses.read().has_incomplete()
-            && let Some(result) = self.log_now(session, cred, &update, Packing::SharedBlock)
+            && let Some(result) = self.log_now(session, cred, &update, PublishPacking::SharedBlock)
         {
             return Ok(result?);
         }
@@ -153,7 +153,7 @@ impl Core {
             if self.lacks_reservation(session, cred, update).await? {
                 break;
             }
-            if let Some(result) = self.log_now(session, cred, update, Packing::SharedBlock) {
+            if let Some(result) = self.log_now(session, cred, update, PublishPacking::SharedBlock) {
                 return Ok(Some(result?));
             }
             if !may_take || !self.take_for(cred, update).await {
@@ -216,7 +216,10 @@ impl Core {
         let appends = matches!(update, Update::Publish(publish) if publish.append);
         // Other writes count by their claim: their publish may not fit into the log.
         let counts = update.can_be_logged() && (appends || !matches!(update, Update::Publish(_)));
-        let first = *inodes.first().filter(|_| counts)?;
+        let first = *inodes.first()?;
+        if !counts {
+            return None;
+        }
         let is_busy =
             self.delegations.weigh((appends || !names.is_empty()).then_some(first), appends, &inodes)?;
         if names.iter().any(|(dir, _)| self.is_too_large_to_take(*dir)) {

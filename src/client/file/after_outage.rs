@@ -17,15 +17,16 @@
 //! asked, nothing changes, and the next call asks again. No read or `stat` shows them before that is decided.
 //! Not here: saving lost writes elsewhere (`conflict_copy`), and reporting them (`lost_writes`).
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::File;
-use super::extents::{Piece, Source};
-use super::unpublished::State;
+use super::extents::{PieceSource, ReadPiece};
+use super::unpublished::FileState;
 use super::write_buffer::Dirty;
 use crate::ClientError;
 use crate::fencing::{self, LockSet};
-use crate::types::{BLOCK_LEN_MAX, FsError};
+use crate::types::{Attr, BLOCK_LEN_MAX, FsError};
 use crate::wire::Applied;
 
 /// A writer that takes a claim looks at the file again if its last look is older than this. Writers that take
@@ -38,7 +39,7 @@ impl File {
     ///
     /// Call this right before each change. An earlier check is not enough: a file lock may be lost while the
     /// caller flushes or waits for the mutex of the state.
-    pub(super) async fn alive(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(super) async fn alive(&self, state: &mut FileState) -> Result<(), ClientError> {
         if self.session().is_gone() {
             // A caller that has lost a lock still saves the writes.
             Box::pin(LockSet::default().over(self.move_on(state))).await?;
@@ -47,8 +48,9 @@ impl File {
         self.check_losses()
     }
 
-    async fn move_on(&self, state: &mut State) -> Result<(), ClientError> {
-        let (core, old) = (self.core(), self.session());
+    async fn move_on(&self, state: &mut FileState) -> Result<(), ClientError> {
+        let core = self.core();
+        let old = self.session();
         let expired = ClientError::SessionExpired { session: old.id(), applied: Applied::No };
         if !self.0.shared {
             return Err(expired);
@@ -85,7 +87,7 @@ impl File {
     }
 
     /// Validates the writes of a publish whose task has ended without an answer, while its session lives on.
-    pub(super) async fn resolve_doubt(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(super) async fn resolve_doubt(&self, state: &mut FileState) -> Result<(), ClientError> {
         if self.conflicts(state).await? {
             self.save_conflict(state).await?;
             self.lose(state, self.session().id(), "another client has changed the file");
@@ -127,7 +129,7 @@ impl File {
     }
 
     /// Call this after taking a claim. What other clients have written until now is no conflict later.
-    pub(super) async fn catch_up(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(super) async fn catch_up(&self, state: &mut FileState) -> Result<(), ClientError> {
         if self.0.shared && state.is_published() && state.seen.is_none_or(|seen| seen.at.elapsed() > SEEN_MAX)
         {
             state.builds_on(&self.0.client.getattr(self.inode()).await?);
@@ -137,7 +139,7 @@ impl File {
 
     /// True if the unpublished writes must give way to a change by another client. Drops the writes that turn
     /// out to be published.
-    async fn conflicts(&self, state: &mut State) -> Result<bool, ClientError> {
+    async fn conflicts(&self, state: &mut FileState) -> Result<bool, ClientError> {
         // The clock of a machine that sleeps stands still, so its leases may seem to hold.
         self.core().records.forget(&[self.inode()]);
         let attr = match self.0.client.getattr(self.inode()).await {
@@ -150,9 +152,9 @@ impl File {
             || self.are_ranges_untouched(state).await?;
         if !is_as_before && state.in_doubt > 0 {
             // The publish may have happened, and repeating it could undo what others have written since.
-            if self.has_bytes_in_doubt(state).await? {
+            if self.has_bytes_of(state, 0..state.in_doubt).await? {
                 state.pending.drain(..state.in_doubt);
-            } else if !state.is_one_publish_behind(&attr) {
+            } else if !self.is_one_publish_behind(state, &attr).await? {
                 return Ok(true);
             }
         } else if !is_as_before
@@ -168,10 +170,34 @@ impl File {
         Ok(false)
     }
 
-    /// True if the file has all bytes of the publish that got no answer.
-    async fn has_bytes_in_doubt(&self, state: &State) -> Result<bool, ClientError> {
+    /// True if the file has had one change since [`FileState::version`], and that was a publish from here.
+    async fn is_one_publish_behind(&self, state: &FileState, attr: &Attr) -> Result<bool, ClientError> {
+        if state.version.is_none_or(|known| known.0.checked_add(1) != Some(attr.version.0)) {
+            return Ok(false);
+        }
+        if state.sent_mtimes.contains(&Some(attr.mtime)) {
+            return Ok(true);
+        }
+        // The cluster replaces the time of a clock that is behind (`Attr::times_after_write`). It does so for
+        // any writer, so the bytes must be there too.
+        let is_replaced = state.seen.is_some_and(|seen| {
+            attr.mtime.0 <= seen.mtime.0.saturating_add(1)
+                && state.sent_mtimes.iter().flatten().any(|sent| *sent < seen.mtime)
+        });
+        if is_replaced {
+            for index in 0..state.in_doubt {
+                if self.has_bytes_of(state, index..index + 1).await? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// True if the file has all bytes of these pending parts.
+    async fn has_bytes_of(&self, state: &FileState, parts: Range<usize>) -> Result<bool, ClientError> {
         let mut sent = Dirty::default();
-        for pending in state.pending.iter().take(state.in_doubt) {
+        for pending in state.pending.iter().take(parts.end).skip(parts.start) {
             let Some(bytes) = pending.bytes() else { return Ok(false) };
             for &(offset, from, len) in &pending.parts {
                 sent.write(offset, &bytes[from as usize..][..len as usize]);
@@ -190,13 +216,14 @@ impl File {
     }
 
     /// True if the file has bytes, not holes, where an unpublished write belongs.
-    async fn meets_data(&self, state: &State) -> Result<bool, ClientError> {
-        let range = |piece: &Piece| piece.offset..piece.offset + piece.len;
-        let (end, own) = (state.end(), state.written_ranges());
+    async fn meets_data(&self, state: &FileState) -> Result<bool, ClientError> {
+        let range = |piece: &ReadPiece| piece.offset..piece.offset + piece.len;
+        let end = state.end();
+        let own = state.written_ranges();
         let mut next = own.iter().map(|own| own.start).min();
         while let Some(offset) = next {
             let page = self.core().plan_page(self.cred(), self.inode(), offset, end).await?;
-            let mut data = page.pieces.iter().filter(|piece| piece.source != Source::Zeros).map(range);
+            let mut data = page.pieces.iter().filter(|piece| piece.source != PieceSource::Zeros).map(range);
             if data.any(|data| own.iter().any(|own| own.start < data.end && data.start < own.end)) {
                 return Ok(true);
             }
@@ -290,6 +317,29 @@ mod tests {
         }
         file.flush_and_report(&told).await.unwrap_err();
         write_on().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn discarded_pages_concern_the_openers_that_have_missed_their_loss() {
+        for has_pages in [false, true] {
+            let fake = Fake::start(1, 3).await;
+            let (client, file) = written(&fake).await;
+            let early = file.told();
+            if has_pages {
+                file.write_pages(client.cred(), 0, "page".into(), Duration::from_secs(60)).await.unwrap();
+            }
+            end_sessions(&fake);
+            fake.client().await.write("/f", b"other").await.unwrap();
+            file.flush().await.unwrap();
+            let loss = file.last_loss();
+            let discarded = file.take_discarded_pages();
+            let has_first_page = |ranges: &[Range<u64>]| ranges.iter().any(|range| range.contains(&0));
+            assert_eq!(discarded.iter().any(|one| one.0 == loss && has_first_page(&one.1)), has_pages);
+            assert!(file.take_discarded_pages().is_empty());
+            assert!(early.has_missed(loss) && !file.told().has_missed(loss));
+            file.flush_and_report(&early).await.unwrap_err();
+            assert!(!early.has_missed(loss));
+        }
     }
 
     #[tokio::test]
@@ -401,7 +451,8 @@ mod tests {
         let fake = Fake::start(1, 3).await;
         let (client, file) = written(&fake).await;
         client.attach_kernel(std::sync::Arc::new(OneName(InodeId(99))));
-        let (uid, session) = (file.cred().uid, file.session().id().0);
+        let uid = file.cred().uid;
+        let session = file.session().id().0;
         end_sessions(&fake);
         fake.client().await.write("/f", b"other").await.unwrap();
         file.flush().await.unwrap();

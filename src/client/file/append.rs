@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::File;
-use super::unpublished::{State, inline_extents};
+use super::unpublished::{FileState, inline_extents};
 use crate::ClientError;
 use crate::blocks::budget;
 use crate::blocks::upload::BlockIds;
-use crate::core::inline_writes::{Route, STREAM_BLOCK_MIN};
+use crate::core::inline_writes::{STREAM_BLOCK_MIN, WriteRoute};
 use crate::runtime::Task;
 use crate::types::{Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, Update};
 
@@ -49,7 +49,7 @@ impl File {
     /// Writes in one update, at the offset `at` or else at the end. Earlier writes must be published.
     pub(super) async fn write_through(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         cred: &Cred,
         at: Option<u64>,
         data: Bytes,
@@ -68,19 +68,32 @@ impl File {
     }
 
     /// Publishes bytes that bypass the write buffer.
-    async fn publish(&self, state: &mut State, update: Update) -> Result<Attr, ClientError> {
+    async fn publish(&self, state: &mut FileState, update: Update) -> Result<Attr, ClientError> {
         let published = self.update(state, update, 0).await;
         published.inspect_err(|error| self.note_if_freed(state, error))
     }
 
     /// Writes in the current session, which owns the new blocks.
-    async fn write_once(&self, state: &mut State, at: Option<u64>, data: Bytes) -> Result<Attr, ClientError> {
-        let mut route = Route::Usual;
-        if at.is_none() && state.appends.expects_sync() && data.len() < STREAM_BLOCK_MIN {
+    async fn write_once(
+        &self,
+        state: &mut FileState,
+        at: Option<u64>,
+        data: Bytes,
+    ) -> Result<Attr, ClientError> {
+        let mut route = WriteRoute::Usual;
+        let mut offset = at.unwrap_or(0);
+        let len = data.len() as u64;
+        let is_like_sync = match at {
+            None => state.appends.expects_sync() && data.len() < STREAM_BLOCK_MIN,
+            // Such a page would be staged anyway, so the cluster must be able to refuse it.
+            Some(_) => data.len() <= INLINE_LEN_MAX && offset.saturating_add(len) > INLINE_LEN_MAX as u64,
+        };
+        if is_like_sync {
             let streak = self.core().inline_writes.note_sync(self.inode());
             route = self.core().route(self.inode(), streak, data.len()).await?;
-            if route == Route::Inline {
-                let publish = self.stamped(state, inline_extents(0, data.clone()).collect(), true);
+            if route == WriteRoute::Inline {
+                let publish =
+                    self.stamped(state, inline_extents(offset, data.clone()).collect(), at.is_none());
                 match self.publish(state, Update::PublishInline(publish)).await {
                     Err(ClientError::Fs(FsError::Busy)) => {}
                     other => return other,
@@ -93,10 +106,8 @@ impl File {
         {
             return Ok(attr);
         }
-        let mut offset = at.unwrap_or(0);
-        let len = data.len() as u64;
         let mut extents = Vec::new();
-        if data.len() <= INLINE_LEN_MAX && route != Route::Blocks {
+        if data.len() <= INLINE_LEN_MAX && route != WriteRoute::Blocks {
             extents.push(Extent { offset, len, source: ExtentSource::Inline(data) });
         } else {
             self.follow_policy(0, data.len()).await;

@@ -5,7 +5,7 @@
 //!
 //! Holds: only speed depends on this file. A run fetches at most as much ahead as it has consumed.
 
-use super::extents::Piece;
+use super::extents::ReadPiece;
 use crate::types::{BLOCK_LEN_MAX, BlockId};
 
 /// A whole block costs its server one request to the disk and one checksum, and the client no copy.
@@ -23,9 +23,11 @@ pub(super) struct BlockRun {
 
 impl BlockRun {
     /// Notes a read. Returns the unit in which to fetch its bytes: a power of two up to `room`.
-    pub(super) fn note(&mut self, pieces: &[Piece], room: u64) -> Option<u32> {
-        let (first, last) = (pieces.first()?, pieces.last()?);
-        let ((block, begun), (last_block, ended)) = (first.part()?, last.part()?);
+    pub(super) fn note(&mut self, pieces: &[ReadPiece], room: u64) -> Option<u32> {
+        let first = pieces.first()?;
+        let last = pieces.last()?;
+        let (block, begun) = first.part()?;
+        let (last_block, ended) = last.part()?;
         let follows = self.block_end.map_or(begun.start == 0, |end| end == (block.id, begun.start));
         let earned = if follows && first.offset > self.file_end { self.consumed } else { 0 };
         *self = Self {

@@ -13,9 +13,9 @@ use crate::types::{BlockRef, DataNode, InodeId, Layout, Policy, PolicyOf, Storag
 use crate::wire::compose::{Composed, Destination};
 
 use super::File;
-use super::job::{End, Job};
-use super::unpublished::{Pending, PendingState, State};
-use crate::blocks::budget::{self, Counted, Permit};
+use super::job::{End, FileJob};
+use super::unpublished::{FileState, Pending, PendingState};
+use crate::blocks::budget::{self, CountedBytes, Permit};
 use crate::blocks::upload::BlockIds;
 use crate::{Client, ClientError};
 
@@ -36,20 +36,21 @@ impl File {
     }
 
     /// Brings the client's total of dirty bytes up to date with the dirty bytes of this file.
-    pub(super) fn count(&self, state: &mut State) {
+    pub(super) fn count(&self, state: &mut FileState) {
         self.core().transfers.count_dirty(state.counted, state.dirty.len());
         state.counted = state.dirty.len();
     }
 
     /// Starts the upload of up to one block of dirty bytes, which are pending from now on.
-    pub(super) async fn start_upload(&self, state: &mut State) {
+    pub(super) async fn start_upload(&self, state: &mut FileState) {
         // Wait for the permit first, and only then take the bytes out of `dirty`. If the caller is dropped
         // during the wait, the bytes must still be in `dirty`.
         let permit = budget::take(&self.core().transfers.budget, self.full_len()).await;
         if let Some(block) = state.dirty.take_block(self.full_len()) {
             let ids = BlockIds::default();
             let task = self.upload_task(block.bytes.clone(), ids.clone(), permit);
-            let copy = self.0.shared.then(|| Counted::new(block.bytes.clone(), &self.core().transfers.kept));
+            let copy =
+                self.0.shared.then(|| CountedBytes::new(block.bytes.clone(), &self.core().transfers.kept));
             let uploading = PendingState::Uploading(block.bytes, task);
             state.pending.push_back(Pending {
                 parts: block.parts,
@@ -68,16 +69,17 @@ impl File {
         bytes: Bytes,
         ids: BlockIds,
         permit: Permit,
-    ) -> Job<Result<BlockRef, ClientError>> {
+    ) -> FileJob<Result<BlockRef, ClientError>> {
         let core = self.core().clone();
-        let (session, inode) = (self.session(), self.inode());
+        let session = self.session();
+        let inode = self.inode();
         // Keep a short block in the cache, because programs often read the files that they have just written.
         // Full blocks are not kept, because a large file would displace everything else.
         let keeps = core.delegations.is_on() && bytes.len() < self.full_len();
         // Run the upload in the client's runtime, not in the caller's. The upload may outlive the caller's
         // thread, and would also delay the other calls that this thread answers.
         let _home = self.core().connection.home.enter();
-        Job::spawn("client-upload", async move {
+        FileJob::spawn("client-upload", async move {
             let _permit = permit;
             let block = core
                 .transfers
@@ -92,7 +94,7 @@ impl File {
 
     /// Waits for the uploads of the oldest blocks while too many blocks of this file are not durable. Failed
     /// blocks count too: a program that ignores errors would otherwise fill the memory.
-    pub(crate) async fn wait_for_oldest_blocks(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(crate) async fn wait_for_oldest_blocks(&self, state: &mut FileState) -> Result<(), ClientError> {
         // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block that is
         // not durable. Otherwise the files together would fill the memory.
         let is_crowded = self.core().transfers.failed.len() > self.core().connection.options.dirty_max;
@@ -105,7 +107,7 @@ impl File {
     }
 
     /// Starts the upload of a failed block again.
-    async fn begin_again(&self, state: &mut State, index: usize) {
+    async fn begin_again(&self, state: &mut FileState, index: usize) {
         if let PendingState::Failed(failed) = &state.pending[index].state {
             let bytes = failed.bytes().clone();
             let permit = budget::take(&self.core().transfers.budget, bytes.len()).await;
@@ -115,7 +117,7 @@ impl File {
     }
 
     /// Waits for an upload. If it has failed before, it is tried again.
-    pub(super) async fn finish_upload(&self, state: &mut State, index: usize) -> Result<(), ClientError> {
+    pub(super) async fn finish_upload(&self, state: &mut FileState, index: usize) -> Result<(), ClientError> {
         self.begin_again(state, index).await;
         state.pending[index].finish(&self.core().transfers.failed).await
     }
@@ -124,7 +126,7 @@ impl File {
     /// Those that have failed before are all restarted first, so that they run in parallel.
     pub(super) async fn advance_uploads(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         last: u64,
     ) -> Result<Option<End>, ClientError> {
         let count = state.pending.partition_point(|pending| pending.first_write <= last);
@@ -195,18 +197,12 @@ impl Client {
         self.core.transfers.compose_block(rewrite, server, destination).await
     }
 
-    /// Writes a block of inline bytes. [`Client::settle_destaged`] must follow its swap.
-    #[doc(hidden)]
-    #[macros::boxed]
-    pub async fn destage(&self, rewrite: &Rewrite, write_rule: u8) -> Result<BlockRef, ClientError> {
-        self.core.transfers.destage(rewrite, write_rule).await
-    }
-
     /// Sees to it that the sites allow the swap of a new block. Keep the result until the swap is committed.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn permit_swap(&self, block: BlockRef) -> Result<crate::Permit, ClientError> {
-        let (session, applied) = (block.id.session, crate::wire::Applied::No);
+        let session = block.id.session;
+        let applied = crate::wire::Applied::No;
         let live = self.core.connection.live_session().filter(|live| live.id() == session);
         let live = live.ok_or(ClientError::SessionExpired { session, applied })?;
         let permit = self.core.transfers.permit(&live, &[block], Some(self.core.deadline())).await;
@@ -217,7 +213,9 @@ impl Client {
     /// waiver then lasts until the cluster refuses its blocks.
     #[doc(hidden)]
     pub fn doubt_swap(&self) {
-        if let Some(session) = self.core.connection.live_session().filter(|_| self.sites().is_some()) {
+        if let Some(session) = self.core.connection.live_session()
+            && self.sites().is_some()
+        {
             session.set_gone();
         }
     }
@@ -225,15 +223,19 @@ impl Client {
     /// Copies `block` into a second failure domain, if it lacks one and one has returned.
     #[doc(hidden)]
     #[macros::boxed]
-    pub async fn settle_destaged(&self, block: BlockRef) -> Result<(), ClientError> {
-        self.core.transfers.settle_destaged(block).await
+    pub async fn settle_swapped(&self, block: BlockRef) -> Result<(), ClientError> {
+        self.core.transfers.settle_swapped(block).await
     }
 
     /// Writes the block that `rewrite` describes.
     #[doc(hidden)]
     #[macros::boxed]
-    pub async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
-        self.core.transfers.copy_block(rewrite).await
+    pub async fn copy_block(
+        &self,
+        rewrite: &Rewrite,
+        write_rule: Option<u8>,
+    ) -> Result<BlockRef, ClientError> {
+        self.core.transfers.copy_block(rewrite, write_rule).await
     }
 }
 

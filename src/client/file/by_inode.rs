@@ -373,7 +373,8 @@ mod tests {
     #[tokio::test]
     async fn an_orphan_can_be_opened_until_the_session_has_denied_holding_it() {
         let fake = Fake::start(1, 0).await;
-        let (one, two) = (fake.client().await, fake.client().await);
+        let one = fake.client().await;
+        let two = fake.client().await;
         let held = one.open_at(ROOT_INODE, &name("a"), OpenOptions::writing()).await.unwrap();
         two.unlink_at(ROOT_INODE, name("a")).await.unwrap();
         assert!(one.open_inode(held.attr.inode, OpenOptions::reading()).await.is_ok());

@@ -8,7 +8,7 @@ use crate::types::{
 };
 
 use super::by_inode::SeekFor;
-use super::unpublished::State;
+use super::unpublished::FileState;
 use super::{File, attr_of};
 use crate::ClientError;
 
@@ -17,7 +17,7 @@ const SET_IDS: u32 = 0o6000;
 
 /// True if `update` need not wait for the unpublished writes. Their publish would undo a chosen mtime. And
 /// setuid is meant for the new contents, so the old ones must not get it.
-fn may_pass(update: &Update, state: &State) -> bool {
+fn may_pass(update: &Update, state: &FileState) -> bool {
     match update {
         Update::SetAttrs(SetAttrs { set, .. }) => {
             set.size.is_some()
@@ -93,7 +93,10 @@ impl File {
         let writer = state.writer.replace(cred.clone());
         let changed = self.send_alive(&mut state, update).await.and_then(attr_of);
         state.writer = if passes { writer } else { None };
-        if let (Some(size), Ok(_)) = (cut_to.filter(|_| passes), &changed) {
+        if passes
+            && changed.is_ok()
+            && let Some(size) = cut_to
+        {
             let cut = state.cut(size);
             self.count(&mut state);
             self.0.overlay.lock().cut(state.end(), state.written_len());

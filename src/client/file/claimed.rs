@@ -16,10 +16,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::claimed_ranges::{ClaimedRanges, Next};
-use super::unpublished::State;
+use super::claimed_ranges::{ClaimAction, ClaimedRanges};
+use super::unpublished::FileState;
 use super::{File, Inner, SIZE_MAX, attr_of};
 use crate::coherence::claims::{Claimant, HeldClaim};
+use crate::net::Feature;
 use crate::runtime;
 use crate::types::{
     Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Publish,
@@ -71,10 +72,7 @@ impl Client {
                 Ok((attr, Some(file)))
             }
             Ok((attr, ..)) => Ok((attr, None)),
-            Err(e) if e.is_unknown_to_servers() => {
-                self.core.claims.pause(&e);
-                self.make_shared(make).await
-            }
+            Err(e) if self.capabilities().learn_lack(Feature::Claims, &e) => self.make_shared(make).await,
             Err(e) => Err(e),
         }
     }
@@ -106,14 +104,16 @@ impl File {
         }
         self.write_locked(&mut state, cred, offset, data).await?;
         if let Some(claim) = &mut state.claim {
-            (claim.written, claim.write_count) = (runtime::now(), claim.write_count + 1);
+            claim.written = runtime::now();
+            claim.write_count += 1;
             if claim.live_session().is_some_and(|session| session.surely_lives()) {
                 return Ok(());
             }
         } else if !self.core().claims.is_cluster_new() {
             return Ok(());
         }
-        let (last_loss, session) = (self.last_loss(), self.session().id());
+        let last_loss = self.last_loss();
+        let session = self.session().id();
         self.flush_locked(&mut state).await?;
         // A flush returns `Ok` even if bytes were lost, so check the record. After a loss this write
         // must fail, because no reader will see its bytes.
@@ -131,14 +131,16 @@ impl File {
     /// writes.
     async fn write_unclaimed(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         cred: &Cred,
         offset: u64,
         data: Bytes,
     ) -> Result<(), ClientError> {
         let extents = vec![Extent { offset, len: data.len() as u64, source: ExtentSource::Inline(data) }];
         let publish = Publish { inode: self.inode(), extents, grow_to: None, append: false, mtime: None };
-        let (core, began, left) = (self.core(), runtime::now(), std::mem::take(&mut state.unclaimed_writes));
+        let core = self.core();
+        let began = runtime::now();
+        let left = std::mem::take(&mut state.unclaimed_writes);
         let deadline = core.deadline();
         let attr = loop {
             self.writable(state).await?;
@@ -163,20 +165,21 @@ impl File {
     /// lost its session and its connections. A publish that is sent right away would then get no answer. With
     /// its outcome unknown, the publish could not be repeated in a new session.
     async fn wait_while_session_is_in_doubt(&self) {
-        let (session, began) = (self.session(), runtime::now());
+        let session = self.session();
+        let began = runtime::now();
         while !session.is_gone() && !session.surely_lives() && began.elapsed() < DOUBT_MAX {
             runtime::sleep(DOUBT_PAUSE).await;
         }
     }
 
     /// Makes sure that a claim covers `range`, if the cluster's format level allows claims.
-    pub(super) async fn claim(&self, state: &mut State, range: &Range<u64>) -> Result<(), ClientError> {
+    pub(super) async fn claim(&self, state: &mut FileState, range: &Range<u64>) -> Result<(), ClientError> {
         let mut takes_turns = false;
         while !state.has_live_claim() || !self.reserve(state, range) {
             if state.has_live_claim() {
                 let next = self.0.claimed_ranges.lock().next(range);
-                takes_turns = next == Next::TakeTurns;
-                if let Next::Widen(ranges, ahead_to) = next
+                takes_turns = next == ClaimAction::TakeTurns;
+                if let ClaimAction::Widen(ranges, ahead_to) = next
                     && self.widen(ranges, ahead_to).await?
                 {
                     break;
@@ -191,15 +194,16 @@ impl File {
             self.writable(state).await?;
             state.claim = None;
             let Some(claim) = self.core().claims.begin() else { break };
+            let capabilities = &self.core().connection.capabilities;
             let may_claim_range = !takes_turns
                 && !range.is_empty()
                 && state.is_published()
-                && self.core().claims.may_claim_ranges();
+                && capabilities.offers(Feature::RangeClaims);
+            let feature = if may_claim_range { Feature::RangeClaims } else { Feature::Claims };
             match self.begin_claim(state, claim, may_claim_range.then_some(range)).await {
                 // The next round of the loop moves the file to a new session, or fails.
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {}
-                Err(e) if e.is_unknown_to_servers() && may_claim_range => self.core().claims.pause_ranges(),
-                Err(e) if e.is_unknown_to_servers() => self.core().claims.pause(&e),
+                Err(e) if capabilities.learn_lack(feature, &e) => {}
                 Err(e) => return Err(e),
             }
         }
@@ -209,13 +213,17 @@ impl File {
     /// Claims at least `range`, or else the whole file.
     async fn begin_claim(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         claim: HeldClaim,
         range: Option<&Range<u64>>,
     ) -> Result<(), ClientError> {
         claim.belongs_to(Arc::<Inner>::downgrade(&self.0));
-        let (core, session, inode, number) = (self.core(), self.session(), self.inode(), claim.number);
-        let (whole, deadline) = (Update::Claim { inode, number }, core.deadline());
+        let core = self.core();
+        let session = self.session();
+        let inode = self.inode();
+        let number = claim.number;
+        let whole = Update::Claim { inode, number };
+        let deadline = core.deadline();
         let begin = |range: &Range<u64>| RangeClaim::Begin { number, range: range.clone(), or_whole: true };
         let reply = loop {
             let instead = range.map(|range| Update::ClaimRanges(inode, begin(range)));
@@ -241,7 +249,7 @@ impl File {
     }
 
     /// Takes the claim from the file, even if that has writes which it could not store.
-    pub(super) fn drop_claim(&self, state: &mut State) -> Option<HeldClaim> {
+    pub(super) fn drop_claim(&self, state: &mut FileState) -> Option<HeldClaim> {
         if !state.is_published() {
             self.core().claims.note_unstored(self.inode(), Arc::<Inner>::downgrade(&self.0));
         }
@@ -302,7 +310,7 @@ impl Claimant for Inner {
     }
 
     fn written(&self, inode: InodeId) -> Option<Written> {
-        self.overlay.lock().written().filter(|_| self.inode == inode)
+        if self.inode == inode { self.overlay.lock().written() } else { None }
     }
 
     fn store(self: Arc<Self>) -> BoxFuture<'static, bool> {
@@ -347,7 +355,8 @@ mod tests {
     async fn an_unclaimed_write_of_a_killed_caller_does_not_overwrite_a_later_one() {
         const KEPT_MS: u64 = 300;
         let fake = Fake::start(1, 0).await;
-        let (client, cred) = (fake.client().await, Cred::root());
+        let client = fake.client().await;
+        let cred = Cred::root();
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();
         file.0.state.lock().await.unclaimed_writes = UNCLAIMED_WRITES;
         fake.meta[0].set(Fault::Waits(KEPT_MS));

@@ -23,7 +23,7 @@ pub(super) struct ClaimedRanges {
 
 /// What a writer does about a range that its claim lacks.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum ClaimAction {
     /// Asks for these ranges, and for the last one up to this offset.
     Widen(Vec<Range<u64>>, u64),
     /// Publishes, and begins another claim.
@@ -73,23 +73,23 @@ impl ClaimedRanges {
 
     /// A range that is written on doubles, so a stream needs few commands, and pieces whose length is a power
     /// of two never reach into their neighbours.
-    pub(super) fn next(&mut self, lacking: &Range<u64>) -> Next {
+    pub(super) fn next(&mut self, lacking: &Range<u64>) -> ClaimAction {
         let mut ranges = self.claimed.clone();
         let continued = ranges.iter().find(|own| (own.start..=own.end).contains(&lacking.start));
         let ahead_to = continued.map_or(0, |own| own.end.saturating_add(own.end - own.start));
         join(&mut ranges, lacking);
         let is_full = ranges.len() > RangeClaim::RANGES_MAX;
         if is_full && lacking.end - lacking.start < RangeClaim::WORTH_LEN_MIN {
-            Next::TakeTurns
+            ClaimAction::TakeTurns
         } else if is_full || self.claimed.is_empty() {
-            Next::BeginAnew
+            ClaimAction::BeginAnew
         } else {
             self.note_used(lacking);
-            Next::Widen(ranges, ahead_to)
+            ClaimAction::Widen(ranges, ahead_to)
         }
     }
 
-    /// Notes the answer to [`Next::Widen`].
+    /// Notes the answer to [`ClaimAction::Widen`].
     pub(super) fn widened(&mut self, last: &Range<u64>) {
         if !self.claimed.is_empty() {
             join(&mut self.claimed, last);
@@ -114,10 +114,10 @@ mod tests {
     fn a_narrowed_claim_keeps_the_write_that_waits_for_its_range_and_takes_no_other() {
         let mut claimed = ClaimedRanges::new(1, 0..10);
         assert!(claimed.reserve(&(0..4)) && !claimed.reserve(&(8..12)));
-        assert!(matches!(claimed.next(&(8..12)), Next::Widen(_, 20)));
+        assert!(matches!(claimed.next(&(8..12)), ClaimAction::Widen(_, 20)));
         assert_eq!(claimed.narrow(), Some(vec![0..4, 8..12]));
         claimed.widened(&(0..20));
         assert!(!claimed.reserve(&(12..13)));
-        assert_eq!(claimed.next(&(12..13)), Next::BeginAnew);
+        assert_eq!(claimed.next(&(12..13)), ClaimAction::BeginAnew);
     }
 }

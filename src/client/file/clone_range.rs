@@ -79,7 +79,8 @@ mod tests {
         let open = async |text: &str| {
             client.open_at(ROOT_INODE, &Name::new(text).unwrap(), OpenOptions::writing()).await.unwrap().file
         };
-        let (a, b) = (open("a").await, open("b").await);
+        let a = open("a").await;
+        let b = open("b").await;
         a.write_at(0, "0123456789".into()).await.unwrap();
         b.write_at(0, "abcdefghij".into()).await.unwrap();
         let (attr, len) = b.clone_range(8, &a, 2, 0).await.unwrap();

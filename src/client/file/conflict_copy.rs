@@ -6,8 +6,8 @@
 use futures::future::BoxFuture;
 
 use super::File;
-use super::extents::Source;
-use super::unpublished::State;
+use super::extents::PieceSource;
+use super::unpublished::FileState;
 use crate::coherence::delegations::unstored::{path_from, places};
 use crate::losses::conflict_copies::{PARTIAL_ADVICE, RootCalls, conflict_name, copier, lost_and_found};
 use crate::types::{Attr, Cred, InodeId, Name, Query, Update};
@@ -24,16 +24,20 @@ impl File {
     }
 
     /// Saves the unpublished writes, unless the cluster refuses that. Fails only in an outage.
-    pub(super) async fn save_conflict(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(super) async fn save_conflict(&self, state: &mut FileState) -> Result<(), ClientError> {
         let place = self.core().records.kernel_place(self.inode());
-        let Some((dir, name)) = place.filter(|_| !state.is_published()) else { return Ok(()) };
+        let Some((dir, name)) = place else { return Ok(()) };
+        if state.is_published() {
+            return Ok(());
+        }
         let name =
             conflict_name(&name, &format!(".conflict-{}-{}.partial", self.session().id().0, self.inode().0))?;
         let path = self.shown_path();
         let writer = copier(state.writer.as_ref().unwrap_or_else(|| self.cred()));
         let mut saved = self.copy_writes(state, &writer, dir, name.clone()).await.map(|()| name.to_string());
         let tokens = &self.core().connection.tokens;
-        let (calls, user) = (Calls { file: self, cred: tokens.root_or(&writer) }, tokens.mapped(&writer));
+        let calls = Calls { file: self, cred: tokens.root_or(&writer) };
+        let user = tokens.mapped(&writer);
         if saved.as_ref().is_err_and(|error| !error.is_outage())
             && let Some(dir) = lost_and_found(&calls, tokens, &user).await?
         {
@@ -52,19 +56,22 @@ impl File {
     /// The future is boxed, because a write may itself lead here.
     fn copy_writes(
         &self,
-        state: &State,
+        state: &FileState,
         writer: &Cred,
         dir: InodeId,
         name: Name,
     ) -> BoxFuture<'static, Result<(), ClientError>> {
-        let (client, (_, pieces)) = (self.0.client.with_cred(writer.clone()), state.layers(0, u64::MAX));
+        let client = self.0.client.with_cred(writer.clone());
+        let (_, pieces) = state.layers(0, u64::MAX);
         Box::pin(async move {
             let copy = client
                 .tmpfile_open_at(dir, OpenOptions { mode: 0o600, ..OpenOptions::writing() })
                 .await?
                 .file;
             for piece in pieces {
-                let Source::Here(bytes) = piece.source else { unreachable!("a shared file keeps its bytes") };
+                let PieceSource::Here(bytes) = piece.source else {
+                    unreachable!("a shared file keeps its bytes")
+                };
                 copy.write_at(piece.offset, bytes).await?;
             }
             copy.flush().await?;

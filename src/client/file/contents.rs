@@ -27,14 +27,14 @@ use crate::{Client, ClientError};
 
 /// The extents and the size of a file.
 #[derive(Default)]
-pub(super) struct Contents {
-    pub(super) extents: Vec<Extent>,
-    pub(super) size: u64,
+pub(crate) struct FileContents {
+    pub(crate) extents: Vec<Extent>,
+    pub(crate) size: u64,
     /// The session that owns the blocks; none if all bytes are inline.
-    pub(super) session: Option<Arc<Session>>,
+    pub(crate) session: Option<Arc<Session>>,
 }
 
-impl Contents {
+impl FileContents {
     /// Reads just enough to tell whether the bytes of `reader` fit inline.
     pub(super) async fn head_of(reader: &mut dyn DynReader) -> io::Result<Bytes> {
         let (head, len) = reader.fill(Buffer::new(INLINE_LEN_MAX + 1, 0, 0), 0).await?;
@@ -44,7 +44,8 @@ impl Contents {
     /// Spreads the extents, which follow each other without a gap, around `holes`. Returns `None`, and
     /// changes nothing, if the holes are out of order or lie behind the end.
     fn make_room_for(&mut self, holes: &[Range<u64>]) -> Option<()> {
-        let (mut spread, mut at) = (Vec::new(), 0u64);
+        let mut spread = Vec::new();
+        let mut at = 0u64;
         let mut holes = holes.iter().filter(|hole| !hole.is_empty()).peekable();
         for extent in &self.extents {
             let mut done = 0;
@@ -54,7 +55,8 @@ impl Contents {
                 }
                 let room = holes.peek().map_or(Some(u64::MAX), |hole| hole.start.checked_sub(at))?;
                 let len = room.min(extent.len - done);
-                let (from, to) = (u32::try_from(done).ok()?, u32::try_from(done + len).ok()?);
+                let from = u32::try_from(done).ok()?;
+                let to = u32::try_from(done + len).ok()?;
                 let source = match &extent.source {
                     ExtentSource::Block { block, .. } => {
                         ExtentSource::Block { block: *block, block_offset: from }
@@ -65,7 +67,8 @@ impl Contents {
                     ExtentSource::Zero => ExtentSource::Zero,
                 };
                 spread.push(Extent { offset: at, len, source });
-                (at, done) = (at.checked_add(len)?, done + len);
+                at = at.checked_add(len)?;
+                done += len;
             }
         }
         self.size = holes.try_fold(at, |at, hole| (hole.start == at).then_some(hole.end))?;
@@ -75,7 +78,7 @@ impl Contents {
 }
 
 /// The publishes that write `extents` into a file and make it at least `size` long. There is at least one.
-pub(super) fn publishes(
+pub(crate) fn publishes(
     inode: InodeId,
     extents: &[Extent],
     size: u64,
@@ -102,11 +105,12 @@ impl Client {
         head: Bytes,
         mut reader: AnyReader<'_>,
         place: InodeId,
-        contents: &mut Contents,
+        contents: &mut FileContents,
     ) -> Result<(), ClientError> {
         if head.len() > INLINE_LEN_MAX {
             self.upload_blocks(&head, &mut *reader, place, contents).await?;
         } else {
+            self.core.connection.outbound.pass(head.len()).await;
             contents.extents.push(Extent {
                 offset: 0,
                 len: head.len() as u64,
@@ -124,7 +128,7 @@ impl Client {
         mut head: &[u8],
         reader: &mut dyn DynReader,
         place: InodeId,
-        contents: &mut Contents,
+        contents: &mut FileContents,
     ) -> Result<(), ClientError> {
         let core = &self.core;
         let session = contents.session.insert(core.connection.session(core.deadline()).await?).clone();
@@ -133,7 +137,8 @@ impl Client {
         // The uploads are awaited in any order: if the oldest upload is slow, waiting for it would leave the
         // servers idle.
         let mut running = FuturesUnordered::new();
-        let (mut is_over, mut result) = (false, Ok(()));
+        let mut is_over = false;
+        let mut result = Ok(());
         loop {
             if is_over || result.is_err() || running.len() >= core.transfers.upload_depth() {
                 let Some(stored): Option<Result<Extent, ClientError>> = running.next().await else { break };
@@ -150,9 +155,12 @@ impl Client {
                 Ok((_, 0)) => is_over = true,
                 Ok((block, filled)) => {
                     is_over = filled < block_len;
-                    let (offset, len) = (contents.size, filled as u64);
+                    let offset = contents.size;
+                    let len = filled as u64;
                     contents.size += len;
-                    let (core, session, bytes) = (core.clone(), session.clone(), block.freeze(filled));
+                    let core = core.clone();
+                    let session = session.clone();
+                    let bytes = block.freeze(filled);
                     let task = runtime::spawn("client-upload", async move {
                         let _permit = permit;
                         let block = core
@@ -170,14 +178,18 @@ impl Client {
     }
 
     /// Sends an update of a file in the session that owns the blocks of `contents`.
-    pub(super) async fn send_with(&self, contents: &Contents, update: Update) -> Result<Attr, ClientError> {
+    pub(crate) async fn send_with(
+        &self,
+        contents: &FileContents,
+        update: Update,
+    ) -> Result<Attr, ClientError> {
         super::attr_of(self.update_with(contents, update).await?)
     }
 
     /// As [`Client::send_with`], for any reply.
     pub(super) async fn update_with(
         &self,
-        contents: &Contents,
+        contents: &FileContents,
         update: Update,
     ) -> Result<crate::types::UpdateReply, ClientError> {
         match &contents.session {
@@ -200,7 +212,7 @@ impl Client {
     pub(super) async fn publish_all(
         &self,
         inode: InodeId,
-        contents: &Contents,
+        contents: &FileContents,
         mtime: Option<Timestamp>,
     ) -> Result<(), ClientError> {
         for publish in publishes(inode, &contents.extents, contents.size, mtime) {
@@ -211,10 +223,10 @@ impl Client {
 
     /// Keeps `contents` in a file that never gets a name. `None` if the client's key is bound to users who
     /// may not write `dir`.
-    pub(super) async fn stage(
+    pub(crate) async fn stage(
         &self,
         dir: InodeId,
-        contents: &Contents,
+        contents: &FileContents,
     ) -> Result<Option<Handle>, ClientError> {
         // A caller who may write a file need not be allowed to write its directory.
         let handle = match self.with_cred(Cred::root()).unnamed(dir, 0).await {
@@ -227,7 +239,7 @@ impl Client {
 
     /// Frees the blocks of a put that has failed with `error`. The cluster frees only blocks that were once
     /// published, and only if no file refers to them. So this is harmless if the put did take effect.
-    pub(super) async fn discard(&self, dir: InodeId, contents: &Contents, error: &ClientError) {
+    pub(super) async fn discard(&self, dir: InodeId, contents: &FileContents, error: &ClientError) {
         let has_blocks =
             !contents.extents.is_empty() && contents.session.as_ref().is_some_and(|s| !s.is_gone());
         // Servers that have not answered would make the caller wait a second time.
@@ -252,7 +264,7 @@ mod tests {
             source: ExtentSource::Inline(text.into()),
         };
         let mut contents =
-            Contents { extents: vec![inline(0, "abc"), inline(3, "de")], ..Contents::default() };
+            FileContents { extents: vec![inline(0, "abc"), inline(3, "de")], ..FileContents::default() };
         for bad in [[4..5, 1..2], [0..1, 7..9], [0..1, 1..u64::MAX]] {
             assert_eq!(contents.make_room_for(&bad), None, "{bad:?}");
         }

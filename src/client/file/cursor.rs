@@ -190,7 +190,8 @@ impl FileCursor {
         }
         ready!(self.poll_earlier(cx))?;
         if self.buffered.is_empty() {
-            let (reader, offset) = (self.reader.clone(), self.position);
+            let reader = self.reader.clone();
+            let offset = self.position;
             let len = wanted.max(self.read_len).min(PART_MAX);
             let read = |_| async move { reader.read(offset, len as u64).await };
             let pieces = ready!(self.reading.poll(cx, &self.file, read))?;
@@ -226,7 +227,9 @@ impl AsyncRead for FileCursor {
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_buffered(cx, out.remaining()))?;
-        while let Some(piece) = self.buffered.front().filter(|_| out.remaining() > 0) {
+        while let Some(piece) = self.buffered.front()
+            && out.remaining() > 0
+        {
             let len = piece.len().min(out.remaining());
             out.put_slice(&piece[..len]);
             self.as_mut().consume(len);

@@ -17,7 +17,7 @@ use crate::types::{
 };
 
 use crate::blocks::budget;
-use crate::blocks::cached::{Gathered, Manner, Part};
+use crate::blocks::cached::{BlockPart, Gathered, Manner};
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::fetches::Unread;
 use crate::core::Core;
@@ -32,7 +32,7 @@ const PIECES_AT_A_TIME: usize = 16;
 
 /// Where the bytes of a piece are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum PieceSource {
     /// Nowhere: the piece reads as zeros.
     Zeros,
     /// In memory: inline bytes that came with the extents, or unpublished writes of this client.
@@ -41,38 +41,40 @@ pub(crate) enum Source {
     Block(BlockRef, u32),
 }
 
-/// A part of a read. A piece is at most one block long, unless its source is [`Source::Zeros`].
+/// A part of a read. A piece is at most one block long, unless its source is [`PieceSource::Zeros`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct ReadPiece {
     pub(crate) offset: u64,
     pub(crate) len: u64,
-    pub(crate) source: Source,
+    pub(crate) source: PieceSource,
 }
 
-impl Piece {
+impl ReadPiece {
     pub(super) const fn end(&self) -> u64 {
         self.offset + self.len
     }
 
     /// The range of a block that has the bytes, if any.
-    pub(super) fn part(&self) -> Option<Part> {
-        let Source::Block(block, from) = self.source else { return None };
+    pub(super) fn part(&self) -> Option<BlockPart> {
+        let PieceSource::Block(block, from) = self.source else { return None };
         Some((block, from..from.saturating_add(u32::try_from(self.len).unwrap_or(u32::MAX))))
     }
 
     /// The part of the piece that lies in `range`.
     pub(super) fn within(self, range: &std::ops::Range<u64>) -> Option<Self> {
-        let (from, to) = (self.offset.max(range.start), self.offset.saturating_add(self.len).min(range.end));
-        let (len, skip) = (to.checked_sub(from).filter(|len| *len > 0)?, from - self.offset);
+        let from = self.offset.max(range.start);
+        let to = self.offset.saturating_add(self.len).min(range.end);
+        let len = to.checked_sub(from).filter(|len| *len > 0)?;
+        let skip = from - self.offset;
         let source = match self.source {
-            Source::Zeros => Source::Zeros,
-            Source::Here(bytes) => {
+            PieceSource::Zeros => PieceSource::Zeros,
+            PieceSource::Here(bytes) => {
                 // An inline extent may be longer than its bytes; the rest reads as zeros.
                 let cut = |n: u64| usize::try_from(n).unwrap_or(usize::MAX).min(bytes.len());
-                Source::Here(bytes.slice(cut(skip)..cut(skip + len)))
+                PieceSource::Here(bytes.slice(cut(skip)..cut(skip + len)))
             }
-            Source::Block(block, at) => {
-                Source::Block(block, at.saturating_add(u32::try_from(skip).unwrap_or(u32::MAX)))
+            PieceSource::Block(block, at) => {
+                PieceSource::Block(block, at.saturating_add(u32::try_from(skip).unwrap_or(u32::MAX)))
             }
         };
         Some(Self { offset: from, len, source })
@@ -80,32 +82,32 @@ impl Piece {
 }
 
 /// Cuts `offset..end` into pieces. `extents` are those that touch this range, in order.
-pub(crate) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
+pub(crate) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<ReadPiece> {
     let mut pieces = Vec::new();
     let mut at = offset;
     for extent in extents {
         let source = match &extent.source {
-            ExtentSource::Zero => Source::Zeros,
-            ExtentSource::Inline(bytes) => Source::Here(bytes.clone()),
-            ExtentSource::Block { block, block_offset } => Source::Block(*block, *block_offset),
+            ExtentSource::Zero => PieceSource::Zeros,
+            ExtentSource::Inline(bytes) => PieceSource::Here(bytes.clone()),
+            ExtentSource::Block { block, block_offset } => PieceSource::Block(*block, *block_offset),
         };
-        let whole = Piece { offset: extent.offset, len: extent.len, source };
+        let whole = ReadPiece { offset: extent.offset, len: extent.len, source };
         let Some(piece) = whole.within(&(at..end)) else { continue };
         if piece.offset > at {
-            pieces.push(Piece { offset: at, len: piece.offset - at, source: Source::Zeros });
+            pieces.push(ReadPiece { offset: at, len: piece.offset - at, source: PieceSource::Zeros });
         }
         at = piece.offset + piece.len;
         pieces.push(piece);
     }
     if at < end {
-        pieces.push(Piece { offset: at, len: end - at, source: Source::Zeros });
+        pieces.push(ReadPiece { offset: at, len: end - at, source: PieceSource::Zeros });
     }
     pieces
 }
 
 /// Consecutive pieces that are read together.
 pub(super) struct Batch {
-    pub(super) pieces: Vec<Piece>,
+    pub(super) pieces: Vec<ReadPiece>,
     /// Their bytes in blocks: at most those of one block.
     pub(super) len: usize,
 }
@@ -115,14 +117,14 @@ pub(super) enum Content {
     Bytes(Vec<Bytes>),
     Zeros(u64),
     /// The block of this piece is gone, and the file no longer has it there.
-    Changed(Piece, BlockId),
+    Changed(ReadPiece, BlockId),
 }
 
 /// One page of the plan for a read.
 #[derive(Clone, Debug)]
 pub(crate) struct PlanPage {
     pub(crate) attr: Attr,
-    pub(crate) pieces: Vec<Piece>,
+    pub(crate) pieces: Vec<ReadPiece>,
     /// First byte that is not planned yet; none when the range is complete.
     pub(crate) next: Option<u64>,
 }
@@ -169,8 +171,9 @@ impl Core {
         }
     }
 
-    pub(super) fn batches(&self, pieces: Vec<Piece>) -> Vec<Batch> {
-        let (mut batches, len_max) = (Vec::<Batch>::new(), self.connection.map().layout.block_len as usize);
+    pub(super) fn batches(&self, pieces: Vec<ReadPiece>) -> Vec<Batch> {
+        let mut batches = Vec::<Batch>::new();
+        let len_max = self.connection.map().layout.block_len as usize;
         for piece in pieces {
             let len = piece.part().map_or(0, |(_, range)| range.len());
             match batches.last_mut().filter(|batch| batch.len + len <= len_max) {
@@ -190,12 +193,12 @@ impl Core {
         &'a self,
         cred: &'a Cred,
         inode: InodeId,
-        pieces: Vec<Piece>,
+        pieces: Vec<ReadPiece>,
         manner: Manner,
     ) -> impl Stream<Item = Result<Content, ClientError>> + Send + use<'a> {
-        let parts = Vec::from_iter(pieces.iter().filter_map(Piece::part));
+        let parts = Vec::from_iter(pieces.iter().filter_map(ReadPiece::part));
         let mut gathered = self.transfers.gather(&parts, manner).into_iter();
-        let read = move |piece: Piece| {
+        let read = move |piece: ReadPiece| {
             let coming = piece.part().and_then(|_| gathered.next());
             self.content(cred, inode, piece, coming)
         };
@@ -213,7 +216,7 @@ impl Core {
         &self,
         cred: &Cred,
         inode: InodeId,
-        piece: Piece,
+        piece: ReadPiece,
         coming: Option<Gathered>,
     ) -> Result<Content, ClientError> {
         if let Some(bytes) = coming.as_ref().and_then(Gathered::ready) {
@@ -221,7 +224,7 @@ impl Core {
         }
         let mut deadline = self.deadline();
         let failed = match coming {
-            None if piece.source == Source::Zeros => return Ok(Content::Zeros(piece.len)),
+            None if piece.source == PieceSource::Zeros => return Ok(Content::Zeros(piece.len)),
             None => None,
             Some(coming) => match coming.bytes().await {
                 Ok(bytes) => return Ok(Content::Bytes(bytes)),
@@ -244,12 +247,12 @@ impl Core {
         &self,
         cred: &Cred,
         inode: InodeId,
-        pieces: Vec<Piece>,
+        pieces: Vec<ReadPiece>,
         manner: Manner,
     ) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
         // Most reads are one cached piece. They need no stream, no deadline, and only a small future.
         let cached = match pieces.as_slice() {
-            [Piece { len, source: Source::Here(bytes), .. }] if bytes.len() as u64 == *len => {
+            [ReadPiece { len, source: PieceSource::Here(bytes), .. }] if bytes.len() as u64 == *len => {
                 Some(bytes.clone())
             }
             [only] => only.part().and_then(|part| self.transfers.cached(part, manner)),
@@ -265,7 +268,7 @@ impl Core {
         &self,
         cred: &Cred,
         inode: InodeId,
-        pieces: Vec<Piece>,
+        pieces: Vec<ReadPiece>,
         manner: Manner,
     ) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
         const ZEROS: &[u8] = &[0; 64 << 10];
@@ -296,7 +299,7 @@ impl Core {
         &self,
         cred: &Cred,
         inode: InodeId,
-        piece: Piece,
+        piece: ReadPiece,
         deadline: Instant,
     ) -> Result<Bytes, ClientError> {
         let end = piece.offset + piece.len;
@@ -316,15 +319,18 @@ impl Core {
         &self,
         cred: &Cred,
         inode: InodeId,
-        piece: Piece,
+        piece: ReadPiece,
         mut failed: Option<Unread>,
         mut deadline: Instant,
     ) -> Result<Planned, ClientError> {
         let len = usize::try_from(piece.len).map_err(|_| ClientError::Protocol("piece too long".into()))?;
         let (block, block_offset) = match &piece.source {
-            Source::Zeros => return Ok(Planned::Bytes(Bytes::from(vec![0; len]))),
-            Source::Here(bytes) => return Ok(Planned::Bytes(padded(bytes.clone(), len))),
-            Source::Block(block, block_offset) => (block, *block_offset),
+            PieceSource::Zeros => return Ok(Planned::Bytes(Bytes::from(vec![0; len]))),
+            PieceSource::Here(bytes) => {
+                self.connection.inbound.pass(bytes.len()).await;
+                return Ok(Planned::Bytes(padded(bytes.clone(), len)));
+            }
+            PieceSource::Block(block, block_offset) => (block, *block_offset),
         };
         let end = piece.offset + piece.len;
         let mut is_renewed = false;
@@ -347,7 +353,11 @@ impl Core {
             self.records.doubt_overwritten(inode);
             let page = self.plan_page(cred, inode, piece.offset, end).await?;
             let changed = page.pieces.as_slice() != std::slice::from_ref(&piece);
-            if late || !(changed || unread.transient) {
+            let is_hopeless = !(changed || unread.transient);
+            if late || is_hopeless {
+                if !is_hopeless {
+                    crate::outages::note();
+                }
                 return Err(ClientError::BlockLost { block: block.id, tried: unread.tried });
             }
             if changed {
@@ -605,12 +615,12 @@ mod tests {
         ];
         let pieces = plan(&extents, 20, 155);
         let expected = [
-            Piece { offset: 20, len: 80, source: Source::Block(block(1, 500), 70) },
-            Piece { offset: 100, len: 50, source: Source::Zeros },
-            Piece { offset: 150, len: 5, source: Source::Here(Bytes::from_static(b"01234")) },
+            ReadPiece { offset: 20, len: 80, source: PieceSource::Block(block(1, 500), 70) },
+            ReadPiece { offset: 100, len: 50, source: PieceSource::Zeros },
+            ReadPiece { offset: 150, len: 5, source: PieceSource::Here(Bytes::from_static(b"01234")) },
         ];
         assert_eq!(pieces, expected);
-        assert_eq!(plan(&[], 5, 9), [Piece { offset: 5, len: 4, source: Source::Zeros }]);
+        assert_eq!(plan(&[], 5, 9), [ReadPiece { offset: 5, len: 4, source: PieceSource::Zeros }]);
     }
 
     proptest! {

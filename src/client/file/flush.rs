@@ -6,7 +6,7 @@
 //!
 //! Holds: a flush returns `Ok` only when each earlier write is published, or recorded as lost. It may be
 //! dropped at any await, because all its work is in the state. Publishes are in flight together only if their
-//! order cannot change the file ([`State::may_send_beside`]).
+//! order cannot change the file ([`FileState::may_send_beside`]).
 //! Not here: which bytes need a block (`core/inline_writes`); sending (`sending`).
 
 use std::pin::pin;
@@ -14,10 +14,10 @@ use std::pin::pin;
 use super::File;
 use super::job::End;
 use super::overlay::Overlay;
-use super::unpublished::State;
+use super::unpublished::FileState;
 use crate::ClientError;
-use crate::coherence::delegations::Packing;
-use crate::core::inline_writes::{Route, STREAM_BLOCK_MIN, Streak};
+use crate::coherence::delegations::PublishPacking;
+use crate::core::inline_writes::{STREAM_BLOCK_MIN, Streak, WriteRoute};
 use crate::fencing::{self, LockSet};
 use crate::runtime::{self, Failures};
 use crate::types::{FsError, INLINE_LEN_MAX, Update};
@@ -38,16 +38,16 @@ struct Flush {
 }
 
 impl Flush {
-    fn begin(state: &mut State) -> Self {
+    fn begin(state: &mut FileState) -> Self {
         state.flush_count += 1;
         Self { number: state.flush_count, goal: state.write_count, ..Self::default() }
     }
 
     /// The error of a later flush, which has taken the outcome that this one was waiting for. Another attempt
     /// would make the caller wait twice, and end with a timeout instead of the reason.
-    fn taken_failure(&self, state: &State) -> Option<ClientError> {
+    fn taken_failure(&self, state: &FileState) -> Option<ClientError> {
         let (number, error) = state.failure.as_ref()?;
-        copy_of_refusal(error).filter(|_| *number > self.number)
+        if *number > self.number { copy_of_refusal(error) } else { None }
     }
 }
 
@@ -121,7 +121,7 @@ impl File {
     }
 
     /// A flush that lets no write in, so that nothing is unpublished or in flight afterwards.
-    pub(super) async fn flush_locked(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(super) async fn flush_locked(&self, state: &mut FileState) -> Result<(), ClientError> {
         let mut flush = Flush::begin(state);
         while let Some(wait) = self.advance(state, &mut flush).await? {
             self.wait_for(wait).await?;
@@ -137,7 +137,8 @@ impl File {
                 Ok(())
             }
             Wait::Answer(end) => {
-                let (core, began) = (self.core(), runtime::now());
+                let core = self.core();
+                let began = runtime::now();
                 let reached = pin!(end.reached());
                 let answered = core.delegations.in_time(core.deadline(), reached).await;
                 answered.ok_or_else(|| ClientError::Unsettled { after: began.elapsed() })
@@ -146,23 +147,27 @@ impl File {
     }
 
     /// Takes steps until the flush must wait. `None` if it is complete.
-    async fn advance(&self, state: &mut State, flush: &mut Flush) -> Result<Option<Wait>, ClientError> {
+    async fn advance(&self, state: &mut FileState, flush: &mut Flush) -> Result<Option<Wait>, ClientError> {
         while !state.has_published(flush.goal) || state.has_answer_due() {
             match self.step(state, flush).await {
                 Ok(None) => {}
                 // Go on in a new session, which gets the blocks anew.
                 Err(ClientError::SessionExpired { .. }) if self.0.shared && !flush.has_changed_session => {
-                    (flush.has_changed_session, flush.has_begun, flush.has_sent) = (true, false, false);
+                    flush.has_changed_session = true;
+                    flush.has_begun = false;
+                    flush.has_sent = false;
                 }
                 Err(error) => {
                     if let Some(copy) = copy_of_refusal(&error) {
                         state.failure = Some((flush.number, copy));
+                        self.0.overlay.lock().failed(&error);
                     }
                     return Err(error);
                 }
                 waiting => return waiting,
             }
         }
+        self.0.overlay.lock().obstacle = None;
         if state.is_published() {
             self.published(state);
         } else if let Some(since) = state.forget_earlier_writes() {
@@ -171,16 +176,16 @@ impl File {
         Ok(None)
     }
 
-    async fn step(&self, state: &mut State, flush: &mut Flush) -> Result<Option<Wait>, ClientError> {
+    async fn step(&self, state: &mut FileState, flush: &mut Flush) -> Result<Option<Wait>, ClientError> {
         if state.has_answer_due() {
             return self.take_answer(state, flush).await.map(|()| None);
         }
         if let Some(end) = state.outstanding.front().map(|oldest| oldest.job.end()) {
-            if state.may_send_beside(flush.goal) && self.route(state, flush).await? == Route::Inline {
+            if state.may_send_beside(flush.goal) && self.route(state, flush).await? == WriteRoute::Inline {
                 fencing::check()?;
                 self.check_losses()?;
                 self.take_inline(state);
-                self.begin_publish(state, flush, Route::Inline)?;
+                self.begin_publish(state, flush, WriteRoute::Inline)?;
             }
             return Ok(Some(Wait::Answer(end)));
         }
@@ -211,33 +216,43 @@ impl File {
     }
 
     /// The route of the writes that no publish in flight carries.
-    async fn route(&self, state: &State, flush: &Flush) -> Result<Route, ClientError> {
+    async fn route(&self, state: &FileState, flush: &Flush) -> Result<WriteRoute, ClientError> {
         // The first page of a file stays in the metadata anyway.
-        let streak = flush.streak.filter(|_| state.end() > INLINE_LEN_MAX as u64);
+        let streak = if state.end() > INLINE_LEN_MAX as u64 { flush.streak } else { None };
         let len =
             state.unsent_len_without_blocks().filter(|len| *len < STREAM_BLOCK_MIN || !state.is_stream());
         let Some((streak, len)) = streak.zip(len) else {
-            return Ok(Route::Usual);
+            return Ok(WriteRoute::Usual);
         };
         let route = self.core().route(self.inode(), streak, len).await?;
-        Ok(if route == Route::Logged && !self.has_reservation(len).await { Route::Usual } else { route })
+        Ok(if route == WriteRoute::Logged && !self.has_reservation(len).await {
+            WriteRoute::Usual
+        } else {
+            route
+        })
     }
 
     /// Makes the writes up to `goal` ready for a publish, or returns the upload that must end first. No
     /// update may be in flight.
     async fn store_writes(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         goal: u64,
-        route: Route,
+        route: WriteRoute,
     ) -> Result<Option<End>, ClientError> {
-        let (transfers, inline_max) = (&self.core().transfers, route.inline_max());
+        let transfers = &self.core().transfers;
+        let inline_max = route.inline_max();
         for pending in &mut state.pending {
             pending.block_if_longer(inline_max, &transfers.failed, self.0.shared.then_some(&transfers.kept));
         }
+        // Behind parts that have failed, the dirty bytes stay where a rewrite replaces them. Otherwise each
+        // attempt would keep another copy.
+        if self.overlay().obstacle.is_some() && !state.pending.is_empty() {
+            return self.advance_uploads(state, goal).await;
+        }
         // Writes gather behind the block of an earlier flush. Otherwise each would get a block of its own.
         if state.is_dirty_up_to(goal) && !state.is_behind_flush() {
-            if route == Route::Usual {
+            if route == WriteRoute::Usual {
                 self.pack_dirty(state).await;
             }
             while state.dirty.len() > inline_max {
@@ -257,18 +272,27 @@ impl File {
         Ok(running)
     }
 
-    fn take_inline(&self, state: &mut State) {
+    fn take_inline(&self, state: &mut FileState) {
         state.take_inline();
         self.count(state);
     }
 
     /// Logs or sends a publish of the oldest parts that are not in flight.
-    fn begin_publish(&self, state: &mut State, flush: &mut Flush, route: Route) -> Result<(), ClientError> {
+    fn begin_publish(
+        &self,
+        state: &mut FileState,
+        flush: &mut Flush,
+        route: WriteRoute,
+    ) -> Result<(), ClientError> {
         flush.has_sent = true;
         let (extents, pending_count) = state.next_publish();
         let publish = self.stamped(state, extents, false);
-        if route != Route::Inline {
-            let packing = if route == Route::Logged { Packing::Inline } else { Packing::SharedBlock };
+        if route != WriteRoute::Inline {
+            let packing = if route == WriteRoute::Logged {
+                PublishPacking::Inline
+            } else {
+                PublishPacking::SharedBlock
+            };
             if let Some(logged) = self.log(state, &Update::Publish(publish.clone()), true, packing) {
                 logged?;
                 state.pending.drain(..pending_count);
@@ -276,15 +300,15 @@ impl File {
             }
         }
         let update = match route {
-            Route::Blocks | Route::Usual => Update::Publish(publish),
-            Route::Logged | Route::Inline => Update::PublishInline(publish),
+            WriteRoute::Blocks | WriteRoute::Usual => Update::Publish(publish),
+            WriteRoute::Logged | WriteRoute::Inline => Update::PublishInline(publish),
         };
         self.begin_update(state, update, pending_count);
         Ok(())
     }
 
     /// Takes the answer to the oldest update in flight.
-    async fn take_answer(&self, state: &mut State, flush: &Flush) -> Result<(), ClientError> {
+    async fn take_answer(&self, state: &mut FileState, flush: &Flush) -> Result<(), ClientError> {
         let is_inline = state.outstanding.front().is_some_and(|oldest| oldest.is_inline);
         let Err(error) = self.settle(state).await else { return Ok(()) };
         if is_inline && error.fs() == Some(FsError::Busy) {
@@ -298,15 +322,17 @@ impl File {
     }
 
     /// Returns the `error` of a publish, unless the writes may pass a quota that has refused them.
-    async fn after_failure(&self, state: &mut State, error: ClientError) -> Result<(), ClientError> {
+    async fn after_failure(&self, state: &mut FileState, error: ClientError) -> Result<(), ClientError> {
         self.settle_earlier(state).await?;
         self.note_if_freed(state, &error);
         self.publish_accepted(state, error).await
     }
 
     /// Records that all writes are published, so that the attributes come from the cluster alone again.
-    pub(super) fn published(&self, state: &mut State) {
-        (state.writer, state.locks, state.end_without_pages) = (None, LockSet::default(), None);
+    pub(super) fn published(&self, state: &mut FileState) {
+        state.writer = None;
+        state.locks = LockSet::default();
+        state.end_without_pages = None;
         state.reservations.clear();
         state.later = None;
         *self.0.overlay.lock() = Overlay::default();

@@ -16,7 +16,7 @@ use futures::StreamExt;
 use crate::runtime::{self, Task};
 use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 
-use super::extents::{Content, Piece, PlanPage, Source};
+use super::extents::{Content, PieceSource, PlanPage, ReadPiece};
 use crate::blocks::budget::{self, Permit};
 use crate::blocks::cached::Manner;
 use crate::blocks::data_servers::Urgency;
@@ -29,7 +29,7 @@ const SURVEYS_MAX: usize = 4;
 
 /// A file as it was when a get began.
 #[derive(Clone)]
-pub(super) struct Begun {
+pub(super) struct BegunGet {
     pub(super) attr: Attr,
     /// The end and the [`digest`] of each page of the plan. The pages themselves could fill the memory.
     pages: Vec<(u64, u64)>,
@@ -81,16 +81,18 @@ impl Client {
     #[macros::boxed]
     pub(super) async fn get_begun(
         &self,
-        Begun { attr, pages }: Begun,
+        BegunGet { attr, pages }: BegunGet,
         first: PlanPage,
         mut at: u64,
         wanted: Range<u64>,
         mut writer: AnyWriter<'_>,
     ) -> Result<Attr, ClientError> {
-        let (mut first, inode) = (Some(first).filter(|first| first.attr.version == attr.version), attr.inode);
+        let mut first = Some(first).filter(|first| first.attr.version == attr.version);
+        let inode = attr.inode;
         for (end, surveyed) in pages {
             if end <= wanted.start {
-                (at, first) = (end, None);
+                at = end;
+                first = None;
             }
             while at < end.min(wanted.end) {
                 let page = match first.take() {
@@ -114,8 +116,9 @@ impl Client {
 
     /// Plans the file up to `end`, if possible from one version. A file that keeps growing has none for long
     /// enough. The get then shows the moment of the last page, if no look finds an earlier page changed.
-    pub(super) async fn survey(&self, first: &PlanPage, end: u64) -> Result<Begun, ClientError> {
-        let (mut version, mut begun) = (first.attr.version, self.survey_once(first, end).await?);
+    pub(super) async fn survey(&self, first: &PlanPage, end: u64) -> Result<BegunGet, ClientError> {
+        let mut version = first.attr.version;
+        let mut begun = self.survey_once(first, end).await?;
         let start = first.pieces.first().map_or(0, |piece| piece.offset);
         for _ in 1..SURVEYS_MAX {
             if begun.attr.version == version {
@@ -126,23 +129,27 @@ impl Client {
             if !again.pages.starts_with(&begun.pages[..begun.pages.len() - 1]) {
                 return Err(replaced());
             }
-            (version, begun) = (first.attr.version, again);
+            version = first.attr.version;
+            begun = again;
         }
         Ok(begun)
     }
 
-    async fn survey_once(&self, first: &PlanPage, end: u64) -> Result<Begun, ClientError> {
+    async fn survey_once(&self, first: &PlanPage, end: u64) -> Result<BegunGet, ClientError> {
         let note = |page: &PlanPage| (page.next.unwrap_or(page.attr.size.min(end)), digest(&page.pieces));
-        let (mut attr, mut pages, mut next) = (first.attr.clone(), vec![note(first)], first.next);
+        let mut attr = first.attr.clone();
+        let mut pages = vec![note(first)];
+        let mut next = first.next;
         while let Some(at) = next {
             let page = self.core.plan_page(&self.cred, attr.inode, at, end).await?;
             if page.attr.size <= attr.size && (page.attr.size, page.attr.mtime) != (attr.size, attr.mtime) {
                 return Err(replaced());
             }
             pages.push(note(&page));
-            (attr, next) = (page.attr, page.next);
+            attr = page.attr;
+            next = page.next;
         }
-        Ok(Begun { attr, pages })
+        Ok(BegunGet { attr, pages })
     }
 
     /// Has `blocks_in_flight` batches on their way. While it has to wait, it adds more from the read-ahead
@@ -150,11 +157,13 @@ impl Client {
     async fn copy_out(
         &self,
         begun: &Attr,
-        pieces: Vec<Piece>,
+        pieces: Vec<ReadPiece>,
         writer: &mut dyn DynWriter,
     ) -> Result<(), ClientError> {
-        let (transfers, usual) = (&self.core.transfers, self.core.connection.options.blocks_in_flight.max(1));
-        let (mut batches, mut depth) = (VecDeque::from(self.core.batches(pieces)), usual);
+        let transfers = &self.core.transfers;
+        let usual = self.core.connection.options.blocks_in_flight.max(1);
+        let mut batches = VecDeque::from(self.core.batches(pieces));
+        let mut depth = usual;
         let mut coming = VecDeque::<Coming>::new();
         loop {
             if coming.front().is_some_and(|first| !first.task.is_finished()) {
@@ -193,10 +202,11 @@ impl Client {
         self,
         inode: InodeId,
         version: Version,
-        pieces: Vec<Piece>,
+        pieces: Vec<ReadPiece>,
         urgency: Urgency,
     ) -> Result<Vec<Read>, ClientError> {
-        let (core, mut reads) = (&self.core, Vec::new());
+        let core = &self.core;
+        let mut reads = Vec::new();
         let mut contents = std::pin::pin!(core.read_pieces(&self.cred, inode, pieces, Manner::once(urgency)));
         while let Some(content) = contents.next().await {
             match content? {
@@ -217,13 +227,13 @@ impl Client {
 }
 
 /// Tells whether two plans name the same bytes. It leaves out the groups of blocks, because blocks move.
-fn digest(pieces: &[Piece]) -> u64 {
+fn digest(pieces: &[ReadPiece]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    for Piece { offset, len, source } in pieces {
+    for ReadPiece { offset, len, source } in pieces {
         match source {
-            Source::Zeros => (0, offset, len).hash(&mut hasher),
-            Source::Here(bytes) => (1, offset, len, bytes).hash(&mut hasher),
-            Source::Block(block, from) => (2, offset, len, block.id, from).hash(&mut hasher),
+            PieceSource::Zeros => (0, offset, len).hash(&mut hasher),
+            PieceSource::Here(bytes) => (1, offset, len, bytes).hash(&mut hasher),
+            PieceSource::Block(block, from) => (2, offset, len, block.id, from).hash(&mut hasher),
         }
     }
     hasher.finish()

@@ -1,4 +1,4 @@
-//! [`Job`]: a task in the state of a file, whose end can be awaited without the mutex of that state.
+//! [`FileJob`]: a task in the state of a file, whose end can be awaited without the mutex of that state.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::runtime::{self, Task};
 
 /// An upload or an update. Dropping it aborts the task.
 #[derive(Debug)]
-pub(super) struct Job<T> {
+pub(super) struct FileJob<T> {
     pub(super) task: Task<T>,
     end: End,
 }
@@ -26,7 +26,7 @@ impl Drop for Running {
     }
 }
 
-impl<T: Send + 'static> Job<T> {
+impl<T: Send + 'static> FileJob<T> {
     pub(super) fn spawn(name: &'static str, work: impl Future<Output = T> + Send + 'static) -> Self {
         let end = Arc::new(Semaphore::new(0));
         let running = Running(end.clone());

@@ -7,19 +7,21 @@
 //! result.
 //! Not here: the record of losses, which the write-back log shares (`losses`).
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
 use crate::coherence::delegations::unstored::places;
 use crate::losses::handed::Losses;
-use crate::losses::{Cause, Loss, SyncMark};
+use crate::losses::{Loss, LossCause, SyncMark};
 use crate::runtime::Failures;
 use crate::types::{FsError, SessionId};
 use crate::wire::Applied;
 
 use super::File;
-use super::unpublished::State;
+use super::overlay::Obstacle;
+use super::unpublished::FileState;
 use crate::ClientError;
 
 /// See [`Told::accepted`].
@@ -48,6 +50,12 @@ impl Told {
         Self { mark, before, accepted: AtomicU64::new(NO_CHANGE) }
     }
 
+    /// True if the opener had the file open at the loss with this number, and no sync has reported it.
+    #[must_use]
+    pub fn has_missed(&self, loss: u64) -> bool {
+        self.mark.number().max(self.before) < loss
+    }
+
     /// Returns an independent copy. A loss that is reported through the copy stays unreported for the
     /// original.
     pub(super) fn copy(&self) -> Self {
@@ -63,7 +71,8 @@ impl File {
     /// All losses so far, for [`File::inherit_losses`] in another process.
     #[doc(hidden)]
     pub fn losses(&self) -> Losses {
-        let (locks, session) = (self.locks_lost(), self.session().id());
+        let locks = self.locks_lost();
+        let session = self.session().id();
         self.core().losses.read().handed_open(self.inode(), locks, session)
     }
 
@@ -153,7 +162,10 @@ impl File {
     }
 
     /// Drops the unpublished bytes as lost, so that the openers, syncs and the unmount get an error.
-    pub(super) fn lose(&self, state: &mut State, session: SessionId, reason: &str) {
+    pub(super) fn lose(&self, state: &mut FileState, session: SessionId, reason: &str) {
+        // A read that no longer finds the pages waits for this mutex, and so learns of their loss.
+        let mut discarded = self.0.discarded_pages.lock();
+        let pages = state.end_without_pages.is_some().then(|| state.written_ranges());
         let lost = self.forget(state);
         if lost > 0 {
             logs::error!(
@@ -164,9 +176,17 @@ impl File {
                 reason,
                 "unpublished bytes are lost"
             );
-            let cause = Cause::Unpublished(session);
+            let cause = LossCause::Unpublished(session);
             self.record(Loss { cause, leaves_gap: true, bars_rename: !state.is_freed, is_reported: false });
+            discarded.extend(pages.map(|ranges| (self.last_loss(), ranges)));
         }
+    }
+
+    /// The losses since the last call that included pages of a mapping: the number and the ranges of each.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_discarded_pages(&self) -> Vec<(u64, Vec<Range<u64>>)> {
+        std::mem::take(&mut *self.0.discarded_pages.lock())
     }
 
     fn record(&self, loss: Loss) {
@@ -182,12 +202,17 @@ impl File {
     pub fn note_refused(&self, len: u32, errno: i32) {
         // A large mapping may be refused page by page.
         static FAILURES: Failures = Failures::new();
-        let (inode, error) = (self.inode().0, std::io::Error::from_raw_os_error(errno));
+        let inode = self.inode().0;
+        let error = std::io::Error::from_raw_os_error(errno);
         if let Some(failures) = FAILURES.failed(&error) {
             logs::error!(inode, path = self.shown_path(), len, %error, failures, "bytes written through a mapping are lost");
         }
+        self.record_refusal(errno, false);
+    }
+
+    fn record_refusal(&self, errno: i32, is_reported: bool) {
         // A refusal stops no later change, because a truncate may make room.
-        let loss = Loss { cause: Cause::Refused(errno), ..Loss::default() };
+        let loss = Loss { cause: LossCause::Refused(errno), is_reported, ..Loss::default() };
         // A lack of space concerns this file's openers, not every program that syncs a directory.
         if errno == FsError::Quota.errno() || errno == FsError::NoSpace.errno() {
             self.core().losses.write().add(self.inode(), loss);
@@ -270,10 +295,18 @@ impl File {
                     state.remove_published(outstanding.parts);
                 }
             }
-            let is_reported = !self.overlay().is_untold();
+            let overlay = self.overlay();
+            let is_reported = !overlay.is_untold();
+            let has_only_pages = state.end_without_pages == Some(0);
             if self.forget(&mut state) > 0 && is_loss {
-                let cause = Cause::Unpublished(self.session().id());
-                self.record(Loss { cause, leaves_gap: true, bars_rename: false, is_reported });
+                if has_only_pages
+                    && let Some(Obstacle::Failure { refusal: Some(refusal), .. }) = overlay.obstacle
+                {
+                    self.record_refusal(refusal.errno(), is_reported);
+                } else {
+                    let cause = LossCause::Unpublished(self.session().id());
+                    self.record(Loss { cause, leaves_gap: true, bars_rename: false, is_reported });
+                }
             }
             blocks
         };
@@ -281,7 +314,7 @@ impl File {
     }
 
     /// Drops everything that was written but not published, and returns how many bytes that was.
-    pub(super) fn forget(&self, state: &mut State) -> u64 {
+    pub(super) fn forget(&self, state: &mut FileState) -> u64 {
         let lost = state.forget();
         self.count(state);
         self.published(state);
@@ -311,7 +344,8 @@ mod tests {
         let attr = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap();
         let file = client.share(attr.inode).await.unwrap();
         file.saw(&attr);
-        let (one, two) = (file.told(), file.told());
+        let one = file.told();
+        let two = file.told();
         // The first block is stored when the second one begins.
         file.write_at(0, vec![7; 128 << 10].into()).await.unwrap();
         file.write_at(128 << 10, "x".into()).await.unwrap();

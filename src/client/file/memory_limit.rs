@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 
 use super::File;
-use super::unpublished::State;
+use super::unpublished::FileState;
 use crate::runtime;
 use crate::types::Update;
 use crate::{Client, ClientError};
@@ -26,7 +26,7 @@ const STORED_MAX: u64 = 16 << 20;
 impl File {
     /// Begins to publish the stored blocks once they exceed [`STORED_MAX`]. Waits for no server, so that a
     /// long stream keeps its pace. The next flush repeats whatever fails here, and reports the error.
-    pub(super) async fn publish_early(&self, state: &mut State) {
+    pub(super) async fn publish_early(&self, state: &mut FileState) {
         if state.outstanding.iter().any(|sent| !sent.job.has_ended())
             || self.settle_earlier(state).await.is_err()
         {
@@ -46,7 +46,7 @@ impl File {
     }
 
     /// Waits until the file may take more bytes. If its session ends meanwhile, it goes on in the next one.
-    pub(super) async fn make_room(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(super) async fn make_room(&self, state: &mut FileState) -> Result<(), ClientError> {
         while let Err(error) = self.wait_for_oldest_blocks(state).await {
             if !self.0.shared || !self.session().is_gone() {
                 return Err(error);
@@ -61,13 +61,15 @@ impl File {
 
     /// Returns when the client may keep another block. Publishes this file's blocks, or else waits for those
     /// of other files as long as they advance.
-    async fn wait_for_memory(&self, state: &mut State) -> Result<(), ClientError> {
-        let (transfers, began) = (&self.core().transfers, runtime::now());
+    async fn wait_for_memory(&self, state: &mut FileState) -> Result<(), ClientError> {
+        let transfers = &self.core().transfers;
+        let began = runtime::now();
         self.settle_earlier(state).await?;
         if transfers.keeps_too_much() && !state.pending.is_empty() {
             self.flush_locked(state).await?;
         }
-        let (mut kept, mut deadline) = (transfers.kept.len(), self.core().deadline());
+        let mut kept = transfers.kept.len();
+        let mut deadline = self.core().deadline();
         while transfers.keeps_too_much() {
             if runtime::now() >= deadline {
                 let last = "the memory is full of earlier writes that are not stored yet".into();
@@ -116,7 +118,8 @@ mod tests {
     const KEPT_MAX: usize = 6 * BLOCK_LEN;
 
     async fn connect(fake: &Fake, call_timeout: Duration) -> Client {
-        let (memory_max, dirty_max) = (KEPT_MAX / 2, KEPT_MAX / 2);
+        let memory_max = KEPT_MAX / 2;
+        let dirty_max = KEPT_MAX / 2;
         fake.connect(ClientOptions { memory_max, dirty_max, call_timeout, ..ClientOptions::default() }).await
     }
 
@@ -147,7 +150,8 @@ mod tests {
     async fn while_the_memory_is_full_a_writer_fails_or_waits_for_idle_files() {
         let fake = Fake::start(1, 3).await;
         let client = connect(&fake, Duration::from_secs(2)).await;
-        let (idle, busy) = (create(&client, "/idle").await, create(&client, "/busy").await);
+        let idle = create(&client, "/idle").await;
+        let busy = create(&client, "/busy").await;
         fake.data.values().for_each(|server| server.set(Fault::Refuses));
         let data = Bytes::from(vec![7; KEPT_MAX + BLOCK_LEN]);
         idle.write_at(0, data.clone()).await.unwrap();

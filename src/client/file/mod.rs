@@ -27,7 +27,7 @@ mod claimed;
 mod claimed_ranges;
 mod clone_range;
 mod conflict_copy;
-mod contents;
+pub(super) mod contents;
 pub(super) mod cursor;
 mod dirty_run;
 mod discard_blocks;
@@ -72,7 +72,7 @@ use tokio::sync::Mutex;
 use crate::fencing::LockSet;
 use crate::types::{Attr, Cred, FsError, InodeId, Policy, RangeClaim, UpdateReply, Version};
 
-use self::extents::{Piece, Source};
+use self::extents::{PieceSource, ReadPiece};
 use super::connection::metadata::session::{Handle, Session};
 use super::core::Core;
 use super::error::At;
@@ -83,7 +83,7 @@ use self::claimed_ranges::ClaimedRanges;
 pub use self::lost_writes::Told;
 use self::overlay::Overlay;
 use self::own_changes::OwnChanges;
-use self::unpublished::State;
+use self::unpublished::FileState;
 
 /// Largest size of a file.
 const SIZE_MAX: u64 = i64::MAX as u64;
@@ -117,12 +117,14 @@ struct Inner {
     /// The length of a full block under the file's policy. A write updates this value when it fetches the
     /// policy.
     block_len: AtomicUsize,
-    state: Mutex<State>,
+    state: Mutex<FileState>,
     overlay: Lock<Overlay>,
     /// The ranges of the latest claim.
     claimed_ranges: Lock<ClaimedRanges>,
     /// How often locks on the file were lost, and the last session that lost some.
     lost_locks: Lock<Option<(u64, crate::types::SessionId)>>,
+    /// See [`File::take_discarded_pages`].
+    discarded_pages: Lock<Vec<(u64, Vec<std::ops::Range<u64>>)>>,
     sync_mark: super::SyncMark,
     /// Records how many losses of written-back changes had happened before the file was opened.
     lost_before: u64,
@@ -186,7 +188,7 @@ impl Client {
     /// Makes an open file from a handle. The caller has checked the permissions and has seen the file at
     /// `version`.
     pub(super) fn file(&self, handle: Handle, options: OpenOptions, version: Version) -> File {
-        self.new_file(handle, options, false, State { version: Some(version), ..State::default() })
+        self.new_file(handle, options, false, FileState { version: Some(version), ..FileState::default() })
     }
 
     /// Opens a file for several openers at once. The caller checks the permissions of each opener; this
@@ -204,14 +206,14 @@ impl Client {
 
     /// Like [`Client::share`], with an existing handle. `made` is `Some` if the file was just created.
     pub(super) fn shared_file(&self, handle: Handle, made: Option<&Attr>) -> File {
-        let mut state = State::default();
+        let mut state = FileState::default();
         if let Some(attr) = made {
             state.builds_on(attr);
         }
         self.new_file(handle, OpenOptions { create: false, ..OpenOptions::writing() }, true, state)
     }
 
-    fn new_file(&self, handle: Handle, options: OpenOptions, shared: bool, state: State) -> File {
+    fn new_file(&self, handle: Handle, options: OpenOptions, shared: bool, state: FileState) -> File {
         let version = state.version;
         let block_len = AtomicUsize::new(self.core.transfers.block_len(Policy::default()));
         let inner = Inner {
@@ -226,6 +228,7 @@ impl Client {
             overlay: Lock::new(Overlay::default()),
             claimed_ranges: Lock::new(ClaimedRanges::new(0, RangeClaim::WHOLE)),
             lost_locks: Lock::default(),
+            discarded_pages: Lock::default(),
             sync_mark: self.sync_mark(),
             lost_before: self.core.delegations.lost_count(),
             own_changes: Lock::default(),
@@ -313,12 +316,12 @@ impl File {
     }
 
     /// Returns the number of updates sent so far, the offset at which the unpublished bytes end, and the
-    /// unpublished writes within `from..to` (see [`State::layers`]).
+    /// unpublished writes within `from..to` (see [`FileState::layers`]).
     ///
     /// The caller then reads the published contents and lays these writes over them. The result is right only
     /// if the number of sent updates is still the same. If a truncate or a later write was sent meanwhile,
     /// the result could show contents that the file never had.
-    pub(super) async fn layers(&self, from: u64, to: u64) -> Result<(u64, u64, Vec<Piece>), ClientError> {
+    pub(super) async fn layers(&self, from: u64, to: u64) -> Result<(u64, u64, Vec<ReadPiece>), ClientError> {
         // Without unpublished writes, a read waits for no call that holds the state, such as an append.
         if self.0.overlay.lock().is_empty() {
             return Ok((self.sent_count(), 0, Vec::new()));
@@ -328,7 +331,7 @@ impl File {
         let (end, pieces) = state.layers(from, to);
         let is_flushing = !state.outstanding.is_empty() || state.is_behind_flush();
         let is_unclaimed = self.0.shared && is_flushing && !pieces.is_empty() && !state.has_live_claim();
-        if !is_unclaimed || !self.core().records.has_kernel() {
+        if !is_unclaimed || self.overlay().lacks_room() || !self.core().records.has_kernel() {
             return Ok((self.sent_count(), end, pieces));
         }
         // Without a claim, other mounts may not see these bytes yet, or may have overwritten them already.
@@ -383,15 +386,15 @@ impl File {
         for piece in layers {
             let at = usize::try_from(piece.offset - offset).unwrap_or(usize::MAX);
             let bytes = match piece.source {
-                Source::Here(bytes) => bytes,
+                PieceSource::Here(bytes) => bytes,
                 // The block is durable but not published. No file refers to it yet, so no overwrite or
                 // truncate can have freed the block. A failed read therefore means that the block is lost.
-                Source::Block(block, block_offset) => {
+                PieceSource::Block(block, block_offset) => {
                     let want = u32::try_from(piece.len).unwrap_or(u32::MAX);
                     let read = self.core().transfers.read_block(&block, block_offset, want, deadline).await;
                     read.map_err(|u| ClientError::BlockLost { block: block.id, tried: u.tried })?
                 }
-                Source::Zeros => continue,
+                PieceSource::Zeros => continue,
             };
             out[at..at + bytes.len()].copy_from_slice(&bytes);
         }
@@ -399,7 +402,7 @@ impl File {
     }
 
     /// Checks that the file can be changed: it is open for writing, still exists, and has a live session.
-    async fn writable(&self, state: &mut State) -> Result<(), ClientError> {
+    async fn writable(&self, state: &mut FileState) -> Result<(), ClientError> {
         if !self.0.options.write {
             return Err(FsError::Invalid.into());
         }
@@ -436,7 +439,7 @@ impl File {
 
     async fn write_locked(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         cred: &Cred,
         offset: u64,
         data: Bytes,
@@ -448,22 +451,28 @@ impl File {
         if !self.charge(state, data.len()).await? {
             return Box::pin(self.write_uncharged(state, cred, offset, data)).await;
         }
+        self.buffer(state, cred, offset, data).await
+    }
+
+    /// Makes `data` dirty, and begins to store the blocks that it fills.
+    async fn buffer(
+        &self,
+        state: &mut FileState,
+        cred: &Cred,
+        offset: u64,
+        data: Bytes,
+    ) -> Result<(), ClientError> {
         self.follow_policy(state.dirty.len(), data.len()).await;
         state.note_range(offset, data.len());
         // Write in parts, so that at most one block is dirty, however long `data` is.
-        let (mut at, mut rest) = (offset, data);
+        let mut at = offset;
+        let mut rest = data;
         while !rest.is_empty() {
             self.make_room(state).await?;
             let room = self.full_len().saturating_sub(state.dirty.len()).max(1);
             let part = rest.split_to(room.min(rest.len()));
-            state.wrote_as(cred);
-            state.count_write(LockSet::of_caller());
-            let held = state.dirty.len();
-            state.dirty.write_for_block(at, &part, self.full_len(), &self.core().transfers.filling);
+            self.make_dirty(state, cred, at, &part);
             at += part.len() as u64;
-            let new = state.dirty.len().saturating_sub(held) as u64;
-            self.0.overlay.lock().wrote(at, new, !cred.is_root());
-            self.count(state);
             while state.dirty.is_full(self.full_len())
                 || (state.dirty.len() >= EARLY_LEN_MIN && self.core().transfers.is_dirty_full())
             {
@@ -474,6 +483,16 @@ impl File {
             }
         }
         Ok(())
+    }
+
+    fn make_dirty(&self, state: &mut FileState, cred: &Cred, offset: u64, data: &[u8]) {
+        state.wrote_as(cred);
+        state.count_write(LockSet::of_caller());
+        let held = state.dirty.len();
+        state.dirty.write_for_block(offset, data, self.full_len(), &self.core().transfers.filling);
+        let new = state.dirty.len().saturating_sub(held) as u64;
+        self.0.overlay.lock().wrote(offset + data.len() as u64, new, !cred.is_root());
+        self.count(state);
     }
 
     /// Like [`File::flush`]. In the write-back mode, also makes all earlier changes durable.

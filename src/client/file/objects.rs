@@ -19,9 +19,9 @@ use crate::types::{
     UpdateReply,
 };
 
-use super::contents::Contents;
+use super::contents::FileContents;
 use super::extents::{PlanPage, plan};
-use super::get::{Begun, replaced};
+use super::get::{BegunGet, replaced};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 use crate::blocks::budget;
 use crate::blocks::stream::{BlockReader, BlockWriter};
@@ -37,7 +37,7 @@ const AT_ONCE: usize = 16;
 /// Durable contents that have no name yet.
 pub struct Draft {
     client: Client,
-    contents: Contents,
+    contents: FileContents,
     /// The file that holds the contents, if they do not travel in the put.
     unnamed: Option<Handle>,
 }
@@ -125,16 +125,16 @@ impl Drop for Draft {
 }
 
 /// One state of a file, and where its bytes are.
-pub struct Survey {
+pub struct FileSurvey {
     client: Client,
-    begun: Begun,
+    begun: BegunGet,
     first: PlanPage,
     /// Where the first page begins.
     start: u64,
     _handle: Handle,
 }
 
-impl Survey {
+impl FileSurvey {
     /// The attributes of this state.
     #[must_use]
     pub const fn attr(&self) -> &Attr {
@@ -160,12 +160,13 @@ impl Client {
     /// Empty contents.
     #[must_use]
     pub fn draft(&self) -> Draft {
-        Draft { client: self.clone(), contents: Contents::default(), unnamed: None }
+        Draft { client: self.clone(), contents: FileContents::default(), unnamed: None }
     }
 
     /// Stores the bytes of `reader` for a file in or below `dir`. [`Draft::finish`] must follow.
     pub async fn draft_from(&self, mut reader: impl BlockReader, dir: InodeId) -> Result<Draft, ClientError> {
-        let (mut draft, head) = (self.draft(), Contents::head_of(&mut reader).await?);
+        let mut draft = self.draft();
+        let head = FileContents::head_of(&mut reader).await?;
         self.upload(head, Box::new(reader), dir, &mut draft.contents).await?;
         Ok(draft)
     }
@@ -195,11 +196,15 @@ impl Client {
         ranges: Vec<(Attr, Range<u64>)>,
         dirs: &[InodeId],
     ) -> Result<Draft, ClientError> {
-        let (mut draft, mut clones, mut to_offset) = (self.draft(), Vec::new(), 0u64);
+        let mut draft = self.draft();
+        let mut clones = Vec::new();
+        let mut to_offset = 0u64;
         draft.contents.session = Some(self.core.connection.session(self.core.deadline()).await?);
         let to = draft.unnamed.insert(self.unnamed_in(dirs).await?).inode();
         for (source, range) in ranges {
-            let (from, from_offset, len) = (source.inode, range.start, range.end.saturating_sub(range.start));
+            let from = source.inode;
+            let from_offset = range.start;
+            let len = range.end.saturating_sub(range.start);
             clones.push((source, CloneRange { from, from_offset, to, to_offset, len }));
             to_offset = to_offset.checked_add(len).ok_or(FsError::TooBig)?;
         }
@@ -220,8 +225,9 @@ impl Client {
         while clone.len > 0 {
             match self.core.update(&self.cred, Update::Clone(clone)).await {
                 Ok(UpdateReply::Cloned { len, rest, .. }) if len > 0 => {
-                    (clone.from_offset, clone.to_offset, clone.len) =
-                        (clone.from_offset + len, clone.to_offset + len, rest);
+                    clone.from_offset += len;
+                    clone.to_offset += len;
+                    clone.len = rest;
                 }
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Clone"))),
                 // The source has become shorter.
@@ -260,7 +266,8 @@ impl Client {
     pub async fn list_objects(&self, dir: InodeId, listing: Listing) -> Result<KeyPage, ClientError> {
         loop {
             let page: KeyPage = self.ask_objects(dir, ObjectQuery::List(listing.clone())).await?;
-            match page.unsorted.filter(|_| page.keys.is_empty()) {
+            let unsorted = if page.keys.is_empty() { page.unsorted } else { None };
+            match unsorted {
                 None => return Ok(page),
                 Some(large) => match self.change_object(ObjectUpdate::Sort(large)).await {
                     Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => {}
@@ -278,7 +285,7 @@ impl Client {
         attr: &Attr,
         extents: Option<&[Extent]>,
         range: Range<u64>,
-    ) -> Result<Survey, ClientError> {
+    ) -> Result<FileSurvey, ClientError> {
         let handle = self.core.connection.session(self.core.deadline()).await?.hold(attr.inode);
         let first = match extents {
             Some(all) => {
@@ -290,16 +297,16 @@ impl Client {
         if !is_unchanged(attr, &begun.attr) {
             return Err(replaced());
         }
-        Ok(Survey { client: self.clone(), begun, first, start: range.start, _handle: handle })
+        Ok(FileSurvey { client: self.clone(), begun, first, start: range.start, _handle: handle })
     }
 
     /// The present state of a file, even if the file grows all the time.
     #[macros::boxed]
-    pub async fn survey_object(&self, inode: InodeId) -> Result<Survey, ClientError> {
+    pub async fn survey_object(&self, inode: InodeId) -> Result<FileSurvey, ClientError> {
         let handle = self.core.connection.session(self.core.deadline()).await?.hold(inode);
         let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
         let begun = self.survey(&first, u64::MAX).await?;
-        Ok(Survey { client: self.clone(), begun, first, start: 0, _handle: handle })
+        Ok(FileSurvey { client: self.clone(), begun, first, start: 0, _handle: handle })
     }
 
     /// Keeps the contents of files that lose their names, until the result is dropped.
@@ -330,7 +337,8 @@ impl Client {
 
     /// Asks for an [`Answer`], and again after it has recalled the claims in it.
     pub(crate) async fn ask_recalling<T: DeserializeOwned>(&self, query: Query) -> Result<T, ClientError> {
-        let (mut recalled, mut rounds) = (BTreeSet::new(), 0);
+        let mut recalled = BTreeSet::new();
+        let mut rounds = 0;
         loop {
             let reply = self.core.query(&self.cred, query.clone()).await?;
             let (answer, mut claims): Answer<T> = reply.objects().map_err(ClientError::Protocol)?;

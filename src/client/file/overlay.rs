@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
+use crate::ClientError;
 use crate::runtime::{self, Instant};
-use crate::types::{Attr, Timestamp};
+use crate::types::{Attr, FsError, Timestamp};
 use crate::wire::claims::Written;
 
 const S_ISUID: u32 = 0o4000;
@@ -28,6 +29,16 @@ pub struct Overlay {
     told: bool,
     /// True if the last opener has closed the file since the last write.
     is_closed: bool,
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+/// Why writes are not stored. It lasts until a flush succeeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// The cluster has not answered a question, but no attempt to store has failed yet.
+    Silence,
+    /// An attempt has failed. `refusal` is `None` if the cluster has given no definite answer.
+    Failure { at: Instant, refusal: Option<FsError> },
 }
 
 impl Overlay {
@@ -39,7 +50,8 @@ impl Overlay {
         self.written_at = Some(runtime::wall_clock());
         self.since.get_or_insert_with(runtime::now);
         self.unprivileged |= unprivileged;
-        (self.told, self.is_closed) = (false, false);
+        self.told = false;
+        self.is_closed = false;
     }
 
     /// The writes, as another client is told of them.
@@ -60,6 +72,22 @@ impl Overlay {
     /// Records that a sync returned an error for these writes.
     pub(super) fn was_told(&mut self) {
         self.told = !self.is_empty();
+    }
+
+    /// Records that an attempt to store these writes has failed.
+    pub(super) fn failed(&mut self, error: &ClientError) {
+        if !self.is_empty() {
+            self.obstacle = Some(Obstacle::Failure { at: runtime::now(), refusal: error.fs() });
+        }
+    }
+
+    /// True if the servers or a quota were full at the last attempt to store these writes.
+    #[must_use]
+    pub const fn lacks_room(&self) -> bool {
+        matches!(
+            self.obstacle,
+            Some(Obstacle::Failure { refusal: Some(FsError::NoSpace | FsError::Quota), .. })
+        )
     }
 
     /// Records that the last opener has closed the file.
@@ -89,13 +117,15 @@ impl Overlay {
         if end == 0 {
             *self = Self::default();
         }
-        (self.end, self.len) = (end, len);
+        self.end = end;
+        self.len = len;
     }
 
     /// Records that only the writes from `since` on are unpublished: `len` bytes, which end at `end`.
     pub(super) const fn keep_later(&mut self, since: Instant, end: u64, len: u64) {
         self.since = Some(since);
-        (self.end, self.len) = (end, len);
+        self.end = end;
+        self.len = len;
     }
 
     /// True if there are no unpublished writes.

@@ -67,7 +67,8 @@ mod tests {
     #[tokio::test]
     async fn own_writes_are_distinguished_from_changes_by_other_clients() {
         let fake = Fake::start(1, 0).await;
-        let (client, other) = (fake.client().await, fake.client().await);
+        let client = fake.client().await;
+        let other = fake.client().await;
         let attr = client.put(&b"text"[..], "/f", PutOptions::default()).await.unwrap();
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();
         let version = async || other.getattr(attr.inode).await.unwrap().version;

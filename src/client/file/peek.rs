@@ -47,7 +47,8 @@ impl File {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn sync_other_writers(&self) -> Result<(), ClientError> {
-        let (core, query) = (self.core(), Query::GetAttr { inode: self.inode() });
+        let core = self.core();
+        let query = Query::GetAttr { inode: self.inode() };
         let version_in = |reply: &QueryReply| reply.attrs().pop().map(|attr| attr.version);
         if let Some(result) = core.answer_from_here(self.cred(), &query) {
             return self.sync_yielded_claims(result.as_ref().ok().and_then(version_in)).await;
@@ -72,7 +73,7 @@ impl File {
                 );
             }
         }
-        let unclaimed = before.result.as_ref().ok().filter(|_| before.claims.is_empty());
+        let unclaimed = if before.claims.is_empty() { before.result.as_ref().ok() } else { None };
         self.sync_yielded_claims(unclaimed.and_then(version_in)).await
     }
 }
@@ -119,14 +120,17 @@ impl Client {
         let peeking = async {
             let is_slow = writer.is_some_and(|writer| self.core.claims.is_slow(writer));
             let patience = if is_slow { SLOW_PATIENCE } else { PATIENCE };
-            let (began, mut pause) = (runtime::now(), PAUSE.min);
+            let began = runtime::now();
+            let mut pause = PAUSE.min;
             loop {
                 let left = patience.saturating_sub(began.elapsed());
                 runtime::sleep(if left.is_zero() { pause } else { pause.min(left) }).await;
                 let waited = began.elapsed();
                 let len_min = if waited < patience { BEHIND_LEN_MIN } else { 0 };
                 if let Some(attr) = Box::pin(self.peek(query, len_min)).await {
-                    if let Some(writer) = writer.filter(|_| waited >= PATIENCE) {
+                    if let Some(writer) = writer
+                        && waited >= PATIENCE
+                    {
                         self.core.claims.note_slow(writer);
                     }
                     return attr;

@@ -13,7 +13,7 @@ use crate::types::{
     Access, Attr, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Name, SetAttr, SetTime, Timestamp,
 };
 
-use super::contents::Contents;
+use super::contents::FileContents;
 use super::replace::Replaced;
 use crate::blocks::stream::{AnyReader, BlockReader};
 use crate::error::At;
@@ -96,7 +96,7 @@ impl Client {
     /// Replaces the contents of an existing file.
     #[doc(hidden)]
     pub async fn put_over(&self, mut reader: impl BlockReader, file: &Replaced) -> Result<Attr, ClientError> {
-        let head = Contents::head_of(&mut reader).await?;
+        let head = FileContents::head_of(&mut reader).await?;
         self.store_over(head, Box::new(reader), file).await
     }
 
@@ -128,10 +128,13 @@ impl Client {
         options: PutOptions,
     ) -> Result<Attr, ClientError> {
         let PutOptions { mode, exclusive, mtime } = options;
-        let head = Contents::head_of(&mut *reader).await?;
+        let head = FileContents::head_of(&mut *reader).await?;
         let mut old = None;
         if head.len() <= INLINE_LEN_MAX && reader.skipped_holes().is_empty() {
-            let (kind, umask, content) = (FileKind::File, self.umask, head.clone());
+            self.core.connection.outbound.pass(head.len()).await;
+            let kind = FileKind::File;
+            let umask = self.umask;
+            let content = head.clone();
             let make =
                 MakeNode { parent, name: name.clone(), kind, mode, umask, rdev: 0, content, exclusive };
             match self.make(make).await? {
@@ -149,7 +152,7 @@ impl Client {
             let file = self.replaceable(parent, &old, options).await?;
             return self.store_over(head, reader, &file).await;
         }
-        let contents = &mut Contents::default();
+        let contents = &mut FileContents::default();
         let stored = async {
             // The inode is made during the upload, so the caller does not wait for that commit.
             let (new, ()) =
@@ -173,7 +176,7 @@ impl Client {
         reader: AnyReader<'_>,
         file: &Replaced,
     ) -> Result<Attr, ClientError> {
-        let mut contents = Contents::default();
+        let mut contents = FileContents::default();
         let stored = match self.upload(head, reader, file.old.inode, &mut contents).await {
             Ok(()) => self.replace(file, &contents).await,
             Err(error) => Err(error),
@@ -185,7 +188,7 @@ impl Client {
         &self,
         stored: Result<Attr, ClientError>,
         dir: InodeId,
-        contents: &Contents,
+        contents: &FileContents,
     ) -> Result<Attr, ClientError> {
         if let Err(error) = &stored {
             Box::pin(self.discard(dir, contents, error)).await;

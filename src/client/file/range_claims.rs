@@ -15,9 +15,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::File;
-use super::unpublished::State;
+use super::unpublished::FileState;
 use crate::ClientError;
 use crate::connection::unexpected;
+use crate::net::{Capabilities, Feature};
 use crate::runtime;
 use crate::types::{FsError, RangeClaim, Update, UpdateReply};
 
@@ -34,7 +35,7 @@ impl File {
     }
 
     /// True if the file has no claim, or one that covers `range` until the file is next published.
-    pub(super) fn reserve(&self, state: &State, range: &Range<u64>) -> bool {
+    pub(super) fn reserve(&self, state: &FileState, range: &Range<u64>) -> bool {
         let mut claimed = self.0.claimed_ranges.lock();
         if state.is_published() && state.outstanding.is_empty() {
             claimed.forget_used();
@@ -43,14 +44,14 @@ impl File {
     }
 
     /// Call this after a flush, before a request that may have to wait for the other writers.
-    pub(super) async fn end_range_claim(&self, state: &mut State) {
+    pub(super) async fn end_range_claim(&self, state: &mut FileState) {
         if !self.reserve(state, &RangeClaim::WHOLE) {
             Box::pin(self.yield_claim(state)).await;
         }
     }
 
     /// Call this before a write that needs no claim, because its publish may have to wait for other writers.
-    pub(super) async fn end_range_claim_outside(&self, state: &mut State, range: &Range<u64>) {
+    pub(super) async fn end_range_claim_outside(&self, state: &mut FileState, range: &Range<u64>) {
         if !self.reserve(state, range) {
             // The write must be kept all the same: the kernel does not send a mapped page again.
             if let Err(error) = Box::pin(self.flush_locked(state)).await {
@@ -84,7 +85,7 @@ impl File {
         loop {
             runtime::sleep(LOOK_PERIOD).await;
             let is_worth = self.overlay().written().is_some_and(|all| all.len >= RangeClaim::WORTH_LEN_MIN)
-                && self.core().claims.may_claim_ranges();
+                && self.core().connection.capabilities.offers(Feature::RangeClaims);
             let mut claimed = self.0.claimed_ranges.lock();
             let is_over = claimed.began.elapsed() >= turn || claimed.last_used.elapsed() >= LOOK_PERIOD;
             if is_worth
@@ -101,7 +102,7 @@ impl File {
     pub(super) async fn narrow(&self, number: u64, ranges: Vec<Range<u64>>) {
         match self.send_step(RangeClaim::Change { number, ranges, ahead_to: 0 }).await {
             Ok(_) => {}
-            Err(error) if error.is_unknown_to_servers() => self.core().claims.pause_ranges(),
+            Err(error) if self.core().connection.capabilities.learn_lack(Feature::RangeClaims, &error) => {}
             Err(error) => logs::debug!(inode = self.inode().0, %error, "cannot narrow a claim"),
         }
     }
@@ -113,7 +114,7 @@ impl File {
 
     /// True if an ended session had claimed the bytes of all unpublished writes, and nobody has changed these
     /// bytes since.
-    pub(super) async fn are_ranges_untouched(&self, state: &State) -> Result<bool, ClientError> {
+    pub(super) async fn are_ranges_untouched(&self, state: &FileState) -> Result<bool, ClientError> {
         let Some((session, number)) =
             state.claim.as_ref().and_then(|claim| Some((claim.session_id()?, claim.number)))
         else {
@@ -138,7 +139,7 @@ impl File {
         match self.core().update(self.cred(), Update::ClaimRanges(self.inode(), check)).await {
             Ok(_) => Ok(Some(true)),
             Err(ClientError::Fs(FsError::Exists)) => Ok(Some(false)),
-            Err(error) if error.fs().is_some() || error.is_unknown_to_servers() => Ok(None),
+            Err(error) if error.fs().is_some() || Capabilities::is_refusal(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }

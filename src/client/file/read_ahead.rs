@@ -17,8 +17,8 @@ use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::extents::{Piece, PlanPage};
-use super::sequential_runs::{Bounds, Request, Runs};
+use super::extents::{PlanPage, ReadPiece};
+use super::sequential_runs::{ReadAheadRange, Runs, WindowBounds};
 use crate::ClientError;
 use crate::blocks::budget;
 use crate::blocks::cached::Manner;
@@ -111,12 +111,12 @@ impl ReadAhead {
     }
 
     /// Notes a read. Returns what to fetch ahead, if the budget has room.
-    fn note(&self, core: &Core, read: Range<u64>, size: u64, waits: bool) -> Option<Request> {
+    fn note(&self, core: &Core, read: Range<u64>, size: u64, waits: bool) -> Option<ReadAheadRange> {
         if read.is_empty() || read == (0..size) {
             return None;
         }
         let block_len = u64::from(BLOCK_LEN_MAX);
-        let bounds = Bounds {
+        let bounds = WindowBounds {
             window_max: block_len.saturating_mul(core.transfers.depth_max() as u64),
             budget: block_len.max(core.connection.options.read_ahead_max as u64),
             sharers: &core.transfers.sharers,
@@ -127,7 +127,7 @@ impl ReadAhead {
     }
 
     /// Starts the fetches for `request`.
-    fn fetch(&self, core: &Core, request: &Request, page: PlanPage) {
+    fn fetch(&self, core: &Core, request: &ReadAheadRange, page: PlanPage) {
         let Range { start, end } = request.range;
         let range = start..end_of_blocks(&page.pieces, end).min(page.next.unwrap_or(u64::MAX));
         let pieces = page.pieces.into_iter().filter_map(|piece| piece.within(&range));
@@ -149,8 +149,8 @@ impl ReadAhead {
 
 /// `end`, or the later offset at which the blocks end that begin before it. A whole block costs its server
 /// one request to the disk, and the client no copy.
-fn end_of_blocks(pieces: &[Piece], end: u64) -> u64 {
-    let block = |piece: &Piece| piece.part().map(|(block, _)| block.id);
+fn end_of_blocks(pieces: &[ReadPiece], end: u64) -> u64 {
+    let block = |piece: &ReadPiece| piece.part().map(|(block, _)| block.id);
     let begun = BTreeSet::from_iter(pieces.iter().filter(|piece| piece.offset < end).filter_map(block));
     let last = pieces.iter().rfind(|piece| block(piece).is_some_and(|id| begun.contains(&id)));
     last.map_or(end, |piece| piece.end().max(end))

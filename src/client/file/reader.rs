@@ -20,7 +20,7 @@ use crate::runtime;
 use crate::types::{Attr, Cred, PAGE_LEN, SECTOR_LEN};
 
 use super::block_runs::BlockRun;
-use super::extents::{Piece, Source};
+use super::extents::{PieceSource, ReadPiece};
 use super::read_ahead::{ReadAhead, SCAN_AFTER};
 use super::recent_extents::RecentExtents;
 use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
@@ -116,10 +116,10 @@ impl Reader {
         for piece in layers {
             let at = index(piece.offset - offset);
             let bytes = match piece.source {
-                Source::Here(bytes) => bytes,
+                PieceSource::Here(bytes) => bytes,
                 // The block is durable but not published. No file refers to it yet, so no overwrite or
                 // truncate can have freed the block. A failed read therefore means that the block is lost.
-                Source::Block(block, block_offset) => {
+                PieceSource::Block(block, block_offset) => {
                     let core = self.file.core();
                     let read = Box::pin(core.transfers.read_block(
                         &block,
@@ -130,7 +130,7 @@ impl Reader {
                     .await;
                     read.map_err(|u| ClientError::BlockLost { block: block.id, tried: u.tried })?
                 }
-                Source::Zeros => continue,
+                PieceSource::Zeros => continue,
             };
             let room = out.len().saturating_sub(at).min(bytes.len());
             out[at..at + room].copy_from_slice(&bytes[..room]);
@@ -141,7 +141,8 @@ impl Reader {
     /// The published bytes of `offset..end`, and the size of the file. The extents of the range are fetched
     /// page by page. All bytes from one page of extents show the file at the same moment.
     async fn published(&self, offset: u64, end: u64) -> Result<(u64, Vec<Bytes>), ClientError> {
-        let (core, cred) = (self.file.core(), Cred::root());
+        let core = self.file.core();
+        let cred = Cred::root();
         let mut deadline = None;
         loop {
             let leased = self.recent.lock().plan(core, self.file.inode(), offset..end, EXTENTS_MAX);
@@ -167,12 +168,15 @@ impl Reader {
     }
 
     /// Returns the size of the file and the pieces of `offset..end`.
-    async fn planned(&self, offset: u64, end: u64) -> Result<(u64, Vec<Piece>), ClientError> {
-        let (mut pieces, mut size, mut next) = (Vec::new(), 0, Some(offset));
+    async fn planned(&self, offset: u64, end: u64) -> Result<(u64, Vec<ReadPiece>), ClientError> {
+        let mut pieces = Vec::new();
+        let mut size = 0;
+        let mut next = Some(offset);
         while let Some(from) = next {
             let page =
                 self.file.core().plan_some(&Cred::root(), self.file.inode(), from..end, EXTENTS_MAX).await?;
-            (size, next) = (page.attr.size, page.next);
+            size = page.attr.size;
+            next = page.next;
             *self.found.lock() = Some(page.attr);
             pieces.extend(page.pieces);
         }
@@ -209,7 +213,8 @@ mod tests {
             client.write(path, &data).await.unwrap();
             let file = client.open(path, OpenOptions::writing()).await.unwrap();
             file.truncate(size).await.unwrap();
-            let (reader, before) = (Reader::new(file.clone()), file.core().transfers.sectors.usage().0);
+            let reader = Reader::new(file.clone());
+            let before = file.core().transfers.sectors.usage().0;
             for at in [73_728, 100_000, 73_728] {
                 assert_eq!(reader.read(at as u64, 4096).await.unwrap().concat(), data[at..at + 4096]);
             }

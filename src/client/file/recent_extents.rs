@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::extents::{Piece, plan};
-use crate::coherence::leases::{Local, Stamp};
+use super::extents::{ReadPiece, plan};
+use crate::coherence::leases::{CacheStamp, Local};
 use crate::core::Core;
 use crate::types::{Attr, Cred, Extent, InodeId, Query, QueryReply, SECTOR_LEN};
 
@@ -15,7 +15,7 @@ const KEPT_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct RecentExtents {
-    of: Option<(Stamp, Attr)>,
+    of: Option<(CacheStamp, Attr)>,
     by_end: BTreeMap<u64, Extent>,
 }
 
@@ -27,7 +27,7 @@ impl RecentExtents {
         inode: InodeId,
         range: Range<u64>,
         limit: u32,
-    ) -> Option<(Attr, Vec<Piece>)> {
+    ) -> Option<(Attr, Vec<ReadPiece>)> {
         let Range { start, end } = range;
         let query = Query::Extents { inode, offset: start, len: end - start, limit };
         // The caller asks in the ordinary way, and reports the error.

@@ -6,13 +6,14 @@
 
 use std::sync::atomic::Ordering;
 
-use super::job::Job;
+use super::job::FileJob;
 use super::own_changes::OwnChanges;
-use super::unpublished::{Outstanding, State};
+use super::unpublished::{FileState, Outstanding};
 use super::{File, attr_of};
 use crate::ClientError;
-use crate::coherence::delegations::Packing;
+use crate::coherence::delegations::PublishPacking;
 use crate::coherence::leases;
+use crate::net::Feature;
 use crate::runtime;
 use crate::types::{Attr, FsError, Update, UpdateReply};
 use crate::wire::Applied;
@@ -21,7 +22,7 @@ impl File {
     /// Sends an update of this file. Later updates wait for its answer.
     pub(super) async fn update(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         update: Update,
         pending_count: usize,
     ) -> Result<Attr, ClientError> {
@@ -33,7 +34,7 @@ impl File {
     /// [`File::may_begin_anew`] allows it.
     pub(super) async fn send_alive(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         update: Update,
     ) -> Result<UpdateReply, ClientError> {
         if update.writes() {
@@ -57,14 +58,14 @@ impl File {
 
     async fn send(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         update: Update,
         pending_count: usize,
     ) -> Result<UpdateReply, ClientError> {
         if pending_count == 0 {
             self.end_range_claim(state).await;
         }
-        if let Some(result) = self.log(state, &update, pending_count > 0, Packing::SharedBlock) {
+        if let Some(result) = self.log(state, &update, pending_count > 0, PublishPacking::SharedBlock) {
             return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);
         }
         self.begin_update(state, update, pending_count);
@@ -72,14 +73,16 @@ impl File {
     }
 
     /// Sends an update that publishes the next `pending_count` parts, without waiting for its answer. No
-    /// other update may be in flight, unless [`State::may_send_beside`] allows it.
-    pub(super) fn begin_update(&self, state: &mut State, update: Update, pending_count: usize) {
+    /// other update may be in flight, unless [`FileState::may_send_beside`] allows it.
+    pub(super) fn begin_update(&self, state: &mut FileState, update: Update, pending_count: usize) {
         let core = self.core().clone();
         // Use the file's session, which owns the blocks: they are reclaimed when that session ends.
         let session = self.session();
         let cred = state.writer.clone().unwrap_or_else(|| self.0.client.cred().clone());
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
-        let (inode, version, locks) = (self.inode(), state.version, state.locks_of(pending_count > 0));
+        let inode = self.inode();
+        let version = state.version;
+        let locks = state.locks_of(pending_count > 0);
         let inline = match &update {
             Update::PublishInline(publish) => Some(core.inline_writes.begin(publish)),
             _ => None,
@@ -92,9 +95,15 @@ impl File {
         // mount stays on its thread, and wakes no other. If that thread ends, the publish is in doubt.
         let stays_here = self.0.shared && is_inline && (state.has_live_claim() || core.records.has_kernel());
         let _home = (!stays_here).then(|| self.core().connection.home.enter());
-        let job = Job::spawn("client-publish", async move {
+        let job = FileJob::spawn("client-publish", async move {
             let sending = locks.over(core.update_file(&session, &cred, update, inode, version));
             match (leases::buffered(is_buffered, sending).await, inline) {
+                // `Busy` makes the caller send the bytes by another route.
+                (Err(error), Some(_))
+                    if core.connection.capabilities.learn_lack(Feature::InlineWrites, &error) =>
+                {
+                    Err(FsError::Busy.into())
+                }
                 (Err(error), Some(sent)) => Err(core.inline_writes.failed(&sent, error)),
                 (answer, _) => answer,
             }
@@ -105,11 +114,12 @@ impl File {
     }
 
     /// Waits for the answer to the oldest update in flight, if there is one.
-    pub(super) async fn settle(&self, state: &mut State) -> Result<Option<UpdateReply>, ClientError> {
+    pub(super) async fn settle(&self, state: &mut FileState) -> Result<Option<UpdateReply>, ClientError> {
         let Some(oldest) = state.outstanding.front_mut() else { return Ok(None) };
         let began = runtime::now();
         let answer = self.core().delegations.in_time(self.core().deadline(), &mut oldest.job.task).await;
-        let (parts, is_beside) = (oldest.parts.clone(), oldest.is_beside);
+        let parts = oldest.parts.clone();
+        let is_beside = oldest.is_beside;
         let answer = match answer {
             Some(answer) => answer,
             None if !parts.is_empty() => return Err(ClientError::Unsettled { after: began.elapsed() }),
@@ -147,7 +157,7 @@ impl File {
     }
 
     /// Waits for the answers to all updates in flight.
-    pub(super) async fn settle_earlier(&self, state: &mut State) -> Result<(), ClientError> {
+    pub(super) async fn settle_earlier(&self, state: &mut FileState) -> Result<(), ClientError> {
         while !state.outstanding.is_empty() {
             if let Err(error) = self.settle(state).await {
                 self.pass_over(error)?;
@@ -168,7 +178,7 @@ impl File {
 
     /// Drops the bytes if the `error` of a publish says that the file no longer exists. If they were kept,
     /// every flush would store them again, together with later writes.
-    pub(super) fn note_if_freed(&self, state: &mut State, error: &ClientError) {
+    pub(super) fn note_if_freed(&self, state: &mut FileState, error: &ClientError) {
         if error.fs() == Some(FsError::Stale) {
             state.is_freed = true;
             self.lose(state, self.session().id(), "the file no longer exists");

@@ -37,7 +37,7 @@ const HELD_MAX: usize = 4096;
 const PATIENCE: Range<u64> = 256 << 10..256 << 20;
 
 /// What bounds the windows of a client.
-pub(super) struct Bounds<'a> {
+pub(super) struct WindowBounds<'a> {
     /// The window that keeps all data servers busy.
     pub(super) window_max: u64,
     /// The memory for all windows.
@@ -48,7 +48,7 @@ pub(super) struct Bounds<'a> {
 
 /// A range to fetch ahead.
 #[derive(Debug)]
-pub(super) struct Request {
+pub(super) struct ReadAheadRange {
     run: u64,
     pub(super) range: Range<u64>,
     /// True if the window is so long that it should end with a block.
@@ -94,9 +94,10 @@ impl Runs {
         read: Range<u64>,
         size: u64,
         waits: bool,
-        bounds: &Bounds<'_>,
-    ) -> Option<Request> {
-        let (len, before) = (read.end - read.start, self.consumed);
+        bounds: &WindowBounds<'_>,
+    ) -> Option<ReadAheadRange> {
+        let len = read.end - read.start;
+        let before = self.consumed;
         self.consumed += len;
         while self.runs.back().is_some_and(|run| before - run.used_at > PATIENCE.end) {
             self.runs.pop_back();
@@ -132,13 +133,14 @@ impl Runs {
         {
             // The reader may as well read these bytes again.
             run.gaps.push(run.next..early.next);
-            (run.next, run.credit) = (early.next, run.credit + early.credit);
+            run.next = early.next;
+            run.credit += early.credit;
             run.held.extend(early.held);
         }
     }
 
     /// Keeps the `fetches` that fulfil `request` up to the offset `planned`.
-    pub(super) fn hold(&mut self, request: &Request, planned: u64, fetches: Vec<(u64, Arc<Fetch>)>) {
+    pub(super) fn hold(&mut self, request: &ReadAheadRange, planned: u64, fetches: Vec<(u64, Arc<Fetch>)>) {
         if let Some(run) = self.runs.iter_mut().find(|run| run.id == request.run && run.planned < planned) {
             run.planned = planned;
             run.held.extend(fetches);
@@ -190,7 +192,7 @@ impl Run {
         }
     }
 
-    fn request(&mut self, size: u64, waits: bool, bounds: &Bounds<'_>) -> Option<Request> {
+    fn request(&mut self, size: u64, waits: bool, bounds: &WindowBounds<'_>) -> Option<ReadAheadRange> {
         // Old merits must not pay for endless skips.
         if !self.gaps.is_empty() {
             self.credit = self.credit.min(bounds.window_max.min(bounds.budget) + DISORDER);
@@ -214,7 +216,7 @@ impl Run {
         }
         // Ask for a good part of the window at once, however short the reads are.
         let to = (self.next + window).max(from + (window / 2).min(BLOCK)).next_multiple_of(SECTOR);
-        Some(Request {
+        Some(ReadAheadRange {
             run: self.id,
             range: from..to.min(size),
             is_in_blocks: window >= BLOCK,
@@ -224,7 +226,9 @@ impl Run {
 
     fn rest(&mut self) {
         self.held.clear();
-        (self.planned, self.needed, self.share) = (0, 0, None);
+        self.planned = 0;
+        self.needed = 0;
+        self.share = None;
     }
 }
 
@@ -236,8 +240,9 @@ mod tests {
 
     /// The windows in MiB, after reads of 1 MiB at these offsets in MiB.
     fn windows(offsets: impl IntoIterator<Item = u64>, waits: bool) -> Vec<u64> {
-        let (mut runs, sharers) = (Runs::default(), Arc::default());
-        let bounds = Bounds { window_max: 128 * MIB, budget: 64 * MIB, sharers: &sharers };
+        let mut runs = Runs::default();
+        let sharers = Arc::default();
+        let bounds = WindowBounds { window_max: 128 * MIB, budget: 64 * MIB, sharers: &sharers };
         for at in offsets {
             if let Some(request) = runs.note(at * MIB..(at + 1) * MIB, 1 << 40, waits, &bounds) {
                 runs.hold(&request, request.range.end, Vec::new());

@@ -7,16 +7,17 @@
 use crate::types::{Attr, Cred, Extent, Publish, RangeClaim, Timestamp};
 
 use super::File;
-use super::unpublished::State;
+use super::unpublished::FileState;
 use crate::ClientError;
 
 impl File {
     /// A publish with the time that was set, or else with that of the last write. An append is published
-    /// within its call, and gets the time of its command.
-    pub(super) fn stamped(&self, state: &State, extents: Vec<Extent>, append: bool) -> Publish {
+    /// within its call, and gets the time of its command. So do uncharged writes: with a time of their own,
+    /// they would be given reserved room.
+    pub(super) fn stamped(&self, state: &FileState, extents: Vec<Extent>, append: bool) -> Publish {
         let publish = Publish { inode: self.inode(), extents, grow_to: None, append, mtime: state.mtime };
         match self.overlay().written_at() {
-            Some(at) if state.mtime.is_none() && !append => publish.written(at),
+            Some(at) if state.mtime.is_none() && !append && !state.has_uncharged() => publish.written(at),
             _ => publish,
         }
     }

@@ -15,12 +15,12 @@ use crate::types::{
     Attr, BlockRef, Cred, Extent, ExtentSource, INLINE_LEN_MAX, Publish, Timestamp, UpdateReply, Version,
 };
 
-use super::extents::{Piece, Source};
-use super::job::{End, Job};
+use super::extents::{PieceSource, ReadPiece};
+use super::job::{End, FileJob};
 use super::synced_appends::SyncedAppends;
 use super::write_buffer::Dirty;
 use crate::ClientError;
-use crate::blocks::budget::{Counted, Tally};
+use crate::blocks::budget::{CountedBytes, Tally};
 use crate::blocks::upload::BlockIds;
 use crate::coherence::claims::HeldClaim;
 
@@ -45,7 +45,7 @@ pub(super) struct Pending {
     pub(super) ids: BlockIds,
     /// The bytes of the block, if the file outlives its session. A block that is not published ends with its
     /// session, and is then stored again from here.
-    pub(super) copy: Option<Counted>,
+    pub(super) copy: Option<CountedBytes>,
     /// None of these bytes comes from a write with a lower number.
     pub(super) first_write: u64,
     /// True if a flush has begun the upload, before the block was full.
@@ -56,8 +56,8 @@ pub(super) struct Pending {
 pub(super) enum PendingState {
     /// A few bytes, which travel inside the publish.
     Inline(Bytes),
-    Uploading(Bytes, Job<Result<BlockRef, ClientError>>),
-    Failed(Counted),
+    Uploading(Bytes, FileJob<Result<BlockRef, ClientError>>),
+    Failed(CountedBytes),
     Durable(BlockRef),
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Outstanding {
     pub(super) is_inline: bool,
     /// True if it was sent while another one was in flight.
     pub(super) is_beside: bool,
-    pub(super) job: Job<Result<UpdateReply, ClientError>>,
+    pub(super) job: FileJob<Result<UpdateReply, ClientError>>,
 }
 
 /// The writes that have come since some flush began. A busy file always has unpublished writes, and would
@@ -116,7 +116,7 @@ pub(super) struct ContentStamp {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct FileState {
     pub(super) dirty: Dirty,
     /// The dirty bytes that are already counted in the client's total.
     pub(super) counted: usize,
@@ -162,12 +162,14 @@ pub(crate) struct State {
     /// Set while pages of a mapping are unpublished. The value is the end of all other unpublished writes,
     /// which alone may make the file longer.
     pub(super) end_without_pages: Option<u64>,
+    /// The number of the last write that is buffered although no quota has promised room for it.
+    pub(super) last_uncharged: u64,
     /// The reservations to which the unpublished writes were charged.
-    pub(super) reservations: Vec<std::sync::Arc<crate::reservations::Reservation>>,
+    pub(super) reservations: Vec<std::sync::Arc<crate::reservations::QuotaReservation>>,
 }
 
-impl State {
-    /// Notes a write with the rights of `cred`. See [`State::writer`].
+impl FileState {
+    /// Notes a write with the rights of `cred`. See [`FileState::writer`].
     pub(super) fn wrote_as(&mut self, cred: &Cred) {
         self.mtime = None;
         let unprivileged = self.writer.as_ref().is_some_and(|w| !w.is_root());
@@ -188,6 +190,19 @@ impl State {
         self.locks.add(locks);
     }
 
+    /// Notes that no reservation covers the last write. It shares its publish with the earlier writes, so
+    /// their reservations would only stand in its way.
+    pub(super) fn note_uncharged(&mut self) {
+        self.last_uncharged = self.write_count;
+        self.reservations.clear();
+        self.later = None;
+    }
+
+    /// True if the next publish must fit into the room that nobody has reserved.
+    pub(super) fn has_uncharged(&self) -> bool {
+        !self.has_published(self.last_uncharged)
+    }
+
     /// Notes where a write goes.
     pub(super) const fn note_range(&mut self, offset: u64, len: usize) {
         if offset != self.sequential.end {
@@ -203,8 +218,8 @@ impl State {
     /// Call this before a flush lets further writes in.
     pub(super) fn expect_later_writes(&mut self) {
         // The next write may be charged to the last reservation too.
-        let (after, earlier_reservation_count) =
-            (self.write_count, self.reservations.len().saturating_sub(1));
+        let after = self.write_count;
+        let earlier_reservation_count = self.reservations.len().saturating_sub(1);
         self.later.get_or_insert_with(|| LaterWrites {
             after,
             since: runtime::now(),
@@ -236,12 +251,6 @@ impl State {
     pub(super) fn builds_on(&mut self, attr: &Attr) {
         self.version = Some(attr.version);
         self.seen = Some(ContentStamp { size: attr.size, mtime: attr.mtime, at: runtime::now() });
-    }
-
-    /// True if the file has had one change since [`State::version`], and that was a publish from here.
-    pub(super) fn is_one_publish_behind(&self, attr: &Attr) -> bool {
-        self.version.is_some_and(|known| known.0.checked_add(1) == Some(attr.version.0))
-            && self.sent_mtimes.contains(&Some(attr.mtime))
     }
 
     /// True if the file has a claim whose session is not known to be gone.
@@ -320,7 +329,7 @@ impl State {
         }
     }
 
-    /// Removes the `parts` of an update that has just left the front of [`State::outstanding`].
+    /// Removes the `parts` of an update that has just left the front of [`FileState::outstanding`].
     pub(super) fn remove_published(&mut self, parts: Range<usize>) {
         for later in &mut self.outstanding {
             later.parts = later.parts.start - parts.len()..later.parts.end - parts.len();
@@ -361,7 +370,7 @@ impl State {
         assert!(self.outstanding.is_empty(), "an update in flight may have published these bytes already");
         for pending in &mut self.pending {
             if let Some(copy) = &pending.copy {
-                pending.state = PendingState::Failed(Counted::new(copy.bytes().clone(), failed));
+                pending.state = PendingState::Failed(CountedBytes::new(copy.bytes().clone(), failed));
             }
         }
     }
@@ -378,7 +387,8 @@ impl State {
 
     /// Drops everything that was written but not published, and returns how many bytes that was.
     pub(super) fn forget(&mut self) -> u64 {
-        (self.outstanding, self.in_doubt) = (VecDeque::new(), 0);
+        self.outstanding = VecDeque::new();
+        self.in_doubt = 0;
         let lost = self.written_len();
         self.pending.clear();
         self.dirty.cut(0);
@@ -387,11 +397,12 @@ impl State {
 
     /// Returns the offset at which the file's unpublished bytes end. Also returns the unpublished pieces
     /// within `from..to`, oldest first.
-    pub(super) fn layers(&self, from: u64, to: u64) -> (u64, Vec<Piece>) {
+    pub(super) fn layers(&self, from: u64, to: u64) -> (u64, Vec<ReadPiece>) {
         let mut pieces = Vec::new();
         for pending in &self.pending {
             for &(offset, block_offset, len) in &pending.parts {
-                let (first, last) = (offset.max(from), (offset + u64::from(len)).min(to));
+                let first = offset.max(from);
+                let last = (offset + u64::from(len)).min(to);
                 if first >= last {
                     continue;
                 }
@@ -399,15 +410,19 @@ impl State {
                 let part_len = u32::try_from(last - first).unwrap_or(u32::MAX);
                 let at = block_offset + skip;
                 let source = match (pending.bytes(), pending.block()) {
-                    (Some(bytes), _) => Source::Here(bytes.slice(at as usize..(at + part_len) as usize)),
-                    (None, Some(block)) => Source::Block(block, at),
+                    (Some(bytes), _) => PieceSource::Here(bytes.slice(at as usize..(at + part_len) as usize)),
+                    (None, Some(block)) => PieceSource::Block(block, at),
                     (None, None) => unreachable!("bytes stay in memory until they are durable"),
                 };
-                pieces.push(Piece { offset: first, len: last - first, source });
+                pieces.push(ReadPiece { offset: first, len: last - first, source });
             }
         }
         for (first, bytes) in self.dirty.pieces(from, to) {
-            pieces.push(Piece { offset: first, len: bytes.len() as u64, source: Source::Here(bytes) });
+            pieces.push(ReadPiece {
+                offset: first,
+                len: bytes.len() as u64,
+                source: PieceSource::Here(bytes),
+            });
         }
         (self.end(), pieces)
     }
@@ -421,7 +436,8 @@ impl State {
     /// flight, and end before the first part that is not stored.
     pub(super) fn next_publish(&self) -> (Vec<Extent>, usize) {
         let mut extents = Vec::new();
-        let (mut count, mut len) = (0, 0);
+        let mut count = 0;
+        let mut len = 0;
         for pending in
             self.pending.range(self.first_unsent()..).take_while(|pending| !pending.is_to_be_stored())
         {
@@ -458,12 +474,15 @@ impl Pending {
         if self.written_len() > INLINE_LEN_MAX as u64 {
             return;
         }
-        let (mut left, mut at) = (Vec::new(), 0);
+        let mut left = Vec::new();
+        let mut at = 0;
         for (_, from, len) in &mut self.parts {
             left.extend_from_slice(&failed.bytes()[*from as usize..][..*len as usize]);
-            (*from, at) = (at, at + *len);
+            *from = at;
+            at += *len;
         }
-        (self.state, self.copy) = (PendingState::Inline(left.into()), None);
+        self.state = PendingState::Inline(left.into());
+        self.copy = None;
     }
 
     /// Marks more than `inline_max` inline bytes for an upload. With `kept`, they outlive their session.
@@ -472,8 +491,8 @@ impl Pending {
             && self.written_len() > inline_max as u64
         {
             let bytes = bytes.clone();
-            self.copy = kept.map(|kept| Counted::new(bytes.clone(), kept));
-            self.state = PendingState::Failed(Counted::new(bytes, failed));
+            self.copy = kept.map(|kept| CountedBytes::new(bytes.clone(), kept));
+            self.state = PendingState::Failed(CountedBytes::new(bytes, failed));
         }
     }
 
@@ -495,7 +514,7 @@ impl Pending {
         match &self.state {
             PendingState::Inline(bytes) | PendingState::Uploading(bytes, _) => Some(bytes),
             PendingState::Failed(failed) => Some(failed.bytes()),
-            PendingState::Durable(_) => self.copy.as_ref().map(Counted::bytes),
+            PendingState::Durable(_) => self.copy.as_ref().map(CountedBytes::bytes),
         }
     }
 
@@ -523,7 +542,7 @@ impl Pending {
                 Ok(())
             }
             Err(e) => {
-                self.state = PendingState::Failed(Counted::new(bytes, failed));
+                self.state = PendingState::Failed(CountedBytes::new(bytes, failed));
                 Err(e)
             }
         }

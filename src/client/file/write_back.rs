@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::File;
 use super::own_changes::OwnChanges;
-use super::unpublished::State;
-use crate::coherence::delegations::Packing;
+use super::unpublished::FileState;
+use crate::coherence::delegations::PublishPacking;
 use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Update, UpdateReply, UpdateResult};
 
 impl File {
@@ -18,10 +18,10 @@ impl File {
     /// update publishes earlier writes of this file.
     pub(super) fn log(
         &self,
-        state: &mut State,
+        state: &mut FileState,
         update: &Update,
         publishes: bool,
-        packing: Packing,
+        packing: PublishPacking,
     ) -> Option<UpdateResult> {
         if !self.core().delegations.is_on() {
             return None;
@@ -42,7 +42,7 @@ impl File {
     /// Hands the dirty bytes to the holder's log, which packs them into one block with those of other files.
     /// Does nothing if the bytes fit inline, if the holder is not allowed to pack them, or if earlier writes
     /// are pending.
-    pub(super) async fn pack_dirty(&self, state: &mut State) {
+    pub(super) async fn pack_dirty(&self, state: &mut FileState) {
         if state.pending.is_empty() && self.may_pack(state.dirty.len()).await {
             let pieces = state.dirty.pieces(0, u64::MAX);
             if self.pack(state, pieces, false).is_some() {
@@ -54,7 +54,7 @@ impl File {
 
     /// Hands appended bytes to the holder's log to be packed, if they would otherwise need a block of their
     /// own.
-    pub(super) async fn pack_appended(&self, state: &mut State, data: &[u8]) -> Option<Attr> {
+    pub(super) async fn pack_appended(&self, state: &mut FileState, data: &[u8]) -> Option<Attr> {
         let pieces = self.may_pack(data.len()).await.then(|| vec![(0, Bytes::copy_from_slice(data))])?;
         self.pack(state, pieces, true)
     }
@@ -65,7 +65,7 @@ impl File {
             && self.has_reservation(len).await
     }
 
-    fn pack(&self, state: &mut State, pieces: Vec<(u64, Bytes)>, append: bool) -> Option<Attr> {
+    fn pack(&self, state: &mut FileState, pieces: Vec<(u64, Bytes)>, append: bool) -> Option<Attr> {
         let extent = |(offset, bytes): (u64, Bytes)| Extent {
             offset,
             len: bytes.len() as u64,
@@ -73,7 +73,7 @@ impl File {
         };
         let extents = pieces.into_iter().map(extent).collect();
         let publish = self.stamped(state, extents, append);
-        match self.log(state, &Update::Publish(publish), !append, Packing::SharedBlock)? {
+        match self.log(state, &Update::Publish(publish), !append, PublishPacking::SharedBlock)? {
             Ok(UpdateReply::Attr(attr)) => Some(attr),
             // The log has refused the update. The caller now sends the update as usual, and gets the same
             // error from the cluster.

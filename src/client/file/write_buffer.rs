@@ -67,6 +67,11 @@ impl Dirty {
         self.runs.range(..to).next_back().is_some_and(|(offset, run)| offset + run.len() as u64 > from)
     }
 
+    /// True if all bytes within `from..to` are dirty.
+    pub(super) fn covers(&self, from: u64, to: u64) -> bool {
+        self.runs.range(..=from).next_back().is_some_and(|(offset, run)| offset + run.len() as u64 >= to)
+    }
+
     /// Writes `data` at `offset`.
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) {
         self.write_with(offset, data, |_, _| {});
@@ -80,7 +85,8 @@ impl Dirty {
         block_len: usize,
         room: &Arc<Semaphore>,
     ) {
-        let (stream_at, dirty_len) = (self.streams.then_some(self.taken_end), self.len);
+        let stream_at = self.streams.then_some(self.taken_end);
+        let dirty_len = self.len;
         self.write_with(offset, data, |start, run| {
             if (stream_at == Some(start) || dirty_len + data.len() > block_len / 4)
                 && matches!(run, Run::Growing(only) if only.len() == dirty_len)
@@ -152,7 +158,8 @@ impl Dirty {
                 break;
             }
             let index = |n: u64| usize::try_from(n - first).unwrap_or(usize::MAX);
-            let (from, to) = (first.max(from), last.min(to));
+            let from = first.max(from);
+            let to = last.min(to);
             pieces.push((from, Bytes::copy_from_slice(&run[index(from)..index(to)])));
         }
         pieces
@@ -196,7 +203,8 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_stream_leave_from_where_they_were_written() {
-        let (mut dirty, room) = (Dirty::default(), Arc::new(Semaphore::new(1)));
+        let mut dirty = Dirty::default();
+        let room = Arc::new(Semaphore::new(1));
         dirty.write_for_block(0, &[1; 10], 100, &room);
         assert_eq!(room.available_permits(), 1, "a small file takes no block");
         dirty.write_for_block(10, &[1; 90], 100, &room);
@@ -225,7 +233,8 @@ mod tests {
 
     #[test]
     fn blocks_return_to_their_boundaries_after_a_flush() {
-        let (mut dirty, mut ends) = (Dirty::default(), Vec::new());
+        let mut dirty = Dirty::default();
+        let mut ends = Vec::new();
         for mib in 0..12 {
             dirty.write(mib << 20, &vec![7; 1 << 20]);
             if mib == 0 || dirty.is_full(4 << 20) {

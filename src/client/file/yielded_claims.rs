@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use super::File;
-use super::unpublished::State;
+use super::unpublished::FileState;
 use crate::ClientError;
 use crate::coherence::claims::exchange;
+use crate::net::Capabilities;
 use crate::runtime::{self, Backoff};
 use crate::types::{RangeClaim, Version};
 
@@ -18,7 +19,7 @@ const PAUSE: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_se
 
 impl File {
     /// The number of this file's claim, if it certainly keeps out all other writers now.
-    fn whole_claim(&self, state: &State) -> Option<u64> {
+    fn whole_claim(&self, state: &FileState) -> Option<u64> {
         let claim = state.claim.as_ref()?;
         (claim.live_session()?.surely_lives() && !self.has_other_writers()).then_some(claim.number)
     }
@@ -68,7 +69,9 @@ impl File {
             }
             whole
         };
-        let (connection, deadline, mut pause) = (&self.core().connection, self.core().deadline(), PAUSE.min);
+        let connection = &self.core().connection;
+        let deadline = self.core().deadline();
+        let mut pause = PAUSE.min;
         while let Some(claim) = exchange::yielded(connection, self.inode()).await?.pop() {
             if runtime::now() >= deadline {
                 let reason = format!("session {} cannot store its writes", claim.session);
@@ -84,25 +87,26 @@ impl File {
     }
 
     /// Takes the claim from the file after a flush, and yields it if writes are left.
-    pub(super) async fn yield_claim(&self, state: &mut State) {
+    pub(super) async fn yield_claim(&self, state: &mut FileState) {
         if let Some(claim) = self.drop_claim(state)
             && claim.live_session().is_some()
             && !state.is_published()
         {
             let number = claim.number;
-            (state.yielded.own, state.yielded.is_confirmed) = (Some(claim), false);
+            state.yielded.own = Some(claim);
+            state.yielded.is_confirmed = false;
             self.send_yield(state, number).await;
         }
     }
 
-    async fn send_yield(&self, state: &mut State, number: u64) {
+    async fn send_yield(&self, state: &mut FileState, number: u64) {
         let Err(error) = self.send_step(RangeClaim::Yield { number }).await else {
             state.yielded.is_confirmed = true;
             return;
         };
         logs::debug!(inode = self.inode().0, %error, "cannot yield a claim");
         // After a refusal the claim ends, so that readers go on. After an outage the next recall tries again.
-        if error.fs().is_some() || error.is_unknown_to_servers() || error.is_about_key() {
+        if error.fs().is_some() || Capabilities::is_refusal(&error) || error.is_about_key() {
             state.yielded.own = None;
         }
     }
@@ -133,11 +137,13 @@ mod tests {
     async fn an_fsync_fails_until_another_client_has_stored_its_recalled_writes() {
         let fake = Fake::start(1, 1).await;
         let timeout = Duration::from_secs(1);
-        let (writer, syncer) = (fake.client_within(timeout).await, fake.client_within(timeout).await);
+        let writer = fake.client_within(timeout).await;
+        let syncer = fake.client_within(timeout).await;
         let reader = fake.client().await;
         reader.write("/f", b"").await.unwrap();
         let inode = reader.stat("/f").await.unwrap().inode;
-        let (written, synced) = (writer.share(inode).await.unwrap(), syncer.share(inode).await.unwrap());
+        let written = writer.share(inode).await.unwrap();
+        let synced = syncer.share(inode).await.unwrap();
         // What this fsync learns must not serve the later ones.
         synced.sync_other_writers().await.unwrap();
 

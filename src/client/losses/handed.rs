@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cause, Entry, LossRecord};
+use super::{Entry, LossCause, LossRecord};
 use crate::types::{InodeId, ROOT_INODE, SessionId};
 
 /// The losses that no sync has reported.
@@ -48,7 +48,7 @@ pub struct Losses {
 pub struct Untold(SessionId);
 
 impl LossRecord {
-    fn unreported(&self) -> impl Iterator<Item = (InodeId, Cause)> {
+    fn unreported(&self) -> impl Iterator<Item = (InodeId, LossCause)> {
         self.inodes
             .iter()
             .filter(|(_, entry)| entry.is_unreported)
@@ -60,7 +60,7 @@ impl LossRecord {
         self.inodes.insert(inode, entry);
     }
 
-    fn inherit_unreported(&mut self, inode: InodeId, cause: Cause) {
+    fn inherit_unreported(&mut self, inode: InodeId, cause: LossCause) {
         self.inherit_entry(inode, Entry { last: 1, last_gap: 0, is_unreported: true, cause });
     }
 
@@ -76,16 +76,17 @@ impl LossRecord {
     }
 
     pub(crate) fn inherit(&mut self, handed: HandedRecord) {
-        (self.count, self.has_unplaced, self.incomplete) =
-            (handed.count, handed.has_unplaced, handed.incomplete);
+        self.count = handed.count;
+        self.has_unplaced = handed.has_unplaced;
+        self.incomplete = handed.incomplete;
         for inode in handed.untold.into_iter().chain(handed.is_untold_at_root.then_some(ROOT_INODE)) {
-            self.inherit_unreported(inode, Cause::Logged);
+            self.inherit_unreported(inode, LossCause::Logged);
         }
     }
 
     pub(crate) fn handed_files(&self) -> BTreeMap<InodeId, Untold> {
         let of_file = |(inode, cause)| match cause {
-            Cause::Unpublished(session) => Some((inode, Untold(session))),
+            LossCause::Unpublished(session) => Some((inode, Untold(session))),
             _ => None,
         };
         self.unreported().filter_map(of_file).collect()
@@ -93,7 +94,7 @@ impl LossRecord {
 
     pub(crate) fn inherit_files(&mut self, files: BTreeMap<InodeId, Untold>) {
         for (inode, Untold(session)) in files {
-            self.inherit_unreported(inode, Cause::Unpublished(session));
+            self.inherit_unreported(inode, LossCause::Unpublished(session));
         }
     }
 
@@ -104,15 +105,17 @@ impl LossRecord {
             told: self.mark_for(inode).number(),
             locks,
             last: Some(session),
-            refusal: if let Cause::Refused(errno) = entry.cause { Some(errno) } else { None },
+            refusal: if let LossCause::Refused(errno) = entry.cause { Some(errno) } else { None },
             refused: entry.last - entry.last_gap,
         }
     }
 
     pub(crate) fn inherit_open(&mut self, inode: InodeId, losses: &Losses) {
         let Losses { count: last, told, refusal, refused, .. } = *losses;
-        if let Some(session) = losses.last.filter(|_| last > 0) {
-            let cause = refusal.map_or(Cause::Unpublished(session), Cause::Refused);
+        if let Some(session) = losses.last
+            && last > 0
+        {
+            let cause = refusal.map_or(LossCause::Unpublished(session), LossCause::Refused);
             let last_gap = last.saturating_sub(refused);
             self.inherit_entry(inode, Entry { last, last_gap, is_unreported: told < last, cause });
         }
@@ -126,9 +129,11 @@ mod tests {
 
     #[test]
     fn the_next_program_reports_each_loss_that_this_one_has_not() {
-        let (mut old, mut new) = (LossRecord::default(), LossRecord::default());
+        let mut old = LossRecord::default();
+        let mut new = LossRecord::default();
         let [dir, closed, open, other] = [5, 6, 7, 8].map(InodeId);
-        let (first, second) = (old.mark_for(open), old.mark_for(open));
+        let first = old.mark_for(open);
+        let second = old.mark_for(open);
         old.add(closed, Loss { bars_rename: true, ..Loss::default() });
         old.add_below(&[dir], 2);
         old.add(open, Loss { leaves_gap: true, ..Loss::default() });

@@ -44,7 +44,7 @@ impl Clone for SyncMark {
 
 /// Decides which error reports a loss.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) enum Cause {
+pub(crate) enum LossCause {
     /// Only the log of the program tells more.
     #[default]
     Logged,
@@ -54,7 +54,7 @@ pub(crate) enum Cause {
     Refused(i32),
 }
 
-impl Cause {
+impl LossCause {
     fn fail_if(self, is_lost: bool) -> Result<(), ClientError> {
         const LOST: &str = "earlier changes could not be stored in their place: \
                             the log has the reason, and names the files and any conflict copies";
@@ -70,7 +70,7 @@ impl Cause {
 /// A loss, as it concerns one inode.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Loss {
-    pub(crate) cause: Cause,
+    pub(crate) cause: LossCause,
     /// A program that writes on would leave zeros in the place of the lost bytes.
     pub(crate) leaves_gap: bool,
     /// The next rename or link fails, so that the incomplete file does not replace a good one.
@@ -84,7 +84,7 @@ struct Entry {
     last: u64,
     last_gap: u64,
     is_unreported: bool,
-    cause: Cause,
+    cause: LossCause,
 }
 
 #[derive(Debug, Default)]
@@ -106,11 +106,14 @@ impl LossRecord {
         if self.inodes.len() >= INODES_MAX {
             let merged = Entry { last: self.last, last_gap: self.last, ..Entry::default() };
             self.inodes.retain(|inode, _| *inode == ROOT_INODE);
-            (self.merged, self.incomplete, self.has_unplaced) = (merged, BTreeSet::new(), true);
+            self.merged = merged;
+            self.incomplete = BTreeSet::new();
+            self.has_unplaced = true;
         }
         self.last += 1;
         let entry = self.inodes.entry(inode).or_insert(self.merged);
-        (entry.last, entry.cause) = (self.last, loss.cause);
+        entry.last = self.last;
+        entry.cause = loss.cause;
         entry.is_unreported |= !loss.is_reported;
         if loss.leaves_gap {
             entry.last_gap = self.last;
@@ -152,7 +155,8 @@ impl LossRecord {
 
     /// The result of a sync. Only this counts as the report of a loss.
     pub(crate) fn report(&mut self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
-        let (entry, known) = (self.entry(inode), mark.0.swap(self.last, Relaxed));
+        let entry = self.entry(inode);
+        let known = mark.0.swap(self.last, Relaxed);
         self.incomplete.remove(&inode);
         self.inodes.entry(inode).and_modify(|entry| entry.is_unreported = false);
         entry.cause.fail_if(entry.is_unreported || known < entry.last)
@@ -161,7 +165,7 @@ impl LossRecord {
     /// As [`Self::report`], for a directory.
     pub(crate) fn report_below(&mut self, dir: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         self.report(dir, mark)?;
-        Cause::Logged.fail_if(dir != ROOT_INODE && std::mem::take(&mut self.has_unplaced))
+        LossCause::Logged.fail_if(dir != ROOT_INODE && std::mem::take(&mut self.has_unplaced))
     }
 
     /// Fails if the inode has a loss after the one with the number `known`.
@@ -182,7 +186,7 @@ impl LossRecord {
 
     /// Call this before the inode gets a new name. See [`Loss::bars_rename`].
     pub(crate) fn check_rename(&mut self, inode: InodeId) -> Result<(), ClientError> {
-        Cause::Logged.fail_if(self.incomplete.remove(&inode))
+        LossCause::Logged.fail_if(self.incomplete.remove(&inode))
     }
 }
 
@@ -192,7 +196,8 @@ mod tests {
 
     #[test]
     fn an_overflow_hides_no_loss_from_an_open_descriptor_or_from_the_root() {
-        let (mut record, file) = (LossRecord::default(), InodeId(7));
+        let mut record = LossRecord::default();
+        let file = InodeId(7);
         let open = record.mark_for(file);
         record.add(file, Loss { leaves_gap: true, ..Loss::default() });
         record.add_below(&[InodeId(6)], 1);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::net::{Capabilities, Feature};
 use crate::types::{
     Access, Attr, Cookie, DirEntry, Extent, FileKind, Found, FsTotals, InodeId, Link, Listed, LogIndex,
     MakeNode, Name, Query, QueryReply, RangeChange, RemoveXattr, Rename, Seen, SetAttr, SetAttrs, SetLabel,
@@ -16,7 +17,6 @@ use crate::types::{
 };
 
 use crate::connection::unexpected;
-use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::{Client, ClientError};
 
@@ -460,8 +460,7 @@ impl Client {
         match asked {
             Ok(MetaReply::FilesFree(count)) => Ok(count),
             Ok(other) => Err(unexpected(&other)),
-            // The server runs an older program that does not know the request.
-            Err(ClientError::Rpc { last, .. }) if matches!(*last, RpcError::Refused { .. }) => Ok(None),
+            Err(e) if Capabilities::is_older_program(&e) => Ok(None),
             Err(e) => Err(e),
         }
     }
@@ -501,23 +500,16 @@ impl Client {
         start: InodeId,
         names: Vec<Name>,
     ) -> Result<(Vec<Seen>, Option<LogIndex>), ClientError> {
-        let ask = |query| self.core.query_since(&self.cred, query, None, self.core.deadline());
-        if !self.core.connection.is_here_unknown() {
-            match ask(Query::Here { start, names }).await {
+        if self.capabilities().offers(Feature::Here) {
+            let query = Query::Here { start, names };
+            match self.core.query_since(&self.cred, query, None, self.core.deadline()).await {
                 Ok((QueryReply::Steps(steps), as_of)) if !steps.is_empty() => return Ok((steps, as_of)),
                 Ok((other, _)) => return Err(unexpected(&other)),
-                Err(e) if e.is_unknown_to_servers() => self.core.connection.note_here_unknown(),
+                Err(e) if self.capabilities().learn_lack(Feature::Here, &e) => {}
                 Err(e) => return Err(e),
             }
         }
-        match ask(Query::GetAttr { inode: start }).await? {
-            // This answer does not say whether the inode has extended attributes, so `bare` is false. When
-            // the kernel asks for an extended attribute, the client must then ask the cluster.
-            (QueryReply::Found(found), as_of) => {
-                Ok((vec![Seen { attr: found.attr, bare: false, open: false }], as_of))
-            }
-            (other, _) => Err(unexpected(&other)),
-        }
+        self.here_by_getattr(start).await
     }
 
     /// The attributes of the inode with this name, and how long a kernel may cache them. No other client
@@ -587,7 +579,8 @@ impl Client {
         after: Cookie,
         limit: u32,
     ) -> Result<(Vec<Listed>, bool), ClientError> {
-        let (query, deadline) = (Query::List { inode, after, limit }, self.core.deadline());
+        let query = Query::List { inode, after, limit };
+        let deadline = self.core.deadline();
         Box::pin(self.core.prefetch_for_listing(inode, after)).await;
         let asked = self.core.query_past_delegations(&self.cred, &query, None, true, deadline);
         match Box::pin(asked).await?.result? {

@@ -175,7 +175,8 @@ impl Client {
     async fn spot_of(&self, path: &[u8]) -> Result<Spot, ClientError> {
         let (start, path) = self.start_of(path)?;
         let end = path.iter().rposition(|&b| b != b'/').map_or(0, |i| i + 1);
-        let (trimmed, must_be_dir) = (&path[..end], end < path.len());
+        let trimmed = &path[..end];
+        let must_be_dir = end < path.len();
         let cut = trimmed.iter().rposition(|&b| b == b'/').map_or(0, |i| i + 1);
         let name = match &trimmed[cut..] {
             b"" | b"." | b".." => return Err(FsError::Invalid.into()),
@@ -361,7 +362,8 @@ impl Client {
         mode: RenameMode,
     ) -> Result<Option<Attr>, ClientError> {
         let from = from.as_ref();
-        let (source, target) = (self.spot(from).await?, self.spot(to).await?);
+        let source = self.spot(from).await?;
+        let target = self.spot(to).await?;
         let rename = Rename {
             from_parent: source.parent,
             from_name: source.name,

@@ -6,12 +6,12 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
 use tokio::sync::Semaphore;
 
+use crate::net::Feature;
 use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name, Unlink, Update, UpdateReply};
 
 use crate::error::At;
@@ -110,8 +110,6 @@ struct Doomed {
 /// The shared state of one [`Client::remove_tree`].
 struct Removal<F> {
     on_removed: F,
-    /// True if the cluster works below format level 3, so that each name needs an update of its own.
-    is_one_by_one: AtomicBool,
     /// Has [`NAMES_IN_FLIGHT`] permits, and is never closed.
     room: Semaphore,
 }
@@ -191,14 +189,8 @@ impl Client {
             removed.file_count = 1;
             return Ok(removed);
         }
-        let (removal, mut first_error) = (
-            Removal {
-                on_removed,
-                is_one_by_one: AtomicBool::new(false),
-                room: Semaphore::new(NAMES_IN_FLIGHT),
-            },
-            None,
-        );
+        let removal = Removal { on_removed, room: Semaphore::new(NAMES_IN_FLIGHT) };
+        let mut first_error = None;
         // First remove everything except directories, from the top down, then the directories, the deepest
         // first.
         let root = Doomed { inode: found.attr.inode, parent: spot.parent, name: spot.name, depth: 0 };
@@ -241,7 +233,9 @@ impl Client {
         dir: Doomed,
         removal: &Removal<impl Fn()>,
     ) -> (Doomed, Vec<Doomed>, u64, Option<ClientError>) {
-        let (mut subdirs, mut file_count, mut error) = (Vec::new(), 0, None);
+        let mut subdirs = Vec::new();
+        let mut file_count = 0;
+        let mut error = None;
         let mut after = Cookie(0);
         loop {
             let (entries, end) = match self.readdir_page(dir.inode, after, PAGE, false).await {
@@ -284,7 +278,7 @@ impl Client {
     /// that each gets its own error.
     async fn remove_step(&self, mut step: Vec<Unlink>, removal: &Removal<impl Fn()>) -> Outcome {
         let _room = removal.room.acquire_many(u32::try_from(step.len()).expect("a step is short")).await;
-        let done = match self.unlink_many(&step, &removal.is_one_by_one).await {
+        let done = match self.unlink_many(&step).await {
             Ok(done) => done.min(step.len()),
             Err(e) => return Outcome { count: 0, failed: Some((step.swap_remove(0).name, e)) },
         };
@@ -309,17 +303,14 @@ impl Client {
     /// Tries to remove the names of `step` in one update. Returns the number of removed names; they are the
     /// first names of `step`.
     #[macros::boxed]
-    async fn unlink_many(&self, step: &[Unlink], is_one_by_one: &AtomicBool) -> Result<usize, ClientError> {
-        if step.len() == 1 || is_one_by_one.load(Ordering::Relaxed) {
+    async fn unlink_many(&self, step: &[Unlink]) -> Result<usize, ClientError> {
+        if step.len() == 1 || !self.capabilities().offers(Feature::UnlinkMany) {
             return Ok(0);
         }
         match self.core.update(&self.cred, Update::UnlinkMany(step.to_vec())).await {
             Ok(UpdateReply::Unlinked(inodes)) => Ok(inodes.len()),
             Ok(other) => Err(ClientError::Protocol(format!("{other:?} to UnlinkMany"))),
-            Err(e) if e.is_unknown_to_servers() => {
-                is_one_by_one.store(true, Ordering::Relaxed);
-                Ok(0)
-            }
+            Err(e) if self.capabilities().learn_lack(Feature::UnlinkMany, &e) => Ok(0),
             // The names may be in several directories, and the refusal may concern only one directory. So let
             // the caller try each name by itself.
             Err(e) if e.fs().is_some() || e.is_about_key() => Ok(0),
@@ -330,6 +321,8 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use super::*;
     use crate::runtime;
     use crate::testing::Fake;
@@ -341,7 +334,8 @@ mod tests {
         let root = fake.client().await;
         root.mkdir("/tmp", 0o777).await.unwrap();
         let user = root.with_cred(Cred { uid: 7, gid: 7, groups: Vec::new() });
-        let (tree, shared) = ("/tmp/tree", "/tmp/tree/shared");
+        let tree = "/tmp/tree";
+        let shared = "/tmp/tree/shared";
         user.mkdir(tree, 0o755).await.unwrap();
         root.mkdir(shared, 0o1777).await.unwrap();
         root.write(format!("{shared}/roots"), "").await.unwrap();

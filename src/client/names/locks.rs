@@ -15,16 +15,19 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::fencing::FileLocks;
-use crate::runtime;
+use crate::net::Capabilities;
+use crate::runtime::{self, Instant};
+use crate::types::sessions::SessionUpdate;
 use crate::types::{
-    CancelLock, Cred, FsError, HeldLock, InodeId, Lock, LockOwner, LockRange, Query, QueryReply, RequestId,
-    RetryClass, Unlock, Update, UpdateReply,
+    CancelLock, Cred, FsError, HeldLock, InodeId, Level, Lock, LockOwner, LockRange, Query, QueryReply,
+    RequestId, RetryClass, Unlock, Update, UpdateReply,
 };
 use crate::wire::{Applied, RpcError};
 
-use crate::coherence::claims::locks::{Blocking, Pass, Route};
+use crate::coherence::claims::locks::{Blocking, LockPass, LockRoute};
 use crate::connection::metadata::lockers::Asked;
 use crate::connection::metadata::session::Session;
+use crate::connection::put_off;
 use crate::core::Core;
 use crate::{Client, ClientError};
 
@@ -41,12 +44,12 @@ struct Request {
     cred: Arc<Cred>,
     lock: Lock,
     asked: Asked,
-    _pass: Pass,
+    _pass: LockPass,
 }
 
 type Answer = Result<(), ClientError>;
 /// Who decides a request, and the guard of one that may have to queue.
-type Routed = (Route<Result<(), FsError>>, Option<Blocking>);
+type Routed = (LockRoute<Result<(), FsError>>, Option<Blocking>);
 
 /// Sends an update that releases a lock or a place in the queue, and repeats it until a server has answered
 /// or the session is gone. The function must not give up during an outage: nobody else would release the lock
@@ -91,8 +94,8 @@ async fn unlock_in_the_end(core: &Core, cred: &Cred, unlock: Unlock) -> Result<(
 async fn unlock_anywhere(core: &Core, cred: &Cred, unlock: Unlock) -> Answer {
     flush_log(core).await?;
     match core.lock_claims.route(unlock.inode, move |locks, _| locks.unlock(&unlock)).await {
-        Route::Local(()) => Ok(()),
-        Route::Cluster(_pass) => Box::pin(unlock_in_the_end(core, cred, unlock)).await,
+        LockRoute::Local(()) => Ok(()),
+        LockRoute::Cluster(_pass) => Box::pin(unlock_in_the_end(core, cred, unlock)).await,
     }
 }
 
@@ -101,10 +104,15 @@ async fn flush_log(core: &Core) -> Answer {
     if core.delegations.is_log_empty() { Ok(()) } else { core.delegations.flush_log(None).await }
 }
 
-/// True if the cluster has answered, but has put the request off until its time was over.
-fn is_deferred(error: &ClientError) -> bool {
-    let ClientError::Rpc { last, applied: Applied::No, .. } = error else { return false };
-    matches!(&**last, RpcError::NotReady { reason } if *reason == FsError::TooManyInFlight.to_string())
+/// Reports a request that the cluster has deferred until its time was over as a timeout. The errno of the
+/// deferral itself, EAGAIN, would say that another owner has the lock.
+fn timeout_if_deferred(answer: Answer, began: Instant) -> Answer {
+    match answer {
+        Err(ClientError::Fs(deferral @ FsError::TooManyInFlight)) => {
+            Err(put_off(deferral.to_string(), began, Applied::No))
+        }
+        other => other,
+    }
 }
 
 impl Request {
@@ -321,15 +329,17 @@ impl Client {
                 () = &mut interrupted => return Err(FsError::Interrupted.into()),
             };
             let pass = match route {
-                Route::Local(answer) => {
+                LockRoute::Local(answer) => {
                     // No other client has held a conflicting lock, so the file's records can stay.
                     self.core.records.forget_after_sleep();
                     return Ok(answer?);
                 }
-                Route::Cluster(pass) => pass,
+                LockRoute::Cluster(pass) => pass,
             };
-            let (core, cred) = (self.core.clone(), self.cred.clone());
+            let core = self.core.clone();
+            let cred = self.cred.clone();
             let request = Request { core, session, cred, lock, asked, _pass: pass };
+            let began = runtime::now();
             let mut waiter = Waiter::start(request);
             tokio::select! {
                 biased;
@@ -339,16 +349,16 @@ impl Client {
                     // The place in the queue has ended with the session: request the lock again.
                     Err(ClientError::SessionExpired { .. }) => continue,
                     // A silent client may keep its claim for longer than one call lasts.
-                    Err(error) if lock.wait && is_deferred(&error) => continue,
+                    Err(ClientError::Fs(FsError::TooManyInFlight)) if lock.wait => continue,
                     answer => {
                         drop(blocking);
-                        return answer.inspect(|()| self.note_grant(&lock));
+                        return timeout_if_deferred(answer, began).inspect(|()| self.note_grant(&lock));
                     }
                 },
                 () = &mut interrupted => {}
             }
             waiter.interrupt();
-            return waiter.answer().await;
+            return timeout_if_deferred(waiter.answer().await, began);
         }
     }
 
@@ -362,7 +372,7 @@ impl Client {
         }
         let claims = &self.core.lock_claims;
         let route = claims.route(lock.inode, move |locks, id| locks.lock(&lock, || asked.held(id))).await;
-        let may_queue = lock.wait && matches!(route, Route::Cluster(_));
+        let may_queue = lock.wait && matches!(route, LockRoute::Cluster(_));
         let blocking =
             if may_queue { Some(claims.reveal(lock.owner, session.lockers()).await) } else { None };
         Ok((route, blocking))
@@ -430,6 +440,35 @@ impl Client {
         }
     }
 
+    /// Gives the owner with the id `keeper` copies of the locks that `unlock` would release. They keep out
+    /// only other clients. Unlock that owner later, even if this call fails. False if the cluster's format
+    /// level has no such locks.
+    ///
+    /// # Errors
+    /// ENOLCK; if no server answers.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn retain_locks(&self, unlock: Unlock, keeper: u64) -> Result<bool, ClientError> {
+        if self.core.connection.capabilities.any_lacks(Level::RETAINED_LOCKS) {
+            return Ok(false);
+        }
+        let session = self.core.connection.session(self.core.deadline()).await?;
+        let asked =
+            session.lockers().ask(unlock.inode, LockOwner { id: keeper, ..unlock.owner }, unlock.range);
+        // An earlier unlock of the keeper must not release the new copies.
+        drop(asked.turn().await);
+        // The copies count as held from now on, because the answer may get lost.
+        if !asked.held(session.id()) {
+            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
+        }
+        let _pass = self.core.lock_claims.route(unlock.inode, |_, _| None::<()>).await;
+        let update = Update::Session(Box::new(SessionUpdate::RetainLocks { unlock, keeper }));
+        match self.core.update(&self.cred, update).await {
+            Err(error) if Capabilities::is_lacking(&error) => Ok(false),
+            other => other.map(|_| true),
+        }
+    }
+
     /// Releases all locks of an owner on a file. Call this when the owner, a process or an open file
     /// description, has closed the file. Sends no update if the owner never locked the file.
     ///
@@ -441,7 +480,10 @@ impl Client {
 
     /// Releases locks under a claim, if there is nothing to wait for. That needs no task.
     fn release_at_once(&self, asked: &Asked, unlock: Unlock) -> Option<()> {
-        let _turn = asked.turn().now_or_never().filter(|_| self.core.delegations.is_log_empty())?;
+        let _turn = asked.turn().now_or_never()?;
+        if !self.core.delegations.is_log_empty() {
+            return None;
+        }
         self.core.lock_claims.try_here(unlock.inode, |locks| locks.unlock(&unlock))?;
         asked.given_up();
         Some(())
@@ -450,7 +492,8 @@ impl Client {
     /// Sends an unlock that is completed even if the caller is dropped. The caller may be a process that is
     /// being killed, and a cancelled unlock would leave its lock in place for as long as this client lives.
     async fn release(&self, asked: Asked, unlock: Unlock) -> Result<(), ClientError> {
-        let (core, cred) = (self.core.clone(), self.cred.clone());
+        let core = self.core.clone();
+        let cred = self.cred.clone();
         let (told, answer) = oneshot::channel();
         {
             let _home = self.core.connection.home.enter();

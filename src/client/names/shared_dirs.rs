@@ -14,7 +14,7 @@ impl Client {
         let here = Query::Here { start: dir, names: Vec::new() };
         self.core.records.is_shared(Some(dir))
             && self.core.answer_from_here(&self.cred, &here).is_none()
-            && !self.core.connection.servers.any_lacks(Level::PERMISSION_LEASES)
+            && !self.core.connection.capabilities.any_lacks(Level::PERMISSION_LEASES)
     }
 
     /// The permissions of a directory, under a lease that outlives changes of its names.

@@ -11,7 +11,8 @@ const ROUNDS_MAX: u8 = 200;
 #[tokio::test]
 async fn leases_are_given_and_recalled() {
     let fake = Fake::start(3, 0).await;
-    let (reader, writer) = (fake.client().await, fake.client().await);
+    let reader = fake.client().await;
+    let writer = fake.client().await;
     assert_eq!(crate::namespace::level(&fake.world.view()).unwrap().0, Level::NEWEST);
     for round in 0..ROUNDS_MAX {
         writer.write("/f", vec![round; round.into()]).await.unwrap();
@@ -32,7 +33,8 @@ async fn leases_are_given_and_recalled() {
 #[tokio::test]
 async fn claims_are_taken_and_recalled() {
     let fake = Fake::start(1, 0).await;
-    let (reader, writer) = (fake.client().await, fake.client().await);
+    let reader = fake.client().await;
+    let writer = fake.client().await;
     for round in 0..ROUNDS_MAX {
         let path = format!("/{round}");
         let file = writer.open(&path, OpenOptions::writing()).await.unwrap();
@@ -48,7 +50,8 @@ async fn claims_are_taken_and_recalled() {
 #[tokio::test]
 async fn delegations_are_taken_and_recalled_if_a_client_writes_back() {
     let fake = Fake::start(1, 0).await;
-    let (reader, writer) = (fake.client().await, fake.client().await);
+    let reader = fake.client().await;
+    let writer = fake.client().await;
     assert!(writer.start_write_back());
     for round in 0..ROUNDS_MAX {
         for number in 0..20 {
@@ -68,10 +71,12 @@ async fn delegations_are_taken_and_recalled_if_a_client_writes_back() {
 async fn a_client_works_with_servers_of_the_first_levels() {
     for level in [Level::FIRST, Level::PACKED] {
         let fake = Fake::at_level(level, 1, 1).await;
-        let (reader, writer) = (fake.client().await, fake.client().await);
+        let reader = fake.client().await;
+        let writer = fake.client().await;
         writer.start_write_back();
         writer.mkdir_all("/a/b/c/d/e", 0o755).await.unwrap();
-        let (file, data) = (writer.open("/a/f", OpenOptions::writing()).await.unwrap(), pattern(200_000, 1));
+        let file = writer.open("/a/f", OpenOptions::writing()).await.unwrap();
+        let data = pattern(200_000, 1);
         file.write_coherently(&Cred::root(), 0, data.clone()).await.unwrap();
         assert_eq!((writer.claim_use().held, reader.stat("/a/f").await.unwrap().size), (0, 0));
         file.flush().await.unwrap();

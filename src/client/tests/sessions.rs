@@ -256,7 +256,8 @@ async fn a_change_of_the_root_that_took_effect_is_not_reported_as_denied() {
     let fake = Fake::start(1, 0).await;
     let client = fake.client().await;
     client.mkdir("/dir", 0o755).await.unwrap();
-    let (root, dir) = (client.stat("/").await.unwrap().inode, client.stat("/dir").await.unwrap().inode);
+    let root = client.stat("/").await.unwrap().inode;
+    let dir = client.stat("/dir").await.unwrap().inode;
     let lose_then_deny = || {
         let mut faults = [Fault::Forgetful, Fault::Denies].into_iter();
         *fake.world.dice.lock() = Some(Box::new(move || faults.next().unwrap_or_default()));
@@ -277,7 +278,8 @@ async fn idle_clients_are_not_asked_about_each_removed_file() {
     let fake = Fake::start(1, 0).await;
     let options = ClientOptions { session_ttl: Duration::from_secs(4), ..ClientOptions::default() };
     let clients = futures::future::join_all((0..20).map(|_| fake.connect(options.clone()))).await;
-    let (first, second) = (&clients[0], &clients[1]);
+    let first = &clients[0];
+    let second = &clients[1];
     let file = first.open("/open", OpenOptions::writing()).await.unwrap();
     first.mkdir("/gap", 0o755).await.unwrap();
     first.unlink("/open").await.unwrap();
@@ -304,7 +306,8 @@ async fn a_barred_client_is_told_so_and_does_not_wait_for_its_deadline() {
     let fake = Fake::start(1, 0).await;
     let hour = Duration::from_secs(3600);
     let options = ClientOptions { label: "hog".into(), call_timeout: hour, ..ClientOptions::default() };
-    let (hog, admin) = (fake.connect(options).await, fake.client().await);
+    let hog = fake.connect(options).await;
+    let admin = fake.client().await;
     let session = hog.session_id().unwrap();
     admin.evict(session, hour).await.unwrap();
     fake.expire_sessions();

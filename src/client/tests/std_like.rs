@@ -88,7 +88,8 @@ async fn random_calls_on_a_cursor_give_the_results_of_one_in_memory() {
                 model.write_all(&data).await.unwrap();
             }
             2 => {
-                let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+                let mut ours = Vec::new();
+                let mut theirs = Vec::new();
                 (&mut cursor).take(len as u64).read_to_end(&mut ours).await.unwrap();
                 (&mut model).take(len as u64).read_to_end(&mut theirs).await.unwrap();
                 assert!(ours == theirs, "step {step}");

@@ -5,7 +5,7 @@
 //! Not here: which blocks may go. The caller has the proof.
 
 use super::directory::Directory;
-use super::index::Entry;
+use super::index::IndexedBlock;
 use super::status::count;
 use super::{BlockStore, StoreError, StoredBlock};
 use crate::runtime::Instant;
@@ -44,7 +44,7 @@ impl BlockStore {
         let mut copies = entry.copies;
         for (index, directory) in self.holders(entry.copies) {
             if let Err(source) = directory.quarantine(entry.block(id)) {
-                self.index.lock().set(id, Entry { copies, bad: entry.bad & copies, ..entry });
+                self.index.lock().set(id, IndexedBlock { copies, bad: entry.bad & copies, ..entry });
                 return Err(StoreError::Io {
                     what: "quarantine a block in",
                     path: directory.path.clone(),

@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::error::{CopyFault, StoreError};
-use super::files::{Files, SYNC_FOLDER};
-use super::format::{HEAD_LEN, Head, file_len};
-use super::identity::{self, LOCK, Record};
-use super::io_pool::{IoPool, Silent, Ticket, start_watchdog};
-use super::journal::SYNC_JOURNAL;
+use super::failures::{Unusable, WriteStep};
+use super::files::Files;
+use super::format::{BlockHead, HEAD_LEN, file_len};
+use super::identity::{self, IdentityRecord, LOCK};
+use super::io_pool::{IoPool, IoTicket, Silent, start_watchdog};
 use super::quarantine::Quarantine;
 use super::space::{Taken, loan_max, reserve};
 use super::status::DirectoryState;
@@ -30,8 +30,6 @@ use crate::runtime::disk::{Disk, DiskLock, DiskSpace, Way};
 use crate::runtime::{Backoff, Instant, now};
 use crate::types::BLOCK_LEN_MAX;
 
-/// The reason that is shown for a *silent* directory: one that has not answered in time.
-pub(super) const NO_ANSWER: &str = "does not answer: check its disk, or the program that serves its mount";
 /// The timeout for a filesystem to report its space. It can be short, because a filesystem answers this from
 /// memory, or only has to ask the program that serves its mount.
 const SPACE_PATIENCE: Duration = Duration::from_secs(3);
@@ -116,7 +114,7 @@ impl Drop for Pending {
 }
 
 /// A write that has begun: see [`Directory::end_write`].
-pub(super) type Writing = (StoredBlock, Ticket<Result<(), (&'static str, io::Error)>>);
+pub(super) type BlockWrite = (StoredBlock, IoTicket<Result<(), (WriteStep, io::Error)>>);
 
 /// True if the disk is full, which is no failure of the disk.
 pub(super) fn is_full(error: &io::Error) -> bool {
@@ -221,7 +219,9 @@ impl Directory {
         {
             logs::warn!(dir = %self.path.display(), %error, "cannot read the journal of a failed directory");
         }
-        if let Some(program) = program.filter(|_| self.io_pool.watchdog().is_some()) {
+        if let Some(program) = program
+            && self.io_pool.watchdog().is_some()
+        {
             self.is_locked.store(!self.renew_watchdog(program), Relaxed);
         } else if let Some(lock) = self.take_held_lock() {
             // Even a close may hang. The directory is out of use already, so its silence changes nothing.
@@ -333,9 +333,12 @@ impl Directory {
     pub(super) fn space(&self) -> io::Result<(DiskSpace, u64)> {
         let Some(watchdog) = self.io_pool.watchdog() else { return self.space_now() };
         self.io_pool.look();
-        let Some(seen) = watchdog.seen().filter(|_| !self.io_pool.is_silent()) else {
+        let Some(seen) = watchdog.seen() else {
             return Err(self.fall_silent());
         };
+        if self.io_pool.is_silent() {
+            return Err(self.fall_silent());
+        }
         let pending = self.files.pending_bytes.load(Relaxed);
         self.taken.lock().note(seen.number, self.given_bytes().saturating_sub(pending));
         let space = seen.space.map_err(io::Error::from);
@@ -402,11 +405,11 @@ impl Directory {
 
     /// Notes that the directory has not answered, and returns the error that says so.
     pub(super) fn fall_silent(&self) -> io::Error {
-        if self.leave(DirectoryState::Silent, NO_ANSWER.to_owned()) {
-            logs::error!(dir = %self.path.display(), reason = NO_ANSWER,
+        if self.leave(DirectoryState::Silent, Unusable::Silent.to_string()) {
+            logs::error!(dir = %self.path.display(), reason = %Unusable::Silent,
                 "data directory is silent; its blocks are read from other servers until it answers again");
         }
-        io::Error::new(io::ErrorKind::TimedOut, NO_ANSWER)
+        io::Error::new(io::ErrorKind::TimedOut, Unusable::Silent)
     }
 
     /// Takes the directory out of use. False if it was out of use already.
@@ -422,7 +425,9 @@ impl Directory {
         // A silent directory needs no pause before the next try. The store can see when it answers again: the
         // watchdog reports that, or the hanging calls return.
         condition.again_at = if state == DirectoryState::Silent { now } else { now + condition.again };
-        (condition.state, condition.reason, condition.since) = (state, Some(reason), now);
+        condition.state = state;
+        condition.reason = Some(reason);
+        condition.since = now;
         true
     }
 
@@ -439,15 +444,16 @@ impl Directory {
     }
 
     /// Keeps the directory out of use, and notes why. True if the reason is new.
-    pub(super) fn stay_away(&self, reason: &str) -> bool {
+    pub(super) fn stay_away(&self, reason: &Unusable) -> bool {
         let mut condition = self.condition.lock();
-        let is_silent = reason == NO_ANSWER;
+        let is_silent = *reason == Unusable::Silent;
         condition.again_at = if is_silent { now() } else { now() + condition.again };
         if condition.state == DirectoryState::Silent && !is_silent {
             condition.state = DirectoryState::Failed;
         }
-        let is_new = condition.reason.as_deref() != Some(reason);
-        condition.reason = Some(reason.to_owned());
+        let shown = Some(reason.to_string());
+        let is_new = condition.reason != shown;
+        condition.reason = shown;
         is_new
     }
 
@@ -463,7 +469,8 @@ impl Directory {
     /// Puts the directory into use.
     pub(super) fn take(&self) {
         let mut condition = self.condition.lock();
-        (condition.state, condition.reason) = (DirectoryState::Healthy, None);
+        condition.state = DirectoryState::Healthy;
+        condition.reason = None;
         condition.since = now();
         self.distrusted.store(false, Relaxed);
     }
@@ -486,7 +493,7 @@ impl Directory {
     ///
     /// # Errors
     /// As [`identity::write`], and if the file is that of another directory.
-    pub(super) fn write_identity(&self, record: &Record) -> Result<(), StoreError> {
+    pub(super) fn write_identity(&self, record: &IdentityRecord) -> Result<(), StoreError> {
         if !self.is_locked.load(Relaxed) {
             return Err(StoreError::Directory { dir: self.path.clone(), problem: "is out of use".into() });
         }
@@ -510,40 +517,41 @@ impl Directory {
     }
 
     /// Begins to store a block. `replaces` says that this directory has a copy of the block already.
-    pub(super) fn begin_write(&self, head: &Head, data: &[Bytes], replaces: bool) -> Writing {
+    pub(super) fn begin_write(&self, head: &BlockHead, data: &[Bytes], replaces: bool) -> BlockWrite {
         let len = file_len(head.block.len as usize);
         self.files.pending_bytes.fetch_add(len, Relaxed);
         self.given_bytes.fetch_add(len, Relaxed);
         let pending = Pending { files: self.files.clone(), len };
         self.make_room(0);
-        let (head, data) = (head.clone(), data.to_vec());
+        let head = head.clone();
+        let data = data.to_vec();
         (head.block, self.io_pool.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces)))
     }
 
     /// Waits for a write. On success the block is durable, and has replaced any earlier copy in this
     /// directory. A failed write adds no copy, unless the directory fell silent. In that case the
     /// block may have been stored, and the store finds it when it uses the directory again.
-    pub(super) fn end_write(&self, (block, writing): Writing) -> io::Result<()> {
+    pub(super) fn end_write(&self, (block, writing): BlockWrite) -> io::Result<()> {
         let written = self.io_pool.wait(writing).map_err(|Silent| self.fall_silent())?;
         self.checkpoint_if_due(now());
-        written.map_err(|(what, error)| {
+        written.map_err(|(step, error)| {
             self.outcomes.lock().failed = Some(block);
             // A disk that shows free space may still be full: of inodes, or by a quota.
             if is_full(&error) {
                 self.free_quarantined(BLOCK_LEN_MAX.into());
             }
             // After a failed fsync that others share, nobody knows which changes would survive a crash.
-            if matches!(what, SYNC_FOLDER | SYNC_JOURNAL) {
-                self.condemn(what, &error)
+            if step.is_shared_sync() {
+                self.condemn(step.name(), &error)
             } else {
-                self.note_error(what, &error)
+                self.note_error(step.name(), &error)
             }
             error
         })
     }
 
     /// Replaces the copy of a block in this directory, durably.
-    pub(super) fn write(&self, head: &Head, data: &[Bytes]) -> io::Result<()> {
+    pub(super) fn write(&self, head: &BlockHead, data: &[Bytes]) -> io::Result<()> {
         self.end_write(self.begin_write(head, data, true))
     }
 
@@ -554,7 +562,7 @@ impl Directory {
         start: u32,
         end: u32,
         way: Way,
-    ) -> Ticket<Result<(Head, Bytes), CopyFault>> {
+    ) -> IoTicket<Result<(BlockHead, Bytes), CopyFault>> {
         let files = self.files.clone();
         self.io_pool.begin(BLOCK_PATIENCE, move || files.read(&block, start, end, way))
     }
@@ -567,7 +575,7 @@ impl Directory {
         start: u32,
         end: u32,
         way: Way,
-    ) -> Result<(Head, Bytes), CopyFault> {
+    ) -> Result<(BlockHead, Bytes), CopyFault> {
         let read = self.io_pool.wait(self.begin_read(*block, start, end, way));
         read.unwrap_or_else(|Silent| {
             self.fall_silent();
@@ -577,9 +585,10 @@ impl Directory {
 
     /// True if the page table in the block's file is damaged ([`pages::is_table_damaged`]). False if the file
     /// cannot be opened; the next read will report that fault.
-    pub(super) fn is_table_damaged(&self, head: &Head) -> bool {
+    pub(super) fn is_table_damaged(&self, head: &BlockHead) -> bool {
         let has_table = format::page_table_len(head.block.len as usize) > 0;
-        let (head, path) = (head.clone(), self.files.block_path(&head.block));
+        let path = self.files.block_path(&head.block);
+        let head = head.clone();
         let look = move |disk: &dyn Disk, _: &Path| {
             disk.open(&path).is_ok_and(|file| pages::is_table_damaged(&*file, &head))
         };
@@ -631,14 +640,14 @@ impl Directory {
         if !self.takes_writes() || !self.quarantine.lock().has(block) {
             return false;
         }
-        let (what, error) = match self.with_files(BLOCK_PATIENCE, move |files| Ok(files.bring_back(&block))) {
+        let (step, error) = match self.with_files(BLOCK_PATIENCE, move |files| Ok(files.bring_back(&block))) {
             Ok(Ok(())) => return true,
             Ok(Err(failed)) => failed,
-            Err(silence) => ("rename", silence),
+            Err(silence) => (WriteStep::Rename, silence),
         };
-        logs::warn!(block = %block.id, step = what, reason = %error, "cannot bring back a quarantined block");
-        if matches!(what, SYNC_FOLDER | SYNC_JOURNAL) {
-            self.condemn(what, &error);
+        logs::warn!(block = %block.id, step = step.name(), reason = %error, "cannot bring back a quarantined block");
+        if step.is_shared_sync() {
+            self.condemn(step.name(), &error);
         } else if error.kind() == io::ErrorKind::NotFound {
             self.quarantine.lock().remove(block);
         }
@@ -676,10 +685,11 @@ impl Directory {
 
     /// True if the header of this block's file is intact. Used to choose between two files with one block id.
     pub(super) fn head_is_whole(&self, block: &StoredBlock) -> bool {
-        let (files, block) = (self.files.clone(), *block);
+        let files = self.files.clone();
+        let block = *block;
         let read = move || {
             let file = files.disk.open(&files.block_path(&block))?;
-            Ok::<_, io::Error>(Head::decode(&file.read_at(0, HEAD_LEN)?, &block).is_ok())
+            Ok::<_, io::Error>(BlockHead::decode(&file.read_at(0, HEAD_LEN)?, &block).is_ok())
         };
         self.files.held(&block).is_some() || matches!(self.io_pool.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
     }

@@ -19,7 +19,7 @@ use indicatif::HumanBytes;
 
 use super::directory::{BLOCK_PATIENCE, Directory};
 use super::identity::Member;
-use super::index::{DirectorySet, Entry};
+use super::index::{DirectorySet, IndexedBlock};
 use super::{BlockStore, CopyFault, StoreError, Way};
 use crate::runtime::Failures;
 use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
@@ -170,7 +170,8 @@ impl BlockStore {
                     .into(),
             );
         }
-        let (mut filesystems, len) = (BTreeMap::<u64, Storage>::new(), self.index.lock().block_bytes());
+        let mut filesystems = BTreeMap::<u64, Storage>::new();
+        let len = self.index.lock().block_bytes();
         for (other, directory) in self.directories.iter().enumerate() {
             let held = if directory.is_trusted() { self.held_in(other).1 } else { 0 };
             if let Ok((space, room)) = directory.space() {
@@ -181,8 +182,8 @@ impl BlockStore {
         }
         let places = Vec::from_iter(filesystems.into_values());
         let copies = u64::from(self.config.mode.copy_count());
-        let (count, room) =
-            (places.iter().map(|place| place.each_max).sum::<u64>(), fitting(&places, copies));
+        let count = places.iter().map(|place| place.each_max).sum::<u64>();
+        let room = fitting(&places, copies);
         let why = if count < copies {
             format!("{count} working directories would be left, and each block needs {copies}")
         } else if len > room {
@@ -350,7 +351,9 @@ impl BlockStore {
             self.index.lock().set(id, entry);
             return Ok(());
         }
-        self.index.lock().set(id, Entry { copies: entry.copies & !from, bad: entry.bad & !from, ..entry });
+        self.index
+            .lock()
+            .set(id, IndexedBlock { copies: entry.copies & !from, bad: entry.bad & !from, ..entry });
         let directory = &self.directories[plan.from];
         let failed =
             |source| StoreError::Io { what: "delete a block in", path: directory.path.clone(), source };
@@ -360,7 +363,12 @@ impl BlockStore {
     }
 
     /// Writes one more copy to a directory outside `except`, reads the copy back, and returns where it is.
-    fn copy(&self, id: BlockId, entry: Entry, except: DirectorySet) -> Result<DirectorySet, StoreError> {
+    fn copy(
+        &self,
+        id: BlockId,
+        entry: IndexedBlock,
+        except: DirectorySet,
+    ) -> Result<DirectorySet, StoreError> {
         let block = entry.block(id);
         let read =
             |set| self.holders(set).find_map(|(_, copy)| copy.read(&block, 0, block.len, Way::Direct).ok());

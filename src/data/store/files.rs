@@ -28,12 +28,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::error::CopyFault;
+use super::failures::WriteStep;
 use super::format::{
-    BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, TEMP_SUFFIX, block_name, fanout, fanout_name, parse_name,
+    BLOCKS, BlockHead, FANOUT_COUNT, HEAD_LEN, TEMP_SUFFIX, block_name, fanout, fanout_name, parse_name,
 };
-use super::index_file::Listing;
-use super::journal::{Journal, SYNC_JOURNAL};
-use super::journal_format::Record;
+use super::index_file::FolderListing;
+use super::journal::Journal;
+use super::journal_format::JournalRecord;
 use super::listings::Listings;
 use super::open_blocks::OpenBlocks;
 use super::pages::PagedFile;
@@ -47,8 +48,6 @@ use crate::types::{BlockId, PAGE_LEN, SECTOR_LEN};
 
 /// The subdirectory for quarantined blocks. It is made when it is first needed.
 const QUARANTINE: &str = "aside";
-/// Names the last step of a write in error messages. That step makes the name of the new file durable.
-pub(super) const SYNC_FOLDER: &str = "fsync of the folder";
 
 /// The part of a directory that its threads share and use for their work on the disk.
 #[derive(Debug)]
@@ -68,7 +67,7 @@ pub(super) struct Files {
     pub suits_journal: AtomicBool,
     pub journal: Mutex<Option<Arc<Journal>>>,
     /// The blocks of a journal whose files cannot be trusted (`replay`).
-    pub held: Mutex<BTreeMap<BlockId, Record>>,
+    pub held: Mutex<BTreeMap<BlockId, JournalRecord>>,
 }
 
 /// A subdirectory with block files, such as `blocks/3f`. The writers in a folder share its fsyncs.
@@ -115,7 +114,7 @@ impl Files {
         self.journal.lock().clone()
     }
 
-    pub(super) fn held(&self, block: &StoredBlock) -> Option<Record> {
+    pub(super) fn held(&self, block: &StoredBlock) -> Option<JournalRecord> {
         self.held.lock().get(&block.id).filter(|held| held.head.block == *block).cloned()
     }
 
@@ -131,15 +130,16 @@ impl Files {
     /// Stores a block, durably. `replaces` says that this directory has a copy of the block already.
     pub(super) fn write(
         &self,
-        head: &Head,
+        head: &BlockHead,
         data: &[Bytes],
         replaces: bool,
-    ) -> Result<(), (&'static str, io::Error)> {
-        if let Some(journal) = self.journal().filter(|_| !replaces)
+    ) -> Result<(), (WriteStep, io::Error)> {
+        if let Some(journal) = self.journal()
+            && !replaces
             && let Some(_appended) = journal.append(head, data)?
         {
             return self.write_file(head, data, |_| Ok(())).or_else(|failed| {
-                self.forget(&head.block).map_err(|e| ("write to the journal", e)).and(Err(failed))
+                self.forget(&head.block).map_err(|e| (WriteStep::WriteJournal, e)).and(Err(failed))
             });
         }
         self.write_file(head, data, |file| file.sync())?;
@@ -149,7 +149,7 @@ impl Files {
             if !replaces {
                 self.drop_debris(&self.block_path(&head.block), head.block);
             }
-            return Err((SYNC_FOLDER, error));
+            return Err((WriteStep::SyncFolder, error));
         }
         self.release(&head.block);
         Ok(())
@@ -158,20 +158,21 @@ impl Files {
     /// Writes the file of a block, passes it to `sync`, and gives it its name.
     fn write_file(
         &self,
-        head: &Head,
+        head: &BlockHead,
         data: &[Bytes],
         sync: fn(&dyn DiskFile) -> io::Result<()>,
-    ) -> Result<(), (&'static str, io::Error)> {
+    ) -> Result<(), (WriteStep, io::Error)> {
         let path = self.block_path(&head.block);
         let temp = path.with_file_name(block_name(&head.block) + TEMP_SUFFIX);
         let write = || {
-            let mut file = self.create(fanout(head.block.id), &temp).map_err(|e| ("create", e))?;
-            let (front, tail) = (head.encode(), head.tail(data));
+            let mut file = self.create(fanout(head.block.id), &temp).map_err(|e| (WriteStep::Create, e))?;
+            let front = head.encode();
+            let tail = head.tail(data);
             let parts = [&front[..]].into_iter().chain(data.iter().map(|part| &part[..])).chain([&tail[..]]);
-            file.write(&Vec::from_iter(parts)).map_err(|e| ("write", e))?;
-            sync(&*file).map_err(|e| ("fsync", e))?;
+            file.write(&Vec::from_iter(parts)).map_err(|e| (WriteStep::Write, e))?;
+            sync(&*file).map_err(|e| (WriteStep::Sync, e))?;
             drop(file);
-            self.rename(head.block.id, &temp, &path).map_err(|e| ("rename", e))
+            self.rename(head.block.id, &temp, &path).map_err(|e| (WriteStep::Rename, e))
         };
         write().inspect_err(|_| self.drop_debris(&temp, head.block))
     }
@@ -268,13 +269,13 @@ impl Files {
     }
 
     /// Undoes [`Files::quarantine`], durably.
-    pub(super) fn bring_back(&self, block: &StoredBlock) -> Result<(), (&'static str, io::Error)> {
+    pub(super) fn bring_back(&self, block: &StoredBlock) -> Result<(), (WriteStep, io::Error)> {
         self.journal()
             .map_or(Ok(false), |journal| journal.settle(block.id))
-            .map_err(|e| (SYNC_JOURNAL, e))?;
+            .map_err(|e| (WriteStep::SyncJournal, e))?;
         self.rename(block.id, &self.quarantine_path(block), &self.block_path(block))
-            .map_err(|e| ("rename", e))?;
-        self.sync_folder(block.id).map_err(|e| (SYNC_FOLDER, e))
+            .map_err(|e| (WriteStep::Rename, e))?;
+        self.sync_folder(block.id).map_err(|e| (WriteStep::SyncFolder, e))
     }
 
     pub(super) fn list_quarantined(&self) -> io::Result<Vec<StoredBlock>> {
@@ -298,8 +299,8 @@ impl Files {
         start: u32,
         end: u32,
         way: Way,
-    ) -> Result<(Head, Bytes), CopyFault> {
-        if let Some(Record { head, data, .. }) = self.held(block) {
+    ) -> Result<(BlockHead, Bytes), CopyFault> {
+        if let Some(JournalRecord { head, data, .. }) = self.held(block) {
             return Ok((head, data.slice(start as usize..end as usize)));
         }
         self.read_file(block, start, end, way)
@@ -312,7 +313,7 @@ impl Files {
         start: u32,
         end: u32,
         way: Way,
-    ) -> Result<(Head, Bytes), CopyFault> {
+    ) -> Result<(BlockHead, Bytes), CopyFault> {
         let open = || PagedFile::load(self.disk.open(&self.block_path(block)).ok()?, block, start, end);
         if pages::suits(block, start, end)
             && let Some(read) = self.open_blocks.read(block, start, end, open)
@@ -329,16 +330,17 @@ impl Files {
         };
         let file = self.disk.open(&path).map_err(fault)?;
         let first = start / SECTOR_LEN;
-        let (from, to) = (first * SECTOR_LEN, end.next_multiple_of(SECTOR_LEN).min(block.len));
+        let from = first * SECTOR_LEN;
+        let to = end.next_multiple_of(SECTOR_LEN).min(block.len);
         let len = (to - from) as usize;
         let (head, sectors) = if first == 0 {
             // Header and data are next to each other in the file, so one read gets both.
             let read = || read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault);
             let bytes = if way == Way::Direct { self.turns.run(len, read) } else { read() }?;
-            let head = Head::decode(&bytes, block)?;
+            let head = BlockHead::decode(&bytes, block)?;
             (head, bytes.slice(HEAD_LEN..))
         } else {
-            let head = Head::decode(&file.read_at(0, HEAD_LEN).map_err(fault)?, block)?;
+            let head = BlockHead::decode(&file.read_at(0, HEAD_LEN).map_err(fault)?, block)?;
             (head, read_bytes(&*file, HEAD_LEN as u64 + u64::from(from), len, way).map_err(fault)?)
         };
         if sectors.len() != len {
@@ -364,7 +366,7 @@ impl Files {
     }
 
     /// The blocks in a folder: those of `saved`, unless the folder has changed. Makes the names durable.
-    pub(super) fn scan_folder(&self, index: usize, saved: Listing) -> io::Result<Vec<StoredBlock>> {
+    pub(super) fn scan_folder(&self, index: usize, saved: FolderListing) -> io::Result<Vec<StoredBlock>> {
         let folder = &self.folders[index];
         let blocks = match self.listings.confirm(index, saved) {
             Some(blocks) => blocks,

@@ -1,7 +1,7 @@
 //! The bytes of a stored block and the name of its file.
 //!
-//! `directory` writes and reads these files. Holds: [`Head::decode`] accepts only a complete header that
-//! [`Head::encode`] wrote. [`parse_name`] accepts only the exact names that [`block_name`] makes.
+//! `directory` writes and reads these files. Holds: [`BlockHead::decode`] accepts only a complete header that
+//! [`BlockHead::encode`] wrote. [`parse_name`] accepts only the exact names that [`block_name`] makes.
 //!
 //! ```text
 //! DIR/pohmelfs-data            identity of the directory (see identity.rs)
@@ -27,8 +27,8 @@
 //!      .   .  zeros up to a multiple of 4 KiB, never checked
 //! ```
 //!
-//! The first 512 bytes are the header of the file ([`Head`]). The checksum at offset 508 covers the rest of
-//! the header, including the zeros, so a change to any byte of the header is noticed. The header does not
+//! The first 512 bytes are the header of the file ([`BlockHead`]). The checksum at offset 508 covers the rest
+//! of the header, including the zeros, so a change to any byte of the header is noticed. The header does not
 //! take a whole page of 4 KiB, because the blocks of small files are only a few KiB long. With an extra page
 //! each, they would need a third more disk space.
 //!
@@ -106,23 +106,23 @@ pub(super) const fn sector_count(len: u32) -> u32 {
 
 /// The header of a block's file; the data follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct BlockHead {
     /// The block that the file belongs to.
     pub block: StoredBlock,
     /// crc32c of each sector.
     pub sectors: Vec<u32>,
-    /// crc32c of each page, kept so that [`Head::tail`] need not compute the page table again. `None` if the
-    /// header was read from a file.
+    /// crc32c of each page, kept so that [`BlockHead::tail`] need not compute the page table again. `None` if
+    /// the header was read from a file.
     pages: Option<Vec<u32>>,
 }
 
-impl Head {
+impl BlockHead {
     /// The header for `data`. `None` if `data` is empty, or too long for a block.
     pub(super) fn of(id: BlockId, data: &[u8]) -> Option<Self> {
         Self::of_parts(id, &[data])
     }
 
-    /// As [`Head::of`]. Also `None` if a part before the last ends within a sector.
+    /// As [`BlockHead::of`]. Also `None` if a part before the last ends within a sector.
     pub(super) fn of_parts(id: BlockId, parts: &[impl AsRef<[u8]>]) -> Option<Self> {
         let total: usize = parts.iter().map(|part| part.as_ref().len()).sum();
         let len = u32::try_from(total).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?;
@@ -236,8 +236,8 @@ pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
     let block = StoredBlock {
         id: BlockId { session: SessionId(u64_at(16)), index: u64_at(24) },
-        // Clamp the length, so that the fuzzer calls `Head::decode` only with a valid one, as the store does.
-        // The store's lengths come from file names, which `parse_name` has checked.
+        // Clamp the length, so that the fuzzer calls `BlockHead::decode` only with a valid one, as the store
+        // does. The store's lengths come from file names, which `parse_name` has checked.
         len: u32_at(12).clamp(1, BLOCK_LEN_MAX),
         checksum: Checksum(u32_at(32)),
     };
@@ -248,9 +248,9 @@ pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
 mod tests {
     use super::*;
 
-    fn block(data: &[u8]) -> Head {
+    fn block(data: &[u8]) -> BlockHead {
         let id = BlockId { session: SessionId(0xfeed_0000_0000_0001), index: 7 };
-        Head { pages: None, ..Head::of(id, data).unwrap() }
+        BlockHead { pages: None, ..BlockHead::of(id, data).unwrap() }
     }
 
     #[test]
@@ -267,15 +267,15 @@ mod tests {
     fn a_header_is_read_as_written_and_any_changed_bit_is_noticed() {
         let head = block(&[3; 70_000]);
         let bytes = head.encode();
-        assert_eq!(Head::decode(&bytes, &head.block), Ok(head.clone()));
+        assert_eq!(BlockHead::decode(&bytes, &head.block), Ok(head.clone()));
         for at in 0..HEAD_LEN {
             let mut damaged = bytes;
             damaged[at] ^= 1 << (at % 8);
-            assert_eq!(Head::decode(&damaged, &head.block), Err(CopyFault::Head), "byte {at}");
+            assert_eq!(BlockHead::decode(&damaged, &head.block), Err(CopyFault::Head), "byte {at}");
         }
-        assert_eq!(Head::decode(&bytes[..511], &head.block), Err(CopyFault::Short));
+        assert_eq!(BlockHead::decode(&bytes[..511], &head.block), Err(CopyFault::Short));
         let other = StoredBlock { id: BlockId { index: 8, ..head.block.id }, ..head.block };
-        assert_eq!(Head::decode(&bytes, &other), Err(CopyFault::Head));
+        assert_eq!(BlockHead::decode(&bytes, &other), Err(CopyFault::Head));
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
         for (name, len) in [("one sector", 5), ("two sectors", 70_000)] {
             let head = block(&vec![3; len]);
             let bytes = head.encode();
-            assert_eq!(Head::decode(&bytes, &head.block), Ok(head.clone()));
+            assert_eq!(BlockHead::decode(&bytes, &head.block), Ok(head.clone()));
             samples.push((format!("head of a block of {name}"), bytes.to_vec()));
             let name_of = block_name(&head.block);
             assert_eq!(parse_name(&name_of), Some(head.block));
@@ -323,8 +323,8 @@ mod tests {
     fn parts_of_whole_sectors_have_the_header_of_their_block() {
         let id = BlockId { session: SessionId(42), index: 7 };
         let data = Vec::from_iter((0..600_000_u32).map(|i| (i * 7 + i / 251).to_le_bytes()[0]));
-        let in_parts = |len| Head::of_parts(id, &Vec::from_iter(data.chunks(len)));
-        assert_eq!(in_parts(256 << 10).unwrap(), Head::of(id, &data).unwrap());
+        let in_parts = |len| BlockHead::of_parts(id, &Vec::from_iter(data.chunks(len)));
+        assert_eq!(in_parts(256 << 10).unwrap(), BlockHead::of(id, &data).unwrap());
         assert_eq!(in_parts(100_000), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Fuzz targets for the files of a data server. See `src/fuzz`.
 
-use super::format::{Head, block_name, parse_name, reseal};
-use super::identity::{self, Member, Record};
+use super::format::{BlockHead, block_name, parse_name, reseal};
+use super::identity::{self, IdentityRecord, Member};
 use super::journal_format::{PAGE, decode, first_page, record};
 use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
 
@@ -14,9 +14,9 @@ pub fn block(input: &[u8]) {
         assert_eq!(block_name(&block), name, "one block has one name");
     }
     let (sealed, claimed) = reseal(input);
-    drop(Head::decode(input, &claimed));
-    if let Ok(head) = Head::decode(&sealed, &claimed) {
-        let again = Head::decode(&head.encode(), &claimed);
+    drop(BlockHead::decode(input, &claimed));
+    if let Ok(head) = BlockHead::decode(&sealed, &claimed) {
+        let again = BlockHead::decode(&head.encode(), &claimed);
         assert_eq!(again.ok(), Some(head), "what was decoded can be encoded");
     }
 }
@@ -36,15 +36,15 @@ pub fn identity(input: &[u8]) {
 
 /// Valid inputs of [`block`].
 pub fn block_seeds() -> Vec<Vec<u8>> {
-    let head = |len| Head::of(BlockId { session: SessionId(42), index: 7 }, &vec![7; len]);
-    let inputs = |head: Head| [head.encode().to_vec(), block_name(&head.block).into_bytes()];
+    let head = |len| BlockHead::of(BlockId { session: SessionId(42), index: 7 }, &vec![7; len]);
+    let inputs = |head: BlockHead| [head.encode().to_vec(), block_name(&head.block).into_bytes()];
     [1, 70_000, 4 << 20].into_iter().filter_map(head).flat_map(inputs).collect()
 }
 
 /// Valid inputs of [`identity`].
 pub fn identity_seeds() -> Vec<Vec<u8>> {
     let member = Member { directory: 5, path: "/srv/blocks".into() };
-    let record = Record {
+    let record = IdentityRecord {
         cluster: Some(ClusterId(9)),
         node: NodeId(3),
         directory: 5,
@@ -75,7 +75,8 @@ pub fn journal(input: &[u8]) {
 
 fn journal_record(len: usize) -> Vec<u8> {
     let data = vec![7; len];
-    let head = Head::of(BlockId { session: SessionId(42), index: 7 }, &data).expect("a length of a block");
+    let head =
+        BlockHead::of(BlockId { session: SessionId(42), index: 7 }, &data).expect("a length of a block");
     record(SALT, &head, &data)
 }
 

@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn only_a_part_that_is_read_again_and_again_is_kept() {
-        let (hot, id) = (HotSectors::default(), BlockId { session: SessionId(1), index: 1 });
+        let hot = HotSectors::default();
+        let id = BlockId { session: SessionId(1), index: 1 };
         for _ in 0..HOT_READS {
             assert_eq!(hot.get(&(id, Checksum(1), 0, 2)), None);
             hot.note((id, Checksum(1), 0, 2), b"ab");

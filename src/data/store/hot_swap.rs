@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use super::directory::Directory;
 use super::disk_balancer::MARKER;
-use super::identity::{self, Member, Record};
+use super::identity::{self, IdentityRecord, Member};
 use super::index::POSITION_COUNT;
-use super::open::{self, Found, refuse};
+use super::open::{self, FoundDirectory, refuse};
 use super::{BlockStore, Disk, RealDisk, StoreError};
 use crate::runtime;
 use crate::types::NodeId;
@@ -58,7 +58,8 @@ impl BlockStore {
         self.directory_at(path).is_ok_and(|index| {
             let own = self.id_at(index);
             let found = open::look_at(&self.directories[index]);
-            self.is_listed(index) && matches!(found, Ok(Found::Known(there)) if Some(there.directory) == own)
+            self.is_listed(index)
+                && matches!(found, Ok(FoundDirectory::Known(there)) if Some(there.directory) == own)
         })
     }
 
@@ -78,9 +79,9 @@ impl BlockStore {
             return Err(refuse(path, "is not a directory of this server"));
         }
         let exists = match open::look_at(&new)? {
-            Found::Failed(reason) => return Err(refuse(path, reason)),
-            Found::Known(record) => return self.add_known(new, old, &record, renews),
-            Found::New { exists } => exists,
+            FoundDirectory::Failed(reason) => return Err(refuse(path, reason)),
+            FoundDirectory::Known(record) => return self.add_known(new, old, &record, renews),
+            FoundDirectory::New { exists } => exists,
         };
         let lost = self.lost_at(&new, old, None);
         if !renews && !lost.is_empty() {
@@ -92,8 +93,10 @@ impl BlockStore {
         open::may_make(&new, exists, true)?;
         let directory = runtime::random_u128();
         let members = vec![Member { directory, path: new.path.display().to_string() }];
-        let (cluster, formerly) = (self.cluster(), self.formerly());
-        let record = Record { cluster, node: self.node, directory, members, formerly, has_journal: false };
+        let cluster = self.cluster();
+        let formerly = self.formerly();
+        let record =
+            IdentityRecord { cluster, node: self.node, directory, members, formerly, has_journal: false };
         // Keep the old directory from taking the new disk for its own.
         let attending = old.map(|old| self.directories[old].attending.lock());
         if let Some(old) = old.map(|old| &self.directories[old]) {
@@ -117,7 +120,7 @@ impl BlockStore {
         &self,
         new: Directory,
         old: Option<usize>,
-        record: &Record,
+        record: &IdentityRecord,
         renews: bool,
     ) -> Result<bool, StoreError> {
         self.check_record(old, &new.path, record)?;
@@ -155,7 +158,7 @@ impl BlockStore {
         Ok(())
     }
 
-    fn append(&self, new: Directory, record: Option<Record>) -> usize {
+    fn append(&self, new: Directory, record: Option<IdentityRecord>) -> usize {
         let _changing = self.changing.lock();
         self.records.lock().push(record);
         self.directories.push(new)

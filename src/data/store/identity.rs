@@ -16,7 +16,7 @@
 //!
 //! A restore from a dump makes a new cluster, and the server then *switches* to the restored cluster. After
 //! such a switch, the file has version 2, which also stores the ids of the directory's earlier clusters.
-//! These ids come right after the [`Record`]. Version 3 is version 2 for a directory with a journal.
+//! These ids come right after the [`IdentityRecord`]. Version 3 is version 2 for a directory with a journal.
 
 use std::io;
 use std::path::Path;
@@ -41,7 +41,7 @@ const VERSION_JOURNAL: u32 = 3;
 const RECORD_AT: usize = 16;
 /// The maximum length of an identity file, in bytes. It has room for 120 directories with paths of 1 KiB.
 const LEN_MAX: usize = 128 << 10;
-/// Maximum number of earlier clusters that [`Record::formerly`] keeps.
+/// Maximum number of earlier clusters that [`IdentityRecord::formerly`] keeps.
 const FORMERLY_MAX: usize = 16;
 
 /// One directory of the set that makes up a store.
@@ -55,7 +55,7 @@ pub(super) struct Member {
 
 /// The identity record: which cluster, server and store a directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct IdentityRecord {
     /// The cluster, once it is known.
     pub cluster: Option<ClusterId>,
     /// The data server.
@@ -77,7 +77,7 @@ pub(super) struct Record {
     pub has_journal: bool,
 }
 
-impl Record {
+impl IdentityRecord {
     /// Returns this identity record as it is after a switch to the cluster `to`, which was restored
     /// from a dump of `self.cluster`.
     pub(super) fn moved(&self, to: ClusterId) -> Self {
@@ -104,7 +104,9 @@ impl Record {
 /// Record A is ahead of record B if A's `formerly` contains B's cluster. The record that is ahead of the most
 /// other records wins. The length of `formerly` cannot decide alone, because it stops growing at
 /// [`FORMERLY_MAX`]; it only breaks a tie.
-pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) -> Option<&'r Record> {
+pub(super) fn furthest<'r>(
+    records: impl Iterator<Item = &'r IdentityRecord> + Clone,
+) -> Option<&'r IdentityRecord> {
     let clusters = records.clone().filter_map(|record| record.cluster);
     records.max_by_key(|record| {
         let left_count = clusters.clone().filter(|cluster| record.formerly.contains(cluster)).count();
@@ -116,7 +118,7 @@ pub(super) fn furthest<'r>(records: impl Iterator<Item = &'r Record> + Clone) ->
 ///
 /// # Errors
 /// If the file cannot be read, is damaged, or was written by a later version.
-pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Record>, StoreError> {
+pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityRecord>, StoreError> {
     let path = dir.join(FILE);
     let bytes = match disk.open(&path).and_then(|file| file.read_at(0, LEN_MAX + 1)) {
         Ok(bytes) => bytes,
@@ -146,7 +148,7 @@ pub(crate) fn owner_of(disk: &dyn Disk, dirs: &[std::path::PathBuf]) -> Result<O
 }
 
 /// Decodes the contents of an identity file.
-pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
+pub(super) fn decode(bytes: &[u8]) -> Result<IdentityRecord, String> {
     const DAMAGED: &str = "is damaged; copy it from a backup, or empty the directory and let the other data \
                            servers fill it again";
     let u32_at = |at: usize| bytes.get(at..at + 4).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes);
@@ -173,14 +175,17 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
     if version == VERSION {
         return codec::decode(record).map_err(bad);
     }
-    let (record, formerly): (Record, Vec<ClusterId>) = codec::decode(record).map_err(bad)?;
-    Ok(Record { formerly, has_journal: version == VERSION_JOURNAL, ..record })
+    let (record, formerly): (IdentityRecord, Vec<ClusterId>) = codec::decode(record).map_err(bad)?;
+    Ok(IdentityRecord { formerly, has_journal: version == VERSION_JOURNAL, ..record })
 }
 
-/// Builds an identity file around `body`, an encoded [`Record`]. Returns `None` if the file would be too
-/// long.
+/// Builds an identity file around `body`, an encoded [`IdentityRecord`]. Returns `None` if the file would be
+/// too long.
 pub(super) fn seal(version: u32, body: &[u8]) -> Option<Vec<u8>> {
-    let record_len = u32::try_from(body.len()).ok().filter(|_| body.len() + RECORD_AT + 4 <= LEN_MAX)?;
+    let record_len = u32::try_from(body.len()).ok()?;
+    if body.len() + RECORD_AT + 4 > LEN_MAX {
+        return None;
+    }
     let mut bytes = Vec::with_capacity(RECORD_AT + body.len() + 4);
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&version.to_le_bytes());
@@ -194,7 +199,7 @@ pub(super) fn seal(version: u32, body: &[u8]) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// If the disk fails. The directory then has either the old identity or the new one.
-pub(super) fn write(disk: &dyn Disk, dir: &Path, record: &Record) -> Result<(), StoreError> {
+pub(super) fn write(disk: &dyn Disk, dir: &Path, record: &IdentityRecord) -> Result<(), StoreError> {
     let io_error = |what, path: &Path| {
         let path = path.to_owned();
         move |source| StoreError::Io { what, path, source }
@@ -203,7 +208,8 @@ pub(super) fn write(disk: &dyn Disk, dir: &Path, record: &Record) -> Result<(), 
         .encode()
         .ok_or_else(|| StoreError::Config("the paths are too long for the identity file".into()))?;
 
-    let (path, temp) = (dir.join(FILE), dir.join(TEMP));
+    let path = dir.join(FILE);
+    let temp = dir.join(TEMP);
     let mut file = disk.create(&temp).map_err(io_error("create", &temp))?;
     file.write(&[&bytes]).map_err(io_error("write", &temp))?;
     file.sync().map_err(io_error("fsync", &temp))?;
@@ -224,7 +230,7 @@ mod tests {
         let dir = Path::new("/d");
         disk.make_dir(dir).unwrap();
         assert_eq!(read(&*disk, dir).unwrap(), None);
-        let record = Record {
+        let record = IdentityRecord {
             cluster: Some(ClusterId(5)),
             node: NodeId(3),
             directory: 77,
@@ -256,7 +262,7 @@ mod tests {
     /// restored cluster, no matter how many switches came before.
     #[test]
     fn the_newest_cluster_is_found_after_any_number_of_restores() {
-        let new = Record {
+        let new = IdentityRecord {
             cluster: None,
             node: NodeId(3),
             directory: 77,
@@ -264,7 +270,7 @@ mod tests {
             formerly: Vec::new(),
             has_journal: false,
         };
-        let mut behind = Record { cluster: Some(ClusterId(0)), ..new.clone() };
+        let mut behind = IdentityRecord { cluster: Some(ClusterId(0)), ..new.clone() };
         for to in (1..).map(ClusterId).take(FORMERLY_MAX + 3) {
             let ahead = behind.moved(to);
             for records in [[&ahead, &behind], [&behind, &ahead], [&ahead, &new]] {
@@ -277,7 +283,7 @@ mod tests {
     #[test]
     fn golden_identity() {
         let member = |directory, path: &str| Member { directory, path: path.into() };
-        let record = Record {
+        let record = IdentityRecord {
             cluster: Some(ClusterId(0x0102)),
             node: NodeId(101),
             directory: 1 << 100,
@@ -286,8 +292,8 @@ mod tests {
             has_journal: false,
         };
         let moved = record.moved(ClusterId(0x0103));
-        let none = Record { cluster: None, members: Vec::new(), ..record.clone() };
-        let journal = Record { has_journal: true, ..record.clone() };
+        let none = IdentityRecord { cluster: None, members: Vec::new(), ..record.clone() };
+        let journal = IdentityRecord { has_journal: true, ..record.clone() };
         let samples = [
             ("of a cluster", record),
             ("of no cluster yet", none),

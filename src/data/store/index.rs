@@ -31,7 +31,7 @@ const BAD: u32 = 1 << 31;
 const _: () = assert!(BLOCK_LEN_MAX < 1 << LEN_BITS && POSITION_COUNT << LEN_BITS <= BAD as usize);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct IndexedBlock {
     pub len: u32,
     pub checksum: Checksum,
     /// Directories that hold a copy.
@@ -40,7 +40,7 @@ pub(super) struct Entry {
     pub bad: DirectorySet,
 }
 
-impl Entry {
+impl IndexedBlock {
     pub(super) fn block(&self, id: BlockId) -> StoredBlock {
         StoredBlock { id, len: self.len, checksum: self.checksum }
     }
@@ -119,8 +119,8 @@ impl Page {
         self.blocks().filter(|rows| rows.iter().all(Row::is_bad)).map(|rows| rows[0].id)
     }
 
-    fn unmirrored(&self, copy_count: u8) -> impl Iterator<Item = (BlockId, Entry)> {
-        let entries = self.blocks().filter_map(|rows| Some((rows[0].id, Entry::of(rows)?)));
+    fn unmirrored(&self, copy_count: u8) -> impl Iterator<Item = (BlockId, IndexedBlock)> {
+        let entries = self.blocks().filter_map(|rows| Some((rows[0].id, IndexedBlock::of(rows)?)));
         entries.filter(move |(_, entry)| entry.lacks_mirror(copy_count))
     }
 
@@ -157,13 +157,13 @@ impl Index {
         self.block_count
     }
 
-    pub(super) fn get(&self, id: BlockId) -> Option<Entry> {
+    pub(super) fn get(&self, id: BlockId) -> Option<IndexedBlock> {
         let (_, page) = self.pages.range(..=id).next_back()?;
-        Entry::of(&page.rows[page.place(id)])
+        IndexedBlock::of(&page.rows[page.place(id)])
     }
 
     /// Replaces what was known about `id`.
-    pub(super) fn set(&mut self, id: BlockId, entry: Entry) {
+    pub(super) fn set(&mut self, id: BlockId, entry: IndexedBlock) {
         debug_assert!(entry.copies != 0 && entry.bad & !entry.copies == 0, "block {id}: {entry:?}");
         let page = match self.pages.range_mut(..=id).next_back() {
             Some((_, page)) => page,
@@ -173,7 +173,7 @@ impl Index {
             }
         };
         let place = page.place(id);
-        let old = Entry::of(&page.rows[place.clone()]);
+        let old = IndexedBlock::of(&page.rows[place.clone()]);
         page.rows.drain(place.clone());
         for directory in positions(entry.copies) {
             if page.rows.len() == page.rows.capacity() {
@@ -202,9 +202,9 @@ impl Index {
         self.account(entry, 1);
     }
 
-    pub(super) fn remove(&mut self, id: BlockId) -> Option<Entry> {
+    pub(super) fn remove(&mut self, id: BlockId) -> Option<IndexedBlock> {
         let (&key, page) = self.pages.range_mut(..=id).next_back()?;
-        let entry = Entry::of(page.rows.drain(page.place(id)).as_slice())?;
+        let entry = IndexedBlock::of(page.rows.drain(page.place(id)).as_slice())?;
         page.unmirrored_count -= usize::from(entry.lacks_mirror(self.copy_count));
         if page.rows.is_empty() {
             self.pages.remove(&key);
@@ -219,7 +219,7 @@ impl Index {
     pub(super) fn remove_copy(&mut self, id: BlockId, directory_index: usize) {
         let others: DirectorySet = !(1 << directory_index);
         if let Some(entry) = self.remove(id).filter(|entry| entry.copies & others != 0) {
-            self.set(id, Entry { copies: entry.copies & others, bad: entry.bad & others, ..entry });
+            self.set(id, IndexedBlock { copies: entry.copies & others, bad: entry.bad & others, ..entry });
         }
     }
 
@@ -257,7 +257,7 @@ impl Index {
     }
 
     /// Up to `limit` blocks after `after` that lack a mirror.
-    pub(super) fn unmirrored(&self, after: Option<BlockId>, limit: usize) -> Vec<(BlockId, Entry)> {
+    pub(super) fn unmirrored(&self, after: Option<BlockId>, limit: usize) -> Vec<(BlockId, IndexedBlock)> {
         let pages = self.pages_after(after).filter(|page| page.unmirrored_count > 0);
         let blocks = pages.flat_map(|page| page.unmirrored(self.copy_count));
         blocks.skip_while(|(id, _)| Some(*id) <= after).take(limit.min(self.unmirrored_count)).collect()
@@ -301,7 +301,7 @@ impl Index {
     }
 
     /// Adds `entry` to the sums if `sign` is 1, and takes it off if `sign` is -1.
-    fn account(&mut self, entry: Entry, sign: i8) {
+    fn account(&mut self, entry: IndexedBlock, sign: i8) {
         let len = i64::from(sign) * i64::from(entry.len);
         self.block_count = self.block_count.wrapping_add_signed(sign.into());
         self.block_bytes = self.block_bytes.wrapping_add_signed(len);
@@ -314,7 +314,8 @@ impl Index {
         self.usage.resize(POSITION_COUNT, (0, 0));
         for directory in positions(entry.copies) {
             let (count, bytes) = &mut self.usage[directory as usize];
-            (*count, *bytes) = (count.wrapping_add_signed(sign.into()), bytes.wrapping_add_signed(len));
+            *count = count.wrapping_add_signed(sign.into());
+            *bytes = bytes.wrapping_add_signed(len);
         }
     }
 }
@@ -330,17 +331,19 @@ mod tests {
         BlockId { session: SessionId(1), index }
     }
 
-    fn entry(copies: DirectorySet, bad: DirectorySet) -> Entry {
-        Entry { len: BLOCK_LEN_MAX, checksum: Checksum(7), copies, bad: bad & copies }
+    fn entry(copies: DirectorySet, bad: DirectorySet) -> IndexedBlock {
+        IndexedBlock { len: BLOCK_LEN_MAX, checksum: Checksum(7), copies, bad: bad & copies }
     }
 
     #[test]
     fn the_index_agrees_with_a_plain_map() {
-        let (mut index, mut map) = (Index::new(2), BTreeMap::<BlockId, Entry>::new());
+        let mut index = Index::new(2);
+        let mut map = BTreeMap::<BlockId, IndexedBlock>::new();
         let sets = [1, 1, 2, 1 << 127, 1 << 127 | 1, 6, 1 << 64, !0];
         for step in 0..12_000_u64 {
             let draw = xxh3_64(&step.to_le_bytes());
-            let (id, [.., copies, bad, kind]) = (id(draw % 1500), draw.to_le_bytes().map(usize::from));
+            let id = id(draw % 1500);
+            let [.., copies, bad, kind] = draw.to_le_bytes().map(usize::from);
             assert_eq!(index.get(id), map.get(&id).copied());
             if kind < if step < 6000 { 50 } else { 240 } {
                 assert_eq!(index.remove(id), map.remove(&id));

@@ -36,35 +36,36 @@ const NAMES_MAX: usize = 1 << 16;
 pub(super) const PIECE_LEN: usize = 1 << 20;
 
 /// A block, and whether its name is there now.
-pub(super) type Change = (StoredBlock, bool);
+pub(super) type IndexChange = (StoredBlock, bool);
 
 /// What the file says of one folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Listing {
+pub(super) struct FolderListing {
     pub blocks: Vec<StoredBlock>,
     pub stamp: Option<u64>,
 }
 
 /// The end of the log, where frames are appended. The file is open only during a call.
 #[derive(Debug, Default)]
-pub(super) struct Log {
+pub(super) struct IndexLog {
     /// The length of the frames in the file, and the frames that follow them.
     pub written_len: u64,
     pub unwritten: Vec<u8>,
     hash: u64,
 }
 
-impl Log {
+impl IndexLog {
     /// Reads the index file of `dir`.
-    pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Vec<Listing>)> {
+    pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Vec<FolderListing>)> {
         Self::decode(BufReader::with_capacity(PIECE_LEN, FileStream::new(disk.open(&dir.join(FILE))?)))
     }
 
     /// Replays the frames before the first damaged one. Returns a listing for each folder.
-    fn decode(mut bytes: impl Read) -> io::Result<(Self, Vec<Listing>)> {
-        let (mut log, mut frame) = (Self::default(), Vec::new());
+    fn decode(mut bytes: impl Read) -> io::Result<(Self, Vec<FolderListing>)> {
+        let mut log = Self::default();
+        let mut frame = Vec::new();
         // Each removal is kept with the number of additions before it.
-        let mut folders = vec![(Listing::default(), HashMap::new()); FANOUT_COUNT];
+        let mut folders = vec![(FolderListing::default(), HashMap::new()); FANOUT_COUNT];
         while let Some(changes) = log.read_frame(&mut bytes, &mut frame)? {
             let folder = &mut folders[usize::from(frame[1])];
             if frame[2] != 0 {
@@ -92,7 +93,11 @@ impl Log {
     }
 
     /// Reads the next frame into `frame`, and returns its names. `None` at the end of the log.
-    fn read_frame(&mut self, bytes: &mut impl Read, frame: &mut Vec<u8>) -> io::Result<Option<Vec<Change>>> {
+    fn read_frame(
+        &mut self,
+        bytes: &mut impl Read,
+        frame: &mut Vec<u8>,
+    ) -> io::Result<Option<Vec<IndexChange>>> {
         let mut more = |frame: &mut Vec<u8>, len: usize| {
             bytes.by_ref().take(len as u64).read_to_end(frame).map(|read| read == len)
         };
@@ -110,7 +115,8 @@ impl Log {
         if stored != hash.to_le_bytes() || changes.is_none() {
             return Ok(None);
         }
-        (self.hash, self.written_len) = (hash, self.written_len + frame.len() as u64);
+        self.hash = hash;
+        self.written_len += frame.len() as u64;
         Ok(changes)
     }
 
@@ -120,11 +126,13 @@ impl Log {
     }
 
     /// Logs the changes of a folder.
-    pub(super) fn push(&mut self, folder: usize, empties: bool, changes: &[Change], stamp: Option<u64>) {
+    pub(super) fn push(&mut self, folder: usize, empties: bool, changes: &[IndexChange], stamp: Option<u64>) {
         for first in (0..changes.len().max(1)).step_by(NAMES_MAX) {
             let end = changes.len().min(first + NAMES_MAX);
-            let (start, stamp) = (self.unwritten.len(), stamp.filter(|_| end == changes.len()));
-            let (bytes, folder) = (&mut self.unwritten, folder.to_le_bytes()[0]);
+            let start = self.unwritten.len();
+            let stamp = if end == changes.len() { stamp } else { None };
+            let bytes = &mut self.unwritten;
+            let folder = folder.to_le_bytes()[0];
             bytes.extend([VERSION, folder, (empties && first == 0).into(), stamp.is_some().into()]);
             bytes.extend(&(end - first).to_le_bytes()[..4]);
             bytes.extend(stamp.unwrap_or(0).to_le_bytes());
@@ -153,7 +161,8 @@ impl Log {
         } else {
             disk.open_to_write(path)?
         };
-        let (len, end) = (file.length()?, self.written_len + self.unwritten.len() as u64);
+        let len = file.length()?;
+        let end = self.written_len + self.unwritten.len() as u64;
         if len < self.written_len {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -163,7 +172,8 @@ impl Log {
             file.write_at(&vec![0; growth], end)?;
         }
         file.sync()?;
-        (self.written_len, self.unwritten) = (end, Vec::new());
+        self.written_len = end;
+        self.unwritten = Vec::new();
         Ok(())
     }
 
@@ -175,7 +185,8 @@ impl Log {
         if found.hash != self.hash {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the file is damaged"));
         }
-        let (mut short, temp) = (Self::default(), dir.join(TEMP));
+        let mut short = Self::default();
+        let temp = dir.join(TEMP);
         for (folder, listing) in listings.into_iter().enumerate() {
             short.push_all(folder, &listing.blocks, listing.stamp);
         }
@@ -195,11 +206,11 @@ fn field<const LEN: usize>(bytes: &[u8], at: usize) -> [u8; LEN] {
     field
 }
 
-fn decode_name(name: &[u8]) -> Option<Change> {
+fn decode_name(name: &[u8]) -> Option<IndexChange> {
     let session = SessionId(u64::from_le_bytes(field(name, 0)));
     let id = BlockId { session, index: u64::from_le_bytes(field(name, 8)) };
-    let (len, checksum) =
-        (u32::from_le_bytes(field(name, 16)), Checksum(u32::from_le_bytes(field(name, 20))));
+    let len = u32::from_le_bytes(field(name, 16));
+    let checksum = Checksum(u32::from_le_bytes(field(name, 20)));
     let block = StoredBlock { id, len: len & !REMOVED, checksum };
     (1..=BLOCK_LEN_MAX).contains(&block.len).then_some((block, len & REMOVED == 0))
 }
@@ -212,36 +223,37 @@ mod tests {
         StoredBlock { id: BlockId { session: SessionId(42), index }, len: 300, checksum: Checksum(7) }
     }
 
-    fn folder_3(bytes: &[u8]) -> Listing {
-        Log::decode(bytes).unwrap().1.swap_remove(3)
+    fn folder_3(bytes: &[u8]) -> FolderListing {
+        IndexLog::decode(bytes).unwrap().1.swap_remove(3)
     }
 
     /// Damage at any byte leaves what the frames before it have said.
     #[test]
     fn golden_index_file() {
-        let mut log = Log::default();
+        let mut log = IndexLog::default();
         log.push_all(3, &[block(1), block(2)], Some(5));
         let first_len = log.unwritten.len();
         let changes = [(1, false), (2, false), (2, true), (3, true), (3, true)];
         log.push(3, false, &changes.map(|(index, is_there)| (block(index), is_there)), Some(6));
         let bytes = log.unwritten;
-        assert_eq!(folder_3(&bytes), Listing { blocks: vec![block(2), block(3)], stamp: Some(6) });
+        assert_eq!(folder_3(&bytes), FolderListing { blocks: vec![block(2), block(3)], stamp: Some(6) });
         for at in 0..bytes.len() {
-            let first = Listing { blocks: vec![block(1), block(2)], stamp: Some(5) };
-            let (left, mut damaged) =
-                (if at < first_len { Listing::default() } else { first }, bytes.clone());
+            let first = FolderListing { blocks: vec![block(1), block(2)], stamp: Some(5) };
+            let left = if at < first_len { FolderListing::default() } else { first };
+            let mut damaged = bytes.clone();
             damaged[at] ^= 1;
             assert_eq!([&folder_3(&damaged), &folder_3(&bytes[..at])], [&left; 2]);
         }
-        assert_eq!(folder_3(&bytes[first_len..]), Listing::default(), "a frame needs those before it");
+        assert_eq!(folder_3(&bytes[first_len..]), FolderListing::default(), "a frame needs those before it");
         crate::golden::check("index_file", vec![("a listing and its changes".to_owned(), bytes)]);
     }
 
     #[test]
     fn only_the_last_frame_of_a_long_listing_has_the_stamp() {
-        let (mut log, blocks) = (Log::default(), Vec::from_iter((0..=NAMES_MAX as u64).map(block)));
+        let mut log = IndexLog::default();
+        let blocks = Vec::from_iter((0..=NAMES_MAX as u64).map(block));
         log.push_all(3, &blocks, Some(5));
-        assert!(folder_3(&log.unwritten) == Listing { blocks, stamp: Some(5) });
+        assert!(folder_3(&log.unwritten) == FolderListing { blocks, stamp: Some(5) });
         assert_eq!(folder_3(&log.unwritten[..log.unwritten.len() - 1]).stamp, None);
     }
 }

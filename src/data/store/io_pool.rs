@@ -151,14 +151,14 @@ impl<T: Send> Job for Call<T> {
 
 /// A call that has begun. To get its result, a thread calls [`IoPool::wait`], and an async task awaits this
 /// value.
-pub(super) struct Ticket<T>(Begun<T>);
+pub(super) struct IoTicket<T>(Begun<T>);
 
 enum Begun<T> {
     Done(Option<Result<T, Silent>>),
     Called(Arc<Call<T>>),
 }
 
-impl<T> Ticket<T> {
+impl<T> IoTicket<T> {
     /// Waits for the answer. Meanwhile calls `look` once per [`LOOK_PERIOD`], to check for hanging calls.
     fn wait_with(self, look: impl Fn()) -> Result<T, Silent> {
         let call = match self.0 {
@@ -179,10 +179,10 @@ impl<T> Ticket<T> {
     }
 }
 
-/// If a call hangs, its [`Ticket`] becomes ready only when [`IoPool::look`] notices the hang. A waiting
+/// If a call hangs, its [`IoTicket`] becomes ready only when [`IoPool::look`] notices the hang. A waiting
 /// thread calls `look` itself, but a task that awaits the ticket does not. The task relies on other callers:
 /// if the directory has a watchdog, each heartbeat calls `look`, through `Directory::space`.
-impl<T> Future for Ticket<T> {
+impl<T> Future for IoTicket<T> {
     type Output = Result<T, Silent>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -200,7 +200,7 @@ impl<T> Future for Ticket<T> {
 }
 
 // It is safe to move a ticket between polls: a running call keeps its state in an `Arc`, not in the ticket.
-impl<T> Unpin for Ticket<T> {}
+impl<T> Unpin for IoTicket<T> {}
 
 impl IoPool {
     /// Makes up to `size` threads, each when it is needed. If `size` is 0, callers do the work themselves.
@@ -236,8 +236,8 @@ impl IoPool {
         &self,
         patience: Duration,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Ticket<T> {
-        let Some(shared) = &self.shared else { return Ticket(Begun::Done(Some(Ok(work())))) };
+    ) -> IoTicket<T> {
+        let Some(shared) = &self.shared else { return IoTicket(Begun::Done(Some(Ok(work())))) };
         let call = Arc::new(Call {
             patience,
             work: Mutex::new(Some(Box::new(work) as Work<T>)),
@@ -245,11 +245,11 @@ impl IoPool {
             came: Condvar::new(),
         });
         shared.add(call.clone());
-        Ticket(Begun::Called(call))
+        IoTicket(Begun::Called(call))
     }
 
     /// Waits for a call that has begun.
-    pub(super) fn wait<T>(&self, ticket: Ticket<T>) -> Result<T, Silent> {
+    pub(super) fn wait<T>(&self, ticket: IoTicket<T>) -> Result<T, Silent> {
         ticket.wait_with(|| self.look())
     }
 
@@ -390,7 +390,8 @@ impl Shared {
                 }
                 continue;
             };
-            let (number, began) = (state.next, state.time.passed());
+            let number = state.next;
+            let began = state.time.passed();
             state.next += 1;
             state.running.push(Running { number, began, job: job.clone() });
             drop(state);

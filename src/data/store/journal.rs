@@ -23,8 +23,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::StoredBlock;
-use super::format::Head;
-use super::journal_format::{PAGE, REMOVED_AT, Record, SHORT_LEN_MAX, first_page, record, record_len};
+use super::failures::WriteStep;
+use super::format::BlockHead;
+use super::journal_format::{JournalRecord, PAGE, REMOVED_AT, SHORT_LEN_MAX, first_page, record, record_len};
 use super::shared_sync::SharedSync;
 use crate::runtime::disk::{Disk, DiskFile, is_full};
 use crate::runtime::{self, Instant};
@@ -32,8 +33,6 @@ use crate::types::BlockId;
 
 pub(super) const FILE: &str = "pohmelfs-data.journal";
 const TEMP: &str = "pohmelfs-data.journal.tmp";
-/// Names the fsync of the journal in error messages.
-pub(super) const SYNC_JOURNAL: &str = "fsync of the journal";
 /// The longest journal. 400 blocks of 16 KiB share a checkpoint, and a replay needs this much memory.
 pub(super) const LEN_MAX: usize = 8 << 20;
 /// The file grows by this many zeros at a time. Overwriting them needs no commit of the filesystem's own
@@ -81,16 +80,17 @@ fn new_salt() -> u64 {
 impl Journal {
     /// Makes an empty journal in `dir`, durably.
     pub(super) fn create(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        let (path, salt) = (dir.join(FILE), new_salt());
+        let path = dir.join(FILE);
+        let salt = new_salt();
         disk.replace(&path, &dir.join(TEMP), &first_page(salt))?;
         let empty = Self::found(disk.open_to_write(&path)?, salt, &[]);
         let age_max = if disk.has_threads() { AGE_MAX } else { AGE_MAX_SIMULATED };
         Ok(Self { age_max, is_found: false, is_open: RwLock::new(true), ..empty })
     }
 
-    pub(super) fn found(file: Box<dyn DiskFile>, salt: u64, records: &[Record]) -> Self {
+    pub(super) fn found(file: Box<dyn DiskFile>, salt: u64, records: &[JournalRecord]) -> Self {
         let places =
-            records.iter().map(|Record { head, at, .. }| (head.block.id, (head.block, *at))).collect();
+            records.iter().map(|JournalRecord { head, at, .. }| (head.block.id, (head.block, *at))).collect();
         Self {
             file,
             is_found: true,
@@ -106,10 +106,10 @@ impl Journal {
     /// Makes a new block durable. `None` if the caller has to do that.
     pub(super) fn append(
         &self,
-        head: &Head,
+        head: &BlockHead,
         parts: &[impl AsRef<[u8]>],
-    ) -> Result<Option<Appended<'_>>, (&'static str, io::Error)> {
-        if self.settle(head.block.id).map_err(|e| (SYNC_JOURNAL, e))? {
+    ) -> Result<Option<Appended<'_>>, (WriteStep, io::Error)> {
+        if self.settle(head.block.id).map_err(|e| (WriteStep::SyncJournal, e))? {
             return Ok(None);
         }
         // A block in several parts is long.
@@ -120,9 +120,9 @@ impl Journal {
             return Ok(None);
         }
         match self.write_record(head, data) {
-            Ok(()) => self.sync().map(|()| appended).map_err(|e| (SYNC_JOURNAL, e)),
+            Ok(()) => self.sync().map(|()| appended).map_err(|e| (WriteStep::SyncJournal, e)),
             Err(error) if is_full(&error) => Ok(None),
-            Err(error) => Err(("write to the journal", error)),
+            Err(error) => Err((WriteStep::WriteJournal, error)),
         }
     }
 
@@ -133,9 +133,10 @@ impl Journal {
         if is_known { self.sync().map(|()| true) } else { Ok(false) }
     }
 
-    fn write_record(&self, head: &Head, data: &[u8]) -> io::Result<()> {
+    fn write_record(&self, head: &BlockHead, data: &[u8]) -> io::Result<()> {
         let mut contents = self.contents.lock();
-        let (at, end) = (contents.end, contents.end + record_len(data.len()));
+        let at = contents.end;
+        let end = contents.end + record_len(data.len());
         if end > LEN_MAX {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -144,7 +145,8 @@ impl Journal {
             bytes.resize(end.next_multiple_of(GROWTH) - at, 0);
         }
         self.file.write_at(&bytes, at as u64)?;
-        (contents.end, contents.len) = (end, contents.len.max(at + bytes.len()));
+        contents.end = end;
+        contents.len = contents.len.max(at + bytes.len());
         contents.places.insert(head.block.id, (head.block, at));
         if end + record_len(SHORT_LEN_MAX) > LEN_MAX {
             *self.due.lock() = Some(runtime::now());
@@ -215,7 +217,8 @@ impl Journal {
         self.file.sync_filesystem()?;
         // Before Linux 5.17, `syncfs` hides a failed commit of the filesystem's own journal. This reports it.
         self.sync()?;
-        let (mut contents, salt) = (self.contents.lock(), new_salt());
+        let mut contents = self.contents.lock();
+        let salt = new_salt();
         self.file.write_at(&first_page(salt), 0)?;
         self.sync()?;
         *contents = Contents { salt, end: PAGE, len: contents.len, places: BTreeMap::new() };

@@ -16,7 +16,7 @@
 
 use bytes::{Buf, Bytes};
 
-use super::format::Head;
+use super::format::BlockHead;
 use crate::types::{BlockId, PAGE_LEN, SessionId};
 
 pub(super) const PAGE: usize = PAGE_LEN as usize;
@@ -32,8 +32,8 @@ pub(super) const SHORT_LEN_MAX: usize = 128 << 10;
 
 /// A block in a journal.
 #[derive(Clone, Debug)]
-pub(super) struct Record {
-    pub head: Head,
+pub(super) struct JournalRecord {
+    pub head: BlockHead,
     pub data: Bytes,
     /// Where the record begins.
     pub at: usize,
@@ -51,7 +51,7 @@ pub(super) fn first_page(salt: u64) -> Vec<u8> {
     page
 }
 
-pub(super) fn record(salt: u64, head: &Head, data: &[u8]) -> Vec<u8> {
+pub(super) fn record(salt: u64, head: &BlockHead, data: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(record_len(data.len()));
     bytes.extend(salt.to_le_bytes());
     bytes.resize(SUMMED_AT, 0);
@@ -79,16 +79,18 @@ fn salt_of_first_record(bytes: &Bytes) -> Option<u64> {
 }
 
 /// The salt of a journal, and its whole records. `None` if the first page and the first record are damaged.
-pub(super) fn decode(bytes: &Bytes) -> Option<(u64, Vec<Record>)> {
+pub(super) fn decode(bytes: &Bytes) -> Option<(u64, Vec<JournalRecord>)> {
     let salt = salt_of_first_page(bytes).or_else(|| salt_of_first_record(bytes))?;
     let pages = (PAGE..bytes.len()).step_by(PAGE);
     Some((salt, pages.filter_map(|at| record_at(bytes, at, salt)).collect()))
 }
 
-fn record_at(bytes: &Bytes, at: usize, salt: u64) -> Option<Record> {
+fn record_at(bytes: &Bytes, at: usize, salt: u64) -> Option<JournalRecord> {
     let mut fields = bytes.get(at..at + DATA_AT)?;
-    let (is_ours, is_removed) = (fields.get_u64_le() == salt, fields.get_u64_le() == salt);
-    let (crc, len) = (fields.get_u32_le(), fields.get_u32_le() as usize);
+    let is_ours = fields.get_u64_le() == salt;
+    let is_removed = fields.get_u64_le() == salt;
+    let crc = fields.get_u32_le();
+    let len = fields.get_u32_le() as usize;
     let id = BlockId { session: SessionId(fields.get_u64_le()), index: fields.get_u64_le() };
     if !is_ours
         || len > SHORT_LEN_MAX
@@ -97,7 +99,7 @@ fn record_at(bytes: &Bytes, at: usize, salt: u64) -> Option<Record> {
         return None;
     }
     let data = bytes.slice(at + DATA_AT..at + DATA_AT + len);
-    Some(Record { head: Head::of(id, &data)?, data, at, is_removed })
+    Some(JournalRecord { head: BlockHead::of(id, &data)?, data, at, is_removed })
 }
 
 #[cfg(test)]
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
 
     fn sample(salt: u64, index: u64) -> Vec<u8> {
-        record(salt, &Head::of(BlockId { session: SessionId(42), index }, b"bytes").unwrap(), b"bytes")
+        record(salt, &BlockHead::of(BlockId { session: SessionId(42), index }, b"bytes").unwrap(), b"bytes")
     }
 
     #[test]

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::StoredBlock;
 use super::format::{BLOCKS, FANOUT_COUNT, fanout_name, parse_name};
-use super::index_file::{Change, FILE, Listing, Log, NAME_LEN, PIECE_LEN};
+use super::index_file::{FILE, FolderListing, IndexChange, IndexLog, NAME_LEN, PIECE_LEN};
 use crate::runtime::disk::{Disk, is_full};
 use crate::runtime::{self, Failures, Instant};
 
@@ -46,7 +46,7 @@ pub(super) struct Listings {
     is_unsaved: AtomicBool,
     file_len: AtomicU64,
     /// These two are held during calls to the disk, so only the directory's threads take them; `log` first.
-    log: Mutex<Log>,
+    log: Mutex<IndexLog>,
     folders: Vec<Mutex<Folder>>,
     plan: Mutex<Plan>,
 }
@@ -57,7 +57,7 @@ struct Folder {
     stamp: Option<u64>,
     /// When the stamp was read, until it is in the log.
     stamped_at: Option<Instant>,
-    changes: Vec<Change>,
+    changes: Vec<IndexChange>,
     /// While there are any, the stamp is not saved: a start must list the folder to remove them.
     temporaries: BTreeSet<PathBuf>,
 }
@@ -92,10 +92,10 @@ impl Listings {
 
     /// Forgets all that is in memory, and returns the saved listing of each folder. Unless `trusts_file`,
     /// the file begins anew.
-    pub(super) fn load(&self, trusts_file: bool) -> Vec<Listing> {
+    pub(super) fn load(&self, trusts_file: bool) -> Vec<FolderListing> {
         let is_kept = self.disk.has_stamps(&self.dir.join(BLOCKS));
         let mut log = self.log.lock();
-        let loaded = (is_kept && trusts_file).then(|| Log::load(&*self.disk, &self.dir));
+        let loaded = (is_kept && trusts_file).then(|| IndexLog::load(&*self.disk, &self.dir));
         if let Some(Err(error)) = &loaded
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -103,7 +103,7 @@ impl Listings {
         }
         let mut listings;
         (*log, listings) = loaded.and_then(Result::ok).unwrap_or_default();
-        listings.resize_with(FANOUT_COUNT, Listing::default);
+        listings.resize_with(FANOUT_COUNT, FolderListing::default);
         self.folders.iter().for_each(|folder| *folder.lock() = Folder::default());
         *self.plan.lock() = Plan { listed_at: Some(runtime::now()), ..Plan::default() };
         self.is_kept.store(is_kept, SeqCst);
@@ -111,7 +111,7 @@ impl Listings {
     }
 
     /// The blocks of a saved listing, unless the folder has changed since.
-    pub(super) fn confirm(&self, folder: usize, saved: Listing) -> Option<Vec<StoredBlock>> {
+    pub(super) fn confirm(&self, folder: usize, saved: FolderListing) -> Option<Vec<StoredBlock>> {
         let mut state = self.folders[folder].lock();
         // The file may have begun anew since it was loaded, and then lacks this listing.
         if self.plan.lock().in_doubt.contains(&folder) {
@@ -140,7 +140,7 @@ impl Listings {
         let mut log = self.log.lock();
         log.push_all(folder, &blocks, None);
         if log.unwritten.len() >= PIECE_LEN {
-            self.attempt(&mut log, Log::write);
+            self.attempt(&mut log, IndexLog::write);
         }
         Ok(blocks)
     }
@@ -184,13 +184,16 @@ impl Listings {
     }
 
     fn restamp(&self, folder: usize, state: &mut Folder) {
-        (state.stamp, state.stamped_at) = (self.disk.stamp(&self.path(folder)), Some(runtime::now()));
+        state.stamp = self.disk.stamp(&self.path(folder));
+        state.stamped_at = Some(runtime::now());
         self.is_unsaved.store(true, SeqCst);
     }
 
     /// Logs nothing more of a folder until it is listed again.
     fn lose(&self, folder: usize, state: &mut Folder) {
-        (state.stamp, state.stamped_at, state.changes) = (None, None, Vec::new());
+        state.stamp = None;
+        state.stamped_at = None;
+        state.changes = Vec::new();
         self.doubt(folder);
     }
 
@@ -242,12 +245,8 @@ impl Listings {
             let Some(stamped_at) = state.stamped_at else { continue };
             let is_settled = stamped_at.elapsed() >= self.settling() && state.temporaries.is_empty();
             if is_settled || !state.changes.is_empty() {
-                log.push(
-                    folder,
-                    false,
-                    &std::mem::take(&mut state.changes),
-                    state.stamp.filter(|_| is_settled),
-                );
+                let stamp = if is_settled { state.stamp } else { None };
+                log.push(folder, false, &std::mem::take(&mut state.changes), stamp);
             }
             if is_settled {
                 state.stamped_at = None;
@@ -255,7 +254,7 @@ impl Listings {
                 self.is_unsaved.store(true, SeqCst);
             }
         }
-        self.attempt(&mut log, Log::write);
+        self.attempt(&mut log, IndexLog::write);
     }
 
     /// True if the file is much longer than the names of `block_count` blocks.
@@ -266,7 +265,7 @@ impl Listings {
 
     /// Rewrites the file without its history.
     pub(super) fn compact(&self, block_count: u64) {
-        let compact = |log: &mut Log, disk: &dyn Disk, dir: &Path| {
+        let compact = |log: &mut IndexLog, disk: &dyn Disk, dir: &Path| {
             log.write(disk, dir).and_then(|()| log.compact(disk, dir))
         };
         self.attempt(&mut self.log.lock(), compact);
@@ -276,7 +275,7 @@ impl Listings {
     }
 
     /// Runs `write`. After an error, the next save tries again, or the file begins anew.
-    fn attempt(&self, log: &mut Log, write: fn(&mut Log, &dyn Disk, &Path) -> io::Result<()>) {
+    fn attempt(&self, log: &mut IndexLog, write: fn(&mut IndexLog, &dyn Disk, &Path) -> io::Result<()>) {
         static FAILURES: Failures = Failures::new();
         if let Err(error) = write(log, &*self.disk, &self.dir) {
             if let Some(failures) = FAILURES.failed(&error) {
@@ -285,7 +284,7 @@ impl Listings {
             }
             self.is_unsaved.store(true, SeqCst);
             if error.kind() == io::ErrorKind::NotFound || log.unwritten.len() > UNWRITTEN_MAX {
-                *log = Log::default();
+                *log = IndexLog::default();
                 self.folders
                     .iter()
                     .enumerate()

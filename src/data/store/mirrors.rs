@@ -5,7 +5,7 @@
 //! the same after a restart. Not here: the pace (`data/mirrors`), and blocks without a good copy.
 
 use super::format::file_len;
-use super::index::Entry;
+use super::index::IndexedBlock;
 use super::{BlockStore, StoreError, StoredBlock, WALK_STEP};
 use crate::types::BlockId;
 
@@ -22,7 +22,7 @@ impl BlockStore {
             self.working_directories().filter(|at| self.stays(*at) && !self.directories[*at].refuses());
         // An error has taken the directory out of use.
         let rooms = Vec::from_iter(takers.filter_map(|at| Some((at, self.directories[at].space().ok()?.1))));
-        let has_place = |entry: &Entry| {
+        let has_place = |entry: &IndexedBlock| {
             rooms.iter().any(|&(at, room)| {
                 entry.bad & 1 << at != 0
                     || (entry.copies & 1 << at == 0 && room >= file_len(entry.len as usize))

@@ -28,6 +28,7 @@ mod delete;
 mod directory;
 mod disk_balancer;
 mod error;
+mod failures;
 mod files;
 mod format;
 #[cfg(feature = "fuzz")]
@@ -81,7 +82,7 @@ pub(crate) use high_water_mark::HighWaterMark;
 pub use hot_swap::{directory_owner, has_first_name, is_drained_directory};
 pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
-pub(crate) use open::Survey;
+pub(crate) use open::CheckedDirectories;
 pub use read::Verified;
 #[doc(hidden)]
 pub use space::size_on;
@@ -94,8 +95,8 @@ use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 pub use crate::runtime::disk::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, RealDisk, Way};
 use crate::types::{BlockId, BlockRef, Checksum, ClusterId, NodeId};
 use directory::Directory;
-use identity::Record;
-use index::{DirectorySet, Entry, Index};
+use identity::IdentityRecord;
+use index::{DirectorySet, Index, IndexedBlock};
 use positions::Positions;
 use recent_reads::Lately;
 use status::Counters;
@@ -245,7 +246,7 @@ pub struct BlockStore {
     directories: Positions,
     /// The contents of each directory's identity file, in the order of `directories`. `None` for a directory
     /// that has not been in use yet.
-    records: Mutex<Vec<Option<Record>>>,
+    records: Mutex<Vec<Option<IdentityRecord>>>,
     /// Held while the identity files of the directories are written.
     changing: Mutex<()>,
     /// The directories that are being drained or are retired.
@@ -323,7 +324,7 @@ impl BlockStore {
     /// # Errors
     /// As [`BlockStore::open`].
     pub fn open_on(disk: Arc<dyn Disk>, config: StoreConfig, identity: Identity) -> Result<Self, StoreError> {
-        let survey = Survey::take(&disk, &config, &identity)?;
+        let survey = CheckedDirectories::take(&disk, &config, &identity)?;
         Self::open_surveyed(disk, config, survey)
     }
 
@@ -331,7 +332,7 @@ impl BlockStore {
     pub(crate) fn open_surveyed(
         disk: Arc<dyn Disk>,
         config: StoreConfig,
-        survey: Survey,
+        survey: CheckedDirectories,
     ) -> Result<Self, StoreError> {
         let opened = survey.open()?;
         let store = Self {
@@ -416,10 +417,11 @@ impl BlockStore {
         let bit: DirectorySet = 1 << directory_index;
         let directory = &self.directories[directory_index];
         let known = self.index.lock().get(block.id);
-        let mut entry = Entry { len: block.len, checksum: block.checksum, copies: bit, bad: 0 };
+        let mut entry = IndexedBlock { len: block.len, checksum: block.checksum, copies: bit, bad: 0 };
         if let Some(known) = known {
             if known.block(block.id) == block {
-                (entry.copies, entry.bad) = (known.copies | bit, known.bad & !bit);
+                entry.copies = known.copies | bit;
+                entry.bad = known.bad & !bit;
             } else {
                 // Two files have the same block id, but their names give different lengths or checksums. Keep
                 // the file that the index already has. Switch to the new file only if its head is intact and
@@ -485,7 +487,7 @@ impl BlockStore {
                      their addresses, or give this server empty directories"
                 ),
             }),
-            None => Ok(Some(Record { cluster: Some(cluster), ..record.clone() })),
+            None => Ok(Some(IdentityRecord { cluster: Some(cluster), ..record.clone() })),
         })
     }
 
@@ -515,7 +517,7 @@ impl BlockStore {
     /// disk error is taken out of use.
     fn change_records(
         &self,
-        change: impl Fn(&Record, &Directory) -> Result<Option<Record>, StoreError>,
+        change: impl Fn(&IdentityRecord, &Directory) -> Result<Option<IdentityRecord>, StoreError>,
     ) -> Result<(), StoreError> {
         let _changing = self.changing.lock();
         // Work on a copy, so that `self.records` is not locked during a write to a slow disk. Other threads

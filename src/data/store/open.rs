@@ -1,9 +1,9 @@
 //! Opens the directories of a store: checks that they belong to this server and are complete, and locks them.
 //!
-//! [`Survey::take`] makes all checks, and changes nothing; [`Survey::open`] then writes. So a start that is
-//! refused leaves the directories as they were. Holds: nothing new is created while a known directory is
-//! missing: an empty path is then most likely the mount point of a disk that is not mounted. Every refusal
-//! names the directory and says what to do.
+//! [`CheckedDirectories::take`] makes all checks, and changes nothing; [`CheckedDirectories::open`] then
+//! writes. So a start that is refused leaves the directories as they were. Holds: nothing new is created
+//! while a known directory is missing: an empty path is then most likely the mount point of a disk that is
+//! not mounted. Every refusal names the directory and says what to do.
 //! Not here: what the directories store.
 
 use std::collections::BTreeMap;
@@ -14,10 +14,11 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::directory::{BLOCK_PATIENCE, Directory, NO_ANSWER, OPEN_PATIENCE};
+use super::directory::{BLOCK_PATIENCE, Directory, OPEN_PATIENCE};
 use super::error::StoreError;
+use super::failures::Unusable;
 use super::format::{BLOCKS, FANOUT_COUNT, fanout_name};
-use super::identity::{self, FILE, LOCK, Member, Record, TEMP};
+use super::identity::{self, FILE, IdentityRecord, LOCK, Member, TEMP};
 use super::io_pool::{IoPool, Silent, start_watchdog};
 use super::{Identity, Lacking, StoreConfig, StoredBlock};
 use crate::config::DataConfig;
@@ -25,23 +26,23 @@ use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeId};
 
 /// The directories of a store, each with its identity record. The usable directories are locked.
-pub(super) struct Opened {
+pub(super) struct OpenedDirectories {
     pub directories: Vec<Directory>,
-    pub records: Vec<Option<Record>>,
+    pub records: Vec<Option<IdentityRecord>>,
     pub node: NodeId,
     /// Directories of the store that were not found.
     pub missing: Vec<Lacking>,
 }
 
 /// What was found at a configured path.
-pub(super) enum Found {
+pub(super) enum FoundDirectory {
     /// A data directory, with its identity record.
-    Known(Record),
+    Known(IdentityRecord),
     /// No data directory yet. The path does not exist, is empty, or has only the leftovers of an interrupted
     /// first start.
     New { exists: bool },
     /// The disk fails, or does not answer.
-    Failed(String),
+    Failed(Unusable),
 }
 
 pub(super) fn refuse(dir: &Path, problem: impl Into<String>) -> StoreError {
@@ -49,22 +50,22 @@ pub(super) fn refuse(dir: &Path, problem: impl Into<String>) -> StoreError {
 }
 
 /// Directories that have passed all checks. Those that exist and take writes are locked.
-pub(crate) struct Survey {
+pub(crate) struct CheckedDirectories {
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
     formerly: Vec<ClusterId>,
     random: u128,
     directories: Vec<Directory>,
-    records: BTreeMap<usize, Record>,
+    records: BTreeMap<usize, IdentityRecord>,
     members: Vec<Member>,
     missing: Vec<Lacking>,
     /// The directories to make, and whether their paths exist.
     fresh: Vec<(usize, bool)>,
     /// Configured directories that take no writes, and why.
-    away: BTreeMap<usize, String>,
+    away: BTreeMap<usize, Unusable>,
 }
 
-impl Survey {
+impl CheckedDirectories {
     pub(crate) fn take(
         disk: &Arc<dyn Disk>,
         config: &StoreConfig,
@@ -73,10 +74,10 @@ impl Survey {
         let directories = distinct(disk, config)?;
         let paths: Vec<PathBuf> = directories.iter().map(|directory| directory.path.clone()).collect();
         let (found, read_only) = look_and_lock(&directories)?;
-        let known: Vec<(usize, &Record)> = found
+        let known: Vec<(usize, &IdentityRecord)> = found
             .iter()
             .enumerate()
-            .filter_map(|(i, f)| if let Found::Known(r) = f { Some((i, r)) } else { None })
+            .filter_map(|(i, f)| if let FoundDirectory::Known(r) = f { Some((i, r)) } else { None })
             .collect();
         let (node, cluster, formerly) = agree(&paths, &known, who)?;
 
@@ -98,30 +99,32 @@ impl Survey {
         }
 
         let mut fresh = Vec::new();
-        let mut away: BTreeMap<usize, String> = BTreeMap::new();
+        let mut away: BTreeMap<usize, Unusable> = BTreeMap::new();
         for (index, (path, state)) in paths.iter().zip(&found).enumerate() {
             match state {
-                Found::Known(_) => {}
-                Found::Failed(error) if known.is_empty() => return Err(refuse(path, error.clone())),
-                Found::Failed(error) => {
+                FoundDirectory::Known(_) => {}
+                FoundDirectory::Failed(error) if known.is_empty() => return Err(refuse(path, error.clone())),
+                FoundDirectory::Failed(error) => {
                     away.insert(index, error.clone());
                 }
-                Found::New { .. } if !missing.is_empty() || !away.is_empty() => {
-                    away.insert(index, NOT_MOUNTED.into());
+                FoundDirectory::New { .. } if !missing.is_empty() || !away.is_empty() => {
+                    away.insert(index, Unusable::Other(NOT_MOUNTED.into()));
                 }
-                &Found::New { exists } => {
+                &FoundDirectory::New { exists } => {
                     may_make(&directories[index], exists, config.create)?;
                     fresh.push((index, exists));
                 }
             }
         }
         missing.retain(|member| !away.keys().any(|index| Path::new(&member.path) == paths[*index]));
-        let told = missing.iter().map(|member| (member.path.clone(), &member.reason));
-        for (path, reason) in told.chain(away.iter().map(|(i, why)| (paths[*i].display().to_string(), why))) {
+        let told = missing.iter().map(|member| (member.path.clone(), member.reason.clone()));
+        for (path, reason) in
+            told.chain(away.iter().map(|(i, why)| (paths[*i].display().to_string(), why.to_string())))
+        {
             logs::error!(dir = %path, %reason, "starting without a data directory; its blocks come from other servers");
         }
 
-        away.extend(read_only.into_iter().map(|index| (index, READ_ONLY.to_owned())));
+        away.extend(read_only.into_iter().map(|index| (index, Unusable::ReadOnly)));
         let records = known.iter().map(|&(index, record)| (index, record.clone())).collect();
         Ok(Self {
             node,
@@ -138,7 +141,7 @@ impl Survey {
     }
 
     /// Makes the new directories, updates the identity files, and puts the directories into use.
-    pub(super) fn open(self) -> Result<Opened, StoreError> {
+    pub(super) fn open(self) -> Result<OpenedDirectories, StoreError> {
         let Self {
             node,
             cluster,
@@ -160,8 +163,10 @@ impl Survey {
             let seed = [random.to_le_bytes(), (index as u128).to_le_bytes()].concat();
             let id = xxh3_128(&seed);
             members.push(Member { directory: id, path: path.display().to_string() });
-            let (members, formerly) = (members.clone(), formerly.clone());
-            let record = Record { cluster, node, directory: id, members, formerly, has_journal: false };
+            let members = members.clone();
+            let formerly = formerly.clone();
+            let record =
+                IdentityRecord { cluster, node, directory: id, members, formerly, has_journal: false };
             format(directory, exists, &record)?;
             records.insert(index, record);
         }
@@ -175,8 +180,12 @@ impl Survey {
             }
             directory.take();
             let Some(record) = records.get_mut(&index) else { continue };
-            let new =
-                Record { members: members.clone(), cluster, formerly: formerly.clone(), ..record.clone() };
+            let new = IdentityRecord {
+                members: members.clone(),
+                cluster,
+                formerly: formerly.clone(),
+                ..record.clone()
+            };
             if new != *record {
                 match directory.write_identity(&new) {
                     Ok(()) => *record = new,
@@ -186,31 +195,32 @@ impl Survey {
             }
         }
         let records = (0..directories.len()).map(|index| records.remove(&index)).collect();
-        Ok(Opened { directories, records, node, missing })
+        Ok(OpenedDirectories { directories, records, node, missing })
     }
 }
 
 /// Makes a new data directory with the identity `record`, and locks it.
-pub(super) fn format(directory: &Directory, exists: bool, record: &Record) -> Result<(), StoreError> {
+pub(super) fn format(directory: &Directory, exists: bool, record: &IdentityRecord) -> Result<(), StoreError> {
     let path = &directory.path;
     directory
         .call(OPEN_PATIENCE, move |disk, path| make(disk, path, exists))
-        .map_err(|Silent| refuse(path, NO_ANSWER))??;
+        .map_err(|Silent| refuse(path, Unusable::Silent))??;
     lock(directory)?.map_err(|error| refuse(path, error))?;
     directory.write_identity(record)
 }
 
 /// Locks the data directories among `directories`. Returns what is at each path, and the indexes of the data
 /// directories that are read-only.
-fn look_and_lock(directories: &[Directory]) -> Result<(Vec<Found>, Vec<usize>), StoreError> {
-    let (mut found, mut read_only) = (Vec::new(), Vec::new());
+fn look_and_lock(directories: &[Directory]) -> Result<(Vec<FoundDirectory>, Vec<usize>), StoreError> {
+    let mut found = Vec::new();
+    let mut read_only = Vec::new();
     for (index, directory) in directories.iter().enumerate() {
         let mut state = look_at(directory)?;
-        if matches!(state, Found::Known(_)) {
+        if matches!(state, FoundDirectory::Known(_)) {
             match lock(directory)? {
                 Ok(()) => {}
-                Err(reason) if reason == READ_ONLY => read_only.push(index),
-                Err(reason) => state = Found::Failed(reason),
+                Err(Unusable::ReadOnly) => read_only.push(index),
+                Err(reason) => state = FoundDirectory::Failed(reason),
             }
         }
         found.push(state);
@@ -233,7 +243,9 @@ pub(super) fn may_make(directory: &Directory, exists: bool, create: bool) -> Res
         let place = if exists { path } else { path.parent().unwrap_or(path) };
         disk.may_write(&Path::new(".").join(place))
     });
-    allowed.map_err(|Silent| refuse(path, NO_ANSWER))?.map_err(|error| not_made(path, "make", path, error))
+    allowed
+        .map_err(|Silent| refuse(path, Unusable::Silent))?
+        .map_err(|error| not_made(path, "make", path, error))
 }
 
 /// The error for the new data directory `dir`, if the step `what` has failed for the path `at`.
@@ -250,9 +262,6 @@ fn not_made(dir: &Path, what: &'static str, at: &Path, source: io::Error) -> Sto
     }
 }
 
-/// The reason shown for a directory that cannot be locked because its disk is read-only.
-pub(super) const READ_ONLY: &str = "is read-only: mount it writable";
-
 /// The reason shown for an empty directory that is left unused because a directory of the store is missing.
 const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: probably a disk that is not mounted, so \
                            nothing is created there";
@@ -260,7 +269,8 @@ const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: pr
 /// Returns the configured directories, and fails if one of them is given twice. If a directory answers, the
 /// symlinks in its path are resolved.
 fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>, StoreError> {
-    let (count, most) = (config.directories.len(), DataConfig::DIRECTORIES_MAX);
+    let count = config.directories.len();
+    let most = DataConfig::DIRECTORIES_MAX;
     if !(1..=most).contains(&count) {
         return Err(StoreError::Config(format!("give 1 to {most} directories, not {count}")));
     }
@@ -302,7 +312,8 @@ pub(super) fn directory(
     {
         io_pool.look();
     }
-    let (called, of) = (disk.clone(), dir.to_owned());
+    let called = disk.clone();
+    let of = dir.to_owned();
     let path = match io_pool.run(BLOCK_PATIENCE, move || called.canonical(&of)) {
         Ok(Ok(path)) => path,
         Ok(Err(_)) | Err(Silent) => dir.to_owned(),
@@ -311,17 +322,17 @@ pub(super) fn directory(
 }
 
 /// What is at the path of a directory.
-pub(super) fn look_at(directory: &Directory) -> Result<Found, StoreError> {
-    directory.call(BLOCK_PATIENCE, look).unwrap_or_else(|Silent| Ok(Found::Failed(NO_ANSWER.into())))
+pub(super) fn look_at(directory: &Directory) -> Result<FoundDirectory, StoreError> {
+    directory.call(BLOCK_PATIENCE, look).unwrap_or(Ok(FoundDirectory::Failed(Unusable::Silent)))
 }
 
-fn look(disk: &dyn Disk, path: &Path) -> Result<Found, StoreError> {
+fn look(disk: &dyn Disk, path: &Path) -> Result<FoundDirectory, StoreError> {
     if let Some(problem) = disk.foreign_owner(&path.join(FILE)) {
         return Err(refuse(path, problem));
     }
     let entries = match disk.list(path) {
         Ok(entries) => entries,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Found::New { exists: false }),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(FoundDirectory::New { exists: false }),
         Err(e) if e.kind() == io::ErrorKind::NotADirectory => {
             return Err(refuse(path, "is not a directory; name a directory"));
         }
@@ -331,13 +342,13 @@ fn look(disk: &dyn Disk, path: &Path) -> Result<Found, StoreError> {
                 "may not be read by this user; change its owner or the user of this server",
             ));
         }
-        Err(e) => return Ok(Found::Failed(format!("cannot be listed: {e}"))),
+        Err(e) => return Ok(FoundDirectory::Failed(Unusable::Other(format!("cannot be listed: {e}")))),
     };
     match identity::read(disk, path) {
-        Ok(Some(record)) => return Ok(Found::Known(record)),
+        Ok(Some(record)) => return Ok(FoundDirectory::Known(record)),
         Ok(None) => {}
         Err(StoreError::Io { source, .. }) => {
-            return Ok(Found::Failed(format!("{FILE} cannot be read: {source}")));
+            return Ok(FoundDirectory::Failed(Unusable::Other(format!("{FILE} cannot be read: {source}"))));
         }
         Err(error) => return Err(error),
     }
@@ -361,7 +372,7 @@ fn look(disk: &dyn Disk, path: &Path) -> Result<Found, StoreError> {
             ));
         }
     }
-    Ok(Found::New { exists: true })
+    Ok(FoundDirectory::New { exists: true })
 }
 
 fn folders_are_empty(disk: &dyn Disk, blocks: &Path) -> bool {
@@ -370,7 +381,7 @@ fn folders_are_empty(disk: &dyn Disk, blocks: &Path) -> bool {
 }
 
 /// Locks a directory. Returns `Ok(Err(reason))` if the disk does not answer or takes no writes.
-pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreError> {
+pub(super) fn lock(directory: &Directory) -> Result<Result<(), Unusable>, StoreError> {
     let error = match directory.lock() {
         Ok(()) => return Ok(Ok(())),
         Err(error) => error,
@@ -390,9 +401,9 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
             files (chown -R), or the user of this server"
             ),
         )),
-        io::ErrorKind::TimedOut => Ok(Err(NO_ANSWER.into())),
-        _ if read_only => Ok(Err(READ_ONLY.into())),
-        _ => Ok(Err(format!("cannot be locked: {error}"))),
+        io::ErrorKind::TimedOut => Ok(Err(Unusable::Silent)),
+        _ if read_only => Ok(Err(Unusable::ReadOnly)),
+        _ => Ok(Err(Unusable::Other(format!("cannot be locked: {error}")))),
     }
 }
 
@@ -403,7 +414,7 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
 /// restored cluster. The store then belongs to the newest cluster that any directory names.
 pub(super) fn agree(
     paths: &[PathBuf],
-    known: &[(usize, &Record)],
+    known: &[(usize, &IdentityRecord)],
     who: &Identity,
 ) -> Result<(NodeId, Option<ClusterId>, Vec<ClusterId>), StoreError> {
     let mut node = who.node;

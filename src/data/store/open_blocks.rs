@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
 use super::StoredBlock;
-use super::format::Head;
+use super::format::BlockHead;
 use super::pages::PagedFile;
 use crate::types::BlockId;
 
@@ -40,7 +40,7 @@ impl OpenBlocks {
         start: u32,
         end: u32,
         open: impl FnOnce() -> Option<PagedFile>,
-    ) -> Option<(Head, Bytes)> {
+    ) -> Option<(BlockHead, Bytes)> {
         let kept = self.0.lock().files.get(&block.id).cloned();
         if let Some(file) = kept {
             match file.read(start, end) {

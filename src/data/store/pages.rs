@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::StoredBlock;
 use super::checksums::{self, SECTOR_PAGES};
-use super::format::{HEAD_LEN, Head, page_table_len};
+use super::format::{BlockHead, HEAD_LEN, page_table_len};
 use crate::runtime::disk::DiskFile;
 use crate::types::{PAGE_LEN, SECTOR_LEN};
 
@@ -26,7 +26,7 @@ const ROW_LEN: usize = 4 * SECTOR_PAGES;
 
 /// True if the page table of the file cannot be read, or does not match the verified `head`. A file that
 /// release 0.1 wrote has zeros or nothing in place of the table. That does not count as damage.
-pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &Head) -> bool {
+pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &BlockHead) -> bool {
     let len = page_table_len(head.block.len as usize);
     let Ok(table) = file.read_uncached_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else {
         return true;
@@ -65,8 +65,10 @@ fn table_place(block: &StoredBlock) -> (usize, usize) {
 /// The bytes of the page table that lie in the same pages of the file as the rows of `sectors`. The table of
 /// a full block spans two pages, and the disk should read only the one that is needed.
 fn table_part(block: &StoredBlock, sectors: &Range<usize>) -> Range<usize> {
-    let ((at, len), page) = (table_place(block), PAGE_LEN as usize);
-    let (from, to) = (at + sectors.start * ROW_LEN, at + sectors.end * ROW_LEN);
+    let (at, len) = table_place(block);
+    let page = PAGE_LEN as usize;
+    let from = at + sectors.start * ROW_LEN;
+    let to = at + sectors.end * ROW_LEN;
     (from - from % page).saturating_sub(at)..len.min(to.next_multiple_of(page) - at)
 }
 
@@ -80,7 +82,7 @@ fn read_place(file: &dyn DiskFile, (at, len): (usize, usize)) -> Option<Vec<u8>>
 #[derive(Debug)]
 pub(super) struct PagedFile {
     file: Box<dyn DiskFile>,
-    head: Head,
+    head: BlockHead,
     /// The [`table_part`] of the first read, with its offset. Each read verifies the rows that it uses.
     part: (usize, Vec<u8>),
     /// The whole table, once a read has needed other rows.
@@ -97,13 +99,15 @@ impl PagedFile {
         for (at, len) in [rows, place_of(start, end)] {
             file.prefetch(at as u64, len);
         }
-        let head = Head::decode(&read_place(&*file, (0, HEAD_LEN))?, block).ok()?;
+        let head = BlockHead::decode(&read_place(&*file, (0, HEAD_LEN))?, block).ok()?;
         let part = (part.start, read_place(&*file, rows)?);
         Some(Self { file, head, part, table: OnceLock::new() })
     }
 
     fn rows(&self, sectors: &Range<usize>) -> Option<&[u8]> {
-        let ((at, part), from, to) = (&self.part, sectors.start * ROW_LEN, sectors.end * ROW_LEN);
+        let (at, part) = &self.part;
+        let from = sectors.start * ROW_LEN;
+        let to = sectors.end * ROW_LEN;
         from.checked_sub(*at).and_then(|skip| part.get(skip..to - at)).or_else(|| {
             let table = self.table.get_or_init(|| read_place(&*self.file, table_place(&self.head.block)));
             table.as_ref()?.get(from..to)
@@ -111,7 +115,7 @@ impl PagedFile {
     }
 
     /// Bytes `start..end` of the block, usually with one call to the disk.
-    pub(super) fn read(&self, start: u32, end: u32) -> Option<(Head, Bytes)> {
+    pub(super) fn read(&self, start: u32, end: u32) -> Option<(BlockHead, Bytes)> {
         let sectors = sectors_of(start, end);
         let rows = self.rows(&sectors)?;
         let sums = verified(rows, &self.head.sectors[sectors])?;
@@ -119,7 +123,8 @@ impl PagedFile {
         let pages = read_place(&*self.file, place_of(start, end))?;
         let are_good =
             pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| checksums::of(page) == *sum);
-        let (skip, len) = ((start % PAGE_LEN) as usize, (end - start) as usize);
+        let skip = (start % PAGE_LEN) as usize;
+        let len = (end - start) as usize;
         are_good.then(|| (self.head.clone(), Bytes::from(pages).slice(skip..skip + len)))
     }
 }

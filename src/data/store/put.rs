@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::directory::is_full;
 use super::error::StoreError;
-use super::format::{Head, file_len};
-use super::index::{DirectorySet, Entry};
+use super::format::{BlockHead, file_len};
+use super::index::{DirectorySet, IndexedBlock};
 use super::status::count;
 use super::{BlockStore, Put, StoredBlock};
 use crate::types::{BlockId, Checksum};
@@ -38,7 +38,7 @@ impl BlockStore {
         may_borrow: bool,
     ) -> Result<Put, StoreError> {
         let bad_len = || StoreError::BadLen { block: id, len: data.iter().map(Bytes::len).sum() };
-        let head = Head::of_parts(id, data).ok_or_else(bad_len)?;
+        let head = BlockHead::of_parts(id, data).ok_or_else(bad_len)?;
         let StoredBlock { len, checksum: computed, .. } = head.block;
         if computed != checksum {
             return Err(StoreError::BadChecksum { block: id, sent: checksum, computed });
@@ -48,7 +48,8 @@ impl BlockStore {
         let known = self.index.lock().get(id);
         if let Some(entry) = known {
             if entry.block(id) != head.block {
-                let (have_len, have) = (entry.len, entry.checksum);
+                let have_len = entry.len;
+                let have = entry.checksum;
                 return Err(StoreError::Conflict { block: id, have_len, have, sent: checksum });
             }
             // The block is stored already. `repair_locked` reads every copy, and replaces the copies that are
@@ -95,7 +96,7 @@ impl BlockStore {
                 logs::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot delete a damaged copy");
             }
         }
-        self.index.lock().set(id, Entry { len, checksum, copies, bad: 0 });
+        self.index.lock().set(id, IndexedBlock { len, checksum, copies, bad: 0 });
         count(&self.counters.put_count, 1);
         count(&self.counters.put_bytes, u64::from(len));
         Ok(Put::Stored)
@@ -120,7 +121,7 @@ impl BlockStore {
     /// directories that got a copy. If a directory fails, another one takes its place.
     pub(super) fn write_copies(
         &self,
-        head: &Head,
+        head: &BlockHead,
         data: &Bytes,
         wanted: usize,
         except: DirectorySet,
@@ -135,7 +136,7 @@ impl BlockStore {
         &self,
         mut candidates: Vec<usize>,
         mut failure: Option<StoreError>,
-        head: &Head,
+        head: &BlockHead,
         data: &[Bytes],
         wanted: usize,
     ) -> Result<DirectorySet, StoreError> {

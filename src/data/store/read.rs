@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::directory::BLOCK_PATIENCE;
 use super::error::{CopyFault, StoreError};
 use super::format::fanout;
-use super::index::{DirectorySet, Entry};
+use super::index::{DirectorySet, IndexedBlock};
 use super::status::count;
 use super::{BlockStore, StoredBlock};
 use crate::runtime::disk::Way;
@@ -69,7 +69,9 @@ impl BlockStore {
         }
         let (_, copy) = self.by_turn(&entry).into_iter().next()?;
         let part = (id, entry.block(id).checksum, start, end);
-        let bytes = if let Some(bytes) = self.hot.get(&part).filter(|_| entry.bad == 0) {
+        let bytes = if let Some(bytes) = self.hot.get(&part)
+            && entry.bad == 0
+        {
             bytes
         } else {
             let way = if (start, end) == (0, entry.len) { self.way(id, end) } else { Way::Cached };
@@ -121,7 +123,8 @@ impl BlockStore {
     /// copy. True if one is newly missing.
     pub(crate) fn look_for_files(&self, id: BlockId) -> bool {
         let Some(entry) = self.index.lock().get(id) else { return false };
-        let (block, mut is_gone) = (entry.block(id), false);
+        let block = entry.block(id);
+        let mut is_gone = false;
         for (index, copy) in self.holders(entry.copies & !entry.bad).filter(|(_, copy)| copy.takes_writes()) {
             let open = copy.with_files(BLOCK_PATIENCE, move |files| {
                 if files.held(&block).is_some() {
@@ -143,7 +146,7 @@ impl BlockStore {
     /// The directories with a copy, in the order in which a read tries them. Copies known to be bad come
     /// last. Apart from that, healthy directories come before the others. If there is still a tie, a
     /// directory in which some disk call is slow comes later.
-    fn by_turn(&self, entry: &Entry) -> Vec<(usize, &super::Directory)> {
+    fn by_turn(&self, entry: &IndexedBlock) -> Vec<(usize, &super::Directory)> {
         let mut copies: Vec<_> = self.holders(entry.copies).collect();
         if copies.len() > 1 {
             copies.sort_by_key(|(index, copy)| {
@@ -224,12 +227,16 @@ impl BlockStore {
 
     /// Reads every copy to its end, rewrites bad ones and adds missing ones. The caller must have locked the
     /// block with `busy.enter`.
-    pub(super) fn repair_locked(&self, id: BlockId, entry: Entry) -> Result<Verified, StoreError> {
+    pub(super) fn repair_locked(&self, id: BlockId, entry: IndexedBlock) -> Result<Verified, StoreError> {
         let block = entry.block(id);
-        let (mut good, mut bad, mut silent): (DirectorySet, DirectorySet, DirectorySet) = (0, 0, 0);
+        let mut good: DirectorySet = 0;
+        let mut bad: DirectorySet = 0;
+        let mut silent: DirectorySet = 0;
         // `slow` is the set of directories whose copy has good data but a damaged page table. Such a copy is
         // slow, because even a short read has to read whole sectors.
-        let (mut whole, mut last, mut slow) = (None, CopyFault::Missing, 0);
+        let mut whole = None;
+        let mut last = CopyFault::Missing;
+        let mut slow = 0;
         for (index, copy) in self.holders(entry.copies) {
             match copy.read(&block, 0, block.len, Way::Direct) {
                 Ok(found) => {
@@ -279,7 +286,7 @@ impl BlockStore {
         if sound == 0 {
             // The only good copies are in failed directories, where they may soon be lost: the block counts
             // as damaged.
-            self.index.lock().set(id, Entry { copies, bad: copies, ..entry });
+            self.index.lock().set(id, IndexedBlock { copies, bad: copies, ..entry });
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Stranded });
         }
         let mut surplus: DirectorySet = 0;
@@ -288,12 +295,13 @@ impl BlockStore {
             // new copies of its blocks elsewhere. Nothing is dropped if this call wrote a copy, because that
             // copy has not been read back yet.
             surplus = self.holders(good).skip(wanted).fold(0, |set, (index, _)| set | 1 << index);
-            (copies, good) = (copies & !surplus, good & !surplus);
+            copies &= !surplus;
+            good &= !surplus;
         }
         // Keep a copy in a failed directory marked as bad, even if its bytes are intact. A block counts as
         // damaged only when all its copies are marked. Without the mark, this copy would hide the loss of the
         // other copies.
-        self.index.lock().set(id, Entry { copies, bad: copies & !sound, ..entry });
+        self.index.lock().set(id, IndexedBlock { copies, bad: copies & !sound, ..entry });
         for (_, directory) in self.holders(surplus) {
             if let Err(error) = directory.unlink(&block) {
                 logs::warn!(block = %id, dir = %directory.path.display(), reason = %error, "cannot delete a surplus copy");

@@ -43,7 +43,9 @@ impl ReadTurns {
         state.waiting -= 1;
         state.running += 1;
         state.begun_count += 1;
-        let (number, is_first, began) = (state.begun_count, state.running == 1, now());
+        let number = state.begun_count;
+        let is_first = state.running == 1;
+        let began = now();
         drop(state);
 
         let result = read();

@@ -13,9 +13,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::directory::NO_ANSWER;
-use super::identity::Record;
-use super::open::{self, Found};
+use super::failures::Unusable;
+use super::identity::IdentityRecord;
+use super::open::{self, FoundDirectory};
 use super::{BlockStore, DirectoryState, Identity, StoreError, StoredBlock};
 use crate::runtime;
 use crate::types::{BlockId, ClusterId};
@@ -70,31 +70,34 @@ impl BlockStore {
     }
 
     /// Tries to put a directory into use again. Returns how many blocks it has, or why it cannot be used.
-    pub(super) fn reattach(&self, directory_index: usize) -> Result<usize, String> {
+    pub(super) fn reattach(&self, directory_index: usize) -> Result<usize, Unusable> {
         let directory = &self.directories[directory_index];
         if !directory.resume(self.config.watchdog.as_deref()) {
-            return Err(NO_ANSWER.into());
+            return Err(Unusable::Silent);
         }
         // The open files of a directory that was silent may lie on a filesystem that is no longer mounted
         // there.
         directory.close_blocks();
         directory.let_go(self.config.watchdog.as_deref());
         let told = |error: StoreError| match error {
-            StoreError::Directory { problem, .. } => problem,
-            other => other.to_string(),
+            StoreError::Directory { problem, .. } => Unusable::Other(problem),
+            other => Unusable::Other(other.to_string()),
         };
         let mut record = match open::look_at(directory).map_err(told)? {
-            Found::Known(record) => record,
-            Found::New { .. } => return Err("not mounted: the directory is empty, or not there".into()),
-            Found::Failed(reason) => return Err(reason),
+            FoundDirectory::Known(record) => record,
+            FoundDirectory::New { .. } => {
+                let why = "the directory is empty or absent: its disk is not mounted, or is new";
+                return Err(Unusable::Other(why.into()));
+            }
+            FoundDirectory::Failed(reason) => return Err(reason),
         };
-        self.check_place(directory_index, record.directory)?;
+        self.check_place(directory_index, record.directory).map_err(Unusable::Other)?;
         // Only one thread at a time changes the identity records of the directories.
         let changing = self.changing.lock();
         let (cluster, formerly) =
             self.check_record(Some(directory_index), &directory.path, &record).map_err(told)?;
         if let Err(reason) = open::lock(directory).map_err(told)? {
-            if reason == open::READ_ONLY {
+            if reason == Unusable::ReadOnly {
                 self.missing.lock().retain(|member| member.directory != record.directory);
                 self.records.lock()[directory_index] = Some(record);
                 drop(changing);
@@ -112,7 +115,8 @@ impl BlockStore {
         }
         self.forgotten.lock().remove(&record.directory);
         record.members.retain(|member| !self.forgotten.lock().contains(&member.directory));
-        (record.cluster, record.formerly) = (cluster, formerly);
+        record.cluster = cluster;
+        record.formerly = formerly;
         // Written even if nothing has changed: this proves that the directory takes writes.
         directory.write_identity(&record).map_err(told)?;
         self.missing.lock().retain(|member| member.directory != record.directory);
@@ -120,7 +124,7 @@ impl BlockStore {
         drop(changing);
 
         let blocks = self.read_marker(directory_index).and_then(|()| open::scan(directory));
-        let blocks = blocks.map_err(|error| format!("cannot be listed: {error}"))?;
+        let blocks = blocks.map_err(|error| Unusable::Other(format!("cannot be listed: {error}")))?;
         let count = blocks.len();
         self.take_in(directory_index, blocks);
         self.note_listed(directory_index);
@@ -134,7 +138,7 @@ impl BlockStore {
         &self,
         index: Option<usize>,
         path: &Path,
-        record: &Record,
+        record: &IdentityRecord,
     ) -> Result<(Option<ClusterId>, Vec<ClusterId>), StoreError> {
         let mut paths: Vec<PathBuf> =
             self.directories.iter().map(|directory| directory.path.clone()).collect();
@@ -154,7 +158,7 @@ impl BlockStore {
         let known_at = self.records.lock().iter().position(|r| r.as_ref().is_some_and(|r| r.directory == id));
         let Some(former) = known_at.filter(|index| *index != directory_index) else { return Ok(()) };
         let former = &self.directories[former];
-        if matches!(open::look_at(former), Ok(Found::Known(there)) if there.directory == id) {
+        if matches!(open::look_at(former), Ok(FoundDirectory::Known(there)) if there.directory == id) {
             return Ok(());
         }
         Err(format!(

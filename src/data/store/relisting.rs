@@ -79,7 +79,8 @@ impl BlockStore {
             }
         })?;
         let mut unknown: HashSet<_> = listed.iter().copied().collect();
-        let (mut gone, mut found) = (0_u64, 0_u64);
+        let mut gone = 0_u64;
+        let mut found = 0_u64;
         for block in self.blocks_in(index).filter(|block| fanout(block.id) == folder) {
             gone += u64::from(!unknown.remove(&block) && self.look_for_files(block.id));
         }

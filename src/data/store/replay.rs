@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::StoredBlock;
 use super::files::Files;
 use super::journal::{FILE, Journal, LEN_MAX};
-use super::journal_format::{PAGE, Record, decode, record_len, salt_of_first_page};
+use super::journal_format::{JournalRecord, PAGE, decode, record_len, salt_of_first_page};
 use crate::runtime::Buffer;
 use crate::runtime::disk::{DiskFile, Way, is_full};
 
@@ -23,15 +23,16 @@ use crate::runtime::disk::{DiskFile, Way, is_full};
 const UNREADABLE_MAX: usize = 32;
 
 /// The bytes of a journal, its salt, and its records.
-type Found = (Bytes, u64, Vec<Record>);
+type Found = (Bytes, u64, Vec<JournalRecord>);
 
 fn named(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{FILE}: {error}"))
 }
 
 /// The records in the readable pages of a journal. The page cache would fail their neighbours too.
-fn readable_records(file: &dyn DiskFile) -> Vec<Record> {
-    let (mut bytes, mut unreadable) = (Buffer::new(LEN_MAX, 0, 0), 0);
+fn readable_records(file: &dyn DiskFile) -> Vec<JournalRecord> {
+    let mut bytes = Buffer::new(LEN_MAX, 0, 0);
+    let mut unreadable = 0;
     bytes.fill(0);
     for (index, page) in bytes.chunks_mut(PAGE).enumerate() {
         match file.read_into(page, (index * PAGE) as u64, Way::Direct) {
@@ -50,7 +51,7 @@ impl Files {
     }
 
     /// The held blocks that were not removed.
-    pub(super) fn live_records(&self) -> Vec<Record> {
+    pub(super) fn live_records(&self) -> Vec<JournalRecord> {
         self.held.lock().values().filter(|record| !record.is_removed).cloned().collect()
     }
 
@@ -98,7 +99,7 @@ impl Files {
 
     /// Writes the missing and torn files of the held blocks, so that an unreadable journal can be removed.
     fn rescue_held(&self) -> io::Result<()> {
-        for Record { head, data, .. } in self.live_records() {
+        for JournalRecord { head, data, .. } in self.live_records() {
             if self.read_file(&head.block, 0, head.block.len, Way::Direct).is_err() {
                 self.write(&head, &[data], true).map_err(|(_, error)| error)?;
             }
@@ -109,7 +110,8 @@ impl Files {
     /// Corrects the list of the blocks that have files by what the journal says.
     pub(super) fn with_held(&self, mut blocks: Vec<StoredBlock>) -> io::Result<Vec<StoredBlock>> {
         let mut unlisted: BTreeMap<_, _> = self.held.lock().clone();
-        let (mut rivals, mut listed) = (Vec::new(), Vec::new());
+        let mut rivals = Vec::new();
+        let mut listed = Vec::new();
         blocks.retain(|block| match unlisted.get(&block.id) {
             Some(record) if record.head.block == *block => {
                 listed.push(block.id);

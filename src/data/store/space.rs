@@ -58,7 +58,8 @@ impl Taken {
     /// one. So only the writes that had ended by the previous call are sure to be in that measurement.
     pub(super) fn note(&mut self, number: u64, ended: u64) {
         if self.number != Some(number) {
-            (self.number, self.before) = (Some(number), self.last);
+            self.number = Some(number);
+            self.before = self.last;
         }
         self.last = ended;
     }
@@ -170,7 +171,8 @@ impl BlockStore {
             block_count: 0,
             block_bytes: 0,
         };
-        let (mut here, mut away) = (Vec::new(), Vec::new());
+        let mut here = Vec::new();
+        let mut away = Vec::new();
         for (index, directory) in self.directories.iter().enumerate().filter(|(_, d)| !d.is_removed()) {
             let path = directory.path.display().to_string();
             let (state, error) = directory.state();

@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::config::{DataConfig, DirectoryMode};
 use crate::store::{BlockStore, ScrubCursor};
 use crate::testing::{Caller, Fake, block, config, damage};
-use crate::types::{Job, Timestamp};
+use crate::types::{Job, NodeId, Timestamp};
+use crate::wire::health::HealthCode;
 use crate::{DataServer, catch_up, health_checks, runner, runtime, scrub};
 
 async fn with_blocks(config: DataConfig, count: u64) -> DataServer {
@@ -53,10 +54,7 @@ async fn a_scrub_goes_on_after_a_restart_and_is_overdue_until_it_has_caught_up()
     let server = DataServer::start(config).await.unwrap();
     server.core().scrub.obey(&[Job::Scrub].into());
     let trouble = server.wait_for("the warning", scrub::trouble).await;
-    assert!(
-        trouble.what.contains("data-101 is overdue") && trouble.hint.contains("resume scrub"),
-        "{trouble:?}"
-    );
+    assert_eq!((trouble.code(), trouble.nodes), (HealthCode::ScrubOverdue, vec![NodeId(101)]));
     server.core().scrub.obey(&[].into());
     server
         .wait_for("a new round", |core| core.store.scrub_cursor(0).filter(|cursor| cursor.done_count == 0))
@@ -68,7 +66,8 @@ async fn a_scrub_goes_on_after_a_restart_and_is_overdue_until_it_has_caught_up()
 
 #[tokio::test]
 async fn a_catch_up_counts_and_fetches_more_blocks_than_its_queue_holds() {
-    let (place, fake) = (tempfile::tempdir().unwrap(), Fake::start(0xc1).await);
+    let place = tempfile::tempdir().unwrap();
+    let fake = Fake::start(0xc1).await;
     (0..30).for_each(|index| fake.refer(block(index, 100).0));
     let first = with_blocks(config(101, place.path(), &[&fake.address]), 29).await;
     first.registered().await;
@@ -97,8 +96,8 @@ async fn missing_mirrors_are_a_trouble_until_the_job_has_restored_them() {
     let server = with_blocks(DataConfig { mode: DirectoryMode::Mirror, mirror_count: 2, ..spread }, 0).await;
     let core = server.core();
     core.disk_balancer.obey(&[Job::Shift].into());
-    let troubles = format!("{:?}", health_checks::failing(core, &[]));
-    assert!(troubles.contains("5 blocks of data server data-101 lack a mirror"), "{troubles}");
+    let troubles = health_checks::failing(core, &[]);
+    assert!(troubles.iter().any(|trouble| trouble.code() == HealthCode::MirrorsMissing), "{troubles:?}");
     assert_eq!(core.store.disks().unmirrored_count, 5);
     core.disk_balancer.obey(&[].into());
     server.wait_for("the mirrors", |core| health_checks::failing(core, &[]).is_empty().then_some(())).await;

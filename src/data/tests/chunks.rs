@@ -20,11 +20,13 @@ async fn only_complete_and_intact_chunks_become_a_block_and_few_wait_in_memory()
     };
     let ask = |request| caller.ask(request, Bytes::new());
     let (one, data) = block(1, 300_000);
-    let (front, back) = (data.slice(..256 << 10), data.slice(256 << 10..));
+    let front = data.slice(..256 << 10);
+    let back = data.slice(256 << 10..);
     let assemble = || ask(DataRequest::Assemble { block: one });
 
     put(one, 1, &back).await.unwrap();
-    let (long, other) = (BlockRef { len: u32::MAX, ..block(9, 1).0 }, block(1, 300_001).0);
+    let long = BlockRef { len: u32::MAX, ..block(9, 1).0 };
+    let other = block(1, 300_001).0;
     for (block, index) in [(one, 1), (one, 2), (one, u32::MAX), (long, 0), (other, 0)] {
         assert!(
             matches!(put(block, index, &front).await, Err(RpcError::Refused { .. })),

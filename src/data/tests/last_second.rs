@@ -33,7 +33,8 @@ impl Story {
     }
 
     async fn start() -> Self {
-        let (place, fake) = (tempfile::tempdir().unwrap(), Fake::start(0xc1).await);
+        let place = tempfile::tempdir().unwrap();
+        let fake = Fake::start(0xc1).await;
         let server = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
         server.caught_up().await;
         Self { fake, server, place }
@@ -52,7 +53,8 @@ impl Story {
     }
 
     async fn newer_state_returns(self) {
-        let ((block, bytes), core) = (newer(), self.server.core());
+        let (block, bytes) = newer();
+        let core = self.server.core();
         assert!(!core.went_back());
         assert_ne!(core.store.stat(block.id).ok(), Some(block.into()), "the block is still in place");
         // A worker that still acts on the older state ends with the restart.

@@ -11,11 +11,13 @@ use crate::wire::relay::{Keeper, Relay};
 async fn a_relay_names_only_the_keepers_that_have_stored_the_block() {
     let place = tempfile::tempdir().unwrap();
     let server = DataServer::start(config(101, place.path(), &["127.0.0.1:1"])).await.unwrap();
-    let (caller, (one, data)) = (Caller::new(&server), block(1, 10_000));
+    let caller = Caller::new(&server);
+    let (one, data) = block(1, 10_000);
     let relay = |block, keepers| {
         caller.ask(DataRequest::Relay(Box::new(Relay { block, keepers, may_borrow: false })), data.clone())
     };
-    let (own, unknown) = (Keeper { node: node(101), position: 2 }, Keeper { node: node(999), position: 3 });
+    let own = Keeper { node: node(101), position: 2 };
+    let unknown = Keeper { node: node(999), position: 3 };
     let coded = BlockRef { group: *StorageClass::coded(2, 2).unwrap().group_ids().end(), ..one };
     for (block, keepers) in [
         (one, vec![unknown]),

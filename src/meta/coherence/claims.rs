@@ -29,10 +29,12 @@ use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 use super::clean_writers::{CleanWriters, Idle};
 use super::overdue_recalls::OverdueRecalls;
 use super::silent_writers::SilentWriters;
+use crate::namespace::clients::sessions_of_kind;
 use crate::namespace::{self, Op};
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
+use crate::types::sessions::SessionKind;
 use crate::types::snapshots::Flush;
 use crate::types::{Claim, ClaimKind, InodeId, ROOT_INODE, RangeClaim, SessionId, Update};
 use crate::updates::proposer::Proposer;
@@ -208,15 +210,13 @@ impl Claims {
     pub(crate) async fn flush(&self, mut flush: Flush, dirs: &[InodeId]) -> Result<Flush, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         self.linearizer.linearize(until).await?;
-        let (mut writers, round) = (self.reader.read(|view, _| namespace::writers(view))?, flush.round);
+        let mut writers = self.reader.read(|view, _| namespace::writers(view))?;
+        let round = flush.round;
         let is_of_round = |answer: &&Claim| answer.number == Claim::of_flush(answer.session, round).number;
         let mut idle = Idle::new();
         if flush.wait_count == 0 {
-            let sessions = self.reader.read(|view, _| namespace::sessions(view))?.into_iter();
-            flush.failed = sessions
-                .filter(|one| is_older_mount(&one.label))
-                .map(|one| (one.session, one.label))
-                .collect();
+            flush.failed =
+                self.reader.read(|view, _| sessions_of_kind(view, SessionKind::MountWithoutFlush))?;
             flush.waiting = writers.clone();
             flush.waiting.retain(|session, _| !flush.failed.contains_key(session));
             idle = self.reader.read(|view, _| self.clean_writers.skip(view, &mut flush.waiting))?;
@@ -225,21 +225,29 @@ impl Claims {
             flushed.iter().filter(is_of_round).for_each(|answer| _ = idle.remove(&answer.session));
         }
         let all = BTreeSet::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
-        let (_wanting, mut next_recall) = (Wanting(self, all), runtime::now());
-        let (mut searches, mut has_asked) = (self.silent_writers.resume(round, dirs), false);
+        let _wanting = Wanting(self, all);
+        let mut next_recall = runtime::now();
+        let mut searches = self.silent_writers.resume(round, dirs);
+        let mut has_asked = false;
         loop {
             let mut ended = pin!(self.ended.notified());
             ended.as_mut().enable();
             for answer in self.flushed.lock().iter().filter(is_of_round) {
                 let has_failed = answer.kind() == ClaimKind::Flush { is_done: false };
-                flush.failed.extend(flush.waiting.remove_entry(&answer.session).filter(|_| has_failed));
+                let answered = flush.waiting.remove_entry(&answer.session);
+                if has_failed {
+                    flush.failed.extend(answered);
+                }
                 if !has_failed {
                     self.clean_writers.flushed(answer.session, &mut idle);
                 }
             }
             // A session that ends at once was being closed. One that ends after a silence has expired.
             let gone = flush.waiting.extract_if(.., |session, _| !writers.contains_key(session));
-            flush.failed.extend(gone.filter(|_| flush.wait_count > 0));
+            let gone = Vec::from_iter(gone);
+            if flush.wait_count > 0 {
+                flush.failed.extend(gone);
+            }
             let now = runtime::now();
             if flush.waiting.is_empty() || now >= until {
                 if !flush.waiting.is_empty() {
@@ -402,7 +410,8 @@ impl Claims {
     /// The `claims` that still stand, in two lists: those of living sessions, and those of ended sessions.
     fn standing(&self, claims: Vec<Claim>) -> Result<(Vec<Claim>, Vec<Claim>), RpcError> {
         self.reader.read(|view, _| {
-            let (mut living, mut abandoned) = (Vec::new(), Vec::new());
+            let mut living = Vec::new();
+            let mut abandoned = Vec::new();
             for claim in claims {
                 let behind = if claim.is_grant() && claim.inode == Claim::ALL_INODES {
                     Vec::from_iter(
@@ -434,11 +443,4 @@ impl Claims {
         }
         Ok(())
     }
-}
-
-/// The mounts of the first release keep writes without a claim, so only their labels give them away.
-fn is_older_mount(label: &str) -> bool {
-    let after_key = label.strip_prefix("key ").and_then(|rest| rest.split_once(": "));
-    let stated = after_key.map_or(label, |(_, stated)| stated);
-    stated.starts_with("mount ") && !stated.starts_with(Flush::MOUNT)
 }

@@ -60,8 +60,10 @@ mod tests {
 
     #[test]
     fn a_writer_is_asked_once_more_after_each_claim() {
-        let (mut view, clean) = (MemoryView::default(), CleanWriters::default());
-        let (session, inode) = (SessionId(1), InodeId(2));
+        let mut view = MemoryView::default();
+        let clean = CleanWriters::default();
+        let session = SessionId(1);
+        let inode = InodeId(2);
         let sent = |request, update| {
             let request = RequestId(request);
             Op::Client { session, request, lowest_unanswered: request, cred: Cred::root(), update }

@@ -15,29 +15,19 @@ use std::time::Duration;
 use super::claims::Claims;
 use super::leases::Turn;
 use crate::namespace;
-use crate::net::{PeerInfo, Proof};
 use crate::peer_health::PeerHealth;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::machines::Setting;
-use crate::types::{Claim, Level, NodeAddress, OwnerUpdate, Update};
+use crate::types::{Claim, NodeAddress, OwnerUpdate, Update};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::UpdateRequest;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// True if the caller itself recalls the delegation when one of its queries reads a delegated inode. A
-/// possible holder must: the server would recall the caller's own delegation too.
-pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
-    match &caller.proof {
-        Proof::Key(key) if key.is_confined() => caller.program.levels.has(key.tenant_level()),
-        _ => caller.program.levels.has(Level::OWNERS),
-    }
-}
-
 /// The configuration that [`Delegations`] needs.
-pub(crate) struct Settings {
+pub(crate) struct DelegationSettings {
     /// The address of this server.
     pub(crate) address: NodeAddress,
     /// Whether mounts write back by default, until the cluster has shared settings.
@@ -48,7 +38,7 @@ pub(crate) struct Settings {
 
 /// Answers the requests of holders, and finds the delegations in the way of other clients' updates.
 pub(crate) struct Delegations {
-    settings: Settings,
+    settings: DelegationSettings,
     reader: Arc<StateReader>,
     linearizer: Arc<Linearizer>,
     claims: Arc<Claims>,
@@ -60,7 +50,7 @@ pub(crate) struct Delegations {
 
 impl Delegations {
     pub(super) const fn new(
-        settings: Settings,
+        settings: DelegationSettings,
         reader: Arc<StateReader>,
         linearizer: Arc<Linearizer>,
         claims: Arc<Claims>,

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
 use self::claims::Claims;
-use self::delegations::{Delegations, Settings};
+use self::delegations::{DelegationSettings, Delegations};
 use self::leases::{LeaseManager, Own, Turn};
 use self::tenants::{Bound, Tenants};
 use crate::namespace::Touched;
@@ -71,7 +71,7 @@ pub(crate) struct Clearance {
 
 impl Coherence {
     pub(crate) fn new(
-        settings: Settings,
+        settings: DelegationSettings,
         consensus: Consensus,
         peers: Arc<Peers>,
         reader: Arc<StateReader>,

@@ -55,7 +55,8 @@ pub(super) struct SilentWriters {
 impl SilentWriters {
     /// Takes out what the last request of a flush has left.
     pub(super) fn resume(&self, number: u64, dirs: &[InodeId]) -> Round {
-        let (mut rounds, flush) = (self.rounds.lock(), (number, dirs.to_vec()));
+        let mut rounds = self.rounds.lock();
+        let flush = (number, dirs.to_vec());
         let at = rounds.iter().position(|round| round.flush == flush);
         at.and_then(|at| rounds.remove(at)).unwrap_or_else(|| Round { flush, ..Round::default() })
     }

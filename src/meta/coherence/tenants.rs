@@ -90,7 +90,8 @@ impl Tenants {
 
     /// Notes a request whose key has this `bound`. Refuses takes and their records during a move.
     pub(crate) fn note(&self, bound: Bound, request: &MetaRequest) -> Result<(), RpcError> {
-        let (mut table, now) = (self.table.lock(), runtime::now());
+        let mut table = self.table.lock();
+        let now = runtime::now();
         table.forget_silent(now);
         let clients = table.bounds.entry(bound).or_default();
         clients.sessions.extend(sessions_of(request).first().map(|session| (*session, now)));
@@ -144,7 +145,8 @@ impl Tenants {
     pub(super) fn note_starved(&self, update: &Update) -> Result<(), RpcError> {
         let needed = namespace::needed_by(update);
         let targets = self.reader.read(|view, _| needed.find_targets(view))?;
-        let (mut table, now) = (self.table.lock(), runtime::now());
+        let mut table = self.table.lock();
+        let now = runtime::now();
         table.starved.retain(|_, until| now < *until);
         table.starved.extend(needed.inodes.into_iter().chain(targets).map(|id| (id, now + STARVED_FOR)));
         Ok(())
@@ -160,7 +162,8 @@ impl Tenants {
         if let OwnerUpdate::Take { grant, inodes, .. } = of_holder
             && OwnerUpdate::is_checked(*grant)
         {
-            let (table, now) = (self.table.lock(), runtime::now());
+            let table = self.table.lock();
+            let now = runtime::now();
             inodes.retain(|id| table.starved.get(id).is_none_or(|until| *until <= now));
         }
     }

@@ -49,7 +49,8 @@ mod tests {
         let at = Timestamp::from_parts(1_800_000_000, 0);
         let newest =
             Restored { cluster: ClusterId(1), dump: StateHash(2), index: LogIndex(3), floor: 400, at };
-        let (hour, later) = (3_600_000, |ms| at.plus_millis(ms));
+        let hour = 3_600_000;
+        let later = |ms| at.plus_millis(ms);
         let jumped = |ran_ms| running(newest, hour, later(99 * hour), Some(ran_ms)).map(|grace| grace.until);
         assert_eq!((jumped(hour - 5), jumped(hour)), (Some(later(99 * hour + 5)), None));
         let running = |newest, grace_ms, now| running(newest, grace_ms, now, None);

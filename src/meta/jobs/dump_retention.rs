@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::runner::{Next, Worker};
-use super::status_board::Line;
+use super::runner::{NextStep, Worker};
+use super::status_board::JobLine;
 use super::stopwatch::Stopwatch;
 use crate::dumps::grace;
 use crate::namespace::{BackupStep, Backups, Completed, Op, releasable, versions_piece_ms};
@@ -64,13 +64,14 @@ impl Retention {
     }
 
     /// The job, for one term.
-    pub(crate) fn job(&self) -> Rounds<'_> {
-        Rounds { retention: self, watch: Stopwatch::new(runtime::now()) }
+    pub(crate) fn job(&self) -> RetentionRounds<'_> {
+        RetentionRounds { retention: self, watch: Stopwatch::new(runtime::now()) }
     }
 
     /// Returns true if more blocks may be due at once.
     async fn round(&self, watch: &mut Stopwatch) -> Result<bool, RpcError> {
-        let (now, completed) = (runtime::wall_clock(), *self.completed.lock());
+        let now = runtime::wall_clock();
+        let completed = *self.completed.lock();
         let (counts, grace, until) = self.reader.read(|view, _| {
             let grace = grace::current(view, self.grace_ms)?;
             Ok((Backups::read(view)?.is_some(), grace, releasable(view, now, completed)?))
@@ -91,22 +92,22 @@ impl Retention {
     }
 }
 
-pub(crate) struct Rounds<'a> {
+pub(crate) struct RetentionRounds<'a> {
     retention: &'a Retention,
     watch: Stopwatch,
 }
 
-impl Worker for Rounds<'_> {
+impl Worker for RetentionRounds<'_> {
     const NAME: &'static str = "retention";
     const PAUSE: Duration = TICK;
 
-    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
         let has_more = self.retention.round(&mut self.watch).await;
         if has_more.is_err() {
             // The time before and during a restore must not shorten its grace.
             self.watch = Stopwatch::new(runtime::now());
         }
-        has_more.map(Next::new)
+        has_more.map(NextStep::new)
     }
 
     fn warn(error: &dyn Display, failures: u64) {

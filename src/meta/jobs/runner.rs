@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use super::status_board::{Board, Line};
+use super::status_board::{Board, JobLine};
 use crate::runtime;
 use crate::wire::RpcError;
 
@@ -21,13 +21,13 @@ pub(crate) trait Worker: Send {
     const DELAY: Duration = Duration::ZERO;
 
     /// Does some of the work. It may be dropped at any await.
-    fn step(&mut self, line: &Line) -> impl Future<Output = Result<Next, RpcError>> + Send;
+    fn step(&mut self, line: &JobLine) -> impl Future<Output = Result<NextStep, RpcError>> + Send;
 
     /// Writes a warning. Each job has its own, so that `--log` selects it by the job's module.
     fn warn(error: &dyn Display, failures: u64);
 
     /// Reports an error on one item, while the step goes on with the others.
-    fn item_failed(line: &Line, error: &dyn Display) {
+    fn item_failed(line: &JobLine, error: &dyn Display) {
         if let Some(failures) = line.failed(error) {
             Self::warn(error, failures);
         }
@@ -36,12 +36,12 @@ pub(crate) trait Worker: Send {
 
 /// When the next step is due.
 #[derive(Clone, Copy)]
-pub(crate) struct Next {
+pub(crate) struct NextStep {
     has_more: bool,
     rest: Duration,
 }
 
-impl Next {
+impl NextStep {
     /// After the job's pause: no work is left.
     pub(crate) const IDLE: Self = Self::new(false);
     /// At once: more work may be left.
@@ -59,13 +59,14 @@ impl Next {
 
 /// Runs steps until the future is dropped.
 pub(crate) async fn run<W: Worker>(mut worker: W, board: &Board) {
-    let (line, mut pause) = (board.begin(W::NAME), W::DELAY);
+    let line = board.begin(W::NAME);
+    let mut pause = W::DELAY;
     loop {
         if !pause.is_zero() {
             runtime::sleep(pause).await;
         }
         pause = match Box::pin(worker.step(&line)).await {
-            Ok(Next { has_more, rest }) => {
+            Ok(NextStep { has_more, rest }) => {
                 line.stepped(has_more);
                 if has_more { rest } else { rest + W::PAUSE }
             }
@@ -91,13 +92,13 @@ mod tests {
     thread_local!(static WARNINGS: Cell<u64> = const { Cell::new(0) });
 
     /// A job whose steps get their number, from 1.
-    struct Script(u64, fn(u64, &Line) -> Result<Next, RpcError>);
+    struct Script(u64, fn(u64, &JobLine) -> Result<NextStep, RpcError>);
 
     impl Worker for Script {
         const NAME: &'static str = "script";
         const PAUSE: Duration = Duration::from_secs(1);
 
-        async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+        async fn step(&mut self, line: &JobLine) -> Result<NextStep, RpcError> {
             self.0 += 1;
             self.1(self.0, line)
         }
@@ -112,14 +113,15 @@ mod tests {
         let script = Script(0, |number, line| match number {
             1 => Err(RpcError::NoLeader),
             2..=31 => Err(RpcError::StoreFailed { reason: format!("page {number}") }),
-            32..=99 => Ok(Next::MORE),
+            32..=99 => Ok(NextStep::MORE),
             100 => {
                 Script::item_failed(line, &"one item");
-                Ok(Next::MORE.after(Duration::from_secs(5)))
+                Ok(NextStep::MORE.after(Duration::from_secs(5)))
             }
-            _ => Ok(Next::IDLE),
+            _ => Ok(NextStep::IDLE),
         });
-        let (board, began) = (Board::default(), runtime::now());
+        let board = Board::default();
+        let began = runtime::now();
         let mut running = Box::pin(run(script, &board));
         for (ms, state, error_count, last_error, warnings) in [
             (500, "waiting", 0, "", 0),

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use chrono::DateTime;
 
-use super::runner::{Next, Worker};
-use super::status_board::{ANOTHER_ATTEMPT, Line};
+use super::runner::{NextStep, Worker};
+use super::status_board::{ANOTHER_ATTEMPT, JobLine};
 use crate::coherence::claims::Claims;
 use crate::namespace::{self, Op, snapshots};
 use crate::reads::reader::StateReader;
@@ -58,19 +58,19 @@ impl Worker for Chores<'_> {
     const NAME: &'static str = "snapshots";
     const PAUSE: Duration = PAUSE;
 
-    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
         let Parts { reader, proposer, .. } = self.parts;
         if reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {
             self.has_unclaimed_writes = true;
-            return Ok(Next::IDLE);
+            return Ok(NextStep::IDLE);
         }
         if std::mem::take(&mut self.has_unclaimed_writes) {
-            return Ok(Next::MORE.after(UNCLAIMED_MAX));
+            return Ok(NextStep::MORE.after(UNCLAIMED_MAX));
         }
-        let Some(step) = reader.read(|view, _| snapshots::chore(view))? else { return Ok(Next::IDLE) };
+        let Some(step) = reader.read(|view, _| snapshots::chore(view))? else { return Ok(NextStep::IDLE) };
         let began = runtime::now();
         proposer.commit(Op::Snapshots(step)).await?;
-        Ok(Next::MORE.after(PAUSE.min(began.elapsed() * REST)))
+        Ok(NextStep::MORE.after(PAUSE.min(began.elapsed() * REST)))
     }
 
     fn warn(error: &dyn Display, failures: u64) {
@@ -90,12 +90,12 @@ impl Worker for Schedules<'_> {
     const PAUSE: Duration = PAUSE;
     const DELAY: Duration = PAUSE;
 
-    async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, line: &JobLine) -> Result<NextStep, RpcError> {
         self.refused.retain(|_, at| at.elapsed() < RETRY);
         self.take_due(line).await?;
         let waits_for = if self.refused.is_empty() { "" } else { ANOTHER_ATTEMPT };
         line.show(WorkStatus { waits_for: waits_for.into(), ..WorkStatus::default() });
-        Ok(Next::IDLE)
+        Ok(NextStep::IDLE)
     }
 
     fn warn(error: &dyn Display, failures: u64) {
@@ -108,8 +108,10 @@ impl<'a> Schedules<'a> {
         Self { parts, refused: BTreeMap::new() }
     }
 
-    async fn take_due(&mut self, line: &Line) -> Result<(), RpcError> {
-        let (parts, now, mut wanted) = (self.parts, runtime::wall_clock(), Vec::new());
+    async fn take_due(&mut self, line: &JobLine) -> Result<(), RpcError> {
+        let parts = self.parts;
+        let now = runtime::wall_clock();
+        let mut wanted = Vec::new();
         for schedule in parts.reader.read(|view, _| snapshots::schedules(view))? {
             let due = schedule.periods.iter().filter(|(period, due)| is_due(*period, *due, now));
             for &(period, due) in due {

@@ -7,10 +7,10 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::runner::{Next, Worker};
-use super::status_board::Line;
+use super::runner::{NextStep, Worker};
+use super::status_board::JobLine;
 use super::stopwatch::{LOOK_MS_MAX, Stopwatch};
-use super::trash_eviction::{Census, Disks, Shortage, Want};
+use super::trash_eviction::{Census, DiskFullness, DiskShortage, Want};
 use crate::dumps::grace;
 use crate::namespace::space::{Outlook, outlook};
 use crate::namespace::{self, Op, ShortGroups, TrashUsage, is_being_freed, trash_usage};
@@ -73,7 +73,7 @@ impl SpaceKeeper {
         Trash {
             keeper: self,
             watch: Stopwatch::new(runtime::now()),
-            shortage: Shortage::default(),
+            shortage: DiskShortage::default(),
             settling: None,
         }
     }
@@ -82,19 +82,22 @@ impl SpaceKeeper {
     async fn work(
         &self,
         watch: &mut Stopwatch,
-        shortage: &mut Shortage,
+        shortage: &mut DiskShortage,
         settling: &mut Option<Settling>,
     ) -> Result<bool, RpcError> {
-        let (seen, is_full, now) = (self.look()?, self.peer_health.is_full(), runtime::now());
+        let seen = self.look()?;
+        let is_full = self.peer_health.is_full();
+        let now = runtime::now();
         let want = if seen.trash.inodes > 0 {
-            let (layout, level) = (self.reader.map()?.layout, self.reader.level()?);
+            let layout = self.reader.map()?.layout;
+            let level = self.reader.level()?;
             // The map's figures of free space are as old as its epoch.
             let nodes = self.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
             let used = self.reader.read(|view, _| namespace::superblock(view))?.map_or(0, |all| all.used);
-            let disks = Disks::of(nodes, layout, self.reader.sites()?.as_deref(), used, is_full);
+            let disks = DiskFullness::of(nodes, layout, self.reader.sites()?.as_deref(), used, is_full);
             shortage.want(now, &seen.trash, disks, level >= Level::ACCOUNTS)
         } else {
-            *shortage = Shortage::default();
+            *shortage = DiskShortage::default();
             None
         };
         let step = if seen.had_trash && seen.trash.is_bypassed != is_full {
@@ -115,8 +118,8 @@ impl SpaceKeeper {
             let pause =
                 if last.is_none() && want.bytes == 0 && want.inodes == 0 { REPORTING } else { SETTLING };
             // Full metadata disks show their new room only after the next snapshot.
-            *settling =
-                Some(Settling { until: runtime::now() + pause, last: last.filter(|_| want.inodes == 0) });
+            let last = if want.inodes == 0 { last } else { None };
+            *settling = Some(Settling { until: runtime::now() + pause, last });
             return Ok(true);
         } else if let (Some(&keep_ms), false) = (self.first_trash.get(), seen.had_trash)
             && !seen.is_counting
@@ -150,7 +153,8 @@ impl SpaceKeeper {
         want: Want,
         short: &ShortGroups,
     ) -> Result<Option<InodeId>, RpcError> {
-        let (mut census, mut cursor) = (Census::default(), Some(None));
+        let mut census = Census::default();
+        let mut cursor = Some(None);
         while let Some(after) = cursor {
             let (page, next) = self.trash_usage(short, after).await?;
             page.iter().for_each(|usage| census.count(usage));
@@ -173,12 +177,17 @@ impl SpaceKeeper {
             return Ok(None);
         }
         census.apportion(want);
-        let (mut last, mut count, mut cursor) = (None, 0, Some(None));
-        while let Some(after) = cursor.filter(|_| !census.is_done()) {
+        let mut last = None;
+        let mut count = 0;
+        let mut cursor = Some(None);
+        while let Some(after) = cursor
+            && !census.is_done()
+        {
             let (mut page, next) = self.trash_usage(short, after).await?;
             page.retain(|usage| census.takes(usage));
             if let Some(usage) = page.last() {
-                (last, count) = (Some(usage.inode), count + page.len());
+                last = Some(usage.inode);
+                count += page.len();
                 self.commit(SpaceStep::GiveUp(page.iter().map(|usage| usage.item).collect())).await?;
             }
             cursor = next.map(Some);
@@ -221,7 +230,7 @@ impl SpaceKeeper {
 pub(crate) struct Trash<'a> {
     keeper: &'a SpaceKeeper,
     watch: Stopwatch,
-    shortage: Shortage,
+    shortage: DiskShortage,
     settling: Option<Settling>,
 }
 
@@ -229,8 +238,8 @@ impl Worker for Trash<'_> {
     const NAME: &'static str = "trash";
     const PAUSE: Duration = PAUSE;
 
-    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
-        self.keeper.work(&mut self.watch, &mut self.shortage, &mut self.settling).await.map(Next::new)
+    async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
+        self.keeper.work(&mut self.watch, &mut self.shortage, &mut self.settling).await.map(NextStep::new)
     }
 
     fn warn(error: &dyn Display, failures: u64) {
@@ -239,19 +248,19 @@ impl Worker for Trash<'_> {
 }
 
 /// Counts the files that the sums do not have yet.
-pub(crate) struct Sums<'a>(pub(crate) &'a SpaceKeeper);
+pub(crate) struct UsageCounter<'a>(pub(crate) &'a SpaceKeeper);
 
-impl Worker for Sums<'_> {
+impl Worker for UsageCounter<'_> {
     const NAME: &'static str = "sums";
     const PAUSE: Duration = PAUSE;
 
-    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
         let seen = self.0.look()?;
         if !(seen.is_counting || seen.is_recounting) || self.0.peer_health.is_full() {
-            return Ok(Next::IDLE);
+            return Ok(NextStep::IDLE);
         }
         self.0.commit(if seen.is_counting { SpaceStep::Count } else { SpaceStep::Recount }).await?;
-        Ok(Next::MORE)
+        Ok(NextStep::MORE)
     }
 
     fn warn(error: &dyn Display, failures: u64) {

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::runtime::Failures;
 use crate::wire::RpcError;
+use crate::wire::status::states::WorkState;
 use crate::wire::status::{WorkStatus, WorkerStatus};
 
 /// What a job waits for after an error.
@@ -18,18 +19,18 @@ pub(super) const ANOTHER_ATTEMPT: &str = "another attempt: see the last error";
 
 /// The lines of all jobs that have run on this server, by name.
 #[derive(Default)]
-pub(crate) struct Board(Mutex<BTreeMap<&'static str, watch::Sender<Entry>>>);
+pub(crate) struct Board(Mutex<BTreeMap<&'static str, watch::Sender<JobEntry>>>);
 
 impl Board {
     /// The line of a job that starts now.
-    pub(crate) fn begin(&self, name: &'static str) -> Line {
-        let line = Line { entry: self.entry(name), failures: Failures::new() };
+    pub(crate) fn begin(&self, name: &'static str) -> JobLine {
+        let line = JobLine { entry: self.entry(name), failures: Failures::new() };
         line.change(|entry| entry.is_here = true);
         line
     }
 
     /// Follows a line. The receiver wakes when the state changes, not for new figures.
-    pub(super) fn watch(&self, name: &'static str) -> watch::Receiver<Entry> {
+    pub(super) fn watch(&self, name: &'static str) -> watch::Receiver<JobEntry> {
         self.entry(name).subscribe()
     }
 
@@ -43,15 +44,15 @@ impl Board {
         self.0.lock().values().map(|entry| entry.borrow().worker()).collect()
     }
 
-    fn entry(&self, name: &'static str) -> watch::Sender<Entry> {
-        let new = || watch::Sender::new(Entry { name, ..Entry::default() });
+    fn entry(&self, name: &'static str) -> watch::Sender<JobEntry> {
+        let new = || watch::Sender::new(JobEntry { name, ..JobEntry::default() });
         self.0.lock().entry(name).or_insert_with(new).clone()
     }
 }
 
 /// What the board knows of one job.
 #[derive(Default)]
-pub(super) struct Entry {
+pub(super) struct JobEntry {
     name: &'static str,
     /// True while this server has the job.
     is_here: bool,
@@ -64,11 +65,11 @@ pub(super) struct Entry {
     last_error: String,
 }
 
-impl Entry {
+impl JobEntry {
     pub(super) fn work(&self) -> WorkStatus {
         WorkStatus {
             name: self.name.into(),
-            state: self.state().into(),
+            state: self.state().word().into(),
             waits_for: self.waits_for().into(),
             error_count: self.error_count,
             last_error: self.last_error.clone(),
@@ -79,7 +80,7 @@ impl Entry {
     fn worker(&self) -> WorkerStatus {
         let mut line = match self.waits_for() {
             _ if !self.is_here => "left to another server".to_owned(),
-            "" => self.state().to_owned(),
+            "" => self.state().word().to_owned(),
             what => format!("waits for {what}"),
         };
         if self.error_count > 0 {
@@ -92,22 +93,22 @@ impl Entry {
         self.setback.as_ref().unwrap_or(&self.told.waits_for)
     }
 
-    fn state(&self) -> &'static str {
+    fn state(&self) -> WorkState {
         match self.waits_for() {
-            _ if self.is_running => "running",
-            "" => "idle",
-            _ => "waiting",
+            _ if self.is_running => WorkState::Running,
+            "" => WorkState::Idle,
+            _ => WorkState::Waiting,
         }
     }
 }
 
 /// A job's access to its line, while this server has the job.
-pub(crate) struct Line {
-    entry: watch::Sender<Entry>,
+pub(crate) struct JobLine {
+    entry: watch::Sender<JobEntry>,
     failures: Failures,
 }
 
-impl Line {
+impl JobLine {
     /// Shows the job as running already during its step.
     pub(super) fn running(&self) {
         self.change(|entry| entry.is_running = true);
@@ -123,7 +124,7 @@ impl Line {
         self.change(|entry| (entry.is_running, entry.setback) = (has_more, None));
     }
 
-    /// Notes the end of a step that has not worked. Returns the same as [`Line::failed`].
+    /// Notes the end of a step that has not worked. Returns the same as [`JobLine::failed`].
     pub(crate) fn step_failed(&self, error: &RpcError) -> Option<u64> {
         // A restore, an election or a stop is no failure of the job.
         let is_passing = matches!(
@@ -148,7 +149,7 @@ impl Line {
         self.failures.failed(error)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Entry)) {
+    fn change(&self, change: impl FnOnce(&mut JobEntry)) {
         self.entry.send_if_modified(|entry| {
             let before = entry.state();
             change(entry);
@@ -157,7 +158,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for JobLine {
     fn drop(&mut self) {
         self.change(|entry| {
             (entry.is_here, entry.is_running, entry.told, entry.setback) = Default::default()

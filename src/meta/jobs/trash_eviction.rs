@@ -24,7 +24,7 @@ const FORESIGHT: Duration = Duration::from_secs(15);
 const SHARED_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Disks {
+pub(super) struct DiskFullness {
     /// The room for all replicas on the data servers that work.
     pub(super) total: u64,
     pub(super) free: u64,
@@ -37,7 +37,7 @@ pub(super) struct Disks {
     pub(super) is_metadata_full: bool,
 }
 
-impl Disks {
+impl DiskFullness {
     pub(super) fn of(
         mut nodes: Vec<DataNode>,
         layout: Layout,
@@ -75,22 +75,22 @@ pub(super) struct Want {
 }
 
 #[derive(Default)]
-pub(super) struct Shortage {
+pub(super) struct DiskShortage {
     data_since: Option<Instant>,
     metadata_since: Option<Instant>,
-    last: Disks,
+    last: DiskFullness,
     /// By how much the free space has lately fallen, and the files have grown.
     changes: VecDeque<(Instant, [u64; 2])>,
 }
 
-impl Shortage {
+impl DiskShortage {
     /// `knows_failed_disks` is false while a data server may call a failed disk full. Nobody knows how many
     /// inodes must go from full metadata disks, so half of them go each time.
     pub(super) fn want(
         &mut self,
         now: Instant,
         trash: &TrashTotals,
-        disks: Disks,
+        disks: DiskFullness,
         knows_failed_disks: bool,
     ) -> Option<Want> {
         let written = self.written(now, disks);
@@ -107,7 +107,8 @@ impl Shortage {
         }
         let margin = short.saturating_add(written).min(disks.total / 5 * 2);
         if (short..margin).contains(&disks.writable) && !disks.is_away && trash.bytes > short {
-            (want.early_bytes, want.spared) = (2 * margin - disks.writable, short);
+            want.early_bytes = 2 * margin - disks.writable;
+            want.spared = short;
         }
         if has_lasted(&mut self.metadata_since, disks.is_metadata_full) {
             want.inodes = trash.inodes.div_ceil(2);
@@ -122,7 +123,7 @@ impl Shortage {
 
     /// The room that writes have lately taken; 0 unless they still go on. Both figures must show them: other
     /// programs may fill a disk, and reserved ranges take no room.
-    fn written(&mut self, now: Instant, disks: Disks) -> u64 {
+    fn written(&mut self, now: Instant, disks: DiskFullness) -> u64 {
         let last = std::mem::replace(&mut self.last, disks);
         self.changes.retain(|(at, _)| now < *at + FORESIGHT);
         let growth = u64::try_from(disks.used.saturating_sub(last.used)).unwrap_or(u64::MAX);
@@ -148,7 +149,8 @@ pub(super) struct Census {
 impl Census {
     pub(super) fn count(&mut self, usage: &TrashUsage) {
         let [bytes, items] = self.users.entry(usage.uid).or_default();
-        (*bytes, *items) = (bytes.saturating_add(usage.bytes), *items + 1);
+        *bytes = bytes.saturating_add(usage.bytes);
+        *items += 1;
         for (block, refs, more) in &usage.shared {
             if self.shared.len() < SHARED_MAX || self.shared.contains_key(block) {
                 let seen = self.shared.entry(*block).or_default();
@@ -210,12 +212,16 @@ mod tests {
 
     /// Each look is its second, the free room for all replicas and for the write rule, and what has failed.
     fn wants(looks: &[(u64, u64, u64, &str)]) -> Vec<Option<(u64, u64, u64)>> {
-        let (began, mut shortage, mut trash) = (runtime::now(), Shortage::default(), TrashTotals::default());
-        (trash.bytes, trash.inodes) = (500, 8);
+        let began = runtime::now();
+        let mut shortage = DiskShortage::default();
+        let mut trash = TrashTotals::default();
+        trash.bytes = 500;
+        trash.inodes = 8;
         let look = |&(secs, free, writable, failed): &(u64, u64, u64, &str)| {
-            let (is_away, is_metadata_full) = (failed.contains("away"), failed.contains("full"));
+            let is_away = failed.contains("away");
+            let is_metadata_full = failed.contains("full");
             let used = if failed == "filled" { 0 } else { 1_000 - u128::from(writable) };
-            let disks = Disks { total: 1_000, free, writable, used, is_away, is_metadata_full };
+            let disks = DiskFullness { total: 1_000, free, writable, used, is_away, is_metadata_full };
             let want = shortage.want(began + Duration::from_secs(secs), &trash, disks, failed != "old");
             want.map(|want| (want.bytes, want.early_bytes, want.inodes))
         };

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn a_newcomer_waits_until_the_holder_is_heard_or_gone() {
-        let (mut table, began) = (IdConflicts::default(), crate::runtime::now());
+        let mut table = IdConflicts::default();
+        let began = crate::runtime::now();
         let at = |secs| began + Duration::from_secs(secs);
         let mut judge = |heard, is_vacant, now| {
             table.judge((NodeId(101), NodeAddress("new:1".into())), Some(at(heard)), is_vacant, at(now))

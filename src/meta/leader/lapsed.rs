@@ -56,7 +56,8 @@ impl LapsedTable {
     ) -> Result<Option<SessionStep>, ViewError> {
         self.open.retain(|session, _| alive.contains(session));
         self.lapsing.retain(|session, _| alive.contains(session));
-        let (stored, count) = (clients::lapsed_sessions(view)?, self.lapsed.len());
+        let stored = clients::lapsed_sessions(view)?;
+        let count = self.lapsed.len();
         let mut over = clients::ended_evictions(view, now)?;
         // An eviction changes the record of its session.
         let is_evicted = |session| !matches!(clients::is_evicted(view, session), Ok(false));
@@ -91,7 +92,8 @@ impl LapsedTable {
         view: &dyn View,
         orphans: impl Iterator<Item = InodeId>,
     ) -> Result<BTreeSet<InodeId>, ViewError> {
-        let (mut kept, mut short) = (BTreeSet::new(), None);
+        let mut kept = BTreeSet::new();
+        let mut short = None;
         let lapsing = BTreeSet::from_iter(self.lapsing.values().flatten());
         for orphan in orphans.filter(|orphan| self.kept.contains(orphan) || lapsing.contains(orphan)) {
             if short.is_none() {

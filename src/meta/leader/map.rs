@@ -28,11 +28,18 @@ impl MapTable {
         }
         let map = Arc::new(namespace::map(view)?);
         let fast = namespace::tiers::fast_servers(view)?;
-        let (sites, drains) = (namespace::sites::sites(view)?, namespace::orders(view)?.drains);
+        let sites = namespace::sites::sites(view)?;
+        let drains = namespace::orders(view)?.drains;
         let mut lacking =
             placement::form_groups_across(&map, sites.as_ref(), StorageClass::DEFAULT, |node| {
                 !fast.contains(&node) && !drains.contains_key(&node)
             });
+        if !lacking.is_empty() {
+            let policies = namespace::policies_in_use(view)?;
+            let rules = policies.iter().map(|stored| stored.policy.layout(map.layout).durable_min);
+            let strictest = rules.fold(map.layout.durable_min, u8::max);
+            placement::trim_lack(&map, sites.as_ref(), strictest, &mut lacking);
+        }
         // Reuse needs the sizes of the groups, so it is left to `jobs/recovery`.
         if !placement::forms_at_once(&map, sites.as_ref(), &lacking)
             && namespace::level(view)?.0 >= Level::UPKEEP

@@ -33,8 +33,9 @@ use crate::types::sessions::{ClientInfo, SessionStep};
 use crate::types::{
     BlockId, ClusterMap, FsError, InodeId, Level, NodeId, NodeReport, NodeSpec, SessionId, Timestamp,
 };
-use crate::wire::message::{Kept, Trouble};
-use crate::wire::renewal::Survey;
+use crate::wire::health::Finding;
+use crate::wire::message::Kept;
+use crate::wire::renewal::OrphanSurvey;
 use crate::wire::sites::SitesView;
 
 use edits::EditTurns;
@@ -105,7 +106,7 @@ struct Tables {
     /// What each data server keeps for the grace after a restore.
     kept: BTreeMap<NodeId, Kept>,
     /// The troubles that each data server reported.
-    troubles: BTreeMap<NodeId, Vec<Trouble>>,
+    troubles: BTreeMap<NodeId, Vec<Finding>>,
 }
 
 impl Leader {
@@ -170,7 +171,7 @@ impl Leader {
         handles: &[(InodeId, bool)],
         asking: Asking<'_>,
         now: Instant,
-    ) -> Option<(Vec<InodeId>, Option<Survey>)> {
+    ) -> Option<(Vec<InodeId>, Option<OrphanSurvey>)> {
         let mut tables = self.tables.lock();
         if !tables.sessions.seen(session, now) {
             return None;
@@ -235,15 +236,15 @@ impl Leader {
     }
 
     /// Notes the troubles of a data server, in place of those it reported before.
-    pub fn has_troubles(&self, node: NodeId, troubles: Vec<Trouble>) {
+    pub fn has_troubles(&self, node: NodeId, troubles: Vec<Finding>) {
         self.tables.lock().troubles.insert(node, troubles);
     }
 
     /// All troubles that data servers reported.
     #[must_use]
-    pub fn troubles(&self) -> Vec<(NodeId, Trouble)> {
+    pub fn troubles(&self) -> Vec<(NodeId, Finding)> {
         let tables = self.tables.lock();
-        let of = |(node, troubles): (&NodeId, &Vec<Trouble>)| {
+        let of = |(node, troubles): (&NodeId, &Vec<Finding>)| {
             troubles.iter().map(|trouble| (*node, trouble.clone())).collect::<Vec<_>>()
         };
         tables.troubles.iter().flat_map(of).collect()

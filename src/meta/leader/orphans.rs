@@ -14,11 +14,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::gone_since;
-use super::rounds::{self, Ids, Rounds};
+use super::rounds::{self, Ids, LeaderRounds};
 use crate::namespace::OrphanInfo;
 use crate::runtime::Instant;
 use crate::types::{InodeId, SessionId, Timestamp};
-use crate::wire::renewal::Survey;
+use crate::wire::renewal::OrphanSurvey;
 
 /// The maximum number of orphans that the answer to one keep-alive asks about. A session that gets questions
 /// sends its next keep-alive at once.
@@ -42,7 +42,7 @@ pub(super) fn restored(page: &[OrphanInfo], kept_below: SessionId) -> Vec<InodeI
 pub(crate) enum Asking<'a> {
     ByIds,
     /// With its answer to the last survey.
-    ByRanges(Option<&'a Survey>),
+    ByRanges(Option<&'a OrphanSurvey>),
 }
 
 /// An orphan that the leader has found.
@@ -79,10 +79,10 @@ struct Asked {
 #[derive(Default)]
 pub(super) struct OrphanTable {
     waiting_max: usize,
-    /// See [`Survey::leader`].
+    /// See [`OrphanSurvey::leader`].
     leader: u64,
     waiting: BTreeMap<InodeId, Waiting>,
-    rounds: Rounds,
+    rounds: LeaderRounds,
     asked: BTreeMap<SessionId, Asked>,
     /// The sessions that have an orphan in their [`Asked`]. No set is empty.
     holders: BTreeMap<InodeId, BTreeSet<SessionId>>,
@@ -134,7 +134,8 @@ impl OrphanTable {
         kept_below: SessionId,
         now: Instant,
     ) -> Vec<InodeId> {
-        let (after, end) = (self.cursor, page.last().filter(|_| page.len() >= page_max).map(|o| o.inode));
+        let after = self.cursor;
+        let end = if page.len() >= page_max { page.last().map(|o| o.inode) } else { None };
         for linked in gone_since(&self.waiting, (after, end), page.iter().map(|o| o.inode)) {
             self.forget(linked);
         }
@@ -170,7 +171,8 @@ impl OrphanTable {
         alive: &BTreeSet<SessionId>,
         now: Instant,
     ) -> bool {
-        let (mut shared, mut has_new) = (BTreeSet::new(), false);
+        let mut shared = BTreeSet::new();
+        let mut has_new = false;
         for &&OrphanInfo { inode, holder, at, sessions_below, .. } in orphans {
             match self.waiting.get(&inode) {
                 Some(w) if (w.holder, w.at, w.sessions_below) != (holder, at, sessions_below) => {
@@ -198,7 +200,8 @@ impl OrphanTable {
             return Vec::new();
         }
         // The sessions that are further behind than all older ones, with their rounds.
-        let (mut slowest, mut lowest) = (BTreeMap::new(), u64::MAX);
+        let mut slowest = BTreeMap::new();
+        let mut lowest = u64::MAX;
         for session in alive {
             if self.round_of(*session) < lowest {
                 lowest = self.round_of(*session);
@@ -254,7 +257,7 @@ impl OrphanTable {
         handles: &[(InodeId, bool)],
         asking: Asking<'_>,
         session_count: usize,
-    ) -> (Vec<InodeId>, Option<Survey>) {
+    ) -> (Vec<InodeId>, Option<OrphanSurvey>) {
         for (inode, is_held) in handles {
             if !is_held {
                 self.stop_waiting_for(session, *inode);
@@ -269,7 +272,7 @@ impl OrphanTable {
                     self.narrow(session, answer.round, &rounds::cover(answer.ranges.clone()));
                 }
                 let next = self.rounds.ranges_after(self.round_of(session));
-                survey = next.map(|(round, ranges)| Survey { leader: self.leader, round, ranges });
+                survey = next.map(|(round, ranges)| OrphanSurvey { leader: self.leader, round, ranges });
             }
             _ => self.narrow(session, u64::MAX, &[(InodeId(0), InodeId(u64::MAX))]),
         }
@@ -374,7 +377,9 @@ mod tests {
         /// Two keep-alives of a client that holds at most one inode, and the answers that follow them.
         /// Returns the number of ids and ranges in the questions.
         fn surveyed(&mut self, session: SessionId, held: Option<InodeId>) -> usize {
-            let (mut handles, mut answer, mut count) = (Vec::new(), None, 0);
+            let mut handles = Vec::new();
+            let mut answer = None;
+            let mut count = 0;
             for turn in 0.. {
                 let (ask, survey) = self.exchange(session, &handles, Asking::ByRanges(answer.as_ref()), 500);
                 if ask.is_empty() && turn > 0 {
@@ -384,7 +389,7 @@ mod tests {
                 handles.retain(|(_, is_held)| *is_held);
                 handles.extend(ask.iter().map(|inode| (*inode, Some(*inode) == held)));
                 answer = survey;
-                if let Some(Survey { ranges, .. }) = &mut answer {
+                if let Some(OrphanSurvey { ranges, .. }) = &mut answer {
                     ranges.retain(|(first, last)| held.is_some_and(|held| (*first..=*last).contains(&held)));
                 }
             }
@@ -395,12 +400,11 @@ mod tests {
     #[test]
     fn idle_sessions_add_little_to_the_questions_and_the_table_stays_bounded() {
         let cost = |session_count: u64| {
-            let (mut table, alive) = (
-                OrphanTable { waiting_max: 4096, ..OrphanTable::new(7) },
-                (1..=session_count).map(SessionId).collect(),
-            );
+            let mut table = OrphanTable { waiting_max: 4096, ..OrphanTable::new(7) };
+            let alive = (1..=session_count).map(SessionId).collect();
             let mut left = BTreeSet::from_iter((100..10_100).map(InodeId));
-            let (held, mut count) = (InodeId(5000), 0);
+            let held = InodeId(5000);
+            let mut count = 0;
             for tick in 1..100 {
                 table.forget_freed(|inode| Ok::<_, ()>(left.contains(&inode))).unwrap();
                 let next = left.range(table.cursor().map_or(InodeId(0), |id| id.next())..).take(1024);
@@ -411,8 +415,10 @@ mod tests {
                     left.remove(&inode);
                 }
                 assert!(table.waiting.len() <= 4096 + 1025);
-                for session in alive.iter().filter(|_| tick % 16 == 0) {
-                    count += table.surveyed(*session, (session.0 == 3).then_some(held));
+                if tick % 16 == 0 {
+                    for session in alive.iter() {
+                        count += table.surveyed(*session, (session.0 == 3).then_some(held));
+                    }
                 }
             }
             assert_eq!(left, [held].into());
@@ -424,12 +430,19 @@ mod tests {
 
     #[test]
     fn an_answer_covers_only_the_orphans_of_its_question() {
-        let (mut table, session) = (OrphanTable::new(7), SessionId(1));
-        let (alive, page) = ([session].into(), [orphan(70, 5), orphan(71, 5), orphan(72, 5)]);
+        let mut table = OrphanTable::new(7);
+        let session = SessionId(1);
+        let alive = [session].into();
+        let page = [orphan(70, 5), orphan(71, 5), orphan(72, 5)];
         observe(&mut table, &[orphan(70, 5), orphan(72, 5)], &alive, NOBODY);
         let survey = table.exchange(session, &[], Asking::ByRanges(None), 500).1.unwrap();
-        let none = Survey { ranges: Vec::new(), ..survey };
-        table.exchange(session, &[], Asking::ByRanges(Some(&Survey { leader: 6, ..none.clone() })), 500);
+        let none = OrphanSurvey { ranges: Vec::new(), ..survey };
+        table.exchange(
+            session,
+            &[],
+            Asking::ByRanges(Some(&OrphanSurvey { leader: 6, ..none.clone() })),
+            500,
+        );
         assert!(observe(&mut table, &page, &alive, NOBODY).is_empty(), "the answer was for another leader");
         table.exchange(session, &[], Asking::ByRanges(Some(&none)), 500);
         assert!(table.reopen(session, InodeId(72)));

@@ -79,7 +79,8 @@ mod tests {
 
     /// The second at which a rival that is heard whenever `is_there` outlasts a holder that is silent from 0.
     fn takes_at(is_there: impl Fn(u64) -> bool) -> Option<u64> {
-        let (start, ttl) = (crate::runtime::now(), Duration::from_secs(10));
+        let start = crate::runtime::now();
+        let ttl = Duration::from_secs(10);
         let mut rival = Presence::new(start);
         rival.set_ttl(ttl);
         (0..99).find(|second| {

@@ -45,7 +45,7 @@ impl ReclaimTable {
         page_max: usize,
         map: &ClusterMap,
     ) -> Vec<BlockId> {
-        let end = page.last().filter(|_| page.len() >= page_max).map(|u| u.block);
+        let end = if page.len() >= page_max { page.last().map(|u| u.block) } else { None };
         let begin = std::mem::replace(&mut self.cursor, end);
         for block in gone_since(&self.deleted, (begin, end), page.iter().map(|entry| entry.block)) {
             self.deleted.remove(&block);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::InodeId;
-use crate::wire::renewal::Survey;
+use crate::wire::renewal::OrphanSurvey;
 
 /// Most rounds that one keep-alive works through: over half a minute of ticks, or 262,144 orphans.
 const ROUNDS_MAX: usize = 256;
@@ -19,13 +19,13 @@ struct Round {
 }
 
 #[derive(Default)]
-pub(super) struct Rounds {
+pub(super) struct LeaderRounds {
     /// The rounds that still have an orphan. The first number is 1.
     all: BTreeMap<u64, Round>,
     newest: u64,
 }
 
-impl Rounds {
+impl LeaderRounds {
     pub(super) const fn newest(&self) -> u64 {
         self.newest
     }
@@ -59,8 +59,8 @@ impl Rounds {
     }
 }
 
-/// At most [`Survey::RANGES_MAX`] ranges, in order and apart, that contain `ranges` and as little else as
-/// possible.
+/// At most [`OrphanSurvey::RANGES_MAX`] ranges, in order and apart, that contain `ranges` and as little else
+/// as possible.
 pub(super) fn cover(mut ranges: Vec<Ids>) -> Vec<Ids> {
     ranges.retain(|(first, last)| first <= last);
     ranges.sort_unstable();
@@ -71,7 +71,7 @@ pub(super) fn cover(mut ranges: Vec<Ids>) -> Vec<Ids> {
         last = last.max(range.1);
     }
     gaps.sort_by_key(|(before, after)| std::cmp::Reverse(after.0 - before.0));
-    gaps.truncate(Survey::RANGES_MAX - 1);
+    gaps.truncate(OrphanSurvey::RANGES_MAX - 1);
     gaps.sort_unstable();
     let firsts = std::iter::once(first).chain(gaps.iter().map(|gap| gap.1));
     firsts.zip(gaps.iter().map(|gap| gap.0).chain([last])).collect()
@@ -85,7 +85,7 @@ mod tests {
     fn a_cover_misses_no_id_and_keeps_the_widest_gaps() {
         let ids = Vec::from_iter((1..200).map(|n| InodeId(n * n)).rev());
         let ranges = cover(ids.iter().map(|id| (*id, *id)).chain([(InodeId(9), InodeId(3))]).collect());
-        assert_eq!(ranges.len(), Survey::RANGES_MAX);
+        assert_eq!(ranges.len(), OrphanSurvey::RANGES_MAX);
         assert!(ids.iter().all(|id| ranges.iter().any(|(first, last)| (first..=last).contains(&id))));
         assert!(ranges[1..].iter().all(|(first, last)| first == last), "{ranges:?}");
     }

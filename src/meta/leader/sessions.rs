@@ -117,7 +117,7 @@ impl SessionTable {
     /// Forgets ended sessions, and learns new ones.
     fn follow(&mut self, view: &dyn View, page_max: usize, now: Instant) -> Result<(), ViewError> {
         let page = namespace::sessions_after(view, self.cursor, page_max)?;
-        let end = page.last().filter(|_| page.len() >= page_max).map(|info| info.session);
+        let end = if page.len() >= page_max { page.last().map(|info| info.session) } else { None };
         let mut gone = gone_since(&self.seen, (self.cursor, end), page.iter().map(|info| info.session));
         self.cursor = end;
         for session in &self.ending {
@@ -155,7 +155,9 @@ mod tests {
 
     fn open(view: &mut MemoryView, ttl_ms: u32) {
         let update = Update::OpenSession(OpenSession { ttl_ms, label: String::new() });
-        let (session, request, cred) = (SessionId(0), RequestId(0), Cred::root());
+        let session = SessionId(0);
+        let request = RequestId(0);
+        let cred = Cred::root();
         apply(view, Op::Client { session, request, lowest_unanswered: request, cred, update });
     }
 
@@ -170,7 +172,8 @@ mod tests {
     fn a_session_expires_after_its_ttl_of_silence_under_this_leader_and_not_before() {
         let start = crate::runtime::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let (mut table, view) = (SessionTable::default(), with_sessions(&[1000, 5000]));
+        let mut table = SessionTable::default();
+        let view = with_sessions(&[1000, 5000]);
         assert!(table.expired(&view, 1, at(0)).unwrap().is_empty());
         table.seen(SessionId(1), at(900));
         assert!(table.expired(&view, 1, at(1900)).unwrap().is_empty());
@@ -182,7 +185,8 @@ mod tests {
 
     #[test]
     fn only_the_news_of_a_close_waits_for_its_page() {
-        let (now, mut table) = (crate::runtime::now(), SessionTable::default());
+        let now = crate::runtime::now();
+        let mut table = SessionTable::default();
         let mut view = with_sessions(&[1000; 40]);
         assert!(table.expired(&view, 2, now).unwrap().is_empty());
         open(&mut view, 1000);

@@ -7,7 +7,7 @@
 use super::rules::View;
 use crate::raft::Change;
 use crate::types::NodeId;
-use crate::types::sites::{Place, Site, Sites};
+use crate::types::sites::{ServerPlace, Site, Sites};
 
 /// The error says why `change` is refused, and what to do instead.
 pub(super) fn check(view: &View, sites: &Sites, change: &Change) -> Result<(), String> {
@@ -30,15 +30,16 @@ pub(super) fn check(view: &View, sites: &Sites, change: &Change) -> Result<(), S
     let before: Vec<NodeId> = view.voters().map(|(node, _)| node).collect();
     let after: Vec<NodeId> = before.iter().copied().filter(|node| Some(*node) != goes).chain(comes).collect();
     let count = |voters: &[NodeId], place| voters.iter().filter(|n| sites.place(**n) == Some(place)).count();
-    let tie_breakers = count(&after, Place::TieBreaker);
-    if tie_breakers != 1 && tie_breakers != count(&before, Place::TieBreaker) {
+    let tie_breakers = count(&after, ServerPlace::TieBreaker);
+    if tie_breakers != 1 && tie_breakers != count(&before, ServerPlace::TieBreaker) {
         return Err(format!(
             "the cluster would have {tie_breakers} tie-breakers, and needs one: replace the old one with \
              `pohmelfs init --join HOST --replace OLD`, or stop it before you remove it"
         ));
     }
     for site in Site::BOTH {
-        let (place, name) = (Place::In(site), sites.name(site));
+        let place = ServerPlace::In(site);
+        let name = sites.name(site);
         let excess = |voters: &[NodeId]| (2 * count(voters, place)).saturating_sub(voters.len());
         if count(&after, place) == 0 && count(&before, place) > 0 {
             return Err(format!(
@@ -68,7 +69,7 @@ mod tests {
 
     /// The tens of an id give its place: the first site, the second one, the tie-breaker, or none.
     fn refusal(voters: &[u64], silent: &[u64], change: &Change) -> String {
-        let all = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker];
+        let all = [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker];
         let places = (10..40_u8).map(|id| (NodeId(id.into()), all[usize::from(id / 10 - 1)])).collect();
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
         let seen = |id: &u64| {
@@ -90,9 +91,11 @@ mod tests {
 
     #[test]
     fn voters_change_only_so_that_no_site_gets_the_majority() {
-        let (promote, remove) = (|id| Change::Promote(NodeId(id)), |id| Change::Remove(NodeId(id)));
+        let promote = |id| Change::Promote(NodeId(id));
+        let remove = |id| Change::Remove(NodeId(id));
         let replace = |old, new| Change::Replace { old: NodeId(old), new: NodeId(new) };
-        let (five, four) = ([10, 11, 20, 21, 30], [10, 11, 20, 30]);
+        let five = [10, 11, 20, 21, 30];
+        let four = [10, 11, 20, 30];
         for change in [promote(12), remove(21), replace(20, 22), replace(30, 31)] {
             assert_eq!(refusal(&five, &[], &change), "", "{change:?}");
         }

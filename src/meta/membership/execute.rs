@@ -14,7 +14,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::balance;
-use super::rules::{self, MemberView, Step, Stranger, View};
+use super::rules::{self, MemberView, MembershipStep, Stranger, View};
 use crate::namespace;
 use crate::peers::Peers;
 use crate::raft::{Change, Consensus, ConsensusError};
@@ -149,8 +149,8 @@ impl Membership {
             }
         };
         match step {
-            Ok(Step::Already) => return Ok(Ok(MembersOutcome::Already)),
-            Ok(Step::Go) => {}
+            Ok(MembershipStep::Already) => return Ok(Ok(MembersOutcome::Already)),
+            Ok(MembershipStep::Go) => {}
             Err(refusal) => return Ok(Err(refusal)),
         }
         if let Some(sites) = self.reader.sites()? {
@@ -159,9 +159,7 @@ impl Membership {
         if matches!(change, Change::Remove(node) if rules::is_weaker_without(&view, node))
             && self.reader.read(|state, _| namespace::has_locked_versions(state))?
         {
-            let reason = "versions of S3 objects are locked, and the metadata would survive fewer lost servers: \
-                          add another voter first, or use `pohmelfs cluster replace`";
-            return Err(RpcError::Refused { reason: reason.into() });
+            return Err(RpcError::unbalanced(rules::why_locks_keep_voter(&view)));
         }
         self.carry_out(&view, change).await
     }
@@ -249,17 +247,23 @@ impl Membership {
     }
 
     /// Decides whether a server may be added. This includes calling the server and checking its answer.
-    async fn decide_add(&self, view: &View, node: NodeId, address: &NodeAddress) -> Result<Step, Refusal> {
+    async fn decide_add(
+        &self,
+        view: &View,
+        node: NodeId,
+        address: &NodeAddress,
+    ) -> Result<MembershipStep, Refusal> {
         let map = self.reader.map().unwrap_or_default();
         if map.data.contains_key(&node) {
             return Err(Refusal::BadId { node });
         }
-        if rules::may_add(view, node, address)? == Step::Already {
-            return Ok(Step::Already);
+        if rules::may_add(view, node, address)? == MembershipStep::Already {
+            return Ok(MembershipStep::Already);
         }
         match self.peers.introduction_at(node, address, CALL_MAX).await {
             Ok((told, program)) => {
-                let (cluster, is_empty) = (told.cluster, told.is_empty);
+                let cluster = told.cluster;
+                let is_empty = told.is_empty;
                 let stranger = Stranger { node: told.server.node, cluster, is_empty, program };
                 let active = self.reader.level().map_err(|e| Refusal::Unreachable {
                     node: self.own.node,
@@ -281,7 +285,7 @@ impl Membership {
                     return Err(Refusal::NameTaken { name, node: learner.node });
                 }
                 self.remember(MetaNode { address: address.clone(), ..told.server });
-                Ok(Step::Go)
+                Ok(MembershipStep::Go)
             }
             Err(RpcError::WrongNode { expected, found }) => {
                 Err(Refusal::OtherNode { address: address.clone(), expected, found })
@@ -317,7 +321,8 @@ impl Membership {
         let members = self.consensus.members();
         let status = self.consensus.status();
         let asked = members.addresses.iter().map(|(node, address)| async {
-            let (node, own) = (*node, *node == self.own.node);
+            let own = *node == self.own.node;
+            let node = *node;
             let answer = if own { Ok(status.last_log) } else { self.peers.accepted(node, ANSWER_MAX).await };
             let (answers, remembers) = match &answer {
                 Ok(_) => (true, true),

@@ -40,7 +40,8 @@ fn next(active: Level, members: &[Told]) -> Result<Option<Level>, Refusal> {
         match program {
             Ok(program) => programs.push((server, program)),
             Err(reason) => {
-                let (node, address) = (server.node, server.address.clone());
+                let node = server.node;
+                let address = server.address.clone();
                 return Err(Refusal::Unreachable { node, address, reason: reason.clone() });
             }
         }

@@ -58,14 +58,14 @@ pub(super) struct Stranger {
 
 /// What to do about an allowed change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum MembershipStep {
     /// Make the change.
     Go,
     /// Do nothing: the change is made already.
     Already,
 }
 
-type Decision = Result<Step, Refusal>;
+type Decision = Result<MembershipStep, Refusal>;
 
 impl View {
     pub(super) fn voters(&self) -> impl Iterator<Item = (NodeId, &MemberView)> {
@@ -128,7 +128,7 @@ pub(super) fn may_add(view: &View, node: NodeId, address: &NodeAddress) -> Decis
     if let Some(seen) = view.members.get(&node) {
         let same = seen.address == *address;
         return if same {
-            Ok(Step::Already)
+            Ok(MembershipStep::Already)
         } else {
             Err(Refusal::Present { node, address: seen.address.clone() })
         };
@@ -142,7 +142,7 @@ pub(super) fn may_add(view: &View, node: NodeId, address: &NodeAddress) -> Decis
     if view.members.len() >= MEMBERS_MAX {
         return Err(Refusal::TooMany);
     }
-    view.can_go_on(None, None).map(|()| Step::Go)
+    view.can_go_on(None, None).map(|()| MembershipStep::Go)
 }
 
 /// Whether the server that answers at `address` may join `cluster` as a learner with the id `node`. `active`
@@ -171,22 +171,22 @@ pub(super) fn is_fit(
 pub(super) fn may_promote(view: &View, node: NodeId) -> Decision {
     let seen = view.learner_or_voter(node)?;
     if seen.is_voter {
-        return Ok(Step::Already);
+        return Ok(MembershipStep::Already);
     }
     View::caught_up(node, seen)?;
-    view.can_go_on(None, Some(node)).map(|()| Step::Go)
+    view.can_go_on(None, Some(node)).map(|()| MembershipStep::Go)
 }
 
 /// Whether a member may be removed for ever.
 pub(super) fn may_remove(view: &View, node: NodeId) -> Decision {
     let seen = match view.learner_or_voter(node) {
-        Err(Refusal::Removed { .. }) => return Ok(Step::Already),
+        Err(Refusal::Removed { .. }) => return Ok(MembershipStep::Already),
         found => found?,
     };
     if seen.is_voter && view.voters().count() == 1 {
         return Err(Refusal::LastVoter { node });
     }
-    view.can_go_on(Some(node), None).map(|()| Step::Go)
+    view.can_go_on(Some(node), None).map(|()| MembershipStep::Go)
 }
 
 /// True if the metadata would survive fewer lost servers without `node`. A silent voter protects nothing, and
@@ -194,6 +194,19 @@ pub(super) fn may_remove(view: &View, node: NodeId) -> Decision {
 pub(super) fn is_weaker_without(view: &View, node: NodeId) -> bool {
     let answering = Vec::from_iter(view.voters().filter(|(_, seen)| seen.answers).map(|(voter, _)| voter));
     answering.contains(&node) && (answering.len() == 2 || !answering.len().is_multiple_of(2))
+}
+
+/// The refusal of a removal after which locked versions would be [less safe](is_weaker_without).
+pub(super) fn why_locks_keep_voter(view: &View) -> String {
+    let loss = if view.voters().filter(|(_, seen)| seen.answers).count() == 2 {
+        "only one running server would have their metadata"
+    } else {
+        "the metadata would survive fewer lost servers"
+    };
+    format!(
+        "versions of S3 objects are locked, and {loss}: start a metadata server on another machine, and pass \
+         the vote to it with `pohmelfs cluster replace`"
+    )
 }
 
 /// Whether the learner `new` may take the place of the voter `old`.
@@ -205,7 +218,7 @@ pub(super) fn may_replace(view: &View, old: NodeId, new: NodeId) -> Decision {
     // Check `old` first: the command line may send this request before it adds `new`, only to learn whether
     // `old` can be replaced.
     let going = match view.learner_or_voter(old) {
-        Err(Refusal::Removed { .. }) if is_in => return Ok(Step::Already),
+        Err(Refusal::Removed { .. }) if is_in => return Ok(MembershipStep::Already),
         found => found?,
     };
     if !going.is_voter {
@@ -217,7 +230,7 @@ pub(super) fn may_replace(view: &View, old: NodeId, new: NodeId) -> Decision {
         return Err(Refusal::Present { node: new, address: coming.address.clone() });
     }
     View::caught_up(new, coming)?;
-    view.can_go_on(Some(old), Some(new)).map(|()| Step::Go)
+    view.can_go_on(Some(old), Some(new)).map(|()| MembershipStep::Go)
 }
 
 /// The server that should lead instead of `from`, the leader that the operator saw. `None` if the wanted
@@ -293,11 +306,17 @@ mod tests {
     }
 
     #[test]
+    fn the_wording_for_two_voters_speaks_of_copies_because_they_survive_no_failure_anyway() {
+        assert!(why_locks_keep_voter(&view(&[1, 2], &[])).contains("only one running server"));
+        assert!(why_locks_keep_voter(&view(&[1, 2, 3], &[])).contains("fewer lost servers"));
+    }
+
+    #[test]
     fn a_new_id_at_a_new_address_may_be_added() {
         let add = |view: &View, node, at| may_add(view, NodeId(node), &address(at));
         let three = view(&[1, 2, 3], &[]);
-        assert_eq!(add(&three, 4, 4), Ok(Step::Go));
-        assert_eq!(add(&three, 3, 3), Ok(Step::Already));
+        assert_eq!(add(&three, 4, 4), Ok(MembershipStep::Go));
+        assert_eq!(add(&three, 3, 3), Ok(MembershipStep::Already));
         assert_eq!(add(&three, 3, 4), Err(Refusal::Present { node: NodeId(3), address: address(3) }));
         assert_eq!(add(&three, 4, 3), Err(Refusal::AddressTaken { address: address(3), node: NodeId(3) }));
         assert_eq!(add(&three, 9, 4), Err(Refusal::Removed { node: NodeId(9) }));
@@ -305,7 +324,7 @@ mod tests {
         assert_eq!(add(&view(&[1, 2, 3, 4, 5], &[6, 7]), 8, 8), Err(Refusal::TooMany));
         assert_eq!(
             add(&silent(three.clone(), 3), 4, 4),
-            Ok(Step::Go),
+            Ok(MembershipStep::Go),
             "a server is often added because another one is dead"
         );
         let lost = silent(silent(three, 3), 2);
@@ -335,8 +354,8 @@ mod tests {
     fn a_learner_is_promoted_when_it_has_caught_up() {
         let four = view(&[1, 2, 3], &[4]);
         let promote = |view: &View, node| may_promote(view, NodeId(node));
-        assert_eq!(promote(&four, 4), Ok(Step::Go));
-        assert_eq!(promote(&four, 3), Ok(Step::Already));
+        assert_eq!(promote(&four, 4), Ok(MembershipStep::Go));
+        assert_eq!(promote(&four, 3), Ok(MembershipStep::Already));
         assert_eq!(promote(&four, 5), Err(Refusal::Unknown { node: NodeId(5) }));
         assert_eq!(promote(&four, 9), Err(Refusal::Removed { node: NodeId(9) }));
         let behind = but(four.clone(), 4, |seen| seen.lag = 501);
@@ -344,27 +363,27 @@ mod tests {
         let joining = but(four.clone(), 4, |seen| seen.remembers = false);
         assert_eq!(promote(&joining, 4), Err(Refusal::Joining { node: NodeId(4) }));
         assert!(matches!(promote(&silent(four.clone(), 4), 4), Err(Refusal::Unreachable { .. })));
-        assert_eq!(promote(&silent(four, 3), 4), Ok(Step::Go), "3 of 4 answer");
+        assert_eq!(promote(&silent(four, 3), 4), Ok(MembershipStep::Go), "3 of 4 answer");
     }
 
     #[test]
     fn the_remaining_voters_must_be_able_to_go_on() {
         let remove = |view: &View, node| may_remove(view, NodeId(node));
         let three = view(&[1, 2, 3], &[]);
-        assert_eq!(remove(&three, 3), Ok(Step::Go));
-        assert_eq!(remove(&silent(three.clone(), 3), 3), Ok(Step::Go), "the dead one goes");
+        assert_eq!(remove(&three, 3), Ok(MembershipStep::Go));
+        assert_eq!(remove(&silent(three.clone(), 3), 3), Ok(MembershipStep::Go), "the dead one goes");
         let told = remove(&silent(three.clone(), 3), 2);
         assert_eq!(told, Err(Refusal::NoMajority { answering: 1, voters: 2, silent: vec![NodeId(3)] }));
-        assert_eq!(remove(&three, 9), Ok(Step::Already));
+        assert_eq!(remove(&three, 9), Ok(MembershipStep::Already));
         assert_eq!(remove(&three, 5), Err(Refusal::Unknown { node: NodeId(5) }));
         assert_eq!(remove(&view(&[1], &[2]), 1), Err(Refusal::LastVoter { node: NodeId(1) }));
-        assert_eq!(remove(&view(&[1], &[2]), 2), Ok(Step::Go));
+        assert_eq!(remove(&view(&[1], &[2]), 2), Ok(MembershipStep::Go));
         // Server 4 is dead for good, and server 5 was wiped and waits for server 4. If server 3 were removed,
         // only two of four voters would count, and nothing could be committed any more.
         let wiped = |view, node| but(view, node, |seen| seen.remembers = false);
         let five = wiped(silent(view(&[1, 2, 3, 4, 5], &[]), 4), 5);
         assert!(matches!(remove(&five, 3), Err(Refusal::NoMajority { answering: 2, voters: 4, .. })));
-        assert_eq!(remove(&five, 4), Ok(Step::Go));
+        assert_eq!(remove(&five, 4), Ok(MembershipStep::Go));
         assert!(matches!(remove(&wiped(three, 3), 2), Err(Refusal::NoMajority { answering: 1, .. })));
     }
 
@@ -372,7 +391,7 @@ mod tests {
     fn a_learner_takes_the_place_of_a_dead_voter() {
         let replace = |view: &View, old, new| may_replace(view, NodeId(old), NodeId(new));
         let dead = silent(view(&[1, 2, 3], &[4]), 3);
-        assert_eq!(replace(&dead, 3, 4), Ok(Step::Go));
+        assert_eq!(replace(&dead, 3, 4), Ok(MembershipStep::Go));
         assert_eq!(replace(&dead, 3, 3), Err(Refusal::SameNode));
         assert_eq!(replace(&dead, 4, 3), Err(Refusal::NotVoter { node: NodeId(4) }));
         assert_eq!(replace(&dead, 3, 5), Err(Refusal::Unknown { node: NodeId(5) }));
@@ -385,7 +404,7 @@ mod tests {
         let behind = but(dead.clone(), 4, |seen| seen.lag = 9_000);
         assert_eq!(replace(&behind, 3, 4), Err(Refusal::Behind { node: NodeId(4), lag: 9_000 }));
         assert!(matches!(replace(&silent(dead, 2), 3, 4), Err(Refusal::NoMajority { .. })));
-        assert_eq!(replace(&view(&[1, 2, 4], &[]), 9, 4), Ok(Step::Already));
+        assert_eq!(replace(&view(&[1, 2, 4], &[]), 9, 4), Ok(MembershipStep::Already));
         assert!(
             matches!(replace(&view(&[1, 2, 3], &[]), 3, 2), Err(Refusal::Present { .. })),
             "two would be left"

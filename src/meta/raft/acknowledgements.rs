@@ -40,7 +40,9 @@ impl Voter {
     /// Notes that the voter has stored the log up to `matched`.
     pub(super) fn note(&mut self, matched: LogIndex, committed: LogIndex, now: Instant) {
         if matched >= self.goal {
-            (self.took, self.goal, self.goal_set) = (Some(self.overdue), committed, now);
+            self.took = Some(self.overdue);
+            self.goal = committed;
+            self.goal_set = now;
         }
         self.overdue = now.saturating_duration_since(self.goal_set);
     }
@@ -62,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_voter_that_lags_counts_as_silent_until_it_keeps_up() {
-        let (began, secs) = (crate::runtime::now(), Duration::from_secs);
+        let began = crate::runtime::now();
+        let secs = Duration::from_secs;
         let mut voter = Voter::new(LogIndex(5), began);
         let looks = [(0, 0, 5), (1, 5, 90), (4, 6, 95), (8, 7, 99), (9, 90, 99), (10, 99, 99)];
         let seen = looks.map(|(second, matched, committed)| {

@@ -38,7 +38,7 @@ pub struct Timers {
 impl Default for Timers {
     /// A leader is replaced when a majority has not heard from it for its lease (`election_max`) and half a
     /// heartbeat: 425 ms (`early_campaign`), or longer after needless elections (`tolerance`).
-    /// `docs/results.md` has the measured pause.
+    /// `docs/reference/results.md` has the measured pause.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),

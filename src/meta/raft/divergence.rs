@@ -25,10 +25,11 @@ use super::network::RECONNECT_MAX;
 use super::types::{Vote, log_index};
 use super::{Consensus, RaftConfig};
 use crate::StoreError;
+use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::{LogIndex, NodeId};
 use crate::wire::RpcError;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 
 /// Pause between two rounds of comparisons.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -82,7 +83,8 @@ impl Comparisons {
     /// Notes a message of a leader. False if that leader is new, or was silent for `silence`: it may have
     /// come back from an older image, and have won the same term again.
     fn goes_on(&self, node: NodeId, term: u64, silence: Duration) -> bool {
-        let (mut others, now) = (self.others.lock(), runtime::now());
+        let mut others = self.others.lock();
+        let now = runtime::now();
         match others.get_mut(&node).and_then(|other| other.admitted.as_mut()) {
             Some((admitted, heard)) if *admitted == term && now < *heard + silence => {
                 *heard = now;
@@ -92,13 +94,22 @@ impl Comparisons {
         }
     }
 
-    pub(super) fn troubles(&self, own: NodeId) -> Vec<Trouble> {
+    pub(super) fn troubles(&self, own: NodeId) -> Vec<Finding> {
         let trouble = |(node, other): (&NodeId, &Other)| {
-            other.conflict.map(|_| Trouble {
-                what: format!("metadata servers {} and {} have different histories", own.min(*node), own.max(*node)),
-                hint: "a server was probably started from an older image of its disk. The one that conflicts with \
-                       a majority stops: save its state with `pohmelfs dump --directory DIR FILE`, and start it \
-                       with an empty directory".into(),
+            other.conflict.map(|_| {
+                Finding::new(
+                    HealthCode::HistoriesDiffer,
+                    format!(
+                        "metadata servers {} and {} have different histories, probably because one was \
+                         started from an older image of its disk",
+                        own.min(*node),
+                        own.max(*node)
+                    ),
+                    "save the state of the one that stops with `pohmelfs dump --directory DIR FILE`, and \
+                     start it with an empty directory",
+                )
+                .on([own, *node])
+                .causing("the one that conflicts with a majority stops")
             })
         };
         self.others.lock().iter().filter_map(trouble).collect()
@@ -135,10 +146,12 @@ impl Consensus {
     /// Returns when a message of the leader with this `vote` may be passed to openraft. Only the first
     /// messages of a leader wait. A leader that cannot be asked is admitted, and compared in a later round.
     pub(super) async fn admit(&self, vote: Vote) -> Result<(), RpcError> {
-        let (node, term) = (NodeId(vote.leader_id.voted_for), vote.leader_id.term);
+        let node = NodeId(vote.leader_id.voted_for);
+        let term = vote.leader_id.term;
         let wait = self.shared.config.timers.election_max;
         if !self.shared.comparisons.goes_on(node, term, wait) {
-            let (this, (done, admitted)) = (self.clone(), oneshot::channel());
+            let this = self.clone();
+            let (done, admitted) = oneshot::channel();
             // A task of its own, because the leader may give up its heartbeat before the comparison ends.
             runtime::spawn("admit leader", async move {
                 let comparisons = &this.shared.comparisons;
@@ -162,7 +175,8 @@ impl Consensus {
 
     /// Compares this server with all members, again and again. Ends if this server has to stop.
     pub(super) async fn keep_comparing(self) {
-        let (comparisons, mut outvoted) = (&self.shared.comparisons, 0);
+        let comparisons = &self.shared.comparisons;
+        let mut outvoted = 0;
         while !self.is_removed() {
             let members = self.members();
             comparisons.others.lock().retain(|node, _| !members.removed.contains(node));
@@ -184,7 +198,8 @@ impl Consensus {
     }
 
     async fn stop_diverged(&self) {
-        let (disk, path) = (self.shared.config.disk.clone(), self.shared.config.dir.join(DIVERGED));
+        let disk = self.shared.config.disk.clone();
+        let path = self.shared.config.dir.join(DIVERGED);
         let mark = move || disk.replace(&path, &path.with_extension("new"), &[]);
         if let Err(error) = runtime::blocking("mark diverged", mark).await {
             logs::error!(%error, "cannot mark the directory: do not start this server with it again");
@@ -198,7 +213,7 @@ impl Consensus {
         let answer = match self.ask_history(node, patience).await {
             Ok(answer) => Some(answer.conflict.or_else(|| self.contradiction(&answer.history))),
             // Releases 0.1 and 0.2 do not know the question.
-            Err(RpcError::Refused { .. }) => Some(None),
+            Err(error) if Capabilities::is_lacking(&error) => Some(None),
             Err(error) => {
                 logs::debug!(%node, %error, "a metadata server does not tell its history");
                 None

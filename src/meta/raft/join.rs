@@ -8,7 +8,8 @@
 //! - No configured server has ever seen a leader: nothing can have been committed. If this node is a founder,
 //!   it makes the cluster. Others may be a step ahead and campaign already. This node then refuses the terms
 //!   that they have used, because it may have voted in them. The same holds if a leader was elected, but
-//!   none of the other servers has stored its first entry.
+//!   none of the other servers has stored its first entry. The cluster may have outgrown the configuration,
+//!   so the servers in `former_voters` must have answered too.
 //! - The newest membership that any server knows lists this node as a voter: the node was wiped. It waits
 //!   until *all* other voters have answered, and refuses all terms up to the highest that any of them knows.
 //!   (It cannot have voted in a higher term, because a candidate stores its term before it asks.) Then it
@@ -25,9 +26,9 @@
 //! All this is safe with one wiped voter at a time. A wiped voter waits as long as any other voter does not
 //! answer, because the silent voter may be the only server that remembers what was promised. If two of three
 //! are wiped at once, nothing is overwritten, but the cluster may stay without a leader until it is restored
-//! (docs/failures.md).
+//! (docs/guide/troubleshooting/lost-majority.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,7 +38,7 @@ use openraft::errors::RaftError;
 use openraft::storage::RaftLogStorageExt;
 use openraft::{BasicNode, EntryPayload};
 
-use super::log::{EntryId, Standing, StoredVote};
+use super::log::{EntryId, MemberStanding, StoredVote};
 use super::membership::OwnMembership;
 use super::messages::{Probed, Roster, kind, pack, unpack};
 use super::store::{LogStore, log_id};
@@ -83,7 +84,7 @@ fn judge(
     let floor = answers.values().map(|roster| roster.probed.term).max().unwrap_or(0);
     let newest = answers.values().filter(|roster| roster.at.is_some()).max_by_key(|roster| roster.at);
     let seen_leader = answers.values().any(|roster| roster.probed.has_seen_leader);
-    if let Some(newest) = newest.filter(|_| seen_leader) {
+    if seen_leader && let Some(newest) = newest {
         let mut voters = newest.voters.iter().flatten();
         if newest.voters.iter().any(|set| set.contains(&me)) {
             let all = voters.all(|voter| *voter == me || answers.contains_key(voter));
@@ -147,6 +148,7 @@ impl Consensus {
     }
 
     async fn join(&self, servers: BTreeMap<NodeId, NodeAddress>, founds: bool) -> Result<(), StoreError> {
+        self.shared.former_voters.lock().founds_alone = founds && servers.len() == 1;
         let _one = self.shared.bootstrapping.lock().await;
         if self.shared.raft.get().is_some() {
             return Ok(());
@@ -165,11 +167,11 @@ impl Consensus {
         logs::info!(node = %me, ?verdict, "the other metadata servers have answered");
         let promise = |floor| StoredVote { term: floor, node: me.0, committed: false };
         let (standing, floor) = match verdict {
-            Verdict::Found => (Standing::Member, None),
+            Verdict::Found => (MemberStanding::Member, None),
             Verdict::Follow { floor } | Verdict::FoundAgain { floor } => {
-                (Standing::Member, Some(promise(floor)))
+                (MemberStanding::Member, Some(promise(floor)))
             }
-            Verdict::Join { floor } => (Standing::Joining, Some(promise(floor))),
+            Verdict::Join { floor } => (MemberStanding::Joining, Some(promise(floor))),
             Verdict::Removed => {
                 self.retire(LogIndex(0)).await;
                 return Ok(());
@@ -180,7 +182,7 @@ impl Consensus {
                 ));
             }
         };
-        if standing == Standing::Member && self.shared.machine.position().index > LogIndex(0) {
+        if standing == MemberStanding::Member && self.shared.machine.position().index > LogIndex(0) {
             return Err(failed(
                 "this server has the state of a cluster, but no log, and no other server knows a cluster: \
                  restore the others, or put this directory aside and start with an empty one"
@@ -215,7 +217,7 @@ impl Consensus {
             Err(RaftError::APIError(e)) => logs::info!(reason = %e, "another server made the cluster"),
             Err(RaftError::Fatal(e)) => return Err(failed(e.to_string())),
         }
-        let note = self.shared.log.update_durably(|hard| hard.standing = Standing::Member);
+        let note = self.shared.log.update_durably(|hard| hard.standing = MemberStanding::Member);
         note.await.map_err(|e| failed(e.to_string()))
     }
 
@@ -237,10 +239,18 @@ impl Consensus {
         // no cluster need not say so again.
         let mut answered: BTreeMap<u64, Roster> = BTreeMap::new();
         let failures = Failures::new();
+        let mut removed = BTreeSet::new();
+        let began = runtime::now();
         loop {
+            self.shared.former_voters.lock().add_to(&mut known);
             let mut silent = Vec::new();
             for (node, answer) in self.ask_rosters(&known).await {
                 match answer {
+                    // A removed server that was left running may tell of a cluster that is gone.
+                    Ok(roster) if roster.removed.contains(&node.0) && !servers.contains_key(&node) => {
+                        answered.remove(&node.0);
+                        removed.insert(node);
+                    }
                     Ok(roster) => {
                         for (id, address) in &roster.addresses {
                             known.entry(NodeId(*id)).or_insert_with(|| NodeAddress(address.clone()));
@@ -256,8 +266,13 @@ impl Consensus {
                 }
             }
             let verdict = judge(me.0, founds.then_some(servers), &answered);
+            let has_answered =
+                |node: NodeId| node == me || answered.contains_key(&node.0) || removed.contains(&node);
+            let may_found =
+                self.shared.former_voters.lock().allow_founding(has_answered, began, runtime::now());
             match verdict {
                 Verdict::Wait => {}
+                Verdict::Found | Verdict::FoundAgain { .. } | Verdict::Follow { .. } if !may_found => {}
                 Verdict::Stranger => {
                     if self.set_own_membership(OwnMembership::Stranger) {
                         logs::warn!(
@@ -303,7 +318,7 @@ impl Consensus {
             term: hard.vote.map_or(0, |vote| vote.term).max(hard.last.map_or(0, |last| last.term)),
             has_seen_leader: hard.vote.is_some_and(led)
                 || hard.last.is_some_and(|last| last.term > 0)
-                || hard.standing == Standing::Joining
+                || hard.standing == MemberStanding::Joining
                 || self.shared.machine.position().index > LogIndex(1),
             leads: self.leader().is_some_and(|leader| {
                 leader.node == self.shared.config.node
@@ -343,11 +358,13 @@ impl Consensus {
             if !self.reaches(target, leader, &mut metrics).await {
                 continue;
             }
-            if let Err(e) = self.shared.log.update_durably(|hard| hard.standing = Standing::Member).await {
+            if let Err(e) =
+                self.shared.log.update_durably(|hard| hard.standing = MemberStanding::Member).await
+            {
                 logs::error!(error = %e, "cannot note that this server has caught up");
                 return;
             }
-            *self.shared.standing.lock() = Standing::Member;
+            *self.shared.standing.lock() = MemberStanding::Member;
             self.update_elect();
             logs::info!(index = %target, leader = %leader.node, "caught up after a start with an empty disk: this server votes again");
             return;
@@ -375,8 +392,6 @@ impl Consensus {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::raft::types::LogId;
 

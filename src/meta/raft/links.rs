@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::runtime::{self, Instant};
 use crate::types::NodeId;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 
 /// A link is named when entries have broken its connection again and again for this long.
 const BREAKS_FOR: Duration = Duration::from_secs(4);
@@ -49,7 +49,8 @@ impl Links {
 
     /// Entries did not reach `node`, because the connection broke or could not be made.
     pub(super) fn broke(&self, node: u64) {
-        let (mut links, now) = (self.0.lock(), runtime::now());
+        let mut links = self.0.lock();
+        let now = runtime::now();
         let breaks = &mut links.entry(node).or_default().breaks;
         let first = breaks.filter(|(_, last)| last.elapsed() < TOLD_FOR).map_or(now, |(first, _)| first);
         *breaks = Some((first, now));
@@ -74,26 +75,33 @@ impl Links {
         }
     }
 
-    pub(super) fn troubles(&self, own: NodeId) -> Vec<Trouble> {
+    pub(super) fn troubles(&self, own: NodeId) -> Vec<Finding> {
         let mut troubles = Vec::new();
         for (node, link) in self.0.lock().iter() {
             let name = format!("the link from metadata server {own} to {}", NodeId(*node));
             if link.drops_entries() {
-                troubles.push(Trouble {
-                    what: format!("{name} carries heartbeats, but no entries"),
-                    hint:
-                        "it probably drops large packets: compare the MTUs along the path, and let ICMP pass"
-                            .into(),
-                });
+                troubles.push(
+                    Finding::new(
+                        HealthCode::MetaLinkDropsEntries,
+                        format!("{name} carries heartbeats, but no entries"),
+                        "it probably drops large packets: compare the MTUs along the path, and let ICMP \
+                         pass",
+                    )
+                    .on([own, NodeId(*node)]),
+                );
             }
             let Some((since, before, now)) = link.backlog else { continue };
             let rate = u128::from(now.saturating_sub(before)) * 8000 / since.elapsed().as_millis().max(1);
             if since.elapsed() >= BACKLOG_FOR && rate < RATE_MIN {
-                troubles.push(Trouble {
-                    what: format!("{name} is slow: entries wait for it, and it carries {} kbit/s", rate / 1000),
-                    hint: "the server catches up when there are fewer updates; if this lasts, it needs a faster link"
-                        .into(),
-                });
+                troubles.push(
+                    Finding::new(
+                        HealthCode::MetaLinkSlow,
+                        format!("{name} is slow: entries wait for it, and it carries {} kbit/s", rate / 1000),
+                        "the server catches up when there are fewer updates; if this lasts, it needs a \
+                         faster link",
+                    )
+                    .on([own, NodeId(*node)]),
+                );
             }
         }
         troubles

@@ -183,7 +183,8 @@ impl Consensus {
     /// Measures the room, and tells those who wait for it.
     async fn measure_room(&self) -> Option<Room> {
         let shared = &self.shared;
-        let (node, machine) = (shared.config.node, shared.machine.clone());
+        let node = shared.config.node;
+        let machine = shared.machine.clone();
         let reserve = shared.disk_reserve.load(Ordering::Relaxed);
         let look = move || {
             let room = machine.room()?;
@@ -219,8 +220,10 @@ impl Consensus {
 
     /// Measures the room, and cuts the log if it is too long.
     async fn look_at_room(&self, looks: &mut Looks) {
-        let (shared, room) = (&self.shared, self.measure_room().await);
-        let (node, is_short) = (shared.config.node, room.is_some_and(Room::is_short));
+        let shared = &self.shared;
+        let room = self.measure_room().await;
+        let node = shared.config.node;
+        let is_short = room.is_some_and(Room::is_short);
         let Ok(raft) = self.raft() else { return };
         let (snapshot, purged, applied) = {
             let metrics = raft.metrics();

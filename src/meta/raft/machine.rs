@@ -163,8 +163,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        let (machine, snapshot_sends, room) =
-            (self.machine.clone(), self.snapshot_sends.clone(), self.room.clone());
+        let machine = self.machine.clone();
+        let snapshot_sends = self.snapshot_sends.clone();
+        let room = self.room.clone();
         Builder { machine, snapshot_sends, room }
     }
 

@@ -22,7 +22,7 @@ use openraft::{BasicNode, ChangeMembers, Precondition};
 use tokio::sync::watch;
 
 use super::messages::{Roster, kind, pack, unpack};
-use super::types::{Members, Payload};
+use super::types::{Members, RaftPayload};
 use super::{Consensus, ConsensusError, leader_of, stopped};
 use crate::runtime::{self, Instant};
 use crate::types::{LogIndex, NodeAddress, NodeId};
@@ -198,8 +198,12 @@ impl Consensus {
             if !goal.voter_ids().eq(newest.voter_ids()) && newest.get_joint_config().len() == 1 {
                 let unchanged =
                     Precondition::LastMembershipLogId { last_membership_log_id: *newest.log_id() };
-                raft.append_membership(newest.membership().joint_with(&goal), Payload::Blank, [unchanged])
-                    .await?;
+                raft.append_membership(
+                    newest.membership().joint_with(&goal),
+                    RaftPayload::Blank,
+                    [unchanged],
+                )
+                .await?;
             }
             raft.change_membership(change, keep).await
         };
@@ -231,6 +235,11 @@ impl Consensus {
         // The next leader may drop an uncommitted learner, and refuses to add a server that has a log.
         let confirmed = still_leads && effective == committed;
         let membership = effective.as_ref().map(|stored| stored.membership());
+        let mut removed: BTreeSet<u64> = self.members().removed.iter().map(|node| node.0).collect();
+        // A removed node never gets the entry that completes its removal.
+        if self.is_removed() {
+            removed.insert(self.shared.config.node.0);
+        }
         Roster {
             probed: self.probed(),
             confirmed,
@@ -239,7 +248,7 @@ impl Consensus {
             addresses: membership
                 .map(|m| m.nodes().map(|(id, node)| (*id, node.addr.clone())).collect())
                 .unwrap_or_default(),
-            removed: self.members().removed.iter().map(|node| node.0).collect(),
+            removed,
         }
     }
 

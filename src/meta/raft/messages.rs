@@ -369,7 +369,8 @@ mod tests {
     /// Every release reads the last byte of a request for a vote as "this is a transfer".
     #[test]
     fn a_transfer_travels_as_one_byte_and_ends_only_the_lease_of_the_previous_term() {
-        let (old, plain) = (Vote::new_committed(3, 1), VoteRequest::new(Vote::new(4, 2), None));
+        let old = Vote::new_committed(3, 1);
+        let plain = VoteRequest::new(Vote::new(4, 2), None);
         let transfer = VoteRequest { leadership_transfer_from: Some(old), ..plain.clone() };
         let mut bytes = pack(&Candidacy::of(plain.clone())).unwrap();
         assert_eq!(unpack::<Candidacy>(&bytes).unwrap().request(old), plain);
@@ -425,7 +426,8 @@ mod tests {
         use openraft::raft::{SnapshotResponse, TransferLeaderRequest, VoteResponse};
 
         let id = |term, index| LogId::new_term_index(term, index);
-        let (vote, prev) = (Vote::new_committed(3, 1), Some(id(2, 6)));
+        let vote = Vote::new_committed(3, 1);
+        let prev = Some(id(2, 6));
         let mut all: Vec<Sample> = Vec::new();
         let (meta, payload) = pack_append(request()).unwrap();
         all.push(("APPEND".into(), meta));

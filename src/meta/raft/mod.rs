@@ -13,6 +13,7 @@ mod config;
 mod divergence;
 mod election;
 mod executor;
+mod former_voters;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod join;
@@ -62,12 +63,12 @@ use crate::namespace::Reply;
 use crate::runtime::{self, Instant, Tasks};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId};
 use crate::wire::Applied;
-use crate::wire::message::Trouble;
+use crate::wire::health::Finding;
 
 use super::{Machine, Room, StoreError};
 use divergence::Comparisons;
 use election::restart_delay::RestartDelay;
-use log::{Log, Standing};
+use log::{Log, MemberStanding};
 use machine::StateMachine;
 use membership::{Heard, OwnMembership};
 use network::Network;
@@ -78,14 +79,16 @@ use state_fetch::Fetches;
 use state_hashes::StateHashes;
 use types::{Commands, MembersCell, TypeConfig, log_index, log_index_of};
 
+pub use crate::wire::status::states::RaftState;
 pub use config::{Peers, RaftConfig, Timers};
-pub(super) use election::site_lead::lead_rank;
+pub(super) use election::site_lead::{FitterSite, lead_rank, majority_of};
+pub(super) use former_voters::FormerVoters;
 pub use log::ENTRY_LEN_MAX;
 pub use membership::Change;
 pub use messages::kind;
 pub(super) use replay::replay;
 pub(super) use start::Prepared;
-pub use status::{RaftState, RaftStatus};
+pub use status::RaftStatus;
 pub use types::Members;
 
 type RaftOf = Raft<TypeConfig, StateMachine>;
@@ -184,11 +187,12 @@ struct Shared {
     fetches: Fetches,
     tasks: Tasks,
     /// Whether this node may store and vote. The node never loses either right while the process runs.
-    standing: Mutex<Standing>,
+    standing: Mutex<MemberStanding>,
     /// The openraft instance. It is started only when `standing` is known.
     raft: OnceLock<RaftOf>,
     /// Allows one bootstrap at a time; held while peers are asked.
     bootstrapping: tokio::sync::Mutex<()>,
+    former_voters: Mutex<FormerVoters>,
     reads: ReadIndexes,
     applied: watch::Sender<LogIndex>,
     /// The members as of the applied state.
@@ -198,6 +202,9 @@ struct Shared {
     heard: Heard,
     /// Set while this node leads a cluster with sites.
     acknowledgements: Mutex<Option<acknowledgements::Acknowledgements>>,
+    fitter_site: Mutex<FitterSite>,
+    /// When this node last gave up the lead because its side of a cut could not commit.
+    yielded_at: Mutex<Option<Instant>>,
     restart_delay: RestartDelay,
     state_hashes: StateHashes,
     comparisons: Comparisons,
@@ -205,7 +212,7 @@ struct Shared {
     /// True once the format level of the directory allows mirrors of the log.
     may_mirror_log: AtomicBool,
     /// Set while a lost snapshot cannot be replaced.
-    snapshot_trouble: Mutex<Option<Trouble>>,
+    snapshot_trouble: Mutex<Option<Finding>>,
     leader: watch::Sender<Option<Leader>>,
     failure: watch::Sender<Option<StoreError>>,
     /// Room on the disk, as last measured.
@@ -219,7 +226,8 @@ impl Consensus {
     /// Watches openraft: passes on changes of leader, and the failure that ended openraft.
     async fn watch(self, mut metrics: MetricsWatch) {
         let stopping = self.shared.tasks.stopping();
-        let (mut closed, mut acknowledged) = (false, None);
+        let mut closed = false;
+        let mut acknowledged = None;
         loop {
             let (leader, failure, is_running) = {
                 let now = metrics.borrow_watched();
@@ -227,12 +235,15 @@ impl Consensus {
                     let latest = (now.current_term, now.last_quorum_acked);
                     let is_alone = || now.membership_config.voter_ids().eq([now.id]);
                     if acknowledged.replace(latest) != Some(latest) || is_alone() {
-                        let lag = latest.1.filter(|_| !is_alone()).map_or(Duration::ZERO, |at| at.elapsed());
+                        let since = if is_alone() { None } else { latest.1 };
+                        let lag = since.map_or(Duration::ZERO, |at| at.elapsed());
                         self.shared.network.check_quorum.note(now.current_term, lag);
                     }
                 } else if let Some((term, heard)) = acknowledged.take() {
                     let Network { check_quorum, tolerance, .. } = &self.shared.network;
-                    if let Some(heard) = heard.filter(|_| !check_quorum.has_resigned(term)) {
+                    if let Some(heard) = heard
+                        && !check_quorum.has_resigned(term)
+                    {
                         tolerance.replaced(heard.elapsed());
                     }
                     check_quorum.step_down(term);
@@ -333,7 +344,8 @@ impl Consensus {
         if *self.shared.applied.borrow() >= index {
             return Ok(());
         }
-        let (mut applied, mut failure) = (self.shared.applied.subscribe(), self.shared.failure.subscribe());
+        let mut applied = self.shared.applied.subscribe();
+        let mut failure = self.shared.failure.subscribe();
         // Cancelling a branch loses nothing: both branches read watch channels, which keep their values.
         tokio::select! {
             biased;
@@ -370,7 +382,7 @@ impl Consensus {
     /// earlier. And `None` while it is in doubt whether the other nodes have the same history.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
-        if *self.shared.standing.lock() != Standing::Member
+        if *self.shared.standing.lock() != MemberStanding::Member
             || self.is_removed()
             || !self.shared.comparisons.are_good()
         {
@@ -456,7 +468,8 @@ impl Consensus {
         let metrics = self.shared.raft.get().map(|raft| raft.metrics().borrow_watched().clone());
         let failure = self.shared.failure.borrow().as_ref().map(ToString::to_string);
         let place = *self.shared.place.borrow();
-        let (node, log_bytes) = (self.shared.config.node, self.shared.log.len());
+        let node = self.shared.config.node;
+        let log_bytes = self.shared.log.len();
         let leader = self.leader().map(|leader| leader.node);
         let status = status::status(node, standing, place, metrics, log_bytes, failure);
         // A leader without a majority waits for a leader, as a follower does.
@@ -467,15 +480,15 @@ impl Consensus {
     /// The problems of consensus on this node that need an operator.
     #[doc(hidden)]
     #[must_use]
-    pub fn troubles(&self) -> Vec<Trouble> {
+    pub fn troubles(&self) -> Vec<Finding> {
         let shared = &self.shared;
         let distance = self
             .voters()
             .and_then(|voters| shared.round_trips.trouble(self.node(), &voters, &shared.config.timers));
         let snapshot =
             shared.snapshot_trouble.lock().clone().into_iter().chain(shared.receiver.trouble(self.node()));
-        let (disk, links) =
-            (shared.network.vote_sync.trouble(self.node()), shared.network.links.troubles(self.node()));
+        let disk = shared.network.vote_sync.trouble(self.node());
+        let links = shared.network.links.troubles(self.node());
         let histories = shared.comparisons.troubles(self.node()).into_iter();
         histories
             .chain(distance)
@@ -537,7 +550,10 @@ fn stopped(reason: &impl ToString, applied: Applied) -> ConsensusError {
 }
 
 fn leader_of(metrics: &Metrics) -> Option<Leader> {
-    let node = metrics.current_leader.filter(|_| metrics.running_state.is_ok())?;
+    let node = metrics.current_leader?;
+    if metrics.running_state.is_err() {
+        return None;
+    }
     Some(Leader { node: NodeId(node), term: metrics.current_term })
 }
 

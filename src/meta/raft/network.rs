@@ -109,8 +109,9 @@ impl Network {
     ) -> Self {
         let vote_sync = VoteSync::default();
         let cluster = Arc::new(Mutex::new(peers.hello.cluster));
-        let (snapshot_sends, announced, channels) =
-            (SnapshotSends::default(), Arc::default(), Arc::default());
+        let snapshot_sends = SnapshotSends::default();
+        let announced = Arc::default();
+        let channels = Arc::default();
         Self {
             peers: Arc::new(peers),
             check_quorum: CheckQuorum::new(timers.election_max),
@@ -322,7 +323,9 @@ impl Follower {
         if self.check_quorum.has_resigned(request.vote.leader_id.term) {
             return Err(silent("this leader has resigned"));
         }
-        let (prev, last, began) = (request.prev_log_id, request.last_log_id(), runtime::now());
+        let prev = request.prev_log_id;
+        let last = request.last_log_id();
+        let began = runtime::now();
         let (meta, payload) = pack_append(request).map_err(failed)?;
         let reply = if kind == kind::HEARTBEAT {
             let deadline = BEAT_MAX.max(self.timers.election_max);
@@ -389,7 +392,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        let (follower, kind, announced) = (self.append.clone(), self.kind, self.announced.clone());
+        let follower = self.append.clone();
+        let kind = self.kind;
+        let announced = self.announced.clone();
         let appends = follower.spares.clone().with_rests(follower.node, input);
         let answers = with_next_entries(Box::pin(appends))
             .map(move |request| {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
-use super::log::Standing;
+use super::log::MemberStanding;
 use super::machine::Snapshot;
 use super::messages::{
     Appended, Candidacy, SnapshotBegin, SnapshotEnd, SnapshotStep, SnapshotTurn, kind, pack, unpack,
@@ -57,14 +57,15 @@ impl Consensus {
         }
         let standing = *self.shared.standing.lock();
         let not_ready = |reason: &str| Err(RpcError::NotReady { reason: reason.into() });
-        let Some(raft) = self.shared.raft.get().filter(|_| standing != Standing::Blank) else {
+        let raft = if standing == MemberStanding::Blank { None } else { self.shared.raft.get() };
+        let Some(raft) = raft else {
             return not_ready(
                 "its disk is empty; it is still asking the other metadata servers whether it is a member of a cluster",
             );
         };
         match kind {
             kind::APPEND | kind::HEARTBEAT => self.follow(raft, unpack_append(&meta, &payload)?).await,
-            kind::VOTE | kind::PRE_VOTE | kind::TRANSFER if standing == Standing::Joining => {
+            kind::VOTE | kind::PRE_VOTE | kind::TRANSFER if standing == MemberStanding::Joining => {
                 not_ready("it came with an empty disk and does not vote before it has caught up")
             }
             kind::VOTE => {
@@ -88,7 +89,7 @@ impl Consensus {
             kind::TRANSFER => reply(&raft.handle_transfer_leader(unpack(&meta)?).await.map_err(failed)?),
             kind::REACH => {
                 let among = unpack(&meta)?;
-                reply(&(standing == Standing::Member && self.reaches_majority(among).await))
+                reply(&(standing == MemberStanding::Member && self.reaches_majority(among).await))
             }
             kind::FETCH => {
                 let (fetched, payload) = self.answer_fetch(unpack(&meta)?, payload).await?;

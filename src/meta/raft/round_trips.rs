@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::Timers;
 use crate::types::NodeId;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 
 /// Fewer answers say nothing: the first one includes the time to connect.
 const SAMPLES_MIN: usize = 3;
@@ -43,25 +43,31 @@ impl RoundTrips {
     }
 
     /// Names the farthest of `voters`, if it is too far away for `timers`.
-    pub(super) fn trouble(&self, own: NodeId, voters: &BTreeSet<NodeId>, timers: &Timers) -> Option<Trouble> {
+    pub(super) fn trouble(&self, own: NodeId, voters: &BTreeSet<NodeId>, timers: &Timers) -> Option<Finding> {
         let all = self.0.lock();
         let measured =
             all.iter().filter(|(node, samples)| voters.contains(node) && samples.len() >= SAMPLES_MIN);
         let (round_trip, node) =
             measured.filter_map(|(node, samples)| Some((*samples.iter().min()?, node))).max()?;
         let heartbeat = round_trip.as_millis().next_multiple_of(50);
-        (round_trip > round_trip_max(timers)).then(|| Trouble {
-            what: format!(
-                "the round trip between metadata servers {} and {} takes {} ms, too long for the timers: the \
-                 cluster may stop if it needs both for a majority", own.min(*node), own.max(*node),
-                round_trip.as_millis()
-            ),
-            hint: format!(
-                "set heartbeat_ms = {heartbeat}, election_ms_min = {} and election_ms_max = {} in the timers of \
-                 all metadata servers, and restart them one by one",
-                heartbeat * 4,
-                heartbeat * 8
-            ),
+        (round_trip > round_trip_max(timers)).then(|| {
+            Finding::new(
+                HealthCode::TimersTooShort,
+                format!(
+                    "the round trip between metadata servers {} and {} takes {} ms, too long for the timers",
+                    own.min(*node),
+                    own.max(*node),
+                    round_trip.as_millis()
+                ),
+                format!(
+                    "set heartbeat_ms = {heartbeat}, election_ms_min = {} and election_ms_max = {} in the \
+                     timers of all metadata servers, and restart them one by one",
+                    heartbeat * 4,
+                    heartbeat * 8
+                ),
+            )
+            .on([own, *node])
+            .causing("the cluster may stop if it needs both for a majority")
         })
     }
 }

@@ -50,7 +50,8 @@ impl Consensus {
     /// On the leader: waits until each required site has all that is applied now. The wait also ends when the
     /// other site goes on alone.
     pub(crate) async fn wait_in_sites(&self) -> Result<(), RpcError> {
-        let (index, deadline) = (self.applied(), runtime::now() + self.timers().append);
+        let index = self.applied();
+        let deadline = runtime::now() + self.timers().append;
         let mut metrics = self.raft()?.metrics();
         while let Some(sites) = self.shared.members.sites().current()? {
             let lacks = {
@@ -128,15 +129,17 @@ impl Consensus {
 
     fn look_at_voters(&self, metrics: &Metrics) {
         let leads = metrics.state == ServerState::Leader && self.sites().is_some();
-        let (mut known, term, now) =
-            (self.shared.acknowledgements.lock(), metrics.current_term, runtime::now());
+        let mut known = self.shared.acknowledgements.lock();
+        let term = metrics.current_term;
+        let now = runtime::now();
         let before = known.take().filter(|known| known.term == term);
         if !leads {
             return;
         }
         let new = || Acknowledgements { term, began: now, voters: BTreeMap::new(), stayed: None };
         let known = known.insert(before.unwrap_or_else(new));
-        let (age, last) = (known.began.elapsed(), metrics.last_log_index.map_or(LogIndex(0), log_index));
+        let age = known.began.elapsed();
+        let last = metrics.last_log_index.map_or(LogIndex(0), log_index);
         for node in metrics.membership_config.voter_ids() {
             let voter = known.voters.entry(NodeId(node)).or_insert_with(|| Voter::new(last, now));
             voter.note(matched(metrics, node), log_index_of(metrics.cluster_committed.as_ref()), now);

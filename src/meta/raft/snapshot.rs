@@ -23,7 +23,7 @@ use crate::runtime::disk::{Disk, DiskFile};
 use crate::runtime::{self, Failures, Instant};
 use crate::types::NodeId;
 use crate::wire::RpcError;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 use crate::{Machine, StoreError};
 
 type Response = openraft::raft::SnapshotResponse<TypeConfig>;
@@ -51,7 +51,8 @@ pub(super) async fn send(
     let Snapshot { meta, snapshot: file } = snapshot;
     let end = pack(&SnapshotEnd { vote, id: file.id.clone(), meta })?;
     let deadline = timers.snapshot + Duration::from_secs(file.len / INSTALL_PACE);
-    let (state, named) = (machine.clone(), file.clone());
+    let state = machine.clone();
+    let named = file.clone();
     let higher =
         match runtime::blocking("open snapshot", move || state.difference(&named.id, &named.path)).await? {
             Some(difference) => {
@@ -73,7 +74,8 @@ async fn send_difference(
     mut difference: Box<dyn Difference>,
 ) -> Result<Option<Vote>, RpcError> {
     // A peer that is away must not hold up new snapshots, so its first answer is due soon.
-    let (mut answer, mut deadline) = (Bytes::new(), timers.append);
+    let mut answer = Bytes::new();
+    let mut deadline = timers.append;
     loop {
         let message;
         (message, difference) =
@@ -83,7 +85,8 @@ async fn send_difference(
         if let Some(higher) = unpack(&reply.meta)? {
             return Ok(Some(higher));
         }
-        (answer, deadline) = (reply.payload, timers.snapshot);
+        answer = reply.payload;
+        deadline = timers.snapshot;
     }
 }
 
@@ -100,7 +103,8 @@ async fn send_file(
     let mut turn = ask(channel, kind::SNAPSHOT_BEGIN, begin, Bytes::new(), timers.append).await?;
     if matches!(turn, SnapshotTurn::From(_)) {
         // Verifying reads the whole file, so do it only when a peer is there to take the snapshot.
-        let (machine, path) = (machine.clone(), path.clone());
+        let machine = machine.clone();
+        let path = path.clone();
         let replaced = runtime::blocking("verify snapshot", move || {
             if machine.is_whole(&path)? { Ok(false) } else { machine.build_snapshot().map(|_| true) }
         });
@@ -175,18 +179,24 @@ impl Receiver {
         *self.failure.lock() = Some((runtime::now(), reason.clone()));
     }
 
-    pub(super) fn trouble(&self, own: NodeId) -> Option<Trouble> {
+    pub(super) fn trouble(&self, own: NodeId) -> Option<Finding> {
         let (_, reason) = self.failure.lock().clone().filter(|(at, _)| at.elapsed() < TOLD_FOR)?;
-        Some(Trouble {
-            what: format!("metadata server {own} cannot store the leader's snapshot: {reason}"),
-            hint: "make room on its disk, or repair that disk: the server then catches up by itself".into(),
-        })
+        Some(
+            Finding::new(
+                HealthCode::MetaSnapshotFailed,
+                format!("metadata server {own} cannot store the leader's snapshot: {reason}"),
+                "make room on its disk, or repair that disk: the server then catches up by itself",
+            )
+            .on([own]),
+        )
     }
 
     /// Tells the sender where to continue with the snapshot that `begin` names. If a different snapshot was
     /// partly received, its file is removed.
     pub(super) async fn begin(&self, begin: SnapshotBegin) -> Result<SnapshotTurn, RpcError> {
-        let (machine, disk, incoming) = (self.machine.clone(), self.disk.clone(), self.incoming.clone());
+        let machine = self.machine.clone();
+        let disk = self.disk.clone();
+        let incoming = self.incoming.clone();
         runtime::blocking("begin snapshot", move || {
             let mut incoming = incoming.lock();
             if let Some(half) = incoming.as_ref().filter(|half| half.id == begin.id && half.len == begin.len) {
@@ -226,7 +236,9 @@ impl Receiver {
 
     /// Ends the transfer: returns the complete and synced file, to be installed.
     pub(super) async fn end(&self, id: String) -> Result<SnapshotFileRef, RpcError> {
-        let (machine, disk, incoming) = (self.machine.clone(), self.disk.clone(), self.incoming.clone());
+        let machine = self.machine.clone();
+        let disk = self.disk.clone();
+        let incoming = self.incoming.clone();
         runtime::blocking("sync snapshot", move || {
             let mut incoming = incoming.lock();
             let Some(whole) = incoming.take_if(|half| half.id == id && half.have == half.len) else {

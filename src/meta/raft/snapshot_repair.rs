@@ -11,7 +11,7 @@ use super::Consensus;
 use super::types::{log_index, read_position};
 use crate::runtime::{self, Failures};
 use crate::types::LogIndex;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 use crate::{Machine, SnapshotFile, StoreError};
 
 /// Time between two looks at the names of the snapshots.
@@ -87,21 +87,25 @@ impl Consensus {
     }
 
     /// Reports a log that needs mirrors, and has none for lack of space.
-    pub(super) fn log_mirror_trouble(&self) -> Option<Trouble> {
+    pub(super) fn log_mirror_trouble(&self) -> Option<Finding> {
         let is_single = self.shared.may_mirror_log.load(Ordering::Relaxed)
             && needs_mirrors(self.members().voters.len())
             && !self.shared.log.is_mirrored();
-        (is_single && !self.has_room_for_log_mirrors()).then(|| Trouble {
-            what: format!("metadata server {} has no room for a second copy of its raft log", self.node()),
-            hint: "free some space on its disk, or run three voters: until then, one damaged log file stops \
-                   the cluster"
-                .into(),
+        (is_single && !self.has_room_for_log_mirrors()).then(|| {
+            Finding::new(
+                HealthCode::MetaDiskLow,
+                format!("metadata server {} has no room for a second copy of its raft log", self.node()),
+                "free some space on its disk, or run three voters",
+            )
+            .on([self.node()])
+            .causing("one damaged log file stops the cluster")
         })
     }
 
     fn choose_log_mirrors(&self) {
         static FAILURES: Failures = Failures::new();
-        let (log, voter_count) = (&self.shared.log, self.members().voters.len());
+        let log = &self.shared.log;
+        let voter_count = self.members().voters.len();
         let is_needed = needs_mirrors(voter_count);
         if !self.shared.may_mirror_log.load(Ordering::Relaxed) || is_needed == log.is_mirrored() {
             return;
@@ -110,8 +114,8 @@ impl Consensus {
             log.set_mirrored(is_needed);
         } else if FAILURES.failed("no room").is_some() {
             logs::warn!(
-                "there are fewer than three voters, and no room for a second copy of the raft log: free some \
-                 space, or add a voter"
+                "there are fewer than three voters, and no room for a second copy of the raft log: \
+                         free some space, or add a voter"
             );
         }
     }
@@ -126,21 +130,24 @@ impl Consensus {
         if let (Err(error), None) = (&renewed, &*trouble) {
             logs::error!(%error, "a lost snapshot cannot be replaced");
         }
-        *trouble = renewed.err().map(|error| Trouble {
-            what: format!(
-                "metadata server {} cannot replace a damaged or missing snapshot: {error}",
-                self.node()
-            ),
-            hint:
-                "make room on the disk of this metadata server, or repair that disk: until then, a power cut \
-                   may cost this server its state"
-                    .into(),
+        *trouble = renewed.err().map(|error| {
+            Finding::new(
+                HealthCode::MetaSnapshotFailed,
+                format!(
+                    "metadata server {} cannot replace a damaged or missing snapshot: {error}",
+                    self.node()
+                ),
+                "make room on the disk of this metadata server, or repair that disk",
+            )
+            .on([self.node()])
+            .causing("a power cut may cost this server its state")
         });
     }
 
     /// Looks after the snapshot for as long as this node takes part in consensus.
     pub(super) async fn watch_snapshot(self) {
-        let (mut read, failures) = (runtime::now(), Failures::new());
+        let mut read = runtime::now();
+        let failures = Failures::new();
         loop {
             runtime::sleep(LOOK).await;
             let reads = read.elapsed() >= READ_AGAIN;

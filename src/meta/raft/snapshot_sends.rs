@@ -62,7 +62,8 @@ impl SnapshotSends {
                     return false;
                 }
                 let pause = async {
-                    match arrived.filter(|_| count == 0) {
+                    let arrived = if count == 0 { arrived } else { None };
+                    match arrived {
                         Some(until) => runtime::sleep_until(until).await,
                         None => std::future::pending().await,
                     }
@@ -74,7 +75,8 @@ impl SnapshotSends {
                 }
             }
         };
-        let (mut over, mut since) = (std::pin::pin!(over), runtime::now());
+        let mut over = std::pin::pin!(over);
+        let mut since = runtime::now();
         let are_over = loop {
             if let Ok(are_over) = runtime::timeout_at(since + HELD_MAX, &mut over).await {
                 break are_over;
@@ -129,7 +131,8 @@ mod tests {
         let began = runtime::now();
         snapshot_sends.over().await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        let (one, other) = (snapshot_sends.begin(), snapshot_sends.begin());
+        let one = snapshot_sends.begin();
+        let other = snapshot_sends.begin();
         let waiting = tokio::spawn({
             let snapshot_sends = snapshot_sends.clone();
             async move { snapshot_sends.over().await }

@@ -65,7 +65,8 @@ struct Answers {
 impl Ranking {
     fn answered(&mut self, node: u64, took: Duration, now: Instant) {
         let answers = self.followers.entry(node).or_insert(Answers { last: now, took, rests_until: now });
-        (answers.last, answers.took) = (now, (answers.took * 7 + took) / 8);
+        answers.last = now;
+        answers.took = (answers.took * 7 + took) / 8;
     }
 
     /// Begins a rest of `node` if a faster majority is at work. The leader's disk takes `own_write`.
@@ -164,7 +165,8 @@ mod tests {
     fn the_fastest_majority_never_rests() {
         let now = runtime::now();
         for (count, expected) in [(2, vec![]), (3, vec![3]), (4, vec![4]), (5, vec![4, 5])] {
-            let (mut ranking, voters) = (ranked(now), BTreeSet::from_iter((1..=count).map(NodeId)));
+            let mut ranking = ranked(now);
+            let voters = BTreeSet::from_iter((1..=count).map(NodeId));
             let resting = (2..=count).filter(|node| ranking.try_rest(*node, &voters, MILLI, now));
             assert_eq!(Vec::from_iter(resting), expected);
         }
@@ -172,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_follower_that_is_needed_does_not_rest() {
-        let (now, voters) = (runtime::now(), BTreeSet::from([1, 3, 4].map(NodeId)));
+        let now = runtime::now();
+        let voters = BTreeSet::from([1, 3, 4].map(NodeId));
         let mut ranking = ranked(now);
         assert!(!ranking.try_rest(3, &voters, MILLI, now), "only a learner is faster");
         assert!(!ranking.try_rest(4, &voters, REST, now), "the leader's disk is slower");

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::divergence::{self, Comparisons};
 use super::election::restart_delay::RestartDelay;
-use super::log::{self, Log, Standing, StoredVote, Verified};
+use super::log::{self, Log, MemberStanding, StoredVote, Verified};
 use super::machine::StateMachine;
 use super::membership::{Heard, OwnMembership};
 use super::network::Network;
@@ -22,7 +22,7 @@ use super::state_fetch::Fetches;
 use super::state_hashes::StateHashes;
 use super::store::{self, LogStore};
 use super::types::{MembersCell, log_index, read_position};
-use super::{Consensus, Peers, RaftConfig, RaftOf, Shared, log_compaction};
+use super::{Consensus, FormerVoters, Peers, RaftConfig, RaftOf, Shared, log_compaction};
 use crate::runtime::{self, Tasks};
 use crate::types::LogIndex;
 use crate::{Machine, StoreError};
@@ -34,6 +34,7 @@ pub(crate) struct Prepared {
     /// Set this if the log is empty and the state has every entry that this node has ever applied. The only
     /// member of a cluster then begins a new log after its state.
     pub(crate) state_is_complete: bool,
+    pub(crate) former_voters: FormerVoters,
 }
 
 impl Prepared {
@@ -43,7 +44,7 @@ impl Prepared {
         let read = move || {
             divergence::refuse_if_diverged(&config)?;
             let log = Verified::read(config.disk.clone(), &config.dir)?;
-            Ok(Self { config, log, state_is_complete: false })
+            Ok(Self { config, log, state_is_complete: false, former_voters: FormerVoters::default() })
         };
         runtime::blocking("verify raft log", read).await
     }
@@ -90,7 +91,7 @@ impl Consensus {
 
     /// As [`Consensus::start`], with a log that is verified already.
     pub(crate) async fn resume(
-        prepared: Prepared,
+        mut prepared: Prepared,
         machine: Arc<dyn Machine>,
         peers: Peers,
         tasks: &Tasks,
@@ -98,6 +99,7 @@ impl Consensus {
         let members = read_position(&machine.position())?.1;
         let needs_no_log =
             prepared.state_is_complete && members.nodes().map(|(id, _)| *id).eq([prepared.config.node.0]);
+        let former_voters = Mutex::new(std::mem::take(&mut prepared.former_voters));
         let (config, log, restart_delay) =
             runtime::blocking("open raft log", move || prepared.open()).await?;
         let members = MembersCell::default();
@@ -115,12 +117,15 @@ impl Consensus {
             standing: Mutex::default(),
             raft: OnceLock::new(),
             bootstrapping: tokio::sync::Mutex::default(),
+            former_voters,
             reads: ReadIndexes::default(),
             applied: watch::Sender::new(LogIndex(0)),
             members,
             place: watch::Sender::new(OwnMembership::Unknown),
             heard: Heard::default(),
             acknowledgements: Mutex::default(),
+            fitter_site: Mutex::default(),
+            yielded_at: Mutex::default(),
             restart_delay,
             state_hashes: StateHashes::default(),
             comparisons: Comparisons::default(),
@@ -140,11 +145,11 @@ impl Consensus {
         let standing = match hard.standing {
             // The server stopped after it wrote the first entry or vote, but before it
             // wrote that it is a member.
-            Standing::Blank if hard.vote.is_some() || hard.last.is_some() => Standing::Member,
-            Standing::Blank if needs_no_log => Standing::Member,
+            MemberStanding::Blank if hard.vote.is_some() || hard.last.is_some() => MemberStanding::Member,
+            MemberStanding::Blank if needs_no_log => MemberStanding::Member,
             standing => standing,
         };
-        if standing != Standing::Blank {
+        if standing != MemberStanding::Blank {
             this.take_part(standing).await?;
         }
         Ok(this)
@@ -160,7 +165,8 @@ impl Consensus {
     /// had, and openraft refuses the log. Applied entries are committed, so a snapshot of them is as good as
     /// one from the leader.
     async fn cover_state(&self) -> Result<(), StoreError> {
-        let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
+        let machine = self.shared.machine.clone();
+        let log = &self.shared.log;
         let position = machine.position();
         let applied = read_position(&position)?.0.map(store::entry_id);
         let last = log.hard().last;
@@ -176,9 +182,11 @@ impl Consensus {
             ?applied, log_ends = ?last,
             "the state is ahead of the raft log, because a snapshot had just arrived, the disk had failed or the log was removed: the log continues after a snapshot"
         );
-        let (term, node) = (applied.map_or(0, |id| id.term), self.shared.config.node.0);
+        let term = applied.map_or(0, |id| id.term);
+        let node = self.shared.config.node.0;
         let behind = |hard: &mut log::HardState| {
-            (hard.last, hard.purged) = (applied, applied);
+            hard.last = applied;
+            hard.purged = applied;
             // No term that the state has seen may be used again.
             if hard.vote.is_none_or(|vote| vote.term < term) {
                 hard.vote = Some(StoredVote { term, node, committed: false });
@@ -192,8 +200,9 @@ impl Consensus {
     ///
     /// Where the peers are too old for that, this server forgets its log, and gets a snapshot from the
     /// leader like a server whose disk was replaced. Unlike such a server, it still knows how it has voted.
-    async fn close_gap(&self, standing: Standing) -> Result<Standing, StoreError> {
-        let (machine, log) = (self.shared.machine.clone(), &self.shared.log);
+    async fn close_gap(&self, standing: MemberStanding) -> Result<MemberStanding, StoreError> {
+        let machine = self.shared.machine.clone();
+        let log = &self.shared.log;
         let purged = log.hard().purged;
         let position = machine.position();
         if read_position(&position)?.0.map(store::entry_id) >= purged {
@@ -207,9 +216,11 @@ impl Consensus {
         if applied >= purged {
             return Ok(standing);
         }
-        let (me, dir) = (self.shared.config.node, self.shared.config.dir.display());
+        let me = self.shared.config.node;
+        let dir = self.shared.config.dir.display();
         let context = format!("raft log {dir}");
         let mut peers = self.shared.network.configured();
+        self.shared.former_voters.lock().add_to(&mut peers);
         peers.remove(&me);
         if peers.is_empty() {
             let reason = "the newest snapshot is damaged, the log does not reach back to the previous one, and there is no other server: restore \
@@ -224,11 +235,13 @@ impl Consensus {
             "the newest snapshot is damaged, and the log does not reach back to the previous one: this server gets the state from the leader"
         );
         let forget = |hard: &mut log::HardState| {
-            (hard.last, hard.purged, hard.committed) = (applied, applied, applied);
-            hard.standing = Standing::Joining;
+            hard.last = applied;
+            hard.purged = applied;
+            hard.committed = applied;
+            hard.standing = MemberStanding::Joining;
         };
         log.update_durably(forget).await.map_err(|e| StoreError::new(context, e))?;
-        Ok(Standing::Joining)
+        Ok(MemberStanding::Joining)
     }
 
     /// Runs `work` until the server stops. `work` must lose nothing if it is dropped at any point.
@@ -244,7 +257,7 @@ impl Consensus {
     }
 
     /// Starts openraft. `standing` says whether this node may store entries and vote.
-    pub(super) async fn take_part(&self, standing: Standing) -> Result<(), StoreError> {
+    pub(super) async fn take_part(&self, standing: MemberStanding) -> Result<(), StoreError> {
         let shared = &self.shared;
         let standing = self.close_gap(standing).await?;
         self.cover_state().await?;
@@ -286,7 +299,7 @@ impl Consensus {
         shared.tasks.spawn("raft compare", self.until_stop(self.clone().keep_comparing()));
         shared.tasks.spawn("raft snapshot", self.until_stop(self.clone().watch_snapshot()));
         shared.tasks.spawn("raft files", self.until_stop(shared.log.clone().watch()));
-        if standing == Standing::Joining {
+        if standing == MemberStanding::Joining {
             shared.tasks.spawn("raft join", self.clone().catch_up());
         }
         logs::info!(node = %shared.config.node, ?standing, dir = %shared.config.dir.display(), "consensus started");

@@ -19,6 +19,7 @@ use super::messages::{Fetch, Fetched, kind, pack, unpack};
 use super::store::entry_id;
 use super::{Consensus, log_index};
 use crate::machine::Difference;
+use crate::net::Capabilities;
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{LogIndex, NodeAddress, NodeId};
 use crate::wire::RpcError;
@@ -55,7 +56,8 @@ impl Fetches {
             (Some(id), Some(offer)) if offer.id == *id => offer,
             _ => return Err(not_ready("it has forgotten this transfer")),
         };
-        let (id, message) = (offer.id.clone(), offer.difference.next(answer)?);
+        let id = offer.id.clone();
+        let message = offer.difference.next(answer)?;
         if message.is_some() {
             self.0.lock().insert(fetch.node, Offer { asked: runtime::now(), ..offer });
         }
@@ -66,7 +68,7 @@ impl Fetches {
 impl Offer {
     fn reaching(machine: &dyn Machine, index: LogIndex) -> Result<Self, RpcError> {
         if !machine.has_checkpoints()? {
-            return Err(RpcError::Refused { reason: "its format level has no checkpoints".into() });
+            return Err(RpcError::without_checkpoints());
         }
         if machine.position().index < index {
             return Err(not_ready("its state is too old"));
@@ -109,16 +111,18 @@ impl Consensus {
         &self,
         peers: &BTreeMap<NodeId, NodeAddress>,
     ) -> Result<bool, StoreError> {
-        let (hard, failures) = (self.shared.log.hard(), Failures::new());
+        let hard = self.shared.log.hard();
+        let failures = Failures::new();
         let reaches = hard.purged.map_or(LogIndex(0), |id| log_index(id.index));
         loop {
-            let (mut errors, mut may_forget) = (Vec::new(), false);
+            let mut errors = Vec::new();
+            let mut may_forget = false;
             for (&node, address) in peers {
                 let error = match self.fetch_from(node, address, reaches).await {
                     Ok(path) => return self.install_fetched(node, path).await.map(|()| true),
                     Err(error) => error,
                 };
-                if matches!(error, RpcError::Refused { .. })
+                if Capabilities::lacks_checkpoints(&error)
                     && let Ok(probed) = self.ask(node, address).await
                 {
                     may_forget |= probed.last.map(entry_id) >= hard.committed.max(hard.purged);
@@ -149,10 +153,12 @@ impl Consensus {
             Some(true) => return Err(not_ready("it has another history: save both with `pohmelfs dump`")),
             None => return Err(not_ready("it does not answer")),
         }
-        let (mut fetch, mut answer) = (Fetch { node: self.node(), reaches, id: None }, Bytes::new());
+        let mut fetch = Fetch { node: self.node(), reaches, id: None };
+        let mut answer = Bytes::new();
         loop {
             let reply = channel.call(kind::FETCH, pack(&fetch)?, answer, self.timers().snapshot).await?;
-            let (Fetched { id, is_complete }, machine) = (unpack(&reply.meta)?, self.shared.machine.clone());
+            let Fetched { id, is_complete } = unpack(&reply.meta)?;
+            let machine = self.shared.machine.clone();
             if is_complete {
                 let path = runtime::blocking("sync snapshot", move || machine.received(&id)).await?;
                 return path.ok_or_else(|| not_ready("it has sent nothing"));

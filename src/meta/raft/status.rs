@@ -5,36 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::ServerState;
 
-use super::log::Standing;
+use super::log::MemberStanding;
 use super::membership::OwnMembership;
 use super::types::{TypeConfig, log_index, log_index_of};
 use crate::types::{LogIndex, NodeAddress, NodeId};
-
-/// What this node is now in consensus: follower, leader and so on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RaftState {
-    /// The node has an empty disk, and does not know yet whether it is a member. It neither votes nor stores
-    /// entries.
-    Blank,
-    /// The node has an empty disk, and is not a member of the cluster. It waits to be added.
-    Stranger,
-    /// The node was a member and no longer is.
-    Removed,
-    /// The node joined an existing cluster with an empty disk. It stores entries, but does not vote until it
-    /// has all that the leader had.
-    Joining,
-    /// Follows a leader, or waits for one.
-    Follower,
-    /// Asks for votes.
-    Candidate,
-    /// Leads.
-    Leader,
-    /// Stores entries, but does not count in majorities.
-    Learner,
-    /// Stopped on request or by a failure.
-    Stopped,
-}
+use crate::wire::status::states::RaftState;
 
 /// Consensus on this node at one moment. Log indexes count from 1.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -72,7 +47,7 @@ pub struct RaftStatus {
 /// The status from openraft's metrics, if it runs.
 pub(super) fn status(
     node: NodeId,
-    standing: Standing,
+    standing: MemberStanding,
     place: OwnMembership,
     metrics: Option<openraft::RaftMetrics<TypeConfig>>,
     log_bytes: u64,
@@ -81,15 +56,15 @@ pub(super) fn status(
     let metrics = metrics.unwrap_or_else(|| openraft::RaftMetrics::new_initial(node.0));
     let state = match (standing, metrics.state) {
         _ if place == OwnMembership::Removed => RaftState::Removed,
-        (Standing::Blank, _) if place == OwnMembership::Stranger => RaftState::Stranger,
-        (Standing::Blank, _) => RaftState::Blank,
+        (MemberStanding::Blank, _) if place == OwnMembership::Stranger => RaftState::Stranger,
+        (MemberStanding::Blank, _) => RaftState::Blank,
         (_, ServerState::Shutdown) => RaftState::Stopped,
         _ if metrics.running_state.is_err() => RaftState::Stopped,
-        (Standing::Joining, _) => RaftState::Joining,
-        (Standing::Member, ServerState::Follower) => RaftState::Follower,
-        (Standing::Member, ServerState::Candidate) => RaftState::Candidate,
-        (Standing::Member, ServerState::Leader) => RaftState::Leader,
-        (Standing::Member, ServerState::Learner) => RaftState::Learner,
+        (MemberStanding::Joining, _) => RaftState::Joining,
+        (MemberStanding::Member, ServerState::Follower) => RaftState::Follower,
+        (MemberStanding::Member, ServerState::Candidate) => RaftState::Candidate,
+        (MemberStanding::Member, ServerState::Leader) => RaftState::Leader,
+        (MemberStanding::Member, ServerState::Learner) => RaftState::Learner,
     };
     let members = metrics.membership_config.nodes();
     let matched = metrics.replication.iter().flatten();

@@ -14,7 +14,7 @@ use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend};
 
 use super::log::{EntryId, EntryKind, Log, READ_LEN_MAX, ReadError, StoredEntry, StoredVote};
-use super::types::{Commands, LogId, Membership, Payload, RaftEntryOf, TypeConfig, Vote};
+use super::types::{Commands, LogId, Membership, RaftEntryOf, RaftPayload, TypeConfig, Vote};
 use super::vote_sync::VoteSync;
 use crate::runtime;
 use crate::types::codec;
@@ -63,7 +63,7 @@ pub(super) fn stored_entry(entry: RaftEntryOf) -> io::Result<StoredEntry> {
 
 /// The reverse of [`stored_entry`].
 pub(super) fn raft_entry(stored: StoredEntry) -> io::Result<RaftEntryOf> {
-    let payload: Payload = match stored.kind {
+    let payload: RaftPayload = match stored.kind {
         EntryKind::Blank => EntryPayload::Blank,
         EntryKind::Normal => EntryPayload::Normal(Commands::Loaded(stored.data)),
         EntryKind::Membership => {
@@ -189,7 +189,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries = entries.into_iter().map(stored_entry).collect::<io::Result<Vec<_>>>()?;
         self.0.room().await;
-        let (vote_sync, began) = (self.1.clone(), runtime::now());
+        let vote_sync = self.1.clone();
+        let began = runtime::now();
         let written = move |result| {
             vote_sync.written(began);
             callback.io_completed(result);
@@ -264,7 +265,8 @@ mod tests {
             disk.crash(CrashKeeps::Nothing);
             open().read_vote().await.unwrap().unwrap()
         };
-        let (vote, elected) = (Vote::new(3, 2), Vote::new_committed(3, 2));
+        let vote = Vote::new(3, 2);
+        let elected = Vote::new_committed(3, 2);
         assert_eq!(after_a_crash(&[vote], None).await, vote);
         assert_eq!(after_a_crash(&[vote, elected], None).await, vote, "the election is learnt again");
         assert_eq!(after_a_crash(&[vote, elected], Some(0)).await, elected);

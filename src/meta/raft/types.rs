@@ -33,7 +33,7 @@ openraft::declare_raft_types!(
 pub(super) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(super) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(super) type RaftEntryOf = openraft::alias::EntryOf<TypeConfig>;
-pub(super) type Payload = openraft::EntryPayload<Commands, Membership>;
+pub(super) type RaftPayload = openraft::EntryPayload<Commands, Membership>;
 pub(super) type Membership = openraft::Membership<u64, openraft::BasicNode>;
 pub(super) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
@@ -258,7 +258,7 @@ mod tests {
             nodes.iter().map(|id| (*id, openraft::BasicNode::new(format!("meta-{id}:1")))).collect();
         let configs = voters.iter().map(|set| set.iter().copied().collect()).collect();
         let membership = Membership::new(configs, nodes).unwrap();
-        RaftEntryOf::new(LogId::new_term_index(1, index), Payload::Membership(membership))
+        RaftEntryOf::new(LogId::new_term_index(1, index), RaftPayload::Membership(membership))
     }
 
     /// Removed members stay known, so that their ids are refused. Otherwise a removed server could come back

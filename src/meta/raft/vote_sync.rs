@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::raft::Timers;
 use crate::runtime::{self, Instant};
 use crate::types::NodeId;
-use crate::wire::message::Trouble;
+use crate::wire::health::{Finding, HealthCode};
 
 /// A write that takes longer is a trouble. With syncs of 2 s, it waits for the sync before its own too.
 const SLOW: Duration = Duration::from_millis(4500);
@@ -59,7 +59,8 @@ impl VoteSync {
 
     /// Awaits `write`, which stores a vote.
     pub(crate) async fn of_vote<T>(&self, write: impl Future<Output = T>) -> T {
-        let (_ballot, began) = (self.ballot(), runtime::now());
+        let _ballot = self.ballot();
+        let began = runtime::now();
         let outcome = write.await;
         self.written(began);
         let part = u32::try_from(runtime::random_below(100)).unwrap_or(0);
@@ -93,13 +94,19 @@ impl VoteSync {
         write.filter(|(ended, _)| ended.elapsed() < TOLD_FOR).map_or(Duration::ZERO, |(_, took)| took)
     }
 
-    pub(crate) fn trouble(&self, own: NodeId) -> Option<Trouble> {
+    pub(crate) fn trouble(&self, own: NodeId) -> Option<Finding> {
         let took = self.latest();
-        (took > SLOW).then(|| Trouble {
-            what: format!("the disk of metadata server {own} is slow: a write to its log took {} s", took.as_secs()),
-            hint: "calls may time out if a sync takes more than 2 s: take other load off that disk, or move the \
-                   server's directory to a faster one"
-                .into(),
+        (took > SLOW).then(|| {
+            Finding::new(
+                HealthCode::MetaDiskSlow,
+                format!(
+                    "the disk of metadata server {own} is slow: a write to its log took {} s",
+                    took.as_secs()
+                ),
+                "take other load off that disk, or move the server's directory to a faster one",
+            )
+            .on([own])
+            .causing("calls may time out if a sync takes more than 2 s")
         })
     }
 }
@@ -110,7 +117,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_quick_vote_delays_no_election_and_a_slow_one_gets_its_time() {
-        let (vote_sync, timers) = (VoteSync::default(), Timers::default());
+        let vote_sync = VoteSync::default();
+        let timers = Timers::default();
         vote_sync.of_vote(runtime::sleep(Duration::from_millis(20))).await;
         runtime::sleep(timers.election_min - Duration::from_millis(20)).await;
         assert!(!vote_sync.is_voting(&timers) && vote_sync.may_campaign(&timers));

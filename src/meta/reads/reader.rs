@@ -20,6 +20,7 @@ use crate::wire::message::{MetaReply, UpdateRequest};
 use crate::wire::owners::OwnerReply;
 
 /// The reason that a server gives when it refuses a request during a restore.
+/// The words before the colon are part of the protocol (`wire/compat`).
 pub(crate) const RESTORING: &str = "the cluster is being restored from a dump: wait until `pohmelfs restore` has ended; if it was interrupted, run it again with the same file";
 
 /// One read of the state takes at most this many cached spans.
@@ -70,9 +71,13 @@ impl StateReader {
             let mut page =
                 SpanPage { spans: Vec::new(), map: self.map_of(view, epoch)?, rest: Some(range), scanned: 0 };
             let mut summaries = self.state.summaries();
-            while let Some(range) = page.rest.filter(|_| page.scanned == 0 && page.spans.len() < SPANS_MAX) {
+            while let Some(range) = page.rest
+                && page.scanned == 0
+                && page.spans.len() < SPANS_MAX
+            {
                 let (span, scanned) = summaries.first(view, range)?;
-                (page.rest, page.scanned) = (range.behind(span.range.last), scanned);
+                page.rest = range.behind(span.range.last);
+                page.scanned = scanned;
                 page.spans.push(span);
             }
             self.scanned.fetch_add(page.scanned, Relaxed);
@@ -81,7 +86,7 @@ impl StateReader {
     }
 
     /// The cluster map as of now. The map is decoded only once for each epoch, so its figures of capacity may
-    /// be older than those in the namespace.
+    /// be older than those in the namespace. A decision by space needs [`Self::map_with_space`].
     ///
     /// # Errors
     /// The state cannot be read.
@@ -93,6 +98,17 @@ impl StateReader {
     pub(crate) fn map_of(&self, view: &dyn View, epoch: Epoch) -> Result<Arc<ClusterMap>, ViewError> {
         let cached = self.map.read().clone();
         if cached.epoch == epoch {
+            return Ok(cached);
+        }
+        let map = Arc::new(namespace::map(view)?);
+        *self.map.write() = map.clone();
+        Ok(map)
+    }
+
+    /// As [`Self::map_of`], with the newest figures of capacity. It reads the record of each data server.
+    pub(crate) fn map_with_space(&self, view: &dyn View, epoch: Epoch) -> Result<Arc<ClusterMap>, ViewError> {
+        let cached = self.map_of(view, epoch)?;
+        if cached.data.values().eq(&namespace::data_nodes(view)?) {
             return Ok(cached);
         }
         let map = Arc::new(namespace::map(view)?);

@@ -35,7 +35,7 @@ const HIDDEN_QUOTAS: &str = "is bound to a directory or to users: this needs a k
     `pohmelfs quota get DIR` shows the quotas that limit your writes in DIR";
 
 /// Decides about the requests of callers with keys.
-pub(crate) struct Guard {
+pub(crate) struct RightsGuard {
     reader: Arc<StateReader>,
     linearizer: Arc<Linearizer>,
     membership: Arc<Membership>,
@@ -47,8 +47,8 @@ pub(crate) enum Admitted {
     AsItIs,
     /// The guard has changed the request.
     Changed,
-    /// The guard has changed the request, and the answer must go through [`Guard::sign`].
-    Confined(Box<Pass>),
+    /// The guard has changed the request, and the answer must go through [`RightsGuard::sign`].
+    Confined(Box<AnswerPass>),
     /// The guard has answered the request itself.
     Answered(Box<MetaReply>, Vec<Token>),
 }
@@ -60,7 +60,7 @@ impl Admitted {
 }
 
 /// The data with which the guard later checks and signs the answer for a caller with a confined key.
-pub(crate) struct Pass {
+pub(crate) struct AnswerPass {
     key: Arc<KeyInfo>,
     signing: Signing,
     reached: BTreeSet<InodeId>,
@@ -73,7 +73,7 @@ pub(crate) struct Pass {
     is_names_only: bool,
 }
 
-impl Pass {
+impl AnswerPass {
     fn new(key: &Arc<KeyInfo>, signing: Signing, tokens: &[Token]) -> Self {
         let reached = reached(&signing, key, tokens);
         Self {
@@ -100,7 +100,7 @@ impl Pass {
     }
 }
 
-impl Guard {
+impl RightsGuard {
     pub(crate) const fn new(
         reader: Arc<StateReader>,
         linearizer: Arc<Linearizer>,
@@ -224,14 +224,19 @@ impl Guard {
     }
 
     /// Waits until the state is up to date, and verifies the tokens of files.
-    async fn pass(&self, key: &Arc<KeyInfo>, tokens: &[Token], deadline: Instant) -> Result<Pass, RpcError> {
+    async fn pass(
+        &self,
+        key: &Arc<KeyInfo>,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<AnswerPass, RpcError> {
         let Some(signing) = self.signing_for(key, deadline).await? else {
             self.membership.allowed(Level::RIGHTS)?;
             return Err(RpcError::NotReady {
                 reason: "no leader with a key has made a signing key yet".into(),
             });
         };
-        Ok(Pass::new(key, signing, tokens))
+        Ok(AnswerPass::new(key, signing, tokens))
     }
 
     /// Admits a request of a tenant about leases or delegations.
@@ -276,8 +281,8 @@ impl Guard {
         self.judge(pass, request, tokens)
     }
 
-    /// The state may lag here, because [`Guard::show`] judges again. A client that gets no records sends the
-    /// query itself, and learns the reason.
+    /// The state may lag here, because [`RightsGuard::show`] judges again. A client that gets no records
+    /// sends the query itself, and learns the reason.
     fn admit_records(
         &self,
         key: &Arc<KeyInfo>,
@@ -285,11 +290,11 @@ impl Guard {
         tokens: &[Token],
     ) -> Result<Admitted, RpcError> {
         if let Some(signing) = self.reader.read(|view, _| namespace::signing(view))? {
-            let pass = Pass::new(key, signing, tokens);
+            let pass = AnswerPass::new(key, signing, tokens);
             if self.within(&pass, |tenancy| {
                 tenancy.narrow_guesses(query).and_then(|()| tenancy.allows_records(query))
             })? {
-                return Ok(Admitted::Confined(Box::new(Pass { leased: vec![query.clone()], ..pass })));
+                return Ok(Admitted::Confined(Box::new(AnswerPass { leased: vec![query.clone()], ..pass })));
             }
         }
         Ok(Admitted::answered(MetaReply::Done))
@@ -298,7 +303,7 @@ impl Guard {
     /// Returns why a tenant's update must not run.
     fn narrow_update(
         &self,
-        pass: &Pass,
+        pass: &AnswerPass,
         request: &mut UpdateRequest,
         tokens: &[Token],
     ) -> Result<Option<FsError>, RpcError> {
@@ -320,7 +325,7 @@ impl Guard {
 
     fn within<R>(
         &self,
-        pass: &Pass,
+        pass: &AnswerPass,
         f: impl FnOnce(&mut Tenancy<'_>) -> Result<R, ViewError>,
     ) -> Result<R, RpcError> {
         self.reader.read(|view, _| f(&mut Tenancy::new(view, &pass.key, &pass.reached)?))
@@ -329,14 +334,15 @@ impl Guard {
     /// Admits a request if the key may use all inodes and blocks that it names.
     fn judge(
         &self,
-        mut pass: Pass,
+        mut pass: AnswerPass,
         request: &mut MetaRequest,
         tokens: &[Token],
     ) -> Result<Admitted, RpcError> {
         if let MetaRequest::Query { query, reading, .. } = request {
             // `signing_for` has just made sure that the state is up to date, so a stale read is enough for
             // the query.
-            (*reading, pass.query) = (Reading::Stale, Some(query.clone()));
+            *reading = Reading::Stale;
+            pass.query = Some(query.clone());
         }
         let key = &pass.key;
         if let Some(update) = update_in(request) {
@@ -373,7 +379,7 @@ impl Guard {
         if let (MetaRequest::Change(change), true) = (&*request, verdict != Verdict::Allowed) {
             *request = MetaRequest::Update(change.update.clone());
         }
-        Ok(Admitted::Confined(Box::new(Pass { is_names_only, ..pass })))
+        Ok(Admitted::Confined(Box::new(AnswerPass { is_names_only, ..pass })))
     }
 
     /// True if `request` is an update that was answered before. Applying such an update again only repeats
@@ -398,7 +404,7 @@ impl Guard {
     /// Returns the answer for a confined key, with tokens for the scopes that the answer names.
     pub(crate) async fn sign(
         &self,
-        pass: &Pass,
+        pass: &AnswerPass,
         mut reply: MetaReply,
         deadline: Instant,
     ) -> Result<(MetaReply, Vec<Token>), RpcError> {
@@ -457,7 +463,7 @@ impl Guard {
     /// Judges leased records in a state that is at least as new as they are, and returns their scopes.
     async fn show(
         &self,
-        pass: &Pass,
+        pass: &AnswerPass,
         brought: &mut RecordsReply,
         deadline: Instant,
     ) -> Result<Vec<Scope>, RpcError> {
@@ -466,8 +472,10 @@ impl Guard {
         }
         let is_revoked = self.reader.read(|view, _| namespace::is_revoked(view, pass.key.serial))?;
         let scopes = self.within(pass, |tenancy| tenancy.show_leased(&pass.leased, &mut brought.records))?;
-        Ok(scopes.filter(|_| !is_revoked).unwrap_or_else(|| {
-            (brought.records, brought.refused) = (Records::default(), Vec::new());
+        let scopes = if is_revoked { None } else { scopes };
+        Ok(scopes.unwrap_or_else(|| {
+            brought.records = Records::default();
+            brought.refused = Vec::new();
             Vec::new()
         }))
     }

@@ -12,8 +12,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::jobs::runner::{Next, Worker};
-use crate::jobs::status_board::Line;
+use crate::jobs::runner::{NextStep, Worker};
+use crate::jobs::status_board::JobLine;
 use crate::namespace::{self, Op};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::raft::Consensus;
@@ -129,13 +129,13 @@ impl Worker for Revocations {
     const NAME: &'static str = "revocations";
     const PAUSE: Duration = LOOK_PERIOD;
 
-    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
         let revoked = self.trustee.trust()?.revoked;
         if revoked != self.known {
             self.key.set_revoked(revoked.iter().copied().collect());
             self.known = revoked;
         }
-        Ok(Next::IDLE)
+        Ok(NextStep::IDLE)
     }
 
     fn warn(error: &dyn Display, failures: u64) {
@@ -161,7 +161,7 @@ impl Worker for Signer {
     const NAME: &'static str = "signing";
     const PAUSE: Duration = LOOK_PERIOD;
 
-    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
         let Self { trustee, consensus, newest } = self;
         let signing = trustee.reader.read(|view, _| namespace::signing(view))?;
         let generation = signing.map_or(0, |signing| signing.generation);
@@ -174,7 +174,7 @@ impl Worker for Signer {
             // If a change is dropped here, the next leader proposes it again.
             trustee.change(&RightsRequest::Replace(generation)).await?;
         }
-        Ok(Next::IDLE)
+        Ok(NextStep::IDLE)
     }
 
     fn warn(error: &dyn Display, failures: u64) {

@@ -12,12 +12,14 @@ use crate::client::{Client, ClientOptions};
 use crate::namespace::View;
 use crate::raft::RaftState;
 use crate::runtime::disk::MemoryDisk;
+use crate::wire::health::HealthCode;
 
 /// Three servers on this machine, which purge their logs early.
 fn configs(root: &Path) -> Vec<MetaConfig> {
     let ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let mut common = MetaConfig { unix_socket: false, ..MetaConfig::example() };
-    (common.limits.snapshot_entries, common.limits.keep_entries) = (20, 1);
+    common.limits.snapshot_entries = 20;
+    common.limits.keep_entries = 1;
     for (peer, port) in common.peers.iter_mut().zip(&ports) {
         peer.address = port.local_addr().unwrap().to_string();
     }
@@ -222,7 +224,8 @@ fn a_start_on_a_busy_port_changes_nothing() {
     let mut config = configs(root.path()).remove(0);
     config.peers.truncate(1);
     for name in ["in-a-new-directory", "in-a-used-one"] {
-        let (busy, before) = (TcpListener::bind(&config.listen).unwrap(), files(root.path()));
+        let busy = TcpListener::bind(&config.listen).unwrap();
+        let before = files(root.path());
         let refused = phase(MetaServer::start(config.clone())).err().unwrap();
         assert!(refused.reason.contains("another process listens"), "{refused}");
         assert!(files(root.path()) == before, "{name}");
@@ -235,7 +238,8 @@ fn a_start_on_a_busy_port_changes_nothing() {
 #[test]
 fn a_follower_whose_disk_hangs_is_named_in_a_quiet_cluster() {
     phase(async {
-        let (configs, disks) = (configs(Path::new("/")), [(); 3].map(|()| Arc::new(MemoryDisk::new())));
+        let configs = configs(Path::new("/"));
+        let disks = [(); 3].map(|()| Arc::new(MemoryDisk::new()));
         let starts = configs
             .iter()
             .zip(&disks)
@@ -248,11 +252,13 @@ fn a_follower_whose_disk_hangs_is_named_in_a_quiet_cluster() {
         let asked = servers[(victim + 1) % 3].status_source();
         for hangs in [true, false] {
             disks[victim].hang_below(&configs[victim].directory.join("log"), hangs);
-            let (wanted, deadline) =
-                (format!("{} is not ready", configs[victim].name), runtime::now() + Duration::from_secs(60));
+            let wanted = [crate::types::NodeId(configs[victim].node)];
+            let deadline = runtime::now() + Duration::from_secs(60);
             loop {
-                let reasons = asked.cluster().await.unwrap().reasons;
-                if reasons.iter().any(|r| r.what.contains(&wanted) && r.what.contains("its disk")) == hangs {
+                let reasons = asked.cluster_report().await.unwrap().findings;
+                if reasons.iter().any(|r| r.code() == HealthCode::MetaServerNotReady && r.nodes == wanted)
+                    == hangs
+                {
                     break;
                 }
                 if runtime::now() > deadline {

@@ -13,19 +13,20 @@ use super::{Service, encode};
 use crate::namespace::{Op, clients, feed};
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
-use crate::types::audit::{AuditStep, DETAIL_LEN_MAX, Origin, Via};
-use crate::types::{FilesOrder, InodeId, Level, Need, codec};
-use crate::wire::RpcError;
+use crate::types::audit::{AuditOrigin, AuditStep, DETAIL_LEN_MAX, OrderOutcome, Via};
+use crate::types::{Level, Need, codec};
+use crate::wire::dump::DumpReply;
+use crate::wire::members::{MembersOutcome, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::order_text::{order_in, with_path};
-use crate::wire::recovery::Order;
-use crate::wire::sites::SitesRequest;
+use crate::wire::order_text::OrderText;
+use crate::wire::recovery::Ordered;
+use crate::wire::{Applied, RpcError};
 
 /// How long an order waits for its place in the audit: about one election.
 const NOTE_MAX: Duration = Duration::from_secs(2);
 
 /// The sender and the bytes of an order.
-type Sent = (Arc<Origin>, Bytes);
+type Sent = (Arc<AuditOrigin>, Bytes);
 
 /// The logged orders that were answered with "later". Their senders repeat them, which is no new order.
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ impl Postponed {
     /// A sender that is silent for so long has given up.
     const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-    pub(super) fn add(&mut self, sent: Sent, now: Instant) {
+    fn add(&mut self, sent: Sent, now: Instant) {
         self.0.push_front((sent, now + Self::PAUSE_MAX));
         self.0.truncate(Self::COUNT_MAX);
     }
@@ -48,24 +49,56 @@ impl Postponed {
     }
 }
 
+/// An order whose end the audit has yet to learn.
+pub(super) struct OpenOrder {
+    sent: Sent,
+    text: String,
+    /// False if the audit may lack the line about its arrival.
+    is_noted: bool,
+}
+
+/// What an answer says about its order. `None` if the sender has to repeat the order.
+fn outcome_of(answer: &Result<MetaReply, RpcError>) -> Option<OrderOutcome> {
+    let bounded = |reason: &dyn ToString| {
+        let mut text = reason.to_string();
+        text.truncate(text.floor_char_boundary(DETAIL_LEN_MAX));
+        text
+    };
+    Some(match answer {
+        Ok(MetaReply::Ordered(Ordered::Later)) => return None,
+        Ok(MetaReply::Ordered(Ordered::Already) | MetaReply::Members(Ok(MembersOutcome::Already))) => {
+            OrderOutcome::Unchanged
+        }
+        Ok(
+            MetaReply::Done
+            | MetaReply::Ordered(Ordered::Done)
+            | MetaReply::Members(Ok(MembersOutcome::Done))
+            | MetaReply::Dump(DumpReply::Begun { .. })
+            | MetaReply::Restore(Ok(_))
+            | MetaReply::Reserved { .. },
+        ) => OrderOutcome::Done,
+        Ok(MetaReply::Ordered(Ordered::Refused(why))) => OrderOutcome::Refused(bounded(why)),
+        Ok(MetaReply::Members(Err(why @ Refusal::NotTakenOver { .. }))) => {
+            OrderOutcome::Unknown(bounded(why))
+        }
+        Ok(MetaReply::Members(Err(why))) => OrderOutcome::Refused(bounded(why)),
+        Ok(MetaReply::Restore(Err(why))) => OrderOutcome::Refused(bounded(why)),
+        Ok(MetaReply::Refused(why)) => OrderOutcome::Refused(bounded(why)),
+        Ok(MetaReply::Dump(DumpReply::TooMany)) => OrderOutcome::Refused("too many dumps are running".into()),
+        Ok(_) => OrderOutcome::Unknown("the answer names no outcome".into()),
+        Err(error) if error.applied() == Applied::No => OrderOutcome::Refused(bounded(error)),
+        Err(error) => OrderOutcome::Unknown(bounded(error)),
+    })
+}
+
 const fn is_update(request: &MetaRequest) -> bool {
     matches!(request, MetaRequest::Update(_) | MetaRequest::Change(_))
 }
 
-/// The directory whose policy or tier a request sets.
-const fn dir_of(request: &MetaRequest) -> Option<InodeId> {
-    match request {
-        MetaRequest::Order(Order::Files(FilesOrder::Policy { dir, .. }))
-        | MetaRequest::Sites(SitesRequest::Exception(FilesOrder::Policy { dir, .. })) => Some(*dir),
-        MetaRequest::SetTier(order) => Some(order.dir),
-        _ => None,
-    }
-}
-
-fn origin_of(caller: &PeerInfo, via: Option<Via>) -> Arc<Origin> {
+fn origin_of(caller: &PeerInfo, via: Option<Via>) -> Arc<AuditOrigin> {
     let key = if let Proof::Key(key) = &caller.proof { Some((key.serial, key.name.clone())) } else { None };
     let address = caller.remote.ip().to_canonical().to_string();
-    Arc::new(Origin { key, address, label: caller.name.clone(), via })
+    Arc::new(AuditOrigin { key, address, label: caller.name.clone(), via })
 }
 
 /// Takes a gateway's request out of its [`MetaRequest::Attributed`], if it is in one.
@@ -78,7 +111,7 @@ pub(super) fn take_via(
     if let Proof::Key(key) = &caller.proof {
         Need::of_meta(request).check(key)?;
     }
-    if stated.weight() > Origin::LEN_MAX {
+    if stated.weight() > AuditOrigin::LEN_MAX {
         return Err(RpcError::Refused { reason: "the origin of the update is too long".into() });
     }
     let via = stated.via.clone();
@@ -92,35 +125,56 @@ impl Service {
         self.state.read(feed::is_audited).map_err(|e| RpcError::StoreFailed { reason: e.to_string() })
     }
 
-    /// Logs a request if it is a new order. Returns an order that needs no other line if it is postponed.
+    /// Logs an order if it is new. Returns it unless it is an update, of which `apply` tells exactly once.
     pub(super) async fn log_order(
         self: &Arc<Self>,
         caller: &PeerInfo,
+        order: OrderText,
         request: &MetaRequest,
         bytes: &Bytes,
         deadline: Instant,
-    ) -> Option<Sent> {
-        let mut order = order_in(request)?;
+    ) -> Option<OpenOrder> {
         let origin = origin_of(caller, None);
         let sent = (origin.clone(), bytes.clone());
+        let path = order.dir.map_or(Ok(None), |dir| self.state.read(|view| clients::path_of(view, dir)));
+        let path = path.unwrap_or_else(|error| {
+            logs::warn!(%error, "an order is logged without its path");
+            None
+        });
+        let order = order.line(path.as_deref());
         if self.postponed.lock().take(&sent, runtime::now()) {
-            return Some(sent);
-        }
-        match dir_of(request).map_or(Ok(None), |dir| self.state.read(|view| clients::path_of(view, dir))) {
-            Ok(Some(path)) => order = with_path(&order, &path),
-            Ok(None) => {}
-            Err(error) => logs::warn!(%error, "an order is logged without its path"),
+            return Some(OpenOrder { sent, text: order, is_noted: true });
         }
         let key = origin.key.as_ref().map(|(serial, name)| format!("{name} ({serial})"));
         logs::info!(key = key.as_deref(), from = %origin.address, ?order, "order received");
-        // `apply` tells of an update, exactly once.
-        if !is_update(request)
-            && let Err(error) = Box::pin(self.pass_order(origin, order, deadline)).await
-        {
-            logs::warn!(%error, "the audit log may lack this order");
+        if is_update(request) {
             return None;
         }
-        Some(sent)
+        let noted = Box::pin(self.pass_note(MetaRequest::NoteOrder(origin, order.clone()), deadline)).await;
+        if let Err(error) = &noted {
+            logs::warn!(%error, "the audit log may lack this order");
+        }
+        Some(OpenOrder { sent, text: order, is_noted: noted.is_ok() })
+    }
+
+    /// Logs how an order has ended.
+    pub(super) async fn log_outcome(
+        self: &Arc<Self>,
+        order: OpenOrder,
+        answer: &Result<MetaReply, RpcError>,
+        deadline: Instant,
+    ) {
+        let Some(outcome) = outcome_of(answer) else {
+            if order.is_noted {
+                self.postponed.lock().add(order.sent, runtime::now());
+            }
+            return;
+        };
+        logs::info!(order = ?order.text, outcome = outcome.word(), reason = outcome.reason(), "order ended");
+        let note = MetaRequest::NoteOutcome(order.sent.0, order.text, outcome);
+        if let Err(error) = Box::pin(self.pass_note(note, deadline)).await {
+            logs::warn!(%error, "the audit log may lack the outcome of this order");
+        }
     }
 
     /// Wraps an update with its origin. Returns the bytes to forward in place of `bytes`.
@@ -142,26 +196,30 @@ impl Service {
         Ok(bytes)
     }
 
-    async fn pass_order(
-        self: &Arc<Self>,
-        origin: Arc<Origin>,
-        order: String,
-        deadline: Instant,
-    ) -> Result<(), RpcError> {
-        if !self.is_audited()? {
+    async fn pass_note(self: &Arc<Self>, request: MetaRequest, deadline: Instant) -> Result<(), RpcError> {
+        if !self.is_audited()? || self.level()? < request.level() {
             return Ok(());
         }
         let until = runtime::now() + NOTE_MAX.min(deadline.saturating_duration_since(runtime::now()) / 2);
-        let request = MetaRequest::NoteOrder(origin, order);
         let passing = Box::pin(self.through_leader(encode(&request)?.into(), request, until));
         runtime::timeout_at(until, passing).await.map_err(|_| RpcError::NoLeader)?.map(drop)
     }
 
-    pub(super) async fn note_order(&self, origin: Arc<Origin>, order: String) -> Result<MetaReply, RpcError> {
-        if origin.weight() > Origin::LEN_MAX || order.len() > DETAIL_LEN_MAX {
+    pub(super) async fn note_order(
+        &self,
+        origin: Arc<AuditOrigin>,
+        order: String,
+        outcome: Option<OrderOutcome>,
+    ) -> Result<MetaReply, RpcError> {
+        let reason_len = outcome.as_ref().and_then(OrderOutcome::reason).map_or(0, str::len);
+        if origin.weight() > AuditOrigin::LEN_MAX || order.len().max(reason_len) > DETAIL_LEN_MAX {
             return Err(RpcError::Refused { reason: "the note of the order is too long".into() });
         }
-        self.proposer.commit(Op::Audit(AuditStep::Order(origin, order))).await.map(|()| MetaReply::Done)
+        let step = match outcome {
+            Some(outcome) => AuditStep::OrderEnded(origin, order, outcome),
+            None => AuditStep::Order(origin, order),
+        };
+        self.proposer.commit(Op::Audit(step)).await.map(|()| MetaReply::Done)
     }
 }
 
@@ -169,12 +227,24 @@ impl Service {
 mod tests {
     use super::*;
 
+    #[test]
+    fn an_order_counts_as_refused_only_if_it_cannot_have_taken_effect() {
+        let word = |answer| outcome_of(&answer).map(|outcome| outcome.word());
+        assert_eq!(word(Err(RpcError::NoLeader)), Some("refused"));
+        assert_eq!(word(Err(RpcError::LeaderLost)), Some("unknown"));
+        assert_eq!(word(Ok(MetaReply::Members(Err(Refusal::TooMany)))), Some("refused"));
+        assert_eq!(word(Ok(MetaReply::Ordered(Ordered::Already))), Some("unchanged"));
+        assert_eq!(word(Ok(MetaReply::Ordered(Ordered::Later))), None);
+    }
+
     #[tokio::test]
     async fn only_the_prompt_repetition_of_a_postponed_order_is_not_new() {
         let sent = |label: &str, order: &'static str| {
-            (Arc::new(Origin { label: label.into(), ..Origin::default() }), Bytes::from(order))
+            (Arc::new(AuditOrigin { label: label.into(), ..AuditOrigin::default() }), Bytes::from(order))
         };
-        let (mut postponed, now, own) = (Postponed::default(), runtime::now(), sent("a", "policy"));
+        let mut postponed = Postponed::default();
+        let now = runtime::now();
+        let own = sent("a", "policy");
         postponed.add(own.clone(), now);
         assert!(!postponed.take(&sent("b", "policy"), now));
         assert!(!postponed.take(&sent("a", "drain"), now));

@@ -57,22 +57,30 @@ impl Service {
         if range.after >= Some(range.last) {
             return Err(RpcError::Refused { reason: "the range of ids is empty".into() });
         }
-        let (mut parts, mut rest, mut scanned) = (Vec::<RangeSummary>::new(), Some(range), 0);
-        while let Some(range) = rest.filter(|_| parts.len() < PARTS_MAX && scanned < SCANNED_MAX) {
+        let mut parts = Vec::<RangeSummary>::new();
+        let mut rest = Some(range);
+        let mut scanned = 0;
+        while let Some(range) = rest
+            && parts.len() < PARTS_MAX
+            && scanned < SCANNED_MAX
+        {
             let page = self.reader.spans(range)?;
             for span in page.spans {
-                let (last, block_count) = (span.range.last, span.block_count);
+                let last = span.range.last;
+                let block_count = span.block_count;
                 let expected = span.expected_on(&page.map, node);
                 match parts.last_mut().filter(|part| part.block_count + block_count <= part_len) {
                     Some(part) => {
                         part.expected += expected;
                         part.is_divisible |= part.block_count > 0 && block_count > 0;
-                        (part.last, part.block_count) = (last, part.block_count + block_count);
+                        part.last = last;
+                        part.block_count += block_count;
                     }
                     None => parts.push(RangeSummary { last, expected, block_count, is_divisible: false }),
                 }
             }
-            (rest, scanned) = (page.rest, scanned + page.scanned);
+            rest = page.rest;
+            scanned += page.scanned;
             runtime::yield_now().await;
         }
         Ok(parts)

@@ -1,6 +1,5 @@
 //! Takes requests from `net`, and hands each on by its kind. Answers those of the other metadata servers.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::{FORGETFUL, Service, encode, json};
@@ -18,7 +17,8 @@ impl Handler for Entrance {
     /// Keep-alives and status requests are exempt from the rate limit, so that a session does not end because
     /// its client sends many requests.
     fn is_urgent(&self, request: &Request) -> bool {
-        // The first byte of a request is the position of its variant in `MetaRequest` (`docs/protocol.md`).
+        // The first byte of a request is the position of its variant in `MetaRequest`
+        // (`docs/internals/protocol.md`).
         request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10 | 50))
     }
 
@@ -45,10 +45,13 @@ impl Handler for Entrance {
             }
             kind::DIVISION => Box::pin(service.divide(&request.meta)).await,
             kind::PEER => {
-                let reply = service.peer(from.remote.ip(), &request.meta).await?;
+                let reply = service.peer(from, &request.meta).await?;
                 Ok(Reply { meta: reply.into(), ..Reply::default() })
             }
             kind::RAFT_FIRST..=kind::RAFT_LAST => {
+                if let (Some(_), Some(node)) = (from.cluster, from.node) {
+                    service.consensus.note_caller(node, None);
+                }
                 Box::pin(service.consensus.handle_peer(request.kind, request.meta, request.payload)).await
             }
             other => Err(RpcError::Refused {
@@ -59,7 +62,7 @@ impl Handler for Entrance {
 }
 
 impl Service {
-    async fn peer(self: &Arc<Self>, from: IpAddr, bytes: &[u8]) -> Result<Vec<u8>, RpcError> {
+    async fn peer(self: &Arc<Self>, from: &PeerInfo, bytes: &[u8]) -> Result<Vec<u8>, RpcError> {
         let request = codec::decode(bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
         match request {
             PeerRequest::Forward(request) => {
@@ -84,7 +87,10 @@ impl Service {
             },
             PeerRequest::Status => encode(&MetaReply::Status(json(&self.status()?.for_peer())?)),
             PeerRequest::Pulse(process) => {
-                encode(&self.peer_health.answer(process, from, &self.consensus, &self.peers))
+                if from.cluster.is_some() {
+                    self.consensus.note_caller(process.node, Some(&process.address));
+                }
+                encode(&self.peer_health.answer(process, from.remote.ip(), &self.consensus, &self.peers))
             }
             PeerRequest::Introduce => encode(&Introduction {
                 server: self.own.clone(),

@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use super::{Service, encode};
+use crate::compat;
 use crate::namespace::feed::{self, Visibility};
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
-use crate::types::feed::{FeedAnswer, FeedQuery};
+use crate::types::feed::{AuditPage, FeedAnswer, FeedQuery};
 use crate::types::{InodeId, SessionId, Update, UpdateReply, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
@@ -104,17 +105,25 @@ impl Service {
                 }
                 Audience::Auditor => Visibility::of_audit(view, at, &query),
             })?;
-            let answer = visibility
-                .and_then(|visibility| visibility.answer(|from, to| backlog.borrow().read(from, to)));
+            let answer = visibility.and_then(|visibility| match audience {
+                Audience::Auditor => visibility.audit_page(query.since, || backlog.borrow()),
+                Audience::User | Audience::AllUsers => {
+                    visibility.answer(|from, to| backlog.borrow().read(from, to))
+                }
+            });
             let waits = query.waits && looked < until;
             query.since = Some(match answer {
                 Ok(FeedAnswer::Page { changes, next, has_more: false }) if changes.is_empty() && waits => {
                     next
                 }
-                Ok(FeedAnswer::Audited { entries, next, has_more: false }) if entries.is_empty() && waits => {
-                    next
+                Ok(FeedAnswer::AuditPage(AuditPage {
+                    gap: None, entries, next, has_more: false, ..
+                })) if entries.is_empty() && waits => next,
+                answer => {
+                    return Ok(MetaReply::Feed(
+                        answer.map(|answer| compat::audits::as_known_to(caller, answer)),
+                    ));
                 }
-                answer => return Ok(MetaReply::Feed(answer)),
             });
             // After a timeout, the last look moves the cursor past entries without events.
             drop(runtime::timeout_at(until, backlog.changed()).await);

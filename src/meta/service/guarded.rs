@@ -6,16 +6,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Service, audit, encode, feed, level_of, space};
+use super::{Service, audit, encode, feed};
 use crate::admission;
 use crate::coherence::tenants::Bound;
+use crate::compat;
 use crate::net::{PeerInfo, Proof, Reply};
-use crate::rights::guard::{Admitted, Pass};
-use crate::runtime::{self, Instant};
+use crate::rights::guard::{Admitted, AnswerPass};
+use crate::runtime::Instant;
 use crate::types::{KeyUsers, Level, Token, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::recovery::Ordered;
+use crate::wire::request_properties::{Answerer, RequestRow};
 use crate::wire::rights::detach;
 
 impl Service {
@@ -37,21 +38,31 @@ impl Service {
             Admitted::Confined(pass) => (self.for_leader(caller, &request)?, Some(pass)),
             Admitted::Answered(reply, tokens) => return with_tokens(&reply, &tokens),
         };
+        let RequestRow { level, answerer, audit, .. } = request.describe();
         // Check the format level here, even if the request will be forwarded: the leader may run an older
         // program that does not know the command.
-        self.membership.allow(level_of(&request), deadline).await?;
+        self.membership.allow(level, deadline).await?;
         if caller.program.levels.last < Level::SITES {
-            Box::pin(self.admit_older(caller, &request, deadline)).await?;
+            Box::pin(compat::sites::admit_older(caller, &request, &self.reader, &self.linearizer, deadline))
+                .await?;
         }
-        let order = self.log_order(caller, &request, &bytes, deadline).await;
+        let order = match audit {
+            Some(order) => Box::pin(self.log_order(caller, order, &request, &bytes, deadline)).await,
+            None => None,
+        };
         let bytes = self.attribute((caller, via), &mut request, bytes)?;
-        let reply = self.answer(caller, request, bytes, deadline).await?;
-        if let (Some(order), MetaReply::Ordered(Ordered::Later)) = (order, &reply) {
-            self.postponed.lock().add(order, runtime::now());
+        let answer = match answerer {
+            Answerer::Any => self.answer(caller, request, deadline).await,
+            Answerer::Leader => self.through_leader(bytes, request, deadline).await,
+        };
+        if let Some(order) = order {
+            Box::pin(self.log_outcome(order, &answer, deadline)).await;
         }
-        let (reply, unclosed) = feed::unwrapped(reply)?;
-        let mut frame = self.signed(pass, space::as_known_to(caller, reply), deadline).await?;
-        if let Some(files) = unclosed.filter(|_| caller.program.levels.has(Level::FEED)) {
+        let (reply, unclosed) = feed::unwrapped(answer?)?;
+        let mut frame = self.signed(pass, compat::clients::as_known_to(caller, reply), deadline).await?;
+        if let Some(files) = unclosed
+            && caller.program.levels.has(Level::FEED)
+        {
             frame.meta = encode(&MetaReply::Unclosed { files, reply: frame.meta })?.into();
         }
         Ok(frame)
@@ -60,7 +71,7 @@ impl Service {
     /// The frame of an answer; for a confined key, as the guard lets it pass.
     pub(super) async fn signed(
         &self,
-        pass: Option<Box<Pass>>,
+        pass: Option<Box<AnswerPass>>,
         reply: MetaReply,
         deadline: Instant,
     ) -> Result<Reply, RpcError> {

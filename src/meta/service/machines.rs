@@ -34,7 +34,8 @@ impl Service {
             return Ok(MetaReply::Refused(FsError::Invalid));
         }
         loop {
-            let (map, members) = (self.map()?, self.consensus.members());
+            let map = self.map()?;
+            let members = self.consensus.members();
             let reserved = self.read(|view, _| machines::reservations(view))?;
             let used =
                 map.data.keys().chain(members.addresses.keys()).chain(&members.removed).copied().collect();
@@ -56,7 +57,9 @@ impl Service {
     }
 
     async fn maintain(&self, nodes: BTreeSet<NodeId>, for_ms: Option<u64>) -> Result<Ordered, RpcError> {
-        let (map, members, now) = (self.map()?, self.consensus.members(), runtime::wall_clock());
+        let map = self.map()?;
+        let members = self.consensus.members();
+        let now = runtime::wall_clock();
         if let Some(node) =
             nodes.iter().find(|n| !map.data.contains_key(n) && !members.addresses.contains_key(n))
         {
@@ -112,7 +115,8 @@ impl Service {
     }
 
     pub(super) async fn configured(&self, node: NodeId, file: Settings) -> Result<MetaReply, RpcError> {
-        let (current, members) = (self.settings()?, self.consensus.members());
+        let current = self.settings()?;
+        let members = self.consensus.members();
         let next = self.votes.lock().cast((node, file), current, &members.voters, runtime::now());
         if next != current {
             self.proposer.commit(Op::Machines(MachineStep::Configure(next))).await?;
@@ -149,7 +153,8 @@ mod tests {
     fn an_id_waits_for_its_address_and_is_never_used_twice() {
         let at = |address: &str| NodeAddress(address.into());
         let reserved = [(NodeId(103), at("removed:1")), (NodeId(104), at("waits:1"))].into();
-        let (used, names) = ([1, 101, 103, 10_101].map(NodeId).into(), ["data-5"].into());
+        let used = [1, 101, 103, 10_101].map(NodeId).into();
+        let names = ["data-5"].into();
         let id = |kind, address| id_for(kind, &at(address), &reserved, &used, &names).unwrap().0;
         assert_eq!(
             ["waits:1", "removed:1", "new:1"].map(|address| id(ServerKind::Data, address)),

@@ -18,6 +18,7 @@ mod guarded;
 mod machines;
 mod queries;
 mod sessions;
+mod site_fitness;
 mod site_watch;
 mod sites;
 mod space;
@@ -37,6 +38,7 @@ pub use self::entrance::Entrance;
 use self::feed::Audience::{AllUsers, Auditor, User};
 use super::check::Checks;
 use super::coherence::{Coherence, delegations};
+use super::compat::clients::answer_without_lease;
 use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
@@ -52,8 +54,8 @@ use super::peer_health::PeerHealth;
 use super::peers::Peers;
 use super::raft::Consensus;
 use super::reads::linearizer::Linearizer;
-use super::reads::reader::{RESTORING, StateReader};
-use super::rights::guard::Guard;
+use super::reads::reader::StateReader;
+use super::rights::guard::RightsGuard;
 use super::rights::revocation::Trustee;
 use super::state::State;
 use super::status::{Counts, MetaStatusSource, Observed};
@@ -69,9 +71,10 @@ use crate::types::{
 use crate::wire::background::BackgroundRequest::{SetPacking, SetRateAuto};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
-use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
+use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::rights::RightsRequest;
-use crate::wire::sites::SitesRequest::{self, Map};
+use crate::wire::sites::SitesRequest::Map;
+use crate::wire::status::compat::of_trouble;
 use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, Program, RpcError};
 
@@ -107,7 +110,7 @@ pub struct Service {
     pub(super) board: Arc<Board>,
     pub(super) retention: Retention,
     pub(super) keeper: SpaceKeeper,
-    guard: Guard,
+    guard: RightsGuard,
     pub(super) trustee: Trustee,
     pub(super) coherence: Arc<Coherence>,
     pub(super) peer_health: Arc<PeerHealth>,
@@ -116,11 +119,11 @@ pub struct Service {
     /// The leader's recovery. It is `Some` while the field `leader` is `Some`.
     pub(super) recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     assignment: Arc<Mutex<Assignment>>,
-    shortage: Arc<Mutex<super::jobs::rewrite::Shortage>>,
+    shortage: Arc<Mutex<super::jobs::rewrite::SpaceShortage>>,
     counts: Arc<Counts>,
     catalog: Mutex<namespace::snapshots::Catalog>,
     status: RwLock<Option<Arc<MetaStatusSource>>>,
-    pub(super) exposed: Arc<super::jobs::rewrite::Exposed>,
+    pub(super) arrears: Arc<super::jobs::rewrite::Arrears>,
 }
 
 /// Bounds that the configuration sets.
@@ -158,8 +161,9 @@ impl Service {
         let grace_ms = bounds.settings[Setting::ReclaimGraceMs];
         let data_servers = DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms);
         let peer_health = Arc::new(PeerHealth::new(own.node, own.address.clone()));
-        let (write_back, wait_max) = (bounds.settings[Setting::WriteBack] != 0, bounds.request_max);
-        let settings = delegations::Settings { address: own.address.clone(), write_back, wait_max };
+        let write_back = bounds.settings[Setting::WriteBack] != 0;
+        let wait_max = bounds.request_max;
+        let settings = delegations::DelegationSettings { address: own.address.clone(), write_back, wait_max };
         Self {
             node: own.node,
             coherence: Arc::new(Coherence::new(
@@ -177,7 +181,7 @@ impl Service {
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
             retention: Retention::new(reader.clone(), proposer.clone(), grace_ms),
-            guard: Guard::new(reader.clone(), linearizer.clone(), membership.clone()),
+            guard: RightsGuard::new(reader.clone(), linearizer.clone(), membership.clone()),
             trustee: Trustee::new(reader.clone(), linearizer.clone(), proposer.clone()),
             own,
             program,
@@ -200,7 +204,7 @@ impl Service {
             shortage: Arc::default(),
             counts: Arc::default(),
             catalog: Mutex::default(),
-            exposed: Arc::default(),
+            arrears: Arc::default(),
             status: RwLock::new(None),
         }
     }
@@ -227,7 +231,7 @@ impl Service {
             leases: self.coherence.leases.clone(),
             counts: self.counts.clone(),
             board: self.board.clone(),
-            exposed: self.exposed.clone(),
+            arrears: self.arrears.clone(),
             leader: self.leader.subscribe(),
             recovery: self.recovery.clone(),
         }
@@ -263,12 +267,11 @@ impl Service {
         self.linearizer.linearize(deadline)
     }
 
-    /// Answers a request that was admitted; `bytes` is its encoding.
+    /// Answers the requests that any server can answer.
     async fn answer(
         self: &Arc<Self>,
         caller: &PeerInfo,
         request: MetaRequest,
-        bytes: Bytes,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
         let newest = || self.newest_blocks(&[], deadline);
@@ -292,11 +295,12 @@ impl Service {
             }
             MetaRequest::Replaced { node, address } => Ok(self.replaced(node, address)),
             MetaRequest::FilesFree => Ok(self.files_free()),
-            MetaRequest::Rights(ask) if !ask.changes() => self.trust(caller, &ask, deadline).await,
+            MetaRequest::Rights(ask) => self.trust(caller, &ask, deadline).await,
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
             MetaRequest::Sites(Map { newer_than }) => self.sites_map(newer_than, deadline).await,
             MetaRequest::Level => self.tell_level(),
+            MetaRequest::ExpectRestore => Ok(self.expect_restore()),
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
             MetaRequest::Past { cred, query } => Box::pin(self.past(caller, &cred, &query, deadline)).await,
@@ -305,40 +309,8 @@ impl Service {
             MetaRequest::Feed(query) => Box::pin(self.feed(caller, query, User, deadline)).await,
             MetaRequest::FeedOfUsers(query) => Box::pin(self.feed(caller, query, AllUsers, deadline)).await,
             MetaRequest::Audit(query) => Box::pin(self.feed(caller, query, Auditor, deadline)).await,
-            MetaRequest::Update(_)
-            | MetaRequest::KeepAlive(_)
-            | MetaRequest::Renew(_)
-            | MetaRequest::Register { .. }
-            | MetaRequest::RegisterFast { .. }
-            | MetaRequest::SetTier(_)
-            | MetaRequest::Heartbeat(_)
-            | MetaRequest::Members(_)
-            | MetaRequest::Machines(_)
-            | MetaRequest::Sites(_)
-            | MetaRequest::Configured { .. }
-            | MetaRequest::Restore(_)
-            | MetaRequest::Rights(_)
-            | MetaRequest::Grace { .. }
-            | MetaRequest::Lease(_)
-            | MetaRequest::Records(_)
-            | MetaRequest::Watch { .. }
-            | MetaRequest::Change(_)
-            | MetaRequest::Attributed(..)
-            | MetaRequest::NoteOrder(..)
-            | MetaRequest::Report(_)
-            | MetaRequest::Order(_)
-            | MetaRequest::Peek(_)
-            | MetaRequest::Claims(_)
-            | MetaRequest::Flush(_)
-            | MetaRequest::FlushBelow(..)
-            | MetaRequest::Owner(_)
-            | MetaRequest::History(Sign { .. })
-            | MetaRequest::Abandon(_)
-            | MetaRequest::MakeRoom
-            | MetaRequest::Troubles { .. }
-            | MetaRequest::Background(SetRateAuto | SetPacking(_))
-            | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
             MetaRequest::Background(request) => Box::pin(self.background(request, deadline)).await,
+            other => Err(RpcError::Refused { reason: format!("{other:?} is only for the leader") }),
         }
     }
 
@@ -351,7 +323,8 @@ impl Service {
     }
 
     async fn probe(&self, probe: crate::wire::probe::Probe) -> Result<MetaReply, RpcError> {
-        let (map, disks) = (self.map()?, self.consensus.time_flushes());
+        let map = self.map()?;
+        let disks = self.consensus.time_flushes();
         crate::net::probe::answer(probe, &map, self.peers.key(), disks).await.map(MetaReply::Probed)
     }
 
@@ -386,6 +359,11 @@ impl Service {
         MetaReply::Done
     }
 
+    fn expect_restore(&self) -> MetaReply {
+        self.consensus.expect_restore();
+        MetaReply::Done
+    }
+
     fn files_free(&self) -> MetaReply {
         MetaReply::FilesFree(self.peer_health.disks(&self.consensus).files_free())
     }
@@ -417,10 +395,12 @@ impl Service {
         // part of the dump.
         let is_long = matches!(request, MetaRequest::Members(_) | MetaRequest::Restore(_));
         // A client that gets no records reads from a majority, which needs no leader.
-        let (caller_waits, is_optional) = (deadline, matches!(request, MetaRequest::Records(_)));
+        let caller_waits = deadline;
+        let is_optional = matches!(request, MetaRequest::Records(_));
         let deadline =
             if is_long { deadline } else { deadline.min(runtime::now() + self.bounds.request_max) };
-        let (mut applied, began) = (Applied::No, runtime::now());
+        let mut applied = Applied::No;
+        let began = runtime::now();
         loop {
             let known = self.consensus.watch_leader();
             let failed = match self.consensus.leader() {
@@ -581,19 +561,35 @@ impl Service {
             MetaRequest::Configured { node, settings } => self.configured(node, settings).await,
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(leader, node, kept),
-            MetaRequest::Lease(request) => Box::pin(self.answer_without_lease(request)).await,
+            MetaRequest::Lease(request) => {
+                let wait_max = self.bounds.request_max;
+                Box::pin(answer_without_lease(
+                    request,
+                    &self.reader,
+                    &self.linearizer,
+                    &self.coherence,
+                    wait_max,
+                ))
+                .await
+            }
             MetaRequest::Owner(request) => {
                 self.coherence.delegations.answer(request).await.map(MetaReply::Owner)
             }
             MetaRequest::Troubles { node, troubles } => {
                 self.recovery()?.heard_from(node)?;
+                let troubles = troubles.iter().map(|told| of_trouble(node, &told.what, &told.hint));
                 self.data_servers.has_troubles(leader, node, troubles)
+            }
+            MetaRequest::Findings { node, json } => {
+                self.recovery()?.heard_from(node)?;
+                self.data_servers.has_findings(leader, node, &json)
             }
             MetaRequest::History(Sign { node, from, to }) => self.sign(node, from, to).await,
             MetaRequest::Background(SetRateAuto) => self.set_rate_auto().await,
             MetaRequest::Background(SetPacking(after_ms)) => self.set_packing(after_ms).await,
             MetaRequest::MakeRoom => self.coordinator().make_room().await.map(MetaReply::MakingRoom),
-            MetaRequest::NoteOrder(origin, order) => self.note_order(origin, order).await,
+            MetaRequest::NoteOrder(origin, order) => self.note_order(origin, order, None).await,
+            MetaRequest::NoteOutcome(origin, order, end) => self.note_order(origin, order, Some(end)).await,
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
             MetaRequest::Report(report) => self.recovery()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
@@ -621,31 +617,6 @@ impl Service {
     }
 }
 
-/// The format level of the commands that a request leads to.
-fn level_of(request: &MetaRequest) -> Level {
-    match request {
-        MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) => {
-            update.update.level()
-        }
-        MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
-        MetaRequest::Machines(_) | MetaRequest::Configured { .. } => Level::MACHINES,
-        MetaRequest::Order(order) => Recovery::level_of(*order),
-        MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
-        MetaRequest::Sites(
-            SitesRequest::Order(_)
-            | SitesRequest::Waive(_)
-            | SitesRequest::SetWithExceptions(_)
-            | SitesRequest::Exception(_),
-        ) => Level::SITES,
-        MetaRequest::Feed(_) => Level::FEED,
-        MetaRequest::Audit(_) | MetaRequest::NoteOrder(..) => Level::AUDIT,
-        MetaRequest::FeedOfUsers(_) => Level::DEPENDENTS,
-        MetaRequest::Renew(_) => Level::MANY_CLIENTS,
-        MetaRequest::RegisterFast { .. } | MetaRequest::SetTier(_) => Level::TIERS,
-        _ => Level::FIRST,
-    }
-}
-
 /// The reason that a wiped server gives when it refuses to say how far its log goes.
 const FORGETFUL: &str = "it was removed, or it started with an empty disk and has not caught up yet";
 
@@ -653,7 +624,7 @@ const FORGETFUL: &str = "it was removed, or it started with an empty disk and ha
 fn worth_waiting(error: &RpcError) -> bool {
     // Do not retry during a restore. The restore takes longer than callers wait, and each retry of an update
     // would add an entry to the log, only to be refused.
-    if matches!(error, RpcError::NotReady { reason } if reason == RESTORING) {
+    if error.is_restoring() {
         return false;
     }
     if error.is_unbalanced() || error.is_site_unavailable() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Service;
-use crate::coherence::delegations;
+use crate::compat::clients::recalls_by_itself;
 use crate::lock_waits::lock_waits;
 use crate::namespace;
 use crate::net::{PeerInfo, Proof};
@@ -16,7 +16,7 @@ use crate::types::past::PastQuery;
 use crate::types::{Cred, Epoch, Level, Query, QueryReply, codec};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
-use crate::wire::message::{LeaseRequest, MetaReply, MetaRequest, Reading};
+use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::owners::OwnerReply;
 
 impl Service {
@@ -57,7 +57,7 @@ impl Service {
         } else {
             self.reader.read_async(in_state).await?
         };
-        if matches!(reply, MetaReply::Owner(_)) && !delegations::recalls_by_itself(caller) {
+        if matches!(reply, MetaReply::Owner(_)) && !recalls_by_itself(caller) {
             reply = Box::pin(self.answer_past_delegations(answer, deadline)).await?;
         }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
@@ -66,11 +66,6 @@ impl Service {
             // Report no free space: while the metadata disks are full, nothing can be written, however much
             // room the data servers have.
             totals.free = 0;
-        }
-        if let MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } = &mut reply
-            && !caller.program.levels.has(Level::UPKEEP)
-        {
-            crate::placement::hide_classes(map);
         }
         Ok(reply)
     }
@@ -115,26 +110,6 @@ impl Service {
             let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
             self.through_leader(bytes.into(), request, deadline).await?;
             self.linearize(deadline).await?;
-        }
-    }
-
-    /// Answers an older client that asks for a lease which cannot be recalled. It gets a lease of no length.
-    /// If the query touches inodes that have a holder, recalls the delegations on them first.
-    pub(super) async fn answer_without_lease(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
-        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
-        loop {
-            self.linearize(runtime::now() + self.bounds.request_max).await?;
-            let (result, delegations) = self.read(|view, _| {
-                let finder = namespace::DelegationFinder::new(view);
-                Ok((namespace::query(&finder, &request.cred, &request.query)?, finder.finish()))
-            })?;
-            if delegations.is_empty() {
-                return Ok(MetaReply::Leased { result, span_ms: 0 });
-            }
-            self.coherence
-                .claims
-                .answer(self.coherence.delegations.recall_before(until, delegations)?)
-                .await?;
         }
     }
 }

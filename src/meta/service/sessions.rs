@@ -14,7 +14,7 @@ use crate::types::{Cred, Epoch, InodeId, Level, Lock, LogIndex, OpenSession, Que
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading, UpdateRequest};
-use crate::wire::renewal::{Renewal, Renewed, Survey};
+use crate::wire::renewal::{OrphanSurvey, Renewal, Renewed};
 
 impl Service {
     pub(super) async fn keep_alive(
@@ -29,7 +29,7 @@ impl Service {
 
     pub(super) async fn renew(&self, leader: &Leader, renewal: &Renewal) -> Result<MetaReply, RpcError> {
         let Renewal { keep_alive, answer, opened } = renewal;
-        if answer.as_ref().is_some_and(|answer| answer.ranges.len() > Survey::RANGES_MAX) {
+        if answer.as_ref().is_some_and(|answer| answer.ranges.len() > OrphanSurvey::RANGES_MAX) {
             return Err(RpcError::Refused { reason: "too many ranges in one keep-alive".into() });
         }
         let kept = self.prolong(leader, keep_alive, Asking::ByRanges(answer.as_ref()), *opened).await?;
@@ -103,7 +103,8 @@ impl Service {
         answer: impl Fn(LogIndex, &dyn View, Epoch) -> Result<MetaReply, ViewError>,
         deadline: Instant,
     ) -> Result<MetaReply, RpcError> {
-        let (mut is_decided, until) = (false, runtime::now() + ClaimsRequest::WAIT_MAX);
+        let mut is_decided = false;
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         loop {
             let (reply, claims) = self.reader.read_at(|at, view, now| {
                 let claims = lock_claims::against_lock(view, session, &lock)?;
@@ -114,7 +115,8 @@ impl Service {
             if let Some(reply) = reply {
                 return Ok(reply);
             }
-            let (cred, query) = (Cred::root(), Query::TestLock { session, lock });
+            let cred = Cred::root();
+            let query = Query::TestLock { session, lock };
             let is_claimed = !claims.is_empty();
             let request = if is_claimed {
                 MetaRequest::Claims(self.coherence.delegations.recall_before(until, claims)?)

@@ -1,6 +1,7 @@
 //! The leader watches both sites, and commits the transitions that `sites/transitions` asks for.
 //!
 //! Holds: a transition names the epoch on whose facts it rests, so any later change of the map voids it.
+//! A site is proposed to go on alone only after a commit without the other one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ pub(super) struct Look {
 impl Service {
     /// Runs until the future is dropped.
     pub(crate) async fn watch_sites(&self, leader: &Leader) {
-        let (failures, mut steady_since) = (Failures::new(), None);
+        let failures = Failures::new();
+        let mut steady_since = None;
         loop {
             if let Err(error) = self.steer_sites(leader, &mut steady_since).await
                 && let Some(failures) = failures.failed(&error)
@@ -53,7 +55,10 @@ impl Service {
             return Ok(());
         };
         let is_due = match state {
-            SiteState::Only(site) => self.consensus.may_go_on_alone(&view.sites, site),
+            SiteState::Only(site) => {
+                self.consensus.may_go_on_alone(&view.sites, site)
+                    && self.commits_with(leader, contacts).await?
+            }
             SiteState::CatchingUp { .. } => {
                 Site::BOTH.into_iter().all(|site| self.consensus.site_has_log(&view.sites, site))
             }
@@ -78,6 +83,15 @@ impl Service {
         Ok(())
     }
 
+    /// Commits an operation without effect, and returns true if the `contacts` still hold then.
+    ///
+    /// A step that this side of a cut cannot commit would pass to the other side with the lead, and be
+    /// committed there. It would leave the sound site behind one that cannot go on.
+    async fn commits_with(&self, leader: &Leader, contacts: [Contact; 2]) -> Result<bool, RpcError> {
+        self.proposer.commit(Op::Reclaimed(Vec::new())).await?;
+        Ok(self.look_at_sites(leader)?.is_some_and(|look| look.contacts == contacts))
+    }
+
     /// Also leaves the view with `leader`, for updates and for the status.
     pub(super) fn look_at_sites(&self, leader: &Leader) -> Result<Option<Look>, RpcError> {
         let look = if self.reader.sites()?.is_some() { self.gather_sites(leader)? } else { None };
@@ -87,7 +101,8 @@ impl Service {
 
     fn gather_sites(&self, leader: &Leader) -> Result<Option<Look>, RpcError> {
         let (sites, map, fast, waivers) = self.read(|view, epoch| {
-            let (sites, map) = (self.reader.sites_of(view, epoch)?, self.reader.map_of(view, epoch)?);
+            let sites = self.reader.sites_of(view, epoch)?;
+            let map = self.reader.map_with_space(view, epoch)?;
             Ok((
                 sites,
                 map,
@@ -96,18 +111,18 @@ impl Service {
             ))
         })?;
         let Some(sites) = sites else { return Ok(None) };
-        let (now, times) = (runtime::now(), leader.times());
+        let now = runtime::now();
+        let times = leader.times();
         let servers = || map.data.values().filter(|server| server.state != NodeState::Removed);
-        let (mut has_disk, mut silences) = ([false; 2], [Duration::ZERO; 2]);
+        let mut has_disk = [false; 2];
+        let mut silences = [Duration::ZERO; 2];
         let of_voters = Site::BOTH.map(|site| self.consensus.site_silence(&sites, site));
         let heard = Site::BOTH.map(|site| {
-            // Fast servers alone cannot take the blocks of a site.
-            let there =
-                || servers().filter(|s| sites.site_of(s.node) == Some(site) && !fast.contains(&s.node));
+            let there = || transitions::keepers(&map, &sites, &fast, site);
             let of_data =
                 there().map(|server| leader.data_silence(server.node, now)).min().unwrap_or_default();
             let is_up = there().any(|server| server.state.answers());
-            has_disk[site.index()] = there().any(|s| s.state != NodeState::Down && s.capacity.total > 0);
+            has_disk[site.index()] = there().any(transitions::has_disk);
             silences[site.index()] = of_data.max(of_voters[site.index()]);
             Contact::of(silences[site.index()], is_up, times)
         });

@@ -3,26 +3,20 @@
 //! Not here: the rules (`meta/sites`), and the transitions that the leader decides by itself (`site_watch`).
 
 use super::Service;
+use crate::compat::sites::is_older;
 use crate::leader::Leader;
 use crate::namespace::{self, Op, clients};
-use crate::net::PeerInfo;
 use crate::runtime::{self, Instant};
+use crate::sites::is_change;
 use crate::sites::orders::{self, Candidate};
 use crate::sites::transitions::{self, Contact};
-use crate::types::sites::{Site, SiteOrder, SiteStep, Waiver};
-use crate::types::{ClusterId, Epoch, FsError, Level, Need, NodeSpec, RetryClass, Update};
-use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, UpdateRequest};
+use crate::types::sites::{Site, SiteOrder, SiteStep};
+use crate::types::{ClusterId, Epoch, FsError, Level, NodeSpec};
+use crate::wire::message::{MetaReply, UpdateRequest};
 use crate::wire::recovery::Ordered;
-use crate::wire::rights::Denial;
 use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::status::StatusSource;
 use crate::wire::{Applied, RpcError};
-
-/// True for the updates that a mere reader never sends.
-pub(super) fn is_change(update: &Update) -> bool {
-    matches!(Need::of_update(update), Need::Write | Need::WholeWrite | Need::Server)
-        && !matches!(update, Update::Accessed(_))
-}
 
 fn unavailable<T>(text: String) -> Result<T, RpcError> {
     Err(RpcError::site_unavailable(text, Applied::No))
@@ -131,27 +125,34 @@ impl Service {
         let report = self.status()?.cluster_report().await;
         let servers = report.map_err(|error| RpcError::NotReady { reason: error.to_string() })?.status.data;
         let voters = self.consensus.members().voters.clone();
-        self.read(|view, _| {
-            let (map, fast) = (namespace::map(view)?, namespace::tiers::fast_servers(view)?);
+        let mut cluster = self.read(|view, _| {
+            let map = namespace::map(view)?;
+            let fast = namespace::tiers::fast_servers(view)?;
             let mut cluster = Candidate { map, voters, fast, sizes, allows_one_site, ..Candidate::default() };
             for stored in namespace::policies_in_use(view)? {
-                let (coded, fast) = (stored.policy.coding(), stored.fast_class(cluster.map.layout));
+                let coded = stored.policy.coding();
+                let fast = stored.fast_class(cluster.map.layout);
                 let classes = [Some(stored.policy.class()), coded.map(|(class, _)| class), fast];
                 cluster.classes.extend(classes.into_iter().flatten());
             }
             for (id, listed) in clients::list(view)?.into_iter().filter(|(_, listed)| listed.is_open) {
-                let older = listed.client.filter(|client| orders::is_older(&client.version));
+                let older = listed.client.filter(|client| is_older(&client.version));
                 cluster.older.extend(older.map(|client| format!("client {id} on {:?}", client.host)));
             }
-            let older = servers.iter().filter(|server| server.answers() && orders::is_older(&server.version));
+            let older = servers.iter().filter(|server| server.answers() && is_older(&server.version));
             cluster.older.extend(older.map(|server| format!("data server {}", server.name)));
             Ok(cluster)
-        })
+        })?;
+        cluster.holders = self.recovery()?.holders_of(cluster.leftover_classes()).await?;
+        Ok(cluster)
     }
 
     /// Refuses a change while a required site is lost.
     pub(super) fn admit_in_sites(&self, leader: &Leader, request: &UpdateRequest) -> Result<(), RpcError> {
-        let Some(view) = leader.sites_view().filter(|_| is_change(&request.update)) else { return Ok(()) };
+        let Some(view) = leader.sites_view() else { return Ok(()) };
+        if !is_change(&request.update) {
+            return Ok(());
+        }
         if let Some(lost) = view.halted {
             return unavailable(transitions::why_halted(&view.sites, lost));
         }
@@ -165,47 +166,6 @@ impl Service {
         Ok(())
     }
 
-    /// Refuses the changes of a program that knows no sites, if the cluster has any.
-    pub(super) async fn admit_older(
-        &self,
-        caller: &PeerInfo,
-        request: &MetaRequest,
-        deadline: Instant,
-    ) -> Result<(), RpcError> {
-        let text =
-            || format!("the cluster has two sites, and this is {}: upgrade it to write", caller.program);
-        match request {
-            MetaRequest::Update(sent) | MetaRequest::Change(ChangeRequest { update: sent, .. })
-                if is_change(&sent.update) =>
-            {
-                // A server that knows the session may still miss a later conversion. But then the session has
-                // a waiver, which it never returns.
-                if self.reader.sites()?.is_some()
-                    || !self.read(|view, _| namespace::session_alive(view, sent.session))?
-                {
-                    self.linearize(deadline).await?;
-                }
-                let Some(sites) = self.reader.sites()? else { return Ok(()) };
-                // Such a waiver keeps the sites out of step, so the writes that it covers need not fail.
-                let waiver = Waiver { session: sent.session, entered: sites.entered };
-                if self.read(|view, _| namespace::sites::is_returned_by(view, waiver))?
-                    || !self.reader.would_run(sent)?
-                {
-                    return Ok(());
-                }
-                // Released clients turn this code into EROFS.
-                let code = Denial::ReadOnly as u16;
-                Err(RpcError::Other { code, text: text(), retry: RetryClass::Never, applied: Applied::No })
-            }
-            MetaRequest::Register { .. } | MetaRequest::RegisterFast { .. }
-                if self.reader.sites()?.is_some() =>
-            {
-                unavailable(text())
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Refuses a data server that stands in neither site. A new cluster gets its sites just before its first
     /// data server, so that it never has a group without them, and can take a dump until then.
     pub(super) async fn admit_data_server(
@@ -214,7 +174,8 @@ impl Service {
         cluster: Option<ClusterId>,
     ) -> Result<(), RpcError> {
         // A server with the blocks of another cluster waits for a restore.
-        if let Some(plan) = self.first_sites.get().filter(|_| cluster.is_none() || cluster == self.cluster())
+        if let Some(plan) = self.first_sites.get()
+            && (cluster.is_none() || cluster == self.cluster())
             && self.map()?.data.is_empty()
             && self.reader.sites()?.is_none()
         {

@@ -2,10 +2,9 @@
 
 use super::Service;
 use crate::namespace;
-use crate::net::PeerInfo;
 use crate::runtime::Instant;
+use crate::types::Cred;
 use crate::types::space::SpaceQuery;
-use crate::types::{Cred, FsError, Level, UpdateReply};
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
 
@@ -23,15 +22,4 @@ impl Service {
         let answer = self.reader.read_async(|_, view, _| namespace::space::answer(view, cred, query.clone()));
         answer.await.map(MetaReply::Space)
     }
-}
-
-/// An older client cannot wait for reserved room, so for that client the quota is full.
-pub(super) fn as_known_to(caller: &PeerInfo, mut reply: MetaReply) -> MetaReply {
-    if let MetaReply::Updated { result, .. } | MetaReply::Changed { result, .. } = &mut reply
-        && matches!(result, Ok(UpdateReply::RoomIsLent))
-        && !caller.program.levels.has(Level::SAFEGUARDS)
-    {
-        *result = Err(FsError::Quota);
-    }
-    reply
 }

@@ -14,14 +14,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Service;
-use super::sites::is_change;
 use crate::coherence::Clearance;
 use crate::coherence::leases::Own;
 use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
 use crate::runtime;
-use crate::types::audit::Origin;
+use crate::sites::is_change;
+use crate::types::audit::AuditOrigin;
 use crate::types::sessions::SessionUpdate;
 use crate::types::{Cred, Epoch, FsError, Level, Query, Update, UpdateResult};
 use crate::updates::prepare::client_op;
@@ -51,7 +51,7 @@ impl Service {
         leader: &Leader,
         mut request: UpdateRequest,
         own: Own<'_>,
-        origin: Option<Arc<Origin>>,
+        origin: Option<Arc<AuditOrigin>>,
     ) -> Result<(UpdateResult, Epoch), RpcError> {
         if let Err(refusal) = self.admit_update(leader, &mut request)? {
             return Ok((Err(refusal), self.map()?.epoch));
@@ -106,7 +106,7 @@ impl Service {
     async fn commit_update(
         &self,
         request: UpdateRequest,
-        origin: Option<Arc<Origin>>,
+        origin: Option<Arc<AuditOrigin>>,
         clearance: &mut Clearance,
     ) -> Result<UpdateResult, RpcError> {
         let ttl_ms_max = self.ttl_ms_max(&request.update)?;
@@ -125,7 +125,7 @@ impl Service {
         &self,
         leader: &Leader,
         request: ChangeRequest,
-        origin: Option<Arc<Origin>>,
+        origin: Option<Arc<AuditOrigin>>,
     ) -> Result<MetaReply, RpcError> {
         let ChangeRequest { update, holder, own, mut then } = request;
         if own.len() > ChangeRequest::OWN_MAX || then.len() > ChangeRequest::THEN_MAX {

@@ -7,3 +7,11 @@ pub(crate) mod orders;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transitions;
+
+use crate::types::{Need, Update};
+
+/// True for the updates that a mere reader never sends.
+pub(crate) fn is_change(update: &Update) -> bool {
+    matches!(Need::of_update(update), Need::Write | Need::WholeWrite | Need::Server)
+        && !matches!(update, Update::Accessed(_))
+}

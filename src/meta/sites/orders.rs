@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::HumanBytes;
 
+use crate::namespace::rewrite::ClassHolders;
 use crate::placement::Size;
-use crate::types::sites::{Place, Site, SiteOrder, SitePlan, Sites};
+use crate::types::sites::{ServerPlace, Site, SiteOrder, SitePlan, Sites};
 use crate::types::{ClusterMap, DataNode, GroupId, NodeId, NodeState, StorageClass, Tier};
 
 /// Maximum number of places that orders give. All share one record.
@@ -25,16 +26,12 @@ pub(crate) struct Candidate {
     /// The classes that policies ask for.
     pub classes: BTreeSet<StorageClass>,
     pub sizes: BTreeMap<GroupId, Size>,
+    /// What is known to keep the [`Candidate::leftover_classes`].
+    pub holders: BTreeMap<StorageClass, ClassHolders>,
     /// The clients and data servers whose release knows no sites, in words.
     pub older: Vec<String>,
     /// The operator accepts that files with one replica lie in one site.
     pub allows_one_site: bool,
-}
-
-/// True for the version of a release before 0.6, which writes without regard to sites.
-pub(crate) fn is_older(version: &str) -> bool {
-    let minor = version.strip_prefix("0.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
-    minor.is_some_and(|minor| minor < 6)
 }
 
 /// Checks the names, and that either site has a majority with the tie-breaker, and neither without it.
@@ -54,7 +51,7 @@ pub(crate) fn judge_plan(plan: &SitePlan, voters: &BTreeSet<NodeId>) -> Result<(
         return Err(format!("metadata server {node} has no place: name it in a site, or as the tie-breaker"));
     }
     let count = |place| voters.iter().filter(|node| plan.places.get(node) == Some(&place)).count();
-    match [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker].map(count) {
+    match [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker].map(count) {
         [one, two, 1] if one == two && one > 0 => Ok(()),
         [one, two, outside] => Err(format!(
             "site {first} has {one} of the voters, site {second} {two}, and the tie-breaker {outside}, but a \
@@ -73,6 +70,40 @@ fn require_few(count: usize) -> Result<(), String> {
     ))
 }
 
+/// Names what keeps blocks in their class, and how each lets go of them.
+fn ways_out(holders: &ClassHolders) -> String {
+    let mut ways = Vec::<String>::new();
+    if holders.has_files {
+        ways.push("Files still wait for the rewrite: see `pohmelfs workers`".into());
+    }
+    if holders.has_removed_files {
+        ways.push(
+            "Removed files keep some while they are open or in the trash: see `pohmelfs trash ls`".into(),
+        );
+    }
+    if !holders.snapshots.is_empty() {
+        ways.push(format!(
+            "Snapshots keep some, such as {}. They are rewritten only from one erasure code to another with at \
+             least as many parity shards: give their directory such a code, or remove them",
+            Vec::from_iter(holders.snapshots.iter().map(String::as_str)).join(", ")
+        ));
+    }
+    if let Some(key) = &holders.locked_key {
+        ways.push(format!(
+            "Locked versions keep some, such as one of {key:?}. They are rewritten only under a policy that \
+             survives as many lost servers as their old one"
+        ));
+    }
+    if holders.has_dumps {
+        ways.push("Some are retained for dumps: run `pohmelfs dump FILE` twice after the rewrite".into());
+    }
+    if ways.is_empty() {
+        return "If `pohmelfs workers` shows no rewrite, snapshots, locked versions or dumps keep them"
+            .into();
+    }
+    ways.join(". ")
+}
+
 impl Candidate {
     pub(crate) fn judge(&self, plan: &SitePlan) -> Result<(), String> {
         judge_plan(plan, &self.voters)?;
@@ -87,10 +118,17 @@ impl Candidate {
         self.require_apart(&sites)?;
         let standard = Vec::from_iter(self.servers().filter(|s| !self.fast.contains(&s.node)).cloned());
         let replica_count = self.map.layout.replica_count.max(sites.usual_replicas(&standard));
-        let mut classes = self.classes.clone();
-        classes.extend(self.sizes.keys().map(|group| group.class()).chain([StorageClass::DEFAULT]));
-        for class in classes {
-            self.require_servers(&sites, class, class.width().unwrap_or(replica_count).into())?;
+        let require = |class: StorageClass| {
+            self.require_servers(&sites, class, class.width().unwrap_or(replica_count).into())
+        };
+        for class in std::iter::once(StorageClass::DEFAULT).chain(self.classes.iter().copied()) {
+            require(class)?;
+        }
+        for class in self.leftover_classes() {
+            require(class).map_err(|refusal| {
+                let holders = self.holders.get(&class).cloned().unwrap_or_default();
+                format!("{refusal}. No policy asks for these blocks any more. {}", ways_out(&holders))
+            })?;
         }
         Site::BOTH.into_iter().try_for_each(|site| self.require_room(&sites, site, replica_count))?;
         match self.older.first() {
@@ -103,20 +141,26 @@ impl Candidate {
         }
     }
 
+    /// The classes that have blocks, although no policy asks for them.
+    pub(crate) fn leftover_classes(&self) -> BTreeSet<StorageClass> {
+        let used = self.sizes.keys().map(|group| group.class());
+        used.filter(|class| *class != StorageClass::DEFAULT && !self.classes.contains(class)).collect()
+    }
+
     fn servers(&self) -> impl Iterator<Item = &DataNode> {
         self.map.data.values().filter(|server| server.state != NodeState::Removed)
     }
 
     /// A host stands in one place, unless the whole cluster is being tried on it.
     fn require_apart(&self, sites: &Sites) -> Result<(), String> {
-        let mut hosts = BTreeMap::<&str, BTreeSet<Place>>::new();
+        let mut hosts = BTreeMap::<&str, BTreeSet<ServerPlace>>::new();
         let meta = self.map.meta.values().map(|server| (server.node, &server.address));
         for (node, address) in self.servers().map(|server| (server.node, &server.address)).chain(meta) {
             hosts.entry(address.host()).or_default().extend(sites.place(node));
         }
         match hosts.iter().find(|(_, places)| places.len() > 1 && hosts.len() > 1) {
             None => Ok(()),
-            Some((host, places)) if places.contains(&Place::TieBreaker) => Err(format!(
+            Some((host, places)) if places.contains(&ServerPlace::TieBreaker) => Err(format!(
                 "the tie-breaker shares the host {host} with a site, and would fail with it: run it in a third place"
             )),
             Some((host, _)) => {
@@ -181,6 +225,20 @@ impl Candidate {
     }
 }
 
+/// Why the leader counts `site` as lost, and the way out.
+fn why_lost(sites: &Sites, map: &ClusterMap, site: Site) -> String {
+    let there = map.data.values().filter(|server| sites.site_of(server.node) == Some(site));
+    let mut diskless = there.filter(|server| server.state.answers() && server.capacity.total == 0);
+    match diskless.next() {
+        Some(server) => format!("data server {} has no working disk. See `pohmelfs status`", server.name),
+        None => format!(
+            "it does not answer the leader. Start its servers. If they run, repair the link between the \
+             sites, or stop the metadata servers of site {}, so that the lead moves",
+            sites.name(site.other())
+        ),
+    }
+}
+
 /// Judges an order for a cluster that has sites. `lost` has the sites that are silent. False if the order
 /// would change nothing.
 pub(crate) fn judge(
@@ -216,10 +274,9 @@ pub(crate) fn judge(
                 sites.name(site)
             )),
         },
-        &SiteOrder::TakeOver(site) if lost.contains(&site) => Err(format!(
-            "site {} does not answer, so it cannot take over: start its servers",
-            sites.name(site)
-        )),
+        &SiteOrder::TakeOver(site) if lost.contains(&site) => {
+            Err(format!("site {} cannot take over: {}", sites.name(site), why_lost(sites, map, site)))
+        }
         &SiteOrder::TakeOver(site) if sites.only() == Some(site) => Ok(false),
         &SiteOrder::TakeOver(site) if lost.is_empty() => Err(format!(
             "site {} is not lost, so the sites get in step by themselves: see `pohmelfs cluster sites`",
@@ -227,7 +284,8 @@ pub(crate) fn judge(
         )),
         SiteOrder::TakeOver(_) => Ok(true),
         &SiteOrder::GiveUp(site) => {
-            let (name, other) = (sites.name(site), sites.name(site.other()));
+            let name = sites.name(site);
+            let other = sites.name(site.other());
             if map
                 .data
                 .values()

@@ -1,12 +1,13 @@
 //! The transitions of the sites, and the refusals of orders.
 
-use super::orders::{Candidate, is_older, judge};
+use super::orders::{Candidate, judge};
 use super::transitions::Contact::{Answers, Doubtful, Lost};
 use super::transitions::{halted, next};
+use crate::compat::sites::is_older;
 use crate::placement::Size;
 use crate::types::sites::Site::{First, Second};
 use crate::types::sites::SiteState::{CatchingUp, InStep, Only};
-use crate::types::sites::{Place, SiteOrder, SitePlan, Sites};
+use crate::types::sites::{ServerPlace, SiteOrder, SitePlan, Sites};
 use crate::types::{
     Capacity, DataNode, DomainLabel, GroupId, MetaNode, NodeAddress, NodeId, NodeState, Timestamp,
 };
@@ -14,11 +15,14 @@ use crate::types::{
 /// Host N has the voter N and, but for the tie-breaker 5, the data server 100 + N.
 fn five_hosts() -> (Candidate, SitePlan) {
     let names = ["a", "b"].map(|name| DomainLabel(name.into()));
-    let (mut cluster, mut plan) =
-        (Candidate::default(), SitePlan { names, places: [].into(), preferred: None });
-    let places = [First, First, Second, Second].map(Place::In).into_iter().chain([Place::TieBreaker]);
+    let mut cluster = Candidate::default();
+    let mut plan = SitePlan { names, places: [].into(), preferred: None };
+    let places =
+        [First, First, Second, Second].map(ServerPlace::In).into_iter().chain([ServerPlace::TieBreaker]);
     for (place, id) in places.zip(1..) {
-        let (node, name, address) = (NodeId(id), format!("h{id}"), NodeAddress(format!("h{id}:1")));
+        let node = NodeId(id);
+        let name = format!("h{id}");
+        let address = NodeAddress(format!("h{id}:1"));
         let data = DataNode {
             node: NodeId(100 + id),
             name: name.clone(),
@@ -72,9 +76,9 @@ fn a_conversion_that_would_not_survive_a_site_is_refused() {
         assert!(refusal.contains(cause), "{refusal}");
     };
     refused("different names", |_, plan| plan.names[1].0 = "a".into());
-    refused("majority", |_, plan| plan.places.extend([(NodeId(3), Place::In(First))]));
+    refused("majority", |_, plan| plan.places.extend([(NodeId(3), ServerPlace::In(First))]));
     refused("third site", |_, plan| plan.places.retain(|node, _| node.0 != 104));
-    refused("both sites", |_, plan| plan.places.extend([(NodeId(103), Place::In(First))]));
+    refused("both sites", |_, plan| plan.places.extend([(NodeId(103), ServerPlace::In(First))]));
     refused("third place", |cluster, _| {
         cluster.map.meta.get_mut(&NodeId(5)).unwrap().address.0 = "h1:2".into()
     });
@@ -84,10 +88,21 @@ fn a_conversion_that_would_not_survive_a_site_is_refused() {
         cluster.sizes = [(GroupId(1), Size { block_count: 1, len: 101 })].into()
     });
     refused("--one-site", |cluster, plan| {
-        (cluster.classes, cluster.allows_one_site) = (["1".parse().unwrap()].into(), true);
+        cluster.classes = ["1".parse().unwrap()].into();
+        cluster.allows_one_site = true;
         assert_eq!(cluster.judge(plan), Ok(()));
         cluster.allows_one_site = false;
     });
+    for cause in ["/archive@monthly", "contract.pdf", "pohmelfs dump"] {
+        refused(cause, |cluster, _| {
+            let class = crate::types::StorageClass::coded(2, 1).unwrap();
+            cluster.sizes.insert(*class.group_ids().start(), Size { block_count: 1, len: 1 });
+            let holders = cluster.holders.entry(class).or_default();
+            holders.snapshots.insert("/archive@monthly".into());
+            holders.locked_key = Some("contract.pdf".into());
+            holders.has_dumps = true;
+        });
+    }
     refused("older release", |cluster, _| cluster.older.push("a client".into()));
     assert_eq!(["0.5.1", "0.6.0", "0.10.0", "1.0.0"].map(is_older), [true, false, false, false]);
 }
@@ -105,8 +120,8 @@ fn no_order_abandons_a_site_that_answers() {
         (SiteOrder::TakeOver(Second), Some(First), Some(true)),
         (SiteOrder::GiveUp(Second), None, None),
         (SiteOrder::Off, Some(First), None),
-        (SiteOrder::Place { nodes: vec![NodeId(1)], place: Place::TieBreaker }, None, None),
-        (SiteOrder::Place { nodes: vec![NodeId(6)], place: Place::TieBreaker }, None, Some(true)),
+        (SiteOrder::Place { nodes: vec![NodeId(1)], place: ServerPlace::TieBreaker }, None, None),
+        (SiteOrder::Place { nodes: vec![NodeId(6)], place: ServerPlace::TieBreaker }, None, Some(true)),
     ] {
         assert_eq!(judge(&order, &sites, &cluster.map, lost.as_slice()).ok(), changes, "{order:?}");
     }

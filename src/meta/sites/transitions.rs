@@ -2,10 +2,12 @@
 //!
 //! Holds: timers decide only when a transition is proposed. Each one is safe at any time.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::leader::NodeTimes;
 use crate::types::sites::{Site, SiteState, Sites};
+use crate::types::{ClusterMap, DataNode, NodeId, NodeState};
 
 /// What the leader hears of a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +56,22 @@ pub(crate) fn confirmed(
     })
 }
 
+/// The data servers by which `site` is judged. Fast servers alone cannot take its blocks.
+pub(crate) fn keepers<'a>(
+    map: &'a ClusterMap,
+    sites: &'a Sites,
+    fast: &'a BTreeSet<NodeId>,
+    site: Site,
+) -> impl Iterator<Item = &'a DataNode> {
+    let servers = map.data.values().filter(|server| server.state != NodeState::Removed);
+    servers.filter(move |server| sites.site_of(server.node) == Some(site) && !fast.contains(&server.node))
+}
+
+/// A server whose disks have all failed or hang has no size.
+pub(crate) fn has_disk(server: &DataNode) -> bool {
+    server.state != NodeState::Down && server.capacity.total > 0
+}
+
 /// A site in which no disk takes blocks would stop all writers, so it counts as lost if the other one can go
 /// on. Otherwise it does not, because a halt would also refuse the changes that need no block.
 pub(crate) fn with_disks(sites: &Sites, heard: [Contact; 2], has_disk: [bool; 2]) -> [Contact; 2] {
@@ -96,15 +114,17 @@ pub(crate) fn next(
 
 /// What the clients of a halted cluster are told.
 pub(crate) fn why_halted(sites: &Sites, lost: Site) -> String {
-    let (name, other) = (sites.name(lost), sites.name(lost.other()));
+    let name = sites.name(lost);
+    let other = sites.name(lost.other());
     if sites.has_all(lost.other()) {
         return format!(
             "neither site {name} nor site {other} can store changes: see `pohmelfs cluster sites`"
         );
     }
     format!(
-        "site {name} does not answer, and site {other} may lack its newest data: changes wait until {name} \
-         returns, or until an operator runs `pohmelfs cluster sites take-over {other}`"
+        "site {name} does not answer the leader, and site {other} may lack its newest data: changes wait \
+         until {name} or the link to it returns. Only if {name} is gone for good, an operator should run \
+         `pohmelfs cluster sites take-over {other}`"
     )
 }
 

@@ -17,8 +17,8 @@ use parking_lot::MutexGuard;
 
 use super::engine::{Engine, Ledger, Partition, Root, partition_of};
 use super::merge::merge;
-use super::page::{PAGE_LEN, Page, PageWriter, Record, record_len};
-use super::record::Stamp;
+use super::page::{PAGE_LEN, PageRecord, PageWriter, RecordPage, record_len};
+use super::record::StateStamp;
 use super::sorted_run::{Caching, RunId, SortedRun};
 use crate::StoreError;
 use crate::namespace::Key;
@@ -48,7 +48,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Writes changes, whose keys ascend.
-    pub(super) fn change(&mut self, all: &[Record<'_>]) -> Result<(), StoreError> {
+    pub(super) fn change(&mut self, all: &[PageRecord<'_>]) -> Result<(), StoreError> {
         let mut changes = all;
         while let Some((key, _)) = changes.first() {
             let at = partition_of(&self.engine.partitions.read(), &Key::from(*key));
@@ -83,7 +83,7 @@ impl<'a> Batch<'a> {
     }
 
     /// As [`Batch::append`], also for a deleted key.
-    pub(super) fn append_record(&mut self, record: Record<'_>) -> Result<(), StoreError> {
+    pub(super) fn append_record(&mut self, record: PageRecord<'_>) -> Result<(), StoreError> {
         self.appended.add(record);
         if self.appended.full.len() < BASE_PAGES_MAX {
             return Ok(());
@@ -92,7 +92,7 @@ impl<'a> Batch<'a> {
         self.append_pages(&pages)
     }
 
-    fn append_pages(&mut self, pages: &[Page]) -> Result<(), StoreError> {
+    fn append_pages(&mut self, pages: &[RecordPage]) -> Result<(), StoreError> {
         // The view that this one replaces still has its cache.
         let partitions = self.write_bases(pages, Caching::Pass)?;
         self.engine.partitions.write().extend(partitions);
@@ -100,8 +100,9 @@ impl<'a> Batch<'a> {
     }
 
     /// Makes what was written the state, with `stamp`.
-    pub(super) fn end(mut self, stamp: &Stamp) -> Result<(), StoreError> {
-        let (engine, pages) = (self.engine, std::mem::take(&mut self.appended).finish());
+    pub(super) fn end(mut self, stamp: &StateStamp) -> Result<(), StoreError> {
+        let engine = self.engine;
+        let pages = std::mem::take(&mut self.appended).finish();
         self.append_pages(&pages)?;
         self.reserve()?;
         let replaced = self.ledger.replaced.iter().map(|run| run.id).collect();
@@ -124,8 +125,8 @@ impl<'a> Batch<'a> {
     fn take<'c, 'r>(
         &self,
         at: usize,
-        changes: &mut &'c [Record<'r>],
-    ) -> (Vec<Arc<SortedRun>>, &'c [Record<'r>]) {
+        changes: &mut &'c [PageRecord<'r>],
+    ) -> (Vec<Arc<SortedRun>>, &'c [PageRecord<'r>]) {
         let partitions = self.engine.partitions.read();
         let next = partitions.get(at + 1);
         let count = changes.partition_point(|(key, _)| next.is_none_or(|next| **key < next.first[..]));
@@ -138,13 +139,13 @@ impl<'a> Batch<'a> {
     fn join(
         &self,
         runs: &[Arc<SortedRun>],
-        changes: &[Record<'_>],
+        changes: &[PageRecord<'_>],
         has_older: bool,
         out: &mut PageWriter,
     ) -> Result<(), StoreError> {
         let mut changes = changes.iter().copied().peekable();
         let has_older = has_older || self.engine.keeps_tombstones.load(Ordering::SeqCst);
-        let mut add = |record: Record<'_>| {
+        let mut add = |record: PageRecord<'_>| {
             if has_older || record.1.is_some() {
                 out.add(record);
             }
@@ -165,7 +166,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Writes pages as new partitions of about equal length.
-    fn write_bases(&mut self, pages: &[Page], caching: Caching) -> Result<Vec<Partition>, StoreError> {
+    fn write_bases(&mut self, pages: &[RecordPage], caching: Caching) -> Result<Vec<Partition>, StoreError> {
         let count = pages.len().div_ceil(BASE_PAGES_MAX);
         let bases = (0..count).map(|i| &pages[pages.len() * i / count..pages.len() * (i + 1) / count]);
         bases.map(|pages| Ok(Partition::of(vec![self.write(None, pages, caching)?]))).collect()
@@ -174,7 +175,7 @@ impl<'a> Batch<'a> {
     fn write(
         &mut self,
         base: Option<RunId>,
-        pages: &[Page],
+        pages: &[RecordPage],
         caching: Caching,
     ) -> Result<Arc<SortedRun>, StoreError> {
         self.reserve()?;
@@ -211,7 +212,7 @@ impl<'a> Batch<'a> {
 /// How many of a partition's runs stay as they are; the others become one run with `changes`. A run stays if
 /// it is more than twice as long as all that follows, so a partition has few runs, and a record is seldom
 /// rewritten.
-fn kept_count(runs: &[Arc<SortedRun>], changes: &[Record<'_>]) -> usize {
+fn kept_count(runs: &[Arc<SortedRun>], changes: &[PageRecord<'_>]) -> usize {
     let Some((base, later)) = runs.split_first() else { return 0 };
     let mut len: usize = changes.iter().copied().map(record_len).sum();
     let later_len = len + later.iter().map(|run| run.len).sum::<usize>();

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use quick_cache::sync::Cache;
 
-use super::page::{PAGE_LEN, Page};
+use super::page::{PAGE_LEN, RecordPage};
 use super::sorted_run::ByLength;
-use super::table::{Pages, Pointer, Table};
+use super::table::{Pages, Pointer, SsTable};
 use crate::StoreError;
 use crate::runtime;
 
@@ -26,7 +26,7 @@ const COMMANDS_FOR_A_WAIT: u64 = 4;
 const RUNS: u64 = 32;
 
 pub(super) struct PageCache {
-    pages: Cache<(u64, u64), Page, ByLength>,
+    pages: Cache<(u64, u64), RecordPage, ByLength>,
     /// Counts the reads that have waited for the disk.
     pub slow_reads: AtomicU64,
 }
@@ -45,12 +45,12 @@ impl PageCache {
         self.pages.weight()
     }
 
-    pub(super) fn cached(&self, table: &Table, pointer: Pointer) -> Option<Page> {
+    pub(super) fn cached(&self, table: &SsTable, pointer: Pointer) -> Option<RecordPage> {
         self.pages.get(&(table.name.id, pointer.at))
     }
 
     /// The page, if that needs no wait for the disk.
-    pub(super) fn try_page(&self, table: &Table, pointer: Pointer) -> Option<Page> {
+    pub(super) fn try_page(&self, table: &SsTable, pointer: Pointer) -> Option<RecordPage> {
         self.cached(table, pointer).or_else(|| {
             table
                 .try_read_page(pointer)
@@ -65,7 +65,7 @@ impl PageCache {
 }
 
 impl Pages for PageCache {
-    fn page(&self, table: &Arc<Table>, pointer: Pointer) -> Result<Page, StoreError> {
+    fn page(&self, table: &Arc<SsTable>, pointer: Pointer) -> Result<RecordPage, StoreError> {
         if let Some(page) = self.cached(table, pointer) {
             return Ok(page);
         }

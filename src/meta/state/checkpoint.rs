@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Stamp, seal, unseal};
+use super::record::{StateStamp, seal, unseal};
 use super::section::{self, Section, Sections};
-use super::snapshot::Fault;
-use super::table::{Table, TableName};
+use super::snapshot::SnapshotFault;
+use super::table::{SsTable, TableName};
 use super::tables::Tables;
 use crate::StoreError;
 use crate::runtime::disk::Disk;
@@ -26,18 +26,18 @@ pub(super) const HEADER: &[u8] = b"PHMLCKPT\x01\0\0\0";
 
 /// The contents of a checkpoint's file.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Listing {
-    pub stamp: Stamp,
+pub(super) struct CheckpointListing {
+    pub stamp: StateStamp,
     sections: Vec<Section<TableName>>,
 }
 
-impl Listing {
+impl CheckpointListing {
     /// `None` if the file does not begin like a checkpoint.
-    pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Self>, Fault> {
+    pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Self>, SnapshotFault> {
         if disk.open(path)?.read_at(0, HEADER.len())? != HEADER {
             return Ok(None);
         }
-        Self::decode(&disk.read_uncached(path)?).map(Some).map_err(Fault::Damaged)
+        Self::decode(&disk.read_uncached(path)?).map(Some).map_err(SnapshotFault::Damaged)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
@@ -53,7 +53,7 @@ impl Listing {
     /// Reads all tables. A section with one that fails is returned empty.
     pub(super) fn whole_sections(&self, tables: &Tables) -> Sections {
         let open = |name: &TableName| {
-            Table::open(&tables.folder, *name).ok().filter(|table| table.verify().is_ok()).map(Arc::new)
+            SsTable::open(&tables.folder, *name).ok().filter(|table| table.verify().is_ok()).map(Arc::new)
         };
         let sections = self.sections.iter().map(|section| match section.tables.iter().map(open).collect() {
             Some(whole) => section.with(whole),
@@ -63,12 +63,16 @@ impl Listing {
     }
 
     /// Opens the tables, and verifies the newest ones that fit into `verified_len` bytes.
-    pub(super) fn open(self, tables: &Arc<Tables>, mut verified_len: usize) -> Result<Checkpoint, Fault> {
+    pub(super) fn open(
+        self,
+        tables: &Arc<Tables>,
+        mut verified_len: usize,
+    ) -> Result<Checkpoint, SnapshotFault> {
         let open = |section: &Section<TableName>| {
-            let opened = section.tables.iter().map(|name| Table::open(&tables.folder, *name).map(Arc::new));
-            Ok(section.with(opened.collect::<Result<_, Fault>>()?))
+            let opened = section.tables.iter().map(|name| SsTable::open(&tables.folder, *name).map(Arc::new));
+            Ok(section.with(opened.collect::<Result<_, SnapshotFault>>()?))
         };
-        let sections = Sections(self.sections.iter().map(open).collect::<Result<_, Fault>>()?);
+        let sections = Sections(self.sections.iter().map(open).collect::<Result<_, SnapshotFault>>()?);
         let mut newest: Vec<_> = sections.tables().collect();
         newest.sort_by_key(|table| Reverse(table.name.id));
         for table in newest {
@@ -84,14 +88,14 @@ impl Listing {
 /// A checkpoint whose tables are open. Clones are cheap.
 #[derive(Clone)]
 pub(super) struct Checkpoint {
-    pub stamp: Stamp,
+    pub stamp: StateStamp,
     pub sections: Sections,
     pub tables: Arc<Tables>,
 }
 
 impl Checkpoint {
     /// An error unless `sections` have the state of `stamp`.
-    pub(super) fn new(stamp: Stamp, sections: Sections, tables: &Arc<Tables>) -> Result<Self, String> {
+    pub(super) fn new(stamp: StateStamp, sections: Sections, tables: &Arc<Tables>) -> Result<Self, String> {
         stamp.check(section::sum(&sections.0)).map(|()| Self { stamp, sections, tables: tables.clone() })
     }
 
@@ -99,8 +103,10 @@ impl Checkpoint {
     pub(super) fn write(&self, path: &Path) -> Result<(), StoreError> {
         let context = format!("writing {}", path.display());
         let named = |section: &Section| section.with(section.tables.iter().map(|table| table.name).collect());
-        let listing =
-            Listing { stamp: self.stamp.clone(), sections: self.sections.0.iter().map(named).collect() };
+        let listing = CheckpointListing {
+            stamp: self.stamp.clone(),
+            sections: self.sections.0.iter().map(named).collect(),
+        };
         let body = codec::encode(&listing).map_err(|e| StoreError::new(&context, e))?;
         let disk = &self.tables.folder.disk;
         let written = disk.create(path).and_then(|file| {

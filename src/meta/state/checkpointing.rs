@@ -16,21 +16,21 @@ use bytes::Bytes;
 
 use super::batch::Batch;
 use super::cache::PageCache;
-use super::checkpoint::{Checkpoint, Listing};
+use super::checkpoint::{Checkpoint, CheckpointListing};
 use super::compaction::{self, Compactor};
-use super::core::Core;
+use super::core::StateCore;
 use super::engine::Engine;
 use super::frozen::Frozen;
 use super::manifest::Manifest;
 use super::merge::merge;
-use super::page::Record;
-use super::record::Stamp;
+use super::page::PageRecord;
+use super::record::StateStamp;
 use super::section::Sections;
-use super::snapshot::Fault;
+use super::snapshot::SnapshotFault;
 use super::snapshots::Snapshots;
 use super::sorted_run::{Caching, RunId};
 use super::tables::Lifetime;
-use super::transfer::{self, Incoming, Step};
+use super::transfer::{self, Incoming, TransferStep};
 use super::{quarantine, recover, writer};
 use crate::namespace::Key;
 use crate::runtime::Failures;
@@ -39,7 +39,7 @@ use crate::{SnapshotFile, StoreError};
 /// A view with more bytes of records gets a checkpoint, however short the log is.
 const VIEW_LEN_MAX: u64 = 256 << 20;
 
-impl Core {
+impl StateCore {
     /// The checkpoint below the view.
     pub(super) fn base(&self) -> Option<Checkpoint> {
         self.memory.read().engine.as_ref()?.base.clone()
@@ -53,7 +53,8 @@ impl Core {
     fn with_tables<R>(&self, work: impl FnOnce() -> Result<R, StoreError>) -> Result<R, StoreError> {
         let lock = self.snapshot_work.lock();
         self.usable()?;
-        let (done, removed) = (work(), self.remove_unused_tables());
+        let done = work();
+        let removed = self.remove_unused_tables();
         drop(lock);
         if done.is_err() {
             // The error may end the process, and the next start must know of damage.
@@ -142,14 +143,15 @@ impl Core {
         &self,
         engine: &Engine,
         first: RunId,
-        each: &mut dyn FnMut(Record<'_>) -> Result<(), StoreError>,
-    ) -> Result<(Stamp, RunId), StoreError> {
-        let ((stamp, partitions), mut later) = (engine.pin_version()?, first);
+        each: &mut dyn FnMut(PageRecord<'_>) -> Result<(), StoreError>,
+    ) -> Result<(StateStamp, RunId), StoreError> {
+        let (stamp, partitions) = engine.pin_version()?;
+        let mut later = first;
         // Each partition is dropped when it is read, so that the store can remove its runs.
         for partition in partitions {
             later = later.max(partition.version() + 1);
-            let (runs, mut done) =
-                (&partition.runs[partition.runs.partition_point(|l| l.id < first)..], Ok(()));
+            let runs = &partition.runs[partition.runs.partition_point(|l| l.id < first)..];
+            let mut done = Ok(());
             let read = merge(&engine.runs, runs, &Key::default(), Caching::Pass, &mut |record| {
                 done = each(record);
                 if done.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -167,9 +169,11 @@ impl Core {
     /// Replaces the view by one that has only the changes after `base`, which are in the runs from `later`
     /// on. The view is a new database, because sled's files never shrink. Entries are applied meanwhile.
     fn rebase(&self, base: &Checkpoint, later: RunId) -> Result<(), StoreError> {
-        let (old, view) = (self.engine()?, self.manifest.lock().view + 1);
+        let old = self.engine()?;
+        let view = self.manifest.lock().view + 1;
         recover::remove_views(&*self.config.disk, &self.config.dir, Some(view - 1))?;
-        let (new, cache) = (recover::view_above(&self.config, view, base)?, PageCache::for_one_pass());
+        let new = recover::view_above(&self.config, view, base)?;
+        let cache = PageCache::for_one_pass();
         let writer = self.disk.lock();
         let mut batch = Batch::begin(&new, &|| false);
         let (stamp, _) = self.read_changes(&old, later, &mut |(key, value)| {
@@ -200,8 +204,8 @@ impl Core {
 
     /// The checkpoint in the file `path`. `None` for a snapshot of one file.
     pub(super) fn checkpoint_at(&self, path: &Path) -> Result<Option<Checkpoint>, StoreError> {
-        let failed = |fault: Fault| fault.into_error("reading", path);
-        let listing = Listing::read(&*self.config.disk, path).map_err(failed)?;
+        let failed = |fault: SnapshotFault| fault.into_error("reading", path);
+        let listing = CheckpointListing::read(&*self.config.disk, path).map_err(failed)?;
         listing.map(|listing| listing.open(&self.tables, 0).map_err(failed)).transpose()
     }
 
@@ -219,14 +223,14 @@ impl Core {
 
     /// Answers one message of the transfer of snapshot `id`.
     pub(super) fn receive(&self, id: &str, message: Bytes) -> Result<Vec<u8>, StoreError> {
-        let step = Step::decode(message)?;
+        let step = TransferStep::decode(message)?;
         let _work = self.snapshot_work.lock();
         self.usable()?;
         let mut slot = self.incoming.lock();
         let incoming = match (&mut *slot, &step) {
-            (Some(incoming), Step::Begin(_)) => incoming,
+            (Some(incoming), TransferStep::Begin(_)) => incoming,
             (Some(incoming), _) if Snapshots::id(&incoming.stamp) == id => incoming,
-            (empty, Step::Begin(stamp)) => {
+            (empty, TransferStep::Begin(stamp)) => {
                 logs::info!(snapshot = id, "receiving a snapshot");
                 let compactor = Compactor::new(&self.tables, self.base_sections(), Lifetime::Durable)?;
                 empty.insert(Incoming { stamp: stamp.clone(), compactor })
@@ -287,7 +291,7 @@ impl Core {
                 continue;
             };
             self.tables.mend(&table).map_err(|fault| match fault {
-                Fault::Damaged(reason) => self.found_damage(reason),
+                SnapshotFault::Damaged(reason) => self.found_damage(reason),
                 fault => fault.into_error("mending", &table.path()),
             })?;
         }

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::core::Core;
+use super::core::StateCore;
 use super::memory::{ReadView, is_single};
-use super::page::Page;
-use super::table::{Pages, Pointer, Table};
+use super::page::RecordPage;
+use super::table::{Pages, Pointer, SsTable};
 use crate::StoreError;
 use crate::namespace::{Key, View, ViewError};
 use crate::runtime;
@@ -26,8 +26,9 @@ const ATTEMPTS_MIN: usize = 10;
 const ATTEMPTS_MAX: usize = 4096;
 
 /// `None` if the caller must read in place: `f` needs many pages of a fast disk, or an unreadable one.
-pub(super) async fn read<R>(core: &Core, f: &(impl Fn(LogIndex, &dyn View) -> R + Sync)) -> Option<R> {
-    let (mut first_miss, mut waited) = (None, Duration::ZERO);
+pub(super) async fn read<R>(core: &StateCore, f: &(impl Fn(LogIndex, &dyn View) -> R + Sync)) -> Option<R> {
+    let mut first_miss = None;
+    let mut waited = Duration::ZERO;
     for count in 1..=ATTEMPTS_MAX {
         let miss = {
             let memory = core.memory.read();
@@ -49,12 +50,12 @@ pub(super) async fn read<R>(core: &Core, f: &(impl Fn(LogIndex, &dyn View) -> R 
 
 /// What an attempt needs from the disk.
 enum Miss {
-    Top(Arc<Table>),
-    Page(Arc<Table>, Pointer),
+    Top(Arc<SsTable>),
+    Page(Arc<SsTable>, Pointer),
 }
 
 impl Miss {
-    async fn fetch(self, core: &Core) -> Result<(), StoreError> {
+    async fn fetch(self, core: &StateCore) -> Result<(), StoreError> {
         match self {
             Self::Top(table) => runtime::blocking("read-top", move || table.top().map(|_| ())).await,
             Self::Page(table, pointer) => {
@@ -90,12 +91,12 @@ impl Attempt<'_> {
 }
 
 impl Pages for Attempt<'_> {
-    fn page(&self, table: &Arc<Table>, pointer: Pointer) -> Result<Page, StoreError> {
+    fn page(&self, table: &Arc<SsTable>, pointer: Pointer) -> Result<RecordPage, StoreError> {
         let page = self.view.core.tables.cache.try_page(table, pointer);
         page.ok_or_else(|| self.give_up(Miss::Page(table.clone(), pointer)))
     }
 
-    fn top<'t>(&self, table: &'t Arc<Table>) -> Result<&'t [(Bytes, Pointer)], StoreError> {
+    fn top<'t>(&self, table: &'t Arc<SsTable>) -> Result<&'t [(Bytes, Pointer)], StoreError> {
         table.try_top().ok_or_else(|| self.give_up(Miss::Top(table.clone())))
     }
 }
@@ -105,7 +106,8 @@ impl View for Attempt<'_> {
         if is_single(key) {
             return self.view.get(key);
         }
-        let (key, memory) = (&Key::from(key), self.view.memory);
+        let key = &Key::from(key);
+        let memory = self.view.memory;
         if let Some(value) = memory.memtable.get(key) {
             return Ok(value.clone());
         }

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::cache::PageCache;
-use super::page::{PAGE_LEN, Page, PageWriter, Record};
-use super::section::{self, Cursor, Section, Sections};
-use super::table::{Table, TableWriter, weight};
+use super::page::{PAGE_LEN, PageRecord, PageWriter, RecordPage};
+use super::section::{self, Section, SectionCursor, Sections};
+use super::table::{SsTable, TableWriter, weight};
 use super::tables::{Lifetime, Tables};
 use crate::StoreError;
 
@@ -76,7 +76,7 @@ impl Compactor {
     }
 
     /// Sets or deletes a record. Ascending keys are cheapest. After an error, earlier changes may be lost.
-    pub(super) fn change(&mut self, record: Record<'_>) -> Result<(), StoreError> {
+    pub(super) fn change(&mut self, record: PageRecord<'_>) -> Result<(), StoreError> {
         if self.pending_weight >= self.tables.section_len_max() || *record.0 <= self.last_key[..] {
             self.flush()?;
         }
@@ -89,14 +89,17 @@ impl Compactor {
     /// Returns the sections with all changes. The rest of the budget goes to sections that are due or short.
     pub(super) fn finish(&mut self) -> Result<Sections, StoreError> {
         self.flush()?;
-        let (old, mut new) = (self.sections.clone(), Vec::new());
+        let old = self.sections.clone();
+        let mut new = Vec::new();
         let mut rest = &old.0[..];
         while let Some(first) = rest.first() {
-            let (mut count, mut sum) = (1, first.weight);
+            let mut count = 1;
+            let mut sum = first.weight;
             while let Some(next) = rest.get(count)
                 && sum + next.weight < self.tables.section_len_max() / 4
             {
-                (count, sum) = (count + 1, sum + next.weight);
+                count += 1;
+                sum += next.weight;
             }
             if (count > 1 || is_due(&self.tables, first, 0)) && self.affords(sum, 0) {
                 self.rewrite(&rest[..count], &[], &mut new)?;
@@ -113,8 +116,10 @@ impl Compactor {
     fn flush(&mut self) -> Result<(), StoreError> {
         let pages = std::mem::take(&mut self.pending).finish();
         self.pending_weight = 0;
-        let changes: Vec<Record<'_>> = pages.iter().flat_map(Page::records).collect();
-        let (old, mut new, mut rest) = (self.sections.clone(), Vec::new(), &changes[..]);
+        let changes: Vec<PageRecord<'_>> = pages.iter().flat_map(RecordPage::records).collect();
+        let old = self.sections.clone();
+        let mut new = Vec::new();
+        let mut rest = &changes[..];
         for index in 0..old.0.len().max(1) {
             let section = old.0.get(index).cloned().unwrap_or_else(|| Section::empty(Bytes::new()));
             let count = rest.partition_point(|(key, _)| old.end_of(index).is_none_or(|end| **key < end[..]));
@@ -138,7 +143,7 @@ impl Compactor {
     fn update(
         &mut self,
         mut section: Section,
-        changes: &[Record<'_>],
+        changes: &[PageRecord<'_>],
         out: &mut Vec<Section>,
     ) -> Result<(), StoreError> {
         let changes = self.count(&mut section, changes)?;
@@ -151,7 +156,8 @@ impl Compactor {
             if kept == 0 {
                 return self.rewrite(&[section], &changes, out);
             }
-            let (newest, mut writer) = (section.tables.split_off(kept), TableWriter::default());
+            let newest = section.tables.split_off(kept);
+            let mut writer = TableWriter::default();
             join(&self.cache, &[section.with(newest)], &changes, &mut |record| {
                 writer.add(record);
                 Ok(())
@@ -166,8 +172,8 @@ impl Compactor {
     fn count<'r>(
         &self,
         section: &mut Section,
-        changes: &[Record<'r>],
-    ) -> Result<Vec<Record<'r>>, StoreError> {
+        changes: &[PageRecord<'r>],
+    ) -> Result<Vec<PageRecord<'r>>, StoreError> {
         let mut effective = Vec::new();
         for &(key, new) in changes {
             let old = section.get(&*self.cache, key)?;
@@ -193,11 +199,13 @@ impl Compactor {
         if is_due(&self.tables, section, added) && self.affords(section.weight, added) {
             return 0;
         }
-        let (mut kept, mut sum) = (section.tables.len(), added);
+        let mut kept = section.tables.len();
+        let mut sum = added;
         while let Some(last) = section.tables[..kept].last().map(|table| table.name.weight)
             && (kept >= TABLES_MAX || last <= (2 * sum).max(PAGE_LEN as u64 / 2))
         {
-            (kept, sum) = (kept - 1, sum + last);
+            kept -= 1;
+            sum += last;
         }
         let count = section.tables.len();
         if self.affords(sum, added) || count >= TABLES_MAX { kept } else { count }
@@ -215,13 +223,15 @@ impl Compactor {
     fn rewrite(
         &mut self,
         old: &[Section],
-        changes: &[Record<'_>],
+        changes: &[PageRecord<'_>],
         out: &mut Vec<Section>,
     ) -> Result<(), StoreError> {
         let total: u64 = old.iter().map(|section| section.weight).sum();
         let each = total.div_ceil((2 * total / self.tables.section_len_max()).max(1));
-        let (mut section, mut writer) = (Section::<()>::empty(old[0].first.clone()), TableWriter::default());
-        let (cache, begin) = (self.cache.clone(), out.len());
+        let mut section = Section::<()>::empty(old[0].first.clone());
+        let mut writer = TableWriter::default();
+        let cache = self.cache.clone();
+        let begin = out.len();
         join(&cache, old, changes, &mut |record| {
             let (key, Some(value)) = record else { return Ok(()) };
             if writer.weight >= each {
@@ -240,7 +250,7 @@ impl Compactor {
         Ok(())
     }
 
-    fn write(&mut self, writer: TableWriter) -> Result<Arc<Table>, StoreError> {
+    fn write(&mut self, writer: TableWriter) -> Result<Arc<SsTable>, StoreError> {
         let table = self.tables.write(writer, self.lifetime)?;
         self.own.extend((self.lifetime == Lifetime::Durable).then_some(table.name.id));
         Ok(table)
@@ -251,10 +261,10 @@ impl Compactor {
 fn join(
     cache: &PageCache,
     old: &[Section],
-    changes: &[Record<'_>],
-    each: &mut dyn FnMut(Record<'_>) -> Result<(), StoreError>,
+    changes: &[PageRecord<'_>],
+    each: &mut dyn FnMut(PageRecord<'_>) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let mut cursor = Cursor::seek(old, cache, b"", None)?;
+    let mut cursor = SectionCursor::seek(old, cache, b"", None)?;
     let mut changes = changes.iter().copied().map(Some).chain([None]);
     changes.try_for_each(|new| cursor.merge(new, &mut |one| each(one).map(ControlFlow::Continue)).map(drop))
 }

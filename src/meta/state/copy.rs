@@ -9,22 +9,22 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use super::engine::{Engine, Partition};
-use super::packing::Packing;
-use super::snapshot::{Block, SnapshotWriter};
+use super::packing::SnapshotPacking;
+use super::snapshot::{SnapshotWriter, WrittenBlock};
 use super::sorted_run::RunId;
 use crate::StoreError;
 use crate::runtime::disk::Disk;
 
 /// Where the partitions of the running view are in a snapshot file.
 #[derive(Default)]
-pub(super) struct Contents {
+pub(super) struct SnapshotContents {
     pub path: PathBuf,
-    packing: Packing,
-    by_version: BTreeMap<RunId, Vec<Block>>,
+    packing: SnapshotPacking,
+    by_version: BTreeMap<RunId, Vec<WrittenBlock>>,
 }
 
 /// Why a copy has failed.
-pub(super) enum Failure {
+pub(super) enum CopyFailure {
     /// The view is damaged.
     View(String),
     File(StoreError),
@@ -34,11 +34,11 @@ pub(super) enum Failure {
 pub(super) fn write(
     engine: &Engine,
     partitions: Vec<Partition>,
-    (disk, last): (&dyn Disk, &Contents),
+    (disk, last): (&dyn Disk, &SnapshotContents),
     out: &mut SnapshotWriter,
     rest: &mut dyn FnMut(),
-) -> Result<Contents, Failure> {
-    let mut contents = Contents { packing: out.packing(), ..Contents::default() };
+) -> Result<SnapshotContents, CopyFailure> {
+    let mut contents = SnapshotContents { packing: out.packing(), ..SnapshotContents::default() };
     let may_copy = last.packing == contents.packing && !last.by_version.is_empty();
     let file = may_copy.then(|| disk.open(&last.path).ok()).flatten();
     // Each partition is dropped when it is written, so that the store can remove its runs.
@@ -54,11 +54,11 @@ pub(super) fn write(
                 written = out.add(key, value);
                 if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
-            read.map_err(|e| Failure::View(e.reason))?;
+            read.map_err(|e| CopyFailure::View(e.reason))?;
         }
-        let blocks = written.and_then(|()| out.end_partition()).map_err(Failure::File)?;
+        let blocks = written.and_then(|()| out.end_partition()).map_err(CopyFailure::File)?;
         contents.by_version.insert(partition.version(), blocks);
         rest();
     }
-    out.check().map(|()| contents).map_err(Failure::View)
+    out.check().map(|()| contents).map_err(CopyFailure::View)
 }

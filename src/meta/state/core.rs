@@ -23,20 +23,20 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use super::cache::Prefetcher;
-use super::copy::{self, Contents, Failure};
+use super::copy::{self, CopyFailure, SnapshotContents};
 use super::engine::Engine;
 use super::frozen::Frozen;
 use super::lock_watch::LockWatch;
 use super::manifest::{DirLock, Manifest};
 use super::memory::{ApplyView, Memory};
-use super::packing::Packing;
-use super::record::{self, KEY_LEN_MAX, Stamp, VALUE_LEN_MAX, show};
-use super::recover::{self, Opened};
+use super::packing::SnapshotPacking;
+use super::record::{self, KEY_LEN_MAX, StateStamp, VALUE_LEN_MAX, show};
+use super::recover::{self, OpenedEngine};
 use super::snapshot::{RECORD_HEAD_LEN, SnapshotWriter, verify};
 use super::snapshots::Snapshots;
 use super::tables::Tables;
 use super::transfer::Incoming;
-use super::writer::{self, Ended, Queue};
+use super::writer::{self, Ended, WriteQueue};
 use super::{StateConfig, compaction, quarantine};
 use crate::namespace::feed::Backlog;
 use crate::namespace::rewrite::Changed;
@@ -51,17 +51,17 @@ const SNAPSHOT_SLICE: Duration = Duration::from_millis(10);
 const SNAPSHOT_REST: Duration = Duration::from_millis(90);
 
 /// Shared by all clones of the state and its writer.
-pub(super) struct Core {
+pub(super) struct StateCore {
     pub config: StateConfig,
     pub snapshots: Snapshots,
     pub tables: Arc<Tables>,
     pub incoming: Mutex<Option<Incoming>>,
     pub prefetcher: Prefetcher,
     /// What the last snapshot of this view has.
-    pub snapshot_work: Mutex<Contents>,
+    pub snapshot_work: Mutex<SnapshotContents>,
     pub applier: Mutex<Memo>,
     /// The stamp of the state in sled.
-    pub disk: Mutex<Stamp>,
+    pub disk: Mutex<StateStamp>,
     pub memory: RwLock<Memory>,
     /// The requests of clients that wait for locks on files.
     pub locks: LockWatch,
@@ -74,7 +74,7 @@ pub(super) struct Core {
     pub summaries: Mutex<Summaries>,
     /// The events below watched directories. They are never ahead of `memory`.
     pub backlog: watch::Sender<Backlog>,
-    pub queue: Queue,
+    pub queue: WriteQueue,
     pub manifest: Mutex<Manifest>,
     /// Why nothing more can be applied.
     pub failure: Mutex<Option<String>>,
@@ -97,16 +97,16 @@ pub(super) struct Core {
     _lock: DirLock,
 }
 
-impl Core {
+impl StateCore {
     /// Makes the shared part from what recovery found.
     pub(super) fn new(
         config: StateConfig,
-        opened: Opened,
+        opened: OpenedEngine,
         snapshots: Snapshots,
         tables: Arc<Tables>,
         lock: DirLock,
     ) -> Self {
-        let Opened { engine, stamp, manifest, rebuilt } = opened;
+        let OpenedEngine { engine, stamp, manifest, rebuilt } = opened;
         let (len, count) = engine.extent();
         // Outdated records are taken to be as long as the others. A snapshot has three more bytes for each.
         let each = len.checked_div(count).map_or(0, |each| each + 3);
@@ -116,7 +116,7 @@ impl Core {
         };
         let view_len = AtomicU64::new(engine.disk_bytes());
         let memory = Memory::new(engine, stamp.clone());
-        let queue = Queue::new(config.overlay_bytes_max, config.disk.has_threads());
+        let queue = WriteQueue::new(config.overlay_bytes_max, config.disk.has_threads());
         Self {
             config,
             snapshots,
@@ -263,7 +263,7 @@ impl Core {
 
     /// Builds a snapshot of the applied state. The snapshot may include entries that are applied during this
     /// call.
-    pub(super) fn build_snapshot(&self, packing: Packing) -> Result<SnapshotFile, StoreError> {
+    pub(super) fn build_snapshot(&self, packing: SnapshotPacking) -> Result<SnapshotFile, StoreError> {
         let mut last = self.snapshot_work.lock();
         if self.base().is_some() {
             // A checkpoint has come while this call waited.
@@ -312,7 +312,7 @@ impl Core {
             return self.quarantine_checkpoint();
         }
         self.copy(
-            (Packing::Lz4, &last),
+            (SnapshotPacking::Lz4, &last),
             &mut || (),
             |stamp| self.snapshots.building_path(&Snapshots::id(stamp)),
             |out, stamp, path| {
@@ -327,21 +327,22 @@ impl Core {
     /// `end` finishes the file and makes the return value. The caller holds `snapshot_work`.
     fn copy<R>(
         &self,
-        (packing, last): (Packing, &Contents),
+        (packing, last): (SnapshotPacking, &SnapshotContents),
         rest: &mut dyn FnMut(),
-        place: impl FnOnce(&Stamp) -> PathBuf,
-        end: impl FnOnce(SnapshotWriter, &Stamp, &Path) -> Result<R, StoreError>,
-    ) -> Result<(R, Contents), StoreError> {
+        place: impl FnOnce(&StateStamp) -> PathBuf,
+        end: impl FnOnce(SnapshotWriter, &StateStamp, &Path) -> Result<R, StoreError>,
+    ) -> Result<(R, SnapshotContents), StoreError> {
         self.usable()?;
         writer::wait_until_written(self).map_err(|e| self.ended(e))?;
         let engine = self.engine()?;
         let (stamp, partitions) = engine.pin_version()?;
-        let (disk, path) = (&*self.config.disk, place(&stamp));
+        let disk = &*self.config.disk;
+        let path = place(&stamp);
         let written = SnapshotWriter::create(disk, &path, &stamp, packing).and_then(|mut out| {
             match copy::write(&engine, partitions, (disk, last), &mut out, rest) {
                 Ok(contents) => Ok((end(out, &stamp, &path)?, contents)),
-                Err(Failure::File(error)) => Err(error),
-                Err(Failure::View(reason)) => {
+                Err(CopyFailure::File(error)) => Err(error),
+                Err(CopyFailure::View(reason)) => {
                     self.damaged(&reason);
                     Err(StoreError::new("building a snapshot", reason))
                 }
@@ -379,7 +380,8 @@ impl Core {
             .and_then(|file| file.sync())
             .map_err(|e| StoreError::new(format!("syncing {}", received.display()), e))?;
         let mut memo = self.applier.lock();
-        (*memo, *last) = (Memo::default(), Contents::default());
+        *memo = Memo::default();
+        *last = SnapshotContents::default();
         let file = self.snapshots.adopt(received, &stamp)?;
         self.growth.store(0, Ordering::Relaxed);
         self.replace_by(&file.path).inspect_err(|e| {

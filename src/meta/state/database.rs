@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::store::{DatabaseError, Store, Visit};
+use super::store::{DatabaseError, RecordVisitor, Store};
 
 /// The file with sled's segments, by the name that sled gives it.
 const FILE: &str = "db";
@@ -87,8 +87,9 @@ impl Store for Database {
         Ok(guarded(|| self.db().get(key))?.map(Bytes::from_owner))
     }
 
-    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
-        let (mut entries, mut last) = (self.db().scan_prefix(prefix), None);
+    fn each(&self, prefix: &[u8], visit: RecordVisitor<'_>) -> Result<(), DatabaseError> {
+        let mut entries = self.db().scan_prefix(prefix);
+        let mut last = None;
         while let Some((key, value)) = guarded(|| entries.next().transpose())? {
             if last.replace(key.clone()).is_some_and(|last| last >= key) {
                 return Err(DatabaseError::Unordered);
@@ -187,7 +188,8 @@ mod tests {
     /// A database whose descriptors lead to `/dev/null`, which refuses every fsync.
     #[expect(unsafe_code, reason = "sled does not give out its file")]
     fn failing(dir: &Path) -> Database {
-        let (database, null) = (Database::open(dir, 1 << 20).unwrap(), fs::File::open("/dev/null").unwrap());
+        let database = Database::open(dir, 1 << 20).unwrap();
+        let null = fs::File::open("/dev/null").unwrap();
         database.db().flush().unwrap();
         let path = dir.join(FILE).canonicalize().unwrap();
         for entry in fs::read_dir("/proc/self/fd").unwrap().map(Result::unwrap) {

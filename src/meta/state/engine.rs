@@ -28,11 +28,11 @@ use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::Checkpoint;
-use super::filter::Probe;
+use super::filter::KeyHash;
 use super::gaps::Gaps;
 use super::merge::merge;
-use super::page::Record;
-use super::record::{KEY_LEN_MAX, Stamp, Tally, seal, unseal};
+use super::page::PageRecord;
+use super::record::{KEY_LEN_MAX, StateStamp, Tally, seal, unseal};
 use super::section::Each;
 use super::sorted_run::{Caching, INDEXES, RunId, RunStore, SortedRun};
 use super::store::Store;
@@ -49,7 +49,7 @@ pub(super) const RUNS_SHARE: u64 = 4;
 /// Says which runs are the state. Writing it ends a batch.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Root {
-    pub stamp: Stamp,
+    pub stamp: StateStamp,
     /// Runs from this id on belong to a batch that has not ended.
     pub next: RunId,
     /// Runs that were replaced, and may still be in the store.
@@ -100,7 +100,7 @@ pub(super) fn partition_of(partitions: &[Partition], key: &Key) -> usize {
 /// What the next root is made of. A batch holds its lock.
 pub(super) struct Ledger {
     /// `None` from the beginning of a batch to its end, and so for ever if the batch fails.
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<StateStamp>,
     pub next: RunId,
     pub replaced: Vec<Arc<SortedRun>>,
     pub sum: u64,
@@ -127,7 +127,7 @@ impl Engine {
         dir: &Path,
         cache_bytes: u64,
         base: Option<Checkpoint>,
-    ) -> Result<(Self, Stamp), StoreError> {
+    ) -> Result<(Self, StateStamp), StoreError> {
         let failed = |reason: String| StoreError::new(format!("opening the view {}", dir.display()), reason);
         let stamp = base.as_ref().map(|base| base.stamp.clone()).unwrap_or_default();
         let sum = base.as_ref().map_or(0, |_| xxhash_rust::xxh3::xxh3_64(&stamp.tally.trailer(0)));
@@ -197,7 +197,7 @@ impl Engine {
         pages: Option<&dyn Pages>,
     ) -> Result<Option<Bytes>, ViewError> {
         let partition = self.find(key);
-        let probe = Probe::of(key);
+        let probe = KeyHash::of(key);
         for run in partition.iter().flat_map(|(partition, _)| partition.runs.iter().rev()) {
             let index = run.page_of(key);
             if probe.passes(run.pages[index].filter.bytes()) {
@@ -227,7 +227,8 @@ impl Engine {
         pages: Option<&dyn Pages>,
         each: Each<'_>,
     ) -> Result<(), ViewError> {
-        let (mut next, mut tombstones) = (Some(Key::from(from)), self.gaps.begin_scan());
+        let mut next = Some(Key::from(from));
+        let mut tombstones = self.gaps.begin_scan();
         while let Some(from) = next.take().filter(|from| from[..] < *to) {
             let scanned = self.scan_all(from, to, pages, &mut |(key, value)| {
                 if let Some(value) = value {
@@ -249,14 +250,14 @@ impl Engine {
         mut from: Key,
         to: &[u8],
         pages: Option<&dyn Pages>,
-        each: &mut dyn FnMut(Record<'_>) -> ControlFlow<()>,
+        each: &mut dyn FnMut(PageRecord<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let below = self
             .base
             .as_ref()
             .map(|base| base.sections.cursor(pages.unwrap_or(&base.tables.cache), &from, Some(to)));
         let mut below = below.transpose()?;
-        let mut pass = |newer: Option<Record<'_>>| match &mut below {
+        let mut pass = |newer: Option<PageRecord<'_>>| match &mut below {
             Some(below) => below.merge(newer, &mut |record| Ok(each(record))),
             None => Ok(newer.map_or(ControlFlow::Continue(()), &mut *each)),
         };
@@ -279,7 +280,7 @@ impl Engine {
 
     /// Pins the version of the view between two batches. That version can be read for as long as the
     /// partitions are held.
-    pub(super) fn pin_version(&self) -> Result<(Stamp, Vec<Partition>), StoreError> {
+    pub(super) fn pin_version(&self) -> Result<(StateStamp, Vec<Partition>), StoreError> {
         let ledger = self.ledger.lock();
         let stamp =
             ledger.stamp.clone().ok_or_else(|| self.failed("copying", "its last batch has failed"))?;
@@ -311,7 +312,8 @@ impl Engine {
 
     /// Reads all records, and compares their sum with the stamp.
     pub(super) fn verify(&self) -> Result<(), StoreError> {
-        let (stamp, mut tally) = (self.pin_version()?.0, Tally::default());
+        let stamp = self.pin_version()?.0;
+        let mut tally = Tally::default();
         let read = self.scan(b"", &[u8::MAX; KEY_LEN_MAX + 1], &mut |key, value| {
             tally.add(key, value);
             ControlFlow::Continue(())

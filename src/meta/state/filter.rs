@@ -21,9 +21,9 @@ pub(super) struct Filter([[u8; 32]; 2]);
 
 /// The hash of a key.
 #[derive(Clone, Copy)]
-pub(super) struct Probe(u64);
+pub(super) struct KeyHash(u64);
 
-impl Probe {
+impl KeyHash {
     pub(super) fn of(key: &[u8]) -> Self {
         Self(xxh3_64(key))
     }
@@ -52,11 +52,11 @@ impl Probe {
 impl Filter {
     pub(super) fn of<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut filter = Self::default();
-        keys.for_each(|key| filter.add(Probe::of(key)));
+        keys.for_each(|key| filter.add(KeyHash::of(key)));
         filter
     }
 
-    fn add(&mut self, probe: Probe) {
+    fn add(&mut self, probe: KeyHash) {
         probe.bits().for_each(|(byte, mask)| self.0.as_flattened_mut()[byte] |= mask);
     }
 
@@ -92,7 +92,7 @@ pub(super) struct TableFilter {
 
 impl TableFilter {
     /// `None` if the budget has no room, or if the keys are so few that the filters of the pages do as well.
-    pub(super) fn of(probes: &[Probe], budget: &Arc<FilterBudget>) -> Option<Self> {
+    pub(super) fn of(probes: &[KeyHash], budget: &Arc<FilterBudget>) -> Option<Self> {
         if probes.len() <= BLOCK_KEYS {
             return None;
         }
@@ -111,7 +111,7 @@ impl TableFilter {
     }
 
     /// True if the table certainly has neither a value nor a tombstone for the key.
-    pub(super) fn lacks(&self, probe: Probe) -> bool {
+    pub(super) fn lacks(&self, probe: KeyHash) -> bool {
         !probe.passes(self.blocks[probe.block(self.blocks.len())].bytes())
     }
 }

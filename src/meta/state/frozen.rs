@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use super::cache::PageCache;
 use super::checkpoint::Checkpoint;
 use super::packing::BLOCK_LEN;
-use super::record::Stamp;
+use super::record::StateStamp;
 use super::section::Sections;
 use super::table::weight;
 use crate::StoreError;
@@ -24,7 +24,7 @@ use crate::types::{LogIndex, Tally, pack_record};
 
 /// A state that does not change.
 pub struct Frozen {
-    pub(super) stamp: Stamp,
+    pub(super) stamp: StateStamp,
     sections: Sections,
     cache: PageCache,
     /// For each section, the number of its first block, and the first keys of its blocks once they are known.
@@ -39,7 +39,8 @@ fn blocks_for(weight: u64) -> usize {
 
 impl Frozen {
     pub(super) fn of(Checkpoint { stamp, sections, .. }: Checkpoint) -> Self {
-        let (mut blocks, mut block_count) = (Vec::new(), 0);
+        let mut blocks = Vec::new();
+        let mut block_count = 0;
         for section in sections.0.iter() {
             blocks.push((block_count, OnceLock::new()));
             block_count += blocks_for(section.weight);
@@ -75,7 +76,8 @@ impl Frozen {
         let Some(index) = after.checked_sub(1) else { return Ok(None) };
         let mut keys = self.first_keys(index)?.iter().skip(number - self.blocks[index].0);
         let Some(from) = keys.next() else { return Ok(None) };
-        let (to, mut packed) = (keys.next().or(self.sections.end_of(index)), BytesMut::new());
+        let to = keys.next().or(self.sections.end_of(index));
+        let mut packed = BytesMut::new();
         self.sections.scan(&self.cache, (from, to.map(|to| &to[..])), &mut |key, value| {
             pack_record(&mut packed, key, value);
             ControlFlow::Continue(())
@@ -90,7 +92,8 @@ impl Frozen {
             return Ok(keys);
         }
         let span = (&self.sections.0[index].first[..], self.sections.end_of(index).map(|end| &end[..]));
-        let (mut keys, mut sum) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut sum = 0;
         self.sections.scan(&self.cache, span, &mut |key, value| {
             sum += weight((key, Some(value)));
             keys.resize_with(blocks_for(sum), || Bytes::copy_from_slice(key));

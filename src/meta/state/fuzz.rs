@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use super::checkpoint::{HEADER, Listing};
+use super::checkpoint::{CheckpointListing, HEADER};
 use super::engine::Root;
 use super::legacy;
-use super::packing::Packing;
-use super::page::{Page, PageWriter};
-use super::record::{Stamp, Tally, seal, unseal};
+use super::packing::SnapshotPacking;
+use super::page::{PageWriter, RecordPage};
+use super::record::{StateStamp, Tally, seal, unseal};
 use super::snapshot::{SnapshotWriter, reseal, verify};
 use super::sorted_run::SortedRun;
-use super::transfer::Step;
+use super::transfer::TransferStep;
 use crate::runtime::disk::{Disk, MemoryDisk};
 use crate::types::codec;
 
@@ -20,7 +20,8 @@ const SNAPSHOT: &str = "/snapshot";
 /// Verifies the input as a snapshot file, twice: once unchanged, and once with its checksums corrected.
 pub fn snapshot(input: &[u8]) {
     for bytes in [input.to_vec(), reseal(input)] {
-        let (disk, path) = (MemoryDisk::new(), Path::new(SNAPSHOT));
+        let disk = MemoryDisk::new();
+        let path = Path::new(SNAPSHOT);
         let file = disk.create(path).expect("an empty disk takes a file");
         file.write_at(&bytes, 0).expect("it is not full");
         drop(verify(&disk, path));
@@ -35,30 +36,32 @@ pub fn record(input: &[u8]) {
         assert_eq!(seal(key, value), stored, "one value has one form");
     }
     assert_eq!(unseal(key, &seal(key, stored)), Some(stored));
-    for packed in [stored.to_vec(), Packing::Lz4.pack(&mut stored.to_vec())] {
-        if let Ok(page) = Page::unpack(packed.into()) {
+    for packed in [stored.to_vec(), SnapshotPacking::Lz4.pack(&mut stored.to_vec())] {
+        if let Ok(page) = RecordPage::unpack(packed.into()) {
             assert!(page.seek(key) <= page.records().count());
         }
     }
     drop(legacy::records(key, stored, &mut |_, _| Ok(())));
     drop(SortedRun::decode(key, &seal(key, stored)));
     drop(codec::decode::<Root>(stored));
-    drop(Listing::decode(&seal(b"", &[HEADER, stored].concat())));
-    drop(codec::decode::<Step>(stored));
+    drop(CheckpointListing::decode(&seal(b"", &[HEADER, stored].concat())));
+    drop(codec::decode::<TransferStep>(stored));
 }
 
 /// Valid inputs of [`snapshot`].
 pub fn snapshot_seeds() -> Vec<Vec<u8>> {
-    let (disk, path) = (MemoryDisk::new(), Path::new(SNAPSHOT));
+    let disk = MemoryDisk::new();
+    let path = Path::new(SNAPSHOT);
     let records: [(&[u8], &[u8]); 3] = [(b"a", b"one"), (b"b", b""), (b"bc", b"three")];
-    let packings = [Packing::Plain, Packing::Lz4];
+    let packings = [SnapshotPacking::Plain, SnapshotPacking::Lz4];
     let made =
         packings.into_iter().flat_map(|packing| (0..=records.len()).map(move |count| (packing, count)));
     let made = made.map(|(packing, count)| {
         let mut tally = Tally::default();
         records[..count].iter().for_each(|(key, value)| tally.add(key, value));
         let mut writer =
-            SnapshotWriter::create(&disk, path, &Stamp { tally, ..Stamp::default() }, packing).ok()?;
+            SnapshotWriter::create(&disk, path, &StateStamp { tally, ..StateStamp::default() }, packing)
+                .ok()?;
         for (key, value) in &records[..count] {
             writer.add(key, value).ok()?;
         }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::page::Record;
+use super::page::PageRecord;
 use crate::namespace::Key;
 
 /// A gap begins after this many deleted keys in a row. Fewer are passed faster than skipped.
@@ -26,7 +26,7 @@ pub(super) struct Gaps {
 
 impl Gaps {
     /// Ends each gap at its first new record. Call this once scans see `changes`, whose keys ascend.
-    pub(super) fn trim(&self, changes: &[Record<'_>]) {
+    pub(super) fn trim(&self, changes: &[PageRecord<'_>]) {
         let keys: Vec<&[u8]> = changes.iter().filter_map(|(key, value)| value.map(|_| *key)).collect();
         let mut ranges = self.ranges.lock();
         self.batches.fetch_add(1, Ordering::SeqCst);
@@ -68,7 +68,8 @@ impl Tombstones<'_> {
     pub(super) fn end(&mut self, key: &[u8]) {
         self.count = 0;
         let Some(start) = self.start.take() else { return };
-        let (new, mut ranges) = (start..Key::from(key), self.gaps.ranges.lock());
+        let new = start..Key::from(key);
+        let mut ranges = self.gaps.ranges.lock();
         if self.gaps.batches.load(Ordering::SeqCst) == self.batches {
             ranges.retain(|gap| gap.start < new.start || gap.end > new.end);
             ranges.truncate(GAPS_MAX - 1);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::record::{seal, unseal};
-use super::store::{DatabaseError, Store, Visit};
+use super::store::{DatabaseError, RecordVisitor, Store};
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::types::codec;
 
@@ -82,7 +82,7 @@ impl Store for Journal {
         Ok(self.written.lock().entries.get(key).cloned())
     }
 
-    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
+    fn each(&self, prefix: &[u8], visit: RecordVisitor<'_>) -> Result<(), DatabaseError> {
         let written = self.written.lock();
         let from = written.entries.range(Bytes::copy_from_slice(prefix)..);
         from.take_while(|(key, _)| key.starts_with(prefix))

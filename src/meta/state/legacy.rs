@@ -9,8 +9,8 @@
 //! any other key                   value                                          | crc32c
 //! ```
 
-use super::record::{KEY_LEN_MAX, Stamp, Tally, show, unseal};
-use super::store::{Store, Visit};
+use super::record::{KEY_LEN_MAX, StateStamp, Tally, show, unseal};
+use super::store::{RecordVisitor, Store};
 use crate::namespace::{self, Key};
 use crate::types::codec;
 
@@ -20,8 +20,10 @@ pub(super) fn is_in(store: &dyn Store) -> Result<bool, String> {
 }
 
 /// Visits all records in key order, and returns their stamp.
-pub(super) fn read(store: &dyn Store, visit: Visit<'_>) -> Result<Stamp, String> {
-    let (mut stamp, mut tally, mut last) = (Stamp::default(), Tally::default(), Key::default());
+pub(super) fn read(store: &dyn Store, visit: RecordVisitor<'_>) -> Result<StateStamp, String> {
+    let mut stamp = StateStamp::default();
+    let mut tally = Tally::default();
+    let mut last = Key::default();
     store.each(b"", &mut |key, stored| {
         let value = unseal(key, stored).ok_or_else(|| format!("key {}: wrong checksum", show(key)))?;
         if key.is_empty() {
@@ -41,11 +43,12 @@ pub(super) fn read(store: &dyn Store, visit: Visit<'_>) -> Result<Stamp, String>
 }
 
 /// Visits the records of one entry.
-pub(super) fn records(key: &[u8], mut rest: &[u8], visit: Visit<'_>) -> Result<(), String> {
+pub(super) fn records(key: &[u8], mut rest: &[u8], visit: RecordVisitor<'_>) -> Result<(), String> {
     if key.first().and_then(|tag| namespace::counting_key_len(*tag)) != Some(key.len()) {
         return visit(key, rest);
     }
-    let (mut own, last) = (key.to_vec(), key.len() - 1);
+    let mut own = key.to_vec();
+    let last = key.len() - 1;
     while !rest.is_empty() {
         let short = || format!("key {}: a record is cut off", show(key));
         let ([number, len @ ..], after) = rest.split_first_chunk::<5>().ok_or_else(short)?;

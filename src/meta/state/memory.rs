@@ -10,10 +10,10 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::core::Core;
+use super::core::StateCore;
 use super::engine::Engine;
 use super::memtable::Memtable;
-use super::record::Stamp;
+use super::record::StateStamp;
 use super::table::Pages;
 use crate::namespace::{Change, Key, View, ViewError};
 
@@ -47,19 +47,19 @@ pub(super) struct Memory {
     /// For each key, the newest value, if sled does not have that value yet.
     pub memtable: Memtable,
     /// The stamp of the state that readers see.
-    pub stamp: Stamp,
+    pub stamp: StateStamp,
     /// The records for which [`is_single`] holds, once they were read or changed. Each first byte has a row.
     singles: Box<[OnceLock<Row>; 256]>,
 }
 
 impl Memory {
-    pub(super) fn new(engine: Engine, stamp: Stamp) -> Self {
+    pub(super) fn new(engine: Engine, stamp: StateStamp) -> Self {
         let singles = Box::new([const { OnceLock::new() }; 256]);
         Self { engine: Some(Arc::new(engine)), memtable: Memtable::default(), stamp, singles }
     }
 
     /// Makes `changes` visible, which lead to `stamp`.
-    pub(super) fn add(&mut self, changes: &[Change], stamp: Stamp) {
+    pub(super) fn add(&mut self, changes: &[Change], stamp: StateStamp) {
         for change in changes.iter().filter(|change| is_single(&change.key)) {
             let (row, slot) = place_of(&change.key);
             let mut slots = self.singles[row].take().unwrap_or_else(empty_row);
@@ -70,9 +70,10 @@ impl Memory {
         self.stamp = stamp;
     }
 
-    fn single(&self, key: &[u8], core: &Core) -> Result<Option<Bytes>, ViewError> {
+    fn single(&self, key: &[u8], core: &StateCore) -> Result<Option<Bytes>, ViewError> {
         let (row, slot) = place_of(key);
-        let (engine, known) = (self.engine()?, &self.singles[row].get_or_init(empty_row)[slot]);
+        let engine = self.engine()?;
+        let known = &self.singles[row].get_or_init(empty_row)[slot];
         if let Some(value) = known.get() {
             return Ok(value.clone());
         }
@@ -106,7 +107,7 @@ pub(super) struct ReadView<'a> {
     /// Locked by the caller.
     pub memory: &'a Memory,
     /// If a read finds damage, it reports the damage to this core.
-    pub core: &'a Core,
+    pub core: &'a StateCore,
 }
 
 impl View for ReadView<'_> {
@@ -136,7 +137,7 @@ impl View for ReadView<'_> {
 /// writer only moves records from the memtable into sled.
 pub(super) struct ApplyView<'a> {
     /// The caller holds the `applier` lock of this core.
-    pub core: &'a Core,
+    pub core: &'a StateCore,
 }
 
 impl ApplyView<'_> {
@@ -172,7 +173,8 @@ impl View for ApplyView<'_> {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
-        let (mut from, to) = (Key::from(from), Key::from(to));
+        let mut from = Key::from(from);
+        let to = Key::from(to);
         let mut chunk_len = SCAN_CHUNK_MIN;
         while from < to {
             // Read the memtable first, then sled. A record that moves into sled between the two reads is then
@@ -211,7 +213,9 @@ fn merge_scan<'a>(
     let mut memtable = memtable.peekable();
     let mut up_to = |key: &[u8], mut stored: Option<&[u8]>| {
         while let Some((newer_key, newer)) = memtable.next_if(|(k, _)| k[..] <= *key) {
-            stored = stored.filter(|_| newer_key[..] != *key);
+            if newer_key[..] == *key {
+                stored = None;
+            }
             if let Some(newer) = newer {
                 each(newer_key, newer)?;
             }

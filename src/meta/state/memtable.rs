@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::page::Record;
+use super::page::PageRecord;
 use crate::namespace::{Change, Key, staged};
 
 /// Bytes that a change takes besides key and value: its slot in a half-full node, and heap headers.
@@ -26,13 +26,13 @@ const CHANGE_OVERHEAD: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Memtable {
-    recent: Changes,
-    writing: Arc<Changes>,
+    recent: BatchChanges,
+    writing: Arc<BatchChanges>,
 }
 
 /// The changes of one batch.
 #[derive(Default)]
-pub(super) struct Changes {
+pub(super) struct BatchChanges {
     slots: BTreeMap<Key, Slot>,
     bytes: u64,
     /// The slots that list a staged extent.
@@ -50,7 +50,7 @@ fn weight(key: &Key, value: Option<&Bytes>) -> u64 {
     (CHANGE_OVERHEAD + key.heap_len() + value.map_or(0, Bytes::len)) as u64
 }
 
-impl Changes {
+impl BatchChanges {
     fn add(&mut self, Change { key, old, new }: &Change) {
         let added = weight(key, new.as_ref());
         let is_staged = staged::is_entry(&key[..]);
@@ -73,7 +73,7 @@ impl Changes {
     }
 
     /// The changes, in key order.
-    pub(super) fn records(&self) -> Vec<Record<'_>> {
+    pub(super) fn records(&self) -> Vec<PageRecord<'_>> {
         self.slots.iter().map(|(key, slot)| (&key[..], slot.value.as_deref())).collect()
     }
 }
@@ -101,7 +101,7 @@ impl Memtable {
     }
 
     /// Hands the recent changes to a batch. They stay readable until [`Memtable::end_batch`].
-    pub(super) fn begin_batch(&mut self) -> Arc<Changes> {
+    pub(super) fn begin_batch(&mut self) -> Arc<BatchChanges> {
         assert!(self.writing.slots.is_empty(), "no batch follows one that has failed");
         self.writing = Arc::new(std::mem::take(&mut self.recent));
         self.writing.clone()

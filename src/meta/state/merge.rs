@@ -5,7 +5,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::page::{Page, Record};
+use super::page::{PageRecord, RecordPage};
 use super::sorted_run::{Caching, RunStore, SortedRun};
 use crate::namespace::Key;
 
@@ -13,7 +13,7 @@ use crate::namespace::Key;
 struct Cursor<'a> {
     run: &'a SortedRun,
     page_index: usize,
-    page: Page,
+    page: RecordPage,
     index: usize,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn merge(
     stack: &[Arc<SortedRun>],
     from: &Key,
     caching: Caching,
-    each: &mut dyn FnMut(Record<'_>) -> ControlFlow<()>,
+    each: &mut dyn FnMut(PageRecord<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, String> {
     let mut cursors = Vec::with_capacity(stack.len());
     for run in stack.iter().rev() {
@@ -40,12 +40,14 @@ pub(super) fn merge(
     loop {
         for cursor in &mut cursors {
             if cursor.index == cursor.page.count() && cursor.page_index + 1 < cursor.run.pages.len() {
-                (cursor.page_index, cursor.index) = (cursor.page_index + 1, 0);
+                cursor.page_index += 1;
+                cursor.index = 0;
                 cursor.page = runs.page(cursor.run, cursor.page_index, caching)?;
             }
         }
         // The two lowest keys. Of equal keys, that of the newer run comes first.
-        let (mut lowest, mut second) = (None, None);
+        let mut lowest = None;
+        let mut second = None;
         for found in cursors.iter().enumerate().filter_map(|(at, cursor)| Some((cursor.key()?, at))) {
             if lowest.is_none_or(|lowest| found < lowest) {
                 second = lowest.replace(found);

@@ -56,6 +56,9 @@ mod manifest;
 mod memory;
 mod memtable;
 mod merge;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod observer;
 mod packing;
 mod page;
 mod prefetch;
@@ -85,12 +88,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use self::core::Core;
+use self::core::StateCore;
 pub use self::frozen::Frozen;
 pub use self::lock_watch::LockWatch;
 use self::manifest::DirLock;
 use self::memory::{Memory, ReadView};
-use self::packing::Packing;
+use self::packing::SnapshotPacking;
 pub(super) use self::recover::{Needed, OpenError};
 use self::snapshots::Snapshots;
 use self::tables::Tables;
@@ -186,7 +189,7 @@ pub struct State {
 
 /// Ends the writer when the last handle is dropped.
 struct StopOnDrop {
-    core: Arc<Core>,
+    core: Arc<StateCore>,
     writer: Mutex<Option<Writer>>,
 }
 
@@ -254,7 +257,7 @@ impl State {
     /// Locks the directory, gets a view from `open`, and starts the writer.
     fn start<E: From<StoreError>>(
         config: StateConfig,
-        open: impl FnOnce(&StateConfig, &Snapshots, &Arc<Tables>) -> Result<recover::Opened, E>,
+        open: impl FnOnce(&StateConfig, &Snapshots, &Arc<Tables>) -> Result<recover::OpenedEngine, E>,
     ) -> Result<Self, E> {
         let dir = &config.dir;
         let disk = &config.disk;
@@ -264,7 +267,7 @@ impl State {
         let tables =
             Arc::new(Tables::at(disk, dir, config.cache_bytes - config.cache_bytes / engine::RUNS_SHARE)?);
         let opened = open(&config, &snapshots, &tables)?;
-        let core = Arc::new(Core::new(config, opened, snapshots, tables, lock));
+        let core = Arc::new(StateCore::new(config, opened, snapshots, tables, lock));
         let writer = match core.queue.woken() {
             Some(woken) => {
                 Writer::Task(runtime::spawn("view-writer", writer::run_as_task(Arc::downgrade(&core), woken)))
@@ -277,7 +280,8 @@ impl State {
             }
         };
         let state = Self { owner: Arc::new(StopOnDrop { core, writer: Mutex::new(Some(writer)) }) };
-        let (levels, dir) = (state.core().config.levels, &state.core().config.dir);
+        let levels = state.core().config.levels;
+        let dir = &state.core().config.dir;
         let of_state = || format!("the state in {}", dir.display());
         match state.read(namespace::level) {
             Ok((level, _)) if levels.has(level) => {}
@@ -289,7 +293,7 @@ impl State {
         Ok(state)
     }
 
-    fn core(&self) -> &Core {
+    fn core(&self) -> &StateCore {
         &self.owner.core
     }
 
@@ -510,7 +514,8 @@ impl Machine for State {
                 None => Ok(Vec::new()),
             };
             let decoded: Vec<Vec<Command>> = entries.iter().map(decode).collect::<Result<_, _>>()?;
-            let (prefetcher, waits) = (&self.core().prefetcher, &self.core().tables.cache.slow_reads);
+            let prefetcher = &self.core().prefetcher;
+            let waits = &self.core().tables.cache.slow_reads;
             if prefetcher.is_on() {
                 prefetch::run(view, decoded.iter().flatten().collect());
             }
@@ -524,6 +529,8 @@ impl Machine for State {
             }
             prefetcher
                 .note(decoded.iter().flatten().count() as u64, waits.load(Ordering::Relaxed) - waits_before);
+            #[cfg(feature = "testing")]
+            observer::show(&decoded, &replies);
             let (changes, memo) = txn.finish_knowing();
             Ok((replies, changes, memo))
         })?;
@@ -543,7 +550,7 @@ impl Machine for State {
         // level. That level only goes up, so the snapshot stays readable.
         let level =
             self.read(namespace::level).map_err(|e| StoreError::new("building a snapshot", e.reason))?;
-        let packing = if level.0 >= Level::PACKED { Packing::Lz4 } else { Packing::Plain };
+        let packing = if level.0 >= Level::PACKED { SnapshotPacking::Lz4 } else { SnapshotPacking::Plain };
         self.core().build_snapshot(packing)
     }
 

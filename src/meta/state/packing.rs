@@ -16,7 +16,7 @@ const BLOCK_LEN_MAX: usize = BLOCK_LEN + KEY_LEN_MAX + VALUE_LEN_MAX + 8;
 
 /// How the blocks of a snapshot are packed. The snapshot's version says which packing it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Packing {
+pub(super) enum SnapshotPacking {
     /// Not packed (version 1).
     #[default]
     Plain,
@@ -27,7 +27,7 @@ pub(super) enum Packing {
 /// Bytes of the length before an LZ4 block.
 const HEAD_LEN: usize = 4;
 
-impl Packing {
+impl SnapshotPacking {
     /// The version of a snapshot with this packing.
     pub(super) const fn version(self) -> u32 {
         match self {
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn what_was_packed_comes_back_or_is_refused() {
         let records: Vec<u8> = (0..100_000_u32).flat_map(|i| (i / 7).to_le_bytes()).collect();
-        for packing in [Packing::Plain, Packing::Lz4] {
+        for packing in [SnapshotPacking::Plain, SnapshotPacking::Lz4] {
             for len in [0, 1, 5, 4096, BLOCK_LEN_MAX.min(records.len())] {
                 let mut given = records[..len].to_vec();
                 let packed = packing.pack(&mut given);
@@ -104,20 +104,20 @@ mod tests {
                 assert!(given.is_empty());
                 assert_eq!(packing.unpack(packed.into()).ok().unwrap(), records[..len]);
             }
-            assert!(Packing::of_version(packing.version()).is_ok_and(|found| found == packing));
+            assert!(SnapshotPacking::of_version(packing.version()).is_ok_and(|found| found == packing));
         }
-        assert!(Packing::of_version(3).is_err());
+        assert!(SnapshotPacking::of_version(3).is_err());
 
-        let packed = Packing::Lz4.pack(&mut records.clone());
+        let packed = SnapshotPacking::Lz4.pack(&mut records.clone());
         assert!(packed.len() < records.len() / 2, "{} bytes of {}", packed.len(), records.len());
         for cut in [0, 3, packed.len() / 2, packed.len() - 1] {
-            assert!(Packing::Lz4.unpack(packed[..cut].to_vec().into()).is_err(), "cut at {cut}");
+            assert!(SnapshotPacking::Lz4.unpack(packed[..cut].to_vec().into()).is_err(), "cut at {cut}");
         }
         let mut long = packed.clone();
         long[..4].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(Packing::Lz4.unpack(long.into()).is_err());
+        assert!(SnapshotPacking::Lz4.unpack(long.into()).is_err());
         let mut other = packed;
         other[0] += 1;
-        assert!(Packing::Lz4.unpack(other.into()).is_err(), "a byte less than it says");
+        assert!(SnapshotPacking::Lz4.unpack(other.into()).is_err(), "a byte less than it says");
     }
 }

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::filter::Probe;
-use super::packing::Packing;
+use super::filter::KeyHash;
+use super::packing::SnapshotPacking;
 
 /// Only a page of a single record is longer. With the counters of its `Arc`, a page takes 4 KiB of the heap.
 /// sled reads up to sixteen entries at once, so longer pages would slow down a miss of the cache.
@@ -24,23 +24,23 @@ pub(super) const PAGE_LEN: usize = 4096 - 16;
 const DELETED: usize = 0x8000;
 
 /// A key and its value, or `None` if the key was deleted.
-pub(super) type Record<'a> = (&'a [u8], Option<&'a [u8]>);
+pub(super) type PageRecord<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// Bytes that a record takes in a page.
-pub(super) fn record_len((key, value): Record<'_>) -> usize {
+pub(super) fn record_len((key, value): PageRecord<'_>) -> usize {
     5 + key.len() + value.map_or(0, <[u8]>::len)
 }
 
 #[derive(Clone)]
-pub(super) struct Page(Arc<[u8]>);
+pub(super) struct RecordPage(Arc<[u8]>);
 
-impl Page {
+impl RecordPage {
     pub(super) fn pack(&self) -> Vec<u8> {
         lz4_flex::block::compress_prepend_size(&self.0)
     }
 
     pub(super) fn unpack(stored: Bytes) -> Result<Self, String> {
-        let page = Self(Packing::Lz4.unpack(stored)?[..].into());
+        let page = Self(SnapshotPacking::Lz4.unpack(stored)?[..].into());
         let is_whole = page.count() > 0 && (0..page.count()).all(|index| page.record(index).is_some());
         is_whole.then_some(page).ok_or_else(|| "its records do not fit into it".into())
     }
@@ -55,7 +55,7 @@ impl Page {
 
     /// `None` after the last record.
     #[inline]
-    pub(super) fn record(&self, index: usize) -> Option<Record<'_>> {
+    pub(super) fn record(&self, index: usize) -> Option<PageRecord<'_>> {
         let (offsets, records) = self.0.get(2 + self.count()..)?.split_at_checked(2 * self.count())?;
         let bytes =
             records.get(number(offsets, index)?..number(offsets, index + 1).unwrap_or(records.len()))?;
@@ -68,12 +68,12 @@ impl Page {
         self.record(0).map(|(key, _)| key).unwrap_or_default()
     }
 
-    pub(super) fn records(&self) -> impl Iterator<Item = Record<'_>> {
+    pub(super) fn records(&self) -> impl Iterator<Item = PageRecord<'_>> {
         (0..self.count()).map_while(|index| self.record(index))
     }
 
     /// The record of `key`. The marks lead to it with fewer slow accesses to memory than a binary search.
-    pub(super) fn find(&self, key: &[u8], probe: Probe) -> Option<Record<'_>> {
+    pub(super) fn find(&self, key: &[u8], probe: KeyHash) -> Option<PageRecord<'_>> {
         let marks = self.0.get(2..2 + self.count())?.iter().enumerate();
         let candidates = marks.filter(|(_, mark)| **mark == probe.mark());
         candidates.filter_map(|(index, _)| self.record(index)).find(|(found, _)| *found == key)
@@ -81,7 +81,8 @@ impl Page {
 
     /// The index of the first record whose key is not below `key`.
     pub(super) fn seek(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.count());
+        let mut low = 0;
+        let mut high = self.count();
         while low < high {
             let middle = low.midpoint(high);
             if self.record(middle).is_some_and(|(found, _)| found < key) {
@@ -106,20 +107,20 @@ fn bytes_of(number: usize) -> [u8; 2] {
 /// Cuts records with ascending keys into pages.
 #[derive(Default)]
 pub(super) struct PageWriter {
-    pub full: Vec<Page>,
+    pub full: Vec<RecordPage>,
     marks: Vec<u8>,
     offsets: Vec<u8>,
     records: Vec<u8>,
 }
 
 impl PageWriter {
-    pub(super) fn add(&mut self, (key, value): Record<'_>) {
+    pub(super) fn add(&mut self, (key, value): PageRecord<'_>) {
         if 2 + self.marks.len() + self.offsets.len() + self.records.len() + record_len((key, value))
             > PAGE_LEN
         {
             self.end_page();
         }
-        self.marks.push(Probe::of(key).mark());
+        self.marks.push(KeyHash::of(key).mark());
         self.offsets.extend_from_slice(&bytes_of(self.records.len()));
         self.records.extend_from_slice(&bytes_of(key.len() | value.map_or(DELETED, |_| 0)));
         self.records.extend_from_slice(key);
@@ -129,14 +130,15 @@ impl PageWriter {
     fn end_page(&mut self) {
         if !self.offsets.is_empty() {
             let count = bytes_of(self.marks.len());
-            self.full.push(Page([&count[..], &self.marks, &self.offsets, &self.records].concat().into()));
+            self.full
+                .push(RecordPage([&count[..], &self.marks, &self.offsets, &self.records].concat().into()));
             self.marks.clear();
             self.offsets.clear();
             self.records.clear();
         }
     }
 
-    pub(super) fn finish(mut self) -> Vec<Page> {
+    pub(super) fn finish(mut self) -> Vec<RecordPage> {
         self.end_page();
         self.full
     }

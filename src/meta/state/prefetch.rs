@@ -12,8 +12,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::memory::{ApplyView, is_single};
-use super::page::Page;
-use super::table::{Pages, Pointer, Table};
+use super::page::RecordPage;
+use super::table::{Pages, Pointer, SsTable};
 use crate::StoreError;
 use crate::namespace::{self, Command, Key, Op, Txn, View, ViewError};
 
@@ -41,7 +41,7 @@ struct Trial<'a> {
 }
 
 impl Pages for Trial<'_> {
-    fn page(&self, table: &Arc<Table>, pointer: Pointer) -> Result<Page, StoreError> {
+    fn page(&self, table: &Arc<SsTable>, pointer: Pointer) -> Result<RecordPage, StoreError> {
         let cache = &self.view.core.tables.cache;
         if let Some(page) = cache.cached(table, pointer) {
             return Ok(page);

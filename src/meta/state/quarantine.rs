@@ -17,7 +17,8 @@ const KEPT: usize = 3;
 
 /// Moves the durable snapshot `file` into a folder of its own, and returns that folder.
 pub(super) fn keep(config: &StateConfig, file: &Path, id: &str) -> Result<PathBuf, StoreError> {
-    let (disk, folder) = (&config.disk, config.dir.join(FOLDER).join(id));
+    let disk = &config.disk;
+    let folder = config.dir.join(FOLDER).join(id);
     let snapshots = folder.join("state/snapshots");
     disk.make_dirs(&snapshots)
         .and_then(|()| disk.rename(file, &snapshots.join(format!("{id}.snap"))))
@@ -28,7 +29,8 @@ pub(super) fn keep(config: &StateConfig, file: &Path, id: &str) -> Result<PathBu
 
 /// Gives the tables of the state `id` second names in its folder.
 pub(super) fn link_tables(config: &StateConfig, sections: &Sections, id: &str) -> Result<(), StoreError> {
-    let (disk, dir) = (&config.disk, config.dir.join(FOLDER).join(id).join("state/tables"));
+    let disk = &config.disk;
+    let dir = config.dir.join(FOLDER).join(id).join("state/tables");
     let failed = |e: io::Error| StoreError::of_disk(format!("making {}", dir.display()), &e);
     // An interrupted installation may have left other tables of the same state, which the server still has.
     if disk.list(&dir).is_ok() {

@@ -19,14 +19,14 @@ const CRC_LEN: usize = 4;
 
 /// Identifies a state: position, hash and count of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stamp {
+pub(super) struct StateStamp {
     /// How far the log is applied.
     pub position: Position,
     /// Hash and number of the records.
     pub tally: Tally,
 }
 
-impl Stamp {
+impl StateStamp {
     /// An error unless `found` is the sum of this state's records.
     pub(super) fn check(&self, found: Tally) -> Result<(), String> {
         if found == self.tally {

@@ -21,13 +21,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::batch::Batch;
-use super::checkpoint::{Checkpoint, Listing};
+use super::checkpoint::{Checkpoint, CheckpointListing};
 use super::database::Database;
 use super::engine::Engine;
 use super::journal::Journal;
 use super::manifest::{LEGACY_VERSION, Manifest};
-use super::record::Stamp;
-use super::snapshot::{Fault, SnapshotReader, verify};
+use super::record::StateStamp;
+use super::snapshot::{SnapshotFault, SnapshotReader, verify};
 use super::snapshots::Snapshots;
 use super::store::Store;
 use super::tables::Tables;
@@ -51,11 +51,11 @@ const REMOVE_TRIES: u32 = 10;
 const REMOVE_RETRY: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// A usable engine, and how it was made.
-pub(super) struct Opened {
+pub(super) struct OpenedEngine {
     /// The engine.
     pub engine: Engine,
     /// The stamp of the state in that engine.
-    pub stamp: Stamp,
+    pub stamp: StateStamp,
     /// The manifest now on disk.
     pub manifest: Manifest,
     /// Why the view was rebuilt, if so.
@@ -148,12 +148,12 @@ fn any_is_whole(
 }
 
 /// The whole copies of checkpoints in the views of `dir`. Their tables are not verified.
-pub(super) fn bases(disk: &dyn Disk, dir: &Path) -> Result<Vec<(PathBuf, Stamp)>, StoreError> {
+pub(super) fn bases(disk: &dyn Disk, dir: &Path) -> Result<Vec<(PathBuf, StateStamp)>, StoreError> {
     let mut bases = Vec::new();
     for path in views(disk, dir)?.into_iter().map(|(_, view)| view.join(BASE)) {
-        match Listing::read(disk, &path) {
+        match CheckpointListing::read(disk, &path) {
             Ok(listing) => bases.extend(listing.map(|listing| (path, listing.stamp))),
-            Err(Fault::Io(e)) if e.kind() == std::io::ErrorKind::NotFound => {}
+            Err(SnapshotFault::Io(e)) if e.kind() == std::io::ErrorKind::NotFound => {}
             Err(fault) if fault.is_of_file() => {}
             Err(fault) => return Err(fault.into_error("reading", &path)),
         }
@@ -169,7 +169,7 @@ fn save_bases(config: &StateConfig, snapshots: &Snapshots, tables: &Arc<Tables>)
         let read = |file: &PathBuf| config.disk.read_uncached(file);
         // An equal file names the same tables, so the usual start need not open them here.
         let is_equal = |other: &PathBuf| {
-            matches!(Listing::read(&*config.disk, other), Ok(Some(_)))
+            matches!(CheckpointListing::read(&*config.disk, other), Ok(Some(_)))
                 && matches!([&path, other].map(read), [Ok(a), Ok(b)] if a == b)
         };
         if as_new.iter().any(is_equal) || any_is_whole(config, tables, &as_new, &mut faults)? {
@@ -196,8 +196,9 @@ pub(super) fn open(
     snapshots: &Snapshots,
     tables: &Arc<Tables>,
     needed: Needed,
-) -> Result<Opened, OpenError> {
-    let (disk, dir) = (&*config.disk, &*config.dir);
+) -> Result<OpenedEngine, OpenError> {
+    let disk = &*config.disk;
+    let dir = &*config.dir;
     let found = Manifest::read(disk, dir);
     let number = found.as_ref().map_or(0, |m| m.view);
     // If nothing was here before, an empty view is made, which is not a rebuild.
@@ -226,7 +227,7 @@ pub(super) fn open(
                         manifest.write(disk, dir)?;
                     }
                     remove_views(disk, dir, Some(manifest.view))?;
-                    return Ok(Opened { engine, stamp, manifest, rebuilt: None });
+                    return Ok(OpenedEngine { engine, stamp, manifest, rebuilt: None });
                 }
                 Err(e) => {
                     if manifest.view != number {
@@ -245,7 +246,7 @@ pub(super) fn open(
     remove_views(disk, dir, None)?;
     let (engine, stamp) = rebuild(config, manifest.view, snapshots, tables)?;
     manifest.write(disk, dir)?;
-    Ok(Opened { engine, stamp, manifest, rebuilt: Some(reason) })
+    Ok(OpenedEngine { engine, stamp, manifest, rebuilt: Some(reason) })
 }
 
 /// Returns a reason if the view on disk cannot be trusted, and so must not even be opened.
@@ -267,7 +268,7 @@ fn keep(
     number: &mut u64,
     snapshots: &Snapshots,
     tables: &Arc<Tables>,
-) -> Result<(Engine, Stamp), StoreError> {
+) -> Result<(Engine, StateStamp), StoreError> {
     let (engine, stamp) = open_or_convert(config, tables, number)?;
     (0..PARTITIONS_AT_START).try_for_each(|_| engine.read_ahead().map(drop))?;
     let behind = |newest: LogIndex| newest > stamp.position.index;
@@ -292,7 +293,7 @@ fn rebuild(
     number: u64,
     snapshots: &Snapshots,
     tables: &Arc<Tables>,
-) -> Result<(Engine, Stamp), StoreError> {
+) -> Result<(Engine, StateStamp), StoreError> {
     for path in snapshots.files()? {
         match load(config, tables, number, &path) {
             Ok(Ok(loaded)) => return Ok(loaded),
@@ -311,7 +312,7 @@ pub(super) fn load(
     tables: &Arc<Tables>,
     number: u64,
     path: &Path,
-) -> Result<Result<(Engine, Stamp), Fault>, StoreError> {
+) -> Result<Result<(Engine, StateStamp), SnapshotFault>, StoreError> {
     match checkpoint_in(config, tables, path) {
         Ok(Some(base)) => return Ok(Ok((view_above(config, number, &base)?, base.stamp))),
         Ok(None) => {}
@@ -339,8 +340,8 @@ fn checkpoint_in(
     config: &StateConfig,
     tables: &Arc<Tables>,
     path: &Path,
-) -> Result<Option<Checkpoint>, Fault> {
-    let Some(listing) = Listing::read(&*config.disk, path)? else { return Ok(None) };
+) -> Result<Option<Checkpoint>, SnapshotFault> {
+    let Some(listing) = CheckpointListing::read(&*config.disk, path)? else { return Ok(None) };
     let is_salvaged = tables.folder.dir.parent() != Some(&config.dir);
     let was_damaged = Manifest::read(&*config.disk, &config.dir).is_some_and(|found| found.bad.is_some());
     listing.open(tables, if was_damaged || is_salvaged { usize::MAX } else { TABLES_AT_START }).map(Some)
@@ -348,7 +349,8 @@ fn checkpoint_in(
 
 /// Makes view `number`, which must not exist yet, with the state of `base`.
 pub(super) fn view_above(config: &StateConfig, number: u64, base: &Checkpoint) -> Result<Engine, StoreError> {
-    let (store, dir) = (open_store(config, number)?, view_dir(&config.dir, number));
+    let store = open_store(config, number)?;
+    let dir = view_dir(&config.dir, number);
     base.write(&dir.join(BASE))?;
     config.disk.sync_dir(&dir).map_err(|e| StoreError::of_disk(format!("syncing {}", dir.display()), &e))?;
     Engine::open(store, &dir, config.cache_bytes, Some(base.clone())).map(|(engine, _)| engine)
@@ -360,13 +362,14 @@ pub(super) fn open_or_convert(
     config: &StateConfig,
     tables: &Arc<Tables>,
     number: &mut u64,
-) -> Result<(Engine, Stamp), StoreError> {
-    let (store, dir) = (open_store(config, *number)?, view_dir(&config.dir, *number));
+) -> Result<(Engine, StateStamp), StoreError> {
+    let store = open_store(config, *number)?;
+    let dir = view_dir(&config.dir, *number);
     let failed = |reason: String| StoreError::new(format!("reading the view {}", dir.display()), reason);
     if !legacy::is_in(&*store).map_err(failed)? {
         // The root of the view tells whether a checkpoint is missing.
         let base = match checkpoint_in(config, tables, &dir.join(BASE)) {
-            Err(Fault::Io(e)) if e.kind() == std::io::ErrorKind::NotFound => None,
+            Err(SnapshotFault::Io(e)) if e.kind() == std::io::ErrorKind::NotFound => None,
             found => found.map_err(|fault| failed(fault.to_string()))?,
         };
         return Engine::open(store, &dir, config.cache_bytes, base);
@@ -374,7 +377,8 @@ pub(super) fn open_or_convert(
     logs::info!(dir = %dir.display(), "the view of an earlier release is converted");
     *number = views(&*config.disk, &config.dir)?.iter().fold(*number, |most, view| most.max(view.0)) + 1;
     let (engine, _) = open_engine(config, *number)?;
-    let (mut batch, mut unwritten) = (Batch::begin(&engine, &|| false), None);
+    let mut batch = Batch::begin(&engine, &|| false);
+    let mut unwritten = None;
     let stamp = legacy::read(&*store, &mut |key, value| {
         batch.append(key, value).map_err(|error| unwritten.insert(error).to_string())
     });
@@ -384,7 +388,7 @@ pub(super) fn open_or_convert(
     open_engine(config, *number)
 }
 
-pub(super) fn open_engine(config: &StateConfig, number: u64) -> Result<(Engine, Stamp), StoreError> {
+pub(super) fn open_engine(config: &StateConfig, number: u64) -> Result<(Engine, StateStamp), StoreError> {
     Engine::open(open_store(config, number)?, &view_dir(&config.dir, number), config.cache_bytes, None)
 }
 

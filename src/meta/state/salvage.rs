@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::StateConfig;
 use super::manifest::Manifest;
-use super::record::Stamp;
-use super::recover::{self, Opened};
+use super::record::StateStamp;
+use super::recover::{self, OpenedEngine};
 use super::snapshots::Snapshots;
 use super::tables::Tables;
 use crate::StoreError;
@@ -26,14 +26,18 @@ pub(super) fn copy(
     own: &Tables,
     from: &Path,
     notes: &mut Vec<String>,
-) -> Result<Opened, StoreError> {
+) -> Result<OpenedEngine, StoreError> {
     let disk = &*config.disk;
     let tables = Arc::new(Tables::at(&config.disk, from, config.cache_bytes)?);
     own.number_after(&tables);
-    let opened =
-        |number, engine, stamp| Opened { engine, stamp, manifest: Manifest::new(number, ""), rebuilt: None };
+    let opened = |number, engine, stamp| OpenedEngine {
+        engine,
+        stamp,
+        manifest: Manifest::new(number, ""),
+        rebuilt: None,
+    };
     let mut number = 0;
-    let mut best = opened(number, recover::open_engine(config, number)?.0, Stamp::default());
+    let mut best = opened(number, recover::open_engine(config, number)?.0, StateStamp::default());
     let views = recover::views(disk, from).inspect_err(|e| notes.push(e.to_string()));
     for (_, path) in views.unwrap_or_default() {
         number += 1;
@@ -66,12 +70,14 @@ pub(super) fn copy(
 fn copy_tree(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.make_dir(to)?;
     for entry in disk.list(from)? {
-        let (from, to) = (from.join(&entry.name), to.join(&entry.name));
+        let from = from.join(&entry.name);
+        let to = to.join(&entry.name);
         if entry.is_dir {
             copy_tree(disk, &from, &to)?;
             continue;
         }
-        let (source, target) = (disk.open(&from)?, disk.create(&to)?);
+        let source = disk.open(&from)?;
+        let target = disk.create(&to)?;
         for offset in (0..source.length()?).step_by(PIECE_LEN) {
             target.write_at(&source.read_at(offset, PIECE_LEN)?, offset)?;
         }

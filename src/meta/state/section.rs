@@ -10,21 +10,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::filter::Probe;
-use super::page::Record;
+use super::filter::KeyHash;
+use super::page::PageRecord;
 use super::record::Tally;
-use super::table::{Pages, Table, TableCursor};
+use super::table::{Pages, SsTable, TableCursor};
 use crate::StoreError;
 
 /// Takes a record, and says whether it wants the next one.
 pub(super) type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// The keys from the first one on, and below the second one if there is one.
-pub(super) type Span = (Bytes, Option<Bytes>);
+pub(super) type KeySpan = (Bytes, Option<Bytes>);
 
 /// The records from `first` up to the next section.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Section<T = Arc<Table>> {
+pub(super) struct Section<T = Arc<SsTable>> {
     pub first: Bytes,
     /// The sum and the weight of the records, without outdated and deleted ones.
     pub tally: Tally,
@@ -45,7 +45,7 @@ impl<T> Section<T> {
 
 impl Section {
     pub(super) fn get(&self, pages: &dyn Pages, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let probe = Probe::of(key);
+        let probe = KeyHash::of(key);
         for table in self.tables.iter().rev() {
             if let Some(value) = table.get(pages, key, probe)? {
                 return Ok(value);
@@ -69,7 +69,7 @@ impl Sections {
         self.0.get(index + 1).map(|next| &next.first)
     }
 
-    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<SsTable>> {
         self.0.iter().flat_map(|section| &section.tables)
     }
 
@@ -95,8 +95,8 @@ impl Sections {
         pages: &'a dyn Pages,
         from: &[u8],
         to: Option<&'a [u8]>,
-    ) -> Result<Cursor<'a>, StoreError> {
-        Cursor::seek(&self.0[self.index_of(from)..], pages, from, to)
+    ) -> Result<SectionCursor<'a>, StoreError> {
+        SectionCursor::seek(&self.0[self.index_of(from)..], pages, from, to)
     }
 
     /// Calls `each` for the records with `from <= key < to`.
@@ -116,7 +116,7 @@ impl Sections {
     }
 
     /// The sum of the records in a span. Reads only the sections that its two ends cut.
-    pub(super) fn tally_of(&self, pages: &dyn Pages, (from, to): &Span) -> Result<Tally, StoreError> {
+    pub(super) fn tally_of(&self, pages: &dyn Pages, (from, to): &KeySpan) -> Result<Tally, StoreError> {
         let mut tally = Tally::default();
         let touched = self.0.iter().enumerate().skip(self.index_of(from));
         for (index, section) in touched.take_while(|(_, s)| to.as_ref().is_none_or(|to| s.first < *to)) {
@@ -142,7 +142,7 @@ pub(super) fn sum<T>(sections: &[Section<T>]) -> Tally {
 }
 
 /// Reads consecutive sections as one sequence of records. Deleted keys are passed on.
-pub(super) struct Cursor<'a> {
+pub(super) struct SectionCursor<'a> {
     pages: &'a dyn Pages,
     later: &'a [Section],
     to: Option<&'a [u8]>,
@@ -152,7 +152,7 @@ pub(super) struct Cursor<'a> {
     lowest: Option<usize>,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> SectionCursor<'a> {
     pub(super) fn seek(
         sections: &'a [Section],
         pages: &'a dyn Pages,
@@ -163,7 +163,7 @@ impl<'a> Cursor<'a> {
         cursor.settle(from).map(|()| cursor)
     }
 
-    pub(super) fn record(&self) -> Option<Record<'_>> {
+    pub(super) fn record(&self) -> Option<PageRecord<'_>> {
         self.cursors[self.lowest?].record()
     }
 
@@ -184,8 +184,8 @@ impl<'a> Cursor<'a> {
     /// `newer`, passes on all that are left.
     pub(super) fn merge(
         &mut self,
-        newer: Option<Record<'_>>,
-        each: &mut dyn FnMut(Record<'_>) -> Result<ControlFlow<()>, StoreError>,
+        newer: Option<PageRecord<'_>>,
+        each: &mut dyn FnMut(PageRecord<'_>) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<ControlFlow<()>, StoreError> {
         while let Some(old) = self.record().filter(|old| newer.is_none_or(|newer| old.0 <= newer.0)) {
             if newer.is_none_or(|newer| old.0 != newer.0) && each(old)?.is_break() {
@@ -198,7 +198,8 @@ impl<'a> Cursor<'a> {
 
     /// Finds the lowest key, in a later section if necessary.
     fn settle(&mut self, from: &[u8]) -> Result<(), StoreError> {
-        let (pages, to) = (self.pages, self.to);
+        let pages = self.pages;
+        let to = self.to;
         let is_wanted = |key: &[u8]| to.is_none_or(|to| key < to);
         loop {
             let keys = self.cursors.iter().enumerate().filter_map(|(at, one)| Some((one.record()?.0, at)));
@@ -206,7 +207,8 @@ impl<'a> Cursor<'a> {
             match self.later.split_first() {
                 Some((next, later)) if self.lowest.is_none() && is_wanted(&next.first) => {
                     let cursors = next.tables.iter().rev().map(|table| TableCursor::seek(table, pages, from));
-                    (self.cursors, self.later) = (cursors.collect::<Result<_, _>>()?, later);
+                    self.cursors = cursors.collect::<Result<_, _>>()?;
+                    self.later = later;
                 }
                 _ => return Ok(()),
             }

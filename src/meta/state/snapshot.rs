@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::packing::{BLOCK_LEN, Packing};
-use super::record::{KEY_LEN_MAX, Stamp, Tally, show};
+use super::packing::{BLOCK_LEN, SnapshotPacking};
+use super::record::{KEY_LEN_MAX, StateStamp, Tally, show};
 use crate::StoreError;
 use crate::namespace;
 use crate::runtime::disk::{Disk, DiskFile, FileStream, is_damage};
@@ -36,14 +36,14 @@ pub(super) const RECORD_HEAD_LEN: u64 = 8;
 const BUFFER_LEN: usize = 1 << 20;
 
 /// Why a file cannot be used.
-pub(super) enum Fault {
+pub(super) enum SnapshotFault {
     /// The file could not be read or written; another try may succeed.
     Io(std::io::Error),
     /// The bytes of the file differ from those that were written.
     Damaged(String),
 }
 
-impl From<std::io::Error> for Fault {
+impl From<std::io::Error> for SnapshotFault {
     fn from(e: std::io::Error) -> Self {
         match e.kind() {
             std::io::ErrorKind::UnexpectedEof => Self::Damaged("it ends too early".into()),
@@ -52,7 +52,7 @@ impl From<std::io::Error> for Fault {
     }
 }
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for SnapshotFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Io(e) => e.fmt(f),
@@ -61,7 +61,7 @@ impl std::fmt::Display for Fault {
     }
 }
 
-impl Fault {
+impl SnapshotFault {
     /// True if the file itself may be at fault: its bytes, or the sectors or the filesystem's records of it.
     pub(super) fn is_of_file(&self) -> bool {
         let Self::Io(e) = self else { return true };
@@ -79,14 +79,14 @@ impl Fault {
 }
 
 /// Where the payload of a block was written, and what is in it.
-pub(super) struct Block {
+pub(super) struct WrittenBlock {
     at: u64,
     len: usize,
     checksum: u64,
     tally: Tally,
 }
 
-impl Block {
+impl WrittenBlock {
     /// The payload, if `file` still has it.
     pub(super) fn read(&self, file: &dyn DiskFile) -> Option<Vec<u8>> {
         file.read_at(self.at, self.len).ok().filter(|packed| xxh3_64(packed) == self.checksum)
@@ -97,14 +97,14 @@ impl Block {
 pub(super) struct SnapshotWriter {
     path: PathBuf,
     file: BufWriter<FileStream>,
-    stamp: Stamp,
+    stamp: StateStamp,
     tally: Tally,
-    packing: Packing,
+    packing: SnapshotPacking,
     block: Vec<u8>,
     block_tally: Tally,
     blocks: u32,
     /// The blocks since the end of the last partition.
-    partition: Vec<Block>,
+    partition: Vec<WrittenBlock>,
     len: u64,
 }
 
@@ -113,11 +113,11 @@ impl SnapshotWriter {
     pub(super) fn create(
         disk: &dyn Disk,
         path: &Path,
-        stamp: &Stamp,
-        packing: Packing,
+        stamp: &StateStamp,
+        packing: SnapshotPacking,
     ) -> Result<Self, StoreError> {
         let failed = |e: &dyn std::fmt::Display| StoreError::new(format!("writing {}", path.display()), e);
-        let created = disk.create(path).map_err(|e| Fault::Io(e).into_error("making", path))?;
+        let created = disk.create(path).map_err(|e| SnapshotFault::Io(e).into_error("making", path))?;
         let file = FileStream::new(created);
         let body = codec::encode(stamp).map_err(|e| failed(&e))?;
         let mut header = Vec::with_capacity(body.len() + 20);
@@ -144,7 +144,7 @@ impl SnapshotWriter {
 
     fn put(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         self.len += bytes.len() as u64;
-        self.file.write_all(bytes).map_err(|e| Fault::Io(e).into_error("writing", &self.path))
+        self.file.write_all(bytes).map_err(|e| SnapshotFault::Io(e).into_error("writing", &self.path))
     }
 
     /// Adds a record. Keys must come in ascending order.
@@ -163,21 +163,22 @@ impl SnapshotWriter {
         if self.block.is_empty() {
             return Ok(());
         }
-        let (packed, tally) = (self.packing.pack(&mut self.block), std::mem::take(&mut self.block_tally));
+        let packed = self.packing.pack(&mut self.block);
+        let tally = std::mem::take(&mut self.block_tally);
         self.put_block(&packed, xxh3_64(&packed), tally)
     }
 
     /// Adds a block of another file with the same packing. A partition has either records or such blocks.
-    pub(super) fn copy(&mut self, block: &Block, packed: &[u8]) -> Result<(), StoreError> {
+    pub(super) fn copy(&mut self, block: &WrittenBlock, packed: &[u8]) -> Result<(), StoreError> {
         self.put_block(packed, block.checksum, block.tally)
     }
 
     /// Ends the block, and returns the blocks since the last call.
-    pub(super) fn end_partition(&mut self) -> Result<Vec<Block>, StoreError> {
+    pub(super) fn end_partition(&mut self) -> Result<Vec<WrittenBlock>, StoreError> {
         self.end_block().map(|()| std::mem::take(&mut self.partition))
     }
 
-    pub(super) const fn packing(&self) -> Packing {
+    pub(super) const fn packing(&self) -> SnapshotPacking {
         self.packing
     }
 
@@ -188,7 +189,7 @@ impl SnapshotWriter {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&head[..8]), block);
         head[8..].copy_from_slice(&crc.to_le_bytes());
         self.put(&head)?;
-        self.partition.push(Block { at: self.len, len: block.len(), checksum, tally });
+        self.partition.push(WrittenBlock { at: self.len, len: block.len(), checksum, tally });
         self.put(block)?;
         self.tally.join(tally);
         self.blocks += 1;
@@ -204,7 +205,7 @@ impl SnapshotWriter {
     pub(super) fn finish(self) -> Result<(), StoreError> {
         let path = self.path.clone();
         let file = self.finish_for_now()?;
-        file.sync().map_err(|e| Fault::Io(e).into_error("syncing", &path))
+        file.sync().map_err(|e| SnapshotFault::Io(e).into_error("syncing", &path))
     }
 
     /// Ends the file without syncing it.
@@ -213,7 +214,8 @@ impl SnapshotWriter {
         self.put(&self.tally.trailer(self.blocks))?;
         let path = self.path;
         let file = self.file.into_inner();
-        file.map(FileStream::into_file).map_err(|e| Fault::Io(e.into_error()).into_error("writing", &path))
+        file.map(FileStream::into_file)
+            .map_err(|e| SnapshotFault::Io(e.into_error()).into_error("writing", &path))
     }
 }
 
@@ -221,8 +223,8 @@ impl SnapshotWriter {
 pub(super) struct SnapshotReader {
     file: BufReader<FileStream>,
     /// The stamp in the header.
-    pub stamp: Stamp,
-    packing: Packing,
+    pub stamp: StateStamp,
+    packing: SnapshotPacking,
     /// Format level of the state, as far as the file was read.
     level: Level,
     tally: Tally,
@@ -234,43 +236,47 @@ pub(super) struct SnapshotReader {
 
 impl SnapshotReader {
     /// Opens a file and checks its header.
-    pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
+    pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, SnapshotFault> {
         let opened = disk.open(path)?;
         let mut file = BufReader::with_capacity(BUFFER_LEN, FileStream::uncached(opened));
         let mut header = [0; 16];
         file.read_exact(&mut header)?;
         if &header[..8] != MAGIC {
-            return Err(Fault::Damaged("it does not begin like a snapshot".into()));
+            return Err(SnapshotFault::Damaged("it does not begin like a snapshot".into()));
         }
-        let packing = Packing::of_version(u32_at(&header, 8)).map_err(Fault::Damaged)?;
+        let packing = SnapshotPacking::of_version(u32_at(&header, 8)).map_err(SnapshotFault::Damaged)?;
         let len = u32_at(&header, 12) as usize;
         if len > HEADER_LEN_MAX {
-            return Err(Fault::Damaged("its header is too long".into()));
+            return Err(SnapshotFault::Damaged("its header is too long".into()));
         }
         let body = read(&mut file, len)?;
         let crc = u32_at(&read(&mut file, 4)?, 0);
         if crc != crc32c::crc32c_append(crc32c::crc32c(&header), &body) {
-            return Err(Fault::Damaged("wrong checksum of the header".into()));
+            return Err(SnapshotFault::Damaged("wrong checksum of the header".into()));
         }
-        let stamp = codec::decode(&body).map_err(|e| Fault::Damaged(e.to_string()))?;
+        let stamp = codec::decode(&body).map_err(|e| SnapshotFault::Damaged(e.to_string()))?;
         let at = (header.len() + body.len() + 4) as u64;
-        let (level, tally) = (Level::FIRST, Tally::default());
+        let level = Level::FIRST;
+        let tally = Tally::default();
         Ok(Self { file, stamp, packing, level, tally, blocks: 0, last_key: Bytes::new(), at })
     }
 
     /// The records of the next block. Returns `None` at the end of the file, after checking that the count
     /// and the state hash of all records are right.
-    pub(super) fn block(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, Fault> {
+    pub(super) fn block(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, SnapshotFault> {
         let head = read(&mut self.file, 8)?;
         let Some(payload) = payload(&mut self.file, &head, self.blocks, self.packing)? else {
             return self.trailer(&head).map(|()| None);
         };
-        let records = records(&self.packing.unpack(payload).map_err(Fault::Damaged)?, self.blocks)?;
+        let records = records(&self.packing.unpack(payload).map_err(SnapshotFault::Damaged)?, self.blocks)?;
         for (key, value) in &records {
             if *key <= self.last_key || key.len() > KEY_LEN_MAX {
-                return Err(Fault::Damaged(format!("key {} is out of order, or too long", show(key))));
+                return Err(SnapshotFault::Damaged(format!(
+                    "key {} is out of order, or too long",
+                    show(key)
+                )));
             }
-            let level = namespace::level_in(key, value).map_err(|e| Fault::Damaged(e.to_string()))?;
+            let level = namespace::level_in(key, value).map_err(|e| SnapshotFault::Damaged(e.to_string()))?;
             self.level = level.unwrap_or(self.level);
             self.tally.add(key, value);
             self.last_key = key.clone();
@@ -279,16 +285,16 @@ impl SnapshotReader {
         Ok(Some(records))
     }
 
-    fn trailer(&mut self, head: &[u8]) -> Result<(), Fault> {
+    fn trailer(&mut self, head: &[u8]) -> Result<(), SnapshotFault> {
         let rest = read(&mut self.file, 28)?;
         if u32_at(&rest, 24) != crc32c::crc32c_append(crc32c::crc32c(head), &rest[..24]) {
-            return Err(Fault::Damaged("wrong checksum of the trailer".into()));
+            return Err(SnapshotFault::Damaged("wrong checksum of the trailer".into()));
         }
         if rest != self.tally.trailer(self.blocks)[8..] || self.tally != self.stamp.tally {
-            return Err(Fault::Damaged("its records do not add up".into()));
+            return Err(SnapshotFault::Damaged("its records do not add up".into()));
         }
         if self.file.read(&mut [0])? != 0 {
-            return Err(Fault::Damaged("bytes follow its end".into()));
+            return Err(SnapshotFault::Damaged("bytes follow its end".into()));
         }
         Ok(())
     }
@@ -296,28 +302,35 @@ impl SnapshotReader {
 
 /// Reads and verifies the payload that follows `head`, the head of block `number`. Returns None if `head`
 /// turns out to begin the trailer.
-fn payload(file: &mut impl Read, head: &[u8], number: u32, packing: Packing) -> Result<Option<Bytes>, Fault> {
-    let (len, found) = (u32_at(head, 0) as usize, u32_at(head, 4));
+fn payload(
+    file: &mut impl Read,
+    head: &[u8],
+    number: u32,
+    packing: SnapshotPacking,
+) -> Result<Option<Bytes>, SnapshotFault> {
+    let len = u32_at(head, 0) as usize;
+    let found = u32_at(head, 4);
     if found != number {
-        return Err(Fault::Damaged(format!("block {number} has the wrong number {found}")));
+        return Err(SnapshotFault::Damaged(format!("block {number} has the wrong number {found}")));
     }
     if len == 0 {
         return Ok(None);
     }
     if len > packing.len_max() {
-        return Err(Fault::Damaged(format!("block {number} is too long")));
+        return Err(SnapshotFault::Damaged(format!("block {number} is too long")));
     }
     let crc = u32_at(&read(file, 4)?, 0);
     let payload = Bytes::from(read(file, len)?);
     if crc != crc32c::crc32c_append(crc32c::crc32c(head), &payload) {
-        return Err(Fault::Damaged(format!("wrong checksum of block {number}")));
+        return Err(SnapshotFault::Damaged(format!("wrong checksum of block {number}")));
     }
     Ok(Some(payload))
 }
 
 /// The records in a payload.
-fn records(payload: &Bytes, number: u32) -> Result<Vec<(Bytes, Bytes)>, Fault> {
-    unpack_records(payload).ok_or_else(|| Fault::Damaged(format!("a record does not fit block {number}")))
+fn records(payload: &Bytes, number: u32) -> Result<Vec<(Bytes, Bytes)>, SnapshotFault> {
+    unpack_records(payload)
+        .ok_or_else(|| SnapshotFault::Damaged(format!("a record does not fit block {number}")))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -327,14 +340,14 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 /// Reads exactly `len` bytes. The caller has checked `len` against a limit.
-fn read(file: &mut impl Read, len: usize) -> Result<Vec<u8>, Fault> {
+fn read(file: &mut impl Read, len: usize) -> Result<Vec<u8>, SnapshotFault> {
     let mut bytes = vec![0; len];
     file.read_exact(&mut bytes)?;
     Ok(bytes)
 }
 
 /// Reads a whole file, and checks everything in it. Returns its stamp, and the format level of its state.
-pub(super) fn verify(disk: &dyn Disk, path: &Path) -> Result<(Stamp, Level), Fault> {
+pub(super) fn verify(disk: &dyn Disk, path: &Path) -> Result<(StateStamp, Level), SnapshotFault> {
     let mut reader = SnapshotReader::open(disk, path)?;
     while reader.block()?.is_some() {}
     Ok((reader.stamp, reader.level))
@@ -342,7 +355,7 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path) -> Result<(Stamp, Level), Fau
 
 /// Compares all checksums of a file, and unpacks nothing. That finds any damage to a file whose records have
 /// been added up before.
-pub(super) fn verify_checksums(disk: &dyn Disk, path: &Path) -> Result<Stamp, Fault> {
+pub(super) fn verify_checksums(disk: &dyn Disk, path: &Path) -> Result<StateStamp, SnapshotFault> {
     let mut reader = SnapshotReader::open(disk, path)?;
     reader.tally = reader.stamp.tally;
     loop {
@@ -356,16 +369,18 @@ pub(super) fn verify_checksums(disk: &dyn Disk, path: &Path) -> Result<Stamp, Fa
 
 /// The stamp of a file, and the bytes of its records when they are unpacked. Reads only the heads of the
 /// blocks, and verifies none of them.
-pub(super) fn measure(disk: &dyn Disk, path: &Path) -> Result<(Stamp, u64), Fault> {
+pub(super) fn measure(disk: &dyn Disk, path: &Path) -> Result<(StateStamp, u64), SnapshotFault> {
     let SnapshotReader { stamp, packing, mut at, .. } = SnapshotReader::open(disk, path)?;
-    let (file, mut head, mut sum) = (disk.open(path)?, [0; 16], 0);
+    let file = disk.open(path)?;
+    let mut head = [0; 16];
+    let mut sum = 0;
     loop {
         file.read_exact_at(&mut head, at)?;
         let len = u32_at(&head, 0);
         if len == 0 {
             return Ok((stamp, sum));
         }
-        sum += u64::from(if packing == Packing::Plain { len } else { u32_at(&head, 12) });
+        sum += u64::from(if packing == SnapshotPacking::Plain { len } else { u32_at(&head, 12) });
         at += 12 + u64::from(len);
     }
 }

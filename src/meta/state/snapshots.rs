@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::checkpoint::Listing;
-use super::record::Stamp;
-use super::snapshot::{Fault, measure, verify, verify_checksums};
+use super::checkpoint::CheckpointListing;
+use super::record::StateStamp;
+use super::snapshot::{SnapshotFault, measure, verify, verify_checksums};
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 use crate::{Room, SnapshotFile, StoreError};
@@ -80,7 +80,7 @@ impl Snapshots {
     }
 
     /// The id of the snapshot of a state. Ids sort by log index.
-    pub(super) fn id(stamp: &Stamp) -> String {
+    pub(super) fn id(stamp: &StateStamp) -> String {
         format!("{:020}-{}", stamp.position.index.0, stamp.tally.hash)
     }
 
@@ -115,7 +115,7 @@ impl Snapshots {
 
     /// By how many bytes the records have grown since the newest snapshot, if they take about `records_len`
     /// bytes in the state with `stamp`. Without a snapshot that can be read, all bytes count.
-    pub(super) fn growth(&self, stamp: &Stamp, records_len: u64) -> u64 {
+    pub(super) fn growth(&self, stamp: &StateStamp, records_len: u64) -> u64 {
         let newest = self.files().ok().and_then(|files| measure(&*self.disk, files.first()?).ok());
         match newest {
             Some((covered, _)) if covered.tally == stamp.tally => 0,
@@ -144,10 +144,10 @@ impl Snapshots {
     pub(super) fn table_ids(&self) -> Result<BTreeSet<u64>, StoreError> {
         let mut ids = BTreeSet::new();
         for path in self.files()?.into_iter().chain(self.named(TEMPORARY)?) {
-            match Listing::read(&*self.disk, &path) {
-                Ok(listing) => ids.extend(listing.iter().flat_map(Listing::ids)),
-                Err(Fault::Damaged(_)) => {}
-                Err(Fault::Io(e)) if e.kind() == ErrorKind::NotFound => {}
+            match CheckpointListing::read(&*self.disk, &path) {
+                Ok(listing) => ids.extend(listing.iter().flat_map(CheckpointListing::ids)),
+                Err(SnapshotFault::Damaged(_)) => {}
+                Err(SnapshotFault::Io(e)) if e.kind() == ErrorKind::NotFound => {}
                 Err(fault) => self.quarantine(&path, fault)?,
             }
         }
@@ -155,13 +155,13 @@ impl Snapshots {
     }
 
     /// The checkpoint that was quarantined, if its own file is whole.
-    pub(super) fn damaged_checkpoint(&self) -> Result<Option<Listing>, StoreError> {
-        Ok(self.named(DAMAGED)?.iter().find_map(|path| Listing::read(&*self.disk, path).ok()?))
+    pub(super) fn damaged_checkpoint(&self) -> Result<Option<CheckpointListing>, StoreError> {
+        Ok(self.named(DAMAGED)?.iter().find_map(|path| CheckpointListing::read(&*self.disk, path).ok()?))
     }
 
     /// Compares the checksums of one file, but not those of a checkpoint's tables.
-    fn stamp_in(&self, path: &Path) -> Result<Stamp, Fault> {
-        Listing::read(&*self.disk, path)?
+    fn stamp_in(&self, path: &Path) -> Result<StateStamp, SnapshotFault> {
+        CheckpointListing::read(&*self.disk, path)?
             .map_or_else(|| verify_checksums(&*self.disk, path), |listing| Ok(listing.stamp))
     }
 
@@ -180,11 +180,13 @@ impl Snapshots {
 
     /// Renames the complete and durable file `from` to its final name as a snapshot. Removes snapshots that
     /// are too old.
-    pub(super) fn adopt(&self, from: &Path, stamp: &Stamp) -> Result<SnapshotFile, StoreError> {
+    pub(super) fn adopt(&self, from: &Path, stamp: &StateStamp) -> Result<SnapshotFile, StoreError> {
         let path = self.dir.join(Self::id(stamp) + SUFFIX);
         let failed = |e: std::io::Error| StoreError::of_disk(format!("naming {}", path.display()), &e);
-        let listing = Listing::read(&*self.disk, from).map_err(|fault| fault.into_error("reading", from))?;
-        let (kept, _names) = (if listing.is_some() { 1 } else { KEPT }, self.names.lock());
+        let listing =
+            CheckpointListing::read(&*self.disk, from).map_err(|fault| fault.into_error("reading", from))?;
+        let kept = if listing.is_some() { 1 } else { KEPT };
+        let _names = self.names.lock();
         if from != path {
             self.disk.rename(from, &path).map_err(failed)?;
             self.disk.sync_parent(&path).map_err(failed)?;
@@ -203,14 +205,18 @@ impl Snapshots {
         let _names = self.names.lock();
         let known = self.known.lock().as_ref().map(|known| known.path.clone());
         let files = self.files()?;
-        for old in files.iter().skip(1).filter(|_| files.first() == known.as_ref()) {
-            logs::info!(path = %old.display(), "the disk is nearly full: an older snapshot is removed");
-            self.disk.unlink(old).map_err(|e| StoreError::new(format!("removing {}", old.display()), e))?;
+        if files.first() == known.as_ref() {
+            for old in files.iter().skip(1) {
+                logs::info!(path = %old.display(), "the disk is nearly full: an older snapshot is removed");
+                self.disk
+                    .unlink(old)
+                    .map_err(|e| StoreError::new(format!("removing {}", old.display()), e))?;
+            }
         }
         Ok(())
     }
 
-    fn describe(&self, path: &Path, stamp: &Stamp) -> Result<SnapshotFile, StoreError> {
+    fn describe(&self, path: &Path, stamp: &StateStamp) -> Result<SnapshotFile, StoreError> {
         let len = self.len_of(path)?;
         Ok(SnapshotFile {
             id: Self::id(stamp),
@@ -259,7 +265,7 @@ impl Snapshots {
                     return Ok(Some(file));
                 }
                 // Another thread was about to send this snapshot, found it damaged, and quarantined it.
-                Err(Fault::Io(e)) if e.kind() == ErrorKind::NotFound => {}
+                Err(SnapshotFault::Io(e)) if e.kind() == ErrorKind::NotFound => {}
                 Err(fault) => self.quarantine(&path, fault)?,
             }
         }
@@ -268,7 +274,7 @@ impl Snapshots {
 
     /// Reads a snapshot whole. If it is damaged, quarantines it.
     pub(super) fn is_whole(&self, path: &Path) -> Result<bool, StoreError> {
-        let listing = Listing::read(&*self.disk, path);
+        let listing = CheckpointListing::read(&*self.disk, path);
         match listing
             .and_then(|found| if found.is_some() { Ok(()) } else { verify(&*self.disk, path).map(drop) })
         {
@@ -285,10 +291,10 @@ impl Snapshots {
 
     /// Quarantines a snapshot that is damaged, or that cannot be read a second time either. After any other
     /// I/O error the file stays, and the error is returned.
-    pub(super) fn quarantine(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
+    pub(super) fn quarantine(&self, path: &Path, fault: SnapshotFault) -> Result<(), StoreError> {
         let fails_again = || self.stamp_in(path).is_err_and(|again| again.is_of_file());
         let reason = match fault {
-            Fault::Damaged(reason) => reason,
+            SnapshotFault::Damaged(reason) => reason,
             fault if fault.is_of_file() && fails_again() => format!("it cannot be read: {fault}"),
             fault => return Err(fault.into_error("reading", path)),
         };

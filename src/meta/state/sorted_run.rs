@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::filter::Filter;
-use super::page::{PAGE_LEN, Page};
+use super::page::{PAGE_LEN, RecordPage};
 use super::record::{seal, show, unseal};
 use super::store::{DatabaseError, Store};
 use crate::namespace::Key;
@@ -96,8 +96,8 @@ pub(super) enum Caching {
 #[derive(Clone)]
 pub(super) struct ByLength;
 
-impl<K> Weighter<K, Page> for ByLength {
-    fn weight(&self, _: &K, page: &Page) -> u64 {
+impl<K> Weighter<K, RecordPage> for ByLength {
+    fn weight(&self, _: &K, page: &RecordPage) -> u64 {
         page.len() as u64 + CACHE_OVERHEAD
     }
 }
@@ -105,7 +105,7 @@ impl<K> Weighter<K, Page> for ByLength {
 /// The runs in a store, behind a cache of unpacked pages.
 pub(super) struct RunStore {
     pub store: Box<dyn Store>,
-    cache: Cache<(RunId, usize), Page, ByLength>,
+    cache: Cache<(RunId, usize), RecordPage, ByLength>,
 }
 
 impl RunStore {
@@ -123,7 +123,12 @@ impl RunStore {
         if self.cache.weight() < self.cache.capacity() / 16 * 15 { Caching::Keep } else { Caching::Pass }
     }
 
-    pub(super) fn page(&self, run: &SortedRun, number: usize, caching: Caching) -> Result<Page, String> {
+    pub(super) fn page(
+        &self,
+        run: &SortedRun,
+        number: usize,
+        caching: Caching,
+    ) -> Result<RecordPage, String> {
         let id = (run.id, number);
         if let Some(page) = if caching == Caching::Keep { self.cache.get(&id) } else { self.cache.peek(&id) }
         {
@@ -131,7 +136,7 @@ impl RunStore {
         }
         let page =
             self.store.get(&run.page_key(number)).map_err(String::from).and_then(|stored| match stored {
-                Some(stored) if xxh3_64(&stored) == run.pages[number].checksum => Page::unpack(stored),
+                Some(stored) if xxh3_64(&stored) == run.pages[number].checksum => RecordPage::unpack(stored),
                 Some(_) => Err("wrong checksum".into()),
                 None => Err("it is missing".into()),
             });
@@ -146,15 +151,16 @@ impl RunStore {
         &self,
         id: RunId,
         base: RunId,
-        pages: &[Page],
+        pages: &[RecordPage],
         caching: Caching,
     ) -> Result<SortedRun, String> {
-        let packed: Vec<Vec<u8>> = pages.iter().map(Page::pack).collect();
+        let packed: Vec<Vec<u8>> = pages.iter().map(RecordPage::pack).collect();
         let entries = pages.iter().zip(&packed).map(|(page, packed)| {
             let filter = Filter::of(page.records().map(|(key, _)| key));
             IndexEntry { first: Key::from(page.first_key()), checksum: xxh3_64(packed), filter }
         });
-        let (len, record_count) = (pages.iter().map(Page::len).sum(), pages.iter().map(Page::count).sum());
+        let len = pages.iter().map(RecordPage::len).sum();
+        let record_count = pages.iter().map(RecordPage::count).sum();
         let run = SortedRun { id, base, len, record_count, pages: entries.collect(), checksum: 0 };
         let sealed = seal(&run.index_key(), &codec::encode(&run).map_err(|e| e.to_string())?);
         self.store.put(&run.index_key(), Some(&sealed))?;

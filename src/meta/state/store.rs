@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 /// Takes an entry or a record. An error ends the walk.
-pub(super) type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), String>;
+pub(super) type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), String>;
 
 /// Why a call of a [`Store`] has failed.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +23,7 @@ pub(super) enum DatabaseError {
     Panicked(String),
     #[error("its keys are out of order")]
     Unordered,
-    /// The caller's [`Visit`] has ended a walk, for this reason.
+    /// The caller's [`RecordVisitor`] has ended a walk, for this reason.
     #[error("{0}")]
     Rejected(String),
 }
@@ -40,7 +40,7 @@ pub(super) trait Store: Send + Sync {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError>;
 
     /// Visits the entries whose keys begin with `prefix`, in order.
-    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError>;
+    fn each(&self, prefix: &[u8], visit: RecordVisitor<'_>) -> Result<(), DatabaseError>;
 
     /// Writes an entry; `None` removes it.
     fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), DatabaseError>;

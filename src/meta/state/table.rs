@@ -23,9 +23,9 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::filter::{FILTER_LEN, Filter, Probe, TableFilter};
-use super::page::{Page, PageWriter, Record};
-use super::snapshot::{Fault, RECORD_HEAD_LEN};
+use super::filter::{FILTER_LEN, Filter, KeyHash, TableFilter};
+use super::page::{PageRecord, PageWriter, RecordPage};
+use super::snapshot::{RECORD_HEAD_LEN, SnapshotFault};
 use crate::StoreError;
 use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
@@ -36,7 +36,7 @@ pub(super) const SUFFIX: &str = "table";
 pub(super) const MIRROR: &str = "mirror";
 
 /// Bytes that a record counts for: as many as it takes in a dump.
-pub(super) fn weight((key, value): Record<'_>) -> u64 {
+pub(super) fn weight((key, value): PageRecord<'_>) -> u64 {
     RECORD_HEAD_LEN + (key.len() + value.map_or(0, <[u8]>::len)) as u64
 }
 
@@ -53,7 +53,7 @@ impl Pointer {
         Self { at: at as u64, len: bytes.len(), checksum: xxh3_64(bytes) }
     }
 
-    fn read(self, file: &dyn DiskFile) -> Result<Vec<u8>, Fault> {
+    fn read(self, file: &dyn DiskFile) -> Result<Vec<u8>, SnapshotFault> {
         let read = match file.try_read_at(self.at, self.len) {
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                 runtime::block_in_place(|| file.read_at(self.at, self.len))
@@ -63,9 +63,11 @@ impl Pointer {
         self.check(read?)
     }
 
-    fn check(self, bytes: Vec<u8>) -> Result<Vec<u8>, Fault> {
+    fn check(self, bytes: Vec<u8>) -> Result<Vec<u8>, SnapshotFault> {
         let is_whole = xxh3_64(&bytes) == self.checksum;
-        is_whole.then_some(bytes).ok_or_else(|| Fault::Damaged(format!("wrong checksum at byte {}", self.at)))
+        is_whole
+            .then_some(bytes)
+            .ok_or_else(|| SnapshotFault::Damaged(format!("wrong checksum at byte {}", self.at)))
     }
 }
 
@@ -80,14 +82,14 @@ pub(super) struct TableName {
 }
 
 /// The directory that has the tables.
-pub(super) struct Folder {
+pub(super) struct TableFolder {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
     /// Set when a read fails, so that the tables are soon verified.
     pub is_suspect: AtomicBool,
 }
 
-impl Folder {
+impl TableFolder {
     pub(super) fn path(&self, id: u64, suffix: &str) -> PathBuf {
         self.dir.join(format!("{id:016x}.{suffix}"))
     }
@@ -95,31 +97,31 @@ impl Folder {
 
 /// Gives the pages of tables, usually through a cache.
 pub(super) trait Pages {
-    fn page(&self, table: &Arc<Table>, pointer: Pointer) -> Result<Page, StoreError>;
+    fn page(&self, table: &Arc<SsTable>, pointer: Pointer) -> Result<RecordPage, StoreError>;
 
     /// The top level of the index.
-    fn top<'t>(&self, table: &'t Arc<Table>) -> Result<&'t [(Bytes, Pointer)], StoreError> {
+    fn top<'t>(&self, table: &'t Arc<SsTable>) -> Result<&'t [(Bytes, Pointer)], StoreError> {
         table.top()
     }
 }
 
 /// An open table.
-pub(super) struct Table {
+pub(super) struct SsTable {
     pub name: TableName,
-    folder: Arc<Folder>,
+    folder: Arc<TableFolder>,
     file: RwLock<Box<dyn DiskFile>>,
     top: OnceLock<Vec<(Bytes, Pointer)>>,
     filter: Option<TableFilter>,
 }
 
-impl Table {
-    pub(super) fn open(folder: &Arc<Folder>, name: TableName) -> Result<Self, Fault> {
+impl SsTable {
+    pub(super) fn open(folder: &Arc<TableFolder>, name: TableName) -> Result<Self, SnapshotFault> {
         let path = folder.path(name.id, SUFFIX);
         let file = folder.disk.open(&path).or_else(|error| {
             folder.is_suspect.store(true, Ordering::Relaxed);
             folder.disk.open(&folder.path(name.id, MIRROR)).map_err(|_| match error.kind() {
-                io::ErrorKind::NotFound => Fault::Damaged(format!("{} is missing", path.display())),
-                _ => Fault::Io(error),
+                io::ErrorKind::NotFound => SnapshotFault::Damaged(format!("{} is missing", path.display())),
+                _ => SnapshotFault::Io(error),
             })
         })?;
         Ok(Self { name, folder: folder.clone(), file: RwLock::new(file), top: OnceLock::new(), filter: None })
@@ -134,13 +136,13 @@ impl Table {
     }
 
     /// Reads from the disk itself, past the page cache.
-    fn read_copy(&self, suffix: &str, pointer: Pointer) -> Result<Vec<u8>, Fault> {
+    fn read_copy(&self, suffix: &str, pointer: Pointer) -> Result<Vec<u8>, SnapshotFault> {
         let file = self.folder.disk.open(&self.folder.path(self.name.id, suffix))?;
         pointer.check(file.read_uncached_at(pointer.at, pointer.len)?)
     }
 
     /// Reads from the open file. If that fails, tries it once more by its name, and then the mirror.
-    pub(super) fn read(&self, pointer: Pointer) -> Result<Vec<u8>, Fault> {
+    pub(super) fn read(&self, pointer: Pointer) -> Result<Vec<u8>, SnapshotFault> {
         let read = pointer.read(&**self.file.read());
         read.or_else(|fault| {
             self.folder.is_suspect.store(true, Ordering::Relaxed);
@@ -149,30 +151,35 @@ impl Table {
     }
 
     /// An error unless the disk has a whole copy.
-    pub(super) fn verify(&self) -> Result<(), Fault> {
+    pub(super) fn verify(&self) -> Result<(), SnapshotFault> {
         let Err(fault) = self.read_copy(SUFFIX, self.name.file) else { return Ok(()) };
         self.folder.is_suspect.store(true, Ordering::Relaxed);
         match (self.read_copy(MIRROR, self.name.file), fault) {
             (Ok(_), _) => Ok(()),
-            (Err(of_mirror), Fault::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
+            (Err(of_mirror), SnapshotFault::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
                 Err(self.named(of_mirror))
             }
             (Err(_), fault) => Err(self.named(fault)),
         }
     }
 
-    fn named(&self, fault: Fault) -> Fault {
+    fn named(&self, fault: SnapshotFault) -> SnapshotFault {
         match fault {
-            Fault::Damaged(_) => Fault::Damaged(format!("{} fails its checksum", self.path().display())),
-            fault if fault.is_of_file() => Fault::Damaged(format!("{}: {fault}", self.path().display())),
+            SnapshotFault::Damaged(_) => {
+                SnapshotFault::Damaged(format!("{} fails its checksum", self.path().display()))
+            }
+            fault if fault.is_of_file() => {
+                SnapshotFault::Damaged(format!("{}: {fault}", self.path().display()))
+            }
             fault => fault,
         }
     }
 
     /// Verifies the copy with `suffix`, and writes it anew from another one unless it is whole.
-    pub(super) fn mend(&self, suffix: &str) -> Result<(), Fault> {
+    pub(super) fn mend(&self, suffix: &str) -> Result<(), SnapshotFault> {
         let Err(fault) = self.read_copy(suffix, self.name.file) else { return Ok(()) };
-        let (disk, path) = (&self.folder.disk, self.folder.path(self.name.id, suffix));
+        let disk = &self.folder.disk;
+        let path = self.folder.path(self.name.id, suffix);
         // The page cache may still have what the disk has lost.
         let bytes = self.read(self.name.file).map_err(|fault| self.named(fault))?;
         disk.replace(&path, &path.with_extension("tmp"), &bytes)?;
@@ -185,13 +192,13 @@ impl Table {
         Ok(())
     }
 
-    pub(super) fn read_page(&self, pointer: Pointer) -> Result<Page, StoreError> {
-        Page::unpack(self.read(pointer).map_err(|e| self.failed(e))?.into()).map_err(|e| self.failed(e))
+    pub(super) fn read_page(&self, pointer: Pointer) -> Result<RecordPage, StoreError> {
+        RecordPage::unpack(self.read(pointer).map_err(|e| self.failed(e))?.into()).map_err(|e| self.failed(e))
     }
 
-    /// The page, if the kernel has it in memory. Any fault is left to [`Table::read_page`].
-    pub(super) fn try_read_page(&self, pointer: Pointer) -> Option<Page> {
-        Page::unpack(self.try_read(pointer)?.into()).ok()
+    /// The page, if the kernel has it in memory. Any fault is left to [`SsTable::read_page`].
+    pub(super) fn try_read_page(&self, pointer: Pointer) -> Option<RecordPage> {
+        RecordPage::unpack(self.try_read(pointer)?.into()).ok()
     }
 
     fn try_read(&self, pointer: Pointer) -> Option<Vec<u8>> {
@@ -204,7 +211,7 @@ impl Table {
         self.file.read().prefetch(pointer.at, pointer.len);
     }
 
-    /// As [`Table::top`], if that needs no wait for the disk.
+    /// As [`SsTable::top`], if that needs no wait for the disk.
     pub(super) fn try_top(&self) -> Option<&[(Bytes, Pointer)]> {
         if let Some(top) = self.top.get() {
             return Some(top);
@@ -223,13 +230,17 @@ impl Table {
     }
 
     /// The pointer in record `slot` of an index page.
-    fn pointer(&self, index: &Page, slot: usize) -> Result<Pointer, StoreError> {
+    fn pointer(&self, index: &RecordPage, slot: usize) -> Result<Pointer, StoreError> {
         let pointer = index.record(slot).and_then(|(_, value)| codec::decode(value?.get(FILTER_LEN..)?).ok());
         pointer.ok_or_else(|| self.failed("an index page is malformed"))
     }
 
     /// The number of the index page for `key`, that page, and the slot in it.
-    fn locate(self: &Arc<Self>, pages: &dyn Pages, key: &[u8]) -> Result<(usize, Page, usize), StoreError> {
+    fn locate(
+        self: &Arc<Self>,
+        pages: &dyn Pages,
+        key: &[u8],
+    ) -> Result<(usize, RecordPage, usize), StoreError> {
         let top = pages.top(self)?;
         let number = top.partition_point(|(first, _)| first[..] <= *key).saturating_sub(1);
         let index = pages.page(self, top.get(number).ok_or_else(|| self.failed("it has no pages"))?.1)?;
@@ -243,7 +254,7 @@ impl Table {
         self: &Arc<Self>,
         pages: &dyn Pages,
         key: &[u8],
-        probe: Probe,
+        probe: KeyHash,
     ) -> Result<Option<Option<Bytes>>, StoreError> {
         if self.filter.as_ref().is_some_and(|filter| filter.lacks(probe)) {
             return Ok(None);
@@ -264,24 +275,24 @@ impl Table {
 
 /// A place in a table.
 pub(super) struct TableCursor<'a> {
-    table: &'a Arc<Table>,
+    table: &'a Arc<SsTable>,
     index_number: usize,
-    index: Page,
+    index: RecordPage,
     slot: usize,
-    page: Page,
+    page: RecordPage,
     at: usize,
 }
 
 impl<'a> TableCursor<'a> {
     /// Returns a cursor at the first record whose key is not below `from`.
-    pub(super) fn seek(table: &'a Arc<Table>, pages: &dyn Pages, from: &[u8]) -> Result<Self, StoreError> {
+    pub(super) fn seek(table: &'a Arc<SsTable>, pages: &dyn Pages, from: &[u8]) -> Result<Self, StoreError> {
         let (index_number, index, slot) = table.locate(pages, from)?;
         let page = pages.page(table, table.pointer(&index, slot)?)?;
         let mut cursor = Self { table, index_number, index, slot, at: page.seek(from), page };
         cursor.turn_page(pages).map(|()| cursor)
     }
 
-    pub(super) fn record(&self) -> Option<Record<'_>> {
+    pub(super) fn record(&self) -> Option<PageRecord<'_>> {
         self.page.record(self.at)
     }
 
@@ -298,9 +309,11 @@ impl<'a> TableCursor<'a> {
         if self.slot >= self.index.count() {
             self.index_number += 1;
             let Some((_, next)) = self.table.top()?.get(self.index_number) else { return Ok(()) };
-            (self.index, self.slot) = (pages.page(self.table, *next)?, 0);
+            self.index = pages.page(self.table, *next)?;
+            self.slot = 0;
         }
-        (self.page, self.at) = (pages.page(self.table, self.table.pointer(&self.index, self.slot)?)?, 0);
+        self.page = pages.page(self.table, self.table.pointer(&self.index, self.slot)?)?;
+        self.at = 0;
         Ok(())
     }
 }
@@ -310,7 +323,7 @@ impl<'a> TableCursor<'a> {
 pub(super) struct TableWriter {
     pub weight: u64,
     /// The hashes of all keys.
-    pub probes: Vec<Probe>,
+    pub probes: Vec<KeyHash>,
     records: PageWriter,
     index: PageWriter,
     top: Vec<(Bytes, Pointer)>,
@@ -318,9 +331,9 @@ pub(super) struct TableWriter {
 }
 
 impl TableWriter {
-    pub(super) fn add(&mut self, record: Record<'_>) {
+    pub(super) fn add(&mut self, record: PageRecord<'_>) {
         self.weight += weight(record);
-        self.probes.push(Probe::of(record.0));
+        self.probes.push(KeyHash::of(record.0));
         self.records.add(record);
         if let Some(page) = self.records.full.pop() {
             self.put_records(&page);
@@ -332,7 +345,7 @@ impl TableWriter {
         Pointer::to(bytes, self.bytes.len() - bytes.len())
     }
 
-    fn put_records(&mut self, page: &Page) {
+    fn put_records(&mut self, page: &RecordPage) {
         let mut entry = Filter::of(page.records().map(|(key, _)| key)).bytes().to_vec();
         entry.extend(codec::encode(&self.put(&page.pack())).expect("three numbers can be encoded"));
         self.index.add((page.first_key(), Some(&entry)));
@@ -341,7 +354,7 @@ impl TableWriter {
         }
     }
 
-    fn put_index(&mut self, index: &Page) {
+    fn put_index(&mut self, index: &RecordPage) {
         let pointer = self.put(&index.pack());
         self.top.push((Bytes::copy_from_slice(index.first_key()), pointer));
     }

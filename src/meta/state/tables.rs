@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::cache::PageCache;
 use super::filter::{FilterBudget, TableFilter};
-use super::snapshot::Fault;
-use super::table::{Folder, MIRROR, SUFFIX, Table, TableWriter};
+use super::snapshot::SnapshotFault;
+use super::table::{MIRROR, SUFFIX, SsTable, TableFolder, TableWriter};
 use crate::StoreError;
 use crate::runtime::disk::Disk;
 
@@ -31,7 +31,7 @@ pub(super) enum Lifetime {
 }
 
 pub(super) struct Tables {
-    pub folder: Arc<Folder>,
+    pub folder: Arc<TableFolder>,
     /// The cache for requests.
     pub cache: PageCache,
     pub filters: Arc<FilterBudget>,
@@ -43,8 +43,10 @@ pub(super) struct Tables {
 impl Tables {
     /// The tables of the state in `state_dir`. Changes nothing.
     pub(super) fn at(disk: &Arc<dyn Disk>, state_dir: &Path, cache_len: u64) -> Result<Self, StoreError> {
-        let folder = Folder { disk: disk.clone(), dir: state_dir.join("tables"), is_suspect: false.into() };
-        let (folder, cache) = (Arc::new(folder), PageCache::new(cache_len - cache_len / FILTERS_SHARE));
+        let folder =
+            TableFolder { disk: disk.clone(), dir: state_dir.join("tables"), is_suspect: false.into() };
+        let folder = Arc::new(folder);
+        let cache = PageCache::new(cache_len - cache_len / FILTERS_SHARE);
         let filters = Arc::new(FilterBudget::new(cache_len / FILTERS_SHARE));
         let this = Self { folder, cache, filters, is_mirrored: false.into(), next: 0.into() };
         let files = this.files()?;
@@ -93,13 +95,13 @@ impl Tables {
     }
 
     /// Stores a table. Its name becomes durable with [`Tables::secure`].
-    pub(super) fn write(&self, writer: TableWriter, lifetime: Lifetime) -> Result<Arc<Table>, StoreError> {
+    pub(super) fn write(&self, writer: TableWriter, lifetime: Lifetime) -> Result<Arc<SsTable>, StoreError> {
         let filter = TableFilter::of(&writer.probes, &self.filters);
         let (name, bytes) = writer.finish(self.next.fetch_add(1, Ordering::Relaxed))?;
         let path = self.folder.path(name.id, SUFFIX);
         let file = self.folder.disk.create(&path).map_err(|e| self.failed(&e))?;
         file.write_at(&bytes, 0).map_err(|e| self.failed(&e))?;
-        let table = Table::open(&self.folder, name).map_err(|fault| fault.into_error("opening", &path))?;
+        let table = SsTable::open(&self.folder, name).map_err(|fault| fault.into_error("opening", &path))?;
         match lifetime {
             Lifetime::Durable => file.sync().map_err(|e| self.failed(&e))?,
             Lifetime::Temporary => self.remove(name.id)?,
@@ -108,7 +110,10 @@ impl Tables {
     }
 
     /// Makes sure that all copies of `tables` have durable names.
-    pub(super) fn secure<'a>(&self, tables: impl Iterator<Item = &'a Arc<Table>>) -> Result<(), StoreError> {
+    pub(super) fn secure<'a>(
+        &self,
+        tables: impl Iterator<Item = &'a Arc<SsTable>>,
+    ) -> Result<(), StoreError> {
         let files = self.files()?;
         for table in tables {
             for suffix in self.copies() {
@@ -122,7 +127,7 @@ impl Tables {
     }
 
     /// Verifies and mends the copies of `table`. Only then a mirror is removed that is no longer needed.
-    pub(super) fn mend(&self, table: &Table) -> Result<(), Fault> {
+    pub(super) fn mend(&self, table: &SsTable) -> Result<(), SnapshotFault> {
         let copies = self.copies();
         copies.iter().try_for_each(|suffix| table.mend(suffix))?;
         if !copies.contains(&MIRROR)

@@ -182,7 +182,8 @@ fn copy_dir(from: &Path, to: &Path) {
 
 /// Makes a state in `dir` from `steps` change sets, and closes it cleanly. Returns the model of that state.
 fn closed_state(dir: &Path, seed: u64, steps: u64) -> Model {
-    let (mut model, mut rng) = (Model::new(), Rng(seed));
+    let mut model = Model::new();
+    let mut rng = Rng(seed);
     let state = open(dir);
     for step in 0..steps {
         model.grow(&mut rng, 20, 500);
@@ -199,7 +200,8 @@ fn closed_state(dir: &Path, seed: u64, steps: u64) -> Model {
 fn whatever_happens_to_the_process_the_content_is_that_of_the_log() {
     for seed in 0..4 {
         let dir = TempDir::new().unwrap();
-        let (mut rng, mut model) = (Rng(seed), Model::new());
+        let mut rng = Rng(seed);
+        let mut model = Model::new();
         let mut state = open(dir.path());
         for step in 0..120 {
             let count = 1 + rng.below(40);
@@ -250,7 +252,8 @@ fn whatever_happens_to_the_process_the_content_is_that_of_the_log() {
 fn a_scan_joins_memory_and_disk_for_readers_and_for_the_applier() {
     on_both(|new_place| {
         let place = new_place();
-        let (mut rng, mut model) = (Rng(7), Model::new());
+        let mut rng = Rng(7);
+        let mut model = Model::new();
         let state = place.open();
         model.grow(&mut rng, 3000, 4000);
         model.replay(&state);
@@ -265,7 +268,8 @@ fn a_scan_joins_memory_and_disk_for_readers_and_for_the_applier() {
                 let bounds: Vec<Bytes> = (0..2)
                     .map(|_| model.records.keys().nth(rng.below(model.records.len())).unwrap().clone())
                     .collect();
-                let (from, to) = (bounds[0].clone(), bounds[1].clone());
+                let from = bounds[0].clone();
+                let to = bounds[1].clone();
                 let range = (from < to).then(|| (Bound::Included(from.clone()), Bound::Excluded(to.clone())));
                 let expected: Records = range
                     .map(|r| model.records.range(r).map(|(k, v)| (k.clone(), v.clone())).collect())
@@ -315,7 +319,8 @@ fn a_snapshot_taken_while_changes_go_on_is_the_state_at_its_position() {
             while !done.load(Ordering::Acquire) {
                 built.push(state.build_snapshot().unwrap());
                 let snapshot = built.last().unwrap();
-                let (index, other_place) = (usize::try_from(snapshot.position.index.0).unwrap(), new_place());
+                let index = usize::try_from(snapshot.position.index.0).unwrap();
+                let other_place = new_place();
                 assert_eq!(snapshot.hash, model.tallies[index].hash);
                 let other = other_place.open();
                 let incoming = other.incoming_path(&snapshot.id).unwrap();
@@ -345,7 +350,8 @@ fn a_frozen_copy_stays_as_it_is_while_the_state_changes() {
         // The values have up to 200 bytes, so the copy has several blocks.
         (0..300).for_each(|_| model.grow(&mut rng, 100, 20_000));
         model.replay(&state);
-        let (before, at) = (model.records.clone(), model.index());
+        let before = model.records.clone();
+        let at = model.index();
         state
             .frozen(|index, view| {
                 assert_eq!(index, LogIndex(at));
@@ -360,7 +366,8 @@ fn a_frozen_copy_stays_as_it_is_while_the_state_changes() {
                 }
                 let keys: Vec<_> = before.keys().collect();
                 for _ in 0..200 {
-                    let (a, b) = (keys[rng.below(keys.len())], keys[rng.below(keys.len())]);
+                    let a = keys[rng.below(keys.len())];
+                    let b = keys[rng.below(keys.len())];
                     let expected: Records = match a < b {
                         true => {
                             before.range(a.clone()..b.clone()).map(|(k, v)| (k.clone(), v.clone())).collect()
@@ -428,7 +435,8 @@ fn changes_that_wait_for_the_disk_take_bounded_memory() {
         let place = new_place();
         let bound = 64 << 10;
         let state = State::open(StateConfig { overlay_bytes_max: bound, ..place.config() }).unwrap();
-        let (mut rng, mut model) = (Rng(3), Model::new());
+        let mut rng = Rng(3);
+        let mut model = Model::new();
         for _ in 0..400 {
             model.grow(&mut rng, 30, 100_000);
             model.replay(&state);
@@ -443,12 +451,14 @@ fn changes_that_wait_for_the_disk_take_bounded_memory() {
 fn any_flipped_missing_or_added_byte_of_a_snapshot_is_noticed() {
     let dir = TempDir::new().unwrap();
     let state = open(dir.path());
-    let (mut rng, mut model) = (Rng(5), Model::new());
+    let mut rng = Rng(5);
+    let mut model = Model::new();
     model.grow(&mut rng, 20, 500);
     model.replay(&state);
     let good = state.build_snapshot().unwrap();
     let bytes = fs::read(&good.path).unwrap();
-    let (before, broken) = (state.hash(), state.incoming_path("broken").unwrap());
+    let before = state.hash();
+    let broken = state.incoming_path("broken").unwrap();
     let refuse = |bytes: &[u8], what: &str| {
         fs::write(&broken, bytes).unwrap();
         assert!(snapshot::verify(&RealDisk, &broken).is_err(), "{what}");
@@ -525,9 +535,13 @@ fn a_flipped_byte_in_the_database_is_noticed_and_the_view_rebuilt() {
 #[test]
 fn an_installed_snapshot_replaces_what_was_still_in_memory() {
     on_both(|new_place| {
-        let (leader_place, place) = (new_place(), new_place());
-        let (mut rng, mut model, mut other) = (Rng(41), Model::new(), Model::new());
-        let (leader, state) = (leader_place.open(), place.open());
+        let leader_place = new_place();
+        let place = new_place();
+        let mut rng = Rng(41);
+        let mut model = Model::new();
+        let mut other = Model::new();
+        let leader = leader_place.open();
+        let state = place.open();
         for _ in 0..9 {
             model.grow(&mut rng, 50, 500);
         }
@@ -549,7 +563,8 @@ fn an_installed_snapshot_replaces_what_was_still_in_memory() {
 fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
     let leader_dir = TempDir::new().unwrap();
     let leader = open(leader_dir.path());
-    let (mut rng, mut model) = (Rng(31), Model::new());
+    let mut rng = Rng(31);
+    let mut model = Model::new();
     for _ in 0..50 {
         model.grow(&mut rng, 30, 500);
     }

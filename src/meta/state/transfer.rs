@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::cache::PageCache;
 use super::checkpoint::Checkpoint;
 use super::compaction::Compactor;
-use super::packing::Packing;
-use super::record::{KEY_LEN_MAX, Stamp, Tally};
-use super::section::{self, Span};
+use super::packing::SnapshotPacking;
+use super::record::{KEY_LEN_MAX, StateStamp, Tally};
+use super::section::{self, KeySpan};
 use crate::StoreError;
 use crate::machine::Difference;
 use crate::types::{codec, pack_record, unpack_records};
@@ -27,12 +27,12 @@ const MESSAGE_LEN: usize = 1 << 20;
 
 /// A message of the leader.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Step {
-    Begin(Stamp),
+pub(super) enum TransferStep {
+    Begin(StateStamp),
     /// The answer has a byte for each span: 1 if the follower has another sum there, else 0.
-    Compare(Vec<(Span, Tally)>),
+    Compare(Vec<(KeySpan, Tally)>),
     /// All records of each span, packed as in a dump.
-    Replace(Vec<(Span, Bytes)>),
+    Replace(Vec<(KeySpan, Bytes)>),
 }
 
 pub(super) fn failed(reason: impl ToString) -> StoreError {
@@ -44,7 +44,7 @@ enum Asked {
     NotYet,
     Nothing,
     Sections(Range<usize>),
-    Pieces(Vec<(Span, Bytes)>),
+    Pieces(Vec<(KeySpan, Bytes)>),
 }
 
 /// The leader's side.
@@ -53,7 +53,7 @@ pub(super) struct Outgoing {
     cache: PageCache,
     asked: Asked,
     /// What is left of a section that differs.
-    differing: Option<Span>,
+    differing: Option<KeySpan>,
     /// Sections that are still to be compared, the lowest last.
     later: Vec<Range<usize>>,
 }
@@ -64,14 +64,14 @@ impl Outgoing {
         Self { checkpoint, cache: PageCache::for_one_pass(), asked: Asked::NotYet, differing: None, later }
     }
 
-    fn span(&self, range: &Range<usize>) -> Span {
+    fn span(&self, range: &Range<usize>) -> KeySpan {
         let first = |index: usize| self.checkpoint.sections.0.get(index).map(|section| section.first.clone());
         (first(range.start).unwrap_or_default(), first(range.end))
     }
 
-    fn step(&mut self, answer: &[u8]) -> Result<Option<Step>, StoreError> {
+    fn step(&mut self, answer: &[u8]) -> Result<Option<TransferStep>, StoreError> {
         match std::mem::replace(&mut self.asked, Asked::Nothing) {
-            Asked::NotYet => return Ok(Some(Step::Begin(self.checkpoint.stamp.clone()))),
+            Asked::NotYet => return Ok(Some(TransferStep::Begin(self.checkpoint.stamp.clone()))),
             Asked::Nothing => {}
             _ if !answer.contains(&1) => {}
             Asked::Sections(range) if range.len() <= 1 => self.differing = Some(self.span(&range)),
@@ -80,7 +80,7 @@ impl Outgoing {
             }
             Asked::Pieces(pieces) => {
                 let differing = pieces.into_iter().zip(answer).filter(|(_, differs)| **differs == 1);
-                return Ok(Some(Step::Replace(differing.map(|(piece, _)| piece).collect())));
+                return Ok(Some(TransferStep::Replace(differing.map(|(piece, _)| piece).collect())));
             }
         }
         if let Some(span) = self.differing.take() {
@@ -89,16 +89,22 @@ impl Outgoing {
         let Some(range) = self.later.pop() else { return Ok(None) };
         let sum = (self.span(&range), section::sum(&self.checkpoint.sections.0[range.clone()]));
         self.asked = Asked::Sections(range);
-        Ok(Some(Step::Compare(vec![sum])))
+        Ok(Some(TransferStep::Compare(vec![sum])))
     }
 
     /// Cuts the beginning of a span into pieces.
-    fn compare_pieces(&mut self, (mut from, to): Span) -> Result<Step, StoreError> {
-        let (sections, mut sums, mut pieces) = (&self.checkpoint.sections, Vec::new(), Vec::new());
-        let (mut cursor, mut len) = (sections.cursor(&self.cache, &from, to.as_deref())?, 0);
+    fn compare_pieces(&mut self, (mut from, to): KeySpan) -> Result<TransferStep, StoreError> {
+        let sections = &self.checkpoint.sections;
+        let mut sums = Vec::new();
+        let mut pieces = Vec::new();
+        let mut cursor = sections.cursor(&self.cache, &from, to.as_deref())?;
+        let mut len = 0;
         self.differing = loop {
-            let (mut tally, mut packed) = (Tally::default(), BytesMut::new());
-            while let Some((key, value)) = cursor.record().filter(|_| packed.len() < PIECE_LEN) {
+            let mut tally = Tally::default();
+            let mut packed = BytesMut::new();
+            while let Some((key, value)) = cursor.record()
+                && packed.len() < PIECE_LEN
+            {
                 if let Some(value) = value {
                     tally.add(key, value);
                     pack_record(&mut packed, key, value);
@@ -116,7 +122,7 @@ impl Outgoing {
             }
         };
         self.asked = Asked::Pieces(pieces);
-        Ok(Step::Compare(sums))
+        Ok(TransferStep::Compare(sums))
     }
 }
 
@@ -126,47 +132,48 @@ impl Difference for Outgoing {
     }
 }
 
-impl Step {
+impl TransferStep {
     pub(super) fn encode(&self) -> Result<Bytes, StoreError> {
-        Ok(Packing::Lz4.pack(&mut codec::encode(self).map_err(failed)?).into())
+        Ok(SnapshotPacking::Lz4.pack(&mut codec::encode(self).map_err(failed)?).into())
     }
 
     pub(super) fn decode(message: Bytes) -> Result<Self, StoreError> {
-        codec::decode(&Packing::Lz4.unpack(message).map_err(failed)?).map_err(failed)
+        codec::decode(&SnapshotPacking::Lz4.unpack(message).map_err(failed)?).map_err(failed)
     }
 }
 
 /// The follower's side.
 pub(super) struct Incoming {
-    pub stamp: Stamp,
+    pub stamp: StateStamp,
     pub compactor: Compactor,
 }
 
 impl Incoming {
-    pub(super) fn answer(&mut self, step: Step) -> Result<Vec<u8>, StoreError> {
+    pub(super) fn answer(&mut self, step: TransferStep) -> Result<Vec<u8>, StoreError> {
         match step {
-            Step::Begin(stamp) => {
+            TransferStep::Begin(stamp) => {
                 self.stamp = stamp;
                 self.compactor.finish().map(|_| Vec::new())
             }
             // The spans lie above all pending changes.
-            Step::Compare(sums) => {
+            TransferStep::Compare(sums) => {
                 let Compactor { sections, cache, .. } = &self.compactor;
                 sums.iter()
                     .map(|(span, sum)| Ok((sections.tally_of(&**cache, span)? != *sum).into()))
                     .collect()
             }
-            Step::Replace(pieces) => {
+            TransferStep::Replace(pieces) => {
                 pieces.iter().try_for_each(|(span, packed)| self.replace(span, packed)).map(|()| Vec::new())
             }
         }
     }
 
-    fn replace(&mut self, (from, to): &Span, packed: &Bytes) -> Result<(), StoreError> {
+    fn replace(&mut self, (from, to): &KeySpan, packed: &Bytes) -> Result<(), StoreError> {
         let records = unpack_records(packed)
             .filter(|records| records.iter().all(|(key, _)| (1..=KEY_LEN_MAX).contains(&key.len())))
             .ok_or_else(|| failed("a record is malformed"))?;
-        let (sections, cache) = (self.compactor.sections.clone(), self.compactor.cache.clone());
+        let sections = self.compactor.sections.clone();
+        let cache = self.compactor.cache.clone();
         let mut old = sections.cursor(&*cache, from, to.as_deref())?;
         let mut records = records.iter().map(|(key, value)| Some((&key[..], Some(&value[..])))).chain([None]);
         records.try_for_each(|new| {

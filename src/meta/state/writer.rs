@@ -16,7 +16,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use super::batch::Batch;
-use super::core::Core;
+use super::core::StateCore;
 use super::memtable::Memtable;
 use crate::StoreError;
 use crate::runtime::{self, Instant};
@@ -60,7 +60,7 @@ struct Waiting {
 }
 
 /// Sets on their way into sled.
-pub(super) struct Queue {
+pub(super) struct WriteQueue {
     /// When this many bytes are queued, callers that apply changes must wait. When half as many are queued,
     /// the writer stops holding change sets back and writes them at once.
     bytes_max: u64,
@@ -87,7 +87,7 @@ enum Due {
 /// The writer has ended, so what the caller waits for will not happen.
 pub(super) struct Ended;
 
-impl Queue {
+impl WriteQueue {
     /// An empty queue. Callers that apply wait when `bytes_max` bytes are queued.
     pub(super) fn new(bytes_max: u64, threads: bool) -> Self {
         Self {
@@ -258,9 +258,9 @@ impl Queue {
 
 /// The writer as a thread: runs until it is stopped, or until sled fails. After a failure of sled, the node
 /// stops at its next apply.
-pub(super) fn run(core: &Arc<Core>) {
+pub(super) fn run(core: &Arc<StateCore>) {
     /// Releases the waiting callers, even if the writer panics.
-    struct End<'a>(&'a Core);
+    struct End<'a>(&'a StateCore);
     impl Drop for End<'_> {
         fn drop(&mut self) {
             self.0.queue.end();
@@ -268,7 +268,8 @@ pub(super) fn run(core: &Arc<Core>) {
     }
     let _end = End(core);
     loop {
-        let (due, began) = (core.queue.due(&core.queue.waiting.lock()), runtime::now());
+        let due = core.queue.due(&core.queue.waiting.lock());
+        let began = runtime::now();
         match due {
             Due::Now if step(core) => {
                 let rest = (began.elapsed() * REST).min(REST_MAX);
@@ -285,7 +286,7 @@ pub(super) fn run(core: &Arc<Core>) {
 }
 
 /// Reads one more partition of a view that was just opened. False if none is left.
-fn read_ahead(core: &Core) -> Result<bool, StoreError> {
+fn read_ahead(core: &StateCore) -> Result<bool, StoreError> {
     // With this lock, no snapshot replaces the view and removes its files meanwhile.
     let _disk = core.disk.lock();
     let engine = core.memory.read().engine.clone();
@@ -294,7 +295,7 @@ fn read_ahead(core: &Core) -> Result<bool, StoreError> {
 
 /// The writer as a task: runs until it is stopped, until the view fails, or until the state is dropped. The
 /// task does not keep the state alive. If the task is dropped, the log still has the unwritten changes.
-pub(super) async fn run_as_task(core: Weak<Core>, woken: Arc<Notify>) {
+pub(super) async fn run_as_task(core: Weak<StateCore>, woken: Arc<Notify>) {
     loop {
         let due = {
             let Some(core) = core.upgrade() else { return };
@@ -317,7 +318,7 @@ pub(super) async fn run_as_task(core: Weak<Core>, woken: Arc<Notify>) {
 }
 
 /// Writes one batch. Returns false if the write failed: then no further batch may be written.
-fn step(core: &Core) -> bool {
+fn step(core: &StateCore) -> bool {
     if let Err(e) = write_batch(core) {
         // If the server stops while its disk is full, the view stays whole at its last root.
         if !e.is_full {
@@ -331,7 +332,7 @@ fn step(core: &Core) -> bool {
 
 /// Waits until the queue has room for more. If the writer is a task, writes batches instead of waiting.
 /// Returns true if the queue was full.
-pub(super) fn wait_for_room(core: &Core) -> Result<bool, Ended> {
+pub(super) fn wait_for_room(core: &StateCore) -> Result<bool, Ended> {
     if core.queue.woken.is_none() {
         return core.queue.wait_for_room();
     }
@@ -345,7 +346,7 @@ pub(super) fn wait_for_room(core: &Core) -> Result<bool, Ended> {
 
 /// Waits until sled has all change sets that were pushed before this call. If the writer is a task, this
 /// function does not wait, but writes the sets itself.
-pub(super) fn wait_until_written(core: &Core) -> Result<(), Ended> {
+pub(super) fn wait_until_written(core: &StateCore) -> Result<(), Ended> {
     if core.queue.woken.is_none() {
         return core.queue.wait_until_written();
     }
@@ -362,7 +363,7 @@ pub(super) fn wait_until_written(core: &Core) -> Result<(), Ended> {
 
 /// After the writer task has stopped, writes the sets that are still in the queue, but only if the queue's
 /// `drain` flag is set.
-pub(super) fn finish(core: &Core) {
+pub(super) fn finish(core: &StateCore) {
     loop {
         let due = core.queue.due(&core.queue.waiting.lock());
         if !matches!(due, Due::Now) || !core.is_usable() || !step(core) {
@@ -373,18 +374,19 @@ pub(super) fn finish(core: &Core) {
 }
 
 /// Writes the next batch in the caller's thread, because the caller would otherwise wait for the writer.
-fn work(core: &Core) -> Result<(), Ended> {
+fn work(core: &StateCore) -> Result<(), Ended> {
     let ended = core.queue.waiting.lock().ended;
     if ended || !core.is_usable() || !step(core) { Err(Ended) } else { Ok(()) }
 }
 
-fn write_batch(core: &Core) -> Result<(), StoreError> {
+fn write_batch(core: &StateCore) -> Result<(), StoreError> {
     // Lock before taking the sets, so that whoever holds the disk lock finds every set either in the queue or
     // in sled.
     let mut disk = core.disk.lock();
     let mut memory = core.memory.write();
     let (Some(number), Some(engine)) = (core.queue.take(), memory.engine.clone()) else { return Ok(()) };
-    let (changes, stamp) = (memory.memtable.begin_batch(), memory.stamp.clone());
+    let changes = memory.memtable.begin_batch();
+    let stamp = memory.stamp.clone();
     drop(memory);
     let has_warned = Cell::new(false);
     let wait = || {
@@ -414,7 +416,8 @@ mod tests {
 
     #[test]
     fn a_batch_waits_for_the_destaging_of_many_inline_writes() {
-        let (queue, mut memtable) = (Queue::new(1 << 20, true), Memtable::default());
+        let queue = WriteQueue::new(1 << 20, true);
+        let mut memtable = Memtable::default();
         let mut is_due_after = |index: u8, old: Option<Bytes>, new: Option<Bytes>, age: Duration| {
             memtable.add(&[Change { key: Key::from(&[0x4f, 4, index][..]), old, new }]);
             queue.push(&memtable);

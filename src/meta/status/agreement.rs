@@ -5,9 +5,11 @@
 
 use std::time::Duration;
 
+use super::peer_observations;
 use crate::runtime::Instant;
 use crate::types::NodeId;
-use crate::wire::status::{Health, HealthReason, MetaStatus, ServerStatus};
+use crate::wire::health::{Finding, HealthCode};
+use crate::wire::status::{MetaStatus, ServerStatus};
 
 /// The cluster is down once an entry has waited this long for a majority. A busy disk may take seconds.
 const COMMIT_PATIENCE: Duration = Duration::from_secs(10);
@@ -31,8 +33,22 @@ pub(super) fn better_informed(own: &ServerStatus, answers: &[&ServerStatus]) -> 
     (!own.ready && newest > epoch(own)).then_some(node)
 }
 
+/// The leader, if it reaches a server that `own` does not. It should describe the cluster then, so that all
+/// give one verdict. A leader that is ready passes the request to nobody.
+pub(super) fn better_connected(
+    own: &ServerStatus,
+    answers: &[&ServerStatus],
+    seen: &peer_observations::All,
+) -> Option<NodeId> {
+    let leader = leader(answers)?;
+    let is_ready = answers.iter().any(|status| status.node == leader && status.ready);
+    let of_leader = &seen.get(&leader)?.unreached;
+    let reaches_more = seen.get(&own.node)?.unreached.iter().any(|node| !of_leader.contains(node));
+    (is_ready && reaches_more).then_some(leader)
+}
+
 /// Names each pair of servers whose states differ at the same log index.
-pub(super) fn of_states(answers: &[&ServerStatus]) -> Vec<HealthReason> {
+pub(super) fn of_states(answers: &[&ServerStatus]) -> Vec<Finding> {
     let states = answers.iter().filter_map(|status| Some((*status, status.meta.as_ref()?)));
     let states: Vec<_> = states.filter(|(_, meta)| !meta.state_hash.is_empty()).collect();
     let pairs = (0..states.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
@@ -42,18 +58,21 @@ pub(super) fn of_states(answers: &[&ServerStatus]) -> Vec<HealthReason> {
         });
     let dump =
         |of: &ServerStatus| format!("`pohmelfs dump --from {} --as-it-is {}.dump`", of.address, of.name);
-    let reasons = differing.map(|((one, meta), (other, _))| HealthReason {
-        health: Health::Down,
-        what: format!(
-            "metadata servers {} and {} have different states at log index {}",
-            one.name, other.name, meta.state_hash_at
-        ),
-        hint: format!(
-            "save both states with {} and {}. Then stop the server that differs from the majority, move its \
-             directory away, and start it again",
-            dump(one),
-            dump(other)
-        ),
+    let reasons = differing.map(|((one, meta), (other, _))| {
+        Finding::new(
+            HealthCode::StatesDiffer,
+            format!(
+                "metadata servers {} and {} have different states at log index {}",
+                one.name, other.name, meta.state_hash_at
+            ),
+            format!(
+                "save both states with {} and {}, then stop the server that differs from the majority, \
+                 move its directory away, and start it again",
+                dump(one),
+                dump(other)
+            ),
+        )
+        .on([one.node, other.node])
     });
     reasons.collect()
 }
@@ -65,7 +84,7 @@ pub(super) struct Commits(Option<(u64, Instant)>);
 
 impl Commits {
     /// Notes the status of the leader. Returns a reason if the log has stood still for too long.
-    pub(super) fn look(&mut self, leader: Option<&MetaStatus>, now: Instant) -> Option<HealthReason> {
+    pub(super) fn look(&mut self, leader: Option<&MetaStatus>, now: Instant) -> Option<Finding> {
         let MetaStatus { committed, last_log, .. } = *leader?;
         // An election is no progress, and the next leader may know a lower commit index at first.
         let before = self.0.take().filter(|(index, _)| *index >= committed);
@@ -74,13 +93,15 @@ impl Commits {
         }
         let (_, since) = self.0.insert(before.unwrap_or((committed, now)));
         let waited = now.saturating_duration_since(*since);
-        (waited >= COMMIT_PATIENCE).then(|| HealthReason {
-            health: Health::Down,
-            what: format!(
-                "no majority of the metadata servers has stored an update for {} s",
-                waited.as_secs()
-            ),
-            hint: "look at the disks and the logs of the servers with a lag".into(),
+        (waited >= COMMIT_PATIENCE).then(|| {
+            Finding::new(
+                HealthCode::CommitsStalled,
+                format!(
+                    "no majority of the metadata servers has stored an update for {} s",
+                    waited.as_secs()
+                ),
+                "look at the disks and the logs of the servers with a lag",
+            )
         })
     }
 }
@@ -114,7 +135,8 @@ mod tests {
             ready,
             ..server(node, MetaStatus { epoch, ..Default::default() })
         };
-        let (own, newer) = (at(1, 5, false), at(2, 6, true));
+        let own = at(1, 5, false);
+        let newer = at(2, 6, true);
         assert_eq!(better_informed(&own, &[&own, &newer, &at(3, 7, false)]), Some(NodeId(2)));
         assert_eq!(better_informed(&at(1, 5, true), &[&newer]), None);
         assert_eq!(better_informed(&at(1, 6, false), &[&newer]), None);
@@ -129,12 +151,13 @@ mod tests {
         };
         assert_eq!(of_states(&[&has(1, 7, "a"), &has(2, 7, "a"), &has(3, 8, "b")]), []);
         let said = of_states(&[&has(1, 7, "a"), &has(2, 8, "c"), &has(3, 7, "b")]);
-        assert!(matches!(&said[..], [reason] if reason.what.contains("meta-1 and meta-3")), "{said:?}");
+        assert!(matches!(&said[..], [reason] if reason.nodes == [1, 3].map(NodeId)), "{said:?}");
     }
 
     #[test]
     fn a_log_is_stuck_only_while_the_same_entry_waits() {
-        let (mut commits, began) = (Commits::default(), crate::runtime::now());
+        let mut commits = Commits::default();
+        let began = crate::runtime::now();
         let looks = [(0, 5, 5), (1, 5, 5), (2, 5, 6), (3, 6, 9), (4, 6, 9), (5, 9, 9)];
         let stuck = looks.map(|(step, committed, last_log)| {
             let leader = MetaStatus { committed, last_log, ..Default::default() };
@@ -145,7 +168,8 @@ mod tests {
 
     #[test]
     fn an_election_does_not_restart_the_time_of_a_stuck_log() {
-        let (mut commits, began) = (Commits::default(), crate::runtime::now());
+        let mut commits = Commits::default();
+        let began = crate::runtime::now();
         let mut is_stuck = |quarters, committed: Option<u64>| {
             let leader =
                 committed.map(|committed| MetaStatus { committed, last_log: 9, ..Default::default() });

@@ -10,12 +10,15 @@ use super::lookup::{lookup, unavailable};
 use crate::namespace::clients::{self, ListedClient, ListedLock, LockState};
 use crate::namespace::{Opener, View, ViewError, lock_claims};
 use crate::runtime;
+use crate::types::compat::host_by_label;
 use crate::types::sessions::FencedLock;
 use crate::types::{Claim, InodeId, LockKind, ROOT_INODE, SessionId, codec};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::message::MetaRequest;
 use crate::wire::status::clients::{Clients, LockStatus, Locks, SessionStatus};
+use crate::wire::status::states::{ListedLockState, SessionState};
 use crate::wire::status::{StatusError, percent_encode};
 
 /// Longest wait for a state that has all acknowledged updates.
@@ -41,20 +44,19 @@ pub(super) async fn clients(parts: &Observed) -> Result<Clients, StatusError> {
 fn session_status((id, listed): (SessionId, ListedClient)) -> SessionStatus {
     let (opener, name) = Opener::split(&listed.label);
     let state = match (listed.is_open, listed.is_evicted) {
-        (true, false) => "active",
-        (false, false) => "lapsed",
-        (true, true) => "evicting",
-        (false, true) => "evicted",
+        (true, false) => SessionState::Active,
+        (false, false) => SessionState::Lapsed,
+        (true, true) => SessionState::Evicting,
+        (false, true) => SessionState::Evicted,
     };
     let pid = listed.client.as_ref().map(|client| client.pid);
     let client = listed.client.unwrap_or_default();
     // The labels of this program's clients end with their host.
-    let host =
-        if pid.is_some() { &client.host } else { name.rsplit_once(" on ").map_or("", |(_, host)| host) };
+    let host = if pid.is_some() { &client.host } else { host_by_label(name).unwrap_or_default() };
     let fenced = BTreeSet::from_iter(listed.fences.iter().flat_map(|fence| fence.processes.iter().copied()));
     SessionStatus {
         id: id.0,
-        state: state.into(),
+        state: state.word().into(),
         name: name.into(),
         host: host.into(),
         pid,
@@ -74,10 +76,12 @@ fn session_status((id, listed): (SessionId, ListedClient)) -> SessionStatus {
 
 pub(super) async fn locks(parts: &Observed, path: Vec<u8>) -> Result<Locks, StatusError> {
     let found = lookup(parts, path).await?;
-    let (top, is_dir) = (InodeId(found.attr.inode), found.kind == "dir");
+    let top = InodeId(found.attr.inode);
+    let is_dir = found.kind == "dir";
     let recalled = Box::pin(recall_claims(parts, top)).await.map_err(unavailable)?;
     let mut locks = parts.reader.read(|view, _| fenced_locks(view, top)).map_err(unavailable)?;
-    let (mut after, mut complete) = (InodeId(0), false);
+    let mut after = InodeId(0);
+    let mut complete = false;
     for _ in 0..PAGES_MAX {
         let read = |view: &dyn View| {
             let files = if is_dir { clients::locked_files(view, after, PAGE)? } else { vec![top] };
@@ -111,7 +115,8 @@ pub(super) async fn locks(parts: &Observed, path: Vec<u8>) -> Result<Locks, Stat
         BTreeMap::from_iter(clients(parts).await?.clients.into_iter().map(|client| (client.id, client)));
     for lock in &mut locks {
         if let Some(SessionStatus { host, key, key_serial, .. }) = clients.get(&lock.client) {
-            (lock.host, lock.key) = (host.clone(), if key.is_empty() { key_serial } else { key }.clone());
+            lock.host = host.clone();
+            lock.key = if key.is_empty() { key_serial } else { key }.clone();
         }
     }
     Ok(Locks { locks, complete })
@@ -177,7 +182,7 @@ fn fenced_locks(view: &dyn View, top: InodeId) -> Result<Vec<LockStatus>, ViewEr
                 rows.push(LockStatus {
                     path: path.as_deref().map(percent_encode),
                     inode: inode.0,
-                    state: "fenced".into(),
+                    state: ListedLockState::Fenced.word().into(),
                     kind: kind_name(kind),
                     exclusive,
                     first: range.first,
@@ -199,20 +204,22 @@ fn fenced_locks(view: &dyn View, top: InodeId) -> Result<Vec<LockStatus>, ViewEr
 
 /// The notes of the status on standing fences. They leave the health alone: any client may report a fence,
 /// and none may keep operators from stopping a server. They name no file, because any key may read them.
-pub(super) fn fence_notes(view: &dyn View) -> Result<Vec<String>, ViewError> {
-    let (all, mut notes) = (clients::fences(view)?, Vec::new());
+pub(super) fn fence_notes(view: &dyn View) -> Result<Vec<Finding>, ViewError> {
+    let all = clients::fences(view)?;
+    let mut notes = Vec::new();
     for (id, fences) in all.iter().take(NOTES_MAX) {
         let Some((first, others)) = fences.split_first() else { continue };
         let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
-        notes.push(format!(
-            "client {} has lost a lock, and fences its holders: on that machine, end {}. `pohmelfs locks` shows \
-             the host and the lock{more}",
-            id.0,
+        let what = format!("client {} has lost a lock, and fences its holders", id.0);
+        let hint = format!(
+            "on that machine, end {}; `pohmelfs locks` shows the host and the lock{more}",
             first.holders()
-        ));
+        );
+        notes.push(Finding::new(HealthCode::ClientFenced, what, hint).about(id.0.to_string()));
     }
     if all.len() > NOTES_MAX {
-        notes.push(format!("fences stand on {} clients in all: see `pohmelfs locks`", all.len()));
+        let what = format!("fences stand on {} clients in all", all.len());
+        notes.push(Finding::new(HealthCode::ClientFenced, what, "see `pohmelfs locks`"));
     }
     Ok(notes)
 }
@@ -223,14 +230,14 @@ fn kind_name(kind: LockKind) -> String {
 
 fn row(file: InodeId, path: Option<String>, (lock, state): ListedLock) -> LockStatus {
     let state = match state {
-        LockState::Held => "held",
-        LockState::Waiting => "waiting",
-        LockState::Lapsed => "lapsed",
+        LockState::Held => ListedLockState::Held,
+        LockState::Waiting => ListedLockState::Waiting,
+        LockState::Lapsed => ListedLockState::Lapsed,
     };
     LockStatus {
         path,
         inode: file.0,
-        state: state.into(),
+        state: state.word().into(),
         kind: kind_name(lock.owner.kind),
         exclusive: lock.write,
         first: lock.range.first,

@@ -2,10 +2,11 @@
 
 use crate::namespace::{self, Backups, View, ViewError};
 use crate::types::Level;
+use crate::wire::health::Finding;
 use crate::{operator_notes, runtime};
 
 /// An empty cluster has nothing to lose, and one of an old format level does not record its dumps.
-pub(super) fn note(view: &dyn View) -> Result<Option<String>, ViewError> {
+pub(super) fn note(view: &dyn View) -> Result<Option<Finding>, ViewError> {
     let has_files =
         namespace::superblock(view)?.is_some_and(|all| all.inode_count > 1 && all.restoring.is_none());
     if !has_files || namespace::level(view)?.0 < Level::SAFEGUARDS {

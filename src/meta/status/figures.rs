@@ -4,10 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::word;
 use crate::types::{ClusterMap, DataNode, NodeId, NodeLoad, NodeReport, NodeState};
 use crate::wire::message::Kept;
-use crate::wire::status::{DataNodeStatus, HeardStatus, KeptStatus};
+use crate::wire::status::{DataNodeStatus, HeardStatus, KeptStatus, state_word};
 
 /// What the leader has heard of data servers, in the form in which the leader's own status shows it.
 pub(super) fn heard(reports: &[NodeReport], kept: &BTreeMap<NodeId, Kept>) -> Vec<HeardStatus> {
@@ -39,7 +38,7 @@ pub(super) fn data_line(
         http: server.http.0.clone(),
         tier: crate::types::Tier::default(),
         domain: server.domain.0.clone(),
-        state: word(&server.state),
+        state: state_word(server.state).into(),
         since: server.since.0,
         total: space.total,
         free: space.free,

@@ -33,7 +33,8 @@ pub(super) struct Recorder {
 impl Recorder {
     /// Goes on from the history of another server.
     pub(super) fn inherit(&mut self, history: History) {
-        (self.history, self.open) = (history, None);
+        self.history = history;
+        self.open = None;
     }
 
     /// The requests that `servers` have counted since the last call. `span` is the time since that call.
@@ -42,7 +43,8 @@ impl Recorder {
         servers: impl Iterator<Item = &'a ServerStatus>,
         span: Duration,
     ) -> Tallies {
-        let (before, mut requests) = (std::mem::take(&mut self.before), Tallies::default());
+        let before = std::mem::take(&mut self.before);
+        let mut requests = Tallies::default();
         for server in servers {
             let Some(traffic) = &server.traffic else { continue };
             let uptime = Duration::from_millis(server.uptime_ms);

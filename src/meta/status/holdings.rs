@@ -43,13 +43,14 @@ impl Cache {
         &self,
         read: impl Future<Output = Result<Holdings, StatusError>>,
     ) -> Result<String, StatusError> {
-        let (mut last, began) = (self.0.lock().await, runtime::now());
+        let mut last = self.0.lock().await;
+        let began = runtime::now();
         if let Some((text, _)) = last.as_ref().filter(|(_, until)| began < *until) {
             return Ok(text.clone());
         }
         let holdings = read.await?;
-        let (text, until) =
-            (json(&holdings)?, runtime::now() + REUSE_MAX.min(began.elapsed() * REUSE_FACTOR));
+        let text = json(&holdings)?;
+        let until = runtime::now() + REUSE_MAX.min(began.elapsed() * REUSE_FACTOR);
         let is_long = holdings.quota_count.max(holdings.snapshot_count).max(holdings.bucket_count)
             > u64::from(ROWS_MAX);
         *last = is_long.then(|| (text.clone(), until));
@@ -58,7 +59,8 @@ impl Cache {
 }
 
 pub(super) async fn report(source: &MetaStatusSource, topic: PageTopic) -> Result<String, StatusError> {
-    let (parts, cache) = (&source.parts, &source.holdings);
+    let parts = &source.parts;
+    let cache = &source.holdings;
     match topic {
         PageTopic::Stop { nodes } => json(&source.effects_of_stop(nodes).await?),
         PageTopic::Lineage => {
@@ -93,7 +95,9 @@ fn mismatch() -> StatusError {
 
 async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
     let trash = parts.reader.read(|view, _| namespace::space::outlook(view)).map_err(unavailable)?.trash;
-    let (mut fullest, mut quota_count, mut cursor) = (Vec::new(), 0, Some(None));
+    let mut fullest = Vec::new();
+    let mut quota_count = 0;
+    let mut cursor = Some(None);
     while let Some(after) = cursor {
         let answer = ask_space(parts, SpaceQuery::Quotas { after }).await?;
         let SpaceAnswer::Quotas { quotas, next } = answer else { return Err(mismatch()) };
@@ -124,7 +128,8 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
 
 /// The part of the report that is about buckets with versions.
 async fn versions(parts: &Observed) -> Result<Holdings, StatusError> {
-    let (mut all, mut cursor) = (Holdings::default(), Some(None));
+    let mut all = Holdings::default();
+    let mut cursor = Some(None);
     while let Some(after) = cursor {
         runtime::yield_now().await;
         let query = Query::Versions(ROOT_INODE, Box::new(VersionsQuery::Buckets(after)));
@@ -172,7 +177,8 @@ async fn backups(parts: &Observed, all: &[Snapshot]) -> Result<Vec<Snapshot>, St
 }
 
 fn quota_status(quota: &Quota) -> QuotaStatus {
-    let ((kind, id), usage) = (quota.account.kind_and_id(), quota.usage.unwrap_or_default());
+    let (kind, id) = quota.account.kind_and_id();
+    let usage = quota.usage.unwrap_or_default();
     QuotaStatus {
         kind: kind.into(),
         id,
@@ -199,7 +205,8 @@ fn snapshot_status(snapshot: &Snapshot) -> SnapshotStatus {
 
 /// The newest first.
 async fn snapshots(parts: &Observed, which: Which) -> Result<Vec<Snapshot>, StatusError> {
-    let (mut all, mut cursor) = (Vec::new(), Some(u32::MAX));
+    let mut all = Vec::new();
+    let mut cursor = Some(u32::MAX);
     while let Some(upto) = cursor {
         let answer = ask_past(parts, PastQuery::List { which, name: None, upto }).await?;
         let PastAnswer::List(page, next) = answer else { return Err(mismatch()) };
@@ -211,7 +218,8 @@ async fn snapshots(parts: &Observed, which: Which) -> Result<Vec<Snapshot>, Stat
 
 async fn schedule_late(parts: &Observed) -> Result<u64, StatusError> {
     let now = runtime::wall_clock();
-    let (mut oldest, mut cursor) = (now, Some(InodeId(0)));
+    let mut oldest = now;
+    let mut cursor = Some(InodeId(0));
     while let Some(after) = cursor {
         let answer = ask_past(parts, PastQuery::Schedules { after }).await?;
         let PastAnswer::Schedules(page, next) = answer else { return Err(mismatch()) };
@@ -226,9 +234,13 @@ async fn schedule_late(parts: &Observed) -> Result<u64, StatusError> {
 
 async fn trash(parts: &Observed, path: Vec<u8>) -> Result<TrashStatus, StatusError> {
     let dir = lookup(parts, path).await?;
-    let (mut all, mut cursor) = (Vec::new(), Some(ItemId::default()));
+    let mut all = Vec::new();
+    let mut cursor = Some(ItemId::default());
     for _ in 0..TRASH_PAGES_MAX {
-        let Some(after) = cursor.filter(|_| all.len() < TRASH_ITEMS_MAX) else { break };
+        let Some(after) = cursor else { break };
+        if all.len() >= TRASH_ITEMS_MAX {
+            break;
+        }
         let query = SpaceQuery::Trash { below: InodeId(dir.attr.inode), path: Vec::new(), after };
         let answer = ask_space(parts, query).await?;
         let SpaceAnswer::Trash { items, next } = answer else { return Err(mismatch()) };
@@ -248,10 +260,12 @@ fn removals(dir: &str, mut items: Vec<Trashed>) -> Vec<Removal> {
     let mut rows: Vec<(&Path, Removal)> = Vec::new();
     for item in &items {
         if let Some((_, row)) = rows.last_mut().filter(|(top, _)| item.path().starts_with(top)) {
-            (row.inodes, row.bytes) = (row.inodes + 1, row.bytes.saturating_add(item.used));
+            row.inodes += 1;
+            row.bytes = row.bytes.saturating_add(item.used);
         } else {
             let path = format!("{dir}/{}", percent_encode(&item.path));
-            let (removed, expires) = (item.removed.secs(), item.expires.secs());
+            let removed = item.removed.secs();
+            let expires = item.expires.secs();
             rows.push((
                 item.path(),
                 Removal { path, inodes: 1, bytes: item.used, by: item.by, removed, expires },
@@ -290,10 +304,11 @@ async fn past_files(
     }
     let listed = query_at(parts, number, Query::List { inode, after, limit: ROWS_MAX.into() }).await?;
     let QueryReply::Listed { entries, end } = listed else { return Err(mismatch()) };
+    let last = if end { None } else { entries.last() };
     Ok(PastFiles {
         snapshot: snapshot_status(&snapshot),
         path: percent_encode(path),
-        next: entries.last().filter(|_| !end).map(|last| last.cookie.0.to_string()),
+        next: last.map(|last| last.cookie.0.to_string()),
         entries: entries.iter().map(entry).collect(),
     })
 }

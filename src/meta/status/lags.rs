@@ -11,26 +11,38 @@ use crate::raft::{RaftState, RaftStatus};
 use crate::runtime::Instant;
 use crate::types::{LogIndex, NodeId};
 
-/// A server counts as behind once it has lacked a committed entry for this long.
+/// A server counts as behind once it has lacked an entry for this long.
 const PATIENCE: Duration = Duration::from_secs(7);
 
-/// For each server, an entry that it lacks, and since when that entry is known to be committed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Store,
+    Apply,
+}
+
+/// For each server and step, an entry that awaits the step, and since when.
 #[derive(Default)]
-pub(super) struct Lags(BTreeMap<NodeId, (LogIndex, Instant)>);
+pub(super) struct Lags(BTreeMap<(NodeId, Step), (LogIndex, Instant)>);
 
 impl Lags {
     /// Notes how far this server has applied the log and, if it leads, how far the voters have stored it.
     /// Returns those that are behind, with the time.
+    ///
+    /// An entry need not be committed to await storing, because the voter may be what it lacks for a
+    /// majority. That voter may also be the leader.
     pub(super) fn look(&mut self, raft: &RaftStatus, now: Instant) -> BTreeMap<NodeId, Duration> {
         let is_watched = |node| raft.state == RaftState::Leader && raft.voters.contains(node);
-        let others = raft.matched.iter().filter(|(node, _)| **node != raft.node && is_watched(*node));
-        let lacking = others.chain([(&raft.node, &raft.applied)]).filter(|(_, has)| **has < raft.committed);
-        let awaited = lacking.map(|(node, has)| {
-            let before = self.0.get(node).filter(|(awaited, _)| has < awaited);
-            (*node, before.copied().unwrap_or((raft.committed, now)))
+        let voters = raft.matched.iter().filter(|(node, _)| is_watched(*node));
+        let stored = voters.map(|(node, has)| ((*node, Step::Store), *has, raft.last_log));
+        let applied = ((raft.node, Step::Apply), raft.applied, raft.committed);
+        let lacking = stored.chain([applied]).filter(|(_, has, goal)| has < goal);
+        let awaited = lacking.map(|(key, has, goal)| {
+            let before = self.0.get(&key).filter(|(awaited, _)| has < *awaited);
+            (key, before.copied().unwrap_or((goal, now)))
         });
         self.0 = awaited.collect();
-        let ages = self.0.iter().map(|(node, (_, since))| (*node, now.saturating_duration_since(*since)));
+        let ages =
+            self.0.iter().map(|((node, _), (_, since))| (*node, now.saturating_duration_since(*since)));
         ages.filter(|(_, age)| *age >= PATIENCE).collect()
     }
 }
@@ -41,7 +53,8 @@ mod tests {
 
     #[test]
     fn a_server_is_behind_by_the_age_of_what_it_lacks_and_not_by_the_amount() {
-        let (mut lags, began) = (Lags::default(), crate::runtime::now());
+        let mut lags = Lags::default();
+        let began = crate::runtime::now();
         let mut behind = |step: u32, committed, applied, [second, third]: [u64; 2]| {
             let raft = RaftStatus {
                 node: NodeId(1),

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use super::Observed;
 use super::path_walk::resolve_path;
-use super::word;
 use crate::namespace::{self, ViewError};
 use crate::runtime;
 use crate::types::{Cred, ExtentSource, FileKind, NodeId, Query, QueryReply};
 use crate::wire::RpcError;
 use crate::wire::status::{
-    AttrStatus, ExtentStatus, PathStatus, ServerAddress, StatusError, kind_word, percent_encode,
+    AttrStatus, ExtentStatus, PathStatus, ServerAddress, StatusError, kind_word, percent_encode, state_word,
 };
 
 /// Longest wait of a lookup for its linearizable read.
@@ -25,7 +24,7 @@ pub(super) async fn lookup(parts: &Observed, path: Vec<u8>) -> Result<PathStatus
             node: n.node,
             name: n.name.clone(),
             address: n.address.0.clone(),
-            state: word(&n.state),
+            state: state_word(n.state).into(),
         })
     };
     let looked = parts.state.read(|view| {

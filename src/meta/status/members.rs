@@ -3,27 +3,25 @@
 use crate::raft::Members;
 use crate::types::{ClusterMap, NodeId};
 use crate::wire::RpcError;
+use crate::wire::health::{Finding, HealthCode};
+use crate::wire::status::states::{MemberRole, RaftState};
 use crate::wire::status::{MetaNodeStatus, MetaStatus, ServerStatus};
 
 /// The status of the leader, if it answered. If several servers say that they lead, the one with the newest
 /// term is taken.
-pub(super) fn led_by(
-    own: &ServerStatus,
-    others: &[(NodeId, Result<ServerStatus, RpcError>)],
-) -> Option<MetaStatus> {
-    let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([own]);
-    let leaders =
-        answers.filter_map(|status| status.meta.as_ref()).filter(|meta| meta.raft_state == "leader");
-    leaders.max_by_key(|meta| meta.term).cloned()
+pub(super) fn led_by(answers: &[&ServerStatus]) -> Option<(NodeId, MetaStatus)> {
+    let views = answers.iter().filter_map(|status| Some((status.node, status.meta.as_ref()?)));
+    let leaders = views.filter(|(_, meta)| meta.raft_state() == Some(RaftState::Leader));
+    leaders.max_by_key(|(_, meta)| meta.term).map(|(node, meta)| (node, meta.clone()))
 }
 
 /// Fills in the role of a server among the members, and how much of the log it lacks.
 pub(super) fn place(line: &mut MetaNodeStatus, members: &Members, leader: Option<&MetaStatus>) {
     line.role = match line.node {
-        node if members.leaving.contains(&node) => "leaving",
-        node if members.voters.contains(&node) => "voter",
-        node if members.addresses.contains_key(&node) => "learner",
-        node if members.removed.contains(&node) => "removed",
+        node if members.leaving.contains(&node) => MemberRole::Leaving.word(),
+        node if members.voters.contains(&node) => MemberRole::Voter.word(),
+        node if members.addresses.contains_key(&node) => MemberRole::Learner.word(),
+        node if members.removed.contains(&node) => MemberRole::Removed.word(),
         _ => "",
     }
     .to_owned();
@@ -62,7 +60,8 @@ pub(super) fn meta_line(
             let meta = status.meta.unwrap_or_default();
             // The map lists only voters, so a learner's name and address come from its own status.
             if known.is_none() {
-                (line.name, line.address) = (status.name, status.address);
+                line.name = status.name;
+                line.address = status.address;
             }
             // The HTTP address is optional in `peers` of the configuration. If it is missing, take the
             // address from the server's own status.
@@ -76,7 +75,8 @@ pub(super) fn meta_line(
             line.last_log = Some(meta.last_log);
             line.applied = Some(meta.applied);
             line.snapshot = Some(meta.snapshot);
-            (line.disk_free, line.disk_needed) = (Some(meta.disk_free), Some(meta.disk_needed));
+            line.disk_free = Some(meta.disk_free);
+            line.disk_needed = Some(meta.disk_needed);
             line.disk_reserve = Some(meta.disk_reserve).filter(|reserve| *reserve > 0);
             line.request_rate = Some(meta.request_rate);
             line.resident_bytes = Some(status.resident_bytes);
@@ -89,7 +89,7 @@ pub(super) fn meta_line(
 }
 
 /// The newest format level that every member knows (`None` unless all answer), and a note for the operator.
-pub(super) fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, Option<String>) {
+pub(super) fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, Option<Finding>) {
     let known = || meta.iter().filter_map(|line| Some((line, line.levels?.last)));
     let newest = known().map(|(_, last)| last).max().unwrap_or(active);
     let oldest = known().map(|(_, last)| last).min().unwrap_or(active);
@@ -97,21 +97,25 @@ pub(super) fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, O
     if newest <= active {
         return (possible, None);
     }
-    let older: Vec<&str> =
-        known().filter(|(_, last)| *last < newest).map(|(line, _)| line.name.as_str()).collect();
+    let older = Vec::from_iter(known().filter(|(_, last)| *last < newest).map(|(line, _)| line));
     let note = if older.is_empty() {
-        format!(
-            "format level {newest} is known to every metadata server that answers: `pohmelfs cluster upgrade` raises it, and from then on \
-             older programs cannot come back"
+        Finding::new(
+            HealthCode::UpgradeUnfinished,
+            format!("format level {newest} is known to every metadata server that answers"),
+            "`pohmelfs cluster upgrade` raises it, and from then on older programs cannot come back",
         )
     } else {
-        format!(
-            "{} run an older program: the cluster works at format level {active} until they are upgraded too and \
-             `pohmelfs cluster upgrade` has raised it",
-            older.join(", ")
+        let names = Vec::from_iter(older.iter().map(|line| line.name.as_str()));
+        Finding::new(
+            HealthCode::UpgradeUnfinished,
+            format!("{} run an older program", names.join(", ")),
+            format!(
+                "the cluster works at format level {active} until they are upgraded too and `pohmelfs \
+                     cluster upgrade` has raised it"
+            ),
         )
     };
-    (possible, Some(note))
+    (possible, Some(note.on(older.iter().map(|line| line.node))))
 }
 
 #[cfg(test)]

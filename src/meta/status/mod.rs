@@ -4,6 +4,7 @@
 //! for silent servers, and names them; the lookup of a path is linearizable.
 
 mod agreement;
+mod audit_logs;
 mod clients;
 mod dumps;
 mod figures;
@@ -39,21 +40,23 @@ use self::figures::{data_line, heard};
 use self::members::{led_by, levels_of, meta_line, place};
 pub(super) use self::observed::{Counts, Observed};
 use self::peer_observations::{ForPeer, Observations};
-use self::readiness::{come_so_far, readiness, unheard};
+use self::readiness::{Unreached, come_so_far, readiness};
 use self::reports::Reports;
 use super::operator_notes;
-use super::peer_health::{DOUBLE, Elsewhere};
+use super::peer_health::Elsewhere;
 use super::raft::{RaftState, RaftStatus};
 use crate::config::MetaConfig;
 use crate::namespace::{self, ViewError};
 use crate::net::Server;
 use crate::runtime::{self, Instant};
+use crate::survival::WritePath;
 use crate::types::{ClusterMap, Cred, Layout, MetaNode, NodeId, NodeState, Query, QueryReply};
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::message::Topic;
 use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
-    ClusterStatus, DataNodeStatus, ElsewhereStatus, GraceStatus, GroupTotals, Health, HealthReason,
-    HeardStatus, KeptStatus, MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerRole,
+    ClusterStatus, DataNodeStatus, ElsewhereStatus, GraceStatus, GroupTotals, HeardStatus, KeptStatus,
+    MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerReport, ServerRole,
     ServerStatus, StatusError, StatusSource, Totals, TroubleStatus, WorkerStatus, cluster_word,
 };
 use crate::wire::{Program, RpcError};
@@ -148,13 +151,18 @@ impl MetaStatusSource {
 
     fn observations(&self) -> Observations {
         let parts = &self.parts;
-        let behind =
-            self.behind(&parts.consensus.status()).into_iter().filter(|(node, _)| *node != parts.node);
+        let raft = self.raft_now();
+        let behind = self.behind(&raft).into_iter().filter(|(node, _)| *node != parts.node);
         let millis = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let recovery = parts.recovery.read().clone();
-        let sites = parts.leader.borrow().as_ref().and_then(|leader| leader.sites_view());
+        let leader = parts.leader.borrow().clone();
+        let sites = leader.as_ref().and_then(|leader| leader.sites_view());
         Observations {
             sites: sites.as_deref().cloned(),
+            is_cut_off: raft.failure.is_none()
+                && self.unfit(&raft).is_none()
+                && self.unreached() == Some(Unreached::CutOff),
+            reported: Some(leader.map(|leader| leader.troubles()).unwrap_or_default()),
             unreached: parts.peer_health.unreached(runtime::now()),
             behind: behind.map(|(node, age)| (node, age.as_secs())).collect(),
             called_ms_ago: parts
@@ -174,25 +182,26 @@ impl MetaStatusSource {
         if let Some(flaw) = self.parts.consensus.flaw_of_log() {
             return Some(format!("its raft log {flaw}"));
         }
-        let behind = self.behind(raft).remove(&raft.node).filter(|_| raft.leader.is_some())?;
+        let behind = self.behind(raft).remove(&raft.node)?;
+        raft.leader?;
         let is_member = matches!(raft.state, RaftState::Follower | RaftState::Leader | RaftState::Learner);
-        is_member
-            .then(|| format!("catching up: it has not applied an entry that is {} s old", behind.as_secs()))
+        let secs = behind.as_secs();
+        is_member.then(|| format!("catching up: it has not stored or applied an entry that is {secs} s old"))
     }
 
     /// Asks the other servers. Returns their answers, and the observations of all that have answered.
-    async fn ask_others(&self) -> (Vec<(NodeId, Result<ServerStatus, RpcError>)>, peer_observations::All) {
+    async fn ask_others(&self) -> (Vec<(NodeId, Result<ServerReport, RpcError>)>, peer_observations::All) {
         let peers = &self.parts.peers;
         let ask = |id| async move { (id, peers.status(id, PEER_PATIENCE).await) };
         let texts = join_all(peers.ids().into_iter().map(ask)).await;
-        let seen = texts
-            .iter()
-            .filter_map(|(id, text)| Some((*id, serde_json::from_str(text.as_ref().ok()?).ok()?)));
-        let seen = seen.chain([(self.parts.node, self.observations())]).collect();
-        let parse = |text: String| {
-            serde_json::from_str(&text).map_err(|e| RpcError::Internal { reason: e.to_string() })
+        let mut seen = peer_observations::All::from([(self.parts.node, self.observations())]);
+        let mut read = |id, text: Result<String, RpcError>| {
+            let told = ForPeer::parse(&text?).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+            seen.insert(id, told.observations);
+            Ok(told.status)
         };
-        (texts.into_iter().map(|(id, text)| (id, text.and_then(parse))).collect(), seen)
+        let answers = texts.into_iter().map(|(id, text)| (id, read(id, text))).collect();
+        (answers, seen)
     }
 
     /// Fills in what is known of each member that does not answer: its name and address in the configuration,
@@ -200,7 +209,8 @@ impl MetaStatusSource {
     fn remember_silent(&self, meta: &mut [MetaNodeStatus]) {
         for line in meta.iter_mut().filter(|line| line.name.is_empty()) {
             if let Some(known) = self.configured.iter().find(|known| known.node == line.node) {
-                (line.name, line.address) = (known.name.clone(), known.address.0.clone());
+                line.name = known.name.clone();
+                line.address = known.address.0.clone();
             }
         }
         let mut pages = self.pages.lock();
@@ -221,12 +231,36 @@ impl MetaStatusSource {
         rate.rate
     }
 
-    fn server_now(&self) -> ServerStatus {
-        let parts = &self.parts;
-        let mut raft = parts.consensus.status();
+    fn raft_now(&self) -> RaftStatus {
+        let consensus = &self.parts.consensus;
+        let mut raft = consensus.status();
         // Raft remembers its last leader until it elects another one, which it cannot do without a majority.
-        raft.leader =
-            raft.leader.filter(|_| parts.consensus.leader().is_some() && parts.consensus.hears_leader());
+        if consensus.leader().is_none() || !consensus.hears_leader() {
+            raft.leader = None;
+        }
+        raft
+    }
+
+    /// The troubles and notes of this server.
+    fn own_findings(&self, map: &ClusterMap, is_founded: bool) -> Vec<Finding> {
+        let parts = &self.parts;
+        let mut findings = parts.consensus.troubles();
+        findings.extend(parts.arrears.findings());
+        // A conversion to sites changes the replicas, and needs no edit of the configuration.
+        if is_founded && parts.consensus.sites().is_none() {
+            findings.extend(self.layout.and_then(|layout| operator_notes::of_layout(layout, map.layout)));
+        }
+        findings.extend(self.settings_note());
+        findings.extend(parts.consensus.notes());
+        let recovery = parts.recovery.read().clone();
+        findings.extend(recovery.iter().flat_map(|recovery| recovery.notes()));
+        findings.extend(self.listener.get().into_iter().flat_map(Server::key_findings));
+        findings
+    }
+
+    fn server_now(&self) -> ServerReport {
+        let parts = &self.parts;
+        let raft = self.raft_now();
         let (hash_at, hash) = parts.state.hash();
         let state = parts.state.figures();
         let (superblock, sessions) = parts.state.read(|view| {
@@ -239,17 +273,13 @@ impl MetaStatusSource {
         let request_count = counts.updates.load(Ordering::Relaxed)
             + counts.queries.load(Ordering::Relaxed)
             + counts.forwarded.load(Ordering::Relaxed);
-        let (ready, reason) = match self.unfit(&raft).or_else(|| self.unreached()) {
-            Some(reason) if raft.failure.is_none() => (false, reason),
-            _ => readiness(&raft, superblock.as_ref(), &self.address),
-        };
+        let (ready, reason) =
+            match self.unfit(&raft).or_else(|| Some(self.unreached()?.reason(&self.address))) {
+                Some(reason) if raft.failure.is_none() => (false, reason),
+                _ => readiness(&raft, superblock.as_ref(), &self.address),
+            };
         let map = parts.reader.map().unwrap_or_default();
         let is_founded = superblock.as_ref().is_some_and(|s| s.restoring.is_none());
-        // A conversion to sites changes the replicas, and needs no edit of the configuration.
-        let layout = self
-            .layout
-            .filter(|_| is_founded && parts.consensus.sites().is_none())
-            .and_then(|layout| operator_notes::of_layout(layout, map.layout));
         let members = raft.members.iter().map(|(node, address)| MemberStatus {
             node: *node,
             name: map.meta.get(node).map(|m| m.name.clone()).unwrap_or_default(),
@@ -259,9 +289,8 @@ impl MetaStatusSource {
         });
         let room = parts.consensus.room().unwrap_or_default();
         let leader = parts.leader.borrow().clone();
-        let of_recovery = parts.recovery.read().clone().map(|recovery| recovery.notes());
         let meta = MetaStatus {
-            raft_state: word(&raft.state),
+            raft_state: raft.state.word().into(),
             term: raft.term,
             leader: raft.leader,
             last_log: raft.last_log.0,
@@ -294,17 +323,17 @@ impl MetaStatusSource {
             disk_reserve: room.reserve,
             elsewhere: parts.peer_health.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
             upkeep: parts.recovery.read().clone().and_then(|recovery| recovery.status(&parts.board)),
-            notes: layout
-                .into_iter()
-                .chain(self.settings_note())
-                .chain(parts.consensus.notes())
-                .chain(of_recovery.unwrap_or_default())
-                .collect(),
+            notes: Vec::new(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
-                leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
+                leader
+                    .troubles()
+                    .into_iter()
+                    .map(|(node, told)| TroubleStatus::new(node, told.to_trouble()))
+                    .collect()
             }),
         };
-        let (proposed, rounds) = (parts.proposer.counts(), parts.linearizer.counts());
+        let proposed = parts.proposer.counts();
+        let rounds = parts.linearizer.counts();
         let line = format!(
             "{} commands in {} entries, {} read rounds ({} by the leader) for {} queries",
             proposed.ops.load(Ordering::Relaxed),
@@ -314,7 +343,7 @@ impl MetaStatusSource {
             counts.queries.load(Ordering::Relaxed),
         );
         let proposer = WorkerStatus { name: "proposer".into(), line, error_count: 0 };
-        ServerStatus {
+        let status = ServerStatus {
             version: parts.program.version.clone(),
             levels: parts.program.levels.into(),
             role: ServerRole::Meta,
@@ -324,43 +353,39 @@ impl MetaStatusSource {
             uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             ready,
             reason,
-            troubles: parts
-                .consensus
-                .troubles()
-                .into_iter()
-                .chain(parts.exposed.trouble())
-                .map(|t| TroubleStatus::new(parts.node, t))
-                .collect(),
             address: self.address.clone(),
             http: self.http.clone(),
             resident_bytes: runtime::resident_bytes(),
             workers: [proposer, counts.subleases()].into_iter().chain(parts.board.workers()).collect(),
             traffic: self.listener.get().map(Server::traffic),
-            key_notes: self.listener.get().map(Server::key_notes).unwrap_or_default(),
             keys: self.listener.get().map(Server::keys_in_use).unwrap_or_default(),
             meta: Some(meta),
-            data: None,
-        }
+            ..ServerStatus::default()
+        };
+        ServerReport::new(status, self.own_findings(&map, is_founded))
     }
 
     /// If this server is a member but the other servers do not reach it, returns the reason.
-    fn unreached(&self) -> Option<String> {
+    fn unreached(&self) -> Option<Unreached> {
         let consensus = &self.parts.consensus;
         if self.parts.peer_health.is_double() {
-            return Some(DOUBLE.into());
+            return Some(Unreached::Double);
         }
         let is_led = consensus.leader().is_some();
         let called = self.parts.peer_health.called(runtime::now());
-        (is_led && !consensus.hears_leader()).then(|| unheard(&called, &self.address))
+        (is_led && !consensus.hears_leader()).then(|| Unreached::of(&called, &self.address))
     }
 
     async fn cluster_now(&self) -> ClusterReport {
-        let own = self.server_now();
+        let own_report = self.server_now();
+        let own = &own_report.status;
         let parts = &self.parts;
         let (others, seen) = self.ask_others().await;
-        let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
-        let answers: Vec<&ServerStatus> = answers.collect();
-        if let Some(other) = agreement::better_informed(&own, &answers)
+        let reports =
+            Vec::from_iter(others.iter().filter_map(|(_, told)| told.as_ref().ok()).chain([&own_report]));
+        let answers = Vec::from_iter(reports.iter().map(|report| &report.status));
+        if let Some(other) = agreement::better_informed(own, &answers)
+            .or_else(|| agreement::better_connected(own, &answers, &seen))
             && let Some(status) = parts.peers.cluster_status(other, RELAY_PATIENCE).await
         {
             return status;
@@ -376,17 +401,13 @@ impl MetaStatusSource {
         let programs = peer_observations::programs(&answers, &seen);
         let elsewhere = answers.iter().flat_map(|status| status.meta.iter().flat_map(|meta| &meta.elsewhere));
         let elsewhere: Vec<ElsewhereStatus> = elsewhere.cloned().collect();
-        let said = answers.iter().map(|status| {
-            (status.name.clone(), status.meta.as_ref().map_or_else(Vec::new, |meta| meta.notes.clone()))
-        });
-        let mut notes = operator_notes::together(said);
-        notes.extend(operator_notes::together(self.reports.key_notes(&answers)));
-        let leads = led_by(&own, &others);
+        let mut notes = self.reports.notes(&reports);
+        let (leading, leads) = led_by(&answers).unzip();
         let leader = agreement::leader(&answers);
         let mut of_servers = agreement::of_states(&answers);
-        of_servers.extend(health::of_own_troubles(&answers));
+        of_servers.extend(health::of_own_troubles(&reports));
         let mut meta = vec![meta_line(&map, parts.node, Ok(own.clone()))];
-        meta.extend(others.into_iter().map(|(id, status)| meta_line(&map, id, status)));
+        meta.extend(others.into_iter().map(|(id, told)| meta_line(&map, id, told.map(|told| told.status))));
         meta.sort_by_key(|m| m.node);
         self.remember_silent(&mut meta);
         let members = parts.consensus.members();
@@ -394,7 +415,7 @@ impl MetaStatusSource {
             place(line, &members, leads.as_ref());
         }
         let maintenance = self.maintenance();
-        let warning = health::of_voters(&meta, &maintenance).filter(|_| !members.voters.is_empty());
+        let warning = if members.voters.is_empty() { None } else { health::of_voters(&meta, &maintenance) };
         let data = map.data.values().map(|n| data_line(n, heard.get(&n.node), programs.get(&n.node)));
         let mut data: Vec<_> = data.collect();
         let of_leader = leader.and_then(|leader| seen.get(&leader));
@@ -410,25 +431,31 @@ impl MetaStatusSource {
         let totals = totals.unwrap_or_default();
         let in_use = redundancy::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
         let mut groups = group_totals(&in_use);
-        let own_meta = own.meta.unwrap_or_default();
+        let own_meta = own.meta.clone().unwrap_or_default();
         let leader = if self.has_majority(&meta).await { leader } else { None };
         let view = leader.and(of_leader).and_then(|seen| seen.sites.as_ref());
         let applied = parts.consensus.sites();
         let sites = view.map(|view| &view.sites).or(applied.as_deref());
-        let mut reasons = health::of_metadata_servers(&meta, leader, &maintenance);
+        let cut_off = Vec::from_iter(seen.iter().filter(|(_, seen)| seen.is_cut_off).map(|(node, _)| *node));
+        let mut reasons = health::of_metadata_servers(&meta, leader, &cut_off, &maintenance);
         // Causes come first: a server whose directory has failed also lacks blocks and room.
-        reasons.extend(leads.iter().flat_map(|leader| health::of_troubles(&map, &leader.troubles)));
+        let reported = leading.and_then(|node| seen.get(&node)?.reported.as_deref());
+        reasons.extend(health::of_troubles(&map, reported.unwrap_or_default()));
         // A server without a state knows nothing of the data servers, and of the format level.
         let has_state = own.cluster.is_some();
         if has_state {
-            reasons.extend(health::of_data(&map, sites, &meta, &data, groups, leader, &maintenance));
+            // If the tiers cannot be read, `judge_policies` reports that.
+            let fast = parts.state.read(namespace::tiers::fast_servers).unwrap_or_default();
+            let path = WritePath { map: &map, sites, fast: &fast };
+            reasons.extend(health::of_data(path, &meta, &data, groups, leader, &maintenance));
         } else if leader.is_some() {
-            reasons.push(health::of_no_state(&self.name));
+            reasons.push(health::of_no_state(&self.name).on([parts.node]));
         }
         reasons
             .extend(of_leader.and_then(|seen| redundancy::count_lost(&in_use, &seen.unfetched, &mut groups)));
         reasons.extend(of_servers);
         reasons.extend(peer_observations::reasons(&meta, &seen));
+        peer_observations::fold_links(&mut reasons, leader);
         let now = runtime::now();
         reasons.extend(self.commits.lock().look(leader.and(leads.as_ref()), now));
         reasons.extend(health::of_copies(&map, &meta, &elsewhere));
@@ -440,30 +467,44 @@ impl MetaStatusSource {
         ));
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(redundancy::reasons(&in_use, upkeep.as_ref()));
+        // Without a leader, no writer can report.
+        if leader.is_some() {
+            reasons.extend(audit_logs::findings(&parts.state));
+        }
         notes.extend(self.packing.note(&parts.reader).unwrap_or_default());
         notes.extend(parts.state.read(dumps::note).unwrap_or_default());
-        let up = data.iter().filter(|server| server.state == "up").count();
-        notes.extend(operator_notes::of_spares(map.layout, up).filter(|_| sites.is_none()));
+        let up = data.iter().filter(|server| server.state() == Some(NodeState::Up)).count();
+        if sites.is_none() {
+            notes.extend(operator_notes::of_spares(map.layout, up));
+        }
         let superblock = parts.state.read(namespace::superblock).ok().flatten();
         notes.extend(
             superblock.as_ref().and_then(|s| operator_notes::of_times(s.newest, runtime::wall_clock())),
         );
-        reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| HealthReason {
-            health: Health::Down,
-            what: come_so_far(&restoring),
-            hint: "wait until `pohmelfs restore` has ended, or resume it with the same file".into(),
+        reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| {
+            Finding::new(
+                HealthCode::RestoreRunning,
+                come_so_far(&restoring),
+                "wait until `pohmelfs restore` has ended, or resume it with the same file",
+            )
         }));
         let (level_possible, level_note) = levels_of(own_meta.level, &meta);
         let grace = if superblock.is_some_and(|s| s.restoring.is_none()) { self.grace(&data) } else { None };
+        if has_state {
+            notes.splice(..0, level_note);
+        }
+        notes.extend(grace.map(|_| {
+            Finding::new(
+                HealthCode::RestoreGrace,
+                "the cluster was restored from a dump, and still keeps older blocks that nothing refers to",
+                "if the dump was too old, restore a newer one before the grace period ends",
+            )
+        }));
         let mut status = ClusterStatus {
-            tiers: Vec::new(),
-            cluster: own.cluster.unwrap_or_default(),
-            health: reasons.iter().map(|r| r.health).max().unwrap_or(Health::Ok),
-            reasons,
+            cluster: own.cluster.clone().unwrap_or_default(),
             label: own_meta.label,
             level: own_meta.level,
             level_possible,
-            level_note: level_note.filter(|_| has_state),
             epoch: own_meta.epoch,
             leader,
             term: own_meta.term,
@@ -482,13 +523,14 @@ impl MetaStatusSource {
                 session_count: own_meta.session_count,
             },
             grace,
-            notes,
             upkeep,
+            ..ClusterStatus::default()
         };
-        let risks = self.judge_policies(&mut status, &map, &seen);
-        let sites = sites.map(|sites| sites::add(&mut status, sites, view, risks.as_ref()));
-        hosts::add(&mut status, &maintenance, runtime::wall_clock());
-        ClusterReport { status, sites }
+        let mut findings = [reasons, notes].concat();
+        let risks = self.judge_policies(&mut findings, &mut status, &map, &seen);
+        let sites = sites.map(|sites| sites::add(&mut findings, &status, sites, view, risks.as_ref()));
+        hosts::add(&mut findings, &status, &maintenance, runtime::wall_clock());
+        ClusterReport::new(status, sites, findings)
     }
 
     /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides
@@ -521,10 +563,21 @@ impl MetaStatusSource {
 
 impl StatusSource for MetaStatusSource {
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        vec![(crate::wire::metric::META_SCANNED, self.parts.reader.scanned.load(Ordering::Relaxed))]
+        let reader = &self.parts.reader;
+        let mut counters = vec![(crate::wire::metric::META_SCANNED, reader.scanned.load(Ordering::Relaxed))];
+        counters.extend(audit_logs::gauges(&self.parts.state));
+        // The figure is absent during a restore.
+        if let Ok(len) = reader.read(|view, _| namespace::staged::total(view)) {
+            counters.push((crate::wire::metric::META_STAGED, len));
+        }
+        counters
     }
 
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
+        Box::pin(async { self.server_now().status })
+    }
+
+    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
         Box::pin(async { self.server_now() })
     }
 
@@ -585,11 +638,6 @@ impl From<Elsewhere> for ElsewhereStatus {
     }
 }
 
-/// The name of a variant in lower case, as in JSON.
-pub(super) fn word(value: &impl std::fmt::Debug) -> String {
-    format!("{value:?}").to_lowercase()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -621,9 +669,9 @@ mod tests {
         };
         let (possible, note) = levels_of(1, &[line(1, Some(2)), line(2, Some(1)), line(3, Some(2))]);
         assert_eq!(possible, Some(1));
-        assert!(note.unwrap().starts_with("meta-2 run an older program"));
+        assert_eq!(note.unwrap().nodes, [NodeId(2)]);
         let (possible, note) = levels_of(1, &[line(1, Some(2)), line(2, None)]);
-        assert!(possible.is_none() && note.unwrap().contains("cluster upgrade"));
+        assert!(possible.is_none() && note.unwrap().nodes.is_empty());
         assert_eq!(levels_of(2, &[line(1, Some(2)), line(2, Some(2))]), (Some(2), None));
     }
 }

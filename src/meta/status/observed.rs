@@ -44,7 +44,7 @@ pub(crate) struct Observed {
     /// Recovery, while this server leads.
     pub recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     pub board: Arc<Board>,
-    pub exposed: Arc<crate::jobs::rewrite::Exposed>,
+    pub arrears: Arc<crate::jobs::rewrite::Arrears>,
 }
 
 /// Requests answered since the start.

@@ -8,6 +8,7 @@ use crate::namespace::{self, pending};
 use crate::reads::reader::StateReader;
 use crate::types::{INLINE_LEN_MAX, Level};
 use crate::wire::RpcError;
+use crate::wire::health::{Finding, HealthCode};
 
 /// Packing pays if it saves this much in all, and about half of the records of an inode.
 const SAVED_MIN: u64 = 16 << 20;
@@ -18,14 +19,17 @@ const SAVED_PER_INODE_MIN: u64 = 150;
 pub(super) struct Advisor(Mutex<(u64, u64)>);
 
 impl Advisor {
-    pub(super) fn note(&self, reader: &StateReader) -> Result<Option<String>, RpcError> {
-        let (packing, map) = (reader.read(|view, _| pending::packing(view))?, reader.map()?);
+    pub(super) fn note(&self, reader: &StateReader) -> Result<Option<Finding>, RpcError> {
+        let packing = reader.read(|view, _| pending::packing(view))?;
+        let map = reader.map()?;
         let needed = replicas_for_packs(&map);
         if usize::from(map.layout.replica_count) < needed {
             return Ok(packing.after_ms.map(|_| {
-                format!(
+                Finding::new(
+                    HealthCode::PackingStopped,
                     "no more small files are packed, because blocks survive fewer lost servers than the \
-                     metadata: run `pohmelfs policy set` with `--replicas {needed}` or `--pack-after off`"
+                     metadata",
+                    format!("run `pohmelfs policy set` with `--replicas {needed}` or `--pack-after off`"),
                 )
             }));
         }
@@ -43,10 +47,14 @@ impl Advisor {
         }
         let saved = each.saturating_mul(count);
         Ok((each >= SAVED_PER_INODE_MIN && saved >= SAVED_MIN).then(|| {
-            format!(
-                "the contents of small files take about {} on each metadata server: `pohmelfs policy set \
-                 --pack-after 10min` moves them into blocks, and out of later dumps; `--pack-after off` ends this note",
-                HumanBytes(saved)
+            Finding::new(
+                HealthCode::PackingAdvised,
+                format!(
+                    "the contents of small files take about {} on each metadata server",
+                    HumanBytes(saved)
+                ),
+                "`pohmelfs policy set --pack-after 10min` moves them into blocks, and out of later dumps; \
+                 `--pack-after off` ends this note",
             )
         }))
     }

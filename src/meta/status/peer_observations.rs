@@ -3,15 +3,15 @@
 //! Observations travel between metadata servers as further keys of their status. An older program ignores
 //! these keys, and sends none. Holds: of two observations of the same thing, the younger one counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::health::name_of;
-use super::sites::{meta_behind, unreached_meta};
+use super::health::{WRITES_WAIT, name_of};
 use crate::types::{GroupId, NodeId};
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::sites::SitesView;
-use crate::wire::status::{Health, HealthReason, MetaNodeStatus, ServerStatus};
+use crate::wire::status::{MetaNodeStatus, ServerReport, ServerStatus, compat};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,15 +33,36 @@ pub(super) struct Observations {
     /// On the leader of a cluster with sites.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) sites: Option<SitesView>,
+    /// True if this server is not ready only because it hears no leader.
+    pub(super) is_cut_off: bool,
+    /// The troubles that data servers have reported to this server as the leader, each with its sender.
+    /// Releases up to 0.6 send neither this nor `is_cut_off`.
+    pub(super) reported: Option<Vec<(NodeId, Finding)>>,
 }
 
 /// The status that a server sends to another one.
 #[derive(Serialize)]
 pub(super) struct ForPeer {
     #[serde(flatten)]
-    pub(super) status: ServerStatus,
+    pub(super) status: ServerReport,
     #[serde(flatten)]
     pub(super) observations: Observations,
+}
+
+impl ForPeer {
+    /// Reads the answer of a server of any release.
+    pub(super) fn parse(json: &str) -> serde_json::Result<Self> {
+        let report: ServerReport = serde_json::from_str(json)?;
+        // The status counts even if this program cannot read the observations of a newer one.
+        let mut observations: Observations = serde_json::from_str(json).unwrap_or_default();
+        if observations.reported.is_none() {
+            let troubles = report.status.meta.iter().flat_map(|meta| &meta.troubles);
+            let reported = troubles.map(|t| (t.node, compat::of_trouble(t.node, &t.what, &t.hint)));
+            observations.reported = Some(reported.collect());
+            observations.is_cut_off = compat::is_cut_off(&report.status);
+        }
+        Ok(Self { status: report, observations })
+    }
 }
 
 /// The observations of the servers that have answered.
@@ -65,34 +86,45 @@ pub(super) fn programs(answers: &[&ServerStatus], all: &All) -> BTreeMap<NodeId,
 
 /// Names the voters that answer, but could not stand in for a lost one: they do not store what the leader
 /// sends, or do not reach each other.
-pub(super) fn reasons(meta: &[MetaNodeStatus], all: &All) -> Vec<HealthReason> {
+pub(super) fn reasons(meta: &[MetaNodeStatus], all: &All) -> Vec<Finding> {
     let voter = |node: NodeId| meta.iter().find(|m| m.node == node && m.reachable && m.is_voter());
     let mut reasons = Vec::new();
-    let mut add = |what, hint: &str| {
-        reasons.push(HealthReason { health: Health::Degraded, what, hint: hint.to_owned() });
-    };
     for (seer, observations) in
         all.iter().filter_map(|(node, observations)| Some((voter(*node)?, observations)))
     {
-        let seer = name_of(seer);
+        let name = name_of(seer);
         for (other, secs) in observations.behind.iter().filter_map(|(node, secs)| Some((voter(*node)?, secs)))
         {
-            add(
-                format!("{} for {secs} s", meta_behind(&name_of(other))),
-                &format!(
-                    "keep the others running: if one stops, writes wait for this server. If its lag does not fall, \
-                     look at its disk, at its link to {seer}, and at the logs of both"
-                ),
+            let what = format!("metadata server {} has been behind the leader for {secs} s", name_of(other));
+            let hint = format!(
+                "keep the others running; if its lag does not fall, look at its disk, at its link \
+                         to {name}, and at the logs of both"
+            );
+            reasons.push(
+                Finding::new(HealthCode::MetaServerBehind, what, hint).on([other.node]).causing(WRITES_WAIT),
             );
         }
         for other in observations.unreached.iter().filter_map(|node| voter(*node)) {
-            add(
-                unreached_meta(&seer, &name_of(other)),
-                "repair the network between the two, or the address in `peers`: they could not elect a leader together",
-            );
+            let what = format!("metadata server {name} gets no answer from {}, which runs", name_of(other));
+            let hint = "check the routes and firewalls between the two, and the address in `peers`";
+            let reason = Finding::new(HealthCode::MetaLinkDown, what, hint).on([seer.node, other.node]);
+            reasons.push(reason.causing("they could not elect a leader together"));
         }
     }
     reasons
+}
+
+/// Leaves one reason for each broken link. A voter without a link to the `leader` hears none and falls
+/// behind, which needs no reasons of its own.
+pub(super) fn fold_links(reasons: &mut Vec<Finding>, leader: Option<NodeId>) {
+    let mut links = BTreeSet::new();
+    reasons.retain(|reason| reason.code() != HealthCode::MetaLinkDown || links.insert(reason.nodes.clone()));
+    let Some(leader) = leader else { return };
+    let cut_off = BTreeSet::from_iter(links.iter().filter(|ends| ends.contains(&leader)).flatten());
+    reasons.retain(|reason| {
+        !matches!(reason.code(), HealthCode::MetaServerBehind | HealthCode::MetaServerCutOff)
+            || !reason.nodes.iter().any(|node| cut_off.contains(node))
+    });
 }
 
 #[cfg(test)]
@@ -118,9 +150,38 @@ mod tests {
     fn one_text_gives_both_the_status_and_the_observations() {
         let status = ServerStatus { name: "meta-2".into(), ..Default::default() };
         let observations = Observations { unreached: vec![NodeId(3)], ..Default::default() };
-        let text = serde_json::to_string(&ForPeer { status: status.clone(), observations }).unwrap();
+        let text = serde_json::to_string(&ForPeer { status: status.clone().into(), observations }).unwrap();
         assert_eq!(serde_json::from_str::<ServerStatus>(&text).unwrap(), status);
         assert_eq!(serde_json::from_str::<Observations>(&text).unwrap().unreached, [NodeId(3)]);
+    }
+
+    #[test]
+    fn the_sentences_of_an_older_server_become_observations() {
+        let older = serde_json::json!({
+            "reason": "no leader speaks to this server: check that a majority runs",
+            "meta": { "troubles": [{ "node": 101, "what": "the metadata went back to an older state: x" }] },
+        });
+        let seen = ForPeer::parse(&older.to_string()).unwrap().observations;
+        assert!(seen.is_cut_off);
+        assert_eq!(seen.reported.unwrap()[0].1.code(), HealthCode::MetadataWentBack);
+    }
+
+    #[test]
+    fn a_broken_link_is_one_reason() {
+        let on =
+            |code, nodes: &[u64]| Finding::new(code, "what", "hint").on(nodes.iter().copied().map(NodeId));
+        let all = [
+            on(HealthCode::MetaServerBehind, &[3]),
+            on(HealthCode::MetaLinkDown, &[1, 2]),
+            on(HealthCode::MetaServerCutOff, &[2]),
+            on(HealthCode::MetaServerBehind, &[2]),
+            on(HealthCode::MetaLinkDown, &[2, 1]),
+        ];
+        for (leader, count) in [(1, 2), (4, 4)] {
+            let mut reasons = all.to_vec();
+            fold_links(&mut reasons, Some(NodeId(leader)));
+            assert_eq!(reasons, all[..count]);
+        }
     }
 
     #[test]
@@ -136,11 +197,11 @@ mod tests {
             let leader = Observations { behind: vec![(NodeId(3), 12)], ..Default::default() };
             let follower = Observations { unreached: vec![NodeId(3)], ..Default::default() };
             let all = [(NodeId(1), leader), (NodeId(2), follower)].into();
-            Vec::from_iter(reasons(&meta, &all).into_iter().map(|reason| reason.what))
+            Vec::from_iter(reasons(&meta, &all).into_iter().map(|reason| (reason.code(), reason.nodes)))
         };
         let both = [
-            "metadata server meta-3 has been behind the leader for 12 s",
-            "metadata server meta-2 gets no answer from meta-3, which runs",
+            (HealthCode::MetaServerBehind, vec![NodeId(3)]),
+            (HealthCode::MetaLinkDown, vec![NodeId(2), NodeId(3)]),
         ];
         assert_eq!(said(true), both);
         assert!(said(false).is_empty(), "a server that is down has a reason of its own");

@@ -1,6 +1,5 @@
 //! Whether one metadata server can do its work, and if not, what it waits for.
 
-use super::sites::UNHEARD;
 use crate::admission::REMOVED;
 use crate::namespace::{RestoringInfo, SuperblockInfo};
 use crate::peer_health::{Called, DOUBLE};
@@ -31,7 +30,7 @@ pub(super) fn readiness(
             let reason = "its disk is empty, and it waits until all other voters have answered: start them. If one is \
                           gone for good, take it out with `pohmelfs cluster remove NAME`, while a majority \
                           runs. If all servers in its `peers` were replaced, write the current servers into \
-                          `peers`";
+                          `peers`. If the cluster is lost, `pohmelfs restore` needs only the servers in `peers`";
             (false, reason.into())
         }
         () if raft.leader.is_none() => {
@@ -50,20 +49,43 @@ pub(super) fn readiness(
     }
 }
 
-/// The reason for "not ready" that a server gives when it hears from no leader.
-pub(super) fn unheard(called: &Called, own: &str) -> String {
-    if called.is_double {
-        return DOUBLE.into();
+/// Why the other metadata servers do not reach a member.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Unreached {
+    /// They reach another server with its id.
+    Double,
+    /// They call it at these addresses, where it does not serve.
+    Moved(Vec<String>),
+    /// Nothing is known but that it hears no leader.
+    CutOff,
+}
+
+impl Unreached {
+    /// Why the server at the address `own` hears no leader.
+    pub(super) fn of(called: &Called, own: &str) -> Self {
+        if called.is_double {
+            return Self::Double;
+        }
+        let elsewhere = Vec::from_iter(called.addresses.iter().map(|a| a.0.clone()).filter(|a| a != own));
+        if elsewhere.is_empty() { Self::CutOff } else { Self::Moved(elsewhere) }
     }
-    let elsewhere: Vec<&str> = called.addresses.iter().map(|a| a.0.as_str()).filter(|a| *a != own).collect();
-    if elsewhere.is_empty() {
-        return format!("{UNHEARD} a majority of the metadata servers runs, and that they reach it at {own}");
+
+    /// The reason for "not ready".
+    pub(super) fn reason(&self, own: &str) -> String {
+        match self {
+            Self::Double => DOUBLE.into(),
+            Self::Moved(elsewhere) => format!(
+                "no leader speaks to this server: the others call it at {}, but it serves at {own}. \
+                 Start it there; or write the new address into `peers` of the other metadata servers, and \
+                 restart them one by one",
+                elsewhere.join(", ")
+            ),
+            Self::CutOff => format!(
+                "no leader speaks to this server: check that a majority of the metadata servers runs, and \
+                 that they reach it at {own}"
+            ),
+        }
     }
-    format!(
-        "no leader speaks to this server: the others call it at {}, but it serves at {own}. Start it there; or write the new address into `peers` of the \
-         other metadata servers, and restart them one by one",
-        elsewhere.join(", ")
-    )
 }
 
 /// A sentence for people that says how far a restore has come.
@@ -125,13 +147,9 @@ mod tests {
     fn a_server_that_gets_no_calls_names_the_address_that_the_others_use() {
         let called = |at: &[&str]| {
             let addresses = at.iter().map(|a| crate::types::NodeAddress((*a).to_owned())).collect();
-            unheard(&Called { addresses, is_double: false }, "new:1")
+            Unreached::of(&Called { addresses, is_double: false }, "new:1")
         };
-        let said = called(&["old:1"]);
-        assert!(
-            said.contains("call it at old:1, but it serves at new:1") && said.contains("`peers`"),
-            "{said}"
-        );
-        assert!(called(&["new:1"]).contains("reach it at new:1"));
+        assert_eq!(called(&["old:1"]), Unreached::Moved(vec!["old:1".into()]));
+        assert_eq!(called(&["new:1"]), Unreached::CutOff);
     }
 }

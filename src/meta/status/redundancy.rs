@@ -6,7 +6,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use crate::types::{ClusterMap, Group, GroupId, Job, NodeId, StorageClass};
-use crate::wire::status::{GroupTotals, Health, HealthReason, UpkeepStatus};
+use crate::wire::health::{Finding, HealthCode};
+use crate::wire::status::states::WorkState;
+use crate::wire::status::{GroupTotals, UpkeepStatus};
+
+const SEE_WORKERS: &str = "see `pohmelfs workers`";
 
 /// The map without the groups of storage classes that no file uses: if these groups lose their servers, no
 /// file is harmed.
@@ -28,7 +32,7 @@ pub(super) fn count_lost(
     map: &ClusterMap,
     unfetched: &[(NodeId, Vec<GroupId>)],
     totals: &mut GroupTotals,
-) -> Option<HealthReason> {
+) -> Option<Finding> {
     let mut lacking: BTreeMap<GroupId, Vec<NodeId>> = BTreeMap::new();
     for (node, groups) in unfetched {
         groups.iter().for_each(|group| lacking.entry(*group).or_default().push(*node));
@@ -43,21 +47,22 @@ pub(super) fn count_lost(
     let count = lacking.len() as u64;
     totals.not_whole = totals.not_whole.saturating_sub(count);
     totals.lost += count;
-    (count > 0).then(|| HealthReason {
-        health: Health::Down,
-        what: format!(
-            "{count} groups miss a server, and their running servers fail to fetch blocks that they lack"
-        ),
-        hint: "bring back the missing servers or disks, and wipe none of them: `pohmelfs check` names the \
-               files that cannot be read, and says how to give up locked versions"
-            .into(),
+    (count > 0).then(|| {
+        Finding::new(
+            HealthCode::GroupsUnreadable,
+            format!(
+                "{count} groups miss a server, and their running servers fail to fetch blocks that \
+                     they lack"
+            ),
+            "bring back the missing servers or disks, and wipe none of them: `pohmelfs check` names the \
+             files that cannot be read, and says how to give up locked versions",
+        )
     })
 }
 
 /// The reasons that recovery adds to the health: groups that lack servers, unfinished repairs, and work that
 /// is paused or waits.
-pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<HealthReason> {
-    let reason = |health, what| HealthReason { health, what, hint: "see `pohmelfs workers`".into() };
+pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<Finding> {
     let replica_count = map.layout.replica_count;
     let mut reasons = Vec::new();
     let short = map
@@ -65,9 +70,10 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
         .filter(|group| group.members.len() < replica_count.into())
         .count();
     if short > 0 {
-        reasons.push(reason(
-            Health::Degraded,
+        reasons.push(Finding::new(
+            HealthCode::GroupsShort,
             format!("{short} groups have fewer than {replica_count} data servers"),
+            SEE_WORKERS,
         ));
     }
     // A group is deserted if its new members answer, but too few old members are left to fetch blocks from.
@@ -79,23 +85,31 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<He
     };
     let deserted = map.groups.values().filter(is_deserted).count();
     if deserted > 0 {
-        reasons.push(HealthReason {
-            health: Health::Down,
-            what: format!("{deserted} groups have lost more servers than their replicas or shards allow"),
-            hint: "start one of these servers again: `pohmelfs check` names the files that cannot be read"
-                .into(),
-        });
+        reasons.push(Finding::new(
+            HealthCode::GroupsUnreadable,
+            format!("{deserted} groups have lost more servers than their replicas or shards allow"),
+            "start one of these servers again: `pohmelfs check` names the files that cannot be read",
+        ));
     }
     for work in upkeep.iter().flat_map(|upkeep| &upkeep.work) {
-        let (name, left) = (&work.name, work.blocks_left);
-        let repairs = name == Job::Repair.name() && (left > 0 || work.state == "running");
-        let what = match work.state.as_str() {
-            "paused" => format!("the {name} is paused"),
-            "waiting" if left > 0 => format!("the {name} of {left} blocks waits for {}", work.waits_for),
-            _ if repairs => format!("the repair has {left} blocks left"),
+        let name = &work.name;
+        let left = work.blocks_left;
+        let repairs = name == Job::Repair.name() && (left > 0 || work.state() == Some(WorkState::Running));
+        let (code, what) = match work.state() {
+            Some(WorkState::Paused) => (HealthCode::JobPaused, format!("the {name} is paused")),
+            Some(WorkState::Waiting) if left > 0 => {
+                (HealthCode::JobWaiting, format!("the {name} of {left} blocks waits for {}", work.waits_for))
+            }
+            _ if repairs => (HealthCode::RepairUnfinished, format!("the repair has {left} blocks left")),
             _ => continue,
         };
-        reasons.push(reason(if repairs { Health::Degraded } else { Health::Ok }, what));
+        let hint = if code == HealthCode::JobPaused {
+            format!("run `pohmelfs workers resume {name}`")
+        } else {
+            SEE_WORKERS.into()
+        };
+        let code = if repairs { HealthCode::RepairUnfinished } else { code };
+        reasons.push(Finding::new(code, what, hint).about(name));
     }
     reasons
 }
@@ -127,9 +141,9 @@ mod tests {
             let unfetched = Vec::from_iter(lacking.iter().map(|&(n, g)| (NodeId(n), vec![GroupId(g)])));
             let mut totals = crate::status::group_totals(&map);
             let reason = count_lost(&map, &unfetched, &mut totals);
-            (reason.map(|reason| reason.health), totals.not_whole, totals.lost)
+            (reason.map(|reason| reason.code()), totals.not_whole, totals.lost)
         };
-        assert_eq!(judge(&[1], &[(2, 1), (3, 1)]), (Some(Health::Down), 0, 1));
+        assert_eq!(judge(&[1], &[(2, 1), (3, 1)]), (Some(HealthCode::GroupsUnreadable), 0, 1));
         assert_eq!(judge(&[1], &[(2, 1), (3, 2)]), (None, 1, 0), "server 3 has the blocks");
         assert_eq!(judge(&[1, 2, 3], &[(2, 1)]), (None, 0, 1), "a group counts once");
         assert_eq!(judge(&[], &[(1, 1), (2, 1), (3, 1)]), (None, 0, 0), "no server is away");

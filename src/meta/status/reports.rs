@@ -11,15 +11,16 @@ use serde::Serialize;
 
 use super::history::{Recorder, STEP};
 use super::lookup::{lookup, unavailable, unreadable};
-use super::survey::{Answer, Surveyor, activity};
+use super::survey::{SurveyAnswer, Surveyor, activity};
 use super::{MetaStatusSource, usage};
-use crate::types::{Cookie, Cred, FileKind, FsError, InodeId, Listed, Query, QueryReply};
+use crate::types::{Cookie, Cred, FileKind, FsError, InodeId, Listed, NodeId, Query, QueryReply};
 use crate::wire::RpcError;
+use crate::wire::health::Finding;
 use crate::wire::message::Topic;
 use crate::wire::status::{
-    EntryStatus, Files, History, ServerStatus, StatusError, Usage, kind_word, percent_encode,
+    EntryStatus, Files, History, ServerReport, StatusError, Usage, kind_word, percent_encode,
 };
-use crate::{namespace, runtime};
+use crate::{namespace, operator_notes, runtime};
 
 /// Entries in one page of a directory.
 const ENTRIES_MAX: u32 = 500;
@@ -33,19 +34,19 @@ const INHERIT_PATIENCE: Duration = Duration::from_secs(2);
 pub(super) struct Reports {
     surveyor: Surveyor,
     /// The survey behind the newest point of the history.
-    sampled: Mutex<Arc<[Answer]>>,
+    sampled: Mutex<Arc<[SurveyAnswer]>>,
     recorder: Mutex<Recorder>,
     walking: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Reports {
-    /// The name of each server, with its notes on keys. The list has the metadata servers in `meta`, and the
-    /// data servers that answered when the history was last sampled.
-    pub(super) fn key_notes(&self, meta: &[&ServerStatus]) -> Vec<(String, Vec<String>)> {
+    /// The notes of the metadata servers in `meta`, and of the data servers that answered when the history
+    /// was last sampled.
+    pub(super) fn notes(&self, meta: &[&ServerReport]) -> Vec<Finding> {
         let sampled = self.sampled.lock();
-        let data =
-            sampled.iter().filter_map(|answer| answer.status.as_ref().ok()).filter(|s| s.data.is_some());
-        meta.iter().copied().chain(data).map(|s| (s.name.clone(), s.key_notes.clone())).collect()
+        let answered = sampled.iter().filter_map(|answer| answer.status.as_ref().ok());
+        let data = answered.filter(|report| report.status.data.is_some());
+        operator_notes::together(meta.iter().copied().chain(data))
     }
 }
 
@@ -94,7 +95,7 @@ impl MetaStatusSource {
         let answers = self.survey().await;
         *self.reports.sampled.lock() = answers.clone();
         let space = self.cluster_now().await.status.totals;
-        let servers = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
+        let servers = answers.iter().filter_map(SurveyAnswer::told);
         let mut recorder = self.reports.recorder.lock();
         let requests = recorder.requests(servers, span.unwrap_or_default());
         if let Some(span) = span {
@@ -102,10 +103,16 @@ impl MetaStatusSource {
         }
     }
 
-    async fn survey(&self) -> Arc<[Answer]> {
+    async fn survey(&self) -> Arc<[SurveyAnswer]> {
         // Before the founding and during a restore there is no map, and no data server to ask.
         let map = self.parts.reader.map().unwrap_or_default();
         self.reports.surveyor.ask(self.server_now(), &self.parts.peers, &map).await
+    }
+
+    /// The map shows the death of a data server only after some missed heartbeats.
+    pub(super) async fn silent_data_servers(&self) -> Vec<NodeId> {
+        let map = self.parts.reader.map().unwrap_or_default();
+        self.reports.surveyor.find_silent(&self.name, self.parts.peers.key(), &map).await
     }
 
     async fn files(&self, path: Vec<u8>, after: Cookie) -> Result<Files, StatusError> {
@@ -116,7 +123,7 @@ impl MetaStatusSource {
         let query = Query::List { inode: InodeId(files.found.attr.inode), after, limit: ENTRIES_MAX };
         let answer = self.parts.state.read(|view| namespace::query(view, &Cred::root(), &query));
         if let QueryReply::Listed { entries, end } = answer.map_err(unreadable)?? {
-            files.next = entries.last().filter(|_| !end).map(|last| last.cookie.0.to_string());
+            files.next = if end { None } else { entries.last().map(|last| last.cookie.0.to_string()) };
             files.entries = entries.iter().map(entry).collect();
         }
         Ok(files)
@@ -128,11 +135,14 @@ impl MetaStatusSource {
             return Err(FsError::NotDir.into());
         }
         let turn = self.reports.walking.clone().lock_owned().await;
-        let (state, map) = (self.parts.state.clone(), self.parts.reader.map().map_err(unavailable)?);
+        let state = self.parts.state.clone();
+        let map = self.parts.reader.map().map_err(unavailable)?;
         let walked = runtime::blocking("usage", move || {
             // Move the lock's guard into the thread, because the thread keeps running when the caller gives
             // up.
-            let (_turn, began, root) = (turn, runtime::now(), Cred::root());
+            let _turn = turn;
+            let began = runtime::now();
+            let root = Cred::root();
             let mut ask = |query: &Query| {
                 (began.elapsed() < WALK_MAX).then(|| state.read(|view| namespace::query(view, &root, query)))
             };

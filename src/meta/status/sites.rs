@@ -8,42 +8,12 @@ use std::time::Duration;
 use chrono::DateTime;
 use indicatif::{HumanBytes, HumanDuration};
 
-use crate::jobs::rewrite::ABSENT_SITE;
-use crate::types::NodeId;
-use crate::types::sites::{Place, Site, SiteState, Sites};
+use crate::types::sites::{ServerPlace, Site, SiteState, Sites};
+use crate::types::{Job, NodeId};
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::sites::SitesView;
 use crate::wire::status::sites::{SiteStatus, SitesHealth, SitesStatus};
-use crate::wire::status::{ClusterStatus, DataNodeStatus, Health, HealthReason, MetaNodeStatus};
-
-// The released `HealthReason` has no field for its cause, so `fold_absence` knows a reason by its beginning.
-// The code that words such a reason takes that beginning from here.
-pub(super) const LOSS_OF: &str = "the loss of ";
-pub(super) const NO_WHOLE_GROUP: &str = "no group has all of its data servers";
-pub(super) const UNHEARD: &str = "no leader speaks to this server: check that";
-
-pub(super) fn silent_meta(name: &str) -> String {
-    format!("metadata server {name} does not answer:")
-}
-
-pub(super) fn lagging_meta(name: &str) -> String {
-    format!("metadata server {name} lacks")
-}
-
-pub(super) fn meta_behind(name: &str) -> String {
-    format!("metadata server {name} has been behind the leader")
-}
-
-pub(super) fn unreached_meta(seer: &str, name: &str) -> String {
-    format!("metadata server {seer} gets no answer from {name}, which runs")
-}
-
-pub(super) fn unready_meta(name: &str, reason: &str) -> String {
-    format!("metadata server {name} is not ready: {reason}")
-}
-
-pub(super) fn absent_data(name: &str, state: &str) -> String {
-    format!("data server {name} is {state}")
-}
+use crate::wire::status::{ClusterStatus, DataNodeStatus};
 
 /// What the loss of a whole site would do.
 #[derive(Debug, Default)]
@@ -51,42 +21,51 @@ pub(super) struct SiteRisks {
     /// A sentence for each site whose loss would do harm, apart from the files with one replica.
     pub(super) losses: Vec<String>,
     pub(super) has_one_site_files: bool,
+    pub(super) needs_tie_breaker: bool,
+    /// The voters that run, because they answer this server or the tie-breaker.
+    pub(super) running_voters: Vec<NodeId>,
 }
 
-/// The sites once the leader has noticed which of them run. `None` if changes would halt.
-pub(super) fn going_on(sites: &Sites, runs: impl Fn(Site) -> bool) -> Option<Sites> {
-    if sites.required().iter().all(|site| runs(*site)) {
-        return Some(sites.clone());
-    }
-    let alone = Site::BOTH.into_iter().find(|site| runs(*site) && sites.has_all(*site))?;
-    Some(Sites { state: SiteState::Only(alone), ..sites.clone() })
-}
-
-/// Describes the sites, and adds their reason to a status whose reasons are sorted. `view` is the leader's.
+/// Describes the sites, and adds their reason to `findings`. `view` is the leader's.
 pub(super) fn add(
-    status: &mut ClusterStatus,
+    findings: &mut Vec<Finding>,
+    status: &ClusterStatus,
     sites: &Sites,
     view: Option<&SitesView>,
     risks: Option<&SiteRisks>,
 ) -> SitesStatus {
-    let (state, summary, hint) = view.zip(risks).map_or_else(unknown, |(view, risks)| describe(view, risks));
-    if let Some(mut hint) = hint {
-        if let Some((alone, view)) = sites.only().zip(view).filter(|_| state == SitesHealth::Only) {
-            hint += &fold_absence(status, sites, alone.other(), &view.silent);
+    let (state, reason) = view.zip(risks).map_or_else(unknown, |(view, risks)| describe(status, view, risks));
+    let has_one_site_files = risks.is_some_and(|risks| risks.has_one_site_files);
+    let summary = match &reason {
+        Some(reason) => reason.what.clone(),
+        None if has_one_site_files => {
+            "in step: either site may be lost, except for files with one replica".into()
         }
-        let health = if state == SitesHealth::Halted { Health::Down } else { Health::Degraded };
+        None => "in step: either site may be lost".into(),
+    };
+    if let Some(mut reason) = reason {
+        if let Some((view, risks)) = view.zip(risks) {
+            let folded = match (view.halted, sites.only()) {
+                (Some(lost), _) if !sites.has_all(lost.other()) => fold_halt(findings, status, view, lost),
+                (None, Some(alone)) => fold_absence(findings, status, sites, alone.other(), &view.silent),
+                _ => Vec::new(),
+            };
+            if state == SitesHealth::Only && risks.needs_tie_breaker {
+                reason =
+                    reason.causing("the loss of the tie-breaker or of another voter would stop all calls");
+            }
+            reason.consequences.extend(folded);
+        }
         // A lost site is the cause of many other reasons, so it comes before them.
-        let at = status.reasons.partition_point(|reason| reason.health > health);
-        status.reasons.insert(at, HealthReason { health, what: summary.clone(), hint });
-        status.health = status.health.max(health);
+        findings.insert(0, reason);
     }
-    let nodes = |place: Place| {
-        let meta = status.meta.iter().filter(|m| m.role != "removed").map(|m| m.node);
-        let data = status.data.iter().filter(|d| d.state != "removed").map(|d| d.node);
+    let nodes = |place: ServerPlace| {
+        let meta = status.meta.iter().filter(|m| !m.is_removed()).map(|m| m.node);
+        let data = status.data.iter().filter(|d| !d.is_removed()).map(|d| d.node);
         Vec::from_iter(meta.chain(data).filter(|node| sites.place(*node) == Some(place)))
     };
     let name = |site: Site| sites.name(site).to_owned();
-    let progress = view.filter(|_| state == SitesHealth::CatchingUp);
+    let progress = if state == SitesHealth::CatchingUp { view } else { None };
     SitesStatus {
         state,
         summary,
@@ -95,86 +74,110 @@ pub(super) fn add(
         preferred: sites.preferred.map(name),
         bytes_left: progress.and_then(|view| view.bytes_left),
         seconds_left: progress.and_then(|view| view.seconds_left),
-        has_one_site_files: risks.is_some_and(|risks| risks.has_one_site_files),
-        sites: Site::BOTH.map(|site| SiteStatus { name: name(site), nodes: nodes(Place::In(site)) }).into(),
-        tie_breakers: nodes(Place::TieBreaker),
+        has_one_site_files,
+        sites: Site::BOTH
+            .map(|site| SiteStatus { name: name(site), nodes: nodes(ServerPlace::In(site)) })
+            .into(),
+        tie_breakers: nodes(ServerPlace::TieBreaker),
     }
 }
 
 /// If no server of the site `absent` answers the leader, takes out the reasons that only follow from that.
-/// Returns the risks among them, as sentences for the site's advice. `silent` is the leader's list: while the
+/// Returns the risks among them, as consequences of the absence. `silent` is the leader's list: while the
 /// link is broken, the tie-breaker still reaches both sites.
-fn fold_absence(status: &mut ClusterStatus, sites: &Sites, absent: Site, silent: &[NodeId]) -> String {
+fn fold_absence(
+    findings: &mut Vec<Finding>,
+    status: &ClusterStatus,
+    sites: &Sites,
+    absent: Site,
+    silent: &[NodeId],
+) -> Vec<String> {
     let is_there = |node: NodeId| sites.site_of(node) == Some(absent);
-    let meta = status.meta.iter().filter(|m| is_there(m.node));
-    let data = status.data.iter().filter(|d| is_there(d.node));
-    if meta.clone().any(|m| m.reachable && !silent.contains(&m.node))
-        || data.clone().any(DataNodeStatus::answers)
-    {
-        return String::new();
+    let mut meta = status.meta.iter().filter(|m| is_there(m.node));
+    let mut data = status.data.iter().filter(|d| is_there(d.node));
+    if meta.any(|m| m.reachable && !silent.contains(&m.node)) || data.any(DataNodeStatus::answers) {
+        return Vec::new();
     }
-    let name_of = |m: &MetaNodeStatus| if m.name.is_empty() { m.node.to_string() } else { m.name.clone() };
-    let mut starts = vec![NO_WHOLE_GROUP.to_owned()];
-    for name in meta.map(name_of) {
-        starts.extend([
-            silent_meta(&name),
-            lagging_meta(&name),
-            meta_behind(&name),
-            unready_meta(&name, UNHEARD),
-        ]);
-        for other in status.meta.iter().filter(|m| sites.site_of(m.node) == Some(absent.other())).map(name_of)
-        {
-            starts.extend([unreached_meta(&name, &other), unreached_meta(&other, &name)]);
+    let follows = |finding: &Finding| {
+        let concerns = |site: Site| finding.nodes.iter().any(|node| sites.site_of(*node) == Some(site));
+        match finding.code() {
+            HealthCode::MetaServerDown
+            | HealthCode::MetaServerBehind
+            | HealthCode::MetaServerCutOff
+            | HealthCode::DataServerDown
+            | HealthCode::DataServerReplaced => concerns(absent),
+            HealthCode::MetaLinkDown => Site::BOTH.into_iter().all(concerns),
+            HealthCode::NoWholeGroup => true,
+            // A rewrite needs both sites.
+            HealthCode::JobWaiting => finding.subject == Job::Rewrite.name(),
+            _ => false,
         }
-    }
-    starts.extend(data.map(|server| absent_data(&server.name, &server.state)));
-    let mut risks = String::new();
-    status.reasons.retain(|HealthReason { health, what, .. }| {
-        if *health == Health::Down {
-            return true;
-        }
-        if what.starts_with(LOSS_OF) {
-            risks += &format!(". Meanwhile, {what}");
-            return false;
-        }
-        !what.ends_with(ABSENT_SITE) && !starts.iter().any(|start| what.starts_with(start.as_str()))
-    });
-    risks
+    };
+    findings.retain(|finding| !follows(finding));
+    findings.extract_if(.., |finding| finding.code().is_risk()).map(|risk| risk.what).collect()
 }
 
-/// A state, its summary, and advice unless all is well.
-type Verdict = (SitesHealth, String, Option<String>);
+/// As [`fold_absence`], for a halt. No write works then, and the site that is left has nobody to fetch its
+/// blocks from. What a further loss would stop is of no interest.
+fn fold_halt(
+    findings: &mut Vec<Finding>,
+    status: &ClusterStatus,
+    view: &SitesView,
+    lost: Site,
+) -> Vec<String> {
+    fold_absence(findings, status, &view.sites, lost, &view.silent);
+    findings.retain(|finding| {
+        !matches!(finding.code(), HealthCode::NoWriteQuorum | HealthCode::PolicyWritesFail)
+    });
+    let is_lag = |finding: &mut Finding| {
+        matches!(
+            finding.code(),
+            HealthCode::DataServerCatchingUp | HealthCode::FetchFailing | HealthCode::BlocksBelowPolicy
+        )
+    };
+    findings.extract_if(.., is_lag).map(|lag| lag.what).collect()
+}
+
+/// A state, and its reason unless all is well.
+type Verdict = (SitesHealth, Option<Finding>);
 
 fn unknown() -> Verdict {
+    let what = "this server cannot tell whether each site has all data";
     let hint = "if this lasts, ask a server in the other site, which may be going on alone";
-    (SitesHealth::Unknown, "this server cannot tell whether each site has all data".into(), Some(hint.into()))
+    (SitesHealth::Unknown, Some(Finding::new(HealthCode::SitesUnknown, what, hint)))
 }
 
-fn describe(view: &SitesView, risks: &SiteRisks) -> Verdict {
+fn describe(status: &ClusterStatus, view: &SitesView, risks: &SiteRisks) -> Verdict {
     let sites = &view.sites;
     let since = DateTime::from_timestamp_nanos(sites.since.0).format("%F %T UTC").to_string();
     if let Some(lost) = view.halted {
-        return halted(sites, lost, &since);
+        let reason = cut_off(status, view, risks, lost).unwrap_or_else(|| halted(sites, lost, &since));
+        return (SitesHealth::Halted, Some(reason));
     }
     match sites.state {
-        SiteState::InStep if risks.losses.is_empty() => {
-            let but = if risks.has_one_site_files { ", except for files with one replica" } else { "" };
-            (SitesHealth::InStep, format!("in step: either site may be lost{but}"), None)
-        }
+        SiteState::InStep if risks.losses.is_empty() => (SitesHealth::InStep, None),
         SiteState::InStep => {
-            let hint = "keep both sites running until all servers, also the tie-breaker, are up, have room and \
-                        have caught up. Replace those that are gone for good";
-            (SitesHealth::AtRisk, risks.losses.join("; "), Some(hint.into()))
+            let hint = "keep both sites running until all servers, also the tie-breaker, are up, reach each \
+                        other, have room and have caught up; replace those that are gone for good";
+            (SitesHealth::AtRisk, Some(Finding::new(HealthCode::SitesAtRisk, risks.losses.join("; "), hint)))
         }
         SiteState::Only(site) => {
-            let (name, absent) = (sites.name(site), sites.name(site.other()));
+            let name = sites.name(site);
+            let absent = sites.name(site.other());
             let what =
                 format!("site {name} goes on alone: it has the only copy of what was written since {since}");
-            let hint = format!(
-                "bring back site {absent} or the link to it, and it catches up by itself. If it is gone for good, \
-                 replace its machines, or see `pohmelfs cluster sites give-up {absent}`"
-            );
-            (SitesHealth::Only, what, Some(hint))
+            let mut there = status.data.iter().filter(|server| sites.is_absent(server.node));
+            let hint = match there.find(|server| server.answers() && server.total == 0) {
+                Some(server) => format!(
+                    "mend or replace the disks of data server {}, and site {absent} catches up by itself",
+                    server.name
+                ),
+                None => format!(
+                    "bring back site {absent} or the link to it, and it catches up by itself; if it is \
+                     gone for good, replace its machines, or see `pohmelfs cluster sites give-up {absent}`"
+                ),
+            };
+            (SitesHealth::Only, Some(Finding::new(HealthCode::SiteAlone, what, hint).about(name)))
         }
         SiteState::CatchingUp { ahead } => {
             let what = match ahead {
@@ -185,29 +188,58 @@ fn describe(view: &SitesView, risks: &SiteRisks) -> Verdict {
                 ),
                 None => format!("the sites catch up: data from before {since} may be in one site only"),
             };
-            let hint = "keep both sites running until `pohmelfs cluster sites wait` returns. `pohmelfs workers` \
-                        shows the copying. If it stalls, restore or remove the files whose blocks `pohmelfs check` \
-                        finds on no server. Upgrade or stop a client that stays awaited: see `pohmelfs clients`";
-            (SitesHealth::CatchingUp, format!("{what}; {}", rest(view)), Some(hint.into()))
+            let hint = "keep both sites running until `pohmelfs cluster sites wait` returns; if the \
+                        copying stalls in `pohmelfs workers`, restore or remove the files whose blocks \
+                        `pohmelfs check` finds on no server, and upgrade or stop a client that stays \
+                        awaited (see `pohmelfs clients`)";
+            let what = format!("{what}; {}", rest(view));
+            (SitesHealth::CatchingUp, Some(Finding::new(HealthCode::SitesCatchingUp, what, hint)))
         }
     }
 }
 
-fn halted(sites: &Sites, lost: Site, since: &str) -> Verdict {
-    let (name, other) = (sites.name(lost), sites.name(lost.other()));
+/// The reason of a halt in which the site with all data still runs, but does not reach the leader.
+fn cut_off(status: &ClusterStatus, view: &SitesView, risks: &SiteRisks, lost: Site) -> Option<Finding> {
+    let sites = &view.sites;
+    let voters = status.meta.iter().filter(|m| m.is_voter() && sites.site_of(m.node) == Some(lost));
+    let (running, stopped): (Vec<_>, Vec<_>) = voters.partition(|m| risks.running_voters.contains(&m.node));
+    let is_heard = running.iter().any(|voter| !view.silent.contains(&voter.node));
+    if sites.ahead() != Some(lost) || running.is_empty() || is_heard {
+        return None;
+    }
+    let name = sites.name(lost);
+    let what =
+        format!("changes are halted: site {name} has all data and runs, but is cut off from the leader");
+    let mut steps = vec!["repair the link between the sites".to_owned()];
+    if !stopped.is_empty() {
+        let names = Vec::from_iter(stopped.iter().map(|voter| voter.name.as_str())).join(", ");
+        steps.push(format!("start {names}, which site {name} needs for a majority"));
+    }
+    let hint = format!("{}; a take-over would give up data that still exists", steps.join(", or "));
+    Some(Finding::new(HealthCode::SitesHalted, what, hint).on(stopped.iter().map(|m| m.node)).about(name))
+}
+
+fn halted(sites: &Sites, lost: Site, since: &str) -> Finding {
+    let name = sites.name(lost);
+    let other = sites.name(lost.other());
     if sites.has_all(lost.other()) {
         let hint = format!("start the data servers and the metadata servers of site {other}");
-        return (SitesHealth::Halted, "changes are halted: neither site can store them".into(), Some(hint));
+        return Finding::new(
+            HealthCode::SitesHalted,
+            "changes are halted: neither site can store them",
+            hint,
+        );
     }
     let what = format!(
-        "changes are halted: site {name} does not answer, and site {other} has been behind since {since}"
+        "changes are halted: site {name} does not answer, and site {other} has been behind \
+                        since {since}"
     );
     let hint = format!(
-        "bring back site {name}, and wipe none of its disks. If that is impossible, `pohmelfs cluster sites \
-         affected {other}` lists the files that would be unreadable, and `pohmelfs cluster sites take-over \
-         {other} --yes` goes on without them"
+        "bring back site {name}, and wipe none of its disks; if that is impossible, \
+                        `pohmelfs cluster sites affected {other}` lists the files that would be unreadable, \
+                        and `pohmelfs cluster sites take-over {other} --yes` goes on without them"
     );
-    (SitesHealth::Halted, what, Some(hint))
+    Finding::new(HealthCode::SitesHalted, what, hint).about(name)
 }
 
 /// What a catch-up still waits for.
@@ -229,10 +261,11 @@ mod tests {
     use super::*;
     use crate::types::sites::SitePlan;
     use crate::types::{DomainLabel, Timestamp};
+    use crate::wire::status::MetaNodeStatus;
 
     fn view(state: SiteState, halted: Option<Site>) -> SitesView {
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
-        let plan = SitePlan { names, places: [(NodeId(3), Place::TieBreaker)].into(), preferred: None };
+        let plan = SitePlan { names, places: [(NodeId(3), ServerPlace::TieBreaker)].into(), preferred: None };
         let view = SitesView {
             sites: Sites { state, since: Timestamp::from_parts(1_800_000_000, 0), ..Sites::new(plan) },
             silent: Vec::new(),
@@ -246,52 +279,50 @@ mod tests {
         serde_json::from_str(&serde_json::to_string(&view).unwrap()).unwrap()
     }
 
-    fn sound() -> ClusterStatus {
-        ClusterStatus { health: Health::Ok, ..ClusterStatus::default() }
+    fn finding(code: HealthCode, nodes: &[u64]) -> Finding {
+        Finding::new(code, "what", "hint").on(nodes.iter().copied().map(NodeId))
     }
 
     #[test]
     fn in_step_needs_a_leader_and_two_sites_that_can_go_on() {
         let view = view(SiteState::InStep, None);
-        let (none, some) =
-            (SiteRisks::default(), SiteRisks { losses: vec!["harm".into()], ..Default::default() });
+        let none = SiteRisks::default();
+        let some = SiteRisks { losses: vec!["harm".into()], ..Default::default() };
         for (told, risks, wanted) in [
             (Some(&view), Some(&none), SitesHealth::InStep),
             (Some(&view), Some(&some), SitesHealth::AtRisk),
             (Some(&view), None, SitesHealth::Unknown),
             (None, Some(&none), SitesHealth::Unknown),
         ] {
-            let mut status = sound();
-            let sites = add(&mut status, &view.sites, told, risks);
+            let mut findings = Vec::new();
+            let sites = add(&mut findings, &ClusterStatus::default(), &view.sites, told, risks);
             assert_eq!((sites.state, sites.one_copy_since, sites.seconds_left), (wanted, None, None));
-            let said =
-                [status.health == Health::Ok, status.reasons.is_empty(), sites.summary.contains("in step")];
-            assert_eq!(said, [wanted == SitesHealth::InStep; 3]);
+            assert_eq!(findings.is_empty(), wanted == SitesHealth::InStep);
         }
     }
 
     #[test]
     fn a_lost_site_hides_only_its_own_servers_and_only_while_all_are_silent() {
         let places = [(1, Site::First), (2, Site::Second), (3, Site::Second)];
-        let places = places.map(|(node, site)| (NodeId(node), Place::In(site))).into();
+        let places = places.map(|(node, site)| (NodeId(node), ServerPlace::In(site))).into();
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
         let sites = Sites::new(SitePlan { names, places, preferred: None });
-        let said = ["data server d1 is down", "data server d2 is down", "the loss of d4 would harm"];
-        for (third, count, risks) in [("down", 1, ". Meanwhile, the loss of d4 would harm"), ("up", 3, "")] {
+        let reasons = [
+            finding(HealthCode::DataServerDown, &[1]),
+            finding(HealthCode::DataServerDown, &[2]),
+            finding(HealthCode::RedundancyExhausted, &[4]),
+        ];
+        for (third, count, risk_count) in [("down", 1, 1), ("up", 3, 0)] {
             let data = [(1, "down"), (2, "down"), (3, third)].map(|(node, state)| DataNodeStatus {
                 node: NodeId(node),
                 name: format!("d{node}"),
                 state: state.into(),
                 ..DataNodeStatus::default()
             });
-            let reasons = said.map(|what| HealthReason {
-                health: Health::Degraded,
-                what: what.into(),
-                hint: String::new(),
-            });
-            let mut status = ClusterStatus { data: data.into(), reasons: reasons.to_vec(), ..sound() };
-            assert_eq!(fold_absence(&mut status, &sites, Site::Second, &[]), risks);
-            assert_eq!(status.reasons, reasons[..count]);
+            let status = ClusterStatus { data: data.into(), ..ClusterStatus::default() };
+            let mut findings = reasons.to_vec();
+            assert_eq!(fold_absence(&mut findings, &status, &sites, Site::Second, &[]).len(), risk_count);
+            assert_eq!(findings, reasons[..count]);
         }
     }
 
@@ -299,44 +330,77 @@ mod tests {
     fn a_site_that_answers_only_the_tie_breaker_is_one_reason() {
         let plan = SitePlan {
             names: ["a", "b"].map(|name| DomainLabel(name.into())),
-            places: [(NodeId(1), Place::In(Site::First)), (NodeId(2), Place::In(Site::Second))].into(),
+            places: [(NodeId(1), ServerPlace::In(Site::First)), (NodeId(2), ServerPlace::In(Site::Second))]
+                .into(),
             preferred: None,
         };
         let mut view = view(SiteState::InStep, None);
         view.sites = Sites { state: SiteState::Only(Site::First), ..Sites::new(plan) };
-        let said = [
-            unready_meta("2", "its disk fails"),
-            unreached_meta("3", "2"),
-            unready_meta("2", UNHEARD),
-            lagging_meta("2"),
-            meta_behind("2"),
-            unreached_meta("1", "2"),
-            unreached_meta("2", "1"),
+        let reasons = [
+            finding(HealthCode::MetaServerNotReady, &[2]),
+            finding(HealthCode::MetaLinkDown, &[3, 2]),
+            finding(HealthCode::MetaServerCutOff, &[2]),
+            finding(HealthCode::MetaServerBehind, &[2]),
+            finding(HealthCode::MetaLinkDown, &[1, 2]),
+            finding(HealthCode::JobWaiting, &[]).about(Job::Rewrite.name()),
         ];
-        let reasons = said.map(|what| HealthReason { health: Health::Degraded, what, hint: String::new() });
         for (silent, count) in [(vec![NodeId(2)], 2), (Vec::new(), reasons.len())] {
             view.silent = silent;
             let server = |node| MetaNodeStatus { node, reachable: true, ..MetaNodeStatus::default() };
             let meta = Vec::from([1, 2, 3].map(NodeId).map(server));
-            let mut status = ClusterStatus { meta, reasons: reasons.to_vec(), ..sound() };
-            add(&mut status, &view.sites, Some(&view), Some(&SiteRisks::default()));
-            assert_eq!(status.reasons[1..], reasons[..count]);
+            let status = ClusterStatus { meta, ..ClusterStatus::default() };
+            let mut findings = reasons.to_vec();
+            add(&mut findings, &status, &view.sites, Some(&view), Some(&SiteRisks::default()));
+            assert_eq!(findings[1..], reasons[..count]);
         }
     }
 
     #[test]
-    fn one_copy_is_told_with_its_beginning_and_the_way_out() {
-        let (only, behind) =
-            (SiteState::Only(Site::First), SiteState::CatchingUp { ahead: Some(Site::First) });
-        for (state, halted, health, words) in [
-            (only, None, Health::Degraded, "give-up b"),
-            (behind, None, Health::Degraded, "3.00 MiB to copy, about 5 minutes left"),
-            (behind, Some(Site::First), Health::Down, "take-over b --yes"),
+    fn the_wording_of_a_halt_is_one_reason_and_advises_no_take_over_while_the_lost_site_runs() {
+        let voters = [1, 2].map(NodeId);
+        let mut view = view(SiteState::Only(Site::First), Some(Site::First));
+        view.sites.places.extend(voters.map(|node| (node, ServerPlace::In(Site::First))));
+        view.silent = voters.into();
+        let meta = voters.map(|node| MetaNodeStatus {
+            node,
+            name: format!("meta-{node}"),
+            role: "voter".into(),
+            ..MetaNodeStatus::default()
+        });
+        let status = ClusterStatus { meta: meta.into(), ..ClusterStatus::default() };
+        for (running_voters, words) in [(vec![NodeId(1)], "start meta-2"), (Vec::new(), "take-over b --yes")]
+        {
+            let mut findings = vec![
+                finding(HealthCode::MetaServerDown, &[2]),
+                finding(HealthCode::NoWriteQuorum, &[]),
+                finding(HealthCode::DataServerCatchingUp, &[103]),
+            ];
+            let risks = SiteRisks { running_voters, ..SiteRisks::default() };
+            add(&mut findings, &status, &view.sites, Some(&view), Some(&risks));
+            assert!(findings.len() == 1 && findings[0].hint.contains(words), "{findings:?}");
+        }
+    }
+
+    #[test]
+    fn the_wording_of_one_copy_has_its_beginning_and_the_way_out() {
+        let only = SiteState::Only(Site::First);
+        let behind = SiteState::CatchingUp { ahead: Some(Site::First) };
+        for (state, halted, code, words) in [
+            (only, None, HealthCode::SiteAlone, "give-up b"),
+            (behind, None, HealthCode::SitesCatchingUp, "3.00 MiB to copy, about 5 minutes left"),
+            (behind, Some(Site::First), HealthCode::SitesHalted, "take-over b --yes"),
         ] {
-            let (mut status, view) = (sound(), view(state, halted));
-            let sites = add(&mut status, &view.sites, Some(&view), Some(&SiteRisks::default()));
-            assert_eq!((status.health, sites.one_copy_since), (health, Some(1_800_000_000)));
-            let said = format!("{:?}", status.reasons);
+            let mut findings = Vec::new();
+            let view = view(state, halted);
+            let sites = add(
+                &mut findings,
+                &ClusterStatus::default(),
+                &view.sites,
+                Some(&view),
+                Some(&SiteRisks::default()),
+            );
+            assert_eq!((findings[0].code(), sites.one_copy_since), (code, Some(1_800_000_000)));
+            let said = findings[0].to_string();
             assert!(said.contains(words) && said.contains("since 2027-01-15 08:00:00 UTC"), "{said}");
         }
     }

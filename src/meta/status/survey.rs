@@ -1,7 +1,7 @@
 //! Scatter-gather for the status: asks every server of the cluster what it does, and adds up the answers.
 //!
-//! Holds: a silent server delays a survey by a bounded time, and adds no figures. The servers are asked at
-//! most twice a second, no matter how many people are watching.
+//! Holds: a silent server delays a survey by a bounded time, and adds no figures. Surveys are made at most
+//! twice a second, no matter how many people are watching.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,7 +18,10 @@ use crate::peers::Peers;
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};
-use crate::wire::status::{Activity, DirectoryStatus, ServerActivity, ServerRole, ServerStatus};
+use crate::wire::status::states::DiskCondition;
+use crate::wire::status::{
+    Activity, DirectoryStatus, ServerActivity, ServerReport, ServerRole, ServerStatus,
+};
 use crate::wire::traffic::{ClientStatus, Tallies};
 use crate::wire::{Class, Hello, Role};
 
@@ -28,10 +31,17 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const FRESH: Duration = Duration::from_millis(500);
 
 /// What one server said, or why it said nothing.
-pub(super) struct Answer {
+pub(super) struct SurveyAnswer {
     pub(super) name: String,
     pub(super) role: ServerRole,
-    pub(super) status: Result<ServerStatus, String>,
+    pub(super) status: Result<ServerReport, String>,
+}
+
+impl SurveyAnswer {
+    /// The status of the server, if it has answered.
+    pub(super) fn told(&self) -> Option<&ServerStatus> {
+        self.status.as_ref().ok().map(|report| &report.status)
+    }
 }
 
 /// Makes surveys, one at a time.
@@ -42,17 +52,22 @@ pub(super) struct Surveyor(Mutex<State>);
 struct State {
     /// Channels to the data servers that are not down.
     channels: BTreeMap<NodeId, Channel>,
-    last: Option<(Instant, Arc<[Answer]>)>,
+    last: Option<(Instant, Arc<[SurveyAnswer]>)>,
 }
 
 impl Surveyor {
     /// The answers of all metadata servers and then of all data servers, in order of their ids.
-    pub(super) async fn ask(&self, own: ServerStatus, peers: &Peers, map: &ClusterMap) -> Arc<[Answer]> {
+    pub(super) async fn ask(
+        &self,
+        own: ServerReport,
+        peers: &Peers,
+        map: &ClusterMap,
+    ) -> Arc<[SurveyAnswer]> {
         let mut state = self.0.lock().await;
         if let Some((_, answers)) = state.last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
             return answers.clone();
         }
-        state.follow(map, &own.name, peers.key());
+        state.follow(map, &own.status.name, peers.key());
         let channels = &state.channels;
         let data = map.data.values().filter(|server| server.state != NodeState::Removed);
         let data = data.map(|server| async move {
@@ -60,20 +75,40 @@ impl Surveyor {
                 Some(channel) => ask_data_server(channel).await,
                 None => Err("it is down".to_owned()),
             };
-            Answer { name: server.name.clone(), role: ServerRole::Data, status }
+            SurveyAnswer { name: server.name.clone(), role: ServerRole::Data, status }
         });
         let (others, data) = join(peers.statuses(PATIENCE), join_all(data)).await;
-        let mut meta = BTreeMap::from([(own.node, Ok(own))]);
+        let mut meta = BTreeMap::from([(own.status.node, Ok(own))]);
         for (node, told) in others {
             meta.insert(node, told.map_err(|e| e.to_string()).and_then(|json| parse(&json)));
         }
         let meta = meta.into_iter().map(|(node, status)| {
-            let name = status.as_ref().ok().map(|s| &s.name).or(map.meta.get(&node).map(|m| &m.name));
-            Answer { name: name.cloned().unwrap_or_else(|| node.to_string()), role: ServerRole::Meta, status }
+            let name = status.as_ref().ok().map(|s| &s.status.name).or(map.meta.get(&node).map(|m| &m.name));
+            SurveyAnswer {
+                name: name.cloned().unwrap_or_else(|| node.to_string()),
+                role: ServerRole::Meta,
+                status,
+            }
         });
-        let answers: Arc<[Answer]> = meta.chain(data).collect();
+        let answers: Arc<[SurveyAnswer]> = meta.chain(data).collect();
         state.last = Some((runtime::now(), answers.clone()));
         answers
+    }
+
+    /// The data servers that `map` shows as up, but that do not answer now. No earlier answer counts.
+    pub(super) async fn find_silent(&self, name: &str, key: Option<&Key>, map: &ClusterMap) -> Vec<NodeId> {
+        let mut state = self.0.lock().await;
+        state.follow(map, name, key);
+        let mut channels = state.channels.clone();
+        drop(state);
+        channels.retain(|node, _| map.data.get(node).is_some_and(|server| server.state == NodeState::Up));
+        let answers = join_all(channels.values().map(ask_data_server)).await;
+        channels
+            .into_keys()
+            .zip(answers)
+            .filter(|(_, answer)| answer.is_err())
+            .map(|(node, _)| node)
+            .collect()
     }
 }
 
@@ -93,7 +128,7 @@ impl State {
     }
 }
 
-async fn ask_data_server(channel: &Channel) -> Result<ServerStatus, String> {
+async fn ask_data_server(channel: &Channel) -> Result<ServerReport, String> {
     let request = codec::encode(&DataRequest::Status).map_err(|e| e.to_string())?;
     let reply = channel.call_patiently(kind::DATA, request, Bytes::new(), None, PATIENCE).await;
     let reply = reply.map_err(|e| e.to_string())?;
@@ -103,15 +138,16 @@ async fn ask_data_server(channel: &Channel) -> Result<ServerStatus, String> {
     }
 }
 
-fn parse(json: &str) -> Result<ServerStatus, String> {
+fn parse(json: &str) -> Result<ServerReport, String> {
     serde_json::from_str(json).map_err(|e| format!("its status cannot be read: {e}"))
 }
 
 /// Adds up the answers of the servers. `at` is the current time, in seconds.
-pub(super) fn activity(answers: &[Answer], sessions: &[SessionInfo], at: i64) -> Activity {
+pub(super) fn activity(answers: &[SurveyAnswer], sessions: &[SessionInfo], at: i64) -> Activity {
     let mut all = Activity { at, servers: answers.iter().map(server_line).collect(), ..Activity::default() };
-    let (mut recent, mut clients) = (Tallies::default(), BTreeMap::<&str, ClientStatus>::new());
-    for traffic in answers.iter().filter_map(|answer| answer.status.as_ref().ok()?.traffic.as_ref()) {
+    let mut recent = Tallies::default();
+    let mut clients = BTreeMap::<&str, ClientStatus>::new();
+    for traffic in answers.iter().filter_map(|answer| answer.told()?.traffic.as_ref()) {
         all.rates.add(traffic.rates);
         recent.add(&traffic.recent);
         let listed = traffic.clients.iter().filter(|client| client.connection_count > 0).count();
@@ -148,21 +184,24 @@ fn merge(sum: &mut ClientStatus, other: &ClientStatus) {
     }
 }
 
-fn server_line(Answer { name, role, status }: &Answer) -> ServerActivity {
-    let (rates, reason) = match status.as_ref().map(|status| &status.traffic) {
+fn server_line(SurveyAnswer { name, role, status }: &SurveyAnswer) -> ServerActivity {
+    let status = status.as_ref().map(|report| &report.status);
+    let (rates, reason) = match status.map(|status| &status.traffic) {
         Ok(Some(traffic)) => (Some(traffic.rates), String::new()),
         Ok(None) => (None, "its program is too old to count requests".to_owned()),
         Err(reason) => (None, reason.clone()),
     };
-    let workers = status.as_ref().map(|status| status.workers.clone()).unwrap_or_default();
-    let node = status.as_ref().ok().map(|status| status.node);
-    let disks = status.as_ref().map(disks_of).unwrap_or_default();
+    let workers = status.map(|status| status.workers.clone()).unwrap_or_default();
+    let node = status.ok().map(|status| status.node);
+    let disks = status.map(disks_of).unwrap_or_default();
     ServerActivity { name: name.clone(), role: *role, rates, reason, workers, node, disks }
 }
 
 fn disks_of(server: &ServerStatus) -> Vec<DirectoryStatus> {
     let of_meta = server.meta.iter().filter(|meta| meta.disk_total > 0).map(|meta| DirectoryStatus {
-        state: if meta.disk_free < meta.disk_reserve { "full" } else { "ok" }.into(),
+        state: if meta.disk_free < meta.disk_reserve { DiskCondition::Full } else { DiskCondition::Ok }
+            .word()
+            .into(),
         total: meta.disk_total,
         free: meta.disk_free,
         ..DirectoryStatus::default()
@@ -180,14 +219,15 @@ mod tests {
     fn a_client_of_several_servers_is_one_line_and_silent_servers_say_why() {
         let rates = Rates { updates: 2.0, ..Rates::default() };
         let seen_from = |address: &str| {
-            let (name, address) = ("a".into(), address.into());
+            let name = "a".into();
+            let address = address.into();
             let clients = vec![ClientStatus { name, address, since: 50, rates, ..Default::default() }];
             let traffic = Some(Traffic { rates, clients, ..Default::default() });
-            Ok(ServerStatus { traffic, ..Default::default() })
+            Ok(ServerStatus { traffic, ..Default::default() }.into())
         };
         let said =
-            [seen_from("::1"), seen_from("192.0.2.7"), Ok(ServerStatus::default()), Err("down".into())];
-        let answers = said.map(|status| Answer { name: String::new(), role: ServerRole::Meta, status });
+            [seen_from("::1"), seen_from("192.0.2.7"), Ok(ServerReport::default()), Err("down".into())];
+        let answers = said.map(|status| SurveyAnswer { name: String::new(), role: ServerRole::Meta, status });
         let opened = Timestamp::from_parts(40, 0);
         let session = SessionInfo { session: SessionId(1), ttl_ms: 0, label: "a".into(), opened };
         let Activity { clients, servers, rates, .. } = activity(&answers, &[session], 60);

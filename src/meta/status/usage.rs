@@ -120,7 +120,9 @@ impl Walk<'_> {
         let query = Query::List { inode: directory.inode, after: directory.after, limit: PAGE_LEN.into() };
         let Some(QueryReply::Listed { entries, end }) = self.query(&query)? else { return Ok(()) };
         entries.iter().try_for_each(|listed| self.visit(&directory, listed))?;
-        if let Some(last) = entries.last().filter(|_| !end) {
+        if let Some(last) = entries.last()
+            && !end
+        {
             self.pending.push_back(Pending { after: last.cookie, ..directory });
         }
         Ok(())
@@ -206,7 +208,8 @@ impl Walk<'_> {
     /// silent member are considered. Returns `None` if the file has no such block.
     fn fewest_replicas(&mut self, attr: &Attr) -> Result<Option<u64>, ViewError> {
         let may_lack = attr.kind == FileKind::File && attr.used > 0 && !self.short_groups.is_empty();
-        let (mut next, mut fewest) = (may_lack.then_some(0), None);
+        let mut next = may_lack.then_some(0);
+        let mut fewest = None;
         while let Some(offset) = next {
             let query = Query::Extents { inode: attr.inode, offset, len: u64::MAX, limit: PAGE_LEN.into() };
             let Some(QueryReply::Extents { extents, end, .. }) = self.query(&query)? else { break };
@@ -215,7 +218,7 @@ impl Walk<'_> {
                 ExtentSource::Inline(_) | ExtentSource::Zero => None,
             });
             fewest = counts.chain(fewest).min();
-            next = extents.last().filter(|_| !end).map(|last| last.offset + last.len);
+            next = if end { None } else { extents.last().map(|last| last.offset + last.len) };
         }
         Ok(fewest)
     }

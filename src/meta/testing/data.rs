@@ -47,9 +47,12 @@ impl Handler for DataHandler {
             }
             DataRequest::Get { block, offset, len } => {
                 let found = self.blocks.lock().get(&block.id).cloned();
-                let Some(bytes) = found.filter(|_| fault != Fault::Loses) else {
+                let Some(bytes) = found else {
                     return Err(RpcError::BlockNotFound { block: block.id });
                 };
+                if fault == Fault::Loses {
+                    return Err(RpcError::BlockNotFound { block: block.id });
+                }
                 let mut part = bytes.slice(offset as usize..(offset + len) as usize).to_vec();
                 if fault == Fault::Corrupts {
                     part[0] ^= 1;
@@ -82,7 +85,8 @@ impl Handler for DataHandler {
 /// Forwards bytes between two connections. Bytes from `far` to `near` are slowed down to 1 KiB per `pause`.
 /// Bytes in the other direction pass without a delay.
 pub(super) async fn carry(near: TcpStream, far: TcpStream, pause: Duration) {
-    let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (near.into_split(), far.into_split());
+    let (mut from_near, mut to_near) = near.into_split();
+    let (mut from_far, mut to_far) = far.into_split();
     let back = async {
         let mut piece = [0; 1024];
         while let Ok(len @ 1..) = from_far.read(&mut piece).await {

@@ -33,6 +33,10 @@ pub enum Fault {
     /// A metadata server acts as if the client's key were read-only: it denies the updates that such a key
     /// does not permit, and does not log them.
     Denies,
+    /// A metadata server defers every update, as it does while another client keeps a claim.
+    Defers,
+    /// A metadata server refuses every request for this reason.
+    Rejects(&'static str),
     /// The server lags behind. At the first request with `Reading::Beside` or `Reading::Stale`, it copies its
     /// state. It answers all such requests from that copy.
     Lags,

@@ -90,7 +90,10 @@ impl Front {
 
     /// Delivers a second copy of a request after `delay`, as a network may.
     fn duplicate(&self, from: &PeerInfo, request: &Request, asked: &MetaRequest, delay: Duration) {
-        let (front, from, request, asked) = (self.clone(), from.clone(), request.clone(), asked.clone());
+        let front = self.clone();
+        let from = from.clone();
+        let request = request.clone();
+        let asked = asked.clone();
         runtime::spawn("duplicate", async move {
             runtime::sleep(delay).await;
             // Nobody waits for the answer to a duplicate.
@@ -107,9 +110,12 @@ impl Handler for Front {
         }
         let asked: MetaRequest = codec::decode(&request.meta).unwrap();
         if self.level == Level::FIRST && is_unknown_at_first(&asked) {
-            return Err(RpcError::Refused { reason: "cannot decode the request".into() });
+            return Err(RpcError::Refused {
+                reason: "cannot decode the request: expected variant index".into(),
+            });
         }
-        let (update, mut fault) = (update_of(&asked), *self.fault.lock());
+        let update = update_of(&asked);
+        let mut fault = *self.fault.lock();
         let epoch = || namespace::superblock(&self.world.view()).unwrap().unwrap().epoch;
         if fault == Fault::None && update.is_some() {
             fault = self.draw().await;
@@ -120,15 +126,22 @@ impl Handler for Front {
             (Fault::Stranger, _) => Err(RpcError::wrong_service(&NodeAddress::default(), "an HTTP server")),
             (Fault::Forgetful, _) => self.execute(from, request, &asked).await.and(Err(RpcError::LeaderLost)),
             (Fault::Full, _) if update.is_some_and(Update::grows) => {
-                let (result, epoch) = (Err(FsError::NoSpace), epoch());
+                let result = Err(FsError::NoSpace);
+                let epoch = epoch();
                 let answer = match asked {
                     MetaRequest::Change(_) => MetaReply::Changed { result, epoch, then: None },
                     _ => MetaReply::Updated { result, epoch },
                 };
                 Ok(reply(&answer, Bytes::new()))
             }
+            (Fault::Defers, _) if update.is_some() => {
+                let answer = MetaReply::Updated { result: Err(FsError::TooManyInFlight), epoch: epoch() };
+                Ok(reply(&answer, Bytes::new()))
+            }
+            (Fault::Rejects(reason), _) => Err(RpcError::Refused { reason: reason.into() }),
             (Fault::Denies, _) if matches!(Need::of_meta(&asked), Need::Write | Need::WholeWrite) => {
-                let (code, text) = (Denial::ReadOnly as u16, "the key is read-only".into());
+                let code = Denial::ReadOnly as u16;
+                let text = "the key is read-only".into();
                 Err(RpcError::Other { code, text, retry: RetryClass::Never, applied: Applied::No })
             }
             (Fault::Late(ms), _) => {
@@ -149,7 +162,8 @@ impl Handler for Front {
             ) => {
                 let mut lagging = self.lagging.lock();
                 let (view, index) = lagging.get_or_insert_with(|| self.world.view_at());
-                let (result, as_of) = (namespace::query(view, cred, query).unwrap(), Some(*index));
+                let result = namespace::query(view, cred, query).unwrap();
+                let as_of = Some(*index);
                 let epoch = namespace::superblock(view).unwrap().unwrap().epoch;
                 Ok(reply(&MetaReply::Answered { result, epoch, addresses: Vec::new(), as_of }, Bytes::new()))
             }

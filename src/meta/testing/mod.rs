@@ -63,8 +63,11 @@ impl FakeServer {
         hello: Hello,
         handler: impl FnOnce(Arc<Mutex<Fault>>) -> H,
     ) -> Self {
-        let (tasks, fault, node) = (Tasks::new(), Arc::<Mutex<Fault>>::default(), hello.node.unwrap());
-        let (any, handler) = (NodeAddress("127.0.0.1:0".into()), handler(fault.clone()));
+        let tasks = Tasks::new();
+        let fault = Arc::<Mutex<Fault>>::default();
+        let node = hello.node.unwrap();
+        let any = NodeAddress("127.0.0.1:0".into());
+        let handler = handler(fault.clone());
         let listener = Server::bind(&any, hello, handler, Limits::default(), &tasks).await.unwrap();
         let address = NodeAddress(listener.local_addr().to_string());
         Self { address, blocks: Blocks::default(), node, world: world.clone(), fault, listener, tasks }
@@ -96,7 +99,8 @@ async fn start_meta(world: Arc<World>, count: u64, level: Level, layout: Layout)
     (timers.suspect_ms, timers.down_ms, timers.repair_ms, timers.rewrite_ms) = [NEVER_MS; 4].into();
     let mut servers = Vec::new();
     for node in (1..=count).map(NodeId) {
-        let (name, program) = (format!("meta-{node}"), common.program.clone());
+        let name = format!("meta-{node}");
+        let program = common.program.clone();
         let hello = Hello { node: Some(node), program, ..Hello::new(Role::Meta, name.clone()) };
         let front = |fault| Front { world: world.clone(), node, level, fault, lagging: Arc::default() };
         let server = FakeServer::bind(&world, hello, front).await;
@@ -109,14 +113,17 @@ async fn start_meta(world: Arc<World>, count: u64, level: Level, layout: Layout)
         servers.push(server);
     }
     let start = async |(peer, front): (&Peer, &FakeServer)| {
-        let (config, disk) =
-            (MetaConfig { node: peer.node, name: peer.name.clone(), ..common.clone() }, MemoryDisk::new());
+        let config = MetaConfig { node: peer.node, name: peer.name.clone(), ..common.clone() };
+        let disk = MemoryDisk::new();
         disk.set_threads(false);
-        let server = MetaServer::start_in(Arc::new(disk), config, layout, None, &front.tasks).await.unwrap();
+        let server =
+            MetaServer::start_in(Arc::new(disk), config, layout, None, Default::default(), &front.tasks)
+                .await
+                .unwrap();
         world.services.lock().insert(front.node, server.service.clone());
         let is_ready = || {
             let is_listed = server.service.map().is_ok_and(|map| map.meta.len() == common.peers.len());
-            server.service.cluster().filter(|_| is_listed && server.service.level() == Ok(level))
+            if is_listed && server.service.level() == Ok(level) { server.service.cluster() } else { None }
         };
         front.listener.set_cluster(until("the cluster is founded", is_ready).await);
     };
@@ -126,14 +133,17 @@ async fn start_meta(world: Arc<World>, count: u64, level: Level, layout: Layout)
 
 /// Starts data servers, each in its own failure domain, and waits until the leader has formed their groups.
 async fn start_data(world: &Arc<World>, count: u64) -> HashMap<NodeId, FakeServer> {
-    let (mut servers, mut specs) = (HashMap::new(), Vec::new());
+    let mut servers = HashMap::new();
+    let mut specs = Vec::new();
     let cluster = world.leader().await.cluster();
     for node in (101..101 + count).map(NodeId) {
-        let (name, blocks) = (format!("data-{node}"), Blocks::default());
+        let name = format!("data-{node}");
+        let blocks = Blocks::default();
         let hello = Hello { cluster, node: Some(node), ..Hello::new(Role::Data, name.clone()) };
         let server =
             FakeServer::bind(world, hello, |fault| DataHandler { blocks: blocks.clone(), fault }).await;
-        let (address, http) = (server.address.clone(), server.address.clone());
+        let address = server.address.clone();
+        let http = server.address.clone();
         let capacity = Capacity { total: 1 << 40, free: 1 << 40, block_count: 0 };
         specs.push(NodeSpec {
             node,

@@ -80,7 +80,8 @@ impl World {
     /// Commits a command as the leader's own decision, so it recalls nothing. Blocks meanwhile: no client in
     /// the caller's thread can notice the command before the test goes on.
     pub fn apply(self: &Arc<Self>, op: Op) -> UpdateResult {
-        let (world, (done, result)) = (self.clone(), mpsc::channel());
+        let world = self.clone();
+        let (done, result) = mpsc::channel();
         self.runtime.spawn(async move { done.send(world.commit(op).await) });
         result.recv().unwrap()
     }

@@ -33,7 +33,7 @@ const ROUND_MIN: Duration = Duration::from_millis(1);
 
 /// What to do with the queued operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum BatchAction {
     /// Propose the queued operations now, as many as fit into one entry.
     Leaves,
     /// Wait until more operations are queued or an entry is done.
@@ -59,28 +59,33 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// What to do with `queued` operations at `now`.
-    pub(crate) fn next(&mut self, queued: usize, now: Instant) -> Next {
+    pub(crate) fn next(&mut self, queued: usize, now: Instant) -> BatchAction {
         self.has_company |= self.ops_in_flight + queued >= COMPANY_MIN;
         if queued == 0 || self.entries_in_flight >= IN_FLIGHT_MAX {
-            return Next::Stays;
+            return BatchAction::Stays;
         }
         if self.entries_in_flight > 0 {
             // A further entry is worth its cost only if it is full, or holds at least as many operations as
             // are in flight.
-            return if queued >= self.ops_in_flight.min(ENTRY_OPS_MAX) { Next::Leaves } else { Next::Stays };
+            return if queued >= self.ops_in_flight.min(ENTRY_OPS_MAX) {
+                BatchAction::Leaves
+            } else {
+                BatchAction::Stays
+            };
         }
         let (part, whole) = COMPANY;
         let is_most = queued >= ENTRY_OPS_MAX || queued * whole >= self.around * part;
         if is_most || !self.has_company || self.round < ROUND_MIN {
-            return Next::Leaves;
+            return BatchAction::Leaves;
         }
         let until = *self.since.get_or_insert(now) + PATIENCE;
         if now < until {
-            return Next::StaysUntil(until);
+            return BatchAction::StaysUntil(until);
         }
         // The wait is over: stop expecting the callers that have not come back.
-        (self.around, self.has_company) = (queued, queued > 1);
-        Next::Leaves
+        self.around = queued;
+        self.has_company = queued > 1;
+        BatchAction::Leaves
     }
 
     /// Notes that an entry with `ops` operations was proposed.
@@ -114,16 +119,20 @@ mod tests {
     fn an_entry_leaves_at_once_if_none_is_in_flight_and_otherwise_when_it_is_large() {
         let now = runtime::now();
         let mut pace = Pace::default();
-        assert_eq!(pace.next(0, now), Next::Stays, "nothing to propose");
-        assert_eq!(pace.next(1, now), Next::Leaves, "one caller waits for nobody");
+        assert_eq!(pace.next(0, now), BatchAction::Stays, "nothing to propose");
+        assert_eq!(pace.next(1, now), BatchAction::Leaves, "one caller waits for nobody");
         pace.left(8);
-        assert_eq!(pace.next(7, now), Next::Stays, "more gathers meanwhile");
-        assert_eq!(pace.next(8, now), Next::Leaves);
+        assert_eq!(pace.next(7, now), BatchAction::Stays, "more gathers meanwhile");
+        assert_eq!(pace.next(8, now), BatchAction::Leaves);
         pace.left(2 * ENTRY_OPS_MAX);
-        assert_eq!(pace.next(ENTRY_OPS_MAX, now), Next::Leaves, "a full entry has nothing to wait for");
+        assert_eq!(
+            pace.next(ENTRY_OPS_MAX, now),
+            BatchAction::Leaves,
+            "a full entry has nothing to wait for"
+        );
         pace.left(1);
         pace.left(1);
-        assert_eq!(pace.next(ENTRY_OPS_MAX, now), Next::Stays);
+        assert_eq!(pace.next(ENTRY_OPS_MAX, now), BatchAction::Stays);
     }
 
     #[test]
@@ -132,16 +141,16 @@ mod tests {
         let mut pace = Pace::default();
         pace.left(16);
         pace.done(16, SLOW);
-        assert_eq!(pace.next(1, now), Next::StaysUntil(now + PATIENCE));
+        assert_eq!(pace.next(1, now), BatchAction::StaysUntil(now + PATIENCE));
         assert_eq!(
             pace.next(12, now + PATIENCE / 2),
-            Next::StaysUntil(now + PATIENCE),
+            BatchAction::StaysUntil(now + PATIENCE),
             "the wait does not begin again"
         );
-        assert_eq!(pace.next(14, now + PATIENCE / 2), Next::Leaves);
+        assert_eq!(pace.next(14, now + PATIENCE / 2), BatchAction::Leaves);
         pace.left(14);
         pace.done(14, Duration::from_micros(300));
-        assert_eq!(pace.next(1, now), Next::Leaves, "a fast round is not worth a wait");
+        assert_eq!(pace.next(1, now), BatchAction::Leaves, "a fast round is not worth a wait");
     }
 
     #[test]
@@ -149,21 +158,22 @@ mod tests {
         let mut pace = Pace::default();
         pace.left(2);
         pace.done(2, SLOW);
-        assert_eq!(pace.next(1, runtime::now()), Next::Leaves);
+        assert_eq!(pace.next(1, runtime::now()), BatchAction::Leaves);
     }
 
     /// Three callers that are out of step have only two operations in flight, and one in the queue.
     #[test]
     fn three_callers_wait_for_each_other_until_one_is_alone() {
-        let (mut pace, now) = (Pace::default(), runtime::now());
+        let mut pace = Pace::default();
+        let now = runtime::now();
         (0..2).for_each(|_| pace.left(1));
-        assert_eq!(pace.next(1, now), Next::Stays);
+        assert_eq!(pace.next(1, now), BatchAction::Stays);
         (0..2).for_each(|_| pace.done(1, SLOW));
-        assert_eq!(pace.next(1, now), Next::StaysUntil(now + PATIENCE));
-        assert_eq!(pace.next(1, now + PATIENCE), Next::Leaves);
+        assert_eq!(pace.next(1, now), BatchAction::StaysUntil(now + PATIENCE));
+        assert_eq!(pace.next(1, now + PATIENCE), BatchAction::Leaves);
         pace.left(2);
         pace.done(2, SLOW);
-        assert_eq!(pace.next(1, now + SLOW), Next::Leaves);
+        assert_eq!(pace.next(1, now + SLOW), BatchAction::Leaves);
     }
 
     /// Callers that went away cost the others only one useless wait.
@@ -173,19 +183,22 @@ mod tests {
         let mut pace = Pace::default();
         pace.left(16);
         pace.done(16, SLOW);
-        assert_eq!(pace.next(3, now), Next::StaysUntil(now + PATIENCE));
-        assert_eq!(pace.next(3, now + PATIENCE), Next::Leaves);
+        assert_eq!(pace.next(3, now), BatchAction::StaysUntil(now + PATIENCE));
+        assert_eq!(pace.next(3, now + PATIENCE), BatchAction::Leaves);
         pace.left(3);
         pace.done(3, SLOW);
-        assert_eq!(pace.next(3, now + SLOW), Next::Leaves);
+        assert_eq!(pace.next(3, now + SLOW), BatchAction::Leaves);
     }
 
     /// Queued operations never wait for ever: in any sequence of events, either an entry is in flight or the
     /// wait has a time limit.
     #[test]
     fn queued_operations_never_wait_for_ever() {
-        let (mut pace, mut now, mut state) = (Pace::default(), runtime::now(), 1_u64);
-        let (mut queued, mut flying) = (0, Vec::new());
+        let mut pace = Pace::default();
+        let mut now = runtime::now();
+        let mut state = 1_u64;
+        let mut queued = 0;
+        let mut flying = Vec::new();
         let mut below = |bound: usize| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             usize::try_from(state >> 33).unwrap() % bound
@@ -198,14 +211,14 @@ mod tests {
                 pace.done(ops, Duration::from_micros(below(4000) as u64));
             }
             match pace.next(queued, now) {
-                Next::Leaves => {
+                BatchAction::Leaves => {
                     pace.left(queued);
                     flying.push(std::mem::take(&mut queued));
                 }
-                Next::Stays => assert!(queued == 0 || !flying.is_empty()),
-                Next::StaysUntil(until) => {
+                BatchAction::Stays => assert!(queued == 0 || !flying.is_empty()),
+                BatchAction::StaysUntil(until) => {
                     assert!(until > now);
-                    assert_eq!(pace.next(queued, until), Next::Leaves);
+                    assert_eq!(pace.next(queued, until), BatchAction::Leaves);
                     pace.left(queued);
                     flying.push(std::mem::take(&mut queued));
                 }

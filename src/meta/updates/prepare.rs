@@ -16,6 +16,8 @@ use crate::wire::message::UpdateRequest;
 /// While the newest time is ahead of the clock, the times of commands advance this many times slower than the
 /// clock. So later changes still get later times, and the clock catches up.
 const SLOWER: u32 = 2;
+/// A smaller lead over the clock is not worth a command, because the dates of versions have milliseconds.
+const LEAD_MS_MIN: u64 = 1;
 
 /// Gives commands their times.
 #[derive(Debug, Default)]
@@ -33,13 +35,19 @@ impl Prepare {
     pub fn begin(&mut self, clock: Timestamp, seen: Timestamp, now: Instant) {
         if seen > self.newest {
             // Another leader gave out `seen`, at an unknown moment. So count from now.
-            (self.newest, self.given) = (seen, Some(now));
+            self.newest = seen;
+            self.given = Some(now);
         }
         let passed = self.given.map_or(Duration::ZERO, |given| now.saturating_duration_since(given));
         let slowly = i64::try_from((passed / SLOWER).as_nanos()).unwrap_or(i64::MAX);
         // Stay a nanosecond behind the clock, because `command` adds one.
         self.newest = Timestamp(self.newest.0.saturating_add(slowly).max(clock.0.saturating_sub(1)));
         self.given = Some(now);
+    }
+
+    /// True if the times of the next commands do not tell what `clock` says.
+    pub(super) fn is_ahead_of(&self, clock: Timestamp) -> bool {
+        self.newest >= clock.plus_millis(LEAD_MS_MIN)
     }
 
     /// The command for `op`, a nanosecond later than the one before it.
@@ -71,7 +79,8 @@ mod tests {
 
     #[test]
     fn time_never_goes_back() {
-        let (mut prepare, now) = (Prepare::default(), crate::runtime::now());
+        let mut prepare = Prepare::default();
+        let now = crate::runtime::now();
         let mut at = |clock, commands| {
             prepare.begin(Timestamp(clock), Timestamp(0), now);
             (0..commands).map(|_| next(&mut prepare)).collect::<Vec<_>>()
@@ -84,8 +93,10 @@ mod tests {
     #[test]
     fn times_increase_even_if_an_earlier_clock_was_ahead() {
         const SECOND: i64 = Timestamp::NANOS;
-        let (mut prepare, began) = (Prepare::default(), crate::runtime::now());
-        let (clock, ahead) = (Timestamp(5_000 * SECOND), Timestamp(8_600 * SECOND));
+        let mut prepare = Prepare::default();
+        let began = crate::runtime::now();
+        let clock = Timestamp(5_000 * SECOND);
+        let ahead = Timestamp(8_600 * SECOND);
         let mut seen = ahead;
         let mut after = |secs: u64| {
             let clock = clock.plus_millis(secs * 1000);

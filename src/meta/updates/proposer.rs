@@ -14,13 +14,13 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 
-use super::batch_timing::{ENTRY_OPS_MAX, Next, Pace};
+use super::batch_timing::{BatchAction, ENTRY_OPS_MAX, Pace};
 use super::prepare::Prepare;
 use crate::namespace::{self, Command, Op, Reply, View};
 use crate::raft::{Consensus, ConsensusError};
 use crate::runtime::{self, Instant, Tasks};
 use crate::state::State;
-use crate::types::audit::{AuditStep, Origin};
+use crate::types::audit::{AuditOrigin, AuditStep};
 use crate::types::{Level, NodeAddress, Timestamp, codec};
 use crate::wire::RpcError;
 
@@ -43,7 +43,7 @@ struct Waiter {
     /// is known, even if the caller has gone away.
     turn: Option<Box<dyn Send>>,
     /// It enters the log as a command of its own, right before the operation.
-    origin: Option<Arc<Origin>>,
+    origin: Option<Arc<AuditOrigin>>,
 }
 
 impl Waiter {
@@ -115,7 +115,7 @@ impl Proposer {
     /// As [`Proposer::submit_in_turn`]. Give an `origin` only during an audit, which proves the format level.
     pub(crate) async fn submit_from(
         &self,
-        origin: Option<Arc<Origin>>,
+        origin: Option<Arc<AuditOrigin>>,
         op: Op,
         turn: Option<impl Send + 'static>,
     ) -> Result<Reply, RpcError> {
@@ -155,7 +155,7 @@ async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>
     let mut prepare = Prepare::default();
     let mut in_flight = FuturesUnordered::new();
     let mut pace = Pace::default();
-    let mut next = Next::Stays;
+    let mut next = BatchAction::Stays;
     let mut queued: Vec<Item> = Vec::with_capacity(ENTRY_OPS_MAX);
     loop {
         let room = ENTRY_OPS_MAX - queued.len();
@@ -177,17 +177,22 @@ async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>
         }
         loop {
             next = pace.next(queued.len(), runtime::now());
-            if next != Next::Leaves {
+            if next != BatchAction::Leaves {
                 break;
             }
-            prepare.begin(runtime::wall_clock(), newest(&state), runtime::now());
-            let (commands, waiters) = fill(&mut prepare, &mut queued);
+            let now = runtime::wall_clock();
+            prepare.begin(now, newest(&state), runtime::now());
+            let (ops, waiters) = fill(&mut queued);
+            let clock = Op::Clock { now, command_count: ops.len() as u64 };
+            let has_clock = prepare.is_ahead_of(now) && state.read(|view| check_level(view, &clock)).is_ok();
+            let ops = has_clock.then_some(clock).into_iter().chain(ops);
+            let commands: Vec<Command> = ops.map(|op| prepare.command(op)).collect();
             counts.ops.fetch_add(waiters.len() as u64, Ordering::Relaxed);
             counts.entries.fetch_add(1, Ordering::Relaxed);
             match codec::encode(&commands) {
                 Ok(bytes) => {
                     pace.left(waiters.len());
-                    in_flight.push(propose(consensus.clone(), Bytes::from(bytes), waiters));
+                    in_flight.push(propose(consensus.clone(), Bytes::from(bytes), has_clock, waiters));
                 }
                 Err(e) => refuse(waiters, &e),
             }
@@ -196,29 +201,30 @@ async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>
 }
 
 /// Sleeps until the time limit in `next`. If `next` has no time limit, this never returns.
-async fn moment(next: Next) {
+async fn moment(next: BatchAction) {
     match next {
-        Next::StaysUntil(until) => runtime::sleep_until(until).await,
-        Next::Leaves | Next::Stays => std::future::pending().await,
+        BatchAction::StaysUntil(until) => runtime::sleep_until(until).await,
+        BatchAction::Leaves | BatchAction::Stays => std::future::pending().await,
     }
 }
 
 /// Takes operations from the front until an entry is full.
-fn fill(prepare: &mut Prepare, queued: &mut Vec<Item>) -> (Vec<Command>, Waiters) {
+fn fill(queued: &mut Vec<Item>) -> (Vec<Op>, Waiters) {
     let mut bytes = 0;
     let fit = queued.iter().take_while(|item| {
         let fits = bytes < ENTRY_BYTES_MAX;
-        bytes += item.op.weight() + item.waiter.origin.as_deref().map_or(0, Origin::weight);
+        bytes += item.op.weight() + item.waiter.origin.as_deref().map_or(0, AuditOrigin::weight);
         fits
     });
     let count = fit.count();
-    let (mut commands, mut waiters) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let mut ops = Vec::with_capacity(count);
+    let mut waiters = Vec::with_capacity(count);
     for Item { op, waiter } in queued.drain(..count) {
         let origin = waiter.origin.clone().map(|origin| Op::Audit(AuditStep::Origin(origin)));
-        commands.extend(origin.into_iter().chain([op]).map(|op| prepare.command(op)));
+        ops.extend(origin.into_iter().chain([op]));
         waiters.push(waiter);
     }
-    (commands, waiters)
+    (ops, waiters)
 }
 
 /// The newest time that the namespace has given out. A read error is ignored here: the same error stops this
@@ -230,10 +236,12 @@ fn newest(state: &State) -> Timestamp {
 async fn propose(
     consensus: Consensus,
     commands: Bytes,
+    has_clock: bool,
     waiters: Waiters,
 ) -> (Result<Vec<Reply>, ConsensusError>, Waiters, Instant) {
     let left = runtime::now();
-    (consensus.propose(commands).await, waiters, left)
+    let awaited = |replies: Vec<Reply>| Vec::from_iter(replies.into_iter().skip(usize::from(has_clock)));
+    (consensus.propose(commands).await.map(awaited), waiters, left)
 }
 
 fn answer_waiters(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters) {

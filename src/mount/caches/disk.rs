@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::folder::Folder;
+use super::folder::CacheFolder;
 use crate::client::LocalCache;
 use crate::runtime::{self, Failures, Handle, Instant};
 use crate::types::BlockRef;
@@ -29,7 +29,7 @@ pub(super) struct DiskCache {
     path: PathBuf,
     len_max: u64,
     /// `None` before the first call and after an error. Only threads that may block take this lock.
-    folder: Arc<Mutex<Option<Arc<Folder>>>>,
+    folder: Arc<Mutex<Option<Arc<CacheFolder>>>>,
     calls: Arc<Semaphore>,
     /// The end of this runtime does not wait for hung threads.
     home: Handle,
@@ -57,16 +57,18 @@ impl DiskCache {
 
     async fn call<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&CacheFolder) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (slot, path, len_max) = (self.folder.clone(), self.path.clone(), self.len_max);
+        let slot = self.folder.clone();
+        let path = self.path.clone();
+        let len_max = self.len_max;
         let calling = async {
             let permit = self.calls.clone().acquire_owned().await.ok()?;
             let job = runtime::blocking("mount-cache", move || {
                 let _permit = permit;
                 let folder = match &mut *slot.lock() {
                     Some(folder) => folder.clone(),
-                    none => none.insert(Arc::new(Folder::open(&path, len_max)?)).clone(),
+                    none => none.insert(Arc::new(CacheFolder::open(&path, len_max)?)).clone(),
                 };
                 // The directory may have been removed, or its disk replaced.
                 work(&folder).inspect_err(|_| *slot.lock() = None)
@@ -83,7 +85,7 @@ impl DiskCache {
 
     async fn unless_failed<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&CacheFolder) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
         if self.failed.lock().is_some_and(|at| at.elapsed() < PAUSE) {
             return None;

@@ -29,7 +29,7 @@ const FILE_LEN_MIN: u64 = 64 << 10;
 /// The cache leaves this part of its filesystem free: a twentieth.
 const FREE_PART: u64 = 20;
 
-pub(super) struct Folder {
+pub(super) struct CacheFolder {
     /// Locked, so that one mount at a time counts the space.
     dir: File,
     len_max: u64,
@@ -47,8 +47,8 @@ struct Index {
 impl Index {
     /// Notes a use of a file that takes `len` bytes.
     fn note(&mut self, name: &str, len: u64) {
-        let (now, len) =
-            (self.by_use.last_key_value().map_or(0, |(last, _)| last + 1), len.max(FILE_LEN_MIN));
+        let now = self.by_use.last_key_value().map_or(0, |(last, _)| last + 1);
+        let len = len.max(FILE_LEN_MIN);
         if let Some((used, before)) = self.files.insert(name.to_owned(), (now, len)) {
             self.by_use.remove(&used);
             self.len -= before;
@@ -58,7 +58,10 @@ impl Index {
     }
 
     fn pop_above(&mut self, len_max: u64) -> Option<String> {
-        let name = self.by_use.first_entry().filter(|_| self.len > len_max)?.remove();
+        if self.len <= len_max {
+            return None;
+        }
+        let name = self.by_use.first_entry()?.remove();
         self.len -= self.files.remove(&name)?.1;
         Some(name)
     }
@@ -76,7 +79,7 @@ fn seals(name: &str, from: u32, bytes: &[u8]) -> (Vec<u8>, u64) {
     (bytes.chunks(SECTOR_LEN as usize).zip(first..).flat_map(seal).collect(), first * SEAL_LEN)
 }
 
-impl Folder {
+impl CacheFolder {
     /// Makes the directory, or takes over the files in it.
     pub(super) fn open(path: &Path, len_max: u64) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
@@ -147,7 +150,8 @@ impl Folder {
 
     /// Stores whole sectors, unless other files have filled the disk.
     pub(super) fn write(&self, block: &BlockRef, from: u32, bytes: &[u8]) -> io::Result<()> {
-        let (disk, used) = (rustix::fs::fstatvfs(&self.dir)?, self.index.lock().len);
+        let disk = rustix::fs::fstatvfs(&self.dir)?;
+        let used = self.index.lock().len;
         let room =
             (used + disk.f_bavail * disk.f_frsize).saturating_sub(disk.f_blocks / FREE_PART * disk.f_frsize);
         let for_others = room.min(self.len_max).checked_sub(HEAD_LEN + bytes.len() as u64);
@@ -156,8 +160,8 @@ impl Folder {
             return Ok(());
         }
         let name = name_of(block);
-        let (file, (seals, at)) =
-            (self.file(&name, OFlags::WRONLY | OFlags::CREATE)?, seals(&name, from, bytes));
+        let file = self.file(&name, OFlags::WRONLY | OFlags::CREATE)?;
+        let (seals, at) = seals(&name, from, bytes);
         let written =
             file.write_all_at(bytes, HEAD_LEN + u64::from(from)).and_then(|()| file.write_all_at(&seals, at));
         // Some filesystems count new blocks late.

@@ -24,8 +24,8 @@ impl Room {
     /// available. The cache grows into half of the spare memory at a time, because other mounts do so too.
     fn limit(self, used: u64) -> u64 {
         let reserve = self.total / 5;
-        let (spare, lacking) =
-            (self.available.saturating_sub(reserve), reserve.saturating_sub(self.available));
+        let spare = self.available.saturating_sub(reserve);
+        let lacking = reserve.saturating_sub(self.available);
         (used + spare / 2).saturating_sub(lacking).min(self.total / 4).max(LIMIT_MIN)
     }
 }

@@ -53,7 +53,9 @@ impl Caches {
             client.attach_local_cache(cache.clone());
             return cache.open().await.err().map(warning);
         }
-        let (client, stop, deadline) = (client.clone(), tasks.stopping(), runtime::now() + HANDOVER_MAX);
+        let client = client.clone();
+        let stop = tasks.stopping();
+        let deadline = runtime::now() + HANDOVER_MAX;
         tasks.spawn("mount-cache", async move {
             while let Err(error) = cache.open().await {
                 if runtime::now() >= deadline {

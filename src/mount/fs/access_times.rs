@@ -11,7 +11,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,6 +18,7 @@ use parking_lot::Mutex;
 use super::Common;
 use super::kernel::{KernelCache, PageCache};
 use crate::client::{Client, ClientError};
+use crate::net::Feature;
 use crate::runtime::{self, StopSignal};
 use crate::types::{Accessed, Attr, FileKind, InodeId, Level, Timestamp, Update};
 
@@ -28,8 +28,6 @@ const PERIOD: Duration = Duration::from_secs(1);
 const AGE_MAX: i64 = 86_400 * Timestamp::NANOS;
 /// Maximum number of inodes in the table. While the table is full, reads of other inodes set no access time.
 const INODES_MAX: usize = 1 << 16;
-/// Pause after the cluster has refused a report because its format level is below [`Level::ACCESS_TIMES`].
-const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// How long the last report may delay the end of a mount.
 const LAST_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -71,8 +69,6 @@ struct PendingReads {
     table: Mutex<HashMap<InodeId, Noted>>,
     /// Held while a batch is on its way.
     sending: tokio::sync::Mutex<()>,
-    /// True for the time [`REFUSED_PAUSE`] after the cluster has refused a report.
-    is_refused: AtomicBool,
 }
 
 /// The access time after a read at `now`, if the read sets one. The new time is later than the last change,
@@ -155,7 +151,10 @@ impl AccessTimes {
             Atime::NoDirs => kind != FileKind::Dir,
             Atime::Off => false,
         };
-        is_wanted && !self.pending.is_refused.load(Ordering::Relaxed)
+        let capabilities = self.client.capabilities();
+        is_wanted
+            && capabilities.offers(Feature::AccessTimes)
+            && !capabilities.any_connected_lacks(Level::ACCESS_TIMES)
     }
 
     /// Notes a read of the inode that has these attributes.
@@ -184,7 +183,9 @@ impl AccessTimes {
             loop {
                 runtime::sleep(PERIOD).await;
                 match self.report(false).await {
-                    Err(error) if error.is_unknown_to_servers() => self.pause_access_times().await,
+                    Err(error) if self.client.capabilities().learn_lack(Feature::AccessTimes, &error) => {
+                        self.drop_access_times()
+                    }
                     Err(error) => logs::debug!(%error, "some access times are not stored"),
                     Ok(()) => {}
                 }
@@ -196,23 +197,20 @@ impl AccessTimes {
         }
     }
 
-    async fn pause_access_times(&self) {
+    fn drop_access_times(&self) {
         logs::debug!(
             level = %Level::ACCESS_TIMES,
             "reads set no access times until the cluster has this format level"
         );
-        let pending = &self.pending;
-        pending.is_refused.store(true, Ordering::Relaxed);
-        pending.table.lock().clear();
-        runtime::sleep(REFUSED_PAUSE).await;
-        pending.is_refused.store(false, Ordering::Relaxed);
+        self.pending.table.lock().clear();
     }
 
     /// Sends the reads that are not reported yet. If an inode is delegated (write-back), reporting a read
     /// would release that inode. So such a read is reported only after the mount has released the inode for
     /// another reason, or when the mount ends.
     pub(super) async fn report(&self, is_last: bool) -> Result<(), ClientError> {
-        let (pending, client) = (&self.pending, &self.client);
+        let pending = &self.pending;
+        let client = &self.client;
         let mut inodes = pending.unsent();
         inodes.retain(|inode| is_last || !client.is_delegated(*inode));
         // Sort, because inodes with neighbouring numbers share pages of the servers' databases.

@@ -3,9 +3,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::convert::{ACCESS_LIST, DEFAULT_LIST, errno};
-use super::kernel::Owner;
+use super::kernel_inode::Owner;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File, SHORTEN_MIN};
+use crate::compat;
 use crate::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
 use crate::types::{
     Access, Attr, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttr, SetAttrs, SetTime, Timestamp, Update,
@@ -41,14 +42,14 @@ impl ForOwner<'_> {
     /// True if the cluster refused the change because the inode has another owner now. This call then
     /// switches to the caller's own rights, and the change should be sent once more.
     fn is_overtaken(&mut self, error: &ClientError) -> bool {
-        // Below format level 3, the cluster does not rely on the checks of the kernel.
-        if self.cred.is_vouched() && matches!(error.fs(), Some(FsError::Denied | FsError::NotOwner)) {
+        if self.cred.is_vouched() && compat::may_ignore_vouching(error) {
             self.cred = Cred::root();
             return true;
         }
         let is_overtaken = self.is_owner && error.fs() == Some(FsError::NotOwner);
         if is_overtaken {
-            (self.cred, self.is_owner) = (caller::cred(self.caller), false);
+            self.cred = caller::cred(self.caller);
+            self.is_owner = false;
         }
         is_overtaken
     }
@@ -93,8 +94,8 @@ impl MountFs {
     }
 
     pub(super) async fn getattr(&self, inode: InodeId) -> Result<Answer, Errno> {
-        if let Some(file) =
-            self.shared.inodes.get(inode).filter(|_| !self.shared.page_cache.is_only_read(inode))
+        if let Some(file) = self.shared.inodes.get(inode)
+            && !self.shared.page_cache.is_only_read(inode)
         {
             // Includes this mount's unpublished writes.
             return Ok(self.attr_answer(&file.attr_or_peek().await.map_err(|e| errno(&e))?));
@@ -110,7 +111,7 @@ impl MountFs {
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
     /// change sets one: the owner then counts as a member of that group.
     fn for_owner<'c>(&self, caller: &'c Caller, inode: InodeId, gid: Option<u32>) -> ForOwner<'c> {
-        let owner = self.shared.owner_cache.told_owner(inode).filter(|_| self.acting.is_none());
+        let owner = if self.acting.is_none() { self.shared.owner_cache.told_owner(inode) } else { None };
         let is_owner = owner.is_some();
         let cred = owner.map(|owner| Cred { groups: gid.into_iter().collect(), ..owner });
         ForOwner { caller, cred: cred.unwrap_or_else(|| caller::cred(caller)), is_owner }
@@ -165,7 +166,8 @@ impl MountFs {
         inode: InodeId,
         set: KernelSet,
     ) -> Result<Answer, Errno> {
-        let (kernel, truncates) = (self.shared.inodes.kernel(inode), set.size.is_some());
+        let kernel = self.shared.inodes.kernel(inode);
+        let truncates = set.size.is_some();
         let opener = set.handle.and_then(|handle| self.shared.files.get(handle));
         let unchanged = match &kernel {
             Some(kernel) => {
@@ -222,7 +224,8 @@ impl MountFs {
     }
 
     async fn change_attrs(&self, caller: Caller, inode: InodeId, set: KernelSet) -> Result<Attr, Errno> {
-        let (handle, kills) = (set.handle.and_then(|h| self.shared.files.get(h)), set.kill_suid_sgid);
+        let handle = set.handle.and_then(|h| self.shared.files.get(h));
+        let kills = set.kill_suid_sgid;
         let file = match &handle {
             // Setting the size changes the contents, like a write.
             Some(open) if set.size.is_some() => Some(open.to_change()?),
@@ -312,7 +315,7 @@ impl MountFs {
         // Publishing writes removes the file's capabilities. So if the file has capabilities and unpublished
         // writes, publish the writes and ask again. Check for such writes before the first query, so that
         // none is missed. If they are published meanwhile, the second query is needless but harmless.
-        let unpublished = self.unpublished(inode).filter(|_| name == CAPABILITY);
+        let unpublished = if name == CAPABILITY { self.unpublished(inode) } else { None };
         let mut value = client.getxattr_at(inode, name.clone()).await;
         if let (Some(file), Ok(_)) = (unpublished, &value) {
             file.flush().await.map_err(|e| errno(&e))?;
@@ -364,7 +367,9 @@ impl MountFs {
         // Publish earlier writes first. Publishing removes the file's capabilities, so it must not happen
         // after the new capabilities are set. Whether it removes setgid depends on the mode, which an access
         // list changes.
-        if let Some(file) = self.unpublished(inode).filter(|_| name == CAPABILITY || name == ACCESS_LIST) {
+        if let Some(file) = self.unpublished(inode)
+            && (name == CAPABILITY || name == ACCESS_LIST)
+        {
             match file.flush().await {
                 Err(error) if error.is_lack_of_room() && name == ACCESS_LIST => {}
                 flushed => flushed.map_err(|e| errno(&e))?,
@@ -380,7 +385,8 @@ impl MountFs {
         let set = loop {
             let mut cred = by.cred.clone();
             if may_kill && kills.unwrap_or_else(|| !caller::cred(&caller).in_group(cred.gid)) {
-                (cred.gid, cred.groups) = (caller::NOBODY, Vec::new());
+                cred.gid = caller::NOBODY;
+                cred.groups = Vec::new();
             }
             let client = self.shared.client.with_cred(cred);
             match client.setxattr_at(inode, name.clone(), value.clone(), mode).await {

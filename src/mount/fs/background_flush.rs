@@ -20,7 +20,8 @@ const AT_A_TIME: usize = 64;
 impl MountFs {
     /// Flushes old writes until the stop signal, then all writes.
     pub async fn flush_behind(self, stop: StopSignal) {
-        let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
+        let mut running = FuturesUnordered::new();
+        let mut busy = HashSet::new();
         let mut due = VecDeque::new();
         let period = (self.shared.options.flush_age / 2).clamp(LOOK_PERIOD / 4, LOOK_PERIOD);
         let mut next_look = runtime::now() + period;

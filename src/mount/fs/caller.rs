@@ -56,7 +56,8 @@ pub(super) fn cred(caller: &Caller) -> Cred {
 pub(super) async fn exact_cred(caller: &Caller) -> Result<Cred, &'static str> {
     const ROOTS: u64 = GIVES_AWAY | OVERRIDES_MODES | OWNS_ALL;
     const UNSEEN: &str = "the mount cannot see this process";
-    let (pid, status) = (caller.pid, status(caller.pid).ok_or(UNSEEN)?);
+    let pid = caller.pid;
+    let status = status(caller.pid).ok_or(UNSEEN)?;
     let for_files = |name| {
         status.lines().find_map(|l| l.strip_prefix(name))?.split_ascii_whitespace().next_back()?.parse().ok()
     };
@@ -281,7 +282,7 @@ impl SystemCall {
         [libc::SYS_openat, libc::SYS_mkdirat, libc::SYS_renameat2, libc::SYS_unlinkat].contains(&self.number)
     }
 
-    fn parse(line: &str) -> Option<Self> {
+    pub(super) fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
         let number = words.next()?.parse().ok()?;
         let mut arg = || u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok();
@@ -309,8 +310,8 @@ impl Descriptor {
                 info.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
             };
             field("ino:").filter(|ino| *ino == number)?;
-            let (id, mounts) =
-                (field("mnt_id:")?, mountinfo::parse(proc_file(thread, "mountinfo")?.as_bytes()));
+            let id = field("mnt_id:")?;
+            let mounts = mountinfo::parse(proc_file(thread, "mountinfo")?.as_bytes());
             let mount = mounts.iter().find(|mount| mount.id == id && mount.fs_type == FS_TYPE)?;
             let (major, minor) = mount.device.split_once(':')?;
             Some(Self { position: field("pos:")?, device: (major.parse().ok()?, minor.parse().ok()?) })

@@ -22,6 +22,18 @@ use crate::fuse::{Answer, Errno};
 use crate::runtime::{self, Handle};
 use crate::types::{InodeId, LockOwner};
 
+/// A `close(2)`, which returns when this value is dropped.
+struct Returning<'a> {
+    locks: &'a Locks,
+    handle: u64,
+}
+
+impl Drop for Returning<'_> {
+    fn drop(&mut self) {
+        self.locks.close_answered(self.handle);
+    }
+}
+
 /// Closes the open files of a mount.
 #[derive(Debug)]
 pub(super) struct Closer {
@@ -48,6 +60,8 @@ impl Closer {
     /// `close(2)` of one descriptor; the open file may have more. Publishes writes, reports lost ones, and
     /// releases the record locks of the process.
     pub(super) async fn flush(self: &Arc<Self>, handle: u64, lock_owner: u64) -> Result<Answer, Errno> {
+        // The close of a killed process returns when its request is given up.
+        let _returning = Returning { locks: &self.locks, handle };
         let open = self.files.get(handle).ok_or(Errno::BADF)?;
         let inode = open.file.inode();
         self.page_cache.note_close(handle, &open);
@@ -61,7 +75,8 @@ impl Closer {
         let (told, answer) = oneshot::channel();
         // Keep the shared `File`, even beyond the last close. A program that opens the file again then sees
         // that this close is still running, and waits until the close has given its locks back.
-        let (is_kept, closer) = (self.inodes.keep(inode), self.clone());
+        let is_kept = self.inodes.keep(inode);
+        let closer = self.clone();
         {
             let _home = self.home.enter();
             let mut closing = Box::pin(async move {
@@ -115,17 +130,19 @@ impl Closer {
         let inode = open.file.inode();
         if open.writable {
             open.file.closed_by_writer();
+            open.kernel.opener_told(handle);
             self.kernel.closed(inode, &open.kernel);
         }
         if open.kernel.has_pages() {
             self.page_cache.note_close(handle, &open);
         }
+        let close_guard = open.closes.begin_release(handle);
         let unlocks = self.locks.file_released(&open, handle, flock_owner.is_some());
         if unlocks.is_empty() {
             self.close(inode);
             return Ok(Answer::Done);
         }
-        let (close_guard, closer) = (open.closes.begin(), self.clone());
+        let closer = self.clone();
         let _home = self.home.enter();
         // End the locks in a task, which continues if the request is given up. No later request would give
         // these locks back.

@@ -1,6 +1,6 @@
 //! Translates between the kernel and the cluster: flags, names of attributes, and errors.
 
-use crate::client::ClientError;
+use crate::client::{ClientError, outages};
 use crate::fuse::Errno;
 use crate::runtime::Failures;
 
@@ -40,5 +40,6 @@ pub(super) fn errno(error: &ClientError) -> Errno {
     {
         logs::warn!(%error, failures, "operation failed");
     }
+    outages::note_error(error);
     Errno::from_raw_os_error(error.errno())
 }

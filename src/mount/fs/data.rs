@@ -4,7 +4,7 @@
 
 use super::MountFs;
 use super::convert::{errno, flag};
-use super::kernel::Piece;
+use super::kernel::ReadRequest;
 use super::open_files::OpenFile;
 use crate::client::SeekFor;
 use crate::fuse::{Answer, Caller, Errno, Seek};
@@ -48,7 +48,7 @@ impl MountFs {
     /// Answers a read request. It comes from a direct read, unless it `fills_pages` of the kernel.
     pub(super) async fn read_call(
         &self,
-        piece: Piece,
+        piece: ReadRequest,
         handle: u64,
         len: u32,
         flags: u32,
@@ -56,12 +56,16 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let filled = fills_pages.then(|| self.shared.files.get(handle).ok_or(Errno::BADF)).transpose()?;
         if let Some(open) = &filled {
-            self.shared.workarounds.fill_begun(open, piece, len);
+            self.shared.workarounds.fill_begun(open, piece, len)?;
         }
         let answer = self.read(handle, piece.offset, len, flags).await?;
         match (&answer, filled) {
             (Answer::Data(parts), None) => self.shared.pinned_reads.secure(piece, parts).await?,
-            (Answer::Data(parts), Some(open)) => open.kernel.fill_ended(piece.offset, len, parts),
+            (Answer::Data(parts), Some(open)) => {
+                // The first read after an outage may itself discard the pages.
+                self.shared.workarounds.check_fill(&open, piece.offset, len)?;
+                open.kernel.fill_ended(piece.offset, len, parts);
+            }
             _ => {}
         }
         Ok(answer)
@@ -70,7 +74,9 @@ impl MountFs {
     pub(super) async fn read(&self, handle: u64, offset: u64, len: u32, flags: u32) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let bytes = open.reader.read(offset, u64::from(len)).await.map_err(|e| errno(&e))?;
-        if let Some(attr) = open.reader.found().filter(|_| flags & flag::NO_ATIME == 0) {
+        if let Some(attr) = open.reader.found()
+            && flags & flag::NO_ATIME == 0
+        {
             self.shared.access_times.note_read(&attr);
         }
         Ok(Answer::Data(bytes))
@@ -87,7 +93,8 @@ impl MountFs {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         open.kernel.change_begun(caller.pid);
         let file = open.to_change()?;
-        let (inode, mode) = (file.inode(), fallocate_mode(mode)?);
+        let inode = file.inode();
+        let mode = fallocate_mode(mode)?;
         if matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize) {
             self.has_room(&open, offset, len).await?;
         }
@@ -117,13 +124,14 @@ impl MountFs {
         (to, to_offset): (u64, u64),
         len: u64,
     ) -> Result<Answer, Errno> {
-        let (from, to) =
-            (self.shared.files.get(from).ok_or(Errno::BADF)?, self.shared.files.get(to).ok_or(Errno::BADF)?);
+        let from = self.shared.files.get(from).ok_or(Errno::BADF)?;
+        let to = self.shared.files.get(to).ok_or(Errno::BADF)?;
         if !from.readable || !to.writable {
             return Err(Errno::BADF);
         }
         to.kernel.change_begun(caller.pid);
-        let (target, cred) = (to.to_change()?, to.cred_of(&caller));
+        let target = to.to_change()?;
+        let cred = to.cred_of(&caller);
         loop {
             // The attributes include this mount's unpublished writes. That is the right size, because
             // `clone_range_as` publishes these writes before it copies.

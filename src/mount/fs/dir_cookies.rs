@@ -45,7 +45,7 @@ const fn group(cookie: u64) -> u64 {
 
 /// What follows a name in its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextName {
     /// A name with this cookie.
     Cookie(u64),
     /// No other name: the directory ends here.
@@ -72,14 +72,14 @@ impl DirCookies {
     }
 
     /// The number of the position after the name at `cookie`.
-    pub(super) fn number(&mut self, cookie: u64, next: Next) -> u64 {
+    pub(super) fn number(&mut self, cookie: u64, next: NextName) -> u64 {
         if self.long {
             return cookie;
         }
         let is_last = match next {
-            Next::Cookie(next) => group(next) > group(cookie),
-            Next::End => true,
-            Next::Unknown => false,
+            NextName::Cookie(next) => group(next) > group(cookie),
+            NextName::End => true,
+            NextName::Unknown => false,
         };
         if is_last {
             return GROUP_FIRST + group(cookie);
@@ -128,11 +128,11 @@ mod tests {
     #[test]
     fn only_names_that_share_a_group_are_noted() {
         let mut cookies = DirCookies::default();
-        assert_eq!(cookies.number(GROUP + 7, Next::Cookie(2 * GROUP)), GROUP_FIRST + 1);
-        assert_eq!(cookies.number(GROUP + 7, Next::End), GROUP_FIRST + 1);
-        assert_eq!(cookies.number(u64::MAX >> 1, Next::End), GROUP_FIRST + (1 << 30) - 1);
-        assert_eq!(cookies.number(GROUP + 7, Next::Cookie(GROUP + 8)), NOTED_FIRST);
-        assert_eq!(cookies.number(GROUP + 9, Next::Unknown), NOTED_FIRST + 1);
+        assert_eq!(cookies.number(GROUP + 7, NextName::Cookie(2 * GROUP)), GROUP_FIRST + 1);
+        assert_eq!(cookies.number(GROUP + 7, NextName::End), GROUP_FIRST + 1);
+        assert_eq!(cookies.number(u64::MAX >> 1, NextName::End), GROUP_FIRST + (1 << 30) - 1);
+        assert_eq!(cookies.number(GROUP + 7, NextName::Cookie(GROUP + 8)), NOTED_FIRST);
+        assert_eq!(cookies.number(GROUP + 9, NextName::Unknown), NOTED_FIRST + 1);
         let found = [GROUP_FIRST + 1, NOTED_FIRST, NOTED_FIRST + 1].map(|number| cookies.cookie(number));
         assert_eq!(found, [Some(2 * GROUP - 1), Some(GROUP + 7), Some(GROUP + 9)]);
         for unknown in [GROUP_FIRST + (1 << 30), NOTED_FIRST - 1, NOTED_FIRST + 2, i32::MAX as u64] {
@@ -141,14 +141,15 @@ mod tests {
         }
         assert_eq!(cookies.cookie(5 * GROUP), Some(5 * GROUP), "a cookie");
         let mut long = DirCookies::long();
-        assert_eq!(long.number(7, Next::Unknown), 7);
+        assert_eq!(long.number(7, NextName::Unknown), 7);
         assert_eq!(long.cookie(7), Some(7));
     }
 
     #[test]
     fn the_oldest_positions_are_forgotten_and_no_number_grows_too_large() {
         let mut cookies = DirCookies { count: NOTED_COUNT - 5, ..DirCookies::default() };
-        let numbers: Vec<u64> = (0..KEPT_MAX as u64 + 9).map(|n| cookies.number(n, Next::Unknown)).collect();
+        let numbers: Vec<u64> =
+            (0..KEPT_MAX as u64 + 9).map(|n| cookies.number(n, NextName::Unknown)).collect();
         assert!(numbers.iter().all(|number| (NOTED_FIRST..=i32::MAX as u64).contains(number)));
         for (cookie, number) in numbers.into_iter().enumerate() {
             let known = (cookie >= 9).then_some(cookie as u64);
@@ -167,14 +168,17 @@ mod tests {
         ) {
             let at = |(group, rest): (u64, u64)| 3 + (group << REST_BITS) + rest;
             let stays: BTreeSet<u64> = stays.into_iter().map(at).collect();
-            let (mut dir, mut changes) = (stays.clone(), changes.into_iter().map(at));
-            let (mut cookies, mut told, mut after) = (DirCookies::default(), Vec::new(), 0);
+            let mut dir = stays.clone();
+            let mut changes = changes.into_iter().map(at);
+            let mut cookies = DirCookies::default();
+            let mut told = Vec::new();
+            let mut after = 0;
             loop {
                 let page: Vec<u64> = dir.range(after + 1..).take(page_len).copied().collect();
                 let Some(last) = page.last().copied() else { break };
-                let behind = if dir.range(last + 1..).next().is_some() { Next::Unknown } else { Next::End };
+                let behind = if dir.range(last + 1..).next().is_some() { NextName::Unknown } else { NextName::End };
                 for (index, cookie) in page.iter().enumerate() {
-                    let next = page.get(index + 1).map_or(behind, |next| Next::Cookie(*next));
+                    let next = page.get(index + 1).map_or(behind, |next| NextName::Cookie(*next));
                     told.push((*cookie, cookies.number(*cookie, next)));
                 }
                 after = last;

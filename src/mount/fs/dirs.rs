@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use super::access_times::AccessTimes;
 use super::convert::{errno, flag};
-use super::dir_cookies::{DirCookies, Next};
+use super::dir_cookies::{DirCookies, NextName};
 use super::entries::Entries;
 use super::inotify::Inotify;
 use super::kernel::{Arrival, KernelCache, PageCache};
@@ -96,7 +96,7 @@ struct Line {
 struct Page {
     lines: VecDeque<Line>,
     /// The entry that follows the last entry of this page, if known.
-    next: Next,
+    next: NextName,
 }
 
 impl Page {
@@ -105,16 +105,16 @@ impl Page {
     /// it stays in the page, and `next` is unknown.
     fn new(mut lines: VecDeque<Line>, end: bool) -> Self {
         let next = match () {
-            () if end || lines.is_empty() => Next::End,
-            () if lines.len() == 1 => Next::Unknown,
-            () => lines.pop_back().map_or(Next::End, |line| Next::Cookie(line.cookie.0)),
+            () if end || lines.is_empty() => NextName::End,
+            () if lines.len() == 1 => NextName::Unknown,
+            () => lines.pop_back().map_or(NextName::End, |line| NextName::Cookie(line.cookie.0)),
         };
         Self { lines, next }
     }
 
     /// The entry that follows the first entry of this page, if known.
-    fn second(&self) -> Next {
-        self.lines.get(1).map_or(self.next, |line| Next::Cookie(line.cookie.0))
+    fn second(&self) -> NextName {
+        self.lines.get(1).map_or(self.next, |line| NextName::Cookie(line.cookie.0))
     }
 }
 
@@ -233,7 +233,8 @@ impl Directories {
         let is_long = self.long_cookies || goes_on_elsewhere(&caller, flags);
         let cookies = if is_long { DirCookies::long() } else { DirCookies::default() };
         let reader = Mutex::new(Reader { cookies, at: 0, ahead: Ahead::default() });
-        let (no_atime, sync_mark) = (flags & flag::NO_ATIME != 0, self.client.sync_mark());
+        let no_atime = flags & flag::NO_ATIME != 0;
+        let sync_mark = self.client.sync_mark();
         let handle = self.handles.insert(OpenDir { inode, no_atime, reader, sync_mark });
         self.kernel.opened_dir(inode);
         Ok(Answer::Open(Opened { handle, ..Opened::default() }))
@@ -302,12 +303,13 @@ impl Directories {
                 line.name.as_bytes(),
                 (self.kernel.number(line.inode), line.kind),
             );
-            (*at, ahead.after) = (position, line.cookie.0);
+            *at = position;
+            ahead.after = line.cookie.0;
             current.lines.pop_front();
         }
         // Keep the page for the next request, unless it is used up and another page follows. Either way,
         // answer now, without waiting for that next page.
-        if current.next == Next::End || !current.lines.is_empty() {
+        if current.next == NextName::End || !current.lines.is_empty() {
             ahead.page = Some(current);
         }
         Ok(Answer::Directory(page))
@@ -330,7 +332,7 @@ impl Directories {
     /// Fetches the next page while the current one is read.
     fn read_ahead(&self, dir: &OpenDir, ahead: &mut Ahead, current: &Page, with_attrs: bool) {
         if let Some(last) = current.lines.back()
-            && current.next != Next::End
+            && current.next != NextName::End
             && current.lines.len() <= LEFT
             && ahead.next.is_none()
         {

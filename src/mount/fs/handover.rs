@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::dirs::HandedDir;
+use super::fence::HandedFence;
+use super::fence::evidence::Evidence;
 use super::kernel::HandedNodes;
-use super::locks::Evidence;
-use super::locks::fence::HandedFence;
 use super::locks::owners::HandedOwners;
 use super::open_files::{HandedHandles, HandedInodes, OpenFile};
 use super::snapshots::{HandedSnapshots, Opens};
+use super::syncfs::SyncError;
 use super::{MountFs, Shared};
 use crate::client::Reader;
 use crate::client::handover::HandedTold;
@@ -86,7 +87,12 @@ impl MountFs {
         for open in self.shared.files.all() {
             open.file.renew().await;
         }
-        self.shared.syncer.store_received().await.map_err(io::Error::other)?;
+        self.shared.syncer.store_received().await.map_err(|error| match error {
+            SyncError::Flush(error) if error.is_lack_of_room() => io::Error::other(format!(
+                "open files have bytes that cannot be stored ({error}): make room, and try again"
+            )),
+            other => io::Error::other(other),
+        })?;
         if let Err(error) = self.shared.access_times.report(true).await {
             logs::debug!(%error, "the last access times are not stored");
         }
@@ -99,8 +105,10 @@ impl MountFs {
         if self.is_busy() || !inodes.unpublished().is_empty() {
             return None;
         }
+        self.shared.lost_pages.note_all_discarded();
         let writers = files.all().into_iter().filter(|open| open.writable && open.file.is_being_written());
-        let ((owners, fence, holders), (past, past_opens)) = (locks.handed(), snapshots.handed());
+        let (owners, fence, holders) = locks.handed();
+        let (past, past_opens) = snapshots.handed();
         Some(HandedFs {
             nodes: kernel.handed(),
             inodes: inodes.handed(self.client()),
@@ -134,12 +142,14 @@ impl MountFs {
     fn inherit_file(&self, handed: HandedFile) -> Option<OpenFile> {
         let HandedFile { inode, told, cred, readable, writable, is_cached, lockers, locked, opener } = handed;
         let inodes = &self.shared.inodes;
-        let (file, kernel, (late_unlocks, closes)) =
-            (inodes.get(inode)?, inodes.kernel(inode)?, inodes.unlocks(inode));
+        let file = inodes.get(inode)?;
+        let kernel = inodes.kernel(inode)?;
+        let (late_unlocks, closes) = inodes.unlocks(inode);
         self.shared.workarounds.note_opener(inode, &kernel, readable);
-        let (told, reader) = (file.inherit_told(told), Reader::new(file.clone()));
-        let (lockers, locked) =
-            (Mutex::new(lockers), Mutex::new(locked.map(|lost| (lost, LockRange::WHOLE))));
+        let told = file.inherit_told(told);
+        let reader = Reader::new(file.clone());
+        let lockers = Mutex::new(lockers);
+        let locked = Mutex::new(locked.map(|lost| (lost, LockRange::WHOLE)));
         Some(OpenFile {
             file,
             told,

@@ -44,8 +44,10 @@ impl MountFs {
         arrival: Arrival,
     ) -> Result<Answer, Errno> {
         let mut unstated = all_groups(request.caller.pid);
-        let (inode, stated) = (self.shared.kernel.inode(request.inode), &mut request.caller.groups);
-        let (mut inodes, mut entries) = (vec![inode], Vec::new());
+        let inode = self.shared.kernel.inode(request.inode);
+        let stated = &mut request.caller.groups;
+        let mut inodes = vec![inode];
+        let mut entries = Vec::new();
         match &request.op {
             Op::Setattr(set) => stated.extend(set.gid.filter(|gid| unstated.remove(gid))),
             Op::Link { target, .. } => inodes.push(self.shared.kernel.inode(*target)),

@@ -11,13 +11,15 @@
 //!
 //! The state belongs to the parts, such as `Locks` and `Directories`, which `Shared::new` connects. The first
 //! four families of operations have no state of their own, so they are methods of [`MountFs`]. Read `caller`,
-//! `open_files` and `entries` first, because most operations use them.
+//! `open_files` and `entries` first, because most operations use them. The parts of an open file form
+//! layers: `kernel_inode` and `fence` only keep state, `open_files` holds that of each file, `kernel` acts on
+//! it, and `locks` uses all of them.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
 //! time, no other mount can change what the answer describes. A write that has returned is seen by every
-//! reader, on this mount and on all others. Every operation ends by its deadline, except a wait for a lock.
-//! An operation that moves bytes of files gets a new deadline as long as bytes move.
+//! reader, on this mount and on all others. Every operation ends by its deadline, except a wait for a lock
+//! and the transfers of mapped pages. An operation that moves bytes gets a new deadline as long as they move.
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 
 mod access_times;
@@ -31,9 +33,11 @@ mod data;
 mod dir_cookies;
 mod dirs;
 mod entries;
+mod fence;
 pub(crate) mod handover;
 mod inotify;
 mod kernel;
+mod kernel_inode;
 mod locks;
 mod many_groups;
 mod names;
@@ -47,6 +51,7 @@ mod syncfs;
 mod tests;
 mod timeouts;
 mod trash_removers;
+mod wakeup;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,16 +72,19 @@ use self::closing::Closer;
 use self::control::Control;
 use self::dirs::Directories;
 use self::entries::Entries;
-use self::inotify::Inotify;
-pub(crate) use self::inotify::{Echoes, Feed, HandedNames, OwedEchoes, Paused, Position};
-use self::kernel::{
-    Arrival, CreateRaces, KernelCache, LostPages, Mappings, OwnerCache, PageCache, Piece, PinnedReads,
-    SearchRights, SizeLimits, Workarounds, Write,
-};
-use self::locks::fence::Fence;
+use self::fence::Fence;
 #[doc(hidden)]
-pub use self::locks::fence::FenceScope;
+pub use self::fence::FenceScope;
+use self::inotify::Inotify;
+pub(crate) use self::inotify::{EchoPosition, Echoes, Feed, HandedNames, OwedEchoes, Paused};
+use self::kernel::page_faults::fill_patiently;
+use self::kernel::{
+    Arrival, CreateRaces, KernelCache, LostPages, Mappings, OwnerCache, PageCache, PinnedReads, ReadRequest,
+    SearchRights, Workarounds,
+};
+use self::kernel_inode::Write;
 use self::locks::{FenceReports, FencedCalls, Locks, Tracer};
+use self::open_files::size_limit::SizeLimits;
 use self::open_files::writer::Writer;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::snapshots::Snapshots;
@@ -167,6 +175,7 @@ struct Shared {
     create_races: CreateRaces,
     removers: Removers,
     fence: Arc<Fence>,
+    tracer: Arc<Tracer>,
     size_limits: Arc<SizeLimits>,
     mappings: Arc<Mappings>,
     lost_pages: Arc<LostPages>,
@@ -194,7 +203,8 @@ struct Shared {
 impl Shared {
     /// Connects the parts. Each one knows only parts that are made before it, so there is no cycle.
     fn new(common: Common) -> Self {
-        let (fence, size_limits) = (Arc::<Fence>::default(), Arc::default());
+        let fence = Arc::<Fence>::default();
+        let size_limits = Arc::default();
         let tracer = Tracer::new(&common, fence.evidence());
         let writer = Arc::new(Writer::new(&common, &size_limits));
         let mappings = Arc::new(Mappings::new(&common, &writer));
@@ -222,7 +232,8 @@ impl Shared {
             Arc::new(Entries::new(&common, &page_cache, &owner_cache, &search_rights, &access_times));
         let inotify = Arc::new(Inotify::new(&common));
         let dirs = Directories::new(&common, &page_cache, &syncer, &access_times, &entries, &inotify);
-        let (space, timeouts) = (Arc::new(Space::new(&common)), Arc::new(Timeouts::new(&common)));
+        let space = Arc::new(Space::new(&common));
+        let timeouts = Arc::new(Timeouts::new(&common));
         let snapshots = Snapshots::new(&common, &pinned_reads, &entries, &space, &timeouts);
         let control = Control::new(&common);
         let Common { options, maps_users, client, notifier, kernel, inodes, files, .. } = common;
@@ -239,6 +250,7 @@ impl Shared {
             create_races: CreateRaces::default(),
             removers: Removers::default(),
             fence,
+            tracer,
             size_limits,
             mappings,
             lost_pages,
@@ -348,8 +360,17 @@ impl MountFs {
 
 /// The stages of a request, in their order.
 impl MountFs {
-    /// Sends a request to the snapshots, or through the kernel workarounds to the live files.
+    /// Answers a request. Only one that fills the kernel's pages may take several attempts.
     async fn serve(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        if matches!(request.op, Op::Read { lock_owner: None, .. }) {
+            let attempt = || self.attempt(request.clone(), interrupt.clone());
+            return fill_patiently(request.caller.pid, &interrupt, attempt).await;
+        }
+        self.attempt(request, interrupt).await
+    }
+
+    /// Sends a request to the snapshots, or through the kernel workarounds to the live files.
+    async fn attempt(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
         let Shared { workarounds, snapshots, .. } = &*self.shared;
         if workarounds.refuses(&request).await {
             return Err(Errno::STALE);
@@ -371,11 +392,13 @@ impl MountFs {
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
         let Shared { kernel, fenced_calls, locks, timeouts, removers, control, .. } = &*self.shared;
-        let (pid, inode) = (request.caller.pid, kernel.inode(request.inode));
+        let pid = request.caller.pid;
+        let inode = kernel.inode(request.inode);
         let reliance = fenced_calls.reliance(&request);
         if let Op::SetlkWait(call) = request.op {
             return fenced_calls.fenced(reliance, Box::pin(locks.setlk_wait(call, pid, interrupt))).await;
         }
+        let brings_pages = matches!(request.op, Op::Write { from_cache: true, .. });
         let moves_bytes = timeouts.moves_bytes(&request);
         removers.note(&request.caller, inode, &request.op);
         let acting = self.acting_for(&request);
@@ -386,6 +409,9 @@ impl MountFs {
             None => fs.dispatch(request, arrival),
         };
         let running = fenced_calls.fenced(reliance, running);
+        if brings_pages {
+            return Timeouts::until_unmounted(running, &interrupt).await;
+        }
         timeouts.limit(running, moves_bytes, pid, &interrupt).await
     }
 
@@ -418,7 +444,7 @@ impl MountFs {
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
             // Only a request from read(2) has a lock owner.
             Op::Read { handle, offset, len, flags, lock_owner } => {
-                let piece = Piece { thread: caller.pid, source: number, offset, arrived: arrival.at };
+                let piece = ReadRequest { thread: caller.pid, source: number, offset, arrived: arrival.at };
                 Box::pin(self.read_call(piece, handle, len, flags, lock_owner.is_none()))
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
@@ -486,6 +512,7 @@ impl Filesystem for MountFs {
     }
 
     fn agreed(&self, negotiated: Negotiated) {
+        self.shared.tracer.set_unmap_waits(negotiated.unmap_waits());
         let direct_io = self.shared.options.direct_io.unwrap_or(negotiated.maps_shared());
         self.shared.uses_page_cache.store(!direct_io, Ordering::Relaxed);
         match (negotiated.maps_shared(), direct_io) {

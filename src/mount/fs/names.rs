@@ -6,10 +6,10 @@ use super::convert::errno;
 use super::kernel::check_link_source;
 use super::{MountFs, caller, name};
 use crate::client::{Client, ClientError};
+use crate::compat;
 use crate::fuse::{Answer, Caller, Errno};
-use crate::types::{
-    Attr, Cred, FileKind, FsError, InodeId, Link, MakeNode, Rename, RenameMode, Unlink, Update,
-};
+use crate::net::{Capabilities, Feature};
+use crate::types::{Attr, Cred, FileKind, InodeId, Link, MakeNode, Rename, RenameMode, Unlink, Update};
 
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
@@ -128,8 +128,7 @@ impl MountFs {
     ) -> Result<T, ClientError> {
         if self.acting.is_none() && caller.uid != 0 {
             match call(self.client().with_cred(Cred::vouched(caller.uid, caller.gid, Vec::new()))).await {
-                // Below format level 3, the cluster does not rely on the checks of the kernel.
-                Err(e) if matches!(e.fs(), Some(FsError::Denied | FsError::NotOwner)) => {}
+                Err(e) if compat::may_ignore_vouching(&e) => {}
                 other => return other,
             }
         }
@@ -144,12 +143,15 @@ impl MountFs {
         of: Bytes,
         dir: bool,
     ) -> Result<Answer, Errno> {
-        let (name, removers, by) = (&name(&of)?, &self.shared.removers, &caller);
+        let name = &name(&of)?;
+        let removers = &self.shared.removers;
+        let by = &caller;
         let remove = |client: Client| async move {
-            if let Some(remover) = removers.of(by, parent, name.as_bytes()) {
+            if client.capabilities().offers(Feature::Removers) {
+                let remover = removers.of(by, parent, name.as_bytes());
                 match client.unlink_by(Unlink { parent, name: name.clone(), dir }, remover).await {
-                    Err(e) if e.is_unknown_to_servers() || e.fs() == Some(FsError::Unsupported) => {
-                        removers.pause()
+                    Err(e) if compat::takes_no_remover(&e) => {
+                        client.capabilities().note_refusal(Feature::Removers, &e)
                     }
                     other => return other,
                 }
@@ -192,7 +194,7 @@ impl MountFs {
             Ok(_) => Ok(Answer::Done),
             // The servers are too old for whiteouts. EINVAL tells an overlay filesystem that whiteouts are
             // not supported, and the overlay continues without them.
-            Err(e) if whiteout && e.is_unknown_to_servers() => Err(Errno::INVAL),
+            Err(e) if whiteout && Capabilities::is_lacking(&e) => Err(Errno::INVAL),
             Err(e) => Err(errno(&e)),
         }
     }

@@ -3,6 +3,9 @@
 //! Holds: from its first open until its last byte is published, an inode has at most one [`File`] on this
 //! mount. So the writes of all openers have one order.
 
+pub(super) mod closes;
+pub(super) mod late_unlocks;
+pub(super) mod size_limit;
 pub(super) mod writer;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -12,11 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::closes::PendingCloses;
+use self::late_unlocks::{LateUnlocks, TRY_AGAIN};
 use super::caller;
-use super::kernel::{HandedKernelInode, KernelInode, Owner};
-use super::locks::PendingCloses;
-use super::locks::held::around;
-use super::locks::late_unlocks::{LateUnlocks, TRY_AGAIN};
+use super::fence::held::around;
+use super::kernel_inode::{HandedKernelInode, KernelInode, Owner};
 use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
 use crate::fuse::{Caller, Errno};
@@ -144,6 +147,11 @@ pub(super) struct OpenFile {
 }
 
 impl OpenFile {
+    /// True if a program can change the file through a mapping of this open file.
+    pub(super) const fn allows_stores(&self) -> bool {
+        self.readable && self.writable
+    }
+
     /// Notes that a lock was taken through this opener, in the current session. It makes up for lost locks
     /// only if it covers them: a program that adds a lock, as SQLite does to commit, relies on its others.
     pub(super) fn note_locked(&self, range: LockRange) {
@@ -299,7 +307,7 @@ impl OpenInodes {
 
     /// Notes which owner of an open inode the mount has reported, or is about to report, to the kernel.
     pub(super) fn tell_owner(&self, owner: Owner) {
-        if let Some(slot) = self.slots.lock().get_mut(&owner.inode()) {
+        if let Some(slot) = self.slots.lock().get_mut(&owner.inode) {
             slot.owner.get_or_insert(owner).tell(owner);
         }
     }
@@ -406,7 +414,9 @@ impl OpenInodes {
         for HandedInode { inode, opens, written, owner, losses, pages } in handed.open {
             self.open(client, inode).await?.inherit_losses(&losses);
             if let Some(slot) = self.slots.lock().get_mut(&inode) {
-                (slot.opens, slot.written, slot.owner) = (opens, written, owner);
+                slot.opens = opens;
+                slot.written = written;
+                slot.owner = owner;
                 slot.kernel.inherit(pages);
             }
         }

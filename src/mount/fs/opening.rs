@@ -81,6 +81,9 @@ impl Opening<'_> {
             closes,
             kernel,
         };
+        if open.allows_stores() {
+            shared.fence.note_opener(open.file.inode(), (opener, open.cred.uid));
+        }
         let flags =
             OpenFlags { direct_io: !is_cached, parallel_direct_writes: !is_cached, ..OpenFlags::default() };
         Opened { handle: self.fs.shared.files.insert(open), flags }
@@ -265,6 +268,7 @@ impl MountFs {
         );
         if let Err(error) = flushed {
             // A program that has learnt of a loss may begin anew.
+            open.kernel.opener_told(handle);
             if open.kernel.has_pages() {
                 self.shared.lost_pages.try_drop_lost_pages().await;
             }

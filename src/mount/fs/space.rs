@@ -38,7 +38,8 @@ impl Space {
     }
 
     pub(super) async fn statfs(&self, inode: InodeId) -> Result<Answer, Errno> {
-        let (client, asked) = (&self.client, runtime::now());
+        let client = &self.client;
+        let asked = runtime::now();
         let last = *self.last.lock();
         if let Some((.., space)) =
             last.filter(|(until, of, _)| asked < *until && (*of == inode || client.has_no_quotas()))
@@ -104,7 +105,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_mount_that_writes_back_repeats_a_recent_answer() {
         let fake = Fake::start(1, 0).await;
-        let (fs, other) = (mounted(&fake).await, fake.client().await);
+        let fs = mounted(&fake).await;
+        let other = fake.client().await;
         let used = async || match fs.shared.space.statfs(crate::types::ROOT_INODE).await {
             Ok(Answer::Statfs(space)) => space.files - space.files_free,
             other => panic!("no statfs: {other:?}"),

@@ -56,7 +56,7 @@ impl fmt::Display for Backlog {
 
 /// Why something is not stored.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StoreError {
+pub(crate) enum SyncError {
     #[error("the cluster has stored nothing for {} s", .0.as_secs())]
     Stalled(Duration),
     #[error("{0}")]
@@ -120,15 +120,16 @@ impl Syncer {
     }
 
     /// Stores all writes and changes, also the bytes that the kernel has in mapped pages.
-    pub(crate) async fn store_all(&self) -> Result<(), StoreError> {
+    pub(crate) async fn store_all(&self) -> Result<(), SyncError> {
         self.while_progressing(async {
-            let (mut seen, mut fetched) = (BTreeSet::new(), Ok(()));
+            let mut seen = BTreeSet::new();
+            let mut fetched = Ok(());
             for open in self.files.all() {
                 if seen.insert(open.file.inode()) {
                     fetched = fetched.and(self.mappings.fetch_mapped_writes(&open).await);
                 }
             }
-            self.store_received().await.and(fetched.map_err(StoreError::Pages))
+            self.store_received().await.and(fetched.map_err(SyncError::Pages))
         })
         .await
     }
@@ -141,9 +142,9 @@ impl Syncer {
             // `sync(2)` cannot return an error.
             logs::error!(%error, files = ?self.backlog_names(), "a sync cannot store {}", self.backlog());
             match error {
-                StoreError::Stalled(_) => Errno::TIMEDOUT,
-                StoreError::Flush(error) => errno(&error),
-                StoreError::Pages(errno) => errno,
+                SyncError::Stalled(_) => Errno::TIMEDOUT,
+                SyncError::Flush(error) => errno(&error),
+                SyncError::Pages(errno) => errno,
             }
         })?;
         if client.lost_count() > 0 {
@@ -160,22 +161,24 @@ impl Syncer {
     }
 
     /// Stores what the mount has received. Files come first, because their flushes may add to the log.
-    pub(super) async fn store_received(&self) -> Result<(), StoreError> {
+    pub(super) async fn store_received(&self) -> Result<(), SyncError> {
         let flushed = flush_all(self.inodes.unpublished()).await;
         // A log without changes may still have steps that give inodes back. They are not worth a wait.
         if self.client.unstored().changes > 0 {
             self.client.store_changes().await;
         }
-        flushed.map_err(StoreError::Flush)
+        flushed.map_err(SyncError::Flush)
     }
 
     async fn while_progressing(
         &self,
-        work: impl Future<Output = Result<(), StoreError>>,
-    ) -> Result<(), StoreError> {
-        let (client, timeout) = (&self.client, self.timeout);
+        work: impl Future<Output = Result<(), SyncError>>,
+    ) -> Result<(), SyncError> {
+        let client = &self.client;
+        let timeout = self.timeout;
         let look = || (client.unstored().progress, self.inodes.unpublished().len());
-        let (mut work, mut moved) = (pin!(work), runtime::now());
+        let mut work = pin!(work);
+        let mut moved = runtime::now();
         let (mut sent, mut files_min) = look();
         while moved.elapsed() < timeout {
             if let Ok(done) = runtime::timeout(LOOK_PERIOD, &mut work).await {
@@ -183,10 +186,12 @@ impl Syncer {
             }
             let (now_sent, files) = look();
             if now_sent != sent || files < files_min || client.is_moving() {
-                (sent, files_min, moved) = (now_sent, files.min(files_min), runtime::now());
+                sent = now_sent;
+                files_min = files.min(files_min);
+                moved = runtime::now();
             }
         }
-        Err(StoreError::Stalled(timeout))
+        Err(SyncError::Stalled(timeout))
     }
 }
 
@@ -253,7 +258,8 @@ mod tests {
     #[tokio::test]
     async fn a_closed_file_that_is_removed_is_dropped_without_a_loss() {
         let fake = Fake::start(1, 3).await;
-        let ((fs, inode), other) = (closed_in_an_outage(&fake).await, fake.client().await);
+        let (fs, inode) = closed_in_an_outage(&fake).await;
+        let other = fake.client().await;
         // An inode that is freed cannot be told from one that a restore has taken away, which is a loss.
         let _open = other.share(inode).await.unwrap();
         other.unlink("/a").await.unwrap();

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::locks::late_unlocks::TRY_AGAIN;
+use super::open_files::late_unlocks::TRY_AGAIN;
 use super::{FsOptions, MountFs};
 use crate::client::{Client, OpenOptions, PutOptions};
 use crate::fuse::{
@@ -111,7 +111,8 @@ async fn a_copy_includes_dirty_bytes_and_stops_at_the_end_of_the_source() {
     let create = async |name: &'static str| {
         made(fs.create(root(), ROOT_INODE, name.into(), 0o100_644, 0, READ_WRITE).await)
     };
-    let ((a, from), (b, to)) = (create("a").await, create("b").await);
+    let (a, from) = create("a").await;
+    let (b, to) = create("b").await;
     let write = async |handle, text: &'static str| {
         overwrite(&fs, handle, text).await.unwrap();
     };
@@ -136,7 +137,8 @@ async fn a_copy_includes_dirty_bytes_and_stops_at_the_end_of_the_source() {
         Ok(Answer::Open(opened)) => opened.handle,
         other => panic!("not opened: {other:?}"),
     };
-    let (unreadable, unwritable) = (open(a, WRITE_ONLY).await, open(b, READ_ONLY).await);
+    let unreadable = open(a, WRITE_ONLY).await;
+    let unwritable = open(b, READ_ONLY).await;
     assert_eq!(copy((unreadable, 0), (to, 0), 1).await, Err(Errno::BADF));
     assert_eq!(copy((from, 0), (unwritable, 0), 1).await, Err(Errno::BADF));
     assert_eq!(copy((from, 0), (999, 0), 1).await, Err(Errno::BADF));
@@ -196,10 +198,8 @@ async fn a_lock_stays_until_the_bytes_written_under_it_are_stored() {
 #[tokio::test]
 async fn an_unlock_whose_request_is_given_up_still_happens() {
     let fake = Fake::start(1, 3).await;
-    let (fs, other) = (
-        MountFs::new(fake.client_within(Duration::from_secs(1)).await, usual(), Notifier::default()),
-        fake.client().await,
-    );
+    let fs = MountFs::new(fake.client_within(Duration::from_secs(1)).await, usual(), Notifier::default());
+    let other = fake.client().await;
     let (inode, handle) = create(&fs, "a").await;
     setlk(&fs, record(handle, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     overwrite(&fs, handle, vec![7; 100_000]).await.unwrap();
@@ -215,7 +215,8 @@ async fn an_unlock_whose_request_is_given_up_still_happens() {
 #[tokio::test]
 async fn a_shared_lock_publishes_what_was_written_under_the_exclusive_one() {
     let fake = Fake::start(1, 3).await;
-    let (fs, other) = (mounted(&fake).await, fake.client().await);
+    let fs = mounted(&fake).await;
+    let other = fake.client().await;
     let (inode, handle) = create(&fs, "a").await;
     for (len, flock) in [(50_000, false), (100_000, true)] {
         let call = |kind| LockCall { flock, ..record(handle, 7, kind, (0, 9)) };
@@ -231,11 +232,15 @@ async fn a_shared_lock_publishes_what_was_written_under_the_exclusive_one() {
 #[tokio::test]
 async fn a_wait_for_a_lock_outlives_the_close_of_another_descriptor() {
     let fake = Fake::start(1, 0).await;
-    let (fs, other) = (mounted(&fake).await, fake.client().await);
-    let ((inode, waits), (_, elsewhere)) = (create(&fs, "a").await, create(&fs, "b").await);
+    let fs = mounted(&fake).await;
+    let other = fake.client().await;
+    let (inode, waits) = create(&fs, "a").await;
+    let (_, elsewhere) = create(&fs, "b").await;
     let reads = open(&fs, inode, READ_ONLY).await;
-    let (theirs, interrupts) = (theirs(inode, 0, 9), Arc::<Interrupts>::default());
-    let (outlives, ends) = ((reads, Ok(Answer::Done)), (waits, Err(Errno::BADF)));
+    let theirs = theirs(inode, 0, 9);
+    let interrupts = Arc::<Interrupts>::default();
+    let outlives = (reads, Ok(Answer::Done));
+    let ends = (waits, Err(Errno::BADF));
     for (round, (closed, told)) in [outlives.clone(), ends.clone(), outlives, ends].into_iter().enumerate() {
         if round == 2 {
             setlk(&fs, record(elsewhere, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
@@ -286,7 +291,8 @@ async fn the_lock_of_a_killed_program_is_waited_for() {
 #[tokio::test]
 async fn a_late_release_keeps_the_locks_of_the_next_open_file() {
     let fake = Fake::start(1, 0).await;
-    let (fs, other) = (mounted(&fake).await, fake.client().await);
+    let fs = mounted(&fake).await;
+    let other = fake.client().await;
     let (inode, first) = create(&fs, "a").await;
     let next = open(&fs, inode, READ_WRITE).await;
     for (handle, bytes) in [(first, (0, 99)), (next, (50, 59))] {
@@ -306,7 +312,8 @@ async fn a_late_release_keeps_the_locks_of_the_next_open_file() {
 #[tokio::test]
 async fn the_owner_of_an_open_file_is_not_forgotten() {
     let fake = Fake::start(1, 0).await;
-    let (fs, other) = (mounted(&fake).await, fake.client().await);
+    let fs = mounted(&fake).await;
+    let other = fake.client().await;
     let (inode, _) = create(&fs, "a").await;
     let to = |uid| KernelSet { uid: Some(uid), ..KernelSet::default() };
     fs.setattr(root(), inode, to(100_000)).await.unwrap();
@@ -330,7 +337,8 @@ async fn the_owner_of_an_open_file_is_not_forgotten() {
 #[tokio::test]
 async fn the_process_id_of_a_lock_holder_on_another_machine_is_not_told() {
     let fake = Fake::start(1, 0).await;
-    let (fs, other) = (mounted(&fake).await, fake.client().await);
+    let fs = mounted(&fake).await;
+    let other = fake.client().await;
     let (inode, handle) = create(&fs, "a").await;
     other.lock(theirs(inode, 0, 9)).await.unwrap();
     setlk(&fs, record(handle, 7, KernelLockKind::Exclusive, (10, 19))).await.unwrap();
@@ -450,7 +458,8 @@ async fn bytes_of_a_closed_file_stay_when_it_is_opened_again_in_time() {
 /// An operation that moves bytes of files has no fixed timeout while the bytes move.
 #[tokio::test]
 async fn an_operation_does_not_time_out_while_its_bytes_move() {
-    let (fake, data) = (Fake::start(1, 3).await, vec![7_u8; 60_000]);
+    let fake = Fake::start(1, 3).await;
+    let data = vec![7_u8; 60_000];
     let inode = fake.client().await.put(&data[..], "/a", PutOptions::default()).await.unwrap().inode;
     // The read takes four seconds, but an operation that moves no bytes times out after three. These times
     // are long, so that a short stall of the machine does not fail the test.
@@ -491,6 +500,19 @@ async fn calls_that_wait_for_bytes_time_out_together_when_none_move() {
     assert_eq!(synced.unwrap(), (Err(Errno::TIMEDOUT), Err(Errno::TIMEDOUT)));
 }
 
+/// A page fault waits only for servers that may still have the bytes.
+#[tokio::test]
+async fn a_page_of_a_lost_block_is_not_waited_for() {
+    let fake = Fake::start(1, 1).await;
+    let inode = fake.client().await.put(&[7_u8; 9000][..], "/a", PutOptions::default()).await.unwrap().inode;
+    fake.data.values().for_each(|server| server.blocks.lock().clear());
+    let fs = mounted(&fake).await;
+    let handle = open(&fs, inode, READ_ONLY).await;
+    let op = Op::Read { handle, offset: 0, len: 4096, flags: READ_ONLY, lock_owner: None };
+    let request = Request { unique: 1, inode: inode.0, caller: root(), op };
+    assert_eq!(fs.call(request, Arc::<Interrupts>::default().of(1)).await, Err(Errno::IO));
+}
+
 /// An `fsync` continues after a signal that its program handles, also in another PID namespace.
 #[tokio::test]
 async fn a_signal_that_does_not_kill_does_not_end_an_fsync() {
@@ -502,7 +524,8 @@ async fn a_signal_that_does_not_kill_does_not_end_an_fsync() {
     for (unique, pid) in [(1, std::process::id()), (2, 0)] {
         overwrite(&fs, handle, vec![7; 10_000]).await.unwrap();
         interrupts.interrupt(unique);
-        let (caller, op) = (Caller { pid, ..root() }, Op::Fsync { handle, data_only: false });
+        let caller = Caller { pid, ..root() };
+        let op = Op::Fsync { handle, data_only: false };
         let synced = fs.call(Request { unique, inode: inode.0, caller, op }, interrupts.of(unique));
         assert_eq!(synced.await, Ok(Answer::Done), "process {pid}");
     }
@@ -535,8 +558,10 @@ impl Kernel {
         let notifier = Notifier::default();
         let fs = MountFs::new(fake.client().await, usual(), notifier.clone());
         let kernel = Self { notifier: notifier.clone(), dropped: Arc::default(), written: Arc::default() };
-        let (dropped, written) = (kernel.dropped.clone(), kernel.written.clone());
-        let (mount, handle) = (fs.clone(), runtime::Handle::current());
+        let dropped = kernel.dropped.clone();
+        let written = kernel.written.clone();
+        let mount = fs.clone();
+        let handle = runtime::Handle::current();
         std::thread::spawn(move || {
             while let Some(next) = notifier.next() {
                 let Next::DropPages(pages) = next else { continue };

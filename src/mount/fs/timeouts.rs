@@ -83,6 +83,21 @@ impl Timeouts {
         runtime::timeout(UNMOUNT_GRACE, running).await.unwrap_or(Err(Errno::TIMEDOUT))
     }
 
+    /// Runs the write-back of mapped pages, which would be lost with their request. Each of its waits has a
+    /// deadline of its own.
+    pub(super) async fn until_unmounted(
+        mut running: BoxFuture<'_, Result<Answer, Errno>>,
+        interrupt: &Interrupt,
+    ) -> Result<Answer, Errno> {
+        // No signal interrupts a request that the kernel sends in the background.
+        tokio::select! {
+            biased;
+            answer = &mut running => return answer,
+            () = interrupt.interrupted() => {}
+        }
+        runtime::timeout(UNMOUNT_GRACE, running).await.unwrap_or(Err(Errno::TIMEDOUT))
+    }
+
     /// True if a request moves bytes of files, or first waits until earlier writes are stored. On a slow link
     /// that may take long.
     pub(super) fn moves_bytes(&self, request: &Request) -> bool {

@@ -25,8 +25,6 @@ const THREAD_TERM: Duration = Duration::from_secs(1);
 /// For how long a call tells something about a process without naming a file: ids of processes are used
 /// again.
 const PROCESS_TERM: Duration = Duration::from_secs(60);
-/// After the cluster has refused a remover because of its format level, the mount names none for this long.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// `O_RDWR`.
 const READ_WRITE: u32 = 0o2;
 
@@ -81,7 +79,6 @@ pub(super) struct Removers {
     hasher: RandomState,
     threads: Mutex<Recent<u32, (Process, Instant)>>,
     traces: Mutex<Recent<Deed, Trace>>,
-    paused_until: Mutex<Option<Instant>>,
 }
 
 impl Removers {
@@ -115,23 +112,16 @@ impl Removers {
         }
     }
 
-    /// `None` while the cluster does not take removers.
-    pub(super) fn of(&self, caller: &Caller, dir: InodeId, name: &[u8]) -> Option<Remover> {
+    /// Who removes a name, and why.
+    pub(super) fn of(&self, caller: &Caller, dir: InodeId, name: &[u8]) -> Remover {
         let now = runtime::now();
-        if self.paused_until.lock().is_some_and(|until| now < until) {
-            return None;
-        }
         let by = self.process(caller.pid, false);
         let cause = match self.cause(by, dir, name, now) {
             Cause::Removal => Cause::Removal,
             // The shell that has made the file may have become `rm` since.
             _ => self.cause(self.process(caller.pid, true), dir, name, now),
         };
-        Some(Remover { process: by.id, cause })
-    }
-
-    pub(super) fn pause(&self) {
-        *self.paused_until.lock() = Some(runtime::now() + REFUSED_PAUSE);
+        Remover { process: by.id, cause }
     }
 
     fn cause(&self, by: Process, dir: InodeId, name: &[u8], now: Instant) -> Cause {
@@ -149,7 +139,8 @@ impl Removers {
     }
 
     fn process(&self, thread: u32, afresh: bool) -> Process {
-        let (now, known) = (runtime::now(), self.threads.lock().get(&thread));
+        let now = runtime::now();
+        let known = self.threads.lock().get(&thread);
         if let Some((process, _)) = known.filter(|(_, at)| !afresh && now < *at + THREAD_TERM) {
             return process;
         }
@@ -166,7 +157,9 @@ mod tests {
 
     #[test]
     fn a_program_is_at_work_if_it_removes_what_it_has_made_without_a_look_at_the_directory() {
-        let (removers, dir, began) = (Removers::default(), InodeId(2), runtime::now());
+        let removers = Removers::default();
+        let dir = InodeId(2);
+        let began = runtime::now();
         let [database, shell, rm] = [(7, 1), (8, 2), (8, 3)].map(|(id, program)| Process { id, program });
         let at = |secs| began + Duration::from_secs(secs);
         let did = |secs, by, made: Option<&str>, reads_and_writes| {

@@ -29,15 +29,15 @@ const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags:
 
 /// A filesystem, or a directory of one, that is not attached to any directory. Dropping it unmounts it.
 #[derive(Debug)]
-pub(super) struct Tree(OwnedFd);
+pub(super) struct DetachedTree(OwnedFd);
 
-impl AsFd for Tree {
+impl AsFd for DetachedTree {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
-impl Tree {
+impl DetachedTree {
     /// The filesystem served through `device`: a new one, or one that is mounted already.
     pub(super) fn of(device: &Device, options: &Options) -> Result<Self, Errno> {
         let context = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
@@ -72,8 +72,9 @@ impl Tree {
     /// already answer requests. `dir` is the absolute path of any directory; the root of the filesystem is
     /// mounted there for a moment.
     pub(super) fn below(self, options: &Options, dir: &Path) -> Result<Self, Errno> {
-        let (subdir, submounts, dir) =
-            (Path::new("/").join(&options.subdir), options.submounts.clone(), dir.to_owned());
+        let subdir = Path::new("/").join(&options.subdir);
+        let submounts = options.submounts.clone();
+        let dir = dir.to_owned();
         let aside = move || {
             sys::own_mounts()?;
             // Make the mounts private. Otherwise the new mount would also appear in the namespace from which
@@ -108,7 +109,8 @@ fn fill(top: &Path, all: &[Submount], null: &Result<OwnedFd, Errno>) -> Result<(
     // Take all trees first: a submount may hide the source of another.
     let trees: Vec<_> = all.iter().map(tree_of).collect();
     for (submount, tree) in all.iter().zip(trees) {
-        let (path, below) = (top.join(&submount.below), submount.below.display());
+        let path = top.join(&submount.below);
+        let below = submount.below.display();
         let kind = match lstat(&path).map(|found| FileType::from_raw_mode(found.st_mode)) {
             Err(Errno::NOENT | Errno::NOTDIR) | Ok(FileType::Symlink) => {
                 logs::error!(%below, "a submount is not mounted anew: its directory is gone");
@@ -116,7 +118,7 @@ fn fill(top: &Path, all: &[Submount], null: &Result<OwnedFd, Errno>) -> Result<(
             }
             kind => kind?,
         };
-        match (tree.and_then(|tree| Tree(tree).attach(&path)), &submount.shows) {
+        match (tree.and_then(|tree| DetachedTree(tree).attach(&path)), &submount.shows) {
             (Ok(()), Shows::Own(own)) => mount_remount(&path, MountFlags::BIND | flags_of(own), "")?,
             (Ok(()), _) => {}
             (Err(_), _) => {
@@ -127,7 +129,7 @@ fn fill(top: &Path, all: &[Submount], null: &Result<OwnedFd, Errno>) -> Result<(
                 } else {
                     // A device on a mount with `nodev` cannot be opened.
                     let null = null.as_ref().map_err(|errno| *errno)?;
-                    Tree(open_tree(null, "", CLONE | OpenTreeFlags::AT_EMPTY_PATH)?).attach(&path)?;
+                    DetachedTree(open_tree(null, "", CLONE | OpenTreeFlags::AT_EMPTY_PATH)?).attach(&path)?;
                     mount_remount(&path, MountFlags::BIND | closed, "")?;
                 }
             }
@@ -177,9 +179,10 @@ pub(super) fn mount_root(dir: &Path, device: &Device, options: &Options) -> Resu
 /// # Errors
 /// [`MountError`]; nothing is mounted then.
 pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry, MountError> {
-    let (full, device) = (check(dir)?, Device::of(device));
+    let full = check(dir)?;
+    let device = Device::of(device);
     let tree = if options.needs_tree() {
-        Some(Tree::of(&device, options).map_err(MountError::Subdir)?)
+        Some(DetachedTree::of(&device, options).map_err(MountError::Subdir)?)
     } else {
         mount_root(&full, &device, options)?;
         None

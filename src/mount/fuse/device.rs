@@ -17,7 +17,7 @@ use super::abi::{self, notify};
 use super::encode::Encoded;
 use super::error::{DEVICE, Errno};
 use super::filesystem::Filesystem;
-use super::handover_gate::Origin;
+use super::handover_gate::ReplyChannel;
 use super::notify::Notification;
 use super::serve::{Server, Sink};
 
@@ -164,8 +164,8 @@ pub struct DeviceSink {
 }
 
 impl Sink for DeviceSink {
-    fn origin(&self) -> Origin {
-        Origin::Device(self.index)
+    fn origin(&self) -> ReplyChannel {
+        ReplyChannel::Device(self.index)
     }
 
     fn send(self, unique: u64, answer: Result<Encoded, Errno>) {

@@ -55,7 +55,8 @@ pub fn encode(answer: Answer, expected: Expected) -> Result<Encoded, Errno> {
         (Expected::Done, Answer::Done) => Encoded::default(),
         (Expected::Entry, Answer::Entry(entry)) => Encoded::head(&entry_out(&entry)),
         (Expected::Attr, Answer::Attr { attr, ttl }) => {
-            let (ttl, ttl_nanos) = (ttl.as_secs(), ttl.subsec_nanos());
+            let ttl_nanos = ttl.subsec_nanos();
+            let ttl = ttl.as_secs();
             Encoded::head(&abi::AttrOut { ttl, ttl_nanos, padding: 0, attr: attr_out(&attr) })
         }
         (Expected::Statx, Answer::Attr { attr, ttl }) => Encoded::head(&statx_out(&attr, ttl)),
@@ -162,7 +163,8 @@ fn mode_out(kind: FileKind, mode: u32) -> u32 {
 /// The kernel's format of a device number in 32 bits: 12 upper bits of the minor number, 12 bits of the major
 /// number, 8 lower bits of the minor number.
 fn rdev_out(rdev: u64) -> u32 {
-    let (major, minor) = (rustix::fs::major(rdev), rustix::fs::minor(rdev));
+    let major = rustix::fs::major(rdev);
+    let minor = rustix::fs::minor(rdev);
     minor & 0xff | (major & 0xfff) << 8 | (minor & !0xff) << 12
 }
 

@@ -45,7 +45,7 @@ impl Stage {
 
 /// Where the kernel expects the answer to a request.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Origin {
+pub enum ReplyChannel {
     /// At the descriptor with this index.
     Device(usize),
     /// In entry `index` of the memory at the address `region`.
@@ -55,7 +55,7 @@ pub enum Origin {
 /// A request that one program has received, and the next one answers.
 #[derive(Debug)]
 pub struct HeldCall {
-    pub origin: Origin,
+    pub origin: ReplyChannel,
     pub is_interrupted: bool,
     /// Header and body.
     pub bytes: Bytes,
@@ -64,7 +64,7 @@ pub struct HeldCall {
 /// A request as it has arrived.
 #[derive(Clone, Debug)]
 pub struct Received {
-    pub origin: Origin,
+    pub origin: ReplyChannel,
     pub header: abi::InHeader,
     pub body: Bytes,
     /// The rest of the body, if it lies in the entry of a ring. A held request has none.
@@ -163,7 +163,8 @@ impl HandoverGate {
 
     /// Calls `read` until it returns false, but not while the gate is sealed. EINTR must make it return.
     pub fn keep_reading(&self, mut read: impl FnMut() -> bool) {
-        let (thread, mut goes_on) = (gettid(), true);
+        let thread = gettid();
+        let mut goes_on = true;
         while goes_on {
             let mut readers = self.readers.lock();
             self.unsealed.wait_while(&mut readers, |_| self.is_beyond(Stage::Closed));

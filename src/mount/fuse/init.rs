@@ -25,7 +25,7 @@ use super::options::{Negotiated, Options, Transport};
 /// - `sync(2)` and `syncfs(2)` reach the mount (FUSE 7.47, and only for the root of the machine);
 /// - `.` and `..` can be looked up (for NFS export).
 ///
-/// `ATOMIC_O_TRUNC` must not be among them, and `ASYNC_DIO` must (docs/kernel-workarounds.md).
+/// `ATOMIC_O_TRUNC` must not be among them, and `ASYNC_DIO` must (src/mount/fs/kernel/README.md).
 const WANTED: u64 = cap::POSIX_ACL
     | cap::ASYNC_READ
     | cap::POSIX_LOCKS

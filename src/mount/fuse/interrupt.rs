@@ -150,7 +150,9 @@ mod tests {
     #[test]
     fn an_interrupt_is_noticed_before_and_during_the_wait() {
         let table = Arc::new(Interrupts::default());
-        let (early, late, never) = (table.of(2), table.of(4), table.of(6));
+        let early = table.of(2);
+        let late = table.of(4);
+        let never = table.of(6);
         table.interrupt(2);
         assert!(early.is_interrupted() && !late.is_interrupted());
         assert!(early.interrupted().now_or_never().is_some());

@@ -54,7 +54,7 @@ pub(crate) use connection::Connection;
 pub(crate) use device::Device;
 pub use error::{Errno, MountError};
 pub use filesystem::Filesystem;
-pub(crate) use handover_gate::{HeldCall, Origin};
+pub(crate) use handover_gate::{HeldCall, ReplyChannel};
 pub use interrupt::Interrupt;
 #[cfg(test)]
 pub(super) use interrupt::Interrupts;

@@ -149,7 +149,8 @@ fn entry(line: &[u8]) -> Option<MountEntry> {
     let mut words = line.split(|b| *b == b' ');
     let id = text(words.next()?).parse().ok()?;
     let device = text(words.nth(1)?);
-    let (root, dir) = (path(words.next()?), path(words.next()?));
+    let root = path(words.next()?);
+    let dir = path(words.next()?);
     let mut behind = words.skip_while(|word| *word != b"-").skip(1);
     let fs_type = text(behind.next()?);
     let source = behind.next().map(|word| text(&unescape(word))).unwrap_or_default();
@@ -163,7 +164,7 @@ fn unescape(word: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(word.len());
     let mut rest = word;
     while let Some((first, behind)) = rest.split_first() {
-        let octal = behind.get(..3).filter(|_| *first == b'\\');
+        let octal = if *first == b'\\' { behind.get(..3) } else { None };
         let byte = octal.and_then(|o| u8::from_str_radix(std::str::from_utf8(o).ok()?, 8).ok());
         match byte {
             Some(byte) => {

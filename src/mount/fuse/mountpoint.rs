@@ -16,7 +16,7 @@ use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketFlags, SocketType,
 };
 
-use super::attach::{Tree, mount_root};
+use super::attach::{DetachedTree, mount_root};
 use super::connection::Connection;
 use super::device::Device;
 use super::error::{DEVICE, Errno, HELPER, MountError};
@@ -32,7 +32,7 @@ pub struct Mountpoint {
     connection: Connection,
     mounted: bool,
     /// The filesystem whose subdirectory is still to be mounted on `dir`.
-    tree: Option<Tree>,
+    tree: Option<DetachedTree>,
 }
 
 impl Mountpoint {
@@ -48,7 +48,7 @@ impl Mountpoint {
         }
         let device = Device::open().map_err(device_error)?;
         if options.needs_tree() {
-            let tree = Tree::of(&device, options).map_err(MountError::Subdir)?;
+            let tree = DetachedTree::of(&device, options).map_err(MountError::Subdir)?;
             mountpoint.connection = Connection::of(tree.minor().map_err(MountError::Subdir)?);
             mountpoint.tree = Some(tree);
         } else {

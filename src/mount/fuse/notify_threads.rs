@@ -81,8 +81,10 @@ mod tests {
 
     #[tokio::test]
     async fn drops_reuse_threads_and_never_wait_for_each_other() {
-        let (notifier, threads) = (Notifier::default(), Arc::new(Mutex::new(HashSet::new())));
-        let (seen, together) = (threads.clone(), Barrier::new(8));
+        let notifier = Notifier::default();
+        let threads = Arc::new(Mutex::new(HashSet::new()));
+        let seen = threads.clone();
+        let together = Barrier::new(8);
         let write = move |next: &Next| {
             seen.lock().insert(std::thread::current().id());
             if matches!(next, Next::DropPages(pages) if pages.inode == 2) {

@@ -186,6 +186,12 @@ pub struct Negotiated {
 }
 
 impl Negotiated {
+    /// True if the end of a mapping waits until the write-back of its pages is answered. That came with Linux
+    /// 6.16, as did version 7.44 of the protocol.
+    pub(crate) const fn unmap_waits(&self) -> bool {
+        self.minor >= 44
+    }
+
     /// True if files that bypass the kernel's cache can still be mapped shared.
     pub(crate) const fn maps_shared(&self) -> bool {
         self.capabilities & super::abi::cap::DIRECT_IO_ALLOW_MMAP != 0

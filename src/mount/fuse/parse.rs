@@ -296,7 +296,8 @@ fn rename(body: &mut Body, new_parent: u64, flags: u32) -> Result<Op, Errno> {
     if flags & !RENAME_FLAGS != 0 {
         return Err(Errno::INVAL);
     }
-    let (name, new_name) = (body.name()?, body.name()?);
+    let name = body.name()?;
+    let new_name = body.name()?;
     Ok(Op::Rename { name, new_parent, new_name, flags })
 }
 

@@ -12,13 +12,13 @@ use std::time::Duration;
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
 use rustix::mount::{FsPickFlags, fsconfig_reconfigure, fsconfig_set_flag, fspick};
 
-use super::attach::Tree;
+use super::attach::DetachedTree;
 use super::device::Device;
 use super::error::Errno;
 use super::options::Options;
 use super::sys;
 
-pub(crate) struct PrivateMount(Tree);
+pub(crate) struct PrivateMount(DetachedTree);
 
 impl PrivateMount {
     /// Runs `work` in a new thread, and waits for it. `work` must use nothing that has a descriptor, such as
@@ -30,7 +30,7 @@ impl PrivateMount {
         let aside = || {
             sys::own_directory()?;
             sys::keep_only(device.fd().as_fd())?;
-            let mount = Self(Tree::of(device, &Options::default())?);
+            let mount = Self(DetachedTree::of(device, &Options::default())?);
             sys::keep_only(mount.0.as_fd())?;
             let done = work(&mount);
             // A thread gives up its directory only after it can be joined. By then the next mount could

@@ -67,7 +67,8 @@ impl Read {
     /// The parts of a `piece` of the read's bytes that go into `mapping`: their ranges within the piece, and
     /// their offsets in the mapped file.
     pub(crate) fn parts(&self, piece: &Range<u64>, mapping: &Mapping) -> Vec<(Range<u64>, u64)> {
-        let (mut parts, mut done) = (Vec::new(), 0_u64);
+        let mut parts = Vec::new();
+        let mut done = 0_u64;
         for &[address, len] in &self.buffers {
             let address_of = |byte: u64| address.saturating_add(byte.saturating_sub(done).min(len));
             let start = address_of(piece.start).max(mapping.addresses.start);
@@ -146,7 +147,8 @@ pub(crate) fn reads_of(
         libc::SYS_io_submit => return memory()?.submitted(args),
         libc::SYS_io_uring_enter => {
             // `fdinfo` would wait for the lock of the ring, which the thread holds.
-            let (path, flags) = (format!("/proc/{thread}/fd/{fd}"), AtFlags::STATX_DONT_SYNC);
+            let path = format!("/proc/{thread}/fd/{fd}");
+            let flags = AtFlags::STATX_DONT_SYNC;
             let number = statx(CWD, path, flags, StatxFlags::INO).ok()?.stx_ino;
             let part =
                 |at| mappings.iter().find(|one| one.is_ring && (one.number, one.offset) == (number, at));
@@ -159,7 +161,8 @@ pub(crate) fn reads_of(
 
 /// The reads for `offset` that are still in the rings of a process, running or ended.
 pub(crate) fn left_in(thread: u32, rings: &[Mapping], offset: u64) -> Option<Vec<Read>> {
-    let (memory, step) = (Memory::of(thread)?, usize::try_from(COUNT_MAX * RingCall::LEN).ok()?);
+    let memory = Memory::of(thread)?;
+    let step = usize::try_from(COUNT_MAX * RingCall::LEN).ok()?;
     let mut reads = Vec::new();
     for Mapping { addresses, .. } in rings.iter().filter(|ring| ring.offset == RingCall::MAPPED_AT) {
         for at in addresses.clone().step_by(step) {
@@ -230,7 +233,8 @@ impl Memory {
             _ => return None,
         };
         let read = Read::new(call.fd.into(), call.offset, buffers);
-        Some(Read { fd: read.fd.filter(|_| call.flags & RingCall::FIXED_FILE == 0), ..read })
+        let fd = if call.flags & RingCall::FIXED_FILE == 0 { read.fd } else { None };
+        Some(Read { fd, ..read })
     }
 }
 

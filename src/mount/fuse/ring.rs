@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use io_uring::squeue::Entry128;
-use io_uring::{IoUring, cqueue, opcode, types};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, types};
 use rustix::event::{EventfdFlags, PollFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -239,7 +239,10 @@ impl Ring {
     /// Many waits share one timer, because setting a timer is slow in a virtual machine.
     pub fn submit_and_wait(&mut self) -> io::Result<()> {
         self.start_timer()?;
-        self.ring.submit_and_wait(1).map(drop)
+        // A wait for the next request is idle time, which the kernel would count as iowait.
+        let mut flags = EnterFlags::empty();
+        flags.set(EnterFlags::NO_IOWAIT, self.ring.params().is_feature_no_iowait());
+        self.ring.submitter().submit_with_args_and_flags(1, &types::SubmitArgs::new(), flags).map(drop)
     }
 
     fn start_timer(&mut self) -> io::Result<()> {
@@ -253,7 +256,8 @@ impl Ring {
     /// The next available completion.
     pub fn completed(&mut self) -> Option<Completion> {
         let completion = self.ring.completion().next()?;
-        let (number, result) = (completion.user_data(), completion.result());
+        let number = completion.user_data();
+        let result = completion.result();
         if number == TIMER {
             self.has_timer = false;
             return Some(Completion::Tick);
@@ -262,7 +266,8 @@ impl Ring {
             return Some(Completion::Failed(Errno::from_raw_os_error(-result)));
         }
         let number = usize::try_from(number).unwrap_or(usize::MAX);
-        let (part, index) = (&mut self.parts[number / PART_STEP], number % PART_STEP);
+        let part = &mut self.parts[number / PART_STEP];
+        let index = number % PART_STEP;
         part.given[index] = false;
         // SAFETY: the entry was given to the kernel under this number, either at its registration or with an
         // answer, which consumed its `Slot`. Each handover to the kernel produces exactly one completion, and

@@ -24,7 +24,7 @@ use super::answer::Answer;
 use super::encode::{Encoded, encode};
 use super::error::Errno;
 use super::filesystem::Filesystem;
-use super::handover_gate::{HandoverGate, Origin, Received, Stage};
+use super::handover_gate::{HandoverGate, Received, ReplyChannel, Stage};
 use super::interrupt::{Interrupt, Interrupts};
 use super::lifecycle::Until;
 use super::op::{Op, Request};
@@ -35,7 +35,7 @@ use crate::runtime::{self, Handle, Instant};
 /// The destination of the answer to one request.
 pub trait Sink: Send + 'static {
     /// Where another program would have to answer.
-    fn origin(&self) -> Origin;
+    fn origin(&self) -> ReplyChannel;
 
     /// Sends the answer.
     fn send(self, unique: u64, answer: Result<Encoded, Errno>);

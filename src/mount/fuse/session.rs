@@ -230,7 +230,8 @@ fn run<F: Filesystem>(
     handle: &Handle,
 ) -> Result<Mount, MountError> {
     let Agreed { mountpoint, devices, rings, negotiated } = agreed;
-    let (device, gate) = (devices[0].clone(), Arc::<HandoverGate>::default());
+    let device = devices[0].clone();
+    let gate = Arc::<HandoverGate>::default();
     gate.set(stage);
     filesystem.agreed(negotiated);
     let (phases, watching) = watch::channel(Phase::Mounted);
@@ -260,7 +261,9 @@ fn run<F: Filesystem>(
     };
     let until_gone = Arc::new(Until { phase: Phase::Gone, phases, then: Some(Box::new(when_gone)) });
     for (index, device) in devices.into_iter().enumerate() {
-        let (server, handle, until_gone) = (server.clone(), handle.clone(), until_gone.clone());
+        let server = server.clone();
+        let handle = handle.clone();
+        let until_gone = until_gone.clone();
         spawn(format!("fuse-read-{index}"), move || {
             let _until_gone = until_gone;
             let _runtime = handle.enter();

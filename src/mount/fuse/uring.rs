@@ -37,7 +37,7 @@ use super::device::Device;
 use super::encode::Encoded;
 use super::error::Errno;
 use super::filesystem::Filesystem;
-use super::handover_gate::{Origin, Received};
+use super::handover_gate::{Received, ReplyChannel};
 use super::lifecycle::{END_TIMEOUT, spawn};
 use super::options::Options;
 use super::ring::{Completion, Ring};
@@ -103,9 +103,9 @@ struct RingSink {
 }
 
 impl Sink for RingSink {
-    fn origin(&self) -> Origin {
+    fn origin(&self) -> ReplyChannel {
         let region = self.slot.region().layout().address;
-        Origin::Ring { queue: self.queue.number, region, index: self.slot.index() }
+        ReplyChannel::Ring { queue: self.queue.number, region, index: self.slot.index() }
     }
 
     fn send(mut self, unique: u64, answer: Result<Encoded, Errno>) {
@@ -128,7 +128,7 @@ impl Sink for RingSink {
 
 /// An entry whose payload a handler reads in place. It goes back to the kernel with its last reference.
 struct Loan {
-    origin: Origin,
+    origin: ReplyChannel,
     sink: Option<RingSink>,
     answer: Mutex<Option<(u64, Result<Encoded, Errno>)>>,
 }
@@ -152,7 +152,7 @@ impl AsRef<[u8]> for Lent {
 }
 
 impl Sink for Lent {
-    fn origin(&self) -> Origin {
+    fn origin(&self) -> ReplyChannel {
         self.0.origin
     }
 
@@ -201,7 +201,10 @@ impl Queues {
 
     /// Serves a request that an earlier program has received. `None` if there is no such entry.
     pub fn adopt(&self, queue: u16, region: &Arc<Region>, index: usize, request: Received) -> Option<()> {
-        let queue = self.0.get(usize::from(queue)).filter(|_| index < region.count())?;
+        let queue = self.0.get(usize::from(queue))?;
+        if index >= region.count() {
+            return None;
+        }
         queue.order(Order::Adopt(region.clone(), index, request));
         Some(())
     }
@@ -538,7 +541,8 @@ fn possible_processors() -> Result<u16, String> {
 fn count_in(list: &str) -> Option<u16> {
     let count = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (first.parse::<u16>().ok()?, last.parse::<u16>().ok()?);
+        let first = first.parse::<u16>().ok()?;
+        let last = last.parse::<u16>().ok()?;
         last.checked_sub(first)?.checked_add(1)
     };
     list.trim().split(',').try_fold(0u16, |sum, range| sum.checked_add(count(range)?))

@@ -66,7 +66,8 @@ impl Served {
 
     /// Its mounts that lie in no other mount of it.
     fn outermost(&self) -> Vec<Line> {
-        let (table, device) = (mountinfo::lines(), self.device());
+        let table = mountinfo::lines();
+        let device = self.device();
         let lines = table.iter().zip(submounts::outer_mounts(&table, &device));
         let outermost = lines.filter(|(line, outer)| line.entry.device == device && outer.is_none());
         let outermost = outermost.map(|(line, _)| line.clone()).collect();
@@ -89,8 +90,8 @@ impl Plan<'_> {
         let looked_at = line.clone();
         let shown = runtime::blocking("look at a mount", move || Shown::of(&looked_at)).await;
         let mut fuse = self.fuse_options(&shown.ok_or_else(|| refuse("another mount hides it"))?).await?;
-        (fuse.source, fuse.sync) =
-            (line.entry.source.clone(), line.entry.options.split(',').any(|o| o == "sync"));
+        fuse.source = line.entry.source.clone();
+        fuse.sync = line.entry.options.split(',').any(|o| o == "sync");
         for noted in self.submounts.iter().filter(|noted| noted.outer == line.entry.id) {
             if !rustix::process::geteuid().is_root() {
                 return Err(refuse("it had mounts inside, which only root can bring back: unmount it"));
@@ -123,7 +124,8 @@ impl Plan<'_> {
     }
 
     async fn path_of(&self, shown: &Shown) -> Result<PathBuf, ClientError> {
-        let (root, live) = (Path::new("/").join(&self.dead.root), self.dead.live.as_ref());
+        let root = Path::new("/").join(&self.dead.root);
+        let live = self.dead.live.as_ref();
         let below =
             |root: &Path| root.components().chain(Path::new(&shown.root).components().skip(1)).collect();
         match live {
@@ -146,7 +148,8 @@ async fn find(client: &Client, dir: InodeId, last: PathBuf) -> Result<PathBuf, C
         return Ok(last);
     }
     let climb = async {
-        let (mut names, mut dir) = (Vec::new(), dir);
+        let mut names = Vec::new();
+        let mut dir = dir;
         while dir != ROOT_INODE {
             let parent = client.parent_of(dir).await?.attr.inode;
             let mut entries = client.readdir_at(parent, false);
@@ -250,12 +253,14 @@ impl Service {
     #[doc(hidden)]
     pub fn at_stake(&self, before: &AtStake) -> AtStake {
         let Behind::Own(server) = &self.behind else { return AtStake::default() };
-        let (fs, log) = (&server.fs, server.fs.client().unstored());
+        let fs = &server.fs;
+        let log = server.fs.client().unstored();
         // Paths are costly to find, and those of a log that moves are outdated at once.
         let is_stuck = log.changes > 0 && log.progress == before.progress;
         let mut names = if is_stuck { fs.syncer().backlog_names() } else { fs.syncer().unpublished_names() };
         names.truncate(NAMED_MAX);
-        let (open_files, servers) = (fs.open_counts().0, self.servers());
+        let open_files = fs.open_counts().0;
+        let servers = self.servers();
         AtStake { open_files, backlog: fs.syncer().backlog(), names, progress: log.progress, servers }
     }
 

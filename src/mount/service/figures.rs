@@ -34,7 +34,8 @@ impl Status {
         let client = self.fs.client();
         let (open_files, open_dirs) = self.fs.open_counts();
         let (cache_bytes, cache_hits, cache_misses) = client.cache_use();
-        let (records, claims) = (client.record_use(), client.claim_use());
+        let records = client.record_use();
+        let claims = client.claim_use();
         let written = client.write_back_use();
         let limit = (caches::MEMORY_LIMIT.to_owned(), client.cache_max().to_string());
         let notify = shared_superblock::notify_setting(self.fs.inotify().notified_dirs());

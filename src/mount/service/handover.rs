@@ -26,8 +26,8 @@ use super::{Behind, MountOptions, Server, Service, StartError, fs_options, fuse_
 use crate::client::Client;
 use crate::client::handover::{Frozen, HandedClient};
 use crate::fs::handover::HandedFs;
-use crate::fs::{Atime, Feed, HandedNames, MountFs, OwedEchoes, Paused, Position};
-use crate::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, Origin};
+use crate::fs::{Atime, EchoPosition, Feed, HandedNames, MountFs, OwedEchoes, Paused};
+use crate::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, ReplyChannel};
 use crate::ipc::IpcStream;
 use crate::runtime::{self, Backoff};
 use crate::shared_superblock::{self, Turn};
@@ -66,7 +66,7 @@ struct State {
     client: HandedClient,
     fs: HandedFs,
     #[serde(default)]
-    feeds: Vec<Position>,
+    feeds: Vec<EchoPosition>,
     #[serde(default)]
     owed_echoes: OwedEchoes,
     #[serde(default)]
@@ -124,7 +124,8 @@ impl Service {
         };
         let paused = server.echoes.pause().await;
         let (frozen, mut state) = Box::pin(server.come_to_rest()).await?;
-        (state.feeds, state.owed_echoes) = (paused.positions(), paused.owed());
+        state.feeds = paused.positions();
+        state.owed_echoes = paused.owed();
         state.known_names = server.fs.inotify().handed_names();
         if server.fs.client().write_back_use().lost > 0 {
             return Err(io::Error::other(
@@ -160,7 +161,8 @@ impl Service {
 
 impl Server {
     async fn send_outline(&self, link: &IpcStream) -> io::Result<()> {
-        let (client, (transport, devices)) = (self.fs.client(), self.mount.handed().await?);
+        let client = self.fs.client();
+        let (transport, devices) = self.mount.handed().await?;
         let outline = Outline {
             format: FORMAT,
             cluster: client.map().cluster.to_string(),
@@ -178,7 +180,8 @@ impl Server {
 
     /// Returns when no request runs, and everything is stored.
     async fn come_to_rest(&self) -> io::Result<(Frozen, State)> {
-        let (deadline, mut patience) = (runtime::now() + self.options.timeout, HOLD.min);
+        let deadline = runtime::now() + self.options.timeout;
+        let mut patience = HOLD.min;
         // Store the bulk while requests are still served. As with a killed caller, no write is lost if one of
         // these waits is dropped.
         while let Ok(stored) = runtime::timeout_at(deadline, Box::pin(self.fs.settle())).await {
@@ -233,7 +236,8 @@ impl Server {
     async fn take_over(client: &Client, mut options: MountOptions, link: &IpcStream) -> io::Result<Self> {
         client.close_session().await.map_err(io::Error::other)?;
         link.send(&[FORMAT]).await?;
-        let (outline, devices) = (link.receive::<Outline>().await?, link.receive_descriptors().await?);
+        let outline = link.receive::<Outline>().await?;
+        let devices = link.receive_descriptors().await?;
         if outline.cluster != client.map().cluster.to_string()
             || outline.key != shared_superblock::key_serial(client)
         {
@@ -250,7 +254,8 @@ impl Server {
         fs.set_fence(options.fence());
         link.send(&()).await?;
 
-        let (state, joiners) = (link.receive::<State>().await?, link.receive_descriptors().await?);
+        let state = link.receive::<State>().await?;
+        let joiners = link.receive_descriptors().await?;
         // Give up well before the old program does: it must not end this one when the rings hold requests.
         let session = runtime::timeout(STEP_TIMEOUT / 2, client.inherit(state.client)).await;
         let session = session
@@ -260,7 +265,7 @@ impl Server {
         link.send(&()).await?;
 
         let mut calls = Vec::new();
-        for (origin, is_interrupted) in link.receive::<Vec<(Origin, bool)>>().await? {
+        for (origin, is_interrupted) in link.receive::<Vec<(ReplyChannel, bool)>>().await? {
             calls.push(HeldCall { origin, is_interrupted, bytes: link.receive_bytes().await? });
         }
         client.resume(&session).await;
@@ -291,7 +296,7 @@ mod tests {
         formats: Vec<u32>,
         outline: Outline,
         state: State,
-        held: Vec<(Origin, bool)>,
+        held: Vec<(ReplyChannel, bool)>,
     }
 
     /// `now` may have more fields than `was`.

@@ -75,8 +75,9 @@ pub struct Submounts {
 pub(super) fn outer_mounts<'t>(table: &'t [Line], device: &str) -> Vec<Option<&'t Line>> {
     let by_id: BTreeMap<u64, &Line> = table.iter().map(|line| (line.entry.id, line)).collect();
     let outer = |line: &'t Line| {
-        let parent =
-            |line: &&'t Line| by_id.get(&line.parent).copied().filter(|_| line.parent != line.entry.id);
+        let parent = |line: &&'t Line| {
+            if line.parent == line.entry.id { None } else { by_id.get(&line.parent).copied() }
+        };
         let above = std::iter::successors(Some(line), parent).take(table.len());
         above.filter(|above| above.entry.device == device && above.entry.dir != line.entry.dir).last()
     };
@@ -122,18 +123,21 @@ impl Submounts {
     }
 
     fn note(&self, table: &[Line], is_dead: bool) -> bool {
-        let (outers, mut all) = (outer_mounts(table, &self.device), self.kept.lock());
+        let outers = outer_mounts(table, &self.device);
+        let mut all = self.kept.lock();
         let outside = table.iter().zip(&outers).filter(|(_, outer)| outer.is_none());
         let outside: BTreeSet<&str> = outside.map(|(line, _)| line.entry.device.as_str()).collect();
         let may_copy = |Line { entry, .. }: &Line| {
             is_dead || outside.contains(entry.device.as_str()) || matches!(&*entry.fs_type, "tmpfs" | "ramfs")
         };
-        let (mut before, now) = (std::mem::take(&mut *all), runtime::now());
+        let mut before = std::mem::take(&mut *all);
+        let now = runtime::now();
         for (line, outer) in table.iter().zip(outers) {
             let Some(outer) = outer else { continue };
             let Ok(below) = line.entry.dir.strip_prefix(&outer.entry.dir) else { continue };
             let is_same = |kept: &TrackedSubmount| {
-                let (was, is) = (&kept.line.entry, &line.entry);
+                let was = &kept.line.entry;
+                let is = &line.entry;
                 (was.id, &was.device, &was.root, &kept.line.flags)
                     == (is.id, &is.device, &is.root, &line.flags)
             };

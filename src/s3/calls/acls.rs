@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::call::Call;
 use super::public::{self, Listed};
 use crate::bucket::{
-    Acl, Bucket, Described, Key, Look, Made, STRANGER, is_outdated, mode_of_any_copy, rights_of,
+    Acl, Bucket, Described, Look, Made, STRANGER, ValidKey, is_outdated, mode_of_any_copy, rights_of,
 };
 use crate::client::backup::CLOSED_BY_ACL;
 use crate::client::{Client, ClientError};
 use crate::protocol::acl::{self, Grants, Readers};
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::settings::{self, Setting};
@@ -113,8 +113,8 @@ pub(super) async fn may_change(client: &Client, dir: InodeId) -> Result<bool> {
 
 /// Sets the ACL that a header names.
 pub(super) async fn set(call: &Call<'_>) -> Result<Response> {
-    let (acl, (attr, look)) =
-        (Acl::named(call.request.header(head::ACL)), call.subject_look(&[head::PUBLIC]).await?);
+    let acl = Acl::named(call.request.header(head::ACL));
+    let (attr, look) = call.subject_look(&[head::PUBLIC]).await?;
     match acl {
         Acl::Private => close(call, &attr).await?,
         Acl::Public => Code::AccessDenied.unless(
@@ -128,7 +128,7 @@ pub(super) async fn set(call: &Call<'_>) -> Result<Response> {
 
 /// Sets the ACL in a document. What cannot be set gets 501: s3cmd puts the ACL of a source on each copy, and
 /// goes on only after that status.
-pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     let document = call.document(body, acl::ROOT).await?;
     let (attr, look) = call.subject_look(&[head::PUBLIC]).await?;
     let wanted = Grants::parse(&document, attr.uid)?;
@@ -183,7 +183,7 @@ async fn close(call: &Call<'_>, attr: &Attr) -> Result<()> {
 
 /// Undoes [`close`], except for the `unwanted` bits. False, without a change, if others could not read the
 /// inode even then.
-async fn reopen(call: &Call<'_>, attr: &Attr, key: &Key, unwanted: u32) -> Result<bool> {
+async fn reopen(call: &Call<'_>, attr: &Attr, key: &ValidKey, unwanted: u32) -> Result<bool> {
     call.require_owner(attr)?;
     let mode = mode_before_private(call, attr).await?.map_or(attr.mode, |mode| mode & !unwanted);
     let path = [&call.bucket()?.path[..], &key.names].concat();
@@ -252,7 +252,8 @@ impl Withheld {
         if self.bits == 0 || attr.mode & 0o77 != 0 || call.require_owner(attr).is_err() {
             return Ok(made);
         }
-        let (root, mode) = (call.client.with_cred(Cred::root()), attr.mode | self.bits);
+        let root = call.client.with_cred(Cred::root());
+        let mode = attr.mode | self.bits;
         let (sender, amendment) = if self.acl == Acl::Public {
             (&call.client, Amendment::Mode(attr.inode, mode))
         } else {

@@ -7,15 +7,14 @@ use super::listings::Entries;
 use super::{acls, parts, public, versioning};
 use crate::bucket::{self, Acl, Bucket, Look, is_object};
 use crate::client::ClientError;
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
-use crate::types::object_versions::Amendment;
 use crate::types::objects::{Clearing, Note};
 use crate::types::space::{Account, Limit};
 use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Unlink};
-use crate::{amendments, empty_prefixes, head};
+use crate::{compat, empty_prefixes, head};
 
 /// Most buckets in a page, as in S3.
 const PAGE_MAX: usize = 10_000;
@@ -25,7 +24,7 @@ const REGION: &str = "us-east-1";
 /// The directory that holds the buckets of the caller.
 async fn top(call: &Call<'_>) -> Result<InodeId> {
     let top = Bucket { client: call.client.clone(), path: call.access.path.clone() };
-    match top.look(bucket::Key::default(), &[], false).await {
+    match top.look(bucket::ValidKey::default(), &[], false).await {
         Err(Error { code: Code::NoSuchBucket, .. }) => {
             Err(Code::AccessDenied.because("the directory of this access key does not exist"))
         }
@@ -40,7 +39,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let mut entries =
         Entries::new(&call.client, top(call).await?, request.text("prefix"), false).with_empty_prefixes();
     entries.skip_to(request.text("continuation-token").as_bytes());
-    let (mut xml, mut next) = (Xml::new("ListAllMyBucketsResult"), None);
+    let mut xml = Xml::new("ListAllMyBucketsResult");
+    let mut next = None;
     xml.add_user("Owner", call.access.uid).add_all("Prefix", request.param("prefix")).open("Buckets");
     let is_here = matches!(request.text("bucket-region"), "" | REGION);
     while is_here && let Some((key, entry)) = entries.next(room).await? {
@@ -59,8 +59,9 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
 
 /// As in S3's first region, making a bucket that the caller has already is no error. But that never opens
 /// it: rclone sends this request before an upload, with the ACL that is meant for the objects.
-pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (bucket, name) = (call.bucket()?, &call.request.bucket);
+pub(super) async fn create(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
+    let bucket = call.bucket()?;
+    let name = &call.request.bucket;
     let lock =
         call.request.header("x-amz-bucket-object-lock-enabled").unwrap_or("false").to_ascii_lowercase();
     let with_lock: bool = lock
@@ -137,7 +138,12 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
         versioning.is_none_or(|it| it.totals.noncurrent == 0 && it.totals.markers == 0),
         "the bucket has versions or delete markers: delete each by its id",
     )?;
-    let (dir, root) = (trail.steps[0].inode, call.client.with_cred(Cred::root()));
+    let dir = trail.steps[0].inode;
+    let root = call.client.with_cred(Cred::root());
+    // It could make the bucket anew, without versions and without a default retention.
+    if call.keeps_locks && !root.versioned_buckets(dir).await?.buckets.is_empty() {
+        call.admit_weakening("delete a bucket with versioning")?;
+    }
     let name = Unlink { parent: top(call).await?, name: bucket::name(&call.request.bucket)?, dir: true };
     // A key for one bucket is no admin's, even if it acts as root. `InBucket` spares settings for root too,
     // but never removes a directory that was put as a key.
@@ -188,11 +194,7 @@ async fn remove(
     if root.quota(Account::Dir(dir)).await?.limit != Limit::default() {
         return Err(FsError::Exists.into());
     }
-    match amendments::send(&call.client, Amendment::Clear(name.clone(), clearing)).await {
-        // The format level is below 5.
-        Err(error) if error.is_unknown_to_servers() => call.client.rmdir_at(name.parent, name.name).await,
-        removed => removed,
-    }
+    compat::clear_bucket(&call.client, name, clearing).await
 }
 
 /// GetBucketLocation and HeadBucket.

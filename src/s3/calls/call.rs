@@ -4,28 +4,31 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::bucket::{self, Acl, Bucket, Key, Look};
+use crate::bucket::{self, Acl, Bucket, Look, ValidKey};
 use crate::client::Client;
 use crate::options::Options;
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
-use crate::protocol::request::Request;
+use crate::protocol::request::S3Request;
 use crate::protocol::xml::Element;
 use crate::protocol::{lock, version_id};
 use crate::types::object_versions::{ObjectLock, VersionId};
 use crate::types::objects::{AccessKey, Note, Trail};
 use crate::types::{Attr, FileKind};
-use crate::{empty_prefixes, head};
+use crate::{empty_prefixes, head, runtime};
 
 /// Calls that one request has on their way to the cluster.
 pub(crate) const AT_ONCE: usize = 16;
 /// Longest document in a request: 10,000 parts of 400 bytes.
 const DOCUMENT_LEN_MAX: u32 = 4 << 20;
+const UNDERCUTTING: &str = "give a new version a weaker retention than the bucket's default";
 
 pub(crate) struct Call<'r> {
-    pub(crate) request: &'r Request,
+    pub(crate) request: &'r S3Request,
     pub(crate) access: &'r AccessKey,
+    /// True if the access key may weaken no lock.
+    pub(crate) keeps_locks: bool,
     /// It has the rights of the access key's user.
     pub(crate) client: Client,
     /// True if the request has no signature.
@@ -106,13 +109,46 @@ impl Call<'_> {
         lock::in_headers(|name| self.request.header(name))
     }
 
+    /// Checks that a new object can have this lock.
+    pub(super) fn admit_lock(&self, look: &Look, asked: ObjectLock) -> Result<()> {
+        let default = look.versioning.and_then(|bucket| bucket.default_retention);
+        if let Some((retention, default)) = asked.retention.zip(default)
+            && lock::undercuts(retention, default, runtime::wall_clock())
+        {
+            self.admit_weakening(UNDERCUTTING)?;
+        }
+        look.admit_lock(asked)
+    }
+
+    /// The lock of an upload that is completed now. The default counts from now, and may have risen. The
+    /// sender cannot ask for another date any more, so a key that keeps locks gets the default's.
+    pub(super) fn lock_at_completion(&self, look: &Look, mut asked: ObjectLock) -> Result<ObjectLock> {
+        let default = look.versioning.and_then(|bucket| bucket.default_retention);
+        if self.keeps_locks
+            && let Some((retention, default)) = asked.retention.zip(default)
+        {
+            // A stricter mode could make the upload's own, longer date irrevocable.
+            if retention.mode < default.mode {
+                self.admit_weakening(UNDERCUTTING)?;
+            }
+            asked.retention = Some(lock::extended(retention, default, runtime::wall_clock()));
+        }
+        look.admit_lock(asked).map(|()| asked)
+    }
+
+    /// Refuses a deed that takes protection away, if the access key keeps locks.
+    pub(super) fn admit_weakening(&self, deed: &str) -> Result<()> {
+        let reason = format!("this access key was made with --keep-locks, so it may not {deed}");
+        Code::AccessDenied.unless(!self.keeps_locks, &reason)
+    }
+
     /// The id of the access key, if the request asks to bypass governance.
     pub(super) fn bypass(&self) -> Result<Option<String>> {
-        Ok(lock::bypasses(self.request)?.then(|| self.access.id.clone()))
+        Ok((lock::bypasses(self.request)? && !self.keeps_locks).then(|| self.access.id.clone()))
     }
 
     pub(super) async fn look(&self, notes: &[Note], with_extents: bool) -> Result<Look> {
-        self.bucket()?.look_at(Key::new(&self.request.key)?, self.version()?, notes, with_extents).await
+        self.bucket()?.look_at(ValidKey::new(&self.request.key)?, self.version()?, notes, with_extents).await
     }
 
     /// Looks at the key, and fails if a put would. So no bytes are stored in vain.
@@ -152,7 +188,7 @@ impl Call<'_> {
         Ok((look.object()?.0.clone(), look))
     }
 
-    pub(super) async fn document(&self, body: &mut Body<'_>, root: &str) -> Result<Element> {
+    pub(super) async fn document(&self, body: &mut RequestBody<'_>, root: &str) -> Result<Element> {
         let len = body.announced_len.and_then(|len| u32::try_from(len).ok()).unwrap_or(u32::MAX);
         let room = self.documents.try_acquire_many(len.min(DOCUMENT_LEN_MAX));
         let _room =

@@ -13,8 +13,8 @@ use super::call::{AT_ONCE, Call};
 use super::parts::Unfinished;
 use crate::bucket::{Acl, Bucket, Described, Look, Made};
 use crate::client::{ClientError, Draft};
-use crate::head::{self, Head, Parts, checksum_type};
-use crate::protocol::body::Body;
+use crate::head::{self, ObjectHead, Parts, checksum_type};
+use crate::protocol::body::RequestBody;
 use crate::protocol::checksum::{Algorithm, Summing};
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::lock;
@@ -29,8 +29,9 @@ const PART_SUMS_LEN_MAX: usize = 320_000;
 /// Least length of each part but the last, as in S3.
 const PART_LEN_MIN: u64 = 5 << 20;
 
-pub(super) async fn complete(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (request, stated) = (call.request, body.take_stated());
+pub(super) async fn complete(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
+    let request = call.request;
+    let stated = body.take_stated();
     let document = call.document(body, "CompleteMultipartUpload").await?;
     let (made, head) = match Box::pin(join(call, &document, stated)).await {
         Ok(made) => made,
@@ -46,7 +47,7 @@ async fn join(
     call: &Call<'_>,
     document: &Element,
     stated: Option<(Algorithm, String)>,
-) -> Result<(Made, Head)> {
+) -> Result<(Made, ObjectHead)> {
     let unfinished = Unfinished::of(call).await?;
     let found = listed_parts(&unfinished, document).await?;
     let kind = call.request.header("x-amz-checksum-type").filter(|kind| !kind.is_empty());
@@ -64,6 +65,7 @@ async fn join(
     {
         return Box::pin(unfinished.remove()).await.map(|()| done);
     }
+    let lock = call.lock_at_completion(&look, lock)?;
     let notes = vec![
         (Note::Tags, head::encode(&unfinished.upload.tags)?),
         (Note::Head, head::encode(&head)?),
@@ -73,8 +75,8 @@ async fn join(
         Described { notes, sources: sources_of(&found)?, acl, lock, upload: Some(head.upload.clone()) };
     let withheld = Box::pin(Withheld::of(call, &look, &described, None)).await?;
     let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
-    let (bucket, conditions) =
-        (Bucket { client: unfinished.client.clone(), ..call.bucket()? }, call.conditions());
+    let bucket = Bucket { client: unfinished.client.clone(), ..call.bucket()? };
+    let conditions = call.conditions();
     let draft = bucket.client.draft_of(ranges.clone(), &look.dirs()).await;
     let made = if matches!(draft, Err(ClientError::Fs(FsError::Quota))) {
         match Box::pin(bucket.put_in_place(look.clone(), &conditions, ranges.clone(), described.clone()))
@@ -97,7 +99,7 @@ async fn join(
 }
 
 /// The rights of the files from which parts were copied.
-fn sources_of(parts: &[(Attr, Head)]) -> Result<Vec<Source>> {
+fn sources_of(parts: &[(Attr, ObjectHead)]) -> Result<Vec<Source>> {
     let mut sources = BTreeSet::new();
     for (_, head) in parts {
         sources.extend(head.source_of_part()?);
@@ -125,7 +127,7 @@ async fn in_place_of(unfinished: &Unfinished, look: &Look, ranges: Vec<(Attr, Ra
 }
 
 /// The parts that the document lists, if they are as it says.
-async fn listed_parts(unfinished: &Unfinished, document: &Element) -> Result<Vec<(Attr, Head)>> {
+async fn listed_parts(unfinished: &Unfinished, document: &Element) -> Result<Vec<(Attr, ObjectHead)>> {
     document.required("Part")?;
     let numbers: Option<Vec<u16>> =
         document.all("Part").map(|part| part.get("PartNumber")?.trim().parse().ok()).collect();
@@ -137,7 +139,7 @@ async fn listed_parts(unfinished: &Unfinished, document: &Element) -> Result<Vec
     let mut parts = Vec::new();
     for ((number, listed), found) in numbers.into_iter().zip(document.all("Part")).zip(found) {
         let etag = listed.required("ETag")?.trim().trim_matches('"');
-        let is_it = |(attr, head): &(Attr, Head)| {
+        let is_it = |(attr, head): &(Attr, ObjectHead)| {
             let own = head.checksum_text();
             let agrees = |said: &Element| {
                 let is_sum = said.name.starts_with("Checksum") && said.name != "ChecksumType";
@@ -159,12 +161,14 @@ async fn listed_parts(unfinished: &Unfinished, document: &Element) -> Result<Vec
 /// The notes of the whole object, if it has the stated checksum and `kind` of checksum.
 fn describe(
     Unfinished { upload, id, .. }: &Unfinished,
-    found: &[(Attr, Head)],
+    found: &[(Attr, ObjectHead)],
     stated: Option<(Algorithm, String)>,
     kind: Option<&str>,
-) -> Result<(Head, Parts)> {
+) -> Result<(ObjectHead, Parts)> {
     let algorithm = upload.algorithm.or(stated.as_ref().map(|(algorithm, _)| *algorithm));
-    let (mut md5s, mut sums, mut parts) = (Summing::new(None), Summing::new(algorithm), Parts::new());
+    let mut md5s = Summing::new(None);
+    let mut sums = Summing::new(algorithm);
+    let mut parts = Parts::new();
     for (attr, head) in found {
         let sum = head.checksum.clone().filter(|(own, _)| Some(*own) == algorithm).map(|(_, sum)| sum);
         Code::InvalidRequest
@@ -174,8 +178,8 @@ fn describe(
         parts.push((attr.size, sum.unwrap_or_default()));
     }
     let is_composite = upload.is_composite || (upload.algorithm.is_none() && kind == Some("COMPOSITE"));
-    let whole = algorithm.filter(|_| !is_composite).and_then(|one| Some((one, one.combine(&parts)?)));
-    let head = Head {
+    let whole = if is_composite { None } else { algorithm.and_then(|one| Some((one, one.combine(&parts)?))) };
+    let head = ObjectHead {
         stamp: Some((md5s.finish().md5, u16::try_from(parts.len()).unwrap_or(u16::MAX).to_be_bytes())),
         is_composite: whole.is_none(),
         checksum: whole.or(sums.finish().checksum),

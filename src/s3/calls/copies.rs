@@ -12,14 +12,14 @@ use super::call::Call;
 use super::parts::{Unfinished, part_name};
 use super::tags;
 use super::writes::DIRECTORY_IS_EMPTY;
-use crate::bucket::{Described, Key, Look, rights_of, size_of};
+use crate::bucket::{Described, Look, ValidKey, rights_of, size_of};
 use crate::client::{BlockWriter, ClientError};
-use crate::head::{self, Head, Parts};
+use crate::head::{self, ObjectHead, Parts};
 use crate::protocol::body::LEN_MAX;
-use crate::protocol::checksum::{Algorithm, Summing, Sums};
+use crate::protocol::checksum::{Algorithm, BodySums, Summing};
 use crate::protocol::conditions::{self, Conditions};
 use crate::protocol::error::{Code, Error, Result};
-use crate::protocol::request::{Request, decode};
+use crate::protocol::request::{S3Request, decode};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::version_id;
 use crate::protocol::xml::Xml;
@@ -56,23 +56,26 @@ async fn find(call: &Call<'_>, encoded: &str, version: Option<VersionId>) -> Res
     let own = call.request.bucket.as_str();
     let is_own = call.access.bucket.is_some() && own.replace('+', " ") == bucket;
     let bucket = call.bucket_called(if is_own { own } else { bucket })?;
-    bucket.look_at(Key::new(key)?, version, &[Note::Tags, Note::Parts], false).await
+    bucket.look_at(ValidKey::new(key)?, version, &[Note::Tags, Note::Parts], false).await
 }
 
-fn replaces(request: &Request, directive: &str) -> Result<bool> {
+fn replaces(request: &S3Request, directive: &str) -> Result<bool> {
     let word = request.header(directive).unwrap_or("COPY");
     Code::InvalidArgument.unless(matches!(word, "COPY" | "REPLACE"), "a directive is COPY or REPLACE")?;
     Ok(word == "REPLACE")
 }
 
 pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
-    let (request, source, look) = (call.request, source(call).await?, call.target().await?);
+    let request = call.request;
+    let source = source(call).await?;
+    let look = call.target().await?;
     let (attr, mut head) = source.object()?;
-    let (mut parts, whole) = (head::note::<Parts>(&source.trail, Note::Parts)?, 0..size_of(attr));
+    let mut parts = head::note::<Parts>(&source.trail, Note::Parts)?;
+    let whole = 0..size_of(attr);
     Code::InvalidArgument.unless(whole.is_empty() || !look.key.is_dir, DIRECTORY_IS_EMPTY)?;
     let algorithm = request.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
     let lock = call.lock()?;
-    look.admit_lock(lock)?;
+    call.admit_lock(&look, lock)?;
     // A version is restored by a copy onto its own key.
     let has_effect = source.asked.is_some()
         || algorithm.is_some()
@@ -88,13 +91,13 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         head::note(&source.trail, Note::Tags)?
     };
     if algorithm.is_some() && algorithm != head.checksum.as_ref().map(|(own, _)| *own) {
-        (head, parts) =
-            (Head::new(sums(call, attr, whole.clone(), algorithm).await?, head.headers), Parts::new());
+        head = ObjectHead::new(sums(call, attr, whole.clone(), algorithm).await?, head.headers);
+        parts = Parts::new();
     }
     let has_md5 = head.has_md5();
     head.upload.clear();
     if !has_md5 {
-        head = if look.versioning.is_some() { head.pinned(attr) } else { Head { stamp: None, ..head } };
+        head = if look.versioning.is_some() { head.pinned(attr) } else { ObjectHead { stamp: None, ..head } };
     }
     let notes = vec![
         (Note::Tags, head::encode(&tags)?),
@@ -109,8 +112,9 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         upload: None,
     };
     let withheld = Box::pin(Withheld::of(call, &look, &described, Some(attr))).await?;
-    let (bucket, conditions, ranges) =
-        (call.bucket()?, call.conditions(), vec![(attr.clone(), whole.clone())]);
+    let bucket = call.bucket()?;
+    let conditions = call.conditions();
+    let ranges = vec![(attr.clone(), whole.clone())];
     let draft = if whole.is_empty() {
         Ok(call.client.draft())
     } else {
@@ -127,7 +131,8 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
 }
 
 pub(super) async fn part(call: &Call<'_>) -> Result<Response> {
-    let (name, unfinished) = (part_name(call.request.number("partNumber")?)?, Unfinished::of(call).await?);
+    let name = part_name(call.request.number("partNumber")?)?;
+    let unfinished = Unfinished::of(call).await?;
     call.look(&[], false).await?.require_writable()?;
     let source = source(call).await?;
     let (attr, _) = source.object()?;
@@ -138,13 +143,14 @@ pub(super) async fn part(call: &Call<'_>) -> Result<Response> {
     };
     Code::InvalidRange.unless(range.end <= size_of(attr), "the range goes beyond the end of the source")?;
     let sums = sums(call, attr, range.clone(), unfinished.upload.algorithm).await?;
-    let head = Head::of_copied_part(sums, &rights_of(&call.client, attr).await?)?;
-    let (ranges, dirs) = (vec![(attr.clone(), range)], [unfinished.dir.inode]);
+    let head = ObjectHead::of_copied_part(sums, &rights_of(&call.client, attr).await?)?;
+    let ranges = vec![(attr.clone(), range)];
+    let dirs = [unfinished.dir.inode];
     let draft = unfinished.client.draft_of(ranges, &dirs).await?;
     Ok(result("CopyPartResult", &source, &unfinished.put_part(name, draft, &head).await?, &head))
 }
 
-fn result(root: &'static str, source: &Look, made: &Attr, head: &Head) -> Response {
+fn result(root: &'static str, source: &Look, made: &Attr, head: &ObjectHead) -> Response {
     Response::xml(
         head.add_checksum(
             Xml::new(root).add("ETag", head.etag(made)).add("LastModified", xml_time(made.mtime)),
@@ -153,7 +159,12 @@ fn result(root: &'static str, source: &Look, made: &Attr, head: &Head) -> Respon
     .with_some("x-amz-copy-source-version-id", source.version_id())
 }
 
-async fn sums(call: &Call<'_>, attr: &Attr, range: Range<u64>, algorithm: Option<Algorithm>) -> Result<Sums> {
+async fn sums(
+    call: &Call<'_>,
+    attr: &Attr,
+    range: Range<u64>,
+    algorithm: Option<Algorithm>,
+) -> Result<BodySums> {
     Code::EntityTooLarge
         .unless(range.end - range.start <= LEN_MAX, "copy at most 5 GiB with such a request")?;
     let mut summing = Summing::new(algorithm);

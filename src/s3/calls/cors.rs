@@ -5,9 +5,9 @@ use hyper::HeaderMap;
 use super::call::Call;
 use crate::bucket::Bucket;
 use crate::head::{self, CorsRule};
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Error, Result};
-use crate::protocol::request::{self, Request};
+use crate::protocol::request::{self, S3Request};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
 use crate::types::Cred;
@@ -24,7 +24,8 @@ async fn rules(bucket: &Bucket) -> Result<Vec<CorsRule>> {
 }
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let (rules, mut xml) = (rules(&call.bucket()?).await?, Xml::new("CORSConfiguration"));
+    let rules = rules(&call.bucket()?).await?;
+    let mut xml = Xml::new("CORSConfiguration");
     Code::NoSuchCORSConfiguration.unless(!rules.is_empty(), "the bucket has no CORS rules")?;
     for rule in rules {
         xml.open("CORSRule").add_all("ID", rule.id).add_all("AllowedOrigin", rule.origins);
@@ -35,8 +36,9 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 }
 
 /// Replaces or deletes the rules.
-pub(super) async fn set(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (mut rules, puts) = (Vec::new(), call.request.method == "PUT");
+pub(super) async fn set(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
+    let mut rules = Vec::new();
+    let puts = call.request.method == "PUT";
     if puts {
         rules = call
             .document(body, "CORSConfiguration")
@@ -85,7 +87,7 @@ pub(crate) async fn of_call(call: &Call<'_>) -> Result<HeaderMap> {
 }
 
 /// The headers with which the bucket allows a request of a browser, or its preflight. Empty if it does not.
-pub(crate) async fn permission(bucket: Bucket, request: &Request) -> Result<HeaderMap> {
+pub(crate) async fn permission(bucket: Bucket, request: &S3Request) -> Result<HeaderMap> {
     let rules = match rules(&Bucket { client: bucket.client.with_cred(Cred::root()), ..bucket }).await {
         Err(Error { code: Code::NoSuchBucket, .. }) => Vec::new(),
         rules => rules?,

@@ -4,7 +4,7 @@
 //! the default encryption of S3 does.
 
 use super::call::Call;
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml, text_of};
@@ -13,6 +13,7 @@ const HEADER: &str = "x-amz-server-side-encryption";
 const AES: &str = "AES256";
 pub(crate) const ROOT: &str = "ServerSideEncryptionConfiguration";
 const DEFAULT: &str = "ApplyServerSideEncryptionByDefault";
+const BLOCKED: &str = "BlockedEncryptionTypes";
 
 /// Checks the algorithm for which a request asks.
 pub(super) fn admit(call: &Call<'_>) -> Result<()> {
@@ -31,7 +32,7 @@ pub(crate) fn confirm(call: &Call<'_>, response: Response) -> Response {
 }
 
 /// Gets, puts or deletes the default of a bucket, which always stays `AES256`.
-pub(super) async fn of_bucket(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn of_bucket(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     require_declared(call)?;
     if call.request.method == "GET" {
         call.subject(&[]).await?;
@@ -50,10 +51,25 @@ pub(crate) fn check_default(document: &Element) -> Result<()> {
     let lacking = || Code::MalformedXML.because(format!("the configuration needs a Rule with {DEFAULT}"));
     let [rule] = document.only(["Rule"])?;
     // A bucket key only saves calls to a KMS.
-    let [default, _] = rule.ok_or_else(lacking)?.only([DEFAULT, "BucketKeyEnabled"])?;
+    let [default, _, blocked] = rule.ok_or_else(lacking)?.only([DEFAULT, "BucketKeyEnabled", BLOCKED])?;
+    if let Some(blocked) = blocked {
+        check_blocked(blocked)?;
+        if default.is_none() {
+            return Ok(());
+        }
+    }
     let [algorithm, key] = default.ok_or_else(lacking)?.only(["SSEAlgorithm", "KMSMasterKeyID"])?;
     require_aes(text_of(algorithm)?, Code::MalformedXML)?;
     Code::InvalidArgument.unless(text_of(key)?.is_empty(), "AES256 takes no KMSMasterKeyID")
+}
+
+/// Only SSE-C can be blocked, and a gateway always refuses that.
+fn check_blocked(types: &Element) -> Result<()> {
+    for one in types.elements()? {
+        let is_known = one.name == "EncryptionType" && matches!(text_of(Some(one))?, "SSE-C" | "NONE");
+        Code::MalformedXML.unless(is_known, "a blocked EncryptionType is SSE-C or NONE")?;
+    }
+    Ok(())
 }
 
 fn require_declared(call: &Call<'_>) -> Result<()> {
@@ -75,6 +91,16 @@ fn require_aes(algorithm: &str, if_unknown: Code) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rule_may_block_the_keys_of_customers() {
+        for (blocked, is_valid) in [("SSE-C", true), ("NONE", true), (AES, false)] {
+            let mut xml = Xml::new(ROOT);
+            xml.open("Rule").open(BLOCKED).add("EncryptionType", blocked);
+            let document = Element::parse(xml.finish().as_bytes(), ROOT).unwrap();
+            assert_eq!(check_default(&document).is_ok(), is_valid, "{blocked}");
+        }
+    }
 
     #[test]
     fn a_default_is_aes_without_a_key() {

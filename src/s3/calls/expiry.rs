@@ -15,12 +15,13 @@ use super::listings::Entries;
 use super::old_versions::{self, Fate};
 use super::parts;
 use crate::amendments;
-use crate::bucket::{Bucket, Key, Look, is_outdated};
+use crate::bucket::{Bucket, Look, ValidKey, is_outdated};
 use crate::client::ClientError;
-use crate::head::{self, Head, Pairs};
+use crate::head::{self, ObjectHead, Pairs};
+use crate::net::Capabilities;
 use crate::object_age::{Ages, nanos};
 use crate::protocol::error::{Code, Error, Result};
-use crate::protocol::lifecycle::Rule;
+use crate::protocol::lifecycle::LifecycleRule;
 use crate::runtime::{self, Instant};
 use crate::settings;
 use crate::types::object_versions::{Amendment, ListedVersion, ObjectVersion, VersionListing};
@@ -50,15 +51,16 @@ impl Expiry {
     }
 
     async fn apply_rules(&mut self, bucket: Bucket) -> Result<()> {
-        let (root, look) = (&bucket.client, bucket.own_look(&[]).await?);
+        let root = &bucket.client;
+        let look = bucket.own_look(&[]).await?;
         let dir = look.bucket().clone();
         let Some(lifecycle) = settings::get::<Lifecycle>(root, &dir).await? else { return Ok(()) };
         // A receive fails if anybody else changes its target.
         if root.is_being_received(dir.inode).await? {
             return Ok(());
         }
-        let (mut ages, asked) =
-            (settings::get::<Ages>(root, &dir).await?.unwrap_or_default(), runtime::now());
+        let mut ages = settings::get::<Ages>(root, &dir).await?.unwrap_or_default();
+        let asked = runtime::now();
         // This change makes the leader write its time into the inode.
         settings::set(root, &dir, &ages).await?;
         let reading = (root.getattr(dir.inode).await?.ctime, asked);
@@ -143,7 +145,7 @@ impl Round {
 
     /// True if a directory has surely not moved for the rule's days. A move sets its ctime, but so does each
     /// new entry. So a young directory gets a note that keeps its ctime until it moves.
-    async fn settle(&self, dir: &Attr, rule: &Rule) -> Result<bool> {
+    async fn settle(&self, dir: &Attr, rule: &LifecycleRule) -> Result<bool> {
         if self.is_older(dir.ctime, rule.expire_days) {
             return Ok(true);
         }
@@ -158,18 +160,19 @@ impl Round {
         };
         match Box::pin(by_note).await {
             // The directory has gone, or the format level is below 5.
-            Err(error) if is_outdated(&error) || error.is_unknown_to_servers() => Ok(false),
+            Err(error) if is_outdated(&error) || Capabilities::is_lacking(&error) => Ok(false),
             outcome => Ok(outcome?),
         }
     }
 
-    async fn expire_all(&self, rule: &Rule, tally: &mut Tally) -> Result<()> {
+    async fn expire_all(&self, rule: &LifecycleRule, tally: &mut Tally) -> Result<()> {
         let (above, start) = rule.prefix.split_at(rule.prefix.rfind('/').map_or(0, |at| at + 1));
         // No key begins with a prefix that is no path.
-        let Ok(key) = (if above.is_empty() { Ok(Key::default()) } else { Key::new(above) }) else {
+        let Ok(key) = (if above.is_empty() { Ok(ValidKey::default()) } else { ValidKey::new(above) }) else {
             return Ok(());
         };
-        let (root, look) = (&self.bucket.client, self.bucket.look(key, &[], false).await?);
+        let root = &self.bucket.client;
+        let look = self.bucket.look(key, &[], false).await?;
         let Some(top) = look.end().filter(|end| end.kind == FileKind::Dir) else { return Ok(()) };
         // Directories get their notes before any object is due. If a failure matters, `expire` reports it.
         for dir in look.trail.steps.iter().skip(1) {
@@ -200,23 +203,29 @@ impl Round {
     }
 
     /// Tells whether it has removed the object.
-    async fn expire(&self, key: &str, rule: &Rule) -> Result<bool> {
-        let look = self.bucket.look(Key::new(key)?, &[Note::Tags], false).await?;
-        let Some(file) = look.existing().filter(|_| look.bucket().inode == self.dir.inode) else {
+    async fn expire(&self, key: &str, rule: &LifecycleRule) -> Result<bool> {
+        let look = self.bucket.look(ValidKey::new(key)?, &[Note::Tags], false).await?;
+        let Some(file) = look.existing() else {
             return Ok(false);
         };
+        if look.bucket().inode != self.dir.inode {
+            return Ok(false);
+        }
         if head::raw(&look.trail, Note::Head).is_empty() {
             // A mount has written the file, with times from its own clock. The next write removes this note.
             let now = Timestamp(self.reading.0.0.saturating_add(nanos(self.reading.1.elapsed())));
-            let head =
-                if look.versioning.is_some() { Head::seen_at(now).pinned(file) } else { Head::seen_at(now) };
+            let head = if look.versioning.is_some() {
+                ObjectHead::seen_at(now).pinned(file)
+            } else {
+                ObjectHead::seen_at(now)
+            };
             self.bucket.set_note(file.inode, Note::Head, head::encode(&head)?).await?;
             return Ok(false);
         }
         if !rule.covers_size(file.size) || !has_tags(&look, rule)? {
             return Ok(false);
         }
-        let seen = head::note::<Head>(&look.trail, Note::Head)?.seen();
+        let seen = head::note::<ObjectHead>(&look.trail, Note::Head)?.seen();
         if !self.is_older(file.ctime.max(seen.unwrap_or(file.btime)), rule.expire_days) {
             return Ok(false);
         }
@@ -235,7 +244,7 @@ impl Round {
     }
 
     /// Removes noncurrent versions and lone markers. A marker that this leaves alone goes in the next round.
-    async fn expire_history(&self, rule: &Rule, tally: &mut Tally) -> Result<()> {
+    async fn expire_history(&self, rule: &LifecycleRule, tally: &mut Tally) -> Result<()> {
         let prefix = Bytes::from(rule.prefix.clone());
         let mut listing = VersionListing { prefix, limit: BATCH_LEN, ..VersionListing::default() };
         // A count would not do: versions come again if the `null` behind which a page begins was put anew.
@@ -248,7 +257,8 @@ impl Round {
                 if key != listing.from {
                     kept.clear();
                 }
-                (listing.from, listing.after) = (key, Some(version.id));
+                listing.from = key;
+                listing.after = Some(version.id);
                 let Ok(key) = str::from_utf8(&listing.from) else { continue };
                 match Box::pin(self.fate(key, &version, rule, &kept)).await? {
                     Fate::Stays => {}
@@ -272,8 +282,15 @@ impl Round {
         }
     }
 
-    async fn fate(&self, key: &str, version: &ObjectVersion, rule: &Rule, kept: &[InodeId]) -> Result<Fate> {
-        let (now, day) = (runtime::wall_clock(), self.lifecycle.day);
+    async fn fate(
+        &self,
+        key: &str,
+        version: &ObjectVersion,
+        rule: &LifecycleRule,
+        kept: &[InodeId],
+    ) -> Result<Fate> {
+        let now = runtime::wall_clock();
+        let day = self.lifecycle.day;
         let fate =
             old_versions::fate(rule, version, kept.len(), now, day, |time, days| self.is_older(time, days));
         if fate == Fate::Stays || kept.contains(&version.attr.inode) {
@@ -282,13 +299,15 @@ impl Round {
         if rule.more.tags.is_empty() {
             return Ok(fate);
         }
-        let look = self.bucket.look_at(Key::new(key)?, Some(version.id), &[Note::Tags], false).await?;
+        let look = self.bucket.look_at(ValidKey::new(key)?, Some(version.id), &[Note::Tags], false).await?;
         Ok(if is_as_listed(&look, version) && has_tags(&look, rule)? { fate } else { Fate::Stays })
     }
 
     /// Tells whether it has removed the version. One that has become current since the listing stays.
-    async fn expire_version(&self, key: &str, listed: &ObjectVersion, rule: &Rule) -> Result<bool> {
-        let (bucket, key, attr) = (self.users_bucket(), Key::new(key)?, &listed.attr);
+    async fn expire_version(&self, key: &str, listed: &ObjectVersion, rule: &LifecycleRule) -> Result<bool> {
+        let bucket = self.users_bucket();
+        let key = ValidKey::new(key)?;
+        let attr = &listed.attr;
         let unchanged = |now: &Look| {
             Ok((is_as_listed(now, listed) && keeps_tags(now, rule)?)
                 .then_some(Expect::Unchanged(attr.inode, attr.version)))
@@ -300,12 +319,12 @@ impl Round {
     }
 }
 
-fn has_tags(look: &Look, rule: &Rule) -> Result<bool> {
+fn has_tags(look: &Look, rule: &LifecycleRule) -> Result<bool> {
     Ok(rule.covers_tags(&head::note::<Pairs>(&look.trail, Note::Tags)?))
 }
 
 /// A change of tags changes no attribute, so the last look checks them again, if its user can read them.
-fn keeps_tags(look: &Look, rule: &Rule) -> Result<bool> {
+fn keeps_tags(look: &Look, rule: &LifecycleRule) -> Result<bool> {
     Ok(!look.trail.may_read || has_tags(look, rule)?)
 }
 

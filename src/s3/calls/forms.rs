@@ -7,18 +7,18 @@ use std::ops::RangeInclusive;
 use super::call::Call;
 use super::{tags, writes};
 use crate::head::{KEPT, Pairs};
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::form::Fields;
 use crate::protocol::form_policy::FormPolicy;
-use crate::protocol::request::{self, Request, encode, encode_path};
+use crate::protocol::request::{self, S3Request, encode, encode_path};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
 use crate::runtime;
 
 /// Checks the fields against their policy, and makes them the key and the headers of the request. Returns the
 /// lengths that the file may have.
-pub(crate) fn adopt(request: &mut Request, fields: &Fields) -> Result<RangeInclusive<u64>> {
+pub(crate) fn adopt(request: &mut S3Request, fields: &Fields) -> Result<RangeInclusive<u64>> {
     let policy = FormPolicy::parse(fields.get("policy").map_or("", String::as_str))?;
     request.key = fields.get("key").cloned().unwrap_or_default();
     Code::InvalidArgument.unless(!request.key.is_empty(), "the form needs a field `key` before its file")?;
@@ -39,7 +39,7 @@ pub(crate) fn adopt(request: &mut Request, fields: &Fields) -> Result<RangeInclu
     Ok(policy.lengths)
 }
 
-pub(super) async fn post(call: &Call<'_>, body: &mut Body<'_>, fields: &Fields) -> Result<Response> {
+pub(super) async fn post(call: &Call<'_>, body: &mut RequestBody<'_>, fields: &Fields) -> Result<Response> {
     let request = call.request;
     let field = |name: &str| fields.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let tags: Pairs = match field("tagging") {

@@ -1,16 +1,15 @@
 //! Gets, puts and deletes the lifecycle rules of a bucket. Not here: what they remove (`expiry`).
 
-use std::fmt;
 use std::time::Duration;
 
-use serde::de::{self, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::call::Call;
+use crate::compat::StoredRules;
 use crate::object_age::Ages;
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Result};
-use crate::protocol::lifecycle::{self, More, Rule};
+use crate::protocol::lifecycle::{self, LifecycleRule};
 use crate::protocol::response::Response;
 use crate::runtime;
 use crate::settings::{self, Setting};
@@ -22,48 +21,12 @@ pub(crate) struct Lifecycle {
     pub(super) gid: u32,
     /// The length of their days. So a gateway with the short days of a test hastens no other rules.
     pub(super) day: Duration,
-    #[serde(with = "Stored")]
-    pub(super) rules: Vec<Rule>,
+    #[serde(with = "StoredRules")]
+    pub(super) rules: Vec<LifecycleRule>,
 }
 
 impl Setting for Lifecycle {
     const NAME: &'static str = "trusted.pohmelfs.s3.lifecycle";
-}
-
-/// The encoding of rules. If any has [`More`], the list that a gateway of release 0.5 reads is empty, and a
-/// second list follows. Such a gateway then reports a damaged setting and applies no rule, where skipping a
-/// filter would delete too much. Both forms share one attribute, so any gateway replaces all rules at once.
-struct Stored;
-
-impl Stored {
-    fn serialize<S: Serializer>(rules: &[Rule], to: S) -> std::result::Result<S::Ok, S::Error> {
-        if rules.iter().all(|rule| rule.more == More::default()) {
-            return rules.serialize(to);
-        }
-        (Vec::<Rule>::new(), Vec::from_iter(rules.iter().map(|rule| (rule, &rule.more)))).serialize(to)
-    }
-
-    fn deserialize<'d, D: Deserializer<'d>>(from: D) -> std::result::Result<Vec<Rule>, D::Error> {
-        from.deserialize_tuple(2, Self)
-    }
-}
-
-impl<'d> Visitor<'d> for Stored {
-    type Value = Vec<Rule>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("lifecycle rules")
-    }
-
-    fn visit_seq<A: SeqAccess<'d>>(self, mut lists: A) -> std::result::Result<Vec<Rule>, A::Error> {
-        if let Some(rules) = lists.next_element::<Vec<Rule>>()?.filter(|rules| !rules.is_empty()) {
-            return Ok(rules);
-        }
-        let Some(pairs) = lists.next_element::<Vec<(Rule, More)>>()? else {
-            return Err(de::Error::invalid_length(1, &self));
-        };
-        Ok(pairs.into_iter().map(|(rule, more)| Rule { more, ..rule }).collect())
-    }
 }
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
@@ -72,7 +35,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     Ok(Response::xml(&mut lifecycle::document(&stored.ok_or_else(none)?.rules)))
 }
 
-pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     let bucket = call.owned_bucket().await?;
     let rules = lifecycle::parse(&call.document(body, lifecycle::ROOT).await?)?;
     let new =
@@ -97,11 +60,12 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::lifecycle::More;
     use crate::types::codec;
 
     #[test]
     fn an_old_gateway_reads_only_rules_that_it_knows_wholly() {
-        type Old = (u32, u32, Duration, Vec<Rule>);
+        type Old = (u32, u32, Duration, Vec<LifecycleRule>);
         let more = More {
             tags: vec![("k".into(), "v".into())],
             size_above: Some(4),
@@ -114,7 +78,12 @@ mod tests {
         let new: &[u8] =
             b"\x01\x02\x03\0\0\x01\0\x01\0\0\x01\x07\0\x01\x01k\x01v\x01\x04\x01\x06\x01\0\x01\x08\x01\x09";
         for (more, frozen) in [(More::default(), old), (more, new)] {
-            let rules = vec![Rule { is_enabled: true, expire_days: Some(7), more, ..Rule::default() }];
+            let rules = vec![LifecycleRule {
+                is_enabled: true,
+                expire_days: Some(7),
+                more,
+                ..LifecycleRule::default()
+            }];
             let lifecycle = Lifecycle { uid: 1, gid: 2, day: Duration::from_secs(3), rules };
             assert_eq!(codec::encode(&lifecycle).unwrap(), frozen);
             assert_eq!(codec::decode::<Lifecycle>(frozen).unwrap().rules, lifecycle.rules);

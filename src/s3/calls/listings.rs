@@ -7,11 +7,11 @@ use data_encoding::BASE64URL_NOPAD;
 
 use super::call::Call;
 use super::public;
-use crate::bucket::{Key, is_object, size_of};
+use crate::bucket::{ValidKey, is_object, size_of};
 use crate::client::Client;
-use crate::head::{self, Head};
+use crate::head::{self, ObjectHead};
 use crate::protocol::error::{Code, Result};
-use crate::protocol::request::Request;
+use crate::protocol::request::S3Request;
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
 use crate::types::objects::{KEY_LEN_MAX, ListedKey, Listing, Note, PAGE_MAX};
@@ -61,8 +61,8 @@ impl<'c> Entries<'c> {
             while let Some(entry) = self.page.find(|entry| entry.key >= self.listing.from) {
                 self.listing.from = [&entry.key[..], &[0]].concat().into();
                 self.used += 1;
-                let key =
-                    entry.as_empty_prefix().filter(|_| self.with_empty_prefixes).unwrap_or(&entry.key[..]);
+                let prefix = if self.with_empty_prefixes { entry.as_empty_prefix() } else { None };
+                let key = prefix.unwrap_or(&entry.key[..]);
                 if let Ok(key) = String::from_utf8(key.to_vec()) {
                     return Ok(Some((key, entry)));
                 }
@@ -78,14 +78,19 @@ impl<'c> Entries<'c> {
                 }
                 page => page?,
             };
-            (self.page, self.end, self.used) = (page.keys.into_iter(), page.end, 0);
+            self.page = page.keys.into_iter();
+            self.end = page.end;
+            self.used = 0;
         }
     }
 }
 
 /// The common prefix that stands for a key which begins with `prefix`.
 pub(super) fn rolled_up<'k>(key: &'k str, prefix: &str, delimiter: &str) -> Option<&'k str> {
-    let at = key.strip_prefix(prefix)?.find(delimiter).filter(|_| !delimiter.is_empty())?;
+    let at = key.strip_prefix(prefix)?.find(delimiter)?;
+    if delimiter.is_empty() {
+        return None;
+    }
     key.get(..prefix.len() + at + delimiter.len())
 }
 
@@ -94,14 +99,18 @@ pub(super) type Item = (String, Option<ListedKey>);
 
 /// Up to `count` objects and common prefixes after `marker`.
 pub(super) async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Result<Vec<Item>> {
-    let (prefix, delimiter) = (call.request.text("prefix"), call.request.text("delimiter"));
+    let prefix = call.request.text("prefix");
+    let delimiter = call.request.text("delimiter");
     let (above, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
-    let key = if above.is_empty() { Some(Key::default()) } else { Key::new(above).ok() };
+    let key = if above.is_empty() { Some(ValidKey::default()) } else { ValidKey::new(above).ok() };
     let look = call.bucket()?.look(key.clone().unwrap_or_default(), &[], false).await?;
     public::admit_listing(call, look.bucket()).await?;
     let dir = look.end().filter(|end| key.is_some() && end.kind == FileKind::Dir);
     let mut items = Vec::new();
-    let Some(dir) = dir.filter(|_| marker < above || marker.starts_with(above)) else { return Ok(items) };
+    let Some(dir) = dir else { return Ok(items) };
+    if marker >= above && !marker.starts_with(above) {
+        return Ok(items);
+    }
     let head = Bytes::copy_from_slice(head::raw(&look.trail, Note::Head));
     if start.is_empty() && marker < above && look.existing().is_some() {
         items.push((above.to_owned(), Some(ListedKey { key: Bytes::new(), attr: dir.clone(), head })));
@@ -145,7 +154,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let mut items = gather(call, &marker, count + 1).await?;
     let goes_on = items.len() > count;
     items.truncate(count);
-    let next = items.last().filter(|_| goes_on).map(|(key, _)| key.as_str());
+    let next = if goes_on { items.last().map(|(key, _)| key.as_str()) } else { None };
 
     let shown = |key: &str| request.shown(key);
     let mut xml = begin("ListBucketResult", request, count, next.is_some());
@@ -159,7 +168,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let with_owner = !is_second || request.text("fetch-owner").eq_ignore_ascii_case("true");
     for (key, entry) in &items {
         let Some(ListedKey { attr, head, .. }) = entry else { continue };
-        describe(xml.open("Contents").add("Key", shown(key)), attr, head, with_owner);
+        xml.open("Contents").add("Key", shown(key)).add("LastModified", xml_time(attr.mtime));
+        describe(&mut xml, attr, head, with_owner);
         xml.close();
     }
     for (prefix, _) in items.iter().filter(|(_, entry)| entry.is_none()) {
@@ -169,8 +179,9 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
 }
 
 /// What the answers of all listings begin with.
-pub(super) fn begin(root: &'static str, request: &Request, count: usize, goes_on: bool) -> Xml {
-    let (mut xml, shown) = (Xml::new(root), |key: &str| request.shown(key));
+pub(super) fn begin(root: &'static str, request: &S3Request, count: usize, goes_on: bool) -> Xml {
+    let mut xml = Xml::new(root);
+    let shown = |key: &str| request.shown(key);
     xml.add("Name", &request.bucket).add("Prefix", shown(request.text("prefix"))).add("MaxKeys", count);
     xml.add_all("Delimiter", request.param("delimiter").filter(|text| !text.is_empty()).map(shown));
     xml.add_all("EncodingType", request.param("encoding-type")).add("IsTruncated", goes_on);
@@ -178,8 +189,7 @@ pub(super) fn begin(root: &'static str, request: &Request, count: usize, goes_on
 }
 
 pub(super) fn describe(xml: &mut Xml, attr: &Attr, head: &[u8], with_owner: bool) {
-    xml.add("LastModified", xml_time(attr.mtime));
-    xml.add("ETag", Head::listed(head).etag(attr)).add("Size", size_of(attr));
+    xml.add("ETag", ObjectHead::listed(head).etag(attr)).add("Size", size_of(attr));
     if with_owner {
         xml.add_user("Owner", attr.uid);
     }

@@ -1,10 +1,10 @@
 //! Gets and puts the lock configuration of a bucket, and the retention and the legal hold of a version.
 //!
-//! Not here: who may change a lock, and how. The cluster decides that in the command that changes it.
+//! Not here: which user may change a lock, and how. The cluster decides that in the command that changes it.
 
 use super::call::Call;
 use crate::bucket::Look;
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::lock;
 use crate::protocol::response::Response;
@@ -17,20 +17,22 @@ pub(super) async fn get_configuration(call: &Call<'_>) -> Result<Response> {
     Ok(Response::xml(&mut lock::configuration(locked.ok_or_else(none)?.default_retention)))
 }
 
-pub(super) async fn put_configuration(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn put_configuration(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     let look = call.bucket()?.own_look(&[]).await?;
     call.require_owner(look.bucket())?;
     let default = lock::default_in(&call.document(body, lock::CONFIGURATION).await?)?;
     // A cluster of an older format level would not know the update.
     look.versioning.ok_or(Refusal::LockNeedsVersioning)?;
-    call.client.change_versions(VersionsUpdate::ConfigureLock(look.bucket().inode, default)).await??;
+    let update =
+        if call.keeps_locks { VersionsUpdate::StrengthenLock } else { VersionsUpdate::ConfigureLock };
+    call.client.change_versions(update(look.bucket().inode, default)).await??;
     Ok(Response::empty(200))
 }
 
 /// GetObjectRetention and GetObjectLegalHold.
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let look = lockable(call).await?;
-    let found = look.version.as_ref().map(|version| version.lock).unwrap_or_default();
+    let found = look.lock();
     let document = if call.request.param("retention").is_some() {
         found.retention.map(lock::retention_document)
     } else {
@@ -41,7 +43,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 }
 
 /// PutObjectRetention and PutObjectLegalHold.
-pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     let change = if call.request.param("retention").is_some() {
         let retention = lock::retention_in(&call.document(body, lock::RETENTION).await?)?;
         lock::require_future(retention)?;
@@ -49,9 +51,18 @@ pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response
     } else {
         LockChange::Hold(lock::hold_in(&call.document(body, lock::HOLD).await?)?)
     };
-    let (key, version) = (lockable(call).await?.object_key(), call.version()?);
+    let look = lockable(call).await?;
+    if call.keeps_locks && change == LockChange::Hold(false) {
+        if look.lock().hold == Some(true) {
+            call.admit_weakening("lift a legal hold")?;
+        }
+        // The update would lift a hold that was set after the look.
+        return Ok(Response::empty(200));
+    }
+    let key = look.object_key();
+    let version = call.version()?;
     let update = VersionsUpdate::Lock { key, version, change, now: runtime::wall_clock() };
-    call.client.change_versions(update).await??;
+    call.client.change_versions(update).await?.map_err(|refusal| look.explain(refusal))?;
     Ok(Response::empty(200))
 }
 

@@ -4,6 +4,7 @@
 //! ignored: `DELETE /bucket?website` would otherwise delete the bucket. Only `HINTS` in a read are.
 
 mod acls;
+pub(crate) mod audit_text;
 mod buckets;
 pub(crate) mod call;
 mod completion;
@@ -30,13 +31,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use self::call::Call;
-use crate::bucket::{Acl, Key};
-use crate::protocol::body::Body;
+use crate::bucket::{Acl, ValidKey};
+use crate::protocol::body::RequestBody;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::form::Fields;
 use crate::protocol::lock;
-use crate::protocol::request::Request;
+use crate::protocol::request::S3Request;
 use crate::protocol::response::Response;
 
 /// The parameters that only refine a read. All others choose the operation.
@@ -91,12 +92,14 @@ const CHOICES: [(&str, &[&str]); 7] = [
 
 pub(crate) fn route<'c>(
     call: &'c Call<'_>,
-    body: &'c mut Body<'_>,
+    body: &'c mut RequestBody<'_>,
 ) -> Result<BoxFuture<'c, Result<Response>>> {
-    let (request, method) = (call.request, call.request.method.as_str());
+    let request = call.request;
+    let method = call.request.method.as_str();
     admit(call)?;
     let chosen = chosen(request);
-    let (of_bucket, copies) = (request.key.is_empty(), request.header(copies::SOURCE).is_some());
+    let of_bucket = request.key.is_empty();
+    let copies = request.header(copies::SOURCE).is_some();
     Ok(match (of_bucket, method, chosen.as_slice()) {
         (true, "GET", []) if request.bucket.is_empty() => buckets::list(call).boxed(),
         (true, "PUT", []) => buckets::create(call, body).boxed(),
@@ -142,14 +145,19 @@ pub(crate) fn route<'c>(
 }
 
 /// Runs a form whose fields have become the headers of the request.
-pub(crate) async fn run_form(call: &Call<'_>, body: &mut Body<'_>, fields: &Fields) -> Result<Response> {
+pub(crate) async fn run_form(
+    call: &Call<'_>,
+    body: &mut RequestBody<'_>,
+    fields: &Fields,
+) -> Result<Response> {
     admit(call)?;
     forms::post(call, body, fields).await
 }
 
 /// Runs a request without a signature. Pages add parameters such as `?v=2` to an object, which mean nothing.
 pub(crate) async fn run_anonymous(call: &Call<'_>) -> Result<Response> {
-    let (request, chosen) = (call.request, chosen(call.request));
+    let request = call.request;
+    let chosen = chosen(call.request);
     // A link could otherwise turn any public file into a page.
     let overrides = request.query.keys().any(|name| name.starts_with("response-"));
     Code::InvalidRequest.unless(!overrides, "only a signed request may choose the headers of its answer")?;
@@ -160,17 +168,17 @@ pub(crate) async fn run_anonymous(call: &Call<'_>) -> Result<Response> {
         (true, "GET") if chosen.is_empty() => listings::list(call).boxed().await,
         (true, "HEAD") if chosen.is_empty() => buckets::location(call).boxed().await,
         (false, "GET" | "HEAD") if wants_bytes => reads::get(call).boxed().await,
-        _ => call.bucket()?.look(Key::default(), &[], false).await.and(Err(public::refusal())),
+        _ => call.bucket()?.look(ValidKey::default(), &[], false).await.and(Err(public::refusal())),
     };
     answer.map_err(|error| if error.code == Code::AccessDenied { public::refusal() } else { error })
 }
 
-fn only_reads(request: &Request) -> bool {
+fn only_reads(request: &S3Request) -> bool {
     matches!(request.method.as_str(), "GET" | "HEAD")
 }
 
 /// The parameters that choose the operation.
-fn chosen(request: &Request) -> Vec<&str> {
+fn chosen(request: &S3Request) -> Vec<&str> {
     let is_plain = |name: &str| {
         name.to_ascii_lowercase().starts_with("x-")
             || (name == "versionId" && !request.key.is_empty())
@@ -190,7 +198,7 @@ fn admit(call: &Call<'_>) -> Result<()> {
     require_offered(call.request).and(require_valid(call.request)).and(encryption::admit(call))
 }
 
-fn require_valid(request: &Request) -> Result<()> {
+fn require_valid(request: &S3Request) -> Result<()> {
     for (name, choices) in CHOICES {
         let value = if name.starts_with("x-amz-") { request.header(name) } else { request.param(name) };
         if value.is_some_and(|value| !value.is_empty() && !choices.contains(&value)) {
@@ -205,7 +213,7 @@ fn require_valid(request: &Request) -> Result<()> {
     Code::InvalidRequest.unless(!replaces_a_range, "a PUT stores a whole object: use a multipart upload")
 }
 
-fn require_offered(request: &Request) -> Result<()> {
+fn require_offered(request: &S3Request) -> Result<()> {
     for (name, value) in &request.headers {
         let value = value.to_str().unwrap_or_default();
         let is_offered = match name.as_str().strip_prefix("x-amz-") {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::lifecycle::Rule;
+use crate::protocol::lifecycle::LifecycleRule;
 use crate::types::Timestamp;
 use crate::types::object_versions::ObjectVersion;
 
@@ -19,14 +19,15 @@ pub(super) enum Fate {
 
 /// The fate of a version if it has the rule's tags. The rule has kept `kept_count` newer ones of its key.
 pub(super) fn fate(
-    rule: &Rule,
+    rule: &LifecycleRule,
     version: &ObjectVersion,
     kept_count: usize,
     now: Timestamp,
     day: Duration,
     is_older: impl Fn(Timestamp, Option<u32>) -> bool,
 ) -> Fate {
-    let (more, lock) = (&rule.more, version.lock);
+    let more = &rule.more;
+    let lock = version.lock;
     let is_covered =
         if version.is_marker { more.condition_count() == 0 } else { rule.covers_size(version.attr.size) };
     let is_due = match version.replaced {
@@ -88,7 +89,7 @@ mod tests {
         }
     }
 
-    fn on_day_ten(rule: &Rule, version: &ObjectVersion, kept_count: usize) -> Fate {
+    fn on_day_ten(rule: &LifecycleRule, version: &ObjectVersion, kept_count: usize) -> Fate {
         fate(rule, version, kept_count, Timestamp(10), Duration::from_secs(86_400), |time, days| {
             days.is_some_and(|days| time.0 + i64::from(days) <= 10)
         })
@@ -97,7 +98,8 @@ mod tests {
     #[test]
     fn a_noncurrent_version_ages_from_its_successor_and_goes_unless_kept_or_locked() {
         let more = More { noncurrent_days: Some(3), kept_count: Some(2), ..More::default() };
-        let (mut rule, old) = (Rule { more, ..Rule::default() }, version(false, Some(7)));
+        let mut rule = LifecycleRule { more, ..LifecycleRule::default() };
+        let old = version(false, Some(7));
         assert_eq!([1, 2].map(|kept| on_day_ten(&rule, &old, kept)), [Fate::Counts, Fate::Goes]);
         assert_eq!(on_day_ten(&rule, &version(true, Some(7)), 0), Fate::Goes);
         let jumped = ObjectVersion { replaced: Some((Timestamp(7), 3_600_000)), ..old.clone() };
@@ -125,7 +127,8 @@ mod tests {
             (Some(10), None, Some(5), Fate::Stays),
         ] {
             let more = More { removes_markers, size_below, ..More::default() };
-            let (rule, lone) = (Rule { expire_days, more, ..Rule::default() }, version(true, None));
+            let rule = LifecycleRule { expire_days, more, ..LifecycleRule::default() };
+            let lone = version(true, None);
             assert_eq!(on_day_ten(&rule, &lone, 0), expected);
             for other in
                 [ObjectVersion { is_oldest: false, ..lone }, version(false, None), version(false, Some(0))]

@@ -15,9 +15,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::call::{AT_ONCE, Call};
 use super::listings::Entries;
-use crate::bucket::{self, Key, LOOKS_MAX, is_outdated};
+use crate::bucket::{self, LOOKS_MAX, ValidKey, is_outdated};
 use crate::client::{Client, ClientError, Draft};
-use crate::head::{self, Head, Upload};
+use crate::head::{self, ObjectHead, Upload};
 use crate::protocol::error::{Code, Error, Result};
 use crate::runtime;
 use crate::types::copies::ACCESS_LIST;
@@ -90,7 +90,8 @@ async fn open_home(root: &Client, bucket: &Attr) -> std::result::Result<Attr, Cl
         return Err(FsError::NotDir.into());
     }
     // One that is in use only loses what the bucket has lost.
-    let (bits, is_unused) = (home.mode & 0o777, home.size == 0 && home.gid == bucket.gid);
+    let bits = home.mode & 0o777;
+    let is_unused = home.size == 0 && home.gid == bucket.gid;
     let wanted = bucket.mode & if is_unused { 0o777 } else { bits };
     // A user may have given this name to another directory, which must not be opened.
     if home.uid == bucket.uid && home.mode & STICKY != 0 && bits != wanted {
@@ -117,7 +118,8 @@ pub(super) async fn begin(client: &Client, bucket: &Attr, upload: &Upload) -> Re
             Err(error) if error.is_exists() || is_outdated(&error) => continue,
             home => home?,
         };
-        let (name, notes) = (id.clone(), vec![(Note::Upload, head::encode(upload)?)]);
+        let name = id.clone();
+        let notes = vec![(Note::Upload, head::encode(upload)?)];
         let put = Put {
             parent: home.inode,
             name,
@@ -140,7 +142,7 @@ pub(super) async fn begin(client: &Client, bucket: &Attr, upload: &Upload) -> Re
 impl Unfinished {
     /// The upload that a request names.
     pub(super) async fn of(call: &Call<'_>) -> Result<Self> {
-        let (bucket, _) = call.bucket()?.look(Key::default(), &[], false).await?.parent();
+        let (bucket, _) = call.bucket()?.look(ValidKey::default(), &[], false).await?.parent();
         let found = Self::find(&call.client, bucket, call.request.text("uploadId")).await?;
         let found = found.filter(|found| found.upload.key == call.request.key).ok_or_else(no_such_upload)?;
         Code::AccessDenied.unless(
@@ -153,7 +155,8 @@ impl Unfinished {
     /// Finds an upload of any user.
     pub(super) async fn find(client: &Client, bucket: InodeId, id: &str) -> Result<Option<Self>> {
         let Ok(id) = Name::new(id.trim_end_matches('/')) else { return Ok(None) };
-        let (root, path) = (client.with_cred(Cred::root()), [home_name(), id.clone()]);
+        let root = client.with_cred(Cred::root());
+        let path = [home_name(), id.clone()];
         let trail = root.find_object(bucket, &path, &[Note::Upload], false).await?;
         let upload: Upload = head::note(&trail, Note::Upload)?;
         Ok(match &trail.steps[..] {
@@ -171,7 +174,7 @@ impl Unfinished {
         if [0, self.dir.uid].contains(&call.access.uid) {
             return Ok(true);
         }
-        let Ok(key) = Key::new(&self.upload.key) else { return Ok(false) };
+        let Ok(key) = ValidKey::new(&self.upload.key) else { return Ok(false) };
         let look = match call.bucket()?.look(key, &[], false).await {
             Err(Error { code: Code::AccessDenied, .. }) => return Ok(false),
             look => look?,
@@ -180,23 +183,25 @@ impl Unfinished {
         Ok(look.trail.may_change && (dir.mode & STICKY == 0 || dir.uid == call.access.uid))
     }
 
-    pub(super) async fn put_part(&self, name: Name, mut draft: Draft, head: &Head) -> Result<Attr> {
-        let (parent, body, notes) = (self.dir.inode, draft.body(), vec![(Note::Head, head::encode(head)?)]);
+    pub(super) async fn put_part(&self, name: Name, mut draft: Draft, head: &ObjectHead) -> Result<Attr> {
+        let parent = self.dir.inode;
+        let body = draft.body();
+        let notes = vec![(Note::Head, head::encode(head)?)];
         draft
             .put(Put { parent, name, below: Vec::new(), expect: Expect::Any, body, umask: UMASK, notes })
             .await
             .map_err(unless_gone)
     }
 
-    pub(super) async fn part(&self, number: u16) -> Result<Option<(Attr, Head)>> {
+    pub(super) async fn part(&self, number: u16) -> Result<Option<(Attr, ObjectHead)>> {
         let path = [part_name(Some(number))?];
         let trail = self
             .client
             .find_object(self.dir.inode, &path, &[Note::Head], false)
             .await
             .map_err(unless_gone)?;
-        let head: Head = head::note(&trail, Note::Head)?;
-        Ok(trail.steps.get(1).filter(|_| head.stamp.is_some()).map(|attr| (attr.clone(), head)))
+        let head: ObjectHead = head::note(&trail, Note::Head)?;
+        Ok(if head.stamp.is_some() { trail.steps.get(1).map(|attr| (attr.clone(), head)) } else { None })
     }
 
     /// Removes the upload with its parts, also those that arrive meanwhile.

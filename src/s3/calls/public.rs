@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::call::Call;
 use crate::bucket::Look;
 use crate::client::backup::BUCKET_POLICY;
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::bucket_policy;
 use crate::protocol::error::{Code, Error, Result};
-use crate::protocol::response::{Payload, Response};
+use crate::protocol::response::{Response, ResponseBody};
 use crate::settings::{self, Setting};
 use crate::types::objects::AccessKey;
 use crate::types::{Attr, Name};
@@ -79,12 +79,13 @@ pub(super) async fn admit_read(call: &Call<'_>, look: &Look) -> Result<()> {
 pub(super) async fn get_policy(call: &Call<'_>) -> Result<Response> {
     let policy = settings::get(&call.client, &call.subject(&[]).await?.0).await?;
     let Policy(text) = policy.ok_or_else(|| Code::NoSuchBucketPolicy.because("the bucket has no policy"))?;
-    let payload = Payload { first: text.into(), rest: None };
+    let payload = ResponseBody { first: text.into(), rest: None };
     Ok(Response { payload, ..Response::empty(200) }.with("content-type", "application/json"))
 }
 
-pub(super) async fn put_policy(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (bucket, bytes) = (call.owned_bucket().await?, body.all(POLICY_LEN_MAX).await?);
+pub(super) async fn put_policy(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
+    let bucket = call.owned_bucket().await?;
+    let bytes = body.all(POLICY_LEN_MAX).await?;
     let text = str::from_utf8(&bytes).map_err(|_| Code::MalformedPolicy.because("a policy must be UTF-8"))?;
     let text = text.trim_start_matches('\u{feff}');
     // Each gateway shows the policy, so each takes it back unchanged.

@@ -12,12 +12,12 @@ use tokio::sync::mpsc;
 use super::call::Call;
 use super::public;
 use super::transfers::Outflow;
-use crate::bucket::{Key, LOOKS_MAX, Look, is_outdated, size_of};
-use crate::client::Survey;
-use crate::head::{self, Head, KEPT, Pairs, Parts};
+use crate::bucket::{LOOKS_MAX, Look, ValidKey, is_outdated, size_of};
+use crate::client::FileSurvey;
+use crate::head::{self, KEPT, ObjectHead, Pairs, Parts};
 use crate::protocol::error::{Code, Error, Result};
-use crate::protocol::request::{self, Request};
-use crate::protocol::response::{Payload, Response, header_time};
+use crate::protocol::request::{self, S3Request};
+use crate::protocol::response::{Response, ResponseBody, header_time};
 use crate::protocol::xml::Xml;
 use crate::protocol::{conditions, lock};
 use crate::runtime;
@@ -28,7 +28,8 @@ use crate::types::{Attr, Extent, ExtentSource, FsError};
 const ATTRIBUTES: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let (request, with_bytes) = (call.request, call.request.method == "GET");
+    let request = call.request;
+    let with_bytes = call.request.method == "GET";
     let first = if call.is_anonymous { head::PUBLIC } else { Note::Tags };
     let notes: &[Note] = if request.param("partNumber").is_some() { &[first, Note::Parts] } else { &[first] };
     for attempt in 0..LOOKS_MAX {
@@ -45,7 +46,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         } else {
             None
         };
-        let attr = survey.as_ref().map_or(attr, Survey::attr);
+        let attr = survey.as_ref().map_or(attr, FileSurvey::attr);
         let etag = head.etag(attr);
         let response = look
             .with_version(Response::empty(200))
@@ -62,7 +63,9 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
             .with("accept-ranges", "bytes")
             .with_some("x-amz-tagging-count", Some(tag_count).filter(|count| *count > 0));
         response = head.headers.iter().fold(response, |response, (name, value)| response.with(name, value));
-        if let Some(version) = look.version.as_ref().filter(|_| !call.is_anonymous) {
+        if let Some(version) = look.version.as_ref()
+            && !call.is_anonymous
+        {
             response = lock::with_headers(response, &version.lock);
         }
         for (name, value) in &request.query {
@@ -74,8 +77,10 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         if !with_bytes || range.is_empty() {
             return Ok(response);
         }
-        if let Some(first) = inline(&look, &range).filter(|_| survey.is_none()) {
-            return Ok(Response { payload: Payload { first, rest: None }, ..response });
+        if let Some(first) = inline(&look, &range)
+            && survey.is_none()
+        {
+            return Ok(Response { payload: ResponseBody { first, rest: None }, ..response });
         }
         match begin(call, attr.clone(), look.trail.extents, survey, range).await {
             Err(Error { code: Code::SlowDown, .. }) => {}
@@ -87,9 +92,9 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 
 /// Sets the content type of an object that has none. A file that a mount wrote gets it from its name. An
 /// upload does not, or its sender could pass a page by a form that allows no type.
-fn with_type(response: Response, head: &Head, key: &Key) -> Response {
+fn with_type(response: Response, head: &ObjectHead, key: &ValidKey) -> Response {
     let is_untyped = !head.has_md5() && !key.is_dir && !head.headers.contains_key("content-type");
-    let name = key.names.last().filter(|_| is_untyped);
+    let name = if is_untyped { key.names.last() } else { None };
     let guess = name.and_then(|name| mime_guess::from_path(name.to_string()).first_raw());
     response
         .with("content-type", guess.unwrap_or("application/octet-stream"))
@@ -98,9 +103,9 @@ fn with_type(response: Response, head: &Head, key: &Key) -> Response {
 
 /// The bytes that the request asks for, and the headers that go with this choice.
 fn choose(
-    request: &Request,
+    request: &S3Request,
     look: &Look,
-    (attr, head): (&Attr, &Head),
+    (attr, head): (&Attr, &ObjectHead),
     mut response: Response,
 ) -> Result<(Response, Range<u64>)> {
     let size = size_of(attr);
@@ -147,9 +152,9 @@ async fn begin(
     call: &Call<'_>,
     attr: Attr,
     extents: Option<Vec<Extent>>,
-    survey: Option<Survey>,
+    survey: Option<FileSurvey>,
     range: Range<u64>,
-) -> Result<Payload> {
+) -> Result<ResponseBody> {
     let (sender, mut rest) = mpsc::channel(2);
     let outflow = Outflow::new(sender.clone(), call.sharing.clone().try_acquire_owned().ok());
     let client = call.client.clone();
@@ -173,13 +178,16 @@ async fn begin(
     // The task ends when the answer is sent or dropped.
     runtime::spawn("s3-read", Box::pin(reading)).detach();
     let first = rest.recv().await.ok_or_else(|| Code::InternalError.because("the read gave no bytes"))??;
-    Ok(Payload { first, rest: Some(rest) })
+    Ok(ResponseBody { first, rest: Some(rest) })
 }
 
 pub(super) async fn attributes(call: &Call<'_>) -> Result<Response> {
-    let (request, look) = (call.request, call.look(&[Note::Parts], false).await?);
-    let ((attr, head), wanted) = (look.object()?, request.joined("x-amz-object-attributes"));
-    let (etag, parts) = (head.etag(attr), head::note::<Parts>(&look.trail, Note::Parts)?);
+    let request = call.request;
+    let look = call.look(&[Note::Parts], false).await?;
+    let (attr, head) = look.object()?;
+    let wanted = request.joined("x-amz-object-attributes");
+    let etag = head.etag(attr);
+    let parts = head::note::<Parts>(&look.trail, Note::Parts)?;
     let are_known = wanted.split(',').all(|name| name.is_empty() || ATTRIBUTES.contains(&name.trim()));
     Code::InvalidArgument.unless(are_known, "x-amz-object-attributes names an unknown attribute")?;
     call.conditions().require(&etag, attr.mtime)?;

@@ -2,18 +2,18 @@
 
 use super::call::Call;
 use crate::head::{self, Pairs};
-use crate::protocol::body::Body;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Result};
-use crate::protocol::request::{self, Request};
+use crate::protocol::request::{self, S3Request};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
 use crate::types::objects::Note;
 
-pub(super) fn in_header(request: &Request) -> Result<Pairs> {
+pub(super) fn in_header(request: &S3Request) -> Result<Pairs> {
     checked(request, request::pairs(request.header("x-amz-tagging").unwrap_or_default())?)
 }
 
-pub(super) fn in_document(request: &Request, document: &Element) -> Result<Pairs> {
+pub(super) fn in_document(request: &S3Request, document: &Element) -> Result<Pairs> {
     document.required("TagSet")?;
     let mut tags = Pairs::new();
     for tag in document.all("TagSet").flat_map(|set| set.all("Tag")) {
@@ -23,7 +23,7 @@ pub(super) fn in_document(request: &Request, document: &Element) -> Result<Pairs
     checked(request, tags)
 }
 
-fn checked(request: &Request, tags: Pairs) -> Result<Pairs> {
+fn checked(request: &S3Request, tags: Pairs) -> Result<Pairs> {
     let count_max = if request.key.is_empty() { 50 } else { 10 };
     Code::InvalidTag.unless(tags.len() <= count_max, "an object has at most 10 tags, and a bucket 50")?;
     let fit = tags
@@ -46,7 +46,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 }
 
 /// Replaces or deletes the tags.
-pub(super) async fn set(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn set(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     let puts = call.request.method == "PUT";
     let tags =
         if puts { in_document(call.request, &call.document(body, "Tagging").await?)? } else { Pairs::new() };

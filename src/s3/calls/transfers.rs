@@ -12,8 +12,8 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::bucket::Look;
-use crate::client::{BlockReader, BlockWriter, Client, ClientError, Draft, Survey};
-use crate::protocol::body::Body;
+use crate::client::{BlockReader, BlockWriter, Client, ClientError, Draft, FileSurvey};
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::Result;
 use crate::runtime::{self, Buffer};
 use crate::types::INLINE_LEN_MAX;
@@ -32,7 +32,7 @@ const WINDOW_MAX: u64 = 16 << 20;
 const WRITER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Stores a body for the key of `look`.
-pub(super) async fn store(client: &Client, body: &mut Body<'_>, look: &Look) -> Result<Draft> {
+pub(super) async fn store(client: &Client, body: &mut RequestBody<'_>, look: &Look) -> Result<Draft> {
     let dir = look.parent().0;
     let mut draft = client.draft_from(Arriving { body: &mut *body, client }, dir).await?;
     while !body.is_over() {
@@ -44,7 +44,7 @@ pub(super) async fn store(client: &Client, body: &mut Body<'_>, look: &Look) -> 
 
 /// The bytes of a body, until it ends or is too slow.
 struct Arriving<'a, 'r> {
-    body: &'a mut Body<'r>,
+    body: &'a mut RequestBody<'r>,
     client: &'a Client,
 }
 
@@ -86,7 +86,7 @@ impl Outflow {
 
     pub(super) async fn send(
         mut self,
-        survey: &Survey,
+        survey: &FileSurvey,
         mut range: Range<u64>,
     ) -> std::result::Result<(), ClientError> {
         let mut window = u64::MAX;
@@ -99,7 +99,8 @@ impl Outflow {
             if range.is_empty() {
                 return Ok(());
             }
-            let (round, began) = (std::mem::take(&mut self.round), runtime::now());
+            let round = std::mem::take(&mut self.round);
+            let began = runtime::now();
             let room = runtime::timeout(SLICE_TIME, self.sender.reserve()).await;
             let room = room.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
             drop(room.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?);
@@ -122,7 +123,8 @@ impl BlockWriter for &mut Outflow {
         while !bytes.is_empty() {
             let began = runtime::now();
             let room = runtime::timeout(READER_PATIENCE.saturating_sub(round.lag), sender.reserve()).await;
-            let (waited, slice) = (began.elapsed(), bytes.split_to(bytes.len().min(SLICE_LEN)));
+            let waited = began.elapsed();
+            let slice = bytes.split_to(bytes.len().min(SLICE_LEN));
             round.waited += waited;
             round.is_behind = room.is_err();
             let room = room.map_err(|_| io::ErrorKind::TimedOut)?.map_err(|_| io::ErrorKind::BrokenPipe)?;
@@ -145,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_window_follows_the_speed_of_its_reader() {
-        let (slice, second) = (SLICE_LEN as u64, Duration::from_secs(1));
+        let slice = SLICE_LEN as u64;
+        let second = Duration::from_secs(1);
         assert_eq!(next_window(u64::MAX, 16 << 10, second), slice);
         assert_eq!(next_window(u64::MAX, 4 << 20, second), 1 << 20);
         assert_eq!(next_window(slice, slice, Duration::ZERO), 2 * slice);

@@ -11,8 +11,8 @@ use super::listings::{Entries, rolled_up};
 use super::parts::{self, Unfinished, part_name};
 use super::writes::DIRECTORY_IS_EMPTY;
 use super::{tags, transfers};
-use crate::head::{self, Head, Pairs, Upload, checksum_type};
-use crate::protocol::body::Body;
+use crate::head::{self, ObjectHead, Pairs, Upload, checksum_type};
+use crate::protocol::body::RequestBody;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::lock;
@@ -31,10 +31,12 @@ pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
         (None | Some("COMPOSITE"), Some(_)) => true,
         _ => return Err(Code::InvalidRequest.because("x-amz-checksum-type does not fit the algorithm")),
     };
-    let (mut headers, tags) = (head::headers_of(request)?, tags::in_header(request)?);
+    let mut headers = head::headers_of(request)?;
+    let tags = tags::in_header(request)?;
     headers.extend(call.acl().name().map(|acl| (head::ACL.to_owned(), acl.to_owned())));
-    let (lock, look) = (call.lock()?, call.target().await?);
-    look.admit_lock(lock)?;
+    let lock = call.lock()?;
+    let look = call.target().await?;
+    call.admit_lock(&look, lock)?;
     require_within_limit(call, lock).await?;
     for name in lock::HEADERS {
         let value = request.header(name).filter(|value| !value.is_empty());
@@ -57,8 +59,9 @@ async fn require_within_limit(call: &Call<'_>, lock: ObjectLock) -> Result<()> {
     if days <= i64::from(days_max) { Ok(()) } else { Err(Refusal::OverLimit(days_max).into()) }
 }
 
-pub(super) async fn put_part(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (name, unfinished) = (part_name(call.request.number("partNumber")?)?, Unfinished::of(call).await?);
+pub(super) async fn put_part(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
+    let name = part_name(call.request.number("partNumber")?)?;
+    let unfinished = Unfinished::of(call).await?;
     if let Some(algorithm) = unfinished.upload.algorithm {
         body.sum_with(algorithm)?;
     }
@@ -66,7 +69,7 @@ pub(super) async fn put_part(call: &Call<'_>, body: &mut Body<'_>) -> Result<Res
     let look = call.look(&[], false).await?;
     look.require_writable()?;
     let draft = Box::pin(transfers::store(&unfinished.client, body, &look)).await?;
-    let head = Head::new(body.sums()?, Pairs::new());
+    let head = ObjectHead::new(body.sums()?, Pairs::new());
     let attr = unfinished.put_part(name, draft, &head).await?;
     Ok(head.with_checksum(Response::empty(200).with("etag", head.etag(&attr))))
 }
@@ -76,11 +79,12 @@ pub(super) async fn abort(call: &Call<'_>) -> Result<Response> {
 }
 
 pub(super) async fn list_parts(call: &Call<'_>) -> Result<Response> {
-    let (request, unfinished) = (call.request, Unfinished::of(call).await?);
-    let (after, count) =
-        (request.number::<u16>("part-number-marker")?.unwrap_or(0), request.page_len("max-parts")?);
-    let (mut entries, mut numbers) =
-        (Entries::new(&unfinished.client, unfinished.dir.inode, "", false), Vec::new());
+    let request = call.request;
+    let unfinished = Unfinished::of(call).await?;
+    let after = request.number::<u16>("part-number-marker")?.unwrap_or(0);
+    let count = request.page_len("max-parts")?;
+    let mut entries = Entries::new(&unfinished.client, unfinished.dir.inode, "", false);
+    let mut numbers = Vec::new();
     entries.skip_to(format!("{after:05}\0").as_bytes());
     while numbers.len() <= count
         && let Some((name, _)) = entries.next(count).await?
@@ -108,11 +112,14 @@ pub(super) async fn list_parts(call: &Call<'_>) -> Result<Response> {
 
 /// Reads all uploads of the bucket, because they are kept by id and listed by key.
 pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
-    let (request, bucket) = (call.request, call.subject(&[]).await?.0.inode);
+    let request = call.request;
+    let bucket = call.subject(&[]).await?.0.inode;
     let [prefix, delimiter, after_key, after_id] =
         ["prefix", "delimiter", "key-marker", "upload-id-marker"].map(|name| request.text(name));
     // A common prefix has an empty id.
-    let (count, mut page, mut goes_on) = (request.page_len("max-uploads")?, BTreeMap::new(), false);
+    let count = request.page_len("max-uploads")?;
+    let mut page = BTreeMap::new();
+    let mut goes_on = false;
     let root = call.client.with_cred(Cred::root());
     let mut all = parts::home(&root, bucket).await?.map(|home| Entries::new(&root, home, "", false));
     while let Some(all) = &mut all

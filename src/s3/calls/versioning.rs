@@ -1,39 +1,70 @@
 //! Shows, enables and suspends the versioning of a bucket.
 //!
+//! Holds: only `Enabled` seals a bucket. Tools send `Suspended` to say that they want no versions.
 //! Not here: where versioning is allowed. The cluster decides that.
 
+use serde::{Deserialize, Serialize};
+
 use super::call::Call;
+use crate::bucket::Look;
 use crate::client::ClientError;
-use crate::protocol::body::Body;
+use crate::net::Capabilities;
+use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
+use crate::settings::{self, Setting};
 use crate::types::object_versions::BucketState;
 
 pub(crate) const ROOT: &str = "VersioningConfiguration";
 
+/// An ordinary bucket shows the status `Suspended`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Suspended;
+
+impl Setting for Suspended {
+    const NAME: &'static str = "trusted.pohmelfs.s3.suspended";
+}
+
+async fn shown_state(call: &Call<'_>, look: &Look) -> Result<Option<BucketState>> {
+    if let Some(versioning) = look.versioning {
+        return Ok(Some(versioning.state));
+    }
+    Ok(settings::get(&call.client, look.bucket()).await?.map(|Suspended| BucketState::Suspended))
+}
+
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let (_, look) = call.subject_look(&[]).await?;
-    let status =
-        look.versioning.map(|it| if it.state == BucketState::Enabled { "Enabled" } else { "Suspended" });
+    let state = shown_state(call, &look).await?;
+    let status = state.map(|state| if state == BucketState::Enabled { "Enabled" } else { "Suspended" });
     Ok(Response::xml(Xml::new(ROOT).add_all("Status", status)))
 }
 
-pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     let wanted = wanted_state(&call.document(body, ROOT).await?)?;
     let (dir, look) = call.subject_look(&[]).await?;
+    let shown = shown_state(call, &look).await?;
     let Some(wanted) = wanted else {
         Code::IllegalVersioningConfigurationException
-            .unless(look.versioning.is_none(), "give the Status Enabled or Suspended")?;
+            .unless(shown.is_none(), "give the Status Enabled or Suspended")?;
         return Ok(Response::empty(200));
     };
     call.require_owner(&dir)?;
-    let change = if wanted == BucketState::Enabled {
-        call.client.seal_bucket(dir.inode, false).await
-    } else {
-        call.client.suspend_versioning(dir.inode).await
-    };
-    outcome(change).map(|()| Response::empty(200))
+    match (shown, wanted) {
+        (_, BucketState::Enabled) => {
+            outcome(call.client.seal_bucket(dir.inode, false).await)?;
+            if settings::get::<Suspended>(&call.client, &dir).await?.is_some() {
+                settings::remove::<Suspended>(&call.client, &dir).await?;
+            }
+        }
+        (None, BucketState::Suspended) => settings::set(&call.client, &dir, &Suspended).await?,
+        (Some(BucketState::Enabled), BucketState::Suspended) => {
+            call.admit_weakening("suspend versioning")?;
+            outcome(call.client.suspend_versioning(dir.inode).await)?;
+        }
+        (Some(BucketState::Suspended), BucketState::Suspended) => {}
+    }
+    Ok(Response::empty(200))
 }
 
 /// What a change of a bucket's state means in S3.
@@ -41,7 +72,7 @@ pub(super) fn outcome(
     change: std::result::Result<std::result::Result<(), String>, ClientError>,
 ) -> Result<()> {
     match change {
-        Err(error) if error.is_unknown_to_servers() => {
+        Err(error) if Capabilities::is_lacking(&error) => {
             Err(Error::not_offered("versioning below format level 7"))
         }
         change => change?.map_err(|why| Code::InvalidBucketState.because(why)),

@@ -8,10 +8,10 @@ use futures::{StreamExt, stream};
 use super::acls::Withheld;
 use super::call::{AT_ONCE, Call};
 use super::{tags, transfers};
-use crate::bucket::{Bucket, Described, Key, Made};
+use crate::bucket::{Bucket, Described, Made, ValidKey};
 use crate::deletions::Deleted;
-use crate::head::{self, Head, Pairs};
-use crate::protocol::body::Body;
+use crate::head::{self, ObjectHead, Pairs};
+use crate::protocol::body::RequestBody;
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
@@ -25,7 +25,7 @@ use crate::types::objects::Note;
 const LOOK_AGE_MAX: Duration = Duration::from_millis(100);
 pub(super) const DIRECTORY_IS_EMPTY: &str = "a key that ends with a slash is a directory, and holds no bytes";
 
-pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
     let tags = tags::in_header(call.request)?;
     let has_length =
         call.request.header("content-length").or(call.request.header("transfer-encoding")).is_some();
@@ -35,10 +35,16 @@ pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response
 }
 
 /// Makes a body the object of the request.
-pub(super) async fn store(call: &Call<'_>, body: &mut Body<'_>, tags: &Pairs) -> Result<(Made, Head)> {
-    let (headers, lock) = (head::headers_of(call.request)?, call.lock()?);
-    let (mut look, looked) = (call.target().await?, runtime::now());
-    look.admit_lock(lock)?;
+pub(super) async fn store(
+    call: &Call<'_>,
+    body: &mut RequestBody<'_>,
+    tags: &Pairs,
+) -> Result<(Made, ObjectHead)> {
+    let headers = head::headers_of(call.request)?;
+    let lock = call.lock()?;
+    let mut look = call.target().await?;
+    let looked = runtime::now();
+    call.admit_lock(&look, lock)?;
     let draft = if look.key.is_dir {
         Code::InvalidArgument.unless(body.announced_len.unwrap_or(0) == 0, DIRECTORY_IS_EMPTY)?;
         body.all(0).await.map(|_| call.client.draft())?
@@ -48,7 +54,7 @@ pub(super) async fn store(call: &Call<'_>, body: &mut Body<'_>, tags: &Pairs) ->
     if looked.elapsed() > LOOK_AGE_MAX {
         look = call.target().await?;
     }
-    let head = Head::new(body.sums()?, headers);
+    let head = ObjectHead::new(body.sums()?, headers);
     let notes = vec![(Note::Tags, head::encode(tags)?), (Note::Head, head::encode(&head)?)];
     let described = Described { notes, sources: Vec::new(), acl: call.acl(), lock, upload: None };
     let withheld = Box::pin(Withheld::of(call, &look, &described, None)).await?;
@@ -57,27 +63,32 @@ pub(super) async fn store(call: &Call<'_>, body: &mut Body<'_>, tags: &Pairs) ->
 }
 
 pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
-    let (bucket, key, bypass) = (call.bucket()?, Key::new(&call.request.key)?, call.bypass()?);
+    let bucket = call.bucket()?;
+    let key = ValidKey::new(&call.request.key)?;
+    let bypass = call.bypass()?;
     let deleted = bucket.remove(&key, call.version()?, bypass.as_deref(), &call.conditions()).await?;
     Ok(Response::empty(204)
         .with_some(version_id::HEADER, deleted.version)
         .with_some(version_id::MARKER_HEADER, deleted.is_marker.then_some(true)))
 }
 
-pub(super) async fn delete_many(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (bucket, document) = (call.bucket()?, call.document(body, "Delete").await?);
+pub(super) async fn delete_many(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
+    let bucket = call.bucket()?;
+    let document = call.document(body, "Delete").await?;
     let objects = Vec::from_iter(document.all("Object"));
     Code::MalformedXML
         .unless((1..=1000).contains(&objects.len()), "one request deletes 1 to 1,000 objects")?;
-    bucket.look(Key::default(), &[], false).await?;
-    let (bypass, mut results) = (call.bypass()?, BTreeMap::new());
+    bucket.look(ValidKey::default(), &[], false).await?;
+    let bypass = call.bypass()?;
+    let mut results = BTreeMap::new();
     for round in rounds(&objects) {
         let removals =
             stream::iter(round.clone()).map(|at| delete_listed(&bucket, objects[at], bypass.as_deref()));
         let ended: Vec<_> = removals.buffered(AT_ONCE).collect().await;
         results.extend(round.into_iter().zip(ended));
     }
-    let (mut xml, is_quiet) = (Xml::new("DeleteResult"), document.get("Quiet") == Some("true"));
+    let mut xml = Xml::new("DeleteResult");
+    let is_quiet = document.get("Quiet") == Some("true");
     for (object, result) in objects.iter().zip(results.into_values()) {
         match result {
             Ok(_) if is_quiet => continue,
@@ -117,7 +128,7 @@ async fn delete_listed(bucket: &Bucket, object: &Element, bypass: Option<&str>) 
         return Err(Error::not_offered("conditions other than the ETag"));
     }
     let conditions = Conditions { matches: object.get("ETag").map(str::to_owned), ..Conditions::default() };
-    bucket.remove(&Key::new(object.required("Key")?)?, version_of(object)?, bypass, &conditions).await
+    bucket.remove(&ValidKey::new(object.required("Key")?)?, version_of(object)?, bypass, &conditions).await
 }
 
 #[cfg(test)]

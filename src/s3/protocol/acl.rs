@@ -36,7 +36,9 @@ pub(crate) struct Grants {
 impl Grants {
     pub(crate) fn parse(document: &Element, owner: u32) -> Result<Self> {
         document.required("AccessControlList")?;
-        let (owner, mut grants, mut has_owner) = (owner.to_string(), Self::default(), false);
+        let owner = owner.to_string();
+        let mut grants = Self::default();
+        let mut has_owner = false;
         if document.all("Owner").filter_map(|stated| stated.get("ID")).any(|id| id.trim() != owner) {
             return Err(Error::not_offered("an ACL that changes the owner"));
         }

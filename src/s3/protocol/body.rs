@@ -13,11 +13,11 @@ use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use hyper::body::{Body as _, Incoming};
 use ring::digest::{Context, SHA256};
 
-use super::checksum::{Algorithm, Summing, Sums};
+use super::checksum::{Algorithm, BodySums, Summing};
 use super::chunks::Chunks;
 use super::error::{Code, Error, Result};
 use super::form::{FIELDS_LEN_MAX, Form};
-use super::request::Request;
+use super::request::S3Request;
 use super::signature::{Chain, UNSIGNED, content_hash};
 use crate::runtime::{self, Instant};
 
@@ -68,7 +68,7 @@ impl Inflow {
     }
 
     /// Reads a form up to the start of its file.
-    pub(crate) async fn form(&mut self, request: &Request) -> Result<Box<Form>> {
+    pub(crate) async fn form(&mut self, request: &S3Request) -> Result<Box<Form>> {
         let mut form = Box::new(Form::new(request.header("content-type").unwrap_or_default())?);
         while !form.has_fields() {
             match self.next().await? {
@@ -95,7 +95,7 @@ impl Inflow {
 }
 
 /// The decoded and verified bytes of a body.
-pub(crate) struct Body<'r> {
+pub(crate) struct RequestBody<'r> {
     inflow: &'r mut Inflow,
     undecoded: Bytes,
     unread: Bytes,
@@ -110,12 +110,13 @@ pub(crate) struct Body<'r> {
     stated: Option<(Algorithm, Option<String>)>,
     summing: Summing,
     /// Set once the whole body is verified.
-    sums: Option<Sums>,
+    sums: Option<BodySums>,
 }
 
-impl<'r> Body<'r> {
-    pub(crate) fn new(request: &Request, inflow: &'r mut Inflow, chain: Chain) -> Result<Self> {
-        let (mut chunks, mut sha256) = (None, None);
+impl<'r> RequestBody<'r> {
+    pub(crate) fn new(request: &S3Request, inflow: &'r mut Inflow, chain: Chain) -> Result<Self> {
+        let mut chunks = None;
+        let mut sha256 = None;
         match content_hash(request) {
             UNSIGNED => {}
             "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => chunks = Some(Chunks::new(None)),
@@ -129,14 +130,15 @@ impl<'r> Body<'r> {
             }
         }
         let decoded_len = request.number("x-amz-decoded-content-length")?;
-        let announced_len = decoded_len.or(inflow.incoming.size_hint().exact().filter(|_| chunks.is_none()));
+        let content_len = if chunks.is_none() { inflow.incoming.size_hint().exact() } else { None };
+        let announced_len = decoded_len.or(content_len);
         require_short(announced_len.unwrap_or(0))?;
         Ok(Self { chunks, announced_len, sha256, ..Self::plain(request, inflow)? })
     }
 
     /// The file of a form whose fields have become the headers of `request`.
     pub(crate) fn of_form(
-        request: &Request,
+        request: &S3Request,
         inflow: &'r mut Inflow,
         mut form: Box<Form>,
         lengths: RangeInclusive<u64>,
@@ -151,7 +153,7 @@ impl<'r> Body<'r> {
     }
 
     /// A body of any length, with the checksums that the request states.
-    fn plain(request: &Request, inflow: &'r mut Inflow) -> Result<Self> {
+    fn plain(request: &S3Request, inflow: &'r mut Inflow) -> Result<Self> {
         let md5 =
             request.header("content-md5").map(|text| BASE64.decode(text.as_bytes()).unwrap_or_default());
         Code::InvalidDigest
@@ -240,7 +242,7 @@ impl<'r> Body<'r> {
         Ok(())
     }
 
-    fn verify(&mut self) -> Result<Sums> {
+    fn verify(&mut self) -> Result<BodySums> {
         if let Some((form, lengths)) = &self.form {
             form.end()?;
             let why = format!("the form's policy needs a file of at least {} bytes", lengths.start());
@@ -305,7 +307,7 @@ impl<'r> Body<'r> {
         Ok(())
     }
 
-    pub(crate) fn sums(&self) -> Result<Sums> {
+    pub(crate) fn sums(&self) -> Result<BodySums> {
         self.sums.clone().ok_or_else(|| Code::InternalError.because("the body was not read to its end"))
     }
 }

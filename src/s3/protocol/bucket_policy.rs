@@ -63,7 +63,8 @@ pub(crate) fn patterns(text: &str, bucket: &str) -> Result<Vec<String>> {
     if !matches!(document.version.as_deref(), None | Some("2012-10-17" | "2008-10-17")) {
         return Err(malformed("its Version must be 2012-10-17"));
     }
-    let (start, mut patterns) = (format!("arn:aws:s3:::{bucket}/"), Vec::new());
+    let start = format!("arn:aws:s3:::{bucket}/");
+    let mut patterns = Vec::new();
     for statement in document.statement.all() {
         // s3:GetObject means nothing for the bucket itself, but many policies name it too.
         for resource in

@@ -99,7 +99,7 @@ impl Algorithm {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sums {
+pub(crate) struct BodySums {
     pub(crate) md5: [u8; 16],
     pub(crate) checksum: Option<(Algorithm, Vec<u8>)>,
 }
@@ -114,7 +114,7 @@ enum State {
     Xxh128(Box<Xxh3>),
 }
 
-/// Computes [`Sums`].
+/// Computes [`BodySums`].
 #[derive(Default)]
 pub(crate) struct Summing {
     md5: Md5,
@@ -148,7 +148,7 @@ impl Summing {
         }
     }
 
-    pub(crate) fn finish(self) -> Sums {
+    pub(crate) fn finish(self) -> BodySums {
         let md5: [u8; 16] = self.md5.finalize().into();
         let checksum = self.checksum.map(|(algorithm, state)| match state {
             State::Crc(crc, len) => {
@@ -160,6 +160,6 @@ impl Summing {
             State::Xxh3(hash) => (algorithm, Xxh3::digest(&hash).to_be_bytes().to_vec()),
             State::Xxh128(hash) => (algorithm, hash.digest128().to_be_bytes().to_vec()),
         });
-        Sums { md5, checksum }
+        BodySums { md5, checksum }
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use chrono::{DateTime, NaiveDateTime};
 
 use super::error::{Code, Error, Result};
-use super::request::Request;
+use super::request::S3Request;
 use crate::types::Timestamp;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(crate) struct Conditions {
 
 impl Conditions {
     /// The conditions in the headers whose names begin with `prefix`.
-    pub(crate) fn of(request: &Request, prefix: &str) -> Self {
+    pub(crate) fn of(request: &S3Request, prefix: &str) -> Self {
         let text = |name: &str| {
             let name = [prefix, name].concat();
             request.header(&name).map(|_| request.joined(&name))
@@ -74,14 +74,15 @@ fn seconds(date: &str) -> Option<i64> {
 
 /// The bytes that a read asks for. As in S3, it gets the whole object if `Range` is not one valid range.
 pub(crate) fn range(
-    request: &Request,
+    request: &S3Request,
     size: u64,
     etag: &str,
     mtime: Timestamp,
 ) -> Result<Option<Range<u64>>> {
     let is_same =
         request.header("if-range").is_none_or(|was| was == etag || seconds(was) == Some(mtime.secs()));
-    let range = match request.header("range").filter(|_| is_same).and_then(ends) {
+    let asked = if is_same { request.header("range") } else { None };
+    let range = match asked.and_then(ends) {
         Some((Some(first), Some(last))) if first <= last => first..size.min(last.saturating_add(1)),
         Some((Some(first), None)) => first..size,
         // The last bytes of an empty object are all of it.

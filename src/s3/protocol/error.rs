@@ -142,7 +142,7 @@ impl From<Refusal> for Error {
             Refusal::NoSuchVersion => Code::NoSuchVersion,
             Refusal::IsMarker => Code::MethodNotAllowed,
             Refusal::NoObjectLock => Code::InvalidRequest,
-            Refusal::Locked => Code::AccessDenied,
+            Refusal::Locked | Refusal::WeakerDefault => Code::AccessDenied,
             Refusal::PastDate => Code::InvalidArgument,
             Refusal::BadPeriod | Refusal::OverLimit(_) => Code::InvalidRetentionPeriod,
             Refusal::Collision => Code::KeyConflict,

@@ -63,7 +63,8 @@ impl Form {
         if !(1..=BOUNDARY_LEN_MAX).contains(&boundary.len()) {
             return Err(malformed("a boundary has 1 to 70 characters"));
         }
-        let ((feed, pieces), (bytes, fields)) = (mpsc::unbounded(), Default::default());
+        let (feed, pieces) = mpsc::unbounded();
+        let (bytes, fields) = Default::default();
         let parts = Multipart::new(pieces, boundary);
         Ok(Self { feed, parts, part: None, stage: Stage::Fields, bytes, fields_len: 0, fields })
     }

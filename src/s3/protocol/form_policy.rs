@@ -55,7 +55,7 @@ impl FormPolicy {
         let json = BASE64.decode(base64.as_bytes()).map_err(|_| invalid("it is not Base64"))?;
         let document: Document = serde_json::from_slice(&json).map_err(invalid)?;
         let time = DateTime::parse_from_rfc3339(&document.expiration).ok();
-        let time = time.filter(|_| !document.expiration.contains(' '));
+        let time = if document.expiration.contains(' ') { None } else { time };
         let time = time.ok_or_else(|| invalid("the expiration must look like 2030-01-31T12:00:00Z"))?;
         let mut policy =
             Self { expiration: time.timestamp(), conditions: BTreeMap::new(), lengths: 0..=u64::MAX };
@@ -75,12 +75,14 @@ impl FormPolicy {
             return Some(());
         }
         let [kind, first, second] = condition.as_array()?.as_slice() else { return None };
-        let (first, second) = (text_of(first)?, text_of(second)?);
+        let first = text_of(first)?;
+        let second = text_of(second)?;
         match kind.as_str()?.to_ascii_lowercase().as_str() {
             "eq" => add(first.strip_prefix('$')?, Condition::Equals(second)),
             "starts-with" => add(first.strip_prefix('$')?, Condition::StartsWith(second)),
             "content-length-range" => {
-                let (min, max): (u64, u64) = (first.parse().ok()?, second.parse().ok()?);
+                let min: u64 = first.parse().ok()?;
+                let max: u64 = second.parse().ok()?;
                 self.lengths = min.max(*self.lengths.start())..=max.min(*self.lengths.end());
             }
             _ => return None,
@@ -101,7 +103,8 @@ impl FormPolicy {
         for (name, conditions) in &self.conditions {
             let value = if name == "bucket" { bucket } else { fields.get(name).map_or("", String::as_str) };
             // Of `image/png, text/html`, a browser takes the last.
-            let items = Vec::from_iter(value.split(',').skip(1).filter(|_| name == "content-type"));
+            let items =
+                if name == "content-type" { Vec::from_iter(value.split(',').skip(1)) } else { Vec::new() };
             let begins = |start: &str| {
                 value.starts_with(start) && items.iter().all(|item| item.trim().starts_with(start))
             };

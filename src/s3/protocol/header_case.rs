@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 
-use super::response::Payload;
+use super::response::ResponseBody;
 
 /// Names that begin with `x-amz-` have small letters in S3 too.
 const NAMES: [&str; 15] = [
@@ -46,7 +46,7 @@ pub(crate) async fn extensions() -> io::Result<Extensions> {
     let place = parsed.clone();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         *place.lock() = request.into_parts().0.extensions;
-        ready(Ok::<_, Infallible>(hyper::Response::new(Payload::default())))
+        ready(Ok::<_, Infallible>(hyper::Response::new(ResponseBody::default())))
     });
     let mut builder = http1::Builder::new();
     builder.preserve_header_case(true).keep_alive(false).header_read_timeout(None);

@@ -22,7 +22,7 @@ const BELOW: &str = "ObjectSizeLessThan";
 
 /// Its encoding is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Rule {
+pub(crate) struct LifecycleRule {
     pub(crate) id: String,
     pub(crate) is_enabled: bool,
     pub(crate) prefix: String,
@@ -55,7 +55,7 @@ impl More {
     }
 }
 
-pub(crate) fn parse(document: &Element) -> Result<Vec<Rule>> {
+pub(crate) fn parse(document: &Element) -> Result<Vec<LifecycleRule>> {
     let all = &document.children;
     let are_rules = (1..=1000).contains(&all.len()) && all.iter().all(|one| one.name == "Rule");
     Code::MalformedXML.unless(are_rules, "a lifecycle configuration has 1 to 1,000 elements Rule")?;
@@ -68,10 +68,11 @@ pub(crate) fn parse(document: &Element) -> Result<Vec<Rule>> {
     Ok(rules)
 }
 
-fn rule_of(rule: &Element) -> Result<Rule> {
+fn rule_of(rule: &Element) -> Result<LifecycleRule> {
     let [id, status, prefix, filter, expire, abort, noncurrent] =
         rule.only(["ID", "Status", "Prefix", "Filter", EXPIRE, ABORT, NONCURRENT])?;
-    let (id, status) = (text_of(id)?.to_owned(), text_of(status)?);
+    let id = text_of(id)?.to_owned();
+    let status = text_of(status)?;
     Code::InvalidArgument.unless(id.chars().count() <= 255, "the ID of a rule has at most 255 characters")?;
     Code::MalformedXML.unless(matches!(status, "Enabled" | "Disabled"), "a Status is Enabled or Disabled")?;
     Code::MalformedXML.unless(
@@ -82,8 +83,10 @@ fn rule_of(rule: &Element) -> Result<Rule> {
         expire.or(abort).or(noncurrent).is_some(),
         "a rule needs Expiration, NoncurrentVersionExpiration or AbortIncompleteMultipartUpload",
     )?;
-    let (is_enabled, prefix) = (status == "Enabled", text_of(prefix)?.to_owned());
-    let mut rule = Rule { id, is_enabled, prefix, has_filter: filter.is_some(), ..Rule::default() };
+    let is_enabled = status == "Enabled";
+    let prefix = text_of(prefix)?.to_owned();
+    let mut rule =
+        LifecycleRule { id, is_enabled, prefix, has_filter: filter.is_some(), ..LifecycleRule::default() };
     if let Some(filter) = filter {
         rule.narrow(filter)?;
     }
@@ -111,7 +114,7 @@ fn rule_of(rule: &Element) -> Result<Rule> {
     Ok(rule)
 }
 
-impl Rule {
+impl LifecycleRule {
     /// Adds the conditions of a `Filter` or an `And`. Like Ceph, it takes several without an `And`.
     fn narrow(&mut self, filter: &Element) -> Result<()> {
         let mut seen = BTreeSet::new();
@@ -128,7 +131,8 @@ impl Rule {
                 }
                 "Tag" => {
                     let [key, value] = child.only(["Key", "Value"])?;
-                    let (key, value) = (text_of(key)?, text_of(value)?);
+                    let key = text_of(key)?;
+                    let value = text_of(value)?;
                     let is_new = self.more.tags.iter().all(|(other, _)| other != key);
                     Code::InvalidRequest
                         .unless(is_new && !key.is_empty(), "each Tag of a filter needs a Key of its own")?;
@@ -139,7 +143,8 @@ impl Rule {
                         || Code::InvalidArgument.because(format!("{name} must be one number of bytes"));
                     let bound =
                         if name == ABOVE { &mut self.more.size_above } else { &mut self.more.size_below };
-                    let size = text_of(Some(child))?.trim().parse::<u64>().ok().filter(|_| bound.is_none());
+                    let size = text_of(Some(child))?.trim().parse::<u64>().ok();
+                    let size = if bound.is_none() { size } else { None };
                     *bound = Some(size.ok_or_else(wrong)?);
                 }
                 _ => return Err(Error::not_offered(format!("{name:.64} in a filter"))),
@@ -197,7 +202,7 @@ fn count_of(element: Option<&Element>, name: &str) -> Result<u32> {
     count.ok_or_else(|| Code::InvalidArgument.because(format!("{name} must be a whole number above 0")))
 }
 
-pub(crate) fn document(rules: &[Rule]) -> Xml {
+pub(crate) fn document(rules: &[LifecycleRule]) -> Xml {
     let mut xml = Xml::new(ROOT);
     for rule in rules {
         rule.add_filter(xml.open("Rule").add("ID", &rule.id));
@@ -234,7 +239,7 @@ mod tests {
         format!("<Rule><ID>r</ID><Filter>{filter}</Filter><Status>Enabled</Status>{actions}</Rule>")
     }
 
-    fn read(filter: &str, actions: &str) -> Result<Vec<Rule>> {
+    fn read(filter: &str, actions: &str) -> Result<Vec<LifecycleRule>> {
         parse(&Element::parse(tag(ROOT, &inner(filter, actions)).as_bytes(), ROOT)?)
     }
 

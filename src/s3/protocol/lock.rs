@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, Datelike, SecondsFormat};
 
 use super::error::{Code, Result};
-use super::request::Request;
+use super::request::S3Request;
 use super::response::Response;
 use super::xml::{Element, Xml, text_of};
 use crate::runtime;
 use crate::types::Timestamp;
-use crate::types::object_versions::{DefaultRetention, LockMode, ObjectLock, Period, Retention};
+use crate::types::object_versions::{DefaultRetention, LockMode, LockRules, ObjectLock, Period, Retention};
 
 pub(crate) const CONFIGURATION: &str = "ObjectLockConfiguration";
 pub(crate) const RETENTION: &str = "Retention";
@@ -49,7 +49,7 @@ pub(crate) fn with_headers(response: Response, lock: &ObjectLock) -> Response {
 }
 
 /// True if a request asks to bypass governance.
-pub(crate) fn bypasses(request: &Request) -> Result<bool> {
+pub(crate) fn bypasses(request: &S3Request) -> Result<bool> {
     const NAME: &str = "x-amz-bypass-governance-retention";
     let text = request.header(NAME).filter(|text| !text.is_empty()).unwrap_or("false").to_ascii_lowercase();
     text.parse().map_err(|_| Code::InvalidArgument.because(format!("{NAME} must be true or false")))
@@ -70,6 +70,35 @@ pub(crate) fn retention_document(retention: Retention) -> Xml {
 pub(crate) fn require_future(retention: Option<Retention>) -> Result<()> {
     let is_future = retention.is_none_or(|retention| retention.until > runtime::wall_clock());
     Code::InvalidArgument.unless(is_future, "the date of a retention must be in the future")
+}
+
+/// True if a retention that a client has computed by its own clock protects less than the default would.
+pub(crate) fn undercuts(retention: Retention, default: DefaultRetention, now: Timestamp) -> bool {
+    retention.mode < default.mode || extended(retention, default, now) != retention
+}
+
+/// Moves the date of a retention to that of the default, if it lies further before that than clocks differ.
+pub(crate) fn extended(retention: Retention, default: DefaultRetention, now: Timestamp) -> Retention {
+    let by_default = now.plus_millis(default.period.days_from(now) * 86_400_000);
+    if retention.until.plus_millis(LockRules::SKEW_MS_MAX) >= by_default {
+        return retention;
+    }
+    // Clients put back the date that they have read, without its fraction.
+    Retention { until: Timestamp::from_parts(by_default.secs() + 1, 0), ..retention }
+}
+
+/// Describes what protects a version, if anything does.
+pub(crate) fn in_words(lock: ObjectLock, now: Timestamp) -> Option<String> {
+    let is_held = lock.hold == Some(true);
+    let Some(Retention { mode, until }) = lock.retention else {
+        return is_held.then(|| "a legal hold".to_owned());
+    };
+    let more = match (is_held, until <= now) {
+        (true, _) => ", and a legal hold",
+        (false, true) => ", which ends only when the cluster has also run for its whole period",
+        (false, false) => "",
+    };
+    Some(format!("a retention in {} mode until {}{more}", mode_name(mode), date_text(until)))
 }
 
 pub(crate) fn hold_in(document: &Element) -> Result<bool> {
@@ -122,6 +151,9 @@ fn retention_of(mode: &str, date: &str, if_wrong: Code) -> Result<Option<Retenti
     }
     let mode = mode_named(mode, if_wrong)?;
     let date = DateTime::parse_from_rfc3339(date)
+        .or_else(|_| DateTime::parse_from_str(date, "%Y-%m-%dT%H:%M:%S%.f%#z"))
+        // A date without a zone is in UTC.
+        .or_else(|_| DateTime::parse_from_rfc3339(&format!("{date}Z")))
         .map_err(|_| if_wrong.because("a retention needs a date such as 2030-01-31T12:00:00Z"))?;
     let until = date.timestamp_nanos_opt().map(Timestamp).ok_or_else(|| {
         Code::InvalidArgument
@@ -171,7 +203,13 @@ mod tests {
     #[test]
     fn headers_come_back_with_their_exact_date() {
         let exact = "2140-01-01T00:00:00.000001Z";
-        for (sent, shown) in [("2140-01-01T01:00:00+01:00", DATE), (exact, exact)] {
+        for (sent, shown) in [
+            ("2140-01-01T01:00:00+01:00", DATE),
+            ("2139-12-31T21:00:00-0300", DATE),
+            ("2140-01-01T02:00:00.0+02", DATE),
+            ("2140-01-01T00:00:00", DATE),
+            (exact, exact),
+        ] {
             let response = with_headers(Response::empty(200), &asked(["COMPLIANCE", sent, "OFF"]).unwrap());
             assert_eq!(
                 HEADERS.map(|name| response.headers[name].to_str().unwrap()),
@@ -193,6 +231,23 @@ mod tests {
         let mut kept = BTreeMap::from_iter(HEADERS.map(String::from).into_iter().zip(past.map(String::from)));
         assert_eq!(take_from(&mut kept).unwrap().hold, Some(true));
         assert!(kept.is_empty());
+    }
+
+    #[test]
+    fn a_retention_is_extended_to_the_default_unless_clocks_explain_the_difference() {
+        const DAY: i64 = 86_400;
+        let default = DefaultRetention { mode: LockMode::Governance, period: Period::Days(2) };
+        let until = |secs| Retention { mode: LockMode::Compliance, until: Timestamp::from_parts(secs, 0) };
+        let now = Timestamp::from_parts(10 * DAY, 5);
+        for (stated, expected) in [
+            (9 * DAY, 12 * DAY + 1),
+            (11 * DAY, 12 * DAY + 1),
+            (12 * DAY - 60, 12 * DAY - 60),
+            (13 * DAY, 13 * DAY),
+        ] {
+            assert_eq!(extended(until(stated), default, now), until(expected));
+            assert_eq!(undercuts(until(stated), default, now), stated != expected);
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 const RESERVED_IN_PATHS: &AsciiSet = &RESERVED.remove(b'/');
 const TWICE: &str = "a name comes twice";
 
-pub(crate) struct Request {
+pub(crate) struct S3Request {
     pub(crate) method: Method,
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
@@ -25,7 +25,7 @@ pub(crate) struct Request {
     pub(crate) key: String,
 }
 
-impl Request {
+impl S3Request {
     /// The host `BUCKET.DOMAIN` names the bucket; with any other host, the path does.
     pub(crate) fn new(Parts { method, uri, headers, .. }: Parts, domain: &str) -> Result<Self> {
         let path = decode(uri.path().strip_prefix('/').unwrap_or_default())?;
@@ -128,7 +128,8 @@ pub(crate) fn pairs(text: &str) -> Result<BTreeMap<String, String>> {
 
 /// The last value of each name, and whether no name comes twice.
 fn last_values(text: &str) -> Result<(BTreeMap<String, String>, bool)> {
-    let (mut all, mut are_unique) = (BTreeMap::new(), true);
+    let mut all = BTreeMap::new();
+    let mut are_unique = true;
     for pair in text.replace('+', " ").split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         are_unique &= all.insert(decode(name)?, decode(value)?).is_none();

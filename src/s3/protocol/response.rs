@@ -19,11 +19,11 @@ use crate::types::Timestamp;
 pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
-    pub(crate) payload: Payload,
+    pub(crate) payload: ResponseBody,
 }
 
 #[derive(Default)]
-pub(crate) struct Payload {
+pub(crate) struct ResponseBody {
     pub(crate) first: Bytes,
     /// An error in here breaks the connection.
     pub(crate) rest: Option<mpsc::Receiver<Result<Bytes>>>,
@@ -35,7 +35,7 @@ impl Response {
     }
 
     pub(crate) fn xml(xml: &mut Xml) -> Self {
-        let payload = Payload { first: xml.finish().into(), rest: None };
+        let payload = ResponseBody { first: xml.finish().into(), rest: None };
         Self { payload, ..Self::empty(200) }.with("content-type", "application/xml")
     }
 
@@ -67,7 +67,7 @@ impl Response {
         value.into_iter().fold(self, |response, value| response.with(name, value))
     }
 
-    pub(crate) fn finish(self) -> hyper::Response<Payload> {
+    pub(crate) fn finish(self) -> hyper::Response<ResponseBody> {
         let mut response = hyper::Response::new(self.payload);
         *response.status_mut() =
             StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -76,7 +76,7 @@ impl Response {
     }
 }
 
-impl hyper::body::Body for Payload {
+impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
     type Error = Error;
 
@@ -98,7 +98,12 @@ impl hyper::body::Body for Payload {
 
 /// A time in a document. It has whole seconds, because clients compare it with the time in a header.
 pub(crate) fn xml_time(at: Timestamp) -> String {
-    DateTime::from_timestamp(at.secs(), 0).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true)
+    xml_time_with_millis(Timestamp::from_parts(at.secs(), 0))
+}
+
+/// A time in a listing of versions, which clients order by it.
+pub(crate) fn xml_time_with_millis(at: Timestamp) -> String {
+    DateTime::from_timestamp_nanos(at.0).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 pub(crate) fn header_time(at: Timestamp) -> impl Display {

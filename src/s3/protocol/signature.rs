@@ -9,7 +9,7 @@ use ring::{digest, hmac};
 
 use super::error::{Code, Error, Result};
 use super::form::Fields;
-use super::request::{Request, decode, encode, encode_path};
+use super::request::{S3Request, decode, encode, encode_path};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SCOPE_FORM: &str = "the credential must be ID/DAY/REGION/s3/aws4_request";
@@ -39,7 +39,7 @@ pub(crate) struct Chain {
 
 impl<'r> Signature<'r> {
     /// Checks all that needs no secret. `now` is in seconds since 1970.
-    pub(crate) fn of(request: &'r Request, now: i64) -> Result<Self> {
+    pub(crate) fn of(request: &'r S3Request, now: i64) -> Result<Self> {
         let signature = match (request.header("authorization"), request.param("X-Amz-Algorithm")) {
             (Some(header), None) if header.starts_with(ALGORITHM) => {
                 Self::in_header(request, &header[ALGORITHM.len()..], now)?
@@ -71,7 +71,7 @@ impl<'r> Signature<'r> {
         Ok(signature)
     }
 
-    fn in_header(request: &'r Request, fields: &'r str, now: i64) -> Result<Self> {
+    fn in_header(request: &'r S3Request, fields: &'r str, now: i64) -> Result<Self> {
         let lacks =
             |name: &str| Code::AuthorizationHeaderMalformed.because(format!("the request lacks {name}"));
         let field = |name: &str| {
@@ -91,7 +91,7 @@ impl<'r> Signature<'r> {
         })
     }
 
-    fn in_query(request: &'r Request, now: i64) -> Result<Self> {
+    fn in_query(request: &'r S3Request, now: i64) -> Result<Self> {
         let (time, at) = time_of(request.param("X-Amz-Date"))?;
         let expires = request.number("X-Amz-Expires")?.unwrap_or(i64::MAX);
         Code::AuthorizationQueryParametersError
@@ -99,11 +99,12 @@ impl<'r> Signature<'r> {
         Code::AccessDenied.unless(now - at <= expires, "Request has expired")?;
         require_in_time(at - now)?;
         let (key_id, scope) = request.text("X-Amz-Credential").split_once('/').unwrap_or_default();
-        let (headers, hex) = (request.text("X-Amz-SignedHeaders"), request.text("X-Amz-Signature"));
+        let headers = request.text("X-Amz-SignedHeaders");
+        let hex = request.text("X-Amz-Signature");
         Ok(Self { key_id, scope, time, headers, content_hash: content_hash(request), hex })
     }
 
-    pub(crate) fn verify(&self, request: &Request, secret: &str) -> Result<Chain> {
+    pub(crate) fn verify(&self, request: &S3Request, secret: &str) -> Result<Chain> {
         let signed = request.query.iter().filter(|(name, _)| *name != "X-Amz-Signature");
         let mut query = Vec::from_iter(signed.map(|(name, value)| [encode(name), encode(value)]));
         query.sort_unstable();
@@ -174,7 +175,7 @@ fn signing_key(secret: &str, scope: &str) -> hmac::Key {
 }
 
 /// The SHA-256 of the body, or a word that says how else the body is protected.
-pub(crate) fn content_hash(request: &Request) -> &str {
+pub(crate) fn content_hash(request: &S3Request) -> &str {
     request.header(CONTENT_HASH).or(request.param("X-Amz-Content-Sha256")).unwrap_or(UNSIGNED)
 }
 

@@ -10,7 +10,7 @@ use data_encoding::BASE64;
 use ring::hmac;
 
 use super::error::{Code, Error, Result};
-use super::request::{Request, decode, encode, encode_path, header};
+use super::request::{S3Request, decode, encode, encode_path, header};
 
 const KEY_ID: &str = "AWSAccessKeyId";
 /// The signed headers that have a line of their own. Signers repeat them in the query.
@@ -31,13 +31,13 @@ const VALUED: [&str; 9] = [
 ];
 
 /// The access key of a request that has this signature, and no other.
-pub(crate) fn key_id(request: &Request) -> Option<&str> {
+pub(crate) fn key_id(request: &S3Request) -> Option<&str> {
     let other = request.header("authorization").or(request.param("X-Amz-Algorithm"));
-    request.param(KEY_ID).filter(|_| other.is_none())
+    if other.is_none() { request.param(KEY_ID) } else { None }
 }
 
 /// Verifies the signature, and takes its parameters out of the request. `now` is in seconds since 1970.
-pub(crate) fn verify(request: &mut Request, secret: &str, now: i64) -> Result<()> {
+pub(crate) fn verify(request: &mut S3Request, secret: &str, now: i64) -> Result<()> {
     let [_, expires, stated, ..] = [KEY_ID, "Expires", "Signature", OF_BODY[0], OF_BODY[1]]
         .map(|name| request.query.remove(name).unwrap_or_default());
     Code::AccessDenied.unless(expires.parse().is_ok_and(|end: i64| now <= end), "Request has expired")?;
@@ -46,7 +46,9 @@ pub(crate) fn verify(request: &mut Request, secret: &str, now: i64) -> Result<()
     }
     let [md5, kind] = OF_BODY.map(|name| request.joined(name));
     let start = format!("{}\n{md5}\n{kind}\n{expires}\n{}", request.method, headers(request)?);
-    let (end, bucket, sent) = (parameters(request)?, encode(&request.bucket), request.uri.path());
+    let end = parameters(request)?;
+    let bucket = encode(&request.bucket);
+    let sent = request.uri.path();
     // The host is not signed, so a bucket that it names belongs to the signed path.
     let is_by_host = decode(sent)?.strip_prefix('/') == Some(request.key.as_str());
     let as_sent = if is_by_host { format!("/{bucket}{sent}") } else { sent.to_owned() };
@@ -60,8 +62,8 @@ pub(crate) fn verify(request: &mut Request, secret: &str, now: i64) -> Result<()
         .unless(is_right, "the signature is wrong: check the secret, and send only the signed Content-Type")
 }
 
-/// The lines of the `x-amz-` headers. As in [`Request::restore_headers`], a parameter replaces a header.
-fn headers(request: &Request) -> Result<String> {
+/// The lines of the `x-amz-` headers. As in [`S3Request::restore_headers`], a parameter replaces a header.
+fn headers(request: &S3Request) -> Result<String> {
     let mut all = BTreeMap::new();
     for name in request.headers.iter().map(|(name, _)| name.as_str()).filter(|name| is_header(name)) {
         if all.insert(name, request.header(name).unwrap_or_default()).is_some() {
@@ -81,7 +83,7 @@ fn headers(request: &Request) -> Result<String> {
 }
 
 /// The end of the signed text.
-fn parameters(request: &Request) -> Result<String> {
+fn parameters(request: &S3Request) -> Result<String> {
     let mut text = String::new();
     for (name, value) in request.query.iter().filter(|(name, _)| !is_header(name)) {
         // Values are signed without escapes, so one could swallow the next parameter.

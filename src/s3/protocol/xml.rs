@@ -32,7 +32,9 @@ impl Element {
     pub(crate) fn parse(bytes: &[u8], root: &str) -> Result<Self> {
         let mut reader = Reader::from_str(str::from_utf8(bytes).map_err(malformed)?);
         reader.config_mut().expand_empty_elements = true;
-        let (mut current, mut above, mut count) = (Self::default(), Vec::new(), 0);
+        let mut current = Self::default();
+        let mut above = Vec::new();
+        let mut count = 0;
         loop {
             match reader.read_event().map_err(malformed)? {
                 Event::Start(start) if above.len() < DEPTH_MAX && count < ELEMENTS_MAX => {
@@ -60,8 +62,8 @@ impl Element {
             }
         }
         let top = current.children.pop().filter(|top| top.name == root);
-        top.filter(|_| above.is_empty() && current.children.is_empty())
-            .ok_or_else(|| malformed(format!("it must be one whole element {root}")))
+        let top = if above.is_empty() && current.children.is_empty() { top } else { None };
+        top.ok_or_else(|| malformed(format!("it must be one whole element {root}")))
     }
 
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &Self> {

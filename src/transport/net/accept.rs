@@ -43,7 +43,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_listener_without_descriptors_pauses_warns_once_and_goes_on() {
-        let (tries, warnings, began) = (Cell::new(0), Cell::new(0), now());
+        let tries = Cell::new(0);
+        let warnings = Cell::new(0);
+        let began = now();
         let accept = || async {
             tries.set(tries.get() + 1);
             if tries.get() > 100 { Ok("connection") } else { Err(rustix::io::Errno::MFILE.into()) }

@@ -19,9 +19,9 @@ use crate::types::codec;
 use crate::wire::frame::{Decoder, Flags, FrameError, Header, KIND_HELLO, widest};
 use crate::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError};
 
-use super::connection::{Connection, Shared};
+use super::connection::{ChannelConnection, ChannelShared};
 use super::handshake::{self, Failed, Shown};
-use super::link::{Broken, Link};
+use super::link::{Broken, BufferedLink};
 use super::outbox::Outbox;
 use super::pipe::Pipe;
 use super::socket;
@@ -35,22 +35,22 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// The result of an attempt that has succeeded.
 pub(super) struct Established {
-    pub(super) link: Link,
-    pub(super) connection: Arc<Connection>,
+    pub(super) link: BufferedLink,
+    pub(super) connection: Arc<ChannelConnection>,
     pub(super) shown: Option<Shown>,
 }
 
 /// An attempt under way.
-pub(super) struct Attempt {
+pub(super) struct ConnectAttempt {
     pub(super) outcome: BoxFuture<'static, Result<Established, RpcError>>,
     /// When the present step should be over; `None` during the lookup.
     due: watch::Receiver<Option<Instant>>,
 }
 
-impl Attempt {
+impl ConnectAttempt {
     /// An attempt after `failures` others have failed in a row. `silence`: how long the peer may acknowledge
     /// nothing, apart from the round trips.
-    pub(super) fn new(shared: &Arc<Shared>, failures: usize, silence: Duration) -> Self {
+    pub(super) fn new(shared: &Arc<ChannelShared>, failures: usize, silence: Duration) -> Self {
         let (tell, due) = watch::channel(None);
         let steps = Steps { shared: shared.clone(), due: tell, silence };
         Self { outcome: steps.run(failures > 0).boxed(), due }
@@ -81,7 +81,7 @@ impl Attempt {
 }
 
 struct Steps {
-    shared: Arc<Shared>,
+    shared: Arc<ChannelShared>,
     due: watch::Sender<Option<Instant>>,
     silence: Duration,
 }
@@ -95,7 +95,8 @@ impl Steps {
         let addresses = socket::resolve(&shared.address, is_retry).await;
         shared.is_looking_up.store(false, Ordering::Relaxed);
         let addresses = addresses.map_err(|e| self.unreachable(&e))?;
-        let (mut pipe, mut shown) = (self.connect(addresses.clone()).await?, None);
+        let mut pipe = self.connect(addresses.clone()).await?;
+        let mut shown = None;
         if let Some(key) = &shared.options.key {
             match Box::pin(handshake::call(&mut pipe, key)).await {
                 Ok(key) => shown = Some(key),
@@ -115,7 +116,8 @@ impl Steps {
     }
 
     async fn connect(&self, addresses: Vec<SocketAddr>) -> Result<Pipe, RpcError> {
-        let (shared, began) = (&*self.shared, now());
+        let shared = &*self.shared;
+        let began = now();
         self.next_step();
         let turn = shared.turn.load(Ordering::Relaxed);
         let stream =
@@ -128,7 +130,8 @@ impl Steps {
 
     /// The longest step, that of the keys, takes two round trips.
     fn next_step(&self) {
-        let (shared, at) = (&self.shared, now());
+        let shared = &self.shared;
+        let at = now();
         self.due.send_replace(Some(at + shared.options.connect_timeout + *shared.round_trip.lock() * 4));
     }
 
@@ -138,7 +141,10 @@ impl Steps {
 }
 
 /// Exchanges hellos.
-async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), RpcError> {
+async fn greet(
+    shared: &ChannelShared,
+    pipe: Pipe,
+) -> Result<(BufferedLink, Arc<ChannelConnection>), RpcError> {
     let peer = || shared.address.clone();
     let unreachable = |e: std::io::Error| RpcError::Unreachable { peer: peer(), reason: e.to_string() };
     let bad = |reason: String| RpcError::BadFrame { peer: peer(), reason };
@@ -147,7 +153,7 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
     let hello = shared.hello.lock().clone();
     // A data server stores what it fetches.
     let page_offset = if hello.role == Role::Data { HEAD_ROOM } else { 0 };
-    let mut link = Link::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, page_offset);
+    let mut link = BufferedLink::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, page_offset);
     let outbox = Outbox::default();
     let greeting = Greeting { hello, class: shared.class, credits: shared.options.in_flight_max }.encode();
     let header = Header::over(PROTOCOL_VERSION, KIND_HELLO, Flags::REQUEST, 0, &greeting, &[])
@@ -170,12 +176,12 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
     let version = admit(shared, &answer.hello)?;
     link.decoder().set_limit(widest);
     let credits = answer.credits.clamp(1, shared.options.in_flight_max.max(1));
-    Ok((link, Arc::new(Connection::new(outbox, credits, version, is_local))))
+    Ok((link, Arc::new(ChannelConnection::new(outbox, credits, version, is_local))))
 }
 
 /// Checks the server's hello, by the same rules with which the server has checked our hello. Records the
 /// server's identity. Returns the agreed protocol version.
-fn admit(shared: &Shared, server: &Hello) -> Result<u16, RpcError> {
+fn admit(shared: &ChannelShared, server: &Hello) -> Result<u16, RpcError> {
     let mut hello = shared.hello.lock();
     let version = server.admit(&hello)?;
     if let (Some(expected), Some(found)) = (shared.options.node, server.node)

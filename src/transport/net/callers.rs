@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::runtime::wall_clock;
 use crate::types::{ClusterId, KeyInfo, NodeId};
+use crate::wire::health::{Finding, HealthCode};
 #[cfg(feature = "server")]
 use crate::wire::status::KeyStatus;
 use crate::wire::{Class, Program, Role};
@@ -62,7 +63,8 @@ pub(super) struct Callers(Mutex<Vec<Weak<PeerInfo>>>);
 impl Callers {
     /// Adds `peer` to the list. It stays there until the returned `Arc` and its clones are dropped.
     pub(super) fn enter(&self, peer: PeerInfo) -> Arc<PeerInfo> {
-        let (peer, mut all) = (Arc::new(peer), self.0.lock());
+        let peer = Arc::new(peer);
+        let mut all = self.0.lock();
         if all.len() == all.capacity() {
             all.retain(|peer| peer.strong_count() > 0);
         }
@@ -95,48 +97,55 @@ impl Callers {
     }
 
     /// Notes for an operator about the keys of the server that listens at `local`, and of its callers.
-    pub(super) fn notes(&self, key: Option<&Key>, local: SocketAddr) -> Vec<String> {
+    pub(super) fn notes(&self, key: Option<&Key>, local: SocketAddr) -> Vec<Finding> {
         let Some(key) = key else {
-            let open = "no key: everybody who reaches the port may read and change all files; see \
-                        `pohmelfs keys --help`";
-            return Vec::from_iter((!local.ip().to_canonical().is_loopback()).then(|| open.to_owned()));
+            let what = "no key: everybody who reaches the port may read and change all files";
+            let is_open = !local.ip().to_canonical().is_loopback();
+            return Vec::from_iter(
+                is_open.then(|| Finding::new(HealthCode::NoKeys, what, "see `pohmelfs keys --help`")),
+            );
         };
         let mut notes = Vec::from_iter(expiry(&key.info()));
         if key.allows_keyless() {
-            notes.push(
-                "`allow_keyless` lets everybody in: remove it once all servers and clients have keys".into(),
-            );
+            notes.push(Finding::new(
+                HealthCode::KeylessAllowed,
+                "`allow_keyless` lets everybody in",
+                "remove it once all servers and clients have keys",
+            ));
         }
         if key.has_two_authorities() {
-            notes.push(
-                "the old authority still counts: once every machine has its new key, run `pohmelfs keys \
-                        renew --drop-old-authority`"
-                    .into(),
-            );
+            notes.push(Finding::new(
+                HealthCode::OldAuthority,
+                "the old authority still counts",
+                "once every machine has its new key, run `pohmelfs keys renew --drop-old-authority`",
+            ));
         }
         let peers: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         let of_peers = peers.iter().filter_map(|peer| match &peer.proof {
             Proof::Key(info) => expiry(info),
             // A peer with `Proof::LocalRoot` gets a note too. It needs no key for this server, but will need
             // one for the servers on other machines.
-            _ => key
-                .allows_keyless()
-                .then(|| format!("{:?} at {} is connected without a key", peer.name, peer.remote.ip())),
+            _ => key.allows_keyless().then(|| {
+                let what = format!("{:?} at {} is connected without a key", peer.name, peer.remote.ip());
+                Finding::new(HealthCode::KeylessAllowed, what, "give it one").about(&peer.name)
+            }),
         });
-        let of_peers: BTreeSet<String> = of_peers.filter(|note| !notes.contains(note)).collect();
+        let of_peers: BTreeSet<Finding> = of_peers.filter(|note| !notes.contains(note)).collect();
         notes.extend(of_peers.into_iter().take(NAMED_MAX));
         notes
     }
 }
 
-fn expiry(key: &KeyInfo) -> Option<String> {
-    let (name, at) = (&key.name, wall_clock());
+fn expiry(key: &KeyInfo) -> Option<Finding> {
+    let name = &key.name;
+    let at = wall_clock();
     key.expires_soon(at).then(|| {
         let when = match (key.expires.secs() - at.secs()).div_euclid(86_400) {
             ..0 => "has expired".to_owned(),
             0 => "expires within a day".to_owned(),
             days => format!("expires within {} days", days + 1),
         };
-        format!("the key {name} {when}: run `pohmelfs keys renew {name}`, and copy the file")
+        let hint = format!("run `pohmelfs keys renew {name}`, and copy the file");
+        Finding::new(HealthCode::KeyExpiring, format!("the key {name} {when}"), hint).about(name)
     })
 }

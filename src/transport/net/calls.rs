@@ -24,7 +24,7 @@ use super::Reply;
 const OVERTAKEN_MAX: u64 = 64 * crate::types::BLOCK_LEN_MAX as u64;
 
 /// Answer to a call.
-pub(super) type Answer = Result<Reply, RpcError>;
+pub(super) type CallAnswer = Result<Reply, RpcError>;
 
 /// The table of slots. The id of a request names its slot, and the slot's generation number:
 /// `generation << 32 | index`.
@@ -60,7 +60,7 @@ struct Slot {
 
 /// How long a call waits.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wait {
+pub(super) struct CallWait {
     pub(super) started: Instant,
     pub(super) deadline: Instant,
     /// If given, each progress moves the deadline to this long after it.
@@ -80,11 +80,11 @@ pub(super) struct Moved {
 enum State {
     Free,
     Waiting,
-    Answered(Answer),
+    Answered(CallAnswer),
 }
 
 /// A call that has begun.
-pub(super) struct Begun {
+pub(super) struct BegunCall {
     /// Its request id.
     pub(super) id: u64,
     /// True if the sweeper (the code that fails expired calls) must be woken, because its next sweep would
@@ -121,8 +121,8 @@ impl Table {
 
 impl Calls {
     /// Takes a slot; `None` if the connection is closed.
-    pub(super) fn begin(&self, wait: Wait) -> Option<Begun> {
-        let Wait { started, deadline, patience } = wait;
+    pub(super) fn begin(&self, wait: CallWait) -> Option<BegunCall> {
+        let CallWait { started, deadline, patience } = wait;
         let mut table = self.table.lock();
         if table.closed {
             return None;
@@ -133,7 +133,8 @@ impl Calls {
         };
         // Generation 0 is never used, so that no id is 0.
         let before = table.slots.get(index as usize).map_or(0, |slot| slot.generation);
-        let (generation, state) = (before.wrapping_add(1).max(1), State::Waiting);
+        let generation = before.wrapping_add(1).max(1);
+        let state = State::Waiting;
         let slot = Slot {
             generation,
             state,
@@ -154,7 +155,7 @@ impl Calls {
         if arm {
             table.armed = Some(deadline);
         }
-        Some(Begun { id, arm })
+        Some(BegunCall { id, arm })
     }
 
     /// Notes the place in the outbox at which the request `id` ends.
@@ -175,7 +176,9 @@ impl Calls {
             let is_sent = moved.sent.is_some_and(|(before, _)| before < slot.end);
             let is_awaited = moved.streamed > 0 && slot.overtaken < OVERTAKEN_MAX;
             slot.overtaken += moved.streamed;
-            if let Some(patience) = slot.patience.filter(|_| is_sent || is_awaited) {
+            if let Some(patience) = slot.patience
+                && (is_sent || is_awaited)
+            {
                 slot.deadline = now + patience;
             }
         }
@@ -185,7 +188,7 @@ impl Calls {
     /// these calls began. An answer is dropped if its caller has gone away.
     pub(super) fn answer(
         &self,
-        answers: &mut Vec<(u64, Answer)>,
+        answers: &mut Vec<(u64, CallAnswer)>,
         wakers: &mut Vec<Waker>,
     ) -> Option<Instant> {
         let mut latest = None;
@@ -204,7 +207,7 @@ impl Calls {
     }
 
     /// The answer to call `id`, once it has arrived.
-    pub(super) fn poll(&self, id: u64, cx: &mut Context<'_>) -> Poll<Answer> {
+    pub(super) fn poll(&self, id: u64, cx: &mut Context<'_>) -> Poll<CallAnswer> {
         let mut table = self.table.lock();
         let slot = &mut table.slots[index(id)];
         match std::mem::replace(&mut slot.state, State::Waiting) {
@@ -289,9 +292,11 @@ mod tests {
 
     #[test]
     fn only_its_own_progress_prolongs_a_patient_call() {
-        let (calls, started, second) = (Calls::default(), crate::runtime::now(), Duration::from_secs(1));
+        let calls = Calls::default();
+        let started = crate::runtime::now();
+        let second = Duration::from_secs(1);
         let begin = |patience, end| {
-            let id = calls.begin(Wait { started, deadline: started + second * 2, patience }).unwrap().id;
+            let id = calls.begin(CallWait { started, deadline: started + second * 2, patience }).unwrap().id;
             calls.pushed(id, end);
             id
         };
@@ -300,8 +305,9 @@ mod tests {
             ids.iter().for_each(|id| assert!(calls.forget(*id)));
             ids
         };
-        let (first, hard, last) =
-            (begin(Some(second * 2), 100), begin(None, 200), begin(Some(second * 2), 300));
+        let first = begin(Some(second * 2), 100);
+        let hard = begin(None, 200);
+        let last = begin(Some(second * 2), 300);
         calls.moved(&Moved { sent: Some((0, 150)), streamed: 0 }, started + second);
         assert_eq!(expired(2), [hard]);
         calls.moved(&Moved { sent: Some((150, 300)), streamed: 0 }, started + second * 2);

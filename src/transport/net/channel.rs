@@ -22,9 +22,9 @@ use crate::wire::frame::{Flags, Header};
 use crate::wire::{Applied, Class, Hello, Program, RpcError};
 
 use super::Reply;
-use super::calls::{Answer, Wait};
+use super::calls::{CallAnswer, CallWait};
 use super::channel_options::ChannelOptions;
-use super::connection::{Connection, Shared, Standing};
+use super::connection::{ChannelConnection, ChannelShared, ChannelState};
 use super::connector;
 
 /// The first protocol version with a flag for requests that wait. A peer with an older version would break
@@ -40,7 +40,7 @@ pub struct Channel {
 
 #[derive(Debug)]
 struct Inner {
-    shared: Arc<Shared>,
+    shared: Arc<ChannelShared>,
     /// The task that owns the connection. Dropping the last clone of the channel ends the task and the
     /// connection.
     connector: Task<()>,
@@ -51,8 +51,8 @@ impl Channel {
     /// Must be called inside a runtime.
     #[must_use]
     pub fn new(address: NodeAddress, hello: Hello, class: Class, options: ChannelOptions) -> Self {
-        let standing = if class == Class::Consensus { Standing::Connecting } else { Standing::Idle };
-        let shared = Arc::new(Shared {
+        let standing = if class == Class::Consensus { ChannelState::Connecting } else { ChannelState::Idle };
+        let shared = Arc::new(ChannelShared {
             address,
             class,
             options,
@@ -75,7 +75,7 @@ impl Channel {
 
     /// A channel like this one, with a connection of its own. Its failures do not hide those of this one.
     pub(super) fn another(&self) -> Self {
-        let Shared { address, class, options, hello, .. } = &*self.inner.shared;
+        let ChannelShared { address, class, options, hello, .. } = &*self.inner.shared;
         let options = ChannelOptions { failures: Arc::default(), ..options.clone() };
         Self::new(address.clone(), hello.lock().clone(), *class, options)
     }
@@ -142,7 +142,7 @@ impl Channel {
         payload_crc: Option<u32>,
         patience: Duration,
     ) -> Result<Reply, RpcError> {
-        let wait = Wait { patience: Some(patience), ..until(patience) };
+        let wait = CallWait { patience: Some(patience), ..until(patience) };
         self.send(kind, meta, payload, payload_crc, wait, false).await
     }
 
@@ -155,6 +155,15 @@ impl Channel {
         drop(self.connected().await);
     }
 
+    /// Connects, and returns the peer's cluster, even if that is not the one of this channel.
+    pub(super) async fn find_cluster(&self) -> Option<ClusterId> {
+        match self.connected().await {
+            Ok(_) => self.peer_cluster(),
+            Err(RpcError::WrongCluster { server, .. }) => Some(server),
+            Err(_) => None,
+        }
+    }
+
     #[macros::boxed]
     async fn send(
         &self,
@@ -162,7 +171,7 @@ impl Channel {
         meta: Vec<u8>,
         payload: Bytes,
         payload_crc: Option<u32>,
-        mut wait: Wait,
+        mut wait: CallWait,
         waits: bool,
     ) -> Result<Reply, RpcError> {
         let Some(header) = Header::knowing(0, kind, Flags::REQUEST, 0, &meta, &payload, payload_crc) else {
@@ -210,13 +219,13 @@ impl Channel {
 
     /// The connection, or the reason why there is none. `None` while the caller has to wait for an attempt to
     /// connect.
-    fn connection(&self) -> Option<Result<Arc<Connection>, RpcError>> {
+    fn connection(&self) -> Option<Result<Arc<ChannelConnection>, RpcError>> {
         let shared = &self.inner.shared;
         let outcome = match &*shared.standing.borrow() {
-            Standing::Up(connection) => return Some(Ok(connection.clone())),
-            Standing::Connecting => return None,
-            Standing::Down(error) => Some(Err(error.clone())),
-            Standing::Idle => None,
+            ChannelState::Up(connection) => return Some(Ok(connection.clone())),
+            ChannelState::Connecting => return None,
+            ChannelState::Down(error) => Some(Err(error.clone())),
+            ChannelState::Idle => None,
         };
         shared.wanted.store(true, Ordering::Relaxed);
         if outcome.is_none() {
@@ -225,7 +234,7 @@ impl Channel {
         outcome
     }
 
-    async fn connected(&self) -> Result<Arc<Connection>, RpcError> {
+    async fn connected(&self) -> Result<Arc<ChannelConnection>, RpcError> {
         let mut standing = self.inner.shared.standing.subscribe();
         loop {
             standing.borrow_and_update();
@@ -242,8 +251,8 @@ impl Channel {
     /// patient call waits for its turn on `connection` as long as bytes move there.
     async fn in_time<F: Future>(
         &self,
-        wait: &mut Wait,
-        connection: Option<&Connection>,
+        wait: &mut CallWait,
+        connection: Option<&ChannelConnection>,
         step: F,
     ) -> Result<F::Output, RpcError> {
         let mut step = std::pin::pin!(step);
@@ -262,7 +271,8 @@ impl Channel {
                 break;
             }
         }
-        let (peer, after) = (self.address().clone(), wait.started.elapsed());
+        let peer = self.address().clone();
+        let after = wait.started.elapsed();
         Err(if self.inner.shared.is_looking_up.load(Ordering::Relaxed) {
             let reason = format!("DNS has not resolved its name within {after:.1?}; check /etc/resolv.conf");
             RpcError::Unreachable { peer, reason }
@@ -310,13 +320,13 @@ impl Channel {
     /// True while the channel is connected.
     #[must_use]
     pub fn is_connected(&self) -> bool {
-        matches!(*self.inner.shared.standing.borrow(), Standing::Up(_))
+        matches!(*self.inner.shared.standing.borrow(), ChannelState::Up(_))
     }
 
     /// True while the channel is connected through a Unix socket, so that its peer is on this machine.
     #[must_use]
     pub fn is_local(&self) -> bool {
-        matches!(&*self.inner.shared.standing.borrow(), Standing::Up(connection) if connection.is_local)
+        matches!(&*self.inner.shared.standing.borrow(), ChannelState::Up(connection) if connection.is_local)
     }
 
     /// True while the task that keeps up the connection runs. That task and the connection end with the
@@ -341,7 +351,7 @@ impl Channel {
     #[must_use]
     pub fn is_sending(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
-            Standing::Up(connection) => connection.outbox.is_moving(moment),
+            ChannelState::Up(connection) => connection.outbox.is_moving(moment),
             _ => false,
         }
     }
@@ -352,7 +362,7 @@ impl Channel {
     #[must_use]
     pub fn is_delivering(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
-            Standing::Up(connection) => connection.is_delivering(moment),
+            ChannelState::Up(connection) => connection.is_delivering(moment),
             _ => false,
         }
     }
@@ -376,7 +386,7 @@ impl Channel {
     #[must_use]
     pub fn sending_progress(&self) -> (u64, u64) {
         match &*self.inner.shared.standing.borrow() {
-            Standing::Up(connection) => connection.outbox.progress(),
+            ChannelState::Up(connection) => connection.outbox.progress(),
             _ => (0, 0),
         }
     }
@@ -386,7 +396,7 @@ impl Channel {
     #[must_use]
     pub fn is_receiving(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
-            Standing::Up(connection) => connection.is_receiving(moment),
+            ChannelState::Up(connection) => connection.is_receiving(moment),
             _ => false,
         }
     }
@@ -401,20 +411,20 @@ impl Channel {
     #[must_use]
     pub fn in_flight(&self) -> usize {
         match &*self.inner.shared.standing.borrow() {
-            Standing::Up(connection) => connection.calls.count(),
+            ChannelState::Up(connection) => connection.calls.count(),
             _ => 0,
         }
     }
 }
 
-fn until(deadline: Duration) -> Wait {
+fn until(deadline: Duration) -> CallWait {
     let started = now();
-    Wait { started, deadline: started + deadline, patience: None }
+    CallWait { started, deadline: started + deadline, patience: None }
 }
 
 /// One place in the window of requests in flight, given back when dropped.
 struct Credit {
-    connection: Arc<Connection>,
+    connection: Arc<ChannelConnection>,
     waits: bool,
 }
 
@@ -432,9 +442,9 @@ struct InFlight {
 }
 
 impl Future for InFlight {
-    type Output = Answer;
+    type Output = CallAnswer;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<CallAnswer> {
         let answer = self.credit.connection.calls.poll(self.id, cx);
         self.taken = answer.is_ready();
         answer

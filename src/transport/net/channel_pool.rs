@@ -103,7 +103,8 @@ impl ChannelPool {
                 best = member;
             }
         }
-        let (is_busy, best) = (running_calls(best) > 0, best.clone());
+        let is_busy = running_calls(best) > 0;
+        let best = best.clone();
         best.last_call.store(state.call_count, Relaxed);
         if is_busy && state.members.len() < width && state.members.iter().all(|m| m.channel.is_connected()) {
             let _home = self.home.enter();
@@ -228,12 +229,13 @@ mod tests {
 
     #[tokio::test]
     async fn calls_spread_over_the_connections_that_a_server_accepts_and_idle_ones_close() {
-        let (tasks, limits) = (Tasks::new(), Limits { connections_max: 3, ..Limits::default() });
+        let tasks = Tasks::new();
+        let limits = Limits { connections_max: 3, ..Limits::default() };
         let address = NodeAddress("127.0.0.1:0".into());
         let server =
             Server::bind(&address, Hello::new(Role::Data, "echo"), Echo, limits, &tasks).await.unwrap();
-        let (address, hello) =
-            (NodeAddress(server.local_addr().to_string()), Hello::new(Role::Client, "test"));
+        let address = NodeAddress(server.local_addr().to_string());
+        let hello = Hello::new(Role::Client, "test");
         let options = ChannelOptions { connect_timeout: LONG, ..ChannelOptions::default() };
         let pool = ChannelPool::new(Channel::new(address, hello, Class::Bulk, options));
         let loads = || Vec::from_iter(pool.state.lock().members.iter().map(running_calls));

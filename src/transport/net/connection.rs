@@ -1,6 +1,6 @@
 //! What the callers of a channel share with its task: the state of the channel, and its connection.
 //!
-//! `attempt` makes a [`Connection`], `connector` drives it, and `channel` sends calls over it.
+//! `attempt` makes a [`ChannelConnection`], `connector` drives it, and `channel` sends calls over it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -21,25 +21,25 @@ use super::outbox::Outbox;
 
 /// State of a channel.
 #[derive(Clone, Debug)]
-pub(super) enum Standing {
+pub(super) enum ChannelState {
     /// Not connected, and no attempt is under way. The next call starts one.
     Idle,
     /// An attempt to connect is running; calls wait for it.
     Connecting,
     /// Connected.
-    Up(Arc<Connection>),
+    Up(Arc<ChannelConnection>),
     /// The peer is known to be unreachable; calls fail with this error.
     Down(RpcError),
 }
 
 /// What a channel and its task share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct ChannelShared {
     pub(super) address: NodeAddress,
     pub(super) class: Class,
     pub(super) options: ChannelOptions,
     pub(super) hello: Mutex<Hello>,
-    pub(super) standing: watch::Sender<Standing>,
+    pub(super) standing: watch::Sender<ChannelState>,
     pub(super) wanted: AtomicBool,
     pub(super) wake: Notify,
     /// Number of failed attempts to connect. If the peer's name has several addresses, each attempt begins
@@ -61,7 +61,7 @@ pub(super) struct Shared {
 
 /// An established connection, as callers see it.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct ChannelConnection {
     pub(super) outbox: Outbox,
     pub(super) calls: Calls,
     pub(super) credits: Semaphore,
@@ -79,7 +79,7 @@ pub(super) struct Connection {
     pub(super) delivering: Mutex<Option<Instant>>,
 }
 
-impl Connection {
+impl ChannelConnection {
     pub(super) fn new(outbox: Outbox, credits: u32, version: u16, is_local: bool) -> Self {
         Self {
             outbox,

@@ -27,11 +27,11 @@ use crate::wire::frame::{Flags, Frame, FrameError};
 use crate::wire::{Applied, Class, RpcError};
 
 use super::Reply;
-use super::attempt::{Attempt, Established};
-use super::calls::{Answer, Moved};
-use super::connection::{Connection, Shared, Standing};
+use super::attempt::{ConnectAttempt, Established};
+use super::calls::{CallAnswer, Moved};
+use super::connection::{ChannelConnection, ChannelShared, ChannelState};
 use super::handshake::{self, Shown};
-use super::link::{Broken, Link, Side};
+use super::link::{Broken, BufferedLink, Side};
 
 /// How long an attempt to connect goes on after it was reported as late.
 const LATE_MAX: Duration = Duration::from_secs(8);
@@ -46,10 +46,11 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const SWEEP_GAP: Duration = Duration::from_millis(5);
 
 /// Runs as long as the channel exists.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<ChannelShared>) {
     let silences =
         Backoff::new(shared.options.silence_timeout, shared.options.silence_timeout * SILENCES_MAX);
-    let (mut backoff, mut silence) = (BACKOFF_MIN, silences.min);
+    let mut backoff = BACKOFF_MIN;
+    let mut silence = silences.min;
     loop {
         let Established { mut link, connection, shown } =
             establish(&shared, &mut backoff, &mut silence).await;
@@ -61,11 +62,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
             None => logs::debug!(peer = %shared.address, class = ?shared.class, "connected"),
         }
         shared.connection_count.fetch_add(1, Ordering::Relaxed);
-        shared.standing.send_replace(Standing::Up(connection.clone()));
+        shared.standing.send_replace(ChannelState::Up(connection.clone()));
         let broken = drive(&shared, &mut link, &connection, shown.as_ref(), silence).await;
         // Change the state before failing the calls, so that a woken caller does not find the broken
         // connection.
-        shared.standing.send_replace(Standing::Connecting);
+        shared.standing.send_replace(ChannelState::Connecting);
         connection.credits.close();
         connection.waits.close();
         connection
@@ -92,19 +93,24 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 /// Makes attempts until one succeeds. A late attempt counts as failed, so that calls need not wait and a peer
 /// that comes back is soon found by a new one. But it goes on, because on a slow link every attempt is late.
-async fn establish(shared: &Arc<Shared>, backoff: &mut Duration, silence: &mut Duration) -> Established {
-    let (mut late, mut failures) = (LateAttempts::new(), 0);
+async fn establish(
+    shared: &Arc<ChannelShared>,
+    backoff: &mut Duration,
+    silence: &mut Duration,
+) -> Established {
+    let mut late = LateAttempts::new();
+    let mut failures = 0;
     loop {
-        let is_idle = matches!(*shared.standing.borrow(), Standing::Idle);
+        let is_idle = matches!(*shared.standing.borrow(), ChannelState::Idle);
         if is_idle {
             // No wake-up is lost: if a call has already notified `wake`, this wait returns at once.
             if let Err(established) = beside(&mut late, shared.wake.notified()).await {
                 return *established;
             }
         }
-        let mut attempt = Attempt::new(shared, failures, *silence);
+        let mut attempt = ConnectAttempt::new(shared, failures, *silence);
         if is_idle {
-            shared.standing.send_replace(Standing::Connecting);
+            shared.standing.send_replace(ChannelState::Connecting);
         }
         let error = match beside(&mut late, attempt.in_time()).await {
             Ok(Some(Ok(established))) => return established,
@@ -123,20 +129,21 @@ async fn establish(shared: &Arc<Shared>, backoff: &mut Duration, silence: &mut D
             }
         };
         // The peer is really gone, so the last connection was not given up in vain.
-        (failures, *silence) = (failures + 1, shared.options.silence_timeout);
+        failures += 1;
+        *silence = shared.options.silence_timeout;
         shared.turn.fetch_add(1, Ordering::Relaxed);
         if let Some(failures) = shared.options.failures.failed(&error) {
             logs::info!(peer = %shared.address, class = ?shared.class, %error, failures, "cannot connect");
         }
         shared.wanted.store(false, Ordering::Relaxed);
-        shared.standing.send_replace(Standing::Down(error));
+        shared.standing.send_replace(ChannelState::Down(error));
         if let Err(established) = beside(&mut late, pause(shared, backoff)).await {
             return *established;
         }
         // A consensus channel keeps trying even without calls: raft has few peers, and needs each as soon as
         // it is back.
         if !shared.wanted.swap(false, Ordering::Relaxed) && shared.class != Class::Consensus {
-            shared.standing.send_replace(Standing::Idle);
+            shared.standing.send_replace(ChannelState::Idle);
         }
     }
 }
@@ -160,15 +167,15 @@ async fn beside<T>(late: &mut LateAttempts, work: impl Future<Output = T>) -> Re
     }
 }
 
-async fn pause(shared: &Shared, backoff: &mut Duration) {
+async fn pause(shared: &ChannelShared, backoff: &mut Duration) {
     sleep(Backoff::jitter(*backoff)).await;
     *backoff = Backoff::new(BACKOFF_MIN, shared.options.backoff_max).after(*backoff);
 }
 
 async fn drive(
-    shared: &Shared,
-    link: &mut Link,
-    connection: &Connection,
+    shared: &ChannelShared,
+    link: &mut BufferedLink,
+    connection: &ChannelConnection,
     shown: Option<&Shown>,
     silence: Duration,
 ) -> Broken {
@@ -192,7 +199,7 @@ async fn drive(
 
 /// Fails the calls whose deadline has passed. Returns only when the peer hangs: a call has expired whose
 /// request has not moved for `silence`, and the peer has been silent for that long.
-async fn sweep(shared: &Shared, connection: &Connection, silence: Duration) -> Broken {
+async fn sweep(shared: &ChannelShared, connection: &ChannelConnection, silence: Duration) -> Broken {
     let mut wakers = Vec::new();
     loop {
         // No wake-up is lost: if a call has already notified `rearm`, the wait returns at once. Dropping the
@@ -207,7 +214,7 @@ async fn sweep(shared: &Shared, connection: &Connection, silence: Duration) -> B
         let at = now();
         let (expired, _) = connection.calls.sweep(at);
         let longest = expired.iter().map(|call| at - call.moved).max();
-        let mut answers: Vec<(u64, Answer)> = expired
+        let mut answers: Vec<(u64, CallAnswer)> = expired
             .into_iter()
             .map(|call| {
                 let applied = connection.cancel(call.id);
@@ -233,9 +240,9 @@ async fn sweep(shared: &Shared, connection: &Connection, silence: Duration) -> B
 
 /// The calling side of a connection.
 struct Caller<'a> {
-    connection: &'a Connection,
-    shared: &'a Shared,
-    answers: Vec<(u64, Answer)>,
+    connection: &'a ChannelConnection,
+    shared: &'a ChannelShared,
+    answers: Vec<(u64, CallAnswer)>,
     wakers: Vec<Waker>,
     /// As of the last look: the bytes that the peer had acknowledged, and the place that it had reached.
     delivered: u64,
@@ -293,7 +300,8 @@ impl Side for Caller<'_> {
     }
 
     fn moved(&mut self, delivered: u64, streams: bool) {
-        let (connection, at) = (self.connection, now());
+        let connection = self.connection;
+        let at = now();
         let more = delivered - std::mem::replace(&mut self.delivered, delivered);
         self.shared.delivered.fetch_add(more, Ordering::Relaxed);
         let (reached, is_behind) = connection.outbox.reached(delivered);

@@ -19,7 +19,7 @@ use crate::types::{KeyInfo, KeyRole, NodeAddress};
 use crate::wire::RpcError;
 use crate::wire::frame::MAGIC;
 
-use super::keys::{Contents, Key, explain, server_name};
+use super::keys::{Key, KeyContents, explain, server_name};
 use super::pipe::Pipe;
 
 /// The first byte of a TLS connection. No frame begins with it.
@@ -34,7 +34,7 @@ const WELCOME: u8 = 0;
 pub(super) struct Shown {
     pub(super) info: Arc<KeyInfo>,
     own: Key,
-    since: Arc<Contents>,
+    since: Arc<KeyContents>,
 }
 
 /// Waits until the key of either end of a connection was replaced or revoked, or has expired, and returns the

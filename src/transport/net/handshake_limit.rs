@@ -68,7 +68,8 @@ impl HandshakeLimit {
         }
         state.count += 1;
         state.arrivals += 1;
-        let (number, (sender, displaced)) = (state.arrivals, oneshot::channel());
+        let number = state.arrivals;
+        let (sender, displaced) = oneshot::channel();
         state.slots.entry(address).or_default().insert(number, sender);
         HandshakeSlot { state: self.state.clone(), address, number, displaced }
     }

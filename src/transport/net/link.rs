@@ -1,5 +1,5 @@
-//! The two directions of one connection: an [`Outbox`] that many tasks fill, and a [`Link`] that one task
-//! drives.
+//! The two directions of one connection: an [`Outbox`] that many tasks fill, and a [`BufferedLink`] that one
+//! task drives.
 //!
 //! Both ends of a connection use these types. Holds: one task owns the socket. That task reads all bytes that
 //! are there, hands every frame to its [`Side`], then writes what was queued meanwhile in one
@@ -73,8 +73,8 @@ pub(super) trait Side {
     /// True while other tasks are likely to push soon. The link lets them run before it writes.
     fn expects_more(&self) -> bool;
 
-    /// True if this side has no work left. After [`Link::stop_reading`], the link ends only when this is
-    /// true.
+    /// True if this side has no work left. After [`BufferedLink::stop_reading`], the link ends only when this
+    /// is true.
     fn is_done(&self) -> bool {
         true
     }
@@ -132,7 +132,7 @@ struct Body {
 }
 
 /// One connection and its buffers.
-pub(super) struct Link {
+pub(super) struct BufferedLink {
     pipe: Pipe,
     input: BytesMut,
     /// Most bytes of the next read into `input`. Grows with each read that reaches it.
@@ -165,7 +165,7 @@ pub(super) struct Link {
     holds_frames: bool,
 }
 
-impl Link {
+impl BufferedLink {
     pub(super) fn new(
         pipe: Pipe,
         decoder: Decoder,
@@ -243,14 +243,14 @@ impl Link {
         self.pipe.discard();
     }
 
-    /// Stops reading. [`Link::run`] continues until its side is done.
+    /// Stops reading. [`BufferedLink::run`] continues until its side is done.
     pub(super) fn stop_reading(&mut self) {
         self.reading = false;
     }
 
-    /// Moves frames in both directions until the connection breaks. After [`Link::stop_reading`], also ends
-    /// once `side` is done and everything is written. Dropping the future loses nothing: all state is in the
-    /// link.
+    /// Moves frames in both directions until the connection breaks. After [`BufferedLink::stop_reading`],
+    /// also ends once `side` is done and everything is written. Dropping the future loses nothing: all state
+    /// is in the link.
     pub(super) async fn run(&mut self, outbox: &Outbox, side: &mut impl Side) -> Result<(), Broken> {
         self.read_at = now();
         self.written_at = self.read_at;
@@ -312,7 +312,8 @@ impl Link {
     fn look(&mut self, outbox: &Outbox) {
         let delivered = outbox.taken().saturating_sub(self.pipe.unacknowledged());
         if delivered > self.delivered {
-            (self.delivered, self.delivered_at) = (delivered, now());
+            self.delivered = delivered;
+            self.delivered_at = now();
         }
     }
 

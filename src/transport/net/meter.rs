@@ -128,7 +128,8 @@ impl Table {
         for Line { counters, status, .. } in self.lines.values_mut() {
             let [queries, updates, read_bytes, write_bytes] = counters.each_ref().map(|c| c.load(Relaxed));
             let total = Amounts { queries, updates, read_bytes, write_bytes };
-            (status.rates, status.total) = (total.rates_since(status.total, span), total);
+            status.rates = total.rates_since(status.total, span);
+            status.total = total;
             clients.push(status.clone());
         }
         let client_count = clients.iter().filter(|client| client.connection_count > 0).count() as u64;
@@ -175,7 +176,8 @@ pub(super) struct Stopwatch {
 impl Stopwatch {
     /// Ends the request. `moved` is the number of block bytes that it transferred, or `None` if it failed.
     pub(super) fn stop(self, moved: Option<usize>) {
-        let (Account { meter, counters, .. }, index) = (&*self.account, self.kind as usize);
+        let Account { meter, counters, .. } = &*self.account;
+        let index = self.kind as usize;
         match (moved, self.kind) {
             (None, _) => meter.kinds[index].errors.fetch_add(1, Relaxed),
             (Some(_), RequestKind::Query | RequestKind::Update) => counters[index].fetch_add(1, Relaxed),
@@ -208,7 +210,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_connections_of_a_client_add_up_and_its_rates_end_with_its_requests() {
         let meter = Arc::new(Meter::new());
-        let (one, two) = (open(&meter, "a"), open(&meter, "a"));
+        let one = open(&meter, "a");
+        let two = open(&meter, "a");
         one.time(RequestKind::Write, now()).stop(Some(600));
         two.time(RequestKind::Write, now()).stop(Some(400));
         two.time(RequestKind::Write, now()).stop(None);

@@ -9,6 +9,7 @@ mod accept;
 mod attempt;
 mod callers;
 mod calls;
+mod capabilities;
 mod channel;
 mod channel_options;
 mod channel_pool;
@@ -23,6 +24,7 @@ mod keys;
 mod link;
 mod local;
 mod meter;
+mod one_cluster;
 mod outbox;
 mod pipe;
 #[cfg(feature = "server")]
@@ -40,6 +42,8 @@ mod unix;
 #[doc(hidden)]
 pub use accept::next_connection;
 pub use callers::{PeerInfo, Proof};
+#[doc(hidden)]
+pub use capabilities::{Capabilities, ExchangeError, Feature, Lack};
 pub use channel::Channel;
 pub use channel_options::ChannelOptions;
 #[doc(hidden)]
@@ -51,6 +55,8 @@ pub use handshake_limit::{HandshakeLimit, HandshakeSlot};
 #[cfg(feature = "server")]
 pub use keys::Authority;
 pub use keys::{Key, KeyError, read_secret};
+#[doc(hidden)]
+pub use one_cluster::require_one_cluster;
 pub use server::{Handler, Limits, Request, Server};
 pub use socket::{is_free, is_this_machine, try_listen};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};

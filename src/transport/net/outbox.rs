@@ -99,7 +99,8 @@ impl Outbox {
     /// Queues a frame, and returns the *place* of its end: the length of all frames pushed so far. A push
     /// into an empty outbox wakes the link.
     pub(super) fn push(&self, header: &Header, meta: impl AsRef<[u8]> + Into<Bytes>, payload: Bytes) -> u64 {
-        let (bytes, len) = (header.encode(), HEADER_LEN + meta.as_ref().len() + payload.len());
+        let bytes = header.encode();
+        let len = HEADER_LEN + meta.as_ref().len() + payload.len();
         let mut queue = self.queue.lock();
         let was_empty = queue.byte_count == 0;
         queue.byte_count += len;

@@ -2,7 +2,7 @@
 //!
 //! Holds: only servers of the cluster map are called, on a connection of the probe's own, so that no other
 //! request queues behind it. Each measurement is bounded in time and in amount.
-//! Not here: who may ask (`wire/needs`), and the files in which flushes are timed (the stores).
+//! Not here: who may ask (`wire/request_properties`), and the files in which flushes are timed (the stores).
 
 use std::io;
 use std::time::Duration;
@@ -88,14 +88,16 @@ impl Target {
     }
 
     async fn rate(&self, len: u32, reply_len: u32) -> Result<u64, RpcError> {
-        let (bytes, began) = (Bytes::from(vec![1_u8; len as usize]), runtime::now());
+        let bytes = Bytes::from(vec![1_u8; len as usize]);
+        let began = runtime::now();
         let lanes: Vec<_> = (0..LANES).map(|_| self.echoes(bytes.clone(), reply_len)).collect();
         let count: usize = try_join_all(lanes).await?.iter().map(Vec::len).sum();
         Ok(count as u64 * u64::from(len + reply_len) * 1_000_000 / micros_since(began).max(1))
     }
 
     async fn echoes(&self, bytes: Bytes, reply_len: u32) -> Result<Vec<u64>, RpcError> {
-        let (began, mut times) = (runtime::now(), Vec::new());
+        let began = runtime::now();
+        let mut times = Vec::new();
         while goes_on(began, &times) {
             let from = runtime::now();
             self.ask(Probe::Echo { bytes: bytes.clone(), reply_len }).await?;
@@ -133,10 +135,12 @@ pub fn busy() -> Busy {
 
 /// Times flushes of an empty file on `device`. Blocks.
 pub fn flushes(file: &dyn DiskFile, device: u64) -> io::Result<Flushes> {
-    let (began, mut times) = (runtime::now(), Vec::new());
+    let began = runtime::now();
+    let mut times = Vec::new();
     while goes_on(began, &times) {
         // Some filesystems skip a write that changes nothing.
-        let (page, from) = (runtime::random_u64().to_le_bytes().repeat(512), runtime::now());
+        let page = runtime::random_u64().to_le_bytes().repeat(512);
+        let from = runtime::now();
         file.write_at(&page, 0)?;
         file.sync()?;
         times.push(micros_since(from));

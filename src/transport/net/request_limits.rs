@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::runtime::{Instant, now};
+use crate::runtime::{Instant, Pace, now};
 
-use super::server::Shared;
+use super::server::ServerShared;
 
 /// Two limits use this divisor. A quarter of the request permits is kept for connections that hold few
 /// permits. One address may take all but a quarter of the seats.
@@ -31,29 +31,30 @@ const KEPT: usize = 4;
 /// time.
 const BURST: Duration = Duration::from_secs(1);
 /// When the table has more addresses than this, each new connection removes the addresses that have no
-/// connection and whose `due` time is not in the future.
+/// connection and whose bucket is full.
 const ADDRESSES_MAX: usize = 4096;
 
 /// What is known of one address.
 #[derive(Debug, Default)]
-pub(super) struct Origin {
+pub(super) struct CallerAddress {
     connections: usize,
-    /// When the next request from this address could begin if its requests were spaced evenly at the rate
-    /// limit.
-    due: Option<Instant>,
+    /// The requests of this address, if the server limits their rate.
+    pace: Option<Pace>,
 }
 
 /// Addresses that connections come from.
 #[derive(Debug, Default)]
-pub(super) struct Origins(Mutex<HashMap<IpAddr, Origin>>);
+pub(super) struct CallerAddresses(Mutex<HashMap<IpAddr, CallerAddress>>);
 
-impl Origins {
+impl CallerAddresses {
     /// Counts one more connection from `address`, unless it has `max` already.
     fn enter(&self, address: IpAddr, max: usize) -> bool {
         let mut origins = self.0.lock();
         if origins.len() > ADDRESSES_MAX {
             let at = now();
-            origins.retain(|_, origin| origin.connections > 0 || origin.due.is_some_and(|due| due > at));
+            origins.retain(|_, origin| {
+                origin.connections > 0 || origin.pace.is_some_and(|pace| !pace.is_full(at))
+            });
         }
         let origin = origins.entry(address).or_default();
         let enters = origin.connections < max;
@@ -66,8 +67,8 @@ impl Origins {
         if let Some(origin) = origins.get_mut(&address) {
             origin.connections -= 1;
             // Under a rate limit, the address stays in the table after its last connection has ended, so that
-            // its `due` time is remembered.
-            if origin.connections == 0 && origin.due.is_none() {
+            // its pace is remembered.
+            if origin.connections == 0 && origin.pace.is_none() {
                 origins.remove(&address);
             }
         }
@@ -85,27 +86,25 @@ impl Origins {
     ) -> Option<Duration> {
         let mut origins = self.0.lock();
         let origin = origins.entry(address).or_default();
-        let due = origin.due.map_or(at, |due| due.max(at));
-        let wait = (due - at).saturating_sub(BURST);
-        if wait > patience {
+        let pace = origin.pace.get_or_insert_with(|| Pace::new(rate.into(), BURST, at));
+        if pace.wait(at) > patience {
             return None;
         }
-        origin.due = Some(due + Duration::from_secs(1) / rate.max(1));
-        Some(wait)
+        Some(pace.take(1, at))
     }
 }
 
 /// A place for one connection. It counts towards the limit of the server, and the limit of the caller's
 /// address.
 pub(super) struct Seat {
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     address: IpAddr,
 }
 
 impl Seat {
     /// Takes a seat for a connection from `address`. `None` if the server has its maximum of connections, or
     /// if too many come from this address.
-    pub(super) fn take(shared: &Arc<Shared>, address: IpAddr) -> Option<Self> {
+    pub(super) fn take(shared: &Arc<ServerShared>, address: IpAddr) -> Option<Self> {
         let max = shared.limits.connections_max;
         if shared.connections.fetch_add(1, Ordering::Relaxed) < max
             && shared.origins.enter(address, max - max / KEPT)
@@ -127,7 +126,7 @@ impl Drop for Seat {
 /// A place for one request. The server counts the request and its bytes; the connection counts the request
 /// too.
 pub(super) struct RequestPermit {
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     held: Arc<AtomicUsize>,
     bytes: usize,
 }
@@ -136,7 +135,7 @@ impl RequestPermit {
     /// Takes a permit for a request of `bytes` on a connection that holds `held` permits already. `None` if
     /// all permits are taken, or if the remaining permits are kept for connections that hold fewer.
     pub(super) fn take(
-        shared: &Arc<Shared>,
+        shared: &Arc<ServerShared>,
         held: &Arc<AtomicUsize>,
         bytes: usize,
         is_consensus: bool,
@@ -176,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_limited_rate_allows_one_second_of_requests_at_once_and_then_spaces_them() {
-        let origins = Origins::default();
+        let origins = CallerAddresses::default();
         let address = IpAddr::from([127, 0, 0, 1]);
         let at = now();
         let millis = Duration::from_millis;
@@ -202,7 +201,7 @@ mod tests {
 
     #[test]
     fn an_address_without_connections_is_forgotten() {
-        let origins = Origins::default();
+        let origins = CallerAddresses::default();
         let address = IpAddr::from([127, 0, 0, 1]);
         assert!(origins.enter(address, 2) && origins.enter(address, 2) && !origins.enter(address, 2));
         origins.leave(address);

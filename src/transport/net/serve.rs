@@ -39,12 +39,12 @@ use super::channel::WAITS_SINCE;
 use super::handshake::{self, Failed, Shown};
 use super::handshake_limit::HandshakeSlot;
 use super::keys::Key;
-use super::link::{Broken, Link, Side};
+use super::link::{Broken, BufferedLink, Side};
 use super::meter::{Account, Stopwatch};
 use super::outbox::Outbox;
 use super::pipe::Pipe;
 use super::request_limits::{RequestPermit, Seat};
-use super::server::{Counted, Handler, REFUSED_MAX, Request, Shared};
+use super::server::{CountGuard, Handler, REFUSED_MAX, Request, ServerShared};
 
 /// How long a stopping server waits for the handlers of a connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,15 +56,16 @@ const BACKLOG_MAX: usize = 16 << 20;
 
 /// Tells a client that the server has too many connections. Returns `None` if too many refusals are already
 /// under way; this client then only sees its connection end.
-pub(super) fn refuse(pipe: Pipe, shared: &Arc<Shared>) -> Option<impl Future<Output = ()> + use<>> {
-    let place = Counted::below(REFUSED_MAX, shared, |s| &s.refused)?;
+pub(super) fn refuse(pipe: Pipe, shared: &Arc<ServerShared>) -> Option<impl Future<Output = ()> + use<>> {
+    let place = CountGuard::below(REFUSED_MAX, shared, |s| &s.refused)?;
     let busy = RpcError::Busy { peer: shared.address.clone() };
     Some(turn_away(pipe, busy).map(move |()| drop(place)))
 }
 
 #[macros::boxed]
 async fn turn_away(pipe: Pipe, error: RpcError) {
-    let mut link = Link::new(pipe, Decoder::new(|_| (0, 0)), BACKLOG_MAX, FAREWELL_TIMEOUT, HEAD_ROOM);
+    let mut link =
+        BufferedLink::new(pipe, Decoder::new(|_| (0, 0)), BACKLOG_MAX, FAREWELL_TIMEOUT, HEAD_ROOM);
     farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &error).await;
 }
 
@@ -75,7 +76,7 @@ pub(super) async fn guarded<H: Handler>(
     remote: SocketAddr,
     key: Key,
     slot: HandshakeSlot,
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     handler: Arc<H>,
     stopping: StopSignal,
 ) {
@@ -99,7 +100,7 @@ async fn let_in(
     mut pipe: Pipe,
     remote: SocketAddr,
     key: &Key,
-    shared: &Shared,
+    shared: &ServerShared,
 ) -> Option<(Pipe, Option<Shown>)> {
     let log = |error: &str| {
         if let Some(failures) = shared.failures.failed(error) {
@@ -124,7 +125,7 @@ async fn let_in(
     None
 }
 
-fn proof(pipe: &Pipe, shown: Option<&Shown>, shared: &Shared) -> Proof {
+fn proof(pipe: &Pipe, shown: Option<&Shown>, shared: &ServerShared) -> Proof {
     match shown {
         Some(shown) => Proof::Key(shown.info.clone()),
         None if pipe.is_local && shared.limits.key.is_some() => Proof::LocalRoot,
@@ -137,13 +138,15 @@ pub(super) async fn connection<H: Handler>(
     pipe: Pipe,
     remote: SocketAddr,
     shown: Option<Shown>,
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     handler: Arc<H>,
     stopping: StopSignal,
     _seat: Seat,
 ) {
-    let (stall, proof) = (shared.limits.stall_timeout, proof(&pipe, shown.as_ref(), &shared));
-    let mut link = Link::new(pipe, Decoder::new(|_| (Greeting::LEN_MAX, 0)), BACKLOG_MAX, stall, HEAD_ROOM);
+    let stall = shared.limits.stall_timeout;
+    let proof = proof(&pipe, shown.as_ref(), &shared);
+    let mut link =
+        BufferedLink::new(pipe, Decoder::new(|_| (Greeting::LEN_MAX, 0)), BACKLOG_MAX, stall, HEAD_ROOM);
     let outbox = Arc::new(Outbox::default());
     let welcomed = tokio::select! {
         () = stopping.stopped() => return,
@@ -192,9 +195,11 @@ pub(super) async fn connection<H: Handler>(
 }
 
 /// Closes a connection. `broken` is `None` if the connection ends because the server stops.
-async fn end<H: Handler>(mut link: Link, mut side: Callee<H>, broken: Option<Broken>) {
-    let (outbox, shared) = (side.outbox.clone(), side.shared.clone());
-    let (remote, version) = (side.peer.remote, side.version);
+async fn end<H: Handler>(mut link: BufferedLink, mut side: Callee<H>, broken: Option<Broken>) {
+    let outbox = side.outbox.clone();
+    let shared = side.shared.clone();
+    let remote = side.peer.remote;
+    let version = side.version;
     match broken {
         None => {
             link.stop_reading();
@@ -218,7 +223,7 @@ async fn end<H: Handler>(mut link: Link, mut side: Callee<H>, broken: Option<Bro
 
 /// Opens the account in which the requests of `peer` are counted, if it is a client. Other servers, and tools
 /// that inspect the cluster, get no account.
-fn account(shared: &Shared, peer: &PeerInfo) -> Option<Arc<Account>> {
+fn account(shared: &ServerShared, peer: &PeerInfo) -> Option<Arc<Account>> {
     let open = || Arc::new(shared.meter.open(&peer.name, peer.remote.ip(), &peer.program.version));
     (peer.role == Role::Client).then(open)
 }
@@ -229,7 +234,7 @@ fn bad_frame(remote: SocketAddr, reason: String) -> RpcError {
 
 /// Sends one last error and closes the connection.
 #[macros::boxed]
-async fn farewell(link: &mut Link, outbox: &Outbox, version: u16, id: u64, error: &RpcError) {
+async fn farewell(link: &mut BufferedLink, outbox: &Outbox, version: u16, id: u64, error: &RpcError) {
     push_error(outbox, version, KIND_HELLO, id, error);
     match timeout(FAREWELL_TIMEOUT, link.flush(outbox)).await {
         // The error could not be sent. The peer will see that the connection has ended, which is enough.
@@ -241,11 +246,11 @@ async fn farewell(link: &mut Link, outbox: &Outbox, version: u16, id: u64, error
 /// Exchanges hellos. `None`: the peer left before it had sent a frame.
 #[macros::boxed]
 async fn welcome(
-    link: &mut Link,
+    link: &mut BufferedLink,
     outbox: &Outbox,
     remote: SocketAddr,
     proof: Proof,
-    shared: &Shared,
+    shared: &ServerShared,
 ) -> Result<(PeerInfo, u32, u16), Option<RpcError>> {
     let bad = |reason: String| Some(bad_frame(remote, reason));
     let frame = link.read_frame().await.map_err(|broken| match broken {
@@ -316,7 +321,7 @@ fn push_answer(outbox: &Outbox, version: u16, kind: u16, id: u64, answer: Result
 /// How a request is counted while it is handled.
 enum Admitted {
     Works(RequestPermit),
-    Waits(#[expect(dead_code, reason = "counts while it lives")] Counted),
+    Waits(#[expect(dead_code, reason = "counts while it lives")] CountGuard),
 }
 
 /// A payload that holds the [`RequestPermit`] of its request until the payload is sent. So a client that
@@ -392,7 +397,7 @@ struct Callee<H> {
     /// Number of request permits held by this connection's requests, and by replies that have not been sent
     /// yet.
     held: Arc<AtomicUsize>,
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
     credits: usize,
     version: u16,
     /// When the frames of this batch were read: the clock is read once for all of them.
@@ -475,12 +480,13 @@ impl<H: Handler> Callee<H> {
     /// Counts a request against the limits, or refuses it. Also returns how long the request has to wait for
     /// its turn.
     fn admit(&self, request: &Request, waits: bool) -> Result<(Admitted, Duration), RpcError> {
-        let (limits, role) = (&self.shared.limits, self.peer.role);
+        let limits = &self.shared.limits;
+        let role = self.peer.role;
         let busy = || RpcError::Busy { peer: self.shared.address.clone() };
         if waits {
             let is_below = self.waits < WAITS_MAX as usize;
             let place =
-                is_below.then(|| Counted::below(limits.waits_max, &self.shared, |s| &s.waits)).flatten();
+                is_below.then(|| CountGuard::below(limits.waits_max, &self.shared, |s| &s.waits)).flatten();
             return place.map(|place| (Admitted::Waits(place), Duration::ZERO)).ok_or_else(busy);
         }
         let is_below = self.held.load(Ordering::Relaxed) < self.credits;
@@ -511,12 +517,17 @@ impl<H: Handler> Callee<H> {
     /// The stopwatch of a request; `None` if the request is not counted. Requests that wait for a lock or a
     /// recall are not counted, because their duration says nothing about the server.
     fn stopwatch(&self, request: &Request, waits: bool) -> Option<Stopwatch> {
-        let account = self.account.as_ref().filter(|_| !waits)?;
+        let account = self.account.as_ref()?;
+        if waits {
+            return None;
+        }
         Some(account.time(RequestKind::of(request.kind, &request.meta)?, self.read_at?))
     }
 
     fn start(&mut self, header: Header, request: Request) -> Result<(), FrameError> {
-        let (id, kind, version) = (header.id, header.kind, self.version);
+        let id = header.id;
+        let kind = header.kind;
+        let version = self.version;
         let answered = !header.flags.has(Flags::ONE_WAY);
         if self.open.contains_key(&id) || self.running.tasks.lock().contains_key(&id) {
             return Err(FrameError::OutOfPlace("its request id is already in use"));
@@ -536,7 +547,8 @@ impl<H: Handler> Callee<H> {
                 return Ok(());
             }
         };
-        let (handler, peer) = (self.handler.clone(), self.peer.clone());
+        let handler = self.handler.clone();
+        let peer = self.peer.clone();
         // `AssertUnwindSafe` is justified because handlers keep shared state behind their own locks. If a
         // handler panics, `survive` logs the panic.
         let mut answer: Pin<Box<dyn Future<Output = Outcome> + Send>> = Box::pin(
@@ -569,7 +581,8 @@ impl<H: Handler> Callee<H> {
             }));
             return Ok(());
         }
-        let (running, outbox) = (self.running.clone(), self.outbox.clone());
+        let running = self.running.clone();
+        let outbox = self.outbox.clone();
         // The new task may end before this function does, and then looks for itself in the map. So hold the
         // lock until the task is in the map.
         let mut tasks = self.running.tasks.lock();

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use crate::runtime::{Failures, Instant, Tasks};
 use crate::types::{ClusterId, NodeAddress};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
+use crate::wire::health::Finding;
 use crate::wire::traffic::Traffic;
 use crate::wire::{Hello, RpcError};
 
@@ -26,7 +27,7 @@ use super::handshake_limit::HandshakeLimit;
 use super::keys::Key;
 use super::meter::Meter;
 use super::pipe::Pipe;
-use super::request_limits::{Origins, Seat};
+use super::request_limits::{CallerAddresses, Seat};
 use super::stream::Listener;
 use super::{Reply, serve, socket};
 
@@ -144,12 +145,12 @@ impl Default for Limits {
 #[derive(Clone, Debug)]
 pub struct Server {
     local: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<ServerShared>,
 }
 
 /// What all connections of a server share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct ServerShared {
     pub(super) hello: Mutex<Hello>,
     pub(super) limits: Limits,
     /// The address by which this server names itself in its errors.
@@ -166,21 +167,25 @@ pub(super) struct Shared {
     pub(super) refused: AtomicUsize,
     /// Decides which failed accepts and refused connections are logged.
     pub(super) failures: Failures,
-    pub(super) origins: Origins,
+    pub(super) origins: CallerAddresses,
     pub(super) callers: Callers,
     pub(super) meter: Arc<Meter>,
 }
 
 /// A guard that adds one to a counter, and subtracts one when the guard is dropped.
-pub(super) struct Counted {
-    shared: Arc<Shared>,
-    of: fn(&Shared) -> &AtomicUsize,
+pub(super) struct CountGuard {
+    shared: Arc<ServerShared>,
+    of: fn(&ServerShared) -> &AtomicUsize,
 }
 
-impl Counted {
+impl CountGuard {
     /// Adds one to the counter that `of` selects, and returns the guard. `None` if the counter has already
     /// reached `max`.
-    pub(super) fn below(max: usize, shared: &Arc<Shared>, of: fn(&Shared) -> &AtomicUsize) -> Option<Self> {
+    pub(super) fn below(
+        max: usize,
+        shared: &Arc<ServerShared>,
+        of: fn(&ServerShared) -> &AtomicUsize,
+    ) -> Option<Self> {
         let counter = of(shared);
         if counter.fetch_add(1, Ordering::Relaxed) >= max {
             counter.fetch_sub(1, Ordering::Relaxed);
@@ -190,7 +195,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountGuard {
     fn drop(&mut self) {
         (self.of)(&self.shared).fetch_sub(1, Ordering::Relaxed);
     }
@@ -210,7 +215,7 @@ impl Server {
     ) -> io::Result<Self> {
         let listener = socket::listen(address, limits.unix_socket).await?;
         let local = listener.local_addr()?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ServerShared {
             hello: Mutex::new(hello),
             limits,
             address: NodeAddress(local.to_string()),
@@ -220,13 +225,15 @@ impl Server {
             connections: AtomicUsize::new(0),
             refused: AtomicUsize::new(0),
             failures: Failures::new(),
-            origins: Origins::default(),
+            origins: CallerAddresses::default(),
             callers: Callers::default(),
             meter: Arc::new(Meter::new()),
         });
         tasks.spawn("net-listener", accept(listener, shared.clone(), Arc::new(handler), tasks.clone()));
         let server = Self { local, shared };
-        server.key_notes().iter().for_each(|note| logs::warn!(%local, "{note}"));
+        for note in server.key_findings() {
+            logs::warn!(%local, code = note.code_word(), "{note}");
+        }
         Ok(server)
     }
 
@@ -251,6 +258,13 @@ impl Server {
     /// Notes for an operator about the key of this server and the keys of its callers.
     #[must_use]
     pub fn key_notes(&self) -> Vec<String> {
+        self.key_findings().iter().map(Finding::to_string).collect()
+    }
+
+    /// As [`Server::key_notes`], with their codes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_findings(&self) -> Vec<Finding> {
         self.shared.callers.notes(self.key(), self.local)
     }
 
@@ -280,7 +294,7 @@ impl Server {
     }
 }
 
-async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Arc<H>, tasks: Tasks) {
+async fn accept<H: Handler>(listener: Listener, shared: Arc<ServerShared>, handler: Arc<H>, tasks: Tasks) {
     let handshakes = HandshakeLimit::new(HANDSHAKES_MAX);
     let stopping = tasks.stopping();
     loop {
@@ -301,7 +315,9 @@ async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Ar
             logs::debug!(%remote, %error, "the connection ended before its first frame");
             continue;
         }
-        let (pipe, shared, handler) = (Pipe::new(stream), shared.clone(), handler.clone());
+        let pipe = Pipe::new(stream);
+        let shared = shared.clone();
+        let handler = handler.clone();
         if let Some(key) = shared.limits.key.clone() {
             let slot = handshakes.enter(remote.ip());
             let stopping = tasks.stopping();

@@ -48,7 +48,8 @@ pub async fn connect_any<T, F: Future<Output = io::Result<T>>>(
 fn in_turns(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_v6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (mut same, mut other): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|a| a.is_ipv6() == is_v6);
-    let (mut same, mut other) = (same.drain(..), other.drain(..));
+    let mut same = same.drain(..);
+    let mut other = other.drain(..);
     std::iter::from_fn(|| match (same.next(), other.next()) {
         (None, None) => None,
         both => Some([both.0, both.1]),

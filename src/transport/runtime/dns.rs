@@ -73,17 +73,19 @@ async fn find(name: &Arc<Mutex<Name>>, or_last: bool, ask: impl FnOnce() -> Foun
     }
     let found = found.wait_for(Option::is_some).await.ok().and_then(|found| found.clone());
     let found = found.unwrap_or_else(|| Err("the lookup has ended without a result".into()));
-    found.or_else(|error| last().filter(|_| or_last).ok_or(error))
+    found.or_else(|error| if or_last { last().ok_or(error) } else { Err(error) })
 }
 
 /// The lookup that runs, or else a new one. It has a thread of its own, because a runtime cannot end while
 /// one of its threads waits for the resolver.
 fn join(name: &Arc<Mutex<Name>>, ask: impl FnOnce() -> Found + Send + 'static) -> Result<Lookup, String> {
-    let (mut known, process) = (name.lock(), std::process::id());
+    let mut known = name.lock();
+    let process = std::process::id();
     if let Some(running) = known.running.as_ref().filter(|running| running.process == process) {
         return Ok(running.clone());
     }
-    let (name, (tell, found)) = (name.clone(), watch::channel(None));
+    let name = name.clone();
+    let (tell, found) = watch::channel(None);
     let work = move || {
         let found =
             ask().and_then(|all| if all.is_empty() { Err("it has no address".into()) } else { Ok(all) });

@@ -73,7 +73,8 @@ impl Failures {
     /// since the last success. Reasons that differ only in their numbers (a time, a block, a port) count as
     /// the same reason.
     pub fn failed(&self, reason: impl Display) -> Option<u64> {
-        let (mut state, now) = (self.0.lock(), now());
+        let mut state = self.0.lock();
+        let now = now();
         let row = state.row.take().filter(|row| now.saturating_duration_since(row.last) < QUIET);
         let mut row = row.unwrap_or_else(|| Row {
             began: now,
@@ -132,7 +133,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_day_of_failures_takes_a_few_dozen_log_lines() {
         let failures = Failures::default();
-        let (day, period) = (24 * 3600, 2);
+        let day = 24 * 3600;
+        let period = 2;
         let lines = told(&failures, day / period, Duration::from_secs(period), |_| "refused".into()).await;
         assert_eq!(lines[0], 1);
         assert!((24..36).contains(&lines.len()), "{lines:?}");

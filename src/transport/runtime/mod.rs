@@ -5,7 +5,8 @@
 //! name, an owner and an end; a task that panics is logged with its name, and no other task ends with it.
 //! Also here: memory for blocks that is reused (`buffers`), free memory that threads give back (`heap`), the
 //! disks (`disk`), which repeated failures are logged (`failures`), `backoff`, `adaptive_timeout`, the
-//! addresses of a name (`dns`), and which of them to connect to (`addresses`).
+//! addresses of a name (`dns`), which of them to connect to (`addresses`), and the order in which waiting
+//! work is served (`fair_queue`).
 //! Not here: sockets (`net`), and the threads for disk work, which each store starts and owns itself.
 
 mod adaptive_timeout;
@@ -19,9 +20,11 @@ pub mod cache;
 pub mod disk;
 mod dns;
 mod failures;
+mod fair_queue;
 #[cfg(feature = "server")]
 mod heap;
 mod local;
+mod pace;
 mod pages;
 mod process;
 mod random;
@@ -48,8 +51,12 @@ pub use backoff::Backoff;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
 pub use dns::look_up;
 pub use failures::Failures;
+#[doc(hidden)]
+pub use fair_queue::{FairQueue, QueueTicket};
 #[cfg(feature = "server")]
 pub use heap::trim_heap;
+#[doc(hidden)]
+pub use pace::Pace;
 pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;

@@ -44,7 +44,8 @@ impl Pages {
 
     /// Takes the pages with the first `len` bytes, if there are so many.
     pub(super) fn split_to(&mut self, len: usize) -> Option<Self> {
-        let (start, len) = (self.start, len.next_multiple_of(page_size()));
+        let start = self.start;
+        let len = len.next_multiple_of(page_size());
         self.len = self.len.checked_sub(len)?;
         self.start = start.wrapping_add(len);
         Some(Self { start, len })

@@ -171,9 +171,11 @@ mod tests {
         let gate = Arc::new(tokio::sync::Semaphore::new(0));
         let begun = Arc::new(AtomicU64::new(0));
         let ask = {
-            let (gate, begun) = (gate.clone(), begun.clone());
+            let gate = gate.clone();
+            let begun = begun.clone();
             move || {
-                let (gate, number) = (gate.clone(), begun.fetch_add(1, Ordering::SeqCst) + 1);
+                let gate = gate.clone();
+                let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
                 async move {
                     gate.acquire().await.unwrap().forget();
                     number
@@ -181,7 +183,8 @@ mod tests {
             }
         };
         let call = || {
-            let (rounds, ask) = (rounds.clone(), ask.clone());
+            let rounds = rounds.clone();
+            let ask = ask.clone();
             tokio::spawn(async move { rounds.join(ask).await })
         };
         let first = call();

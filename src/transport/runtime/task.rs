@@ -355,7 +355,8 @@ mod tests {
         let tasks = Tasks::new();
         let ended = Arc::new(AtomicUsize::new(0));
         for _ in 0..10 {
-            let (stopping, ended) = (tasks.stopping(), ended.clone());
+            let stopping = tasks.stopping();
+            let ended = ended.clone();
             tasks.spawn("good", async move {
                 stopping.stopped().await;
                 yield_now().await;

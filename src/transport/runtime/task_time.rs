@@ -45,7 +45,8 @@ impl Spent {
         let result = poll();
         self.time += thread_time().saturating_sub(before);
         if self.time >= if result.is_ready() { REST_MIN } else { STEP } {
-            let (id, micros) = (tokio::task::id(), std::mem::take(&mut self.time).as_micros());
+            let id = tokio::task::id();
+            let micros = std::mem::take(&mut self.time).as_micros();
             logs::trace!(task = self.name, %id, micros, "processor time of a task");
         }
         result

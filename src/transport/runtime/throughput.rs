@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn a_burst_is_no_rate_and_a_pause_ends_one() {
-        let (mut seen, at) = (Throughput::default(), crate::runtime::now());
+        let mut seen = Throughput::default();
+        let at = crate::runtime::now();
         (0..9).for_each(|_| seen.note(100, at));
         assert_eq!(seen.rate(at), 0);
         seen.note(100, at + PERIOD);

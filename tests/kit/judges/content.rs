@@ -179,7 +179,8 @@ fn step(hash: u64, byte: u8) -> u64 {
 }
 
 fn power(mut exponent: u64) -> u64 {
-    let (mut result, mut square) = (1, BASE);
+    let mut result = 1;
+    let mut square = BASE;
     while exponent > 0 {
         if exponent & 1 == 1 {
             result = times(result, square);

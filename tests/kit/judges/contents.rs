@@ -146,7 +146,8 @@ impl FileLog {
             if let Some(longest) = earlier.max_by_key(|earlier| earlier.end())
                 && longest.end() > got.size_max()
             {
-                let (was, is) = (longest.end(), got.size_max());
+                let was = longest.end();
+                let is = got.size_max();
                 lines.push(format!(
                     "{got} goes back: the file ends at {is}, and had {was} bytes for {longest}"
                 ));
@@ -171,7 +172,8 @@ impl fmt::Display for Put {
 
 impl fmt::Display for Got {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (from, to) = (self.offset, self.offset + self.asked as u64);
+        let from = self.offset;
+        let to = self.offset + self.asked as u64;
         write!(f, "the read of {from}..{to} by {} ({}..{})", self.reader, self.invoked, self.returned)
     }
 }

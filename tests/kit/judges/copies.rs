@@ -38,12 +38,15 @@ macro_rules! insist {
 
 /// Works in a new directory `top` for about `span`, and returns the rules that were broken.
 pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Vec<String> {
-    let (admin, began) = (workload::connect("backup", &addresses).await, runtime::now());
+    let admin = workload::connect("backup", &addresses).await;
+    let began = runtime::now();
     admin.start_write_back();
-    let (source, target) = (format!("{top}/source"), format!("{top}/target"));
+    let source = format!("{top}/source");
+    let target = format!("{top}/target");
     insist!(admin.mkdir_all(&source, 0o777));
     insist!(admin.setattr(&source, SetAttr { mode: Some(0o777), ..SetAttr::default() }, true));
-    let (mut broken, mut sent) = (Vec::new(), Vec::<Snapshot>::new());
+    let mut broken = Vec::new();
+    let mut sent = Vec::<Snapshot>::new();
     while began.elapsed() < span || sent.len() < 2 {
         for _ in 0..3 {
             // Users are refused on each other's files, and faults let calls fail.
@@ -51,12 +54,16 @@ pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Ve
         }
         let snapshot = insist!(take(&admin, &source));
         let received = insist!(transfer(&admin, &snapshot, sent.last(), &target));
-        let (wanted, found) = (insist!(files(&admin, &snapshot)), insist!(files(&admin, &received)));
+        let wanted = insist!(files(&admin, &snapshot));
+        let found = insist!(files(&admin, &received));
         broken.extend((found != wanted).then(|| format!("a receive gave {found:?} for {wanted:?}")));
-        if let Some(older) = sent.last().filter(|_| runtime::random_below(3) == 0) {
+        if let Some(older) = sent.last()
+            && runtime::random_below(3) == 0
+        {
             insist!(admin.roll_back(older, &Progress::default()));
             let present = insist!(take(&admin, &source));
-            let (wanted, found) = (insist!(files(&admin, older)), insist!(files(&admin, &present)));
+            let wanted = insist!(files(&admin, older));
+            let found = insist!(files(&admin, &present));
             broken.extend((found != wanted).then(|| format!("a rollback gave {found:?} for {wanted:?}")));
         }
         sent.push(snapshot);
@@ -93,14 +100,16 @@ async fn transfer(
     since: Option<&Snapshot>,
     target: &str,
 ) -> Result<Snapshot, ClientError> {
-    let (mut stream, resume, progress) =
-        (Vec::new(), admin.receive_position(target).await?, Progress::default());
+    let mut stream = Vec::new();
+    let resume = admin.receive_position(target).await?;
+    let progress = Progress::default();
     admin.send_snapshot(snapshot, since, resume).await?.write(&mut stream, &progress).await?;
     admin.receive_snapshot(&mut &stream[..], target, IfChanged::Refuse, &progress).await
 }
 
 async fn files(admin: &Client, snapshot: &Snapshot) -> Result<Files, ClientError> {
-    let (view, mut files) = (admin.view_of(snapshot.number), Files::new());
+    let view = admin.view_of(snapshot.number);
+    let mut files = Files::new();
     for entry in view.list(snapshot.dir, Cookie(0), 4096).await?.0 {
         let attr = entry.seen.attr;
         let bytes = view.read(attr.inode, 0, FILE_LEN_MAX).await?.concat();

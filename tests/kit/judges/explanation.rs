@@ -82,7 +82,8 @@ fn meet(a: &Op, b: &Op) -> bool {
     let begins = |a: &Path, b: &Path| {
         a.start != b.start || a.names.starts_with(&b.names) || b.names.starts_with(&a.names)
     };
-    let (paths, others) = (a.paths(), b.paths());
+    let paths = a.paths();
+    let others = b.paths();
     [Some(paths.0), paths.1]
         .into_iter()
         .flatten()

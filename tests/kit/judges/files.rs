@@ -154,7 +154,8 @@ async fn put_claimed(
     pohmelfs_transport::runtime::sleep(UNPUBLISHED).await;
     file.close().await?;
     // A claim ends with its session. If the session has ended, others see the record only after the close.
-    Ok(claimed_at.filter(|_| client.session_id() == session).unwrap_or_else(now))
+    let claimed_at = if client.session_id() == session { claimed_at } else { None };
+    Ok(claimed_at.unwrap_or_else(now))
 }
 
 async fn put_record(

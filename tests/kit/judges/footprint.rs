@@ -108,7 +108,9 @@ mod tests {
 
     #[test]
     fn calls_on_the_same_key_conflict_except_for_two_reads_or_two_adds() {
-        let (read, add, write) = (of(&[(1, Touch::Read)]), of(&[(1, Touch::Add)]), of(&[(1, Touch::Write)]));
+        let read = of(&[(1, Touch::Read)]);
+        let add = of(&[(1, Touch::Add)]);
+        let write = of(&[(1, Touch::Write)]);
         let mut everything = Footprint::default();
         everything.add_everything();
         for (a, b, meet) in [

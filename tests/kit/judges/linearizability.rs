@@ -168,8 +168,10 @@ impl<'a> Search<'a> {
     fn run(mut self, start: &Model, work_max: u64) -> Verdict {
         let mut gave_up = false;
         for (early_max, newest_first, share) in PASSES {
-            (self.early_max, self.newest_first) = (early_max, newest_first);
-            (self.work_max, self.cut) = (work_max / share, false);
+            self.early_max = early_max;
+            self.newest_first = newest_first;
+            self.work_max = work_max / share;
+            self.cut = false;
             self.failed.clear();
             self.path.clear();
             self.placed.fill(false);

@@ -1,10 +1,10 @@
 //! The filesystem as it should be: a simple tree that takes one call after the other.
 //!
 //! `linearizability` tries orders of calls on this model, to learn which answer each call should get. Sizes,
-//! link counts and errors are those of `docs/consistency.md` and `tests/golden`: POSIX for calls by root,
-//! with the number of entries as the size of a directory. Holds: cloning a model copies no node, but only
-//! raises the reference count of each; `hash` covers the whole state, and does not depend on which calls led
-//! to it.
+//! link counts and errors are those of `docs/reference/consistency.md` and `tests/golden`: POSIX for calls by
+//! root, with the number of entries as the size of a directory. Holds: cloning a model copies no node, but
+//! only raises the reference count of each; `hash` covers the whole state, and does not depend on which calls
+//! led to it.
 //! Not here: times, permissions, and symlinks within a path.
 
 use std::fmt;
@@ -195,7 +195,8 @@ impl Model {
             Op::Link { .. } | Op::Rename { .. } => {
                 let Some(Ok(to)) = to else { return touched };
                 let is_rename = matches!(op, Op::Rename { .. });
-                let ends = [from.entry.filter(|_| is_rename), to.entry];
+                let old_entry = if is_rename { from.entry } else { None };
+                let ends = [old_entry, to.entry];
                 ends.into_iter().flatten().for_each(|entry| self.touch_entry(&mut touched, entry));
                 for id in [from.node, to.node].into_iter().flatten() {
                     self.touch_node(&mut touched, id);
@@ -296,7 +297,10 @@ impl Model {
                     Body::File(content) => content.len(),
                     Body::Symlink(target) => target.len() as u64,
                 };
-                let (kind, nlink, mode, identity) = (node.kind(), node.nlink, node.mode, node.identity);
+                let kind = node.kind();
+                let nlink = node.nlink;
+                let mode = node.mode;
+                let identity = node.identity;
                 Ok(Value::Attr(Attr { kind, nlink, mode, size, identity }))
             }
             (Op::Readdir { .. }, Body::Dir(entries)) => {
@@ -366,7 +370,8 @@ impl Model {
         let from = self.walk(from, None)?;
         let to = self.walk(to, None)?;
         let moved = from.found()?;
-        let ((from_dir, from_name), (to_dir, to_name)) = (from.entry()?, to.entry()?);
+        let (from_dir, from_name) = from.entry()?;
+        let (to_dir, to_name) = to.entry()?;
         let exchange = flag == RenameFlag::Exchange;
         match (to.node, flag) {
             (Some(_), RenameFlag::NoReplace) => return Err(Errno::Exists),
@@ -400,7 +405,9 @@ impl Model {
         }
         self.enter(to_dir, to_name, Some(moved));
         self.note_move(moved, to_dir, from_dir);
-        if let Some(target) = to.node.filter(|_| !exchange) {
+        if let Some(target) = to.node
+            && !exchange
+        {
             // If `target` is a directory, this also lowers the link count of its parent.
             self.drop_link(target);
         }
@@ -485,7 +492,8 @@ impl Model {
     /// Removes one link of a node. If that was the last link, removes the node too.
     fn drop_link(&mut self, id: Id) {
         let node = self.node(id);
-        let (is_dir, parent) = (node.kind() == Kind::Dir, node.parent);
+        let is_dir = node.kind() == Kind::Dir;
+        let parent = node.parent;
         if !is_dir && node.nlink > 1 {
             return self.change(id, |node| node.nlink -= 1);
         }

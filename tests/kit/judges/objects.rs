@@ -20,8 +20,8 @@ const PAUSE: Duration = Duration::from_millis(150);
 /// Works in a new directory `top` for about `span`, and returns the rules that were broken.
 pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Vec<String> {
     let until = runtime::now() + span;
-    let (one, two) =
-        (workload::connect("gateway", &addresses).await, workload::connect("gateway", &addresses).await);
+    let one = workload::connect("gateway", &addresses).await;
+    let two = workload::connect("gateway", &addresses).await;
     let bucket = loop {
         match one.mkdir_all(&top, 0o755).await {
             Ok(attr) => break attr.inode,
@@ -31,7 +31,8 @@ pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Ve
     let serve =
         |own, other| Box::pin(Gateway { own, other, bucket, stored: vec![], broken: vec![] }.serve(until));
     let (first, second) = tokio::join!(serve(&one, &two), serve(&two, &one));
-    let (mut broken, mut numbers) = ([first.broken, second.broken].concat(), BTreeSet::new());
+    let mut broken = [first.broken, second.broken].concat();
+    let mut numbers = BTreeSet::new();
     for number in [first.stored, second.stored].concat() {
         broken.extend((!numbers.insert(number)).then(|| format!("two conditional puts stored {number}")));
     }
@@ -96,7 +97,8 @@ impl Gateway<'_> {
 
     async fn put(&self, name: Name, expect: Expect, number: u64) -> Result<(), ClientError> {
         let mut draft = self.own.draft_from(&contents(number)[..], self.bucket).await?;
-        let (body, notes) = (draft.body(), vec![(Note::Head, number.to_le_bytes().to_vec().into())]);
+        let body = draft.body();
+        let notes = vec![(Note::Head, number.to_le_bytes().to_vec().into())];
         let put = Put { parent: self.bucket, name, below: Vec::new(), expect, body, umask: 0, notes };
         draft.put(put).await.map(drop)
     }
@@ -109,7 +111,8 @@ impl Gateway<'_> {
             self.broken.push(format!("the object {name} lacks its note: {trail:?}"));
             return Err(FsError::Invalid.into());
         };
-        let (number, mut bytes) = (u64::from_le_bytes(head), Vec::new());
+        let number = u64::from_le_bytes(head);
+        let mut bytes = Vec::new();
         let survey = client.survey_range(attr, trail.extents.as_deref(), 0..attr.size).await?;
         survey.get(0..attr.size, &mut bytes).await?;
         self.broken.extend((bytes != contents(number)).then(|| format!("the object {name} has other bytes")));

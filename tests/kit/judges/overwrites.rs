@@ -115,7 +115,8 @@ fn check_end(got: &Got, puts: &[Put], there: &BTreeSet<usize>, lines: &mut Vec<S
 
 /// Splits the bytes of a read wherever a write starts or ends, and finds the write that each part comes from.
 fn seen(got: &Got, puts: &[Put], records: &[Vec<u8>], lines: &mut Vec<String>) -> Vec<Stretch> {
-    let (from, to) = (got.offset, got.end());
+    let from = got.offset;
+    let to = got.end();
     let begun: Vec<usize> = (0..puts.len()).filter(|p| puts[*p].invoked < got.returned).collect();
     let mut borders: BTreeSet<u64> = [from, to].into();
     for put in &begun {
@@ -125,7 +126,8 @@ fn seen(got: &Got, puts: &[Put], records: &[Vec<u8>], lines: &mut Vec<String>) -
     let borders: Vec<u64> = borders.into_iter().collect();
     let mut seen = Vec::new();
     for pair in borders.windows(2) {
-        let (start, end) = (pair[0], pair[1]);
+        let start = pair[0];
+        let end = pair[1];
         let part = |bytes: &[u8], base: u64| -> Vec<u8> {
             let index = |at: u64| usize::try_from(at - base).unwrap_or(usize::MAX);
             bytes[index(start)..index(end)].to_vec()
@@ -161,8 +163,8 @@ fn ring(count: usize, befores: &Befores) -> Option<Vec<usize>> {
             for to in &after[at] {
                 if *to == first {
                     let mut ring = vec![first, at];
-                    while let Some(before) =
-                        from.get(&ring[ring.len() - 1]).filter(|_| ring[ring.len() - 1] != first)
+                    while let Some(before) = from.get(&ring[ring.len() - 1])
+                        && ring[ring.len() - 1] != first
                     {
                         ring.push(*before);
                     }

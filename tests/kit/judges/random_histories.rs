@@ -7,7 +7,6 @@
 //! Not here: a cluster.
 
 use std::collections::HashSet;
-use std::time::Instant;
 
 use super::history::{Call, End, Errno, History, Identity, Kind, Name, Op, Outcome, Path, RenameFlag, Value};
 use super::linearizability::{Verdict, check, check_within, empty_root, splitmix64};
@@ -280,7 +279,8 @@ fn the_judge_agrees_with_a_full_search_on_small_histories() {
 
 #[test]
 fn one_wrong_answer_is_found() {
-    let (mut found, mut undecided) = (0, 0);
+    let mut found = 0;
+    let mut undecided = 0;
     let rounds = number("ROUNDS", 30);
     let seed = number("SEED", 1);
     for round in 0..rounds {
@@ -299,33 +299,22 @@ fn one_wrong_answer_is_found() {
     assert!(undecided * 5 <= rounds);
 }
 
+/// The cost is counted in questions to the model, which no machine changes. The seed is fixed, because some
+/// lies can be explained by another order of the calls.
 #[test]
-fn two_thousand_calls_are_judged_quickly() {
-    let seed = number("SEED", 1);
-    for (what, load) in [("", LARGE), (" in a wild tree", Load { wild: true, ..LARGE })] {
-        for round in 0..number("ROUNDS", 1) {
-            let mut dice = Dice(seed.wrapping_mul(1000) + round);
-            let history = simulate(&mut dice, &load);
-            let calls = history.calls().len();
-            let lost = history.calls().iter().filter(|call| call.returned().is_none()).count();
-            let start = empty_root(&history, 0o755);
-            let begun = Instant::now();
-            let verdict = check(&history, &start);
-            let took = begun.elapsed();
-            let Verdict::Linearizable { work } = verdict else {
-                panic!("SEED={seed} round {round}: {verdict:?}")
-            };
-            println!("{calls} calls{what}, {lost} unknown: {took:?}, the model asked {work} times");
-            let (at, history) = lie(&mut dice, &history);
-            let begun = Instant::now();
-            let verdict = check_within(&history, &start, 100_000);
-            let took = begun.elapsed();
-            let why = match &verdict {
-                Verdict::Linearizable { work } => format!("accepted after {work} calls of the model"),
-                Verdict::NotLinearizable(why) => format!("refused after {} at {}", why.work, why.next),
-                Verdict::GaveUp(why) => format!("undecided after {} at {}", why.work, why.next),
-            };
-            println!("  with a lie in call {at}: {why}, {took:?}");
+fn two_thousand_calls_are_judged_with_little_work() {
+    const WORK: u64 = 100_000;
+    for load in [LARGE, Load { wild: true, ..LARGE }] {
+        let mut dice = Dice(1000);
+        let history = simulate(&mut dice, &load);
+        let start = empty_root(&history, 0o755);
+        let verdict = check(&history, &start);
+        assert!(matches!(verdict, Verdict::Linearizable { work } if work < WORK), "{verdict:?}");
+        let (at, history) = lie(&mut dice, &history);
+        // To rule out every order may take more work. Both verdicts fail a test, and must point at the lie.
+        match check_within(&history, &start, WORK) {
+            Verdict::NotLinearizable(why) | Verdict::GaveUp(why) => assert_eq!(why.next, at, "{why}"),
+            Verdict::Linearizable { .. } => panic!("the lie in call {at} is accepted"),
         }
     }
 }

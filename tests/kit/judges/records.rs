@@ -69,7 +69,8 @@ fn header(bytes: &[u8]) -> Result<(RecordId, usize), String> {
         return Err(format!("no record begins with \"{}\"", front.escape_ascii()));
     }
     let number = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-    let (id, len) = (RecordId { writer: number(8), sequence: number(12) }, number(16));
+    let id = RecordId { writer: number(8), sequence: number(12) };
+    let len = number(16);
     match usize::try_from(len) {
         Ok(whole) if number(20) == seal(id, len) && whole >= HEADER_LEN => Ok((id, whole)),
         _ => Err(format!("the header of record {id} is damaged")),

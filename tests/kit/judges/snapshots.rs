@@ -33,13 +33,14 @@ struct Story {
 
 /// Works in a new directory `top` for about `span`, and returns the rules that were broken.
 pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Vec<String> {
-    let (writer, taker) =
-        (workload::connect(WRITER, &addresses).await, workload::connect("taker", &addresses).await);
+    let writer = workload::connect(WRITER, &addresses).await;
+    let taker = workload::connect("taker", &addresses).await;
     if runtime::random_below(2) == 0 {
         writer.start_write_back();
     }
     let (open, kept, broken) = Default::default();
-    let (mut story, began) = (Story { writer, taker, top, open, kept, broken, judged: 0 }, runtime::now());
+    let mut story = Story { writer, taker, top, open, kept, broken, judged: 0 };
+    let began = runtime::now();
     while began.elapsed() < span || story.judged == 0 {
         if Box::pin(story.round()).await.is_err() {
             // The outcome of a failed call is unknown.
@@ -57,8 +58,10 @@ pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Ve
 
 impl Story {
     async fn round(&mut self) -> Result<(), ClientError> {
-        let (session, word) = (self.writer.session_id(), runtime::random_u64().to_string());
-        let (parent, name) = (self.writer.mkdir_all(&self.top, 0o755).await?.inode, Name::new(&word)?);
+        let session = self.writer.session_id();
+        let word = runtime::random_u64().to_string();
+        let parent = self.writer.mkdir_all(&self.top, 0o755).await?.inode;
+        let name = Name::new(&word)?;
         if self.open.len() > 2
             && let Some((old, _)) = self.open.pop_first()
         {
@@ -103,7 +106,8 @@ impl Story {
     }
 
     async fn read(&self, snapshot: &Snapshot) -> Result<Files, ClientError> {
-        let (view, mut files) = (self.taker.view_of(snapshot.number), Files::new());
+        let view = self.taker.view_of(snapshot.number);
+        let mut files = Files::new();
         for entry in view.list(snapshot.dir, Cookie(0), 4096).await?.0 {
             files.insert(entry.name, view.read(entry.seen.attr.inode, 0, FILE_LEN).await?.concat());
         }

@@ -22,7 +22,8 @@ const PAUSE: Duration = Duration::from_millis(60);
 
 /// Works in a new directory `top` for about `span`, and returns the rules that were broken.
 pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Vec<String> {
-    let (admin, until) = (workload::connect("landlord", &addresses).await, runtime::now() + span);
+    let admin = workload::connect("landlord", &addresses).await;
+    let until = runtime::now() + span;
     let account = loop {
         match Box::pin(prepare(&admin, &top)).await {
             Ok(account) => break account,
@@ -68,7 +69,8 @@ struct Tenant {
 async fn live(addresses: &[NodeAddress], home: String, account: Account, until: runtime::Instant) -> Tenant {
     let client = workload::connect("tenant", addresses).await;
     client.start_write_back();
-    let (session, mut tenant) = (client.session_id(), Tenant::default());
+    let session = client.session_id();
+    let mut tenant = Tenant::default();
     for number in (0_u32..).take_while(|_| runtime::now() < until) {
         runtime::sleep(PAUSE).await;
         let Ok(dir) = client.mkdir_all(&home, 0o755).await else { continue };
@@ -101,8 +103,9 @@ impl Tenant {
         home: &str,
         number: u32,
     ) -> Result<(), ClientError> {
-        let (name, path, content) =
-            (Name::new(number.to_string())?, format!("{home}/{number}"), Bytes::new());
+        let name = Name::new(number.to_string())?;
+        let path = format!("{home}/{number}");
+        let content = Bytes::new();
         let make = MakeNode {
             parent,
             name,

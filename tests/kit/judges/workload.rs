@@ -408,7 +408,8 @@ impl Worker {
     }
 
     async fn call(&mut self, client: &Client) {
-        let (number, work) = (self.number, self.work.clone());
+        let number = self.number;
+        let work = self.work.clone();
         if self.dice.random_range(0..4) == 0 {
             let files = work.files.all();
             let file = &files[self.dice.random_range(0..files.len())];
@@ -496,8 +497,10 @@ impl Worker {
 
     /// A call on the node that a lookup has just found, wherever the node is now.
     async fn by_identity(&mut self, client: &Client, attr: &fs::Attr) {
-        let (number, work) = (self.number, self.work.clone());
-        let (inode, path) = (attr.inode, Path::of(Identity(attr.inode.0)));
+        let number = self.number;
+        let work = self.work.clone();
+        let inode = attr.inode;
+        let path = Path::of(Identity(attr.inode.0));
         if work.has_all_calls && self.dice.random() {
             return self.on_contents(client, attr).await;
         }
@@ -522,8 +525,10 @@ impl Worker {
 
     /// A call on the contents or attributes of a node.
     async fn on_contents(&mut self, client: &Client, attr: &fs::Attr) {
-        let (number, work) = (self.number, self.work.clone());
-        let (inode, path) = (attr.inode, Path::of(Identity(attr.inode.0)));
+        let number = self.number;
+        let work = self.work.clone();
+        let inode = attr.inode;
+        let path = Path::of(Identity(attr.inode.0));
         let draw = self.dice.random_range(0..4);
         if attr.kind == FileKind::Symlink {
             let call = async { client.readlink_at(inode).await.map(Target) };

@@ -37,12 +37,15 @@ async fn fill_up(client: &Client) -> Files {
 /// Writes without a pause until `end` completes, and prints the rate. It always overwrites the same small
 /// file, so that the disks hardly fill.
 async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>) {
-    let (began, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
+    let began = Instant::now();
+    let mut count = 0;
+    let mut longest = Duration::ZERO;
     let writes = async {
         loop {
             let call = Instant::now();
             client.write("/again", vec![7; 6000]).await.unwrap();
-            (count, longest) = (count + 1, longest.max(call.elapsed()));
+            count += 1;
+            longest = longest.max(call.elapsed());
         }
     };
     tokio::select! { () = end => {} () = writes => {} }
@@ -56,7 +59,8 @@ async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>)
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures: run it with --no-capture"]
 async fn writers_go_on_during_a_rebalance() {
-    let (mib, a_while) = (100 * rounds(1), || tokio::time::sleep(Duration::from_secs(4)));
+    let mib = 100 * rounds(1);
+    let a_while = || tokio::time::sleep(Duration::from_secs(4));
     for percent in [80, 100] {
         let Some((_disks, mut cluster, new)) = on_small_disks(mib).await else { return };
         let client = cluster.client().await;
@@ -77,7 +81,8 @@ async fn writers_go_on_during_a_rebalance() {
         let took = began.elapsed();
         work(&cluster, "hand_over", |work| work.state == "idle").await;
         write_until(&client, "after", a_while()).await;
-        let (mut stored, mut moved) = (Vec::new(), 0);
+        let mut stored = Vec::new();
+        let mut moved = 0;
         for node in cluster.data() {
             let lens = block_files(&node.dir).into_iter().flat_map(|path| path.metadata());
             stored.push(lens.filter(|file| file.len() > 1 << 20).count());
@@ -132,7 +137,8 @@ async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
     for node in cluster.data() {
         written += node.status().await.unwrap().data.unwrap().counters.writes;
     }
-    let (moved, least) = (written - replica_count, replica_count / 4);
+    let moved = written - replica_count;
+    let least = replica_count / 4;
     println!(
         "{counts:?} of {mib} MiB after {:.1?}; {moved} MiB moved, {least} for equal shares",
         began.elapsed()
@@ -162,11 +168,11 @@ async fn replicas_that_share_a_failure_domain_are_reported_and_then_separated() 
     cluster.nodes[moved].place.variables.push(("POHMELFS_DOMAIN".into(), "data-2".into()));
     cluster.nodes[moved].start();
     let noted = async |cluster: &Cluster, wanted| {
-        let notes = cluster.cluster_status().await?.notes.concat();
-        if notes.contains("the failure domain data-2 would stop writes") == wanted {
+        let report = cluster.cluster_report().await?;
+        if has_chosen_risk(&report, "writes") == wanted {
             Ok(())
         } else {
-            Err(notes)
+            Err(format!("{:?}", report.findings))
         }
     };
     until("a note", async || noted(&cluster, true).await).await;

@@ -54,7 +54,8 @@ fn fs(cluster: &Cluster, words: &[&str]) -> Vec<u8> {
 }
 
 async fn compare(cluster: &Cluster, client: &Client, dir: &str) {
-    let (path, content) = (format!("/{dir}/f"), content_of(dir, LEN));
+    let path = format!("/{dir}/f");
+    let content = content_of(dir, LEN);
     let file = client.open(&path, OpenOptions::reading()).await.unwrap();
     for offset in [LEN - 1000, (4 << 20) + 175_000, (1 << 20) - 500, 77] {
         assert!(

@@ -23,7 +23,9 @@ fn read(cluster: &Cluster, program: &Path, path: &str, bytes: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overwrites_and_appends_are_folded_into_whole_blocks() {
-    let (len, overwrites, appends) = (BLOCK, 1_500, 8_000);
+    let len = BLOCK;
+    let overwrites = 1_500;
+    let appends = 8_000;
     let cluster = Cluster::of(shape(1, 3)).await;
     cluster.at_level(Level::NEWEST.0).await;
     run(&cluster, "workers pause rewrite").unwrap();

@@ -19,10 +19,11 @@ async fn restart_with(cluster: &mut Cluster, dirs: &[&Path]) {
 /// No block is lost when blocks move between directories. Each block has only one replica here, so no repair
 /// can hide a loss.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of disks_are_added_replaced_and_removed_while_the_server_runs"]
+#[ignore = "variant of disks_are_added_replaced_and_removed_by_the_wording_of_the_advice"]
 async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
     let (Some(old_disk), Some(new_disk)) = (SmallDisk::mount(100), SmallDisk::mount(100)) else { return };
-    let (old, new) = (old_disk.path(), new_disk.path());
+    let old = old_disk.path();
+    let new = new_disk.path();
     let mut cluster = Cluster::prepare(shape(1, 1)).await;
     restart_with(&mut cluster, &[&old]).await;
     cluster.at_level(Level::NEWEST.0).await;
@@ -68,7 +69,7 @@ async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
 /// `cluster replace` moves all blocks of a directory to the named successor. All three directories are on one
 /// disk, so free space cannot be the reason why the successor gets the blocks.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of disks_are_added_replaced_and_removed_while_the_server_runs"]
+#[ignore = "variant of disks_are_added_replaced_and_removed_by_the_wording_of_the_advice"]
 async fn a_replaced_directory_gives_its_blocks_to_its_successor_after_a_pause_and_a_restart() {
     let mut cluster = Cluster::prepare(shape(1, 1)).await;
     let [old, other, new] = ["old", "other", "new"].map(|name| cluster.root().join(name));

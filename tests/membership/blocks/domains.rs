@@ -4,16 +4,15 @@
 use pohmelfs::wire::status::Health;
 use pohmelfs_kit::{Cluster, Shape, until};
 
-use super::{Files, join, run};
+use super::{Files, has_chosen_risk, join, run};
 
 const EXPOSED: &str = "do not survive the loss of the failure domain data-2";
 
 async fn is_noted(cluster: &Cluster, wanted: bool) {
     until("the note", async || {
-        let status = cluster.cluster_status().await?;
-        let has_note =
-            status.notes.concat().contains("data-2 would leave files with the code 2+1 unreadable");
-        if status.health == Health::Ok && has_note == wanted { Ok(()) } else { Err(format!("{status:?}")) }
+        let report = cluster.cluster_report().await?;
+        let fits = report.status.health == Health::Ok && has_chosen_risk(&report, "files") == wanted;
+        if fits { Ok(()) } else { Err(format!("{:?}", report.findings)) }
     })
     .await;
 }

@@ -17,7 +17,8 @@ async fn a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader
     refused(&cluster, "cluster drain meta-1", "is not a data server");
     refused(&cluster, "cluster drain data-9", "no server is called");
     refused(&cluster, "workers limit 5", "at least 1.00 MiB");
-    let (old, new) = (cluster.data_indexes().start, join(&mut cluster).await);
+    let old = cluster.data_indexes().start;
+    let new = join(&mut cluster).await;
     run(&cluster, "workers limit 1MiB/s").unwrap();
     run(&cluster, "cluster drain data-1 --no-wait").unwrap();
     work(&cluster, "drain", |work| work.rate > 0 && work.seconds_left.is_some()).await;
@@ -74,7 +75,6 @@ async fn paused_workers_neither_copy_nor_delete_and_a_drain_says_which_worker_it
 /// and wiped before the writer publishes them. If `POHMELFS_BEFORE` is set, that older program writes the
 /// file and reads it back.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader_and_of_data_servers"]
 async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
     let mut cluster = start(1, 1).await;
     let files = Files(1, 50_000).write(&cluster).await;
@@ -118,6 +118,13 @@ async fn files_restored_from_a_dump_are_readable_although_their_server_was_drain
     cluster.nodes[0].start();
     cluster.at_level(Level::NEWEST.0).await;
     run(&cluster, &format!("restore {dump}")).unwrap();
-    repaired(&cluster, first).await;
-    files.compare(&cluster.client().await).await;
+    // Health stays degraded, because the restored map has data-1 again, and only data-2 can take writes.
+    let client = cluster.client().await;
+    until("the groups to leave data-1", async || {
+        let members = client.refresh_map().await.map_err(|e| e.to_string())?.grouped();
+        let has_left = members.iter().all(|node| node.0 != cluster.nodes[first].id);
+        if has_left { Ok(()) } else { Err(format!("{members:?}")) }
+    })
+    .await;
+    files.compare(&client).await;
 }

@@ -31,7 +31,7 @@ async fn a_skipped_replica_counts_as_missing_and_is_made() {
         write_file(&client, name, vec![7; 20_000].into()).await.unwrap();
     }
     cluster.nodes[1].resume();
-    reason(&cluster, "data-1 lacks").await;
+    reason(&cluster, HealthCode::DataServerCatchingUp, 1).await;
     run(&cluster, "workers resume catch_up").unwrap();
     stored(&cluster, 24).await;
     healthy(&cluster).await;
@@ -69,7 +69,7 @@ async fn the_only_replicas_on_a_read_only_disk_are_read_and_drained() {
     })
     .await;
     cluster.start_all();
-    reason(&cluster, "is read-only").await;
+    cluster.finding(HealthCode::DiskReadOnly).await;
     files.compare(&cluster.client().await).await;
     join(&mut cluster).await;
     until("the drain", async || run(&cluster, "cluster drain data-1 --timeout 80")).await;

@@ -55,7 +55,7 @@ async fn alarm(cluster: &Cluster) {
         cluster.nodes[1].status().await?.troubles.first().map(drop).ok_or_else(String::new)
     })
     .await;
-    reason(cluster, "went back").await;
+    cluster.finding(HealthCode::MetadataWentBack).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

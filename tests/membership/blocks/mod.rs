@@ -19,6 +19,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pohmelfs::types::Level;
+use pohmelfs::wire::health::HealthCode;
+use pohmelfs::wire::status::sites::ClusterReport;
 use pohmelfs::wire::status::{Health, WorkStatus};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::{Cluster, Load, Shape, content_of, until};
@@ -119,15 +121,18 @@ async fn healthy(cluster: &Cluster) {
     .await;
 }
 
-/// Waits until the cluster is not healthy, for a reason that contains `words`.
-async fn reason(cluster: &Cluster, words: &str) {
-    until(words, async || {
-        let reasons = cluster.cluster_status().await?.reasons;
-        let is_named =
-            reasons.iter().any(|reason| reason.health != Health::Ok && reason.what.contains(words));
-        if is_named { Ok(()) } else { Err(format!("{reasons:?}")) }
-    })
-    .await;
+/// Waits for a reason with this code about the server at `index`.
+async fn reason(cluster: &Cluster, code: HealthCode, index: usize) {
+    cluster
+        .finding_where(code, |reason| reason.nodes.iter().any(|node| node.0 == cluster.nodes[index].id))
+        .await;
+}
+
+/// True if a note says that the loss of the failure domain of data-2 would harm `subject`.
+fn has_chosen_risk(report: &ClusterReport, subject: &str) -> bool {
+    let server = report.status.data.iter().find(|server| server.name == "data-2").unwrap();
+    let mut risks = report.findings.iter().filter(|finding| finding.code() == HealthCode::ChosenRisk);
+    risks.any(|risk| risk.subject == subject && risk.nodes.contains(&server.node))
 }
 
 /// Waits until the cluster is healthy although the server `index` is down.

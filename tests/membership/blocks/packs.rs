@@ -47,7 +47,8 @@ async fn packed(client: &Client, paths: &[String], class: &str) {
 async fn packs_follow_policies_and_removals_and_show_in_no_stream_or_diff() {
     let cluster = Cluster::of(shape(1, 2)).await;
     cluster.at_newest_level().await;
-    let (client, all) = (cluster.client().await, paths(0..20));
+    let client = cluster.client().await;
+    let all = paths(0..20);
     refused(&cluster, "policy set --pack-after 5", "with its unit");
     write(&client, &all).await;
     refused(&cluster, "policy set /a --pack-after 1s", "for the whole cluster");
@@ -56,8 +57,8 @@ async fn packs_follow_policies_and_removals_and_show_in_no_stream_or_diff() {
     client.write(&all[0], "other").await.unwrap();
     client.remove_snapshot(&client.roll_back(&snapshot, &Progress::default()).await.unwrap()).await.unwrap();
     let stream = async || {
-        let (sending, mut bytes) =
-            (client.send_snapshot(&snapshot, None, Position::default()).await, Vec::new());
+        let sending = client.send_snapshot(&snapshot, None, Position::default()).await;
+        let mut bytes = Vec::new();
         sending.unwrap().write(&mut bytes, &Progress::default()).await.unwrap();
         (bytes, client.stat(&all[1]).await.unwrap().version)
     };
@@ -84,7 +85,8 @@ async fn packs_follow_policies_and_removals_and_show_in_no_stream_or_diff() {
 async fn packs_keep_the_replicas_that_outlast_the_metadata() {
     let cluster = Cluster::of(shape(3, 3)).await;
     cluster.at_newest_level().await;
-    let (client, all) = (cluster.client().await, paths(0..1));
+    let client = cluster.client().await;
+    let all = paths(0..1);
     write(&client, &all).await;
     run(&cluster, "policy set --pack-after 0").unwrap();
     packed(&client, &all, "default").await;
@@ -103,8 +105,8 @@ async fn a_bound_key_caches_packed_files() {
     write(&admin, &all).await;
     run(&keyed.cluster, "policy set --pack-after 0").unwrap();
     packed(&admin, &all, "default").await;
-    let (options, key) =
-        (ClientOptions { cache_max: 16 << 20, ..ClientOptions::default() }, keyed.key(&key_for("/a")));
+    let options = ClientOptions { cache_max: 16 << 20, ..ClientOptions::default() };
+    let key = keyed.key(&key_for("/a"));
     let bound = Client::connect_with_key(&keyed.cluster.addresses(), options, Some(key)).await.unwrap();
     let read = async || {
         for path in &all {
@@ -130,7 +132,8 @@ async fn a_new_rewriter_finds_the_pending_work_without_a_crawl() {
     cluster.start_all();
     cluster.ready().await;
     cluster.at_newest_level().await;
-    let (client, all) = (cluster.client().await, paths(0..4));
+    let client = cluster.client().await;
+    let all = paths(0..4);
     run(&cluster, "policy set --block-size 1MiB").unwrap();
     let crawl_count = |cluster: &Cluster| cluster.nodes[0].log_text().matches("a crawl of all files").count();
     // The rewriter stores the end of a crawl before it packs.
@@ -163,7 +166,9 @@ async fn a_block_that_neighbours_share_is_compacted_without_a_crawl() {
     const PART: u64 = 8192;
     let cluster = Cluster::of(shape(1, 1)).await;
     cluster.at_newest_level().await;
-    let (client, all, whole) = (cluster.client().await, paths(0..5), content_of("whole", 4 * 8192));
+    let client = cluster.client().await;
+    let all = paths(0..5);
+    let whole = content_of("whole", 4 * 8192);
     run(&cluster, "policy set --pack-after 100ms --block-size 1MiB").unwrap();
     write(&client, &all[4..]).await;
     packed(&client, &all[4..], "default").await;

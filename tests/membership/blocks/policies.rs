@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use pohmelfs::client::{Client, OpenOptions, Place, PutOptions};
 use pohmelfs::types::{BlockRef, KeyRole, Level};
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::node::program_at;
@@ -59,7 +60,8 @@ async fn the_replicas_of_a_directory_change_under_load_and_across_a_change_of_le
     for path in ["/a/b/old", "/outside"] {
         write(&client, path).await;
     }
-    let (attr, outside) = (client.stat("/a/b/old").await.unwrap(), blocks(&client, "/outside").await);
+    let attr = client.stat("/a/b/old").await.unwrap();
+    let outside = blocks(&client, "/outside").await;
     for (order, class, count) in [("set @ --replicas 2", "2", 2), ("unset @", "default", 3)] {
         run(&cluster, "workers pause rewrite").unwrap();
         for dir in ["/load", "/a"] {
@@ -103,7 +105,7 @@ async fn health_tells_until_live_bytes_under_a_snapshot_have_their_replicas() {
         run(&cluster, line).unwrap();
         until("the health", async || {
             let (Ok(said) | Err(said)) = run(&cluster, "status --json");
-            if said.contains("than their policy asks for") == tells { Ok(()) } else { Err(said) }
+            if said.contains(HealthCode::BlocksBelowPolicy.word()) == tells { Ok(()) } else { Err(said) }
         })
         .await;
     }
@@ -285,8 +287,8 @@ async fn a_pack_is_compacted_while_the_holder_of_its_files_keeps_writing() {
     let (cluster, holder) = start(1, 1).await;
     assert!(holder.start_write_back());
     holder.mkdir_all("/a/b", 0o755).await.unwrap();
-    let (dir, paths) =
-        (holder.stat("/a/b").await.unwrap().inode, (0..30).map(|number| format!("/a/b/{number}")));
+    let dir = holder.stat("/a/b").await.unwrap().inode;
+    let paths = (0..30).map(|number| format!("/a/b/{number}"));
     for path in paths.clone() {
         let file = holder.open(&path, OpenOptions::writing()).await.unwrap();
         file.write_at(0, content_of(&path, SMALL).into()).await.unwrap();
@@ -329,4 +331,44 @@ async fn a_file_that_cannot_be_rewritten_shows_as_an_error_while_the_others_foll
     becomes(&client, "/a/whole", "2", 1).await;
     let damaged = blocks(&client, "/a/damaged").await[0].id.to_string();
     work(&cluster, "rewrite", |work| work.state == "waiting" && work.last_error.contains(&damaged)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_blocks_of_a_snapshot_leave_a_code_that_no_policy_names_and_a_dump_retains_the_old_ones() {
+    let (cluster, client) = start(1, 4).await;
+    for line in ["fs mkdir -p /a/b", "policy set /a --erasure 2+1 --code-on-write"] {
+        run(&cluster, line).unwrap();
+    }
+    write(&client, "/a/b/removed").await;
+    becomes(&client, "/a/b/removed", "2+1", 1).await;
+    client.copy("/a/b/removed", "/a/b/clone").await.unwrap();
+    client.create_snapshot("/a", "s").await.unwrap();
+    let dump = format!("dump {}", cluster.root().join("dump").display());
+    for line in ["fs rm -r /a/b", &dump, "policy set /a --erasure 2+2 --code-on-write"] {
+        run(&cluster, line).unwrap();
+    }
+    cluster.finding(HealthCode::BlocksRetained).await;
+    super::stored(&cluster, 3 + 4).await;
+    for _ in 0..2 {
+        run(&cluster, &dump).unwrap();
+    }
+    super::stored(&cluster, 4).await;
+    assert!(cluster.command(&["fs", "cat", "/a/b/clone@s"]).stdout == content_of("", LEN));
+    assert_eq!(cluster.check().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_status_tells_of_dead_bytes_and_inline_writes_that_wait() {
+    let (mut cluster, client) = start(1, 3).await;
+    write(&client, "/table").await;
+    cluster.nodes[3].kill();
+    let file = client.open("/table", OpenOptions::writing()).await.unwrap();
+    file.write_at(0, vec![7; LEN / 2].into()).await.unwrap();
+    file.flush().await.unwrap();
+    cluster.finding(HealthCode::DeadBytesWaiting).await;
+    run(&cluster, "workers pause rewrite").unwrap();
+    for _ in 0..64 {
+        file.append(vec![7; 4096].into()).await.unwrap();
+    }
+    cluster.finding(HealthCode::InlineWritesWaiting).await;
 }

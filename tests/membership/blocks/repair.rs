@@ -13,7 +13,8 @@ async fn blocks_survive_when_servers_are_lost_one_after_another_under_load() {
     let mut cluster = start(3, 5).await;
     let round_count = rounds(2).min(5);
     let files = Files(4 * round_count * round_count, 1 << 20).write(&cluster).await;
-    let (load, names) = (steady_load(&cluster).await, Load::creators(&cluster, "/names", 1).await);
+    let load = steady_load(&cluster).await;
+    let names = Load::creators(&cluster, "/names", 1).await;
     names.set_rest(Duration::from_millis(50));
     for victim in cluster.data_indexes().take(round_count) {
         let len: u64 =
@@ -59,7 +60,7 @@ async fn health_names_blocks_that_are_lost_while_their_group_moves() {
     work(&cluster, "drain", |work| work.blocks_left > 0).await;
     block_files(&cluster.nodes[1].dir).iter().for_each(|path| std::fs::remove_file(path).unwrap());
     run(&cluster, "workers resume catch_up").unwrap();
-    reason(&cluster, "data-2 keeps failing to fetch").await;
+    reason(&cluster, HealthCode::FetchFailing, cluster.meta().len() + 1).await;
 }
 
 /// The scrub finds and repairs damaged replicas by itself. After the damage, the test neither reads the files
@@ -88,7 +89,6 @@ async fn the_scrub_finds_and_mends_every_kind_of_damage() {
 /// A server that returns must keep its replicas until the replicas on other servers are good. Here, all those
 /// other replicas are silently damaged while the server is away.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of blocks_survive_when_servers_are_lost_one_after_another_under_load"]
 async fn a_server_that_returns_late_deletes_its_replicas_only_when_the_others_are_good() {
     let mut cluster = start(1, 3).await;
     let files = Files(4, 50_000).write(&cluster).await;
@@ -130,16 +130,13 @@ async fn the_number_of_replicas_changes_under_load() {
     refused(&cluster, "policy set --replicas 4", "4 replicas need 4 data servers");
     refused(&cluster, "policy set --replicas 2 --write-rule 3", "choose 1 to 2");
     run(&cluster, "policy set --replicas 1").unwrap();
-    until("a note about the configuration", async || {
-        let notes = cluster.cluster_status().await?.notes.concat();
-        if notes.contains("the configuration says replicas = 3") { Ok(()) } else { Err(notes) }
-    })
-    .await;
+    cluster.finding(HealthCode::ConfigDiffers).await;
     assert!(run(&cluster, "policy get").unwrap().contains("\nwrite rule  1 "));
     stored(&cluster, whole(&cluster, 1).await).await;
     let load = steady_load(&cluster).await;
     for count in [3, 2, 3] {
-        run(&cluster, &format!("policy set / --replicas {count} --write-rule 2")).unwrap();
+        run(&cluster, &format!("policy set / --replicas {count}")).unwrap();
+        assert!(run(&cluster, "policy get").unwrap().contains("\nwrite rule  2 "));
         load.progress(3).await;
         whole(&cluster, count).await;
     }

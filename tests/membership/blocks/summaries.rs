@@ -29,7 +29,6 @@ async fn listed_by_start(cluster: &mut Cluster, index: usize) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of the_scrub_finds_and_mends_every_kind_of_damage"]
 async fn a_reboot_or_a_bad_block_lists_only_what_differs() {
     const BLOCK_COUNT: u64 = 2000;
     let mut cluster = start(1, 3).await;
@@ -49,8 +48,9 @@ async fn a_reboot_or_a_bad_block_lists_only_what_differs() {
     };
     let before = counts(&cluster).await;
     cluster.nodes[3].kill();
-    reason(&cluster, &cluster.nodes[3].name).await;
-    let (own, after) = (listed_by_start(&mut cluster, 3).await, counts(&cluster).await);
+    reason(&cluster, HealthCode::DataServerDown, 3).await;
+    let own = listed_by_start(&mut cluster, 3).await;
+    let after = counts(&cluster).await;
     println!("a reboot: {own} listed; scanned and listed by others: from {before:?} to {after:?}");
     assert!(own < 50 && after.1 - before.1 < 50 && after.0 - before.0 < BLOCK_COUNT / 4);
 

@@ -1,5 +1,6 @@
 //! Fast servers keep the files of the directories that ask for them, and no others.
 
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs_kit::small_disk::SmallDisk;
 use pohmelfs_kit::{Cluster, Shape, until};
 
@@ -33,10 +34,13 @@ async fn start(cluster: &mut Cluster, indexes: &[usize]) {
     }
 }
 
-async fn status_says(cluster: &Cluster, words: &str, says: bool) {
-    until(words, async || {
-        let (Ok(said) | Err(said)) = run(cluster, "status");
-        if said.contains(words) == says { Ok(()) } else { Err(said) }
+/// Waits until the fast tier spills over for this cause, or no longer does.
+async fn spills(cluster: &Cluster, cause: &str, wanted: bool) {
+    until(cause, async || {
+        let report = cluster.cluster_report().await?;
+        let spills =
+            report.finding(HealthCode::FastTierSpills).is_some_and(|finding| finding.subject == cause);
+        if spills == wanted { Ok(()) } else { Err(format!("{:?}", report.findings)) }
     })
     .await;
 }
@@ -77,7 +81,7 @@ async fn files_follow_their_tier_and_outlive_its_servers() {
     whole(&cluster, 3).await;
     let located = run(&cluster, "locate /hot/new").unwrap();
     assert!(located.contains("data-3="), "the standard server of the same machine: {located}");
-    status_says(&cluster, "keep replicas on standard servers", true).await;
+    spills(&cluster, "groups", true).await;
 
     for line in ["snapshot create / s", "fs rm -r /hot", "snapshot rollback /@s"] {
         run(&cluster, line).unwrap();
@@ -87,7 +91,6 @@ async fn files_follow_their_tier_and_outlive_its_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of files_follow_their_tier_and_outlive_its_servers"]
 async fn a_full_fast_tier_spills_over_and_takes_the_files_back_when_it_has_room() {
     let Some(disks) = [24, 40, 40].map(SmallDisk::mount).into_iter().collect::<Option<Vec<_>>>() else {
         return;
@@ -95,8 +98,9 @@ async fn a_full_fast_tier_spills_over_and_takes_the_files_back_when_it_has_room(
     let mut cluster = machines(&disks).await;
     start(&mut cluster, &[4, 5, 6]).await;
     run(&cluster, "policy set --tier fast").unwrap();
-    let (files, client) = (Files(28, 1 << 20).write(&cluster).await, cluster.client().await);
-    status_says(&cluster, "the fast tier is full", true).await;
+    let files = Files(28, 1 << 20).write(&cluster).await;
+    let client = cluster.client().await;
+    spills(&cluster, "space", true).await;
     write(&cluster.client().await, "/late").await;
     becomes(&client, "/late", "default", 1).await;
     whole(&cluster, 3).await;
@@ -104,5 +108,5 @@ async fn a_full_fast_tier_spills_over_and_takes_the_files_back_when_it_has_room(
         client.unlink(format!("/{number}")).await.unwrap();
     }
     becomes(&client, "/late", FAST, 1).await;
-    status_says(&cluster, "the fast tier is full", false).await;
+    spills(&cluster, "space", false).await;
 }

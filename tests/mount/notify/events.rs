@@ -34,7 +34,8 @@ impl Pair {
 
     /// The events up to `last`. `+` marks one that has the cookie of the event before it.
     fn until(&self, last: &str) -> Vec<String> {
-        let (mut heard, mut cookie) = (Vec::<String>::new(), 0);
+        let mut heard = Vec::<String>::new();
+        let mut cookie = 0;
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut reader = inotify::Reader::new(&self.inotify, &mut buffer);
         while !heard.iter().any(|line| line == last) || !reader.is_buffer_empty() {

@@ -10,10 +10,12 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+
+from pykit.waiting import STEP_PATIENCE, Failure, eventually, until
 
 THERE, HERE, MIRROR = Path("there"), Path("here"), Path("mirror")
 DICE = random.Random(sys.argv[2])
@@ -24,13 +26,6 @@ DEPTH_MAX = 4
 # A later change may hide a lost event, so the trees are compared after each round.
 ROUND_SECS = 15
 RECENT: deque[Path] = deque([Path()], maxlen=4)
-
-
-def until(problem: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while found := problem():
-        assert time.monotonic() < deadline, f"{found}\n{Path('here.log').read_text()}"
-        time.sleep(0.5)
 
 
 def contents(top: Path) -> set[tuple[str, int, str]]:
@@ -46,9 +41,13 @@ def contents(top: Path) -> set[tuple[str, int, str]]:
 
 def compare() -> None:
     source = contents(THERE)
-    until(
-        lambda: [("missing" if one in source else "extra", one) for one in sorted(source ^ contents(MIRROR))]
-    )
+
+    def expect_equal() -> None:
+        if differing := sorted(source ^ contents(MIRROR)):
+            found = [("missing" if one in source else "extra", one) for one in differing]
+            raise Failure(f"{found}\n{Path('here.log').read_text()}")
+
+    eventually(expect_equal, STEP_PATIENCE)
     print(f"the mirror has all {len(source)} names", file=sys.stderr)
 
 
@@ -220,7 +219,7 @@ def private() -> None:
         for name in ["own", "closed", "listed", "filled"]:
             remove(THERE / name / "gone")
             (THERE / name / "new").mkdir()
-        until(lambda: not (MIRROR / "own/new").exists())
+        until("the new name in the mirror", (MIRROR / "own/new").exists)
         for name in ["closed", "filled"]:
             (THERE / name).chmod(0o755)
         compare()

@@ -23,7 +23,7 @@ async fn run(story: &str, meta_count: usize, key: KeyInfo) {
     let _here =
         Mount::start_at(&keyed.place(&key), &keyed.cluster, "here", &["-o", "subdir=/site,notify"]).await;
     let cluster = &mut keyed.cluster;
-    let mut command = Command::new("python3");
+    let mut command = crate::python();
     command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mount/notify/mirror.py"));
     command
         .args([story, &pohmelfs_kit::seed().to_string()])

@@ -9,11 +9,12 @@ import struct
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+
+from pykit.waiting import until
 
 PROGRAM = os.environ["P"]
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -27,13 +28,6 @@ def pohmelfs(*words: str) -> str:
 
 def program_of(directory: str) -> int:
     return int(json.loads(pohmelfs("stats", "--json", directory))["pid"])
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 def has_ended(process: int) -> bool:
@@ -142,7 +136,7 @@ def endings() -> None:
             if count < 3:
                 Path("log").write_text("")
                 os.kill(killed := program_of("m"), signal.SIGKILL)
-                until(lambda: "mounted anew:" in Path("log").read_text())
+                until("the new mount", lambda: "mounted anew:" in Path("log").read_text())
                 assert has_ended(killed)
                 next(watch("m"))
             unmount()
@@ -152,7 +146,7 @@ def endings() -> None:
 def unmount() -> None:
     program = program_of("m")
     assert LIBC.umount(b"m") == 0, os.strerror(ctypes.get_errno())
-    until(lambda: has_ended(program))
+    until("the end of the program", lambda: has_ended(program))
 
 
 def options() -> None:
@@ -164,7 +158,9 @@ def options() -> None:
         done = subprocess.run(words, text=True, capture_output=True, check=False)
         assert done.returncode != 0 and word in done.stderr and not os.path.ismount("m"), done
 
-    said = subprocess.check_output([PROGRAM, "mount", "-o", "log=log,notify=late", "m"], stderr=subprocess.STDOUT)
+    said = subprocess.check_output(
+        [PROGRAM, "mount", "-o", "log=log,notify=late", "m"], stderr=subprocess.STDOUT
+    )
     assert b"no directory /late" in said, said
     events = watch("m")
     os.mkdir("n/late")

@@ -51,7 +51,8 @@ fn text_of(value: &[u8]) -> String {
     assert_eq!(u32::from_le_bytes(*version), VERSION);
     let mut out = String::new();
     for [t0, t1, p0, p1, id @ ..] in entries.as_chunks::<8>().0 {
-        let (tag, perm) = (u16::from_le_bytes([*t0, *t1]), u16::from_le_bytes([*p0, *p1]));
+        let tag = u16::from_le_bytes([*t0, *t1]);
+        let perm = u16::from_le_bytes([*p0, *p1]);
         let (letter, named, _) = TAGS.iter().find(|t| t.2 == tag).expect("a known tag");
         let id = if *named { u32::from_le_bytes(*id).to_string() } else { String::new() };
         let perm: String = [('r', 4), ('w', 2), ('x', 1)]
@@ -67,7 +68,8 @@ impl Script {
     pub(super) fn list_command(&mut self, words: &[&str]) -> Option<Told> {
         Some(match *words {
             ["setfacl", path, which, list] => self.inode(path).and_then(|inode| {
-                let (name, value) = (attribute(which), value_of(list));
+                let name = attribute(which);
+                let value = value_of(list);
                 self.update(Update::SetXattr(SetXattr { inode, name, value, mode: XattrMode::Any }))
             }),
             ["getfacl", path, which] => self.inode(path).and_then(|inode| {

@@ -77,7 +77,8 @@ impl Script {
                 self.update(Update::CancelLock(CancelLock { inode, request }))
             }),
             ["waits", path] => self.inode(path).and_then(|inode| {
-                let (session, request) = (self.world.session, self.waiting());
+                let session = self.world.session;
+                let request = self.waiting();
                 match self.ask(&Query::LockWaits { inode, session, request })? {
                     QueryReply::Waits(waits) => Ok(if waits { "yes" } else { "no" }.into()),
                     other => panic!("{other:?}"),
@@ -100,8 +101,8 @@ impl Script {
     /// `.` for nobody. A capital letter means a write lock.
     fn map_of_locks(&self, path: &str, family: &str) -> Told {
         const BYTES: u64 = 16;
-        let (inode, stranger) =
-            (self.inode(path)?, LockOwner { id: u64::MAX, ..owner(&format!("{family}0")) });
+        let inode = self.inode(path)?;
+        let stranger = LockOwner { id: u64::MAX, ..owner(&format!("{family}0")) };
         let mut out = String::new();
         for byte in 0..BYTES {
             let range = LockRange { first: byte, last: byte };

@@ -288,8 +288,10 @@ impl Script {
             ["tmpfile", as_name, dir, mode] => self.unnamed(as_name, dir, mode, true),
             ["tmpfile", as_name, dir, mode, "sealed"] => self.unnamed(as_name, dir, mode, false),
             ["clone", from, from_offset, to, to_offset, len] => {
-                let (from, to) = (self.inode(from)?, self.inode(to)?);
-                let (from_offset, to_offset) = (number(from_offset), number(to_offset));
+                let from = self.inode(from)?;
+                let to = self.inode(to)?;
+                let from_offset = number(from_offset);
+                let to_offset = number(to_offset);
                 self.update(Update::Clone(CloneRange { from, from_offset, to, to_offset, len: number(len) }))
             }
             _ => match self.lock_command(&words).or_else(|| self.list_command(&words)) {

@@ -202,7 +202,8 @@ fn step(
     let next = pohmelfs_base::namespace::superblock(&world.view).unwrap().unwrap().next_inode;
     let (what, update, expected) = match dice.below(19) {
         17.. => {
-            let (from, to) = (a_file(dice), a_file(dice));
+            let from = a_file(dice);
+            let to = a_file(dice);
             clone(model, dice, from, to)
         }
         16 => {
@@ -253,7 +254,8 @@ fn step(
             )
         }
         6..9 => {
-            let (to_parent, to_text) = (a_dir(dice), dice.pick(&texts).clone());
+            let to_parent = a_dir(dice);
+            let to_text = dice.pick(&texts).clone();
             let (mode, whiteout) = *dice.pick(&[
                 (RenameMode::Replace, None),
                 (RenameMode::Replace, None),
@@ -347,7 +349,9 @@ fn clone(
     from: InodeId,
     to: InodeId,
 ) -> (&'static str, Update, Result<(), FsError>) {
-    let (from_offset, to_offset, len) = (dice.below(60), dice.below(150), dice.below(60));
+    let from_offset = dice.below(60);
+    let to_offset = dice.below(150);
+    let len = dice.below(60);
     let mut expected = || {
         let source = model.file(from)?.clone();
         let target = model.file(to)?;
@@ -369,7 +373,8 @@ fn clone(
 }
 
 fn range(model: &mut Model, dice: &mut Dice, inode: InodeId) -> (&'static str, Update, Result<(), FsError>) {
-    let (offset, len) = (dice.below(150), dice.below(60));
+    let offset = dice.below(150);
+    let len = dice.below(60);
     let modes = [
         FallocateMode::Allocate,
         FallocateMode::AllocateKeepSize,
@@ -380,7 +385,8 @@ fn range(model: &mut Model, dice: &mut Dice, inode: InodeId) -> (&'static str, U
         FallocateMode::Insert,
     ];
     let mode = *dice.pick(&modes);
-    let (from, end) = (usize::try_from(offset).unwrap(), usize::try_from(offset + len).unwrap());
+    let from = usize::try_from(offset).unwrap();
+    let end = usize::try_from(offset + len).unwrap();
     let expected = if len == 0 && model.nodes.contains_key(&inode) {
         Err(FsError::Invalid)
     } else {
@@ -573,7 +579,8 @@ fn a_listing_survives_inserts_and_removes() {
             make(&mut world, &format!("goes{i}"));
         }
         let mut seen: BTreeMap<String, u32> = BTreeMap::new();
-        let (mut after, mut fresh) = (Cookie(0), 0);
+        let mut after = Cookie(0);
+        let mut fresh = 0;
         loop {
             let page = Query::ReadDir { inode: ROOT_INODE, after, limit: 4, with_attrs: false };
             let Ok(QueryReply::Page { entries, end }) = world.ask(&root, &page) else { panic!("no page") };

@@ -88,12 +88,14 @@ fn a_restored_namespace_is_the_one_that_was_dumped() {
             view.records.keys().all(|key| !matches!(key[0], 8 | 9 | 14 | 16 | 17)),
             "no records of sessions"
         );
-        let (old, new) = (superblock(&world.view).unwrap().unwrap(), superblock(&view).unwrap().unwrap());
+        let old = superblock(&world.view).unwrap().unwrap();
+        let new = superblock(&view).unwrap().unwrap();
         assert_eq!((new.cluster, new.restoring), (ClusterId(2), None));
         assert_eq!((new.inode_count, new.used, new.hash_seed), (old.inode_count, old.used, old.hash_seed));
         assert!(new.epoch > old.epoch && new.newest >= old.newest);
         assert_eq!((new.next_session.0, new.next_inode.0), (FLOOR, first_inode(FLOOR)));
-        let (theirs, ours) = (map(&world.view).unwrap(), map(&view).unwrap());
+        let theirs = map(&world.view).unwrap();
+        let ours = map(&view).unwrap();
         assert!(ours.data.keys().eq(theirs.data.keys()) && ours.groups == theirs.groups);
         assert!(ours.data.values().all(|n| matches!(n.state, NodeState::Down)), "until they register");
         assert!(ours.meta.keys().eq(&[NodeId(4)]) && ours.layout == theirs.layout);
@@ -262,7 +264,8 @@ fn a_dump_of_an_older_level_gets_snapshots_and_a_later_dump_keeps_them() {
     world.update(&Cred::root(), create).unwrap();
     let unlink = Unlink { parent: ROOT_INODE, name: name("after the restore"), dir: false };
     world.update(&Cred::root(), Update::Unlink(unlink)).unwrap();
-    let (again, taken) = (restore(&world.view, FLOOR + (1 << 24)), snapshots::all(&world.view).unwrap());
+    let again = restore(&world.view, FLOOR + (1 << 24));
+    let taken = snapshots::all(&world.view).unwrap();
     assert!(taken[0].kept_records > 0);
     assert_eq!((snapshots::all(&again).unwrap(), snapshots::chore(&again).unwrap()), (taken, None));
     assert_eq!(check(&again).unwrap(), Vec::<String>::new());

@@ -54,7 +54,8 @@ impl World {
     }
 
     fn add(&mut self, parent: InodeId, text: &str, kind: FileKind) -> InodeId {
-        let (name, content) = (name(text), Default::default());
+        let name = name(text);
+        let content = Default::default();
         match self.must(Update::Make(MakeNode {
             parent,
             name,
@@ -145,7 +146,8 @@ impl World {
     }
 
     fn files(&self) -> Vec<InodeId> {
-        let (mut all, mut next) = (Vec::new(), Some(InodeId(0)));
+        let mut all = Vec::new();
+        let mut next = Some(InodeId(0));
         while let Some(after) = next {
             let page = rewrite::files_after(&self.view, after).unwrap();
             all.extend(page.0);
@@ -165,7 +167,8 @@ impl World {
             }
             next = page.1;
         }
-        let (mut plans, mut from) = (Vec::new(), None);
+        let mut plans = Vec::new();
+        let mut from = None;
         loop {
             let mut shared = SharedBlocks::new(from, room);
             for file in self.files() {
@@ -174,7 +177,9 @@ impl World {
                     panic!("file {file} has no directory")
                 };
                 while let Some(window) = scan.step(&self.view).unwrap() {
-                    plans.extend(window.rewrite.filter(|_| from.is_none()));
+                    if from.is_none() {
+                        plans.extend(window.rewrite);
+                    }
                     plans.extend(window.shared.into_iter().flat_map(|found| shared.add(found)));
                 }
             }
@@ -411,7 +416,8 @@ fn a_partly_replaced_block_is_retained_for_a_dump_after_no_file_uses_it() {
 
 #[test]
 fn rewrites_among_random_commands_change_no_file() {
-    let (mut world, mut dice) = (World::new(63), Dice(seed() | 1));
+    let mut world = World::new(63);
+    let mut dice = Dice(seed() | 1);
     world.upgrade();
     let mut model = Model { nodes: [(ROOT_INODE, Node::Dir([].into()))].into(), unnamed: [].into() };
     let mut count = 0;

@@ -40,13 +40,15 @@ fn path(dice: &mut StdRng) -> String {
 
 /// A shell command that changes the tree. It may fail.
 fn change(dice: &mut StdRng) -> String {
-    let (at, number) = (path(dice), dice.random_range(1..1_000_000));
+    let at = path(dice);
+    let number = dice.random_range(1..1_000_000);
     let mut pick = |all: &[&'static str]| all[dice.random_range(0..all.len())];
     let bytes = format!("yes {number} | head -c {}", pick(&["0", "9", "4097", "70000"]));
     let mode = pick(&["u-w", "u+w", "go=", "g+rw", "o=", "a+rx", "g+s", "u+s", "+t"]);
     let list = pick(&["-m u:7:r", "-m g:8:rw", "-m u:7:-", "-dm u:9:rx", "-b", "-k"]);
     let xattr = pick(&["user.a", "user.b", "trusted.a", "security.a"]);
-    let (node, text) = (pick(&["p", "c 240 1", "c 240 2", "b 240 1"]), pick(&["x", "y", "nowhere/at/all"]));
+    let node = pick(&["p", "c 240 1", "c 240 2", "b 240 1"]);
+    let text = pick(&["x", "y", "nowhere/at/all"]);
     let on =
         |tests: &str, command: &str| format!("any {number} {tests} && {}", command.replace("IT", "\"$it\""));
     match dice.random_range(0..24) {
@@ -74,7 +76,8 @@ fn change(dice: &mut StdRng) -> String {
 }
 
 async fn mirror(run: fn(&Sides, &str)) {
-    let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
+    let sides = Sides::start().await;
+    let mut dice = StdRng::seed_from_u64(seed());
     if !sides.shell("type rsync setfacl setfattr").output().unwrap().status.success() {
         return pohmelfs_kit::skip("needs rsync, acl and attr");
     }
@@ -106,13 +109,15 @@ async fn a_dry_run_foretells_changes_and_failures_under_any_exclusions() {
     if !is_root() {
         return pohmelfs_kit::skip("needs root");
     }
-    let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
+    let sides = Sides::start().await;
+    let mut dice = StdRng::seed_from_u64(seed());
     for _ in 0..rounds(crate::short_or_full(6, 30)) {
         let changes: String = (0..20).map(|_| change(&mut dice) + " || true\n").collect();
         let all =
             [("-p", 0.5), ("--update", 0.7), ("--delete", 0.7), ("--exclude a", 0.3), ("--exclude b", 0.3)];
         let flags = all.map(|(flag, chance)| if dice.random_bool(chance) { flag } else { "" }).join(" ");
-        let (kept, other) = (path(&mut dice), path(&mut dice));
+        let kept = path(&mut dice);
+        let other = path(&mut dice);
         sides.run(&format!(
             r#"{FUNCTIONS}{changes}
             told() {{

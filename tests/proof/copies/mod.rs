@@ -2,6 +2,7 @@
 
 mod exfat;
 mod kinds;
+mod limits;
 mod mirrors;
 mod repeats;
 mod rights;
@@ -50,7 +51,8 @@ impl Sides {
     }
 
     async fn of(cluster: Cluster) -> Self {
-        let (client, local) = (cluster.client().await, tempfile::tempdir().unwrap());
+        let client = cluster.client().await;
+        let local = tempfile::tempdir().unwrap();
         client.setattr("/", SetAttr { mode: Some(0o777), ..SetAttr::default() }, true).await.unwrap();
         std::fs::set_permissions(local.path(), PermissionsExt::from_mode(0o777)).unwrap();
         // Another user may not reach the directory of the build.

@@ -147,7 +147,8 @@ async fn leftovers_are_removed_unless_a_copy_holds_them() {
 async fn a_put_that_loses_a_temporary_name_makes_the_file_again() {
     let sides = Sides::start().await;
     sides.run("mkdir tree; touch tree/{1..100}; fs put -r tree /; echo new | tee tree/*");
-    let (client, mut taken) = (&sides.client, 0);
+    let client = &sides.client;
+    let mut taken = 0;
     while taken == 0 {
         let mut put = sides.shell("fs put -rp tree /").spawn().unwrap();
         while taken < 2 && put.try_wait().unwrap().is_none() {

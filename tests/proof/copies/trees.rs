@@ -15,7 +15,9 @@ fn path(dice: &mut StdRng) -> String {
 
 /// A shell command that changes the tree. It may fail.
 fn change(dice: &mut StdRng) -> String {
-    let (at, other, number) = (path(dice), path(dice), dice.random_range(1..1_000_000));
+    let at = path(dice);
+    let other = path(dice);
+    let number = dice.random_range(1..1_000_000);
     let bytes = format!("yes {number} | head -c {}", [0, 9, 4096, 4097, 70_000][dice.random_range(0..5)]);
     let mode = ["u-w", "u+w", "go=", "g+rw", "o=", "a+rx", "g+s", "+t"][dice.random_range(0..8)];
     match dice.random_range(0..14) {
@@ -68,7 +70,8 @@ fn round(dice: &mut StdRng, flags: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "variant of root_gets_the_trees_that_rsync_makes"]
 async fn a_user_gets_the_trees_that_rsync_makes() {
-    let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
+    let sides = Sides::start().await;
+    let mut dice = StdRng::seed_from_u64(seed());
     (0..rounds(8)).for_each(|_| sides.run_as_user(&round(&mut dice, "")));
     sides.run("chmod -R u+w .");
     assert_eq!(sides.cluster.check().await, Vec::<String>::new());
@@ -79,7 +82,8 @@ async fn root_gets_the_trees_that_rsync_makes() {
     if !is_root() {
         return pohmelfs_kit::skip("needs root");
     }
-    let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
+    let sides = Sides::start().await;
+    let mut dice = StdRng::seed_from_u64(seed());
     (0..rounds(crate::short_or_full(3, 8))).for_each(|_| sides.run(&round(&mut dice, "--preserve")));
     assert_eq!(sides.cluster.check().await, Vec::<String>::new());
 }

@@ -31,7 +31,8 @@ async fn put_comb(client: &Client, byte: u8, count: usize) {
 }
 
 async fn race(sides: &Sides) {
-    let (one, other) = (&sides.client, sides.cluster.client().await);
+    let one = &sides.client;
+    let other = sides.cluster.client().await;
     let versions = [vec![b's'; 9000], vec![b'L'; 20_000]];
     for _ in 0..20 {
         // In the first round, both make the file.
@@ -74,7 +75,9 @@ async fn two_puts_leave_one_version_before_the_upgrade_too() {
 #[ignore = "variant of two_puts_leave_one_version"]
 async fn a_file_of_many_extents_is_never_seen_half_made() {
     let sides = Sides::start().await;
-    let (client, watcher, is_done) = (&sides.client, sides.cluster.client().await, Cell::new(false));
+    let client = &sides.client;
+    let watcher = sides.cluster.client().await;
+    let is_done = Cell::new(false);
     let putting = async {
         put_comb(client, b'a', 4200).await;
         client.link("/f", "/twin").await.unwrap();

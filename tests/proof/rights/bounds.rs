@@ -89,7 +89,8 @@ async fn paths(keyed: &Keyed, admin: &Client, photos: &Client) {
 pub fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec<MetaRequest> {
     let owner = LockOwner { kind: LockKind::Flock, id: 1 };
     let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: false, wait: false };
-    let (a, xattr) = (|| name("a"), || bytes::Bytes::from("user.a"));
+    let a = || name("a");
+    let xattr = || bytes::Bytes::from("user.a");
     let queries = [
         Query::Lookup { parent: inode, name: a() },
         Query::Walk { start: inode, names: vec![a()] },
@@ -107,7 +108,9 @@ pub fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) ->
         Query::TestLock { session, lock },
         Query::LockWaits { inode, session, request: RequestId(1) },
     ];
-    let (kind, mode, content) = (FileKind::File, RenameMode::Exchange, xattr());
+    let kind = FileKind::File;
+    let mode = RenameMode::Exchange;
+    let content = xattr();
     let make =
         MakeNode { parent: inode, name: a(), kind, mode: 0, umask: 0, rdev: 0, content, exclusive: false };
     let rename =
@@ -150,7 +153,8 @@ pub fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) ->
 
 async fn guessed_inodes(keyed: &Keyed, admin: &Client, photos: &Client, key: &KeyInfo) {
     let caller = Caller::new(keyed, keyed.cluster.follower().await, key, Role::Client);
-    let (dir, own) = (inode(admin, "/home/photos").await, inode(admin, "/home/photos/a").await);
+    let dir = inode(admin, "/home/photos").await;
+    let own = inode(admin, "/home/photos/a").await;
     let (_, tokens) = caller.meta(&query(Query::Lookup { parent: dir, name: name("a") }), &[]).await.unwrap();
     caller.meta(&query(Query::GetAttr { inode: own }), &tokens).await.unwrap();
     let session = photos.session_id().unwrap();
@@ -260,8 +264,8 @@ async fn a_confined_key_sees_the_changes_of_a_holder_at_once() {
 
     // A listing does not recall the listed files from their holder. So a reply can name an inode that is
     // still delegated, and such a reply must carry tokens too.
-    let (caller, dir) =
-        (Caller::new(&keyed, 0, &key_for("/photos"), Role::Client), inode(&admin, "/photos").await);
+    let caller = Caller::new(&keyed, 0, &key_for("/photos"), Role::Client);
+    let dir = inode(&admin, "/photos").await;
     let (_, tokens) = caller.meta(&query(Query::Lookup { parent: dir, name: name("b") }), &[]).await.unwrap();
     assert_eq!(tokens.len(), 1);
 }

@@ -84,7 +84,8 @@ pub fn query(query: Query) -> MetaRequest {
 
 /// An update with root's credentials. Its request id is higher than any that the session's own client uses.
 pub fn update(session: SessionId, update: Update) -> MetaRequest {
-    let (request, lowest_unanswered) = (RequestId(2000), RequestId(0));
+    let request = RequestId(2000);
+    let lowest_unanswered = RequestId(0);
     MetaRequest::Update(UpdateRequest { session, request, lowest_unanswered, cred: Cred::root(), update })
 }
 

@@ -1,8 +1,9 @@
-//! What a key may do (`docs/security.md`), on servers that demand keys.
+//! What a key may do (`docs/reference/security.md`), on servers that demand keys.
 
 mod bounds;
 mod caller;
 mod model;
+mod published;
 mod table;
 mod tenants;
 mod tokens;

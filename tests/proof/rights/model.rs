@@ -113,7 +113,8 @@ impl Ann {
     /// Sends an update, alone or with a wish for records.
     async fn change(&mut self, update: Update) -> Option<UpdateReply> {
         self.request.0 += 1;
-        let (session, request) = (self.session, self.request);
+        let session = self.session;
+        let request = self.request;
         let update =
             UpdateRequest { session, request, lowest_unanswered: request, cred: Cred::root(), update };
         let request = if self.dice.random() {
@@ -158,7 +159,9 @@ impl Ann {
         let Some(UpdateReply::Session { session, .. }) = self.change(open).await else {
             panic!("no session")
         };
-        (self.ended, self.ended_delegation, self.session) = (self.session, self.delegation, session);
+        self.ended = self.session;
+        self.ended_delegation = self.delegation;
+        self.session = session;
         self.send(&MetaRequest::Rights(RightsRequest::Tokens(session))).await.unwrap();
     }
 
@@ -172,7 +175,8 @@ impl Ann {
     }
 
     fn a_query(&mut self) -> Query {
-        let (inode, other) = (self.an_inode(), self.an_inode());
+        let inode = self.an_inode();
+        let other = self.an_inode();
         let path = ["home", ["ann", "bob"].choose(&mut self.dice).unwrap(), "a"];
         let mut all = vec![
             Query::GetAttr { inode },
@@ -193,12 +197,14 @@ impl Ann {
 
     fn a_create(&mut self, kind: FileKind) -> MakeNode {
         let parent = *self.dirs.choose(&mut self.dice).unwrap();
-        let (name, content) = (name(&self.dice.random::<u16>().to_string()), Default::default());
+        let name = name(&self.dice.random::<u16>().to_string());
+        let content = Default::default();
         MakeNode { parent, name, kind, mode: 0o755, umask: 0, rdev: 0, content, exclusive: true }
     }
 
     fn an_update(&mut self, is_step: bool) -> Update {
-        let (inode, extents) = (self.an_inode(), self.secret_extents.clone());
+        let inode = self.an_inode();
+        let extents = self.secret_extents.clone();
         let mut all =
             vec![Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None })];
         all.extend(
@@ -277,7 +283,9 @@ impl Ann {
             self.send(&MetaRequest::KeepAlive(KeepAlive { session: self.session, handles: Vec::new() }))
                 .await;
             for _ in 0..4 {
-                let (holder, cred, asked) = (self.holder, Cred::root(), self.a_query());
+                let holder = self.holder;
+                let cred = Cred::root();
+                let asked = self.a_query();
                 self.send(&query(asked.clone())).await;
                 self.send(&MetaRequest::Records(RecordsRequest {
                     holder,
@@ -305,7 +313,8 @@ impl Ann {
             MetaReply::Answered { result, .. } => result.unwrap(),
             other => panic!("an inode outside is claimed or delegated: {other:?}"),
         };
-        let (mut picture, mut dirs) = (BTreeMap::new(), vec![ROOT_INODE]);
+        let mut picture = BTreeMap::new();
+        let mut dirs = vec![ROOT_INODE];
         dirs.extend(self.guarded.iter().filter(|inode| !self.files.contains(inode)));
         while let Some(inode) = dirs.pop() {
             let page = ask(Query::ReadDir { inode, after: Cookie(0), limit: 4096, with_attrs: false }).await;
@@ -428,11 +437,10 @@ async fn send_random_requests(users: KeyUsers, round_count: usize) {
     let (keyed, admin) = Keyed::start(3, 1).await;
     let mkdir = async |path| admin.mkdir(path, 0o755).await.unwrap().inode;
     let way = [ROOT_INODE, mkdir("/home").await, mkdir("/home/ann").await];
-    let (bob, large) = (mkdir("/home/bob").await, put(&admin, "/home/bob/a", &SECRET.repeat(2000)).await);
-    let (own, servers) = (
-        KeyInfo { users, ..key_for("/home/ann") },
-        [keyed.cluster.leader().await, keyed.cluster.follower().await],
-    );
+    let bob = mkdir("/home/bob").await;
+    let large = put(&admin, "/home/bob/a", &SECRET.repeat(2000)).await;
+    let own = KeyInfo { users, ..key_for("/home/ann") };
+    let servers = [keyed.cluster.leader().await, keyed.cluster.follower().await];
     let judge = Caller::new(&keyed, servers[0], &key(KeyRole::Admin), Role::Client);
     let mut ann = Ann {
         dice: StdRng::seed_from_u64(pohmelfs_kit::seed()),
@@ -460,7 +468,8 @@ async fn send_random_requests(users: KeyUsers, round_count: usize) {
     if users != KeyUsers::Any {
         ann.plant_guarded(&admin).await;
     }
-    let (dir_count, file_count) = (ann.dirs.len(), ann.files.len());
+    let dir_count = ann.dirs.len();
+    let file_count = ann.files.len();
     let rounds = async {
         ann.open_session().await;
         for number in 0..round_count {

@@ -1,4 +1,5 @@
-//! Every kind of request with every kind of key: the servers allow and refuse what `docs/security.md` says.
+//! Every kind of request with every kind of key: the servers allow and refuse what
+//! `docs/internals/protocol.md` says.
 //!
 //! The requests are the frozen samples in `tests/golden/bytes`, so a new kind is tried as soon as it exists.
 
@@ -123,7 +124,7 @@ impl Attempts {
                     add("Snapshot (to force, hold or schedule)".into(), sample);
                     continue;
                 }
-                Update::Feed(inner) if variant(inner) == "Audit" => {
+                Update::Feed(inner) if ["Audit", "Logged"].contains(&&*variant(inner)) => {
                     add("Feed (to audit)".into(), sample);
                     continue;
                 }
@@ -133,7 +134,8 @@ impl Attempts {
                 }
                 Update::Lock(lock) => {
                     add("Lock (shared, or flock)".into(), Update::Lock(Lock { write: false, ..*lock }));
-                    (lock.write, lock.owner.kind) = (true, LockKind::Posix);
+                    lock.write = true;
+                    lock.owner.kind = LockKind::Posix;
                 }
                 _ => {}
             }
@@ -152,7 +154,7 @@ impl Attempts {
 
 /// For each kind, whether the key of each column may send it.
 fn documented() -> BTreeMap<Kind, Vec<bool>> {
-    let document = read("docs/security.md");
+    let document = read("docs/internals/protocol.md");
     let head = "| family | requests | confined | read-only | client | admin | server |";
     let rows =
         document.lines().skip_while(|line| *line != head).skip(2).take_while(|line| line.starts_with('|'));
@@ -172,7 +174,10 @@ fn every_kind_of_request_is_documented_and_tried() {
     let tried: BTreeSet<Kind> = Attempts::all(SessionId(1), &NodeAddress::default()).0.into_keys().collect();
     let documented = documented().into_keys().collect();
     let differing: Vec<_> = tried.symmetric_difference(&documented).collect();
-    assert!(differing.is_empty(), "docs/security.md lacks these, or has them in excess: {differing:?}");
+    assert!(
+        differing.is_empty(),
+        "docs/internals/protocol.md lacks these, or has them in excess: {differing:?}"
+    );
     for (family, file, name, prefix) in [
         ("metadata", "wire/message", "MetaRequest", ""),
         ("metadata", "wire/claims", "ClaimsRequest", "Claims::"),
@@ -206,7 +211,8 @@ async fn servers_allow_and_refuse_what_the_document_says() {
     let read_only = KeyInfo { read_only: true, ..key(KeyRole::Client) };
     let keys =
         [key_for("/photos"), read_only, key(KeyRole::Client), key(KeyRole::Admin), key(KeyRole::Server)];
-    let (documented, mut count) = (documented(), 0);
+    let documented = documented();
+    let mut count = 0;
     // The session does not exist, so even an update that the key may send changes nothing.
     let attempts = Attempts::all(SessionId(1000), &keyed.cluster.data()[0].node_address()).0;
     for (column, key) in keys.iter().enumerate() {

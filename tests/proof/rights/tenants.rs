@@ -29,7 +29,8 @@ async fn read_all(client: &Client) {
 async fn packed_files_are_cached_and_their_records_outlive_their_tokens() {
     let (mut keyed, admin) = Keyed::start(1, 1).await;
     admin.mkdir("/ann", 0o755).await.unwrap();
-    let (writer, reader) = (keyed.client(&key_for("/ann")).await, keyed.client(&key_for("/ann")).await);
+    let writer = keyed.client(&key_for("/ann")).await;
+    let reader = keyed.client(&key_for("/ann")).await;
     assert!(writer.start_write_back());
     writer.mkdir("/ann/d", 0o755).await.unwrap();
     for number in 0..60 {
@@ -58,7 +59,8 @@ async fn only_its_own_key_continues_an_ended_delegation() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     admin.mkdir("/ann", 0o755).await.unwrap();
     let keys = [key_for("/ann"), key_for("/ann")];
-    let (first, caller) = (keyed.client(&keys[0]).await, Caller::new(&keyed, 0, &keys[0], Role::Client));
+    let first = keyed.client(&keys[0]).await;
+    let caller = Caller::new(&keyed, 0, &keys[0], Role::Client);
     let session = first.session_id().unwrap();
     let take =
         Update::Owner(OwnerUpdate::Take { grant: OwnerUpdate::CHECKED_MIN, inodes: Vec::new(), id_count: 4 });
@@ -120,7 +122,8 @@ async fn a_tenant_cannot_take_again_what_an_update_has_waited_for() {
     let inode = admin.mkdir("/ann", 0o755).await.unwrap().inode;
     let callers =
         [key_for("/ann"), key(KeyRole::Admin)].map(|key| Caller::new(&keyed, 0, &key, Role::Client));
-    let (mut request, mut number) = (RequestId(0), OwnerUpdate::CHECKED_MIN);
+    let mut request = RequestId(0);
+    let mut number = OwnerUpdate::CHECKED_MIN;
     let mut send = async |(caller, session): (usize, SessionId), update| {
         request.0 += 1;
         let sent = UpdateRequest { session, request, lowest_unanswered: request, cred: Cred::root(), update };

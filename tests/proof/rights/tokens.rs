@@ -44,8 +44,8 @@ async fn the_token_of_a_packed_file_opens_no_byte_of_its_neighbours() {
         admin.write(format!("{dir}/a"), &CONTENT[..500]).await.unwrap();
     }
     assert!(keyed.cluster.command(&["policy", "set", "--pack-after", "0"]).status.success());
-    let (parent, inode) =
-        (admin.stat("/photos").await.unwrap().inode, admin.stat("/photos/a").await.unwrap().inode);
+    let parent = admin.stat("/photos").await.unwrap().inode;
+    let inode = admin.stat("/photos/a").await.unwrap().inode;
     let block =
         until("a pack", async || match admin.extents_page(inode, 0, 1).await.unwrap().extents[0].source {
             ExtentSource::Block { block, .. } if block.len == 1500 => Ok(block),
@@ -70,7 +70,8 @@ async fn the_token_of_a_packed_file_opens_no_byte_of_its_neighbours() {
 async fn a_token_is_valid_only_for_its_bytes_its_key_and_its_time() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     let parent = admin.mkdir("/photos", 0o755).await.unwrap().inode;
-    let ((inode, block), (_, secret)) = (write(&admin, "/photos/a").await, write(&admin, "/secret").await);
+    let (inode, block) = write(&admin, "/photos/a").await;
+    let (_, secret) = write(&admin, "/secret").await;
     admin.setattr_at(inode, SetAttr { size: Some(9000), ..SetAttr::default() }, false).await.unwrap();
     let [meta, data] = callers(&keyed, &key_for("/photos"));
     let lookup = query(Query::Lookup { parent, name: Name::new("a").unwrap() });
@@ -120,11 +121,13 @@ async fn a_token_is_valid_only_for_its_bytes_its_key_and_its_time() {
 
 async fn puts_need_the_own_session(keyed: &Keyed, foreign: SessionId) {
     let key = key(KeyRole::Client);
-    let (client, [meta, data]) = (keyed.client(&key).await, callers(keyed, &key));
+    let client = keyed.client(&key).await;
+    let [meta, data] = callers(keyed, &key);
     let own = client.session_id().unwrap();
     let tokens = meta.meta(&MetaRequest::Rights(RightsRequest::Tokens(own)), &[]).await.unwrap().1;
     let puts = |session| {
-        let (id, checksum) = (BlockId { session, index: 99 }, Checksum::of(STORED));
+        let id = BlockId { session, index: 99 };
+        let checksum = Checksum::of(STORED);
         let block = BlockRef { id, group: GroupId(1), len: STORED.len().try_into().unwrap(), checksum };
         [
             DataRequest::PutChunk { block, index: 0, from: None },
@@ -182,7 +185,8 @@ async fn a_revoked_key_is_refused_on_open_connections() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     let (_, block) = write(&admin, "/a").await;
     let lost = key(KeyRole::Client);
-    let (client, [meta, data]) = (keyed.client(&lost).await, callers(&keyed, &lost));
+    let client = keyed.client(&lost).await;
+    let [meta, data] = callers(&keyed, &lost);
     let errors = async || {
         [meta.meta(&query(Query::StatFs), &[]).await.err(), data.data(&get(block, 9), &[]).await.err()]
     };

@@ -25,7 +25,8 @@ async fn names_of_files_need_a_login() {
     cluster.ready().await;
     writer(&cluster, "writer").await;
     let token = String::from_utf8(cluster.command(&["keys", "login", "--dir", &dir]).stdout).unwrap();
-    let (token, page) = (token.trim(), &cluster.data()[0].http);
+    let token = token.trim();
+    let page = &cluster.data()[0].http;
 
     // Open more connections than the server keeps at a time, and send nothing on them.
     let mut silent = Vec::new();

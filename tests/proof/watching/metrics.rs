@@ -56,8 +56,8 @@ async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dash
     }
     let words =
         |text: &str| text.split(|c: char| c != '_' && !c.is_alphanumeric()).map(str::to_owned).collect();
-    let (served, used): (Vec<String>, Vec<String>) =
-        (words(&texts.concat()), words(&[ALERTS, BOARD].concat()));
+    let served: Vec<String> = words(&texts.concat());
+    let used: Vec<String> = words(&[ALERTS, BOARD].concat());
     let optional = [
         metric::KEY_EXPIRY,
         metric::QUOTA_FILL,
@@ -105,7 +105,7 @@ async fn a_cluster_without_a_majority_is_down_whichever_server_is_left() {
         let status = cluster.command(&["status"]);
         let said = String::from_utf8_lossy(&status.stdout);
         assert!(!status.status.success() && said.contains("health down  leader none"), "{said}");
-        assert!(said.contains("until a majority runs") && !said.contains("another loss"), "{said}");
+        assert!(said.contains("[no-leader]"), "{said}");
         scrape(&cluster.nodes[left].http, &["cluster_health 2", "cluster_has_leader 0", "ready 0"]).await;
         cluster.start_all();
         cluster.ready().await;
@@ -119,6 +119,12 @@ async fn a_cluster_that_cannot_keep_the_write_rule_is_down() {
         cluster.nodes[killed].kill();
         scrape(&cluster.nodes[0].http, &[health]).await;
     }
+    let findings = [
+        r#"cluster_findings{code="data-server-down",severity="degraded"} 2"#,
+        r#"cluster_findings{code="no-write-quorum",severity="down"} 1"#,
+        r#"cluster_findings{code="no-leader",severity="down"} 0"#,
+    ];
+    scrape(&cluster.nodes[0].http, &findings).await;
 }
 
 #[test]
@@ -139,10 +145,10 @@ fn every_alert_fires_when_it_should_and_the_queries_of_the_board_are_valid() {
     promtool(&["check", "rules", file.path().to_str().unwrap()], Stdio::null());
 }
 
-/// `docs/monitoring.md` lists every metric. With `POHMELFS_DOCS=write`, the test updates that list.
+/// `docs/reference/monitoring.md` lists every metric. With `POHMELFS_DOCS=write`, the test updates that list.
 #[test]
 fn the_page_about_monitoring_lists_every_metric() {
-    const PAGE: &str = "docs/monitoring.md";
+    const PAGE: &str = "docs/reference/monitoring.md";
     const HEADER: &str = "| metric | kind | meaning |\n|---|---|---|\n";
     let text = fs::read_to_string(PAGE).unwrap();
     let (before, rows) = text.split_once(HEADER).unwrap();

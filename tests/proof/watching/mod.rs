@@ -17,7 +17,7 @@ fn installed<'a>(programs: &[&'a str]) -> Option<&'a str> {
         |program: &&str| Command::new(program).arg("--version").output().is_ok_and(|o| o.status.success());
     let found = programs.iter().copied().find(runs);
     if found.is_none() {
-        pohmelfs_kit::skip(format!("no {}; `scripts/setup --test` installs it", programs[0]));
+        pohmelfs_kit::skip(format!("no {}; `scripts/helpers/setup --test` installs it", programs[0]));
     }
     found
 }

@@ -66,7 +66,8 @@ async fn fill(client: &Client) {
 }
 
 async fn foreign_pages_read_no_names(browser: &mut Browser, cluster: &Cluster) {
-    let (one, other) = (&cluster.meta()[0].http, &cluster.meta()[1].http);
+    let one = &cluster.meta()[0].http;
+    let other = &cluster.meta()[1].http;
     let fetch = |url: &str| format!("fetch('{url}?path=/').then(answer => answer.status, () => 'blocked')");
     browser.open(&format!("http://{one}/healthz")).await;
     browser.gives(&fetch(&format!("http://{other}/files")), json!(200)).await;
@@ -229,7 +230,7 @@ async fn a_dead_data_server_has_no_rates_and_its_replicas_are_missed(
         browser.has_column("#data tr:last-child", column, &["–"]).await;
     }
     browser.shows("#machines .faulty .away", "data-3").await;
-    browser.shows("#reasons", "What to do: start it again").await;
+    browser.shows("#reasons", "data-server-down").await;
     browser.click("Work").await;
     browser.has_column("#missing", "server", &["data-3"]).await;
     browser.has_column("#missing", "replicas", &["2"]).await;

@@ -475,7 +475,8 @@ impl Nemesis {
         });
         waits.await;
         let address = self.cluster.nodes[at].address.clone();
-        let (old_id, new_id) = (old.to_string(), new.to_string());
+        let old_id = old.to_string();
+        let new_id = new.to_string();
         let mut answer = Err(String::new());
         // A command that was interrupted, or refused for the moment, is sent again.
         for _ in 0..20 {
@@ -593,7 +594,8 @@ impl Nemesis {
             .collect();
         for at in 0..self.cluster.nodes.len() {
             let node = &mut self.cluster.nodes[at];
-            let (id, name) = (node.id, node.name.clone());
+            let id = node.id;
+            let name = node.name.clone();
             let kind = hurt.iter().find(|(hurt, _)| *hurt == id).map(|(_, kind)| *kind);
             if !node.is_started() || node.is_paused() {
                 continue;

@@ -40,7 +40,8 @@ impl Nemesis {
     /// For `DrainCalledOff`, cancels the drain. Otherwise completes the removal, and prepares a new server on
     /// the same machine. Returns the id of the server that is now on that machine.
     pub(super) async fn end_removal(&mut self, kind: Kind, node: u64) -> u64 {
-        let (id, began) = (node.to_string(), Instant::now());
+        let id = node.to_string();
+        let began = Instant::now();
         let cancels = kind == Kind::DrainCalledOff;
         loop {
             let words = if cancels { ["drain", &id, "--cancel"] } else { ["remove", &id, "--timeout=10"] };
@@ -56,7 +57,8 @@ impl Nemesis {
             }
             self.supervise();
         }
-        let (at, new) = (self.at(node), node + 100);
+        let at = self.at(node);
+        let new = node + 100;
         let server = &mut self.cluster.nodes[at];
         if server.is_started() {
             server.kill();

@@ -32,7 +32,8 @@ async fn first_record(locker: &Locker) -> Hold {
 /// An exclusive lock on one byte, of which the judge does not hear.
 async fn byte(locker: &Locker, first: u64, wait: bool) -> Lock {
     let inode = locker.client.stat("/locked").await.unwrap().inode;
-    let (owner, range) = (LockOwner { kind: LockKind::Posix, id: 0 }, LockRange { first, last: first });
+    let owner = LockOwner { kind: LockKind::Posix, id: 0 };
+    let range = LockRange { first, last: first };
     Lock { inode, owner, pid: 4711, range, write: true, wait }
 }
 
@@ -166,7 +167,8 @@ fn claimed_locks_outlast_a_lapse_and_the_leader() {
 #[test]
 fn the_next_program_of_a_mount_holds_the_claimed_locks() {
     let mut story = claimed(27);
-    let (next, rival) = (story.stage.client(0), story.stage.client(0));
+    let next = story.stage.client(0);
+    let rival = story.stage.client(0);
     story.ann(async move |ann| {
         let lock = byte(&ann, 7, false).await;
         ann.client.lock(lock).await.unwrap();
@@ -197,7 +199,8 @@ fn the_claim_on_an_unlinked_file_is_recalled() {
 
 /// What a mount asks of its client for SQLite's queries on the file `db` in `dir`. Returns their lock.
 async fn queries(client: &Client, dir: InodeId, file: &File) -> Lock {
-    let (inode, owner) = (file.inode(), LockOwner { kind: LockKind::Posix, id: 1 });
+    let inode = file.inode();
+    let owner = LockOwner { kind: LockKind::Posix, id: 1 };
     let lock =
         Lock { inode, owner, pid: 1, range: LockRange { first: 2, last: 511 }, write: false, wait: false };
     for _ in 0..20 {
@@ -227,7 +230,8 @@ fn a_query_costs_no_request_with_any_key() {
         (Some("/home".to_owned()), KeyUsers::Only { uid: 1000, gid: 1000 }, false),
     ] {
         let key = keys::restricted(KeyRole::Client, |info| KeyInfo { path, users, read_only, ..info });
-        let (client, admin) = (stage.client_with(0, key), admin.clone());
+        let client = stage.client_with(0, key);
+        let admin = admin.clone();
         client.claim_locks_after(8);
         stage.pass(3000);
         let (client, file) = stage.run(async move {
@@ -235,7 +239,9 @@ fn a_query_costs_no_request_with_any_key() {
             Box::pin(queries(&client, dir, &file)).await;
             (client, file)
         });
-        let (before, reader, open) = (request_count(&stage), client.clone(), file.clone());
+        let before = request_count(&stage);
+        let reader = client.clone();
+        let open = file.clone();
         let lock = stage.run(async move { Box::pin(queries(&reader, dir, &open)).await });
         assert_eq!(request_count(&stage), before, "{users:?}, read-only: {read_only}");
         stage.run(async move {

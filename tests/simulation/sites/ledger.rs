@@ -85,7 +85,8 @@ pub struct Ledger(pub Arc<Mutex<Notes>>);
 
 /// A client that is told its site, if the cluster has sites.
 pub async fn connect(shape: Shape, site: Site, call_timeout: Duration) -> Client {
-    let (name, addresses) = (NAMES[site.index()], shape.addresses());
+    let name = NAMES[site.index()];
+    let addresses = shape.addresses();
     let options = ClientOptions { call_timeout, ..workload::options(name) };
     let client = Box::pin(workload::connect_as(keys::of(KeyRole::Client), options, &addresses)).await;
     if client.sites().is_some() {
@@ -147,19 +148,38 @@ impl Ledger {
         Ok(())
     }
 
+    /// Writes two files into the new directory `dir`. Empty files go first, because a client packs only in a
+    /// directory that it holds, and takes one only after several changes in a row.
+    async fn fill_directory(
+        &self,
+        client: &Client,
+        site: Site,
+        dir: &str,
+        len: usize,
+    ) -> Result<(), ClientError> {
+        client.mkdir(dir.to_owned(), 0o777).await?;
+        for number in 0..4 {
+            client.open(format!("{dir}/empty-{number}"), OpenOptions::writing()).await?;
+        }
+        let write = |name: &str| {
+            let begun = self.begin(site, Kind::Packed, &format!("{dir}/{name}"), len);
+            Box::pin(self.write(client, begun))
+        };
+        join_all(["first", "second"].map(write)).await.into_iter().collect()
+    }
+
     pub async fn keep_writing(self, client: Client, site: Site, kind: Kind) {
-        let ((len, pause_max), mut path) = (kind.pace(), self.new_path(site, kind));
+        let (len, pause_max) = kind.pace();
+        let mut path = self.new_path(site, kind);
         if kind == Kind::Packed {
             client.start_write_back();
         }
         loop {
-            let mut writes = vec![Box::pin(self.write(&client, self.begin(site, kind, &path, len)))];
-            if kind == Kind::Packed {
-                writes.push(Box::pin(
-                    self.write(&client, self.begin(site, kind, &self.new_path(site, kind), len)),
-                ));
-            }
-            let error = join_all(writes).await.into_iter().find_map(Result::err);
+            let error = if kind == Kind::Packed {
+                Box::pin(self.fill_directory(&client, site, &path, len)).await.err()
+            } else {
+                Box::pin(self.write(&client, self.begin(site, kind, &path, len))).await.err()
+            };
             // A failed write may still take effect at any time, so it is the last one of its file.
             if error.is_some() || !matches!(kind, Kind::Inline | Kind::Block) || runtime::random_below(3) == 0
             {
@@ -175,7 +195,8 @@ impl Ledger {
 
     /// Reads a file that has an acknowledged write, and notes a breach of the rule.
     pub async fn read(&self, client: &Client, path: &str) -> Result<(), ClientError> {
-        let (began, (at, ack)) = (self.now(), self.last_ack(path));
+        let began = self.now();
+        let (at, ack) = self.last_ack(path);
         let found = match Box::pin(client.read(path.to_owned())).await {
             Err(error) if error.is_not_found() => None,
             other => Some(other?),

@@ -14,13 +14,15 @@ use pohmelfs::config::{DataConfig, Founding, MetaConfig, Peer};
 use pohmelfs::data::DataServer;
 use pohmelfs::meta::MetaServer;
 use pohmelfs::net::simulated::HostId;
-use pohmelfs::types::sites::{Place, Site, SitePlan};
+use pohmelfs::runtime::disk::MemoryDisk;
+use pohmelfs::types::sites::{ServerPlace, Site, SitePlan};
 use pohmelfs::types::{DomainLabel, KeyRole, NodeAddress, NodeId, Tier};
 use pohmelfs::wire::status::StatusSource;
 use pohmelfs_kit::judges::keys;
+use tokio::sync::Notify;
 
 use crate::cluster::{address_of, node_of};
-use crate::host::Program;
+use crate::host::{Program, fresh_disk};
 
 pub const NAMES: [&str; 2] = ["a", "b"];
 pub const TIE_BREAKER: HostId = 2;
@@ -36,6 +38,26 @@ pub const OUTSIDE: HostId = 10;
 /// The status of each metadata server that runs.
 pub type Sources = Arc<Mutex<BTreeMap<HostId, Arc<dyn StatusSource>>>>;
 
+/// The parts of one server that can fail while its machine runs.
+#[derive(Clone)]
+pub struct ServerParts {
+    pub disk: Arc<MemoryDisk>,
+    /// Ends the server.
+    pub stop: Arc<Notify>,
+    /// If true, a fault allows the server to exit with an error.
+    pub may_give_up: bool,
+}
+
+/// The parts of each server that has started.
+pub type Inventory = Arc<Mutex<BTreeMap<NodeId, ServerParts>>>;
+
+/// Enters a server that starts. Returns the signal that ends it.
+fn enter(inventory: &Inventory, node: NodeId, disk: &Arc<MemoryDisk>) -> Arc<Notify> {
+    let stop = Arc::<Notify>::default();
+    inventory.lock().insert(node, ServerParts { disk: disk.clone(), stop: stop.clone(), may_give_up: false });
+    stop
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     /// The number of machines in each site: 1 or 2.
@@ -49,6 +71,10 @@ pub struct Shape {
     pub has_data_apart: bool,
     /// If true, short timers and logs save simulated time. Otherwise they have their defaults.
     pub is_hasty: bool,
+    /// If true, each data server has a disk of its own, which is empty at each start.
+    pub has_own_disks: bool,
+    /// The replicas and the write rule of a cluster that never gets sites. All its machines store blocks.
+    pub plain_policy: Option<(u8, u8)>,
 }
 
 impl Shape {
@@ -60,6 +86,8 @@ impl Shape {
         has_keys: false,
         has_data_apart: false,
         is_hasty: true,
+        has_own_disks: false,
+        plain_policy: None,
     };
     pub const THREE: Self = Self { each: 1, ..Self::FIVE };
 
@@ -80,12 +108,19 @@ impl Shape {
         [self.machines(site), vec![CLIENTS[site.index()]]].concat()
     }
 
+    pub fn data_servers(self, machine: HostId) -> Vec<NodeId> {
+        self.data_configs(machine).into_iter().map(|config| NodeId(config.node)).collect()
+    }
+
+    pub fn servers(self, machine: HostId) -> Vec<NodeId> {
+        [self.data_servers(machine), vec![node_of(machine)]].concat()
+    }
+
     pub fn plan(self) -> SitePlan {
-        let mut places = BTreeMap::from([(node_of(TIE_BREAKER), Place::TieBreaker)]);
+        let mut places = BTreeMap::from([(node_of(TIE_BREAKER), ServerPlace::TieBreaker)]);
         for site in Site::BOTH {
             for host in self.machines(site) {
-                let data = self.data_configs(host).into_iter().map(|config| NodeId(config.node));
-                places.extend(data.chain([node_of(host)]).map(|node| (node, Place::In(site))));
+                places.extend(self.servers(host).into_iter().map(|node| (node, ServerPlace::In(site))));
             }
         }
         SitePlan { names: NAMES.map(|name| DomainLabel(name.into())), places, preferred: self.preferred }
@@ -113,10 +148,17 @@ impl Shape {
             durable_min: 2,
             ..MetaConfig::example()
         };
+        if let Some((replicas, write_rule)) = self.plain_policy {
+            config.replicas = replicas;
+            config.durable_min = write_rule;
+        }
         if self.is_hasty {
             let timers = &mut config.timers;
-            (timers.down_ms, timers.repair_ms, timers.session_ttl_ms) = (4000, 5000, 5000);
-            (config.limits.snapshot_entries, config.limits.keep_entries) = (150, 40);
+            timers.down_ms = 4000;
+            timers.repair_ms = 5000;
+            timers.session_ttl_ms = 5000;
+            config.limits.snapshot_entries = 150;
+            config.limits.keep_entries = 40;
         }
         config
     }
@@ -127,7 +169,8 @@ impl Shape {
     }
 
     fn data_configs(self, host: HostId) -> Vec<DataConfig> {
-        let (number, at) = (node_of(host).0, node_of(self.data_host(host)).0);
+        let number = node_of(host).0;
+        let at = node_of(self.data_host(host)).0;
         let config = |(base, kind): (u64, &str)| DataConfig {
             node: base + number,
             name: format!("{kind}-{number}"),
@@ -142,37 +185,51 @@ impl Shape {
             reserve_bytes: 1 << 20,
             ..DataConfig::example()
         };
-        let count =
-            if [TIE_BREAKER, SPARE].contains(&host) { 0 } else { 1 + usize::from(self.has_fast_tier) };
+        let only_votes = host == SPARE || (host == TIE_BREAKER && self.plain_policy.is_none());
+        let count = if only_votes { 0 } else { 1 + usize::from(self.has_fast_tier) };
         [(100, "data"), (200, "fast")].into_iter().take(count).map(config).collect()
     }
 
     /// The program of a machine. It ends only by a panic.
-    pub fn program(self, host: HostId, sources: Sources) -> Program {
+    pub fn program(self, host: HostId, sources: Sources, inventory: Inventory) -> Program {
         Box::new(move |disk| {
             let mut servers = Vec::new();
             let machines = (0..SPARE).filter(|machine| self.data_host(*machine) == host);
             for config in machines.flat_map(|machine| self.data_configs(machine)) {
-                let starting = DataServer::start_with_key(disk.clone(), config, keys::of(KeyRole::Server));
+                let disk = if self.has_own_disks { fresh_disk(config.node) } else { disk.clone() };
+                let stop = enter(&inventory, NodeId(config.node), &disk);
+                let starting = DataServer::start_with_key(disk, config, keys::of(KeyRole::Server));
                 let data = async move {
-                    let _server = starting.await.unwrap();
-                    std::future::pending::<()>().await;
+                    let server = starting.await.unwrap();
+                    stop.notified().await;
+                    server.stop().await;
                 };
                 servers.push(data.boxed());
             }
-            let (config, sources, mut founding) =
-                (self.meta_config(host), sources.clone(), Founding::default());
+            let config = self.meta_config(host);
+            let sources = sources.clone();
+            let inventory = inventory.clone();
+            let stop = enter(&inventory, node_of(host), &disk);
+            let mut founding = Founding::default();
             founding.sites = self.has_sites.then(|| self.plan());
             let meta = async move {
                 let server =
                     MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await.unwrap();
                 let server = server.with_founding(founding);
                 sources.lock().insert(host, server.status_source());
-                let error = server.failed().await;
-                panic!("meta-{} gives up: {error}", host + 1);
+                tokio::select! {
+                    biased;
+                    error = server.failed() => {
+                        let may_give_up = inventory.lock()[&node_of(host)].may_give_up;
+                        assert!(may_give_up, "meta-{} gives up: {error}", host + 1);
+                    }
+                    () = stop.notified() => {}
+                }
+                sources.lock().remove(&host);
+                server.stop().await;
             };
             servers.push(meta.boxed());
-            Box::pin(join_all(servers).map(drop))
+            Box::pin(join_all(servers).then(|_| std::future::pending()))
         })
     }
 }

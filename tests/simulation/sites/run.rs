@@ -6,7 +6,7 @@
 //!
 //! An outage often begins before the sites have caught up after the last one.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pohmelfs::net::simulated::HostId;
@@ -21,6 +21,8 @@ use tokio::task::JoinHandle;
 use super::ledger::Kind;
 use super::machines::{LOCKERS, OUTSIDE, Shape, TIE_BREAKER};
 use super::world::{World, about_sites};
+use crate::effects::Effect;
+use crate::features::Feature;
 use crate::lockers;
 
 /// From here on, each odd seed has two sites. Lower seeds keep the runs in which they once found bugs.
@@ -76,7 +78,7 @@ pub struct Plan {
     slow_ms: Option<u64>,
 }
 
-fn any_site(dice: &mut StdRng) -> Site {
+pub(super) fn any_site(dice: &mut StdRng) -> Site {
     if dice.random() { Site::First } else { Site::Second }
 }
 
@@ -119,7 +121,8 @@ impl Outage {
 
     /// Returns the hosts that are down.
     fn begin(self, world: &mut World) -> Vec<HostId> {
-        let (site, mut down) = (self.site, Vec::new());
+        let site = self.site;
+        let mut down = Vec::new();
         match self.fault {
             Fault::Cut => world.cut(&Site::BOTH),
             Fault::OneWayCut => world.cut(&[site]),
@@ -152,7 +155,8 @@ impl Outage {
         world.pass(self.after_ms);
         let awaits_winner = self.awaits_winner && self.has_winner(world);
         world.ledger.tell(&format!("{self:?}"));
-        let (since, down) = (world.at, self.begin(world));
+        let since = world.at;
+        let down = self.begin(world);
         if awaits_winner {
             world.await_winner();
         }
@@ -190,7 +194,7 @@ impl Outage {
 }
 
 impl Plan {
-    /// `None` if the run of this seed has no sites.
+    /// `None` if the run of this seed has no sites. Only for seeds that `half_failed` does not take.
     pub fn of(seed: u64) -> Option<Self> {
         if seed < HALF_FROM || (seed < ALL_FROM && seed.is_multiple_of(2)) {
             return None;
@@ -204,6 +208,7 @@ impl Plan {
             has_keys: dice.random_bool(0.25),
             has_data_apart: false,
             is_hasty: dice.random_bool(0.8),
+            ..Shape::FIVE
         };
         let kinds = Vec::from_iter(Kind::ALL.into_iter().filter(|kind| match kind {
             Kind::Inline | Kind::Block => true,
@@ -225,6 +230,12 @@ impl Plan {
         })
     }
 
+    /// What the run should show. The shape and the outages need no evidence, because nothing can refuse them.
+    pub fn effects(&self) -> BTreeSet<Effect> {
+        let lockers = self.has_lockers.then_some(Effect::Of(Feature::Lockers));
+        self.kinds.iter().copied().map(Effect::SiteWrite).chain(lockers).collect()
+    }
+
     fn start_lockers(&self, world: &mut World, history: &lockers::History) -> [JoinHandle<()>; 2] {
         let ledger = world.ledger.clone();
         let clock = Clock::new(move || u64::try_from(ledger.now().as_nanos()).unwrap());
@@ -239,7 +250,8 @@ impl Plan {
     /// Runs in this thread, and panics at the first broken rule. Returns a summary.
     pub fn run(&self) -> String {
         println!("{self:?}");
-        let (mut world, history) = (World::new(self.seed, self.shape), lockers::History::default());
+        let mut world = World::new(self.seed, self.shape);
+        let history = lockers::History::default();
         world.start_writers(&self.kinds);
         if self.is_tie_breaker_far {
             world.move_tie_breaker_away();
@@ -268,15 +280,6 @@ impl Plan {
                 world.fail(&broken.join("\n"));
             }
         }
-        let (notes, mut trace) = (world.ledger.0.lock(), DefaultHasher::new());
-        format!("{:?} {:?}", notes.acks, world.network.counts()).hash(&mut trace);
-        format!(
-            "two sites, {} records, {} reads, {} faults, {:.1} s, trace {:016x}",
-            notes.acks.len(),
-            notes.read_count,
-            self.outages.len(),
-            world.at.as_secs_f64(),
-            trace.finish()
-        )
+        format!("two sites, {}", world.summary(self.outages.len()))
     }
 }

@@ -1,4 +1,4 @@
-//! A story for each promise about two sites (`docs/sites.md`).
+//! A story for each promise about two sites (`docs/reference/sites.md`).
 
 use std::time::Duration;
 
@@ -7,11 +7,12 @@ use pohmelfs::client::{Client, OpenOptions};
 use pohmelfs::net::{Channel, ChannelOptions};
 use pohmelfs::types::sites::Site::{self, First as A, Second as B};
 use pohmelfs::types::sites::SiteState::{CatchingUp, InStep, Only};
-use pohmelfs::types::sites::{Place, SiteOrder};
+use pohmelfs::types::sites::{ServerPlace, SiteOrder};
 use pohmelfs::types::{
     BLOCK_LEN_MAX, Cred, Epoch, Erasure, FilesOrder, Job, Level, Name, NodeId, OpenSession, Policy, Query,
     ROOT_INODE, RequestId, SessionId, StorageClass, Unlink, Update, UpdateReply, codec,
 };
+use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest, kind};
 use pohmelfs::wire::recovery::Order;
 use pohmelfs::wire::status::Health;
@@ -61,7 +62,8 @@ impl World {
 
     /// The errno of a read in site b, if it fails.
     fn read_in_b(&mut self, path: &'static str) -> Option<i32> {
-        let (client, ledger) = (self.client(B, IMPATIENT), self.ledger.clone());
+        let client = self.client(B, IMPATIENT);
+        let ledger = self.ledger.clone();
         let read = self.run(CLIENTS[1], path, async move { ledger.read(&client, path).await });
         assert_eq!(self.ledger.0.lock().broken, Vec::<String>::new());
         read.inspect_err(|error| self.ledger.tell(&error.to_string())).err().map(|error| error.errno())
@@ -174,7 +176,8 @@ fn the_sites_are_not_in_step_before_the_changes_are_copied() {
 #[test]
 fn the_site_that_is_behind_waits_for_an_operator_and_never_shows_old_bytes() {
     let mut world = World::with_b_behind();
-    let (client, room) = (world.client(B, IMPATIENT), world.shape.room(A));
+    let client = world.client(B, IMPATIENT);
+    let room = world.shape.room(A);
     world.power_off(&room);
     let view = world.await_view("the loss to be noticed", |view| {
         view.is_some_and(|view| view.halted.is_some() || view.sites.only().is_some())
@@ -202,7 +205,8 @@ fn a_block_from_an_outage_reaches_the_other_site_when_it_is_synced_much_later() 
     let mut world = World::new(1, Shape::THREE);
     world.cut(&Site::BOTH);
     world.await_state(Only(A));
-    let (client, (ack, bytes)) = (world.client(A, PATIENT), world.ledger.begin(A, Late, "/late", WHOLE));
+    let client = world.client(A, PATIENT);
+    let (ack, bytes) = world.ledger.begin(A, Late, "/late", WHOLE);
     let (_client, file) = world.run(CLIENTS[0], "the write", async move {
         let file = client.open("/late", OpenOptions::writing()).await.unwrap();
         file.write_at(0, bytes.into()).await.unwrap();
@@ -231,11 +235,16 @@ fn an_absent_site_keeps_its_share_until_it_is_given_up() {
     // Without sites, repair would begin in this time.
     world.pass(8000);
     assert!(!has_share(&mut world).contains(&false), "repair has replaced the absent site");
-    let reasons = world.status().reasons;
-    let is_echo =
-        |what: &str| ["does not answer", " is down", "no group has"].iter().any(|part| what.contains(*part));
+    let reasons = world.report().findings;
+    let echoes = [
+        HealthCode::MetaServerDown,
+        HealthCode::DataServerDown,
+        HealthCode::DataServerReplaced,
+        HealthCode::NoWholeGroup,
+    ];
+    assert_eq!(reasons[0].code(), HealthCode::SiteAlone);
     assert!(
-        !reasons.iter().any(|reason| is_echo(&reason.what)),
+        !reasons.iter().any(|reason| echoes.contains(&reason.code())),
         "the site's reason says it all: {reasons:?}"
     );
     world.assert_refused(about_sites(SiteOrder::Off), "give-up b");
@@ -270,13 +279,14 @@ fn a_cluster_converts_and_converts_back_while_clients_write() {
 #[test]
 fn plans_and_policies_that_would_not_survive_a_site_are_refused() {
     let mut world = World::new(1, Shape { has_sites: false, ..Shape::FIVE });
-    let (plan, in_a) = (world.shape.plan(), Some(Place::In(A)));
+    let plan = world.shape.plan();
+    let in_a = Some(ServerPlace::In(A));
     for (node, place, words) in [
         (5, in_a, "majority"),
         (3, in_a, "outside"),
         (4, None, "no place"),
         (105, None, "third site"),
-        (105, Some(Place::TieBreaker), "cannot store blocks"),
+        (105, Some(ServerPlace::TieBreaker), "cannot store blocks"),
         (105, in_a, "both sites"),
     ] {
         let mut wrong = plan.clone();
@@ -288,24 +298,27 @@ fn plans_and_policies_that_would_not_survive_a_site_are_refused() {
     world.order(about_sites(SiteOrder::Set(plan)));
     world.await_in_step();
     let erasure = StorageClass::coded(2, 1).map(|class| Erasure::On { class, cold_ms: Erasure::ON_WRITE });
-    let (old, new) = (Policy::default(), Policy { erasure, ..Policy::default() });
+    let old = Policy::default();
+    let new = Policy { erasure, ..Policy::default() };
     let code = Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old, new });
     let new = Policy { replica_count: Some(1), ..old };
     let single = Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old, new });
     for order in [code, single, Order::Policy { replica_count: Some(1), durable_min: Some(1) }] {
         world.assert_refused(MetaRequest::Order(order), "site");
     }
-    let moved = SiteOrder::Place { nodes: vec![NodeId(101)], place: Place::In(B) };
+    let moved = SiteOrder::Place { nodes: vec![NodeId(101)], place: ServerPlace::In(B) };
     world.assert_refused(about_sites(moved), "another place");
 }
 
 #[test]
 fn a_new_tie_breaker_takes_the_place_of_a_dead_one() {
     let mut world = World::new(1, Shape::THREE);
-    let (old, new, addresses) = (node_of(TIE_BREAKER), node_of(SPARE), world.shape.addresses());
+    let old = node_of(TIE_BREAKER);
+    let new = node_of(SPARE);
+    let addresses = world.shape.addresses();
     world.start_writers(&[Inline, Block]);
     world.kill(&[TIE_BREAKER]);
-    world.order(about_sites(SiteOrder::Place { nodes: vec![new], place: Place::TieBreaker }));
+    world.order(about_sites(SiteOrder::Place { nodes: vec![new], place: ServerPlace::TieBreaker }));
     world.start(&[SPARE]);
     world.pass(500);
     world.run(OUTSIDE, "the replacement", async move {
@@ -352,7 +365,8 @@ fn a_far_tie_breaker_slows_no_call_and_does_not_keep_the_lead() {
         world.start(&[leader]);
         world.pass(1500);
         assert_ne!(world.leader, TIE_BREAKER);
-        let (client, began) = (world.client(B, PATIENT), world.at);
+        let client = world.client(B, PATIENT);
+        let began = world.at;
         world.run(CLIENTS[1], "the calls", async move {
             for number in 0..20 {
                 client.mkdir(format!("/{round}-{number}"), 0o755).await.unwrap();
@@ -370,8 +384,9 @@ fn a_client_that_is_not_told_its_site_reads_from_the_nearer_one() {
     for site in Site::BOTH {
         world.set_slow(site, false);
         world.set_slow(site.other(), true);
-        let (addresses, ledger, before) =
-            (world.shape.addresses(), world.ledger.clone(), world.crossed_len());
+        let addresses = world.shape.addresses();
+        let ledger = world.ledger.clone();
+        let before = world.crossed_len();
         world.run(CLIENTS[site.index()], "the read", async move {
             let client = workload::connect("untold", &addresses).await;
             ledger.read(&client, "/file").await.unwrap();
@@ -395,7 +410,8 @@ fn a_client_of_an_older_release_reads_but_changes_nothing() {
         hello.program.levels.last = Level(6);
         let channel = Channel::new(address_of(node_of(0)), hello, Class::Metadata, ChannelOptions::default());
         let sent = |session, number, update| {
-            let (request, cred) = (RequestId(number), Cred::root());
+            let request = RequestId(number);
+            let cred = Cred::root();
             MetaRequest::Update(UpdateRequest { session, request, lowest_unanswered: request, cred, update })
         };
         let open = Update::OpenSession(OpenSession { ttl_ms: 5000, label: "older".into() });

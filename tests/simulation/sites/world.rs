@@ -4,6 +4,7 @@
 //! the state of each voter and the last error of each writer.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -15,18 +16,19 @@ use pohmelfs::types::{Erasure, FilesOrder, NodeState, Policy, StorageClass, Tier
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
 use pohmelfs::wire::sites::{SitesRequest, SitesView};
+use pohmelfs::wire::status::sites::ClusterReport;
 use pohmelfs::wire::status::{ClusterStatus, Health, MetaStatus};
 use pohmelfs_kit::judges::invariants::{Watch, whole_namespace};
 use pohmelfs_kit::judges::{keys, workload};
 use tokio::task::JoinHandle;
 
 use super::ledger::{self, Kind, Ledger};
-use super::machines::{CLIENTS, LOCKERS, OUTSIDE, SPARE, Shape, Sources, TIE_BREAKER};
+use super::machines::{CLIENTS, Inventory, LOCKERS, OUTSIDE, SPARE, Shape, Sources, TIE_BREAKER};
 use crate::host::{Host, TICK};
 use crate::stage::STEP_MAX;
 
 /// The longest pause that the loss of a site or of the link may cost.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+pub const PAUSE_MAX: Duration = Duration::from_secs(15);
 pub const PATIENT: Duration = Duration::from_secs(30);
 const QUEUE: Duration = Duration::from_millis(5);
 const SLOW: Line = Line { bits_per_second: 6_000_000, latency: Duration::from_millis(5), queue: QUEUE };
@@ -43,13 +45,14 @@ pub struct World {
     pub at: Duration,
     /// The host of the last leader that was seen.
     pub leader: HostId,
+    pub sources: Sources,
+    pub inventory: Inventory,
     seed: u64,
     hosts: Vec<Host>,
-    sources: Sources,
     watch: Watch,
     admin: Option<Client>,
     /// The writers that each site runs while it has power.
-    kinds: Vec<Kind>,
+    pub kinds: Vec<Kind>,
 }
 
 impl World {
@@ -58,18 +61,25 @@ impl World {
         crate::seeded::hold(seed);
         runtime::simulated::simulate(seed);
         shape.has_keys.then(keys::begin);
-        let (network, sources) = (Network::install(), Sources::default());
+        let network = Network::install();
+        let sources = Sources::default();
+        let inventory = Inventory::default();
         let hosts = Vec::from_iter((0..=OUTSIDE).map(|host| match host {
-            0..=SPARE => {
-                Host::new(&network, &format!("meta-{}", host + 1), shape.program(host, sources.clone()))
-            }
+            0..=SPARE => Host::new(
+                &network,
+                &format!("meta-{}", host + 1),
+                shape.program(host, sources.clone(), inventory.clone()),
+            ),
             _ => Host::new(
                 &network,
                 &format!("clients-{host}"),
                 Box::new(|_disk| Box::pin(std::future::pending())),
             ),
         }));
-        let (ledger, watch, at, kinds) = (Ledger::default(), Watch::default(), Duration::ZERO, Vec::new());
+        let ledger = Ledger::default();
+        let watch = Watch::default();
+        let at = Duration::ZERO;
+        let kinds = Vec::new();
         let mut world = Self {
             shape,
             network,
@@ -79,13 +89,14 @@ impl World {
             seed,
             hosts,
             sources,
+            inventory,
             watch,
             admin: None,
             kinds,
         };
         let servers = shape.founders().chain(shape.has_data_apart.then_some(SPARE));
         world.start(&Vec::from_iter(servers.chain(CLIENTS).chain([OUTSIDE])));
-        let count = usize::from(shape.each) * if shape.has_fast_tier { 4 } else { 2 };
+        let count = shape.founders().flat_map(|host| shape.data_servers(host)).count();
         let admin = world.run(OUTSIDE, "the start of all data servers", async move {
             let admin = workload::connect("operator", &shape.addresses()).await;
             while admin.map().data.values().filter(|server| server.state == NodeState::Up).count() < count {
@@ -122,6 +133,24 @@ impl World {
         panic!("seed {}:\n{what}\nat {:?}, in {:?}", self.seed, self.at, self.shape);
     }
 
+    /// The figures of a run that has passed.
+    pub fn summary(&self, fault_count: usize) -> String {
+        let notes = self.ledger.0.lock();
+        let mut trace = DefaultHasher::new();
+        format!("{:?} {:?}", notes.acks, self.network.counts()).hash(&mut trace);
+        format!(
+            "{} records, {} reads, {fault_count} faults, {:.1} s, trace {:016x}",
+            notes.acks.len(),
+            notes.read_count,
+            self.at.as_secs_f64(),
+            trace.finish()
+        )
+    }
+
+    pub fn has_power(&self, host: HostId) -> bool {
+        self.hosts[host].is_running()
+    }
+
     fn voters(&self) -> Vec<(HostId, MetaStatus)> {
         let sources = self.sources.lock().clone();
         let asked = sources.into_iter().filter_map(|(host, source)| {
@@ -131,8 +160,9 @@ impl World {
     }
 
     /// Checks the rules that hold at all times.
-    fn look(&mut self) {
-        let (voters, mut broken) = (self.voters(), self.ledger.0.lock().broken.clone());
+    pub fn look(&mut self) {
+        let voters = self.voters();
+        let mut broken = self.ledger.0.lock().broken.clone();
         for (host, meta) in &voters {
             broken.extend(self.watch.look(&self.hosts[*host].name, meta));
         }
@@ -163,13 +193,18 @@ impl World {
     }
 
     #[track_caller]
-    pub fn until<T>(&mut self, what: &str, mut look: impl FnMut(&Self) -> Option<T>) -> T {
+    pub fn until<T>(&mut self, what: &str, look: impl FnMut(&Self) -> Option<T>) -> T {
+        self.within(STEP_MAX, what, look)
+    }
+
+    #[track_caller]
+    pub fn within<T>(&mut self, span: Duration, what: &str, mut look: impl FnMut(&Self) -> Option<T>) -> T {
         let began = self.at;
         loop {
             if let Some(seen) = look(self) {
                 return seen;
             }
-            if self.at > began + STEP_MAX {
+            if self.at > began + span {
                 self.fail(&format!("waited in vain for {what}, since {began:?}"));
             }
             self.pass(2);
@@ -288,7 +323,8 @@ impl World {
     /// Repeats an order until it is judged. Returns the reason of a refusal.
     #[track_caller]
     pub fn refusal(&mut self, request: MetaRequest) -> Option<String> {
-        let (admin, what) = (self.admin(), format!("{request:?}"));
+        let admin = self.admin();
+        let what = format!("{request:?}");
         self.ledger.tell(&what);
         self.run(OUTSIDE, &what, async move {
             loop {
@@ -327,7 +363,8 @@ impl World {
             if kind == Kind::Coded {
                 let erasure =
                     StorageClass::coded(2, 2).map(|class| Erasure::On { class, cold_ms: Erasure::ON_WRITE });
-                let (old, new) = (Policy::default(), Policy { erasure, ..Policy::default() });
+                let old = Policy::default();
+                let new = Policy { erasure, ..Policy::default() };
                 self.order(MetaRequest::Order(Order::Files(FilesOrder::Policy { dir, old, new })));
             } else if kind == Kind::Fast {
                 // The files of one site move on to the standard tier.
@@ -342,7 +379,9 @@ impl World {
     }
 
     fn start_writers_in(&self, site: Site) {
-        let (shape, kinds, ledger) = (self.shape, self.kinds.clone(), self.ledger.clone());
+        let shape = self.shape;
+        let kinds = self.kinds.clone();
+        let ledger = self.ledger.clone();
         if kinds.is_empty() {
             return;
         }
@@ -363,9 +402,11 @@ impl World {
     /// Writes the next version of a file, and returns as soon as that is acknowledged.
     #[track_caller]
     pub fn write(&mut self, site: Site, path: &str, len: usize) {
-        let (client, ledger) = (self.client(site, PATIENT), self.ledger.clone());
-        let (write, own, host) =
-            (ledger.begin(site, Kind::Block, path, len), client.clone(), CLIENTS[site.index()]);
+        let client = self.client(site, PATIENT);
+        let ledger = self.ledger.clone();
+        let write = ledger.begin(site, Kind::Block, path, len);
+        let own = client.clone();
+        let host = CLIENTS[site.index()];
         self.run(host, &format!("the write of {path}"), async move {
             Box::pin(ledger.write(&own, write)).await.unwrap()
         });
@@ -404,11 +445,15 @@ impl World {
     }
 
     pub fn status(&mut self) -> ClusterStatus {
+        self.report().status
+    }
+
+    pub fn report(&mut self) -> ClusterReport {
         let admin = self.admin();
         self.run(OUTSIDE, "the status", async move {
             let reply = admin.request(&MetaRequest::Status, PATIENT).await.unwrap();
             let MetaReply::Status(json) = reply else { panic!("{reply:?}") };
-            serde_json::from_str::<ClusterStatus>(&json).unwrap()
+            serde_json::from_str::<ClusterReport>(&json).unwrap()
         })
     }
 
@@ -428,7 +473,7 @@ impl World {
     }
 
     /// True if `site` has synced an inline write and a block that both began after `since`.
-    fn has_written(&self, site: Site, since: Duration) -> bool {
+    pub fn has_written(&self, site: Site, since: Duration) -> bool {
         let notes = self.ledger.0.lock();
         [Kind::Inline, Kind::Block].into_iter().all(|kind| {
             let mut recent = notes.acks.iter().rev().take_while(|(at, _)| *at > since);
@@ -475,11 +520,13 @@ impl World {
 
     /// A new client in `site` reads each file that has an acknowledged write.
     #[track_caller]
-    pub fn verify(&mut self, site: Site) {
+    pub fn read_all(&mut self, site: Site) {
         let paths = BTreeSet::from_iter(self.ledger.0.lock().acks.iter().map(|(_, ack)| ack.path.clone()));
         let client = self.client(site, PATIENT);
         let reads = Vec::from_iter(paths.into_iter().map(|path| {
-            let (ledger, client, own) = (self.ledger.clone(), client.clone(), path.clone());
+            let ledger = self.ledger.clone();
+            let client = client.clone();
+            let own = path.clone();
             (path, self.spawn(CLIENTS[site.index()], async move { ledger.read(&client, &own).await }))
         }));
         for (path, read) in reads {
@@ -489,6 +536,12 @@ impl World {
             }
         }
         self.spawn(CLIENTS[site.index()], async move { client.close().await });
+    }
+
+    /// Reads all files in `site`, and checks the namespace.
+    #[track_caller]
+    pub fn verify(&mut self, site: Site) {
+        self.read_all(site);
         let admin = self.admin();
         let broken = self.run(OUTSIDE, "the check", async move { whole_namespace::broken(&admin).await });
         self.ledger.0.lock().broken.extend(broken);

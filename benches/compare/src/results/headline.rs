@@ -14,7 +14,8 @@ pub fn fill(template: &str, parts: &Parts) -> String {
 
 fn row(line: &str, parts: &Parts) -> Option<String> {
     let [words, part, row, columns] = cells(line)[..] else { return None };
-    let (part, row) = (braced(part)?, braced(row)?);
+    let part = braced(part)?;
+    let row = braced(row)?;
     let runs = |column: &str| figures(parts, part, row, column.trim());
     let Some((ours, peer)) = columns.split_once(['<', '>']) else {
         return Some(format!("| {words} | {} | |", number(median(&runs(columns)))));

@@ -1,5 +1,5 @@
-//! `scripts/bench results`: runs some suites at fixed sizes, and makes `docs/results.md`, its chart, and the
-//! README's headline figures.
+//! `scripts/bench results`: runs some suites at fixed sizes, and makes `docs/reference/results.md`, its
+//! chart, and the README's headline figures.
 //!
 //! Holds: nothing else writes figures into the docs. A part is kept for a later run only if it has ended, and
 //! was measured under the conditions of [`refusals`].
@@ -76,7 +76,8 @@ pub fn run(plan: &Plan) -> Result<(), String> {
     if plan.write {
         check_setup(plan)?;
     }
-    let (setup, scratch) = (setup(plan), tempfile::tempdir().unwrap());
+    let setup = setup(plan);
+    let scratch = tempfile::tempdir().unwrap();
     let dir = if plan.write { kept_dir(plan, &setup)? } else { scratch.path().into() };
     let parts = measure(plan, &dir)?;
     let date = parts.values().map(|(date, ..)| date.as_str()).max().unwrap_or_default();
@@ -92,7 +93,7 @@ pub fn run(plan: &Plan) -> Result<(), String> {
         let readme = headline::place(&at(&path("README.md"), fs::read_to_string)?, &section)?;
         at(&path("README.md"), |path| fs::write(path, readme))?;
         at(&path("docs/images/scale.svg"), |path| fs::write(path, chart))?;
-        at(&path("docs/results.md"), |path| fs::write(path, &text))?;
+        at(&path("docs/reference/results.md"), |path| fs::write(path, &text))?;
     } else {
         println!("A draft: build, sizes, runs and idleness may differ from what it says.\n");
     }
@@ -107,9 +108,12 @@ fn at<'p, T>(path: &'p Path, work: impl FnOnce(&'p Path) -> std::io::Result<T>) 
 /// Compares with a plan that has only the allowed options, so that a new option is refused too.
 fn check_options(plan: &Plan) -> Result<(), String> {
     let mut plain = Plan::parse_from(["bench", "results", "--program", "/"]);
-    (plain.program, plain.dir, plain.write) = (plan.program.clone(), plan.dir.clone(), plan.write);
+    plain.program = plan.program.clone();
+    plain.dir = plan.dir.clone();
+    plain.write = plan.write;
     if !plan.write {
-        (plain.quick, plain.only) = (plan.quick, plan.only.clone());
+        plain.quick = plan.quick;
+        plain.only = plan.only.clone();
     }
     if *plan != plain {
         return Err("the method of results is fixed: it runs alone, and takes only --program, --dir, and \
@@ -168,7 +172,8 @@ fn kept_dir(plan: &Plan, setup: &str) -> Result<PathBuf, String> {
 
 /// Measures the parts that are not in `dir` yet. Goes on after a part has panicked.
 fn measure(plan: &Plan, dir: &Path) -> Result<page::Parts, String> {
-    let (mut parts, mut failed) = (page::Parts::new(), Vec::new());
+    let mut parts = page::Parts::new();
+    let mut failed = Vec::new();
     for (name, suite, sizes) in PARTS.into_iter().filter(|(name, ..)| plan.has(name)) {
         let words = format!("{suite} {}", plan.size(sizes, "--quick"));
         let file = dir.join(format!("{name}-{:016x}.json", xxh3_64(words.as_bytes())));

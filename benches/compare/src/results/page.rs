@@ -32,13 +32,16 @@ pub fn braced(text: &str) -> Option<&str> {
 
 /// A page that `is_published` is refused if a cell has too few runs.
 pub fn fill(template: &str, parts: &Parts, is_published: bool) -> Result<String, String> {
-    let (mut page, mut part, mut columns) = (String::new(), "", Vec::new());
+    let mut page = String::new();
+    let mut part = "";
+    let mut columns = Vec::new();
     for line in template.lines() {
         let cells = cells(line);
         if let Some(name) = braced(line) {
             page += parts.get(name).map_or("", |(_, method, _)| method);
         } else if let Some(name) = cells.first().copied().and_then(braced) {
-            (part, columns) = (name, cells[1..].to_vec());
+            part = name;
+            columns = cells[1..].to_vec();
             page += &format!("| | {} |\n|---|{}", columns.join(" | "), "--:|".repeat(columns.len()));
         } else if let Some(row) = cells.get(1).copied().and_then(braced) {
             page += &format!("| {} |", cells[0]);

@@ -53,11 +53,13 @@ pub fn runs(cell: &str, figures: &[f64]) -> Result<(), String> {
 /// Reads samples of `/proc/stat` until the machine was idle between two of them. Waits for the disk count as
 /// work, and so does time that the hypervisor takes.
 pub fn idle(samples: impl Iterator<Item = String>) -> Result<(), String> {
-    let (mut before, mut busy) = ((f64::NAN, f64::NAN), f64::NAN);
+    let mut before = (f64::NAN, f64::NAN);
+    let mut busy = f64::NAN;
     for stat in samples {
         let ticks = Vec::from_iter(stat.split_whitespace().skip(1).take(8).flat_map(str::parse::<f64>));
         let cores = stat.lines().skip(1).filter(|line| line.starts_with("cpu")).count();
-        let (all, idle) = (ticks.iter().sum::<f64>(), ticks[3]);
+        let all = ticks.iter().sum::<f64>();
+        let idle = ticks[3];
         busy = cores as f64 * (1.0 - (idle - before.1) / (all - before.0));
         if busy <= BUSY_MAX {
             return Ok(());

@@ -13,7 +13,8 @@ const PAGE: usize = 4096;
 const BACKUP: &str = "backup /tree --to DIR/chain";
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (files, len) = (usize::try_from(plan.inodes(&[100_000])[0]).unwrap(), plan.mebibytes(1024) * MIB);
+    let files = usize::try_from(plan.inodes(&[100_000])[0]).unwrap();
+    let len = plan.mebibytes(1024) * MIB;
     let changes = files.div_ceil(100);
     let mut table = Table::new(format!(
         "Three metadata and three data servers. {files} files of 100 bytes, and one of {} MiB.\n\
@@ -22,7 +23,8 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     ));
     for _ in 0..plan.runs(1) {
         // An older build has no snapshots.
-        let (ours, dir) = (Ours::start(plan, &plan.builds()[0], 3, 3), tempfile::tempdir().unwrap());
+        let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
+        let dir = tempfile::tempdir().unwrap();
         let client = wait(ours.cluster.client());
         wait(write(&client, (0..files).collect(), 100));
         wait(client.write("/tree/large", content_of("large", len))).unwrap();

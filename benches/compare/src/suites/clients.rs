@@ -31,8 +31,10 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     let mut failovers =
         Table::new(format!("{crowd} clients hold leases and a lock each, and the leader is killed."));
     for build in plan.builds() {
-        for (count, column) in counts.into_iter().zip(&columns).filter(|_| plan.has("costs")) {
-            cost(plan, &build, count, &mut |row, figure| costs.add(row, &build.column(column), figure));
+        if plan.has("costs") {
+            for (count, column) in counts.into_iter().zip(&columns) {
+                cost(plan, &build, count, &mut |row, figure| costs.add(row, &build.column(column), figure));
+            }
         }
         if plan.has("failover") {
             failover(plan, &build, crowd, &mut |row, figure| {
@@ -59,12 +61,14 @@ fn each<F: Future<Output: Send + 'static> + Send + 'static>(
 /// The bytes that cross the suite's network during `work`, and its seconds.
 fn traffic(work: impl FnOnce()) -> (f64, f64) {
     let bytes = || number_after(&std::fs::read_to_string("/proc/self/net/dev").unwrap(), "lo:").unwrap();
-    let (before, took) = (bytes(), seconds(work));
+    let before = bytes();
+    let took = seconds(work);
     (bytes() - before, took)
 }
 
 fn cost(plan: &Plan, build: &Build, count: usize, add: &mut dyn FnMut(&str, f64)) {
-    let (ours, mut tree) = (Ours::start(plan, build, 3, 1), RealTree::default());
+    let ours = Ours::start(plan, build, 3, 1);
+    let mut tree = RealTree::default();
     tree.fill(&ours, plan.size(50_000, 500));
     let clients = connect(&ours, count);
     let files = Vec::from_iter(tree.files().take(READ_COUNT).map(|(dir, name)| (dir, name.clone())));
@@ -106,7 +110,8 @@ fn failover(plan: &Plan, build: &Build, count: usize, add: &mut dyn FnMut(&str, 
     let locks = each(&clients, |number, client| async move {
         client.mkdir(format!("/{number}"), 0o755).await.unwrap();
         let file = client.open(format!("/{number}/lock"), OpenOptions::writing()).await.unwrap();
-        let (inode, owner) = (file.inode(), LockOwner { kind: LockKind::Flock, id: 1 });
+        let inode = file.inode();
+        let owner = LockOwner { kind: LockKind::Flock, id: 1 };
         let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: true, wait: false };
         client.lock(lock).await.unwrap();
         (file, lock, client.session_id())

@@ -23,7 +23,8 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     .ratio(PUT, RSYNC);
     for count in plan.inodes(&[100_000]) {
         // An older build has no `--update`.
-        let (mut ours, tree) = (Ours::start(plan, &plan.builds()[0], 3, 3), new_dir().join("tree"));
+        let mut ours = Ours::start(plan, &plan.builds()[0], 3, 3);
+        let tree = new_dir().join("tree");
         fill(&tree, count);
         let mut add =
             |what: &str, column, figure| table.add(&format!("{count} files, {what}"), column, figure);
@@ -62,7 +63,8 @@ fn fill(tree: &Path, count: u64) {
 
 /// Runs a command that prints little. Returns its seconds, its peak memory in MiB, and its output.
 fn watch(command: &mut Command) -> (f64, f64, String) {
-    let (began, mut peak) = (Instant::now(), f64::NAN);
+    let began = Instant::now();
+    let mut peak = f64::NAN;
     let child = command.stdout(Stdio::piped()).spawn().unwrap();
     while let Some(so_far) = memory(child.id(), "VmHWM:") {
         peak = so_far;

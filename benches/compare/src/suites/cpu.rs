@@ -13,7 +13,8 @@ use crate::sides::Side;
 use crate::table::Table;
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (size, bytes) = (plan.mebibytes(512), noise(MIB));
+    let size = plan.mebibytes(512);
+    let bytes = noise(MIB);
     let mut method = format!("User and system time for a file of {size} MiB with three replicas.");
     let clusters = Vec::from_iter(plan.builds().iter().map(|build| Ours::start(plan, build, 3, 3)));
     let mut sides = Vec::from_iter(clusters.iter().map(|ours| {
@@ -27,7 +28,8 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
             // The files stay, because freeing their blocks would count for the next run.
             let path = side.root.join(run.to_string());
             let read = || {
-                let (mut file, mut buffer) = (File::open(&path).unwrap(), vec![0; MIB]);
+                let mut file = File::open(&path).unwrap();
+                let mut buffer = vec![0; MIB];
                 (0..size).for_each(|_| file.read_exact(&mut buffer).unwrap());
             };
             let write = || store(&path, &bytes, size);

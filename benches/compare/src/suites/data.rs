@@ -11,7 +11,8 @@ use crate::table::Table;
 const DISK: &str = "the disk alone";
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (size, has_fio) = (plan.mebibytes(1024), has("fio"));
+    let size = plan.mebibytes(1024);
+    let has_fio = has("fio");
     let mut rates = Table::new(format!("A file of {size} MiB with three replicas.")).ratio("POHMELFS", DISK);
     let mut costs = Table::new("What these transfers cost.".into());
     let clusters: Vec<Ours> = plan.builds().iter().map(|build| Ours::start(plan, build, 3, 3)).collect();
@@ -72,7 +73,9 @@ fn disk_rate(verb: &str, size: usize) -> f64 {
 /// Runs `pohmelfs fs`, adds its costs to the table, and returns its seconds.
 fn transfer(ours: &Ours, verb: &str, operands: &str, size: usize, costs: &mut Table) -> f64 {
     let children = || processor_time(std::process::id())[1];
-    let (before, mut peak, mut took) = (children(), 0.0, 0.0);
+    let before = children();
+    let mut peak = 0.0;
+    let mut took = 0.0;
     let servers = growth(&ours.cluster.nodes, processor_seconds, || {
         took = seconds(|| peak = peak_of(ours.command(&format!("fs {verb} {operands}"))));
     });
@@ -90,7 +93,8 @@ fn transfer(ours: &Ours, verb: &str, operands: &str, size: usize, costs: &mut Ta
 
 /// Runs a command, and returns the last peak of its memory that could be read, in MiB.
 fn peak_of(mut command: Command) -> f64 {
-    let (mut child, mut peak) = (command.stdout(Stdio::null()).spawn().unwrap(), f64::NAN);
+    let mut child = command.stdout(Stdio::null()).spawn().unwrap();
+    let mut peak = f64::NAN;
     while child.try_wait().unwrap().is_none() {
         peak = memory(child.id(), "VmHWM:").unwrap_or(peak);
         std::thread::sleep(Duration::from_millis(5));

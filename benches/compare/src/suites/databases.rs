@@ -1,6 +1,6 @@
 //! Small synced writes, SQLite and PostgreSQL on one mount, beside GlusterFS.
 //!
-//! Not here: MooseFS, whose fsync reaches no disk; and databases under faults (`scripts/databases`).
+//! Not here: MooseFS, whose fsync reaches no disk; and databases under faults (`scripts/suites/databases`).
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -67,7 +67,9 @@ impl Loads<'_> {
     }
 
     fn overwrites(&mut self) {
-        let (time, size, bytes) = (self.time, self.plan.mebibytes(64), noise(MIB));
+        let time = self.time;
+        let size = self.plan.mebibytes(64);
+        let bytes = noise(MIB);
         for workers in [1, 16] {
             self.row(&format!("overwrite + fsync, {workers} at a time, 1/s"), &|dir| {
                 let path = dir.join("image");
@@ -104,7 +106,8 @@ impl Loads<'_> {
     }
 
     fn pgbench(&mut self) {
-        let (original, seconds) = (new_dir(), self.time.as_secs().max(1));
+        let original = new_dir();
+        let seconds = self.time.as_secs().max(1);
         output(postgres(&original, "create").arg(self.plan.size("4", "1")));
         for side in &self.sides {
             output(postgres(&side.root.join(self.dir), "copy").arg(&original));

@@ -22,7 +22,8 @@ const MODES: [&str; 2] = ["writeback", "nowriteback"];
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
     let gluster = Gluster::start();
-    let (ours, time) = (Ours::start(plan, &plan.builds()[0], 3, 3), plan.time(1_500));
+    let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
+    let time = plan.time(1_500);
     let moose = Moose::describe(&mut String::new()).then(|| Moose::start(None, [None; 3]));
     let mount = |link: Option<&Link>| {
         let mut sides = Vec::from(MODES.map(|mode| Side::ours(&ours, mode, mode, link)));
@@ -78,7 +79,8 @@ fn shared(plan: &Plan, time: Duration, ours: &Ours, mounts: &[Vec<Side>; 3]) -> 
 fn watched(ours: &Ours, side: &Side) -> f64 {
     let dir = rand::random::<u64>().to_string();
     fs::create_dir(side.root.join(&dir)).unwrap();
-    let ((from, to), (send, lines)) = (std::io::pipe().unwrap(), std::sync::mpsc::channel());
+    let (from, to) = std::io::pipe().unwrap();
+    let (send, lines) = std::sync::mpsc::channel();
     let mut command = ours.command(&format!("watch /{dir}"));
     let mut watch = command.stdin(Stdio::null()).stdout(to.try_clone().unwrap()).stderr(to).spawn().unwrap();
     std::thread::spawn(move || BufReader::new(from).lines().try_for_each(|line| send.send(line.unwrap())));

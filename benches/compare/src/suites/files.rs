@@ -93,7 +93,8 @@ impl<'a> Run<'a> {
     }
 
     fn metadata(&mut self, workers: usize) {
-        let (time, at) = (self.time, self.workplaces(workers));
+        let time = self.time;
+        let at = self.workplaces(workers);
         self.row(&calls("create", workers), &|dir| {
             rate(workers, time, &|worker, n| create(&at(dir, worker, 'f', n)))
         });
@@ -114,7 +115,8 @@ impl<'a> Run<'a> {
 
     /// One call on each of many files that another mount made.
     fn earlier(&mut self, workers: usize) {
-        let (count, place) = (self.plan.size(4_000, 48), self.workplaces(workers));
+        let count = self.plan.size(4_000, 48);
+        let place = self.workplaces(workers);
         let at = |dir: &Path, letter, n| place(dir, n % workers, letter, n);
         let each = |call: &(dyn Fn(usize) + Sync)| share(workers, count, call);
         for dir in &self.dirs {
@@ -130,7 +132,8 @@ impl<'a> Run<'a> {
     }
 
     fn listing(&mut self) {
-        let (count, at) = (self.plan.size(10_000, 100), |dir: &Path, n| dir.join(format!("file-{n}")));
+        let count = self.plan.size(10_000, 100);
+        let at = |dir: &Path, n| dir.join(format!("file-{n}"));
         for dir in &self.dirs {
             share(16, count, &|n| create(&at(dir, n)));
         }
@@ -143,17 +146,22 @@ impl<'a> Run<'a> {
     }
 
     fn small(&mut self, workers: usize) {
-        let (time, at, bytes) = (self.time, self.workplaces(workers), noise(PAGE));
+        let time = self.time;
+        let at = self.workplaces(workers);
+        let bytes = noise(PAGE);
         self.row(&calls("create + 4 KiB + fsync", workers), &|dir| {
             rate(workers, time, &|worker, n| store(&at(dir, worker, 'f', n), &bytes, 1))
         });
     }
 
     fn large(&mut self, size: usize, rows: Rows) {
-        let (time, size, bytes) = (self.time, self.plan.mebibytes(size), noise(MIB));
+        let time = self.time;
+        let size = self.plan.mebibytes(size);
+        let bytes = noise(MIB);
         let open = |dir: &Path| File::open(dir.join("large")).unwrap();
         let in_order = |dir: &Path, size: usize| {
-            let (mut file, mut buffer) = (open(dir), vec![0; MIB]);
+            let mut file = open(dir);
+            let mut buffer = vec![0; MIB];
             size as f64 / seconds(|| (0..size).for_each(|_| file.read_exact(&mut buffer).unwrap()))
         };
         let page =
@@ -168,7 +176,8 @@ impl<'a> Run<'a> {
         for workers in WORKERS.into_iter().filter(|workers| *workers == 1 || rows == Rows::All) {
             self.cold(&calls("4 KiB at random", workers), &|dir| at_random(&open(dir), workers, size));
         }
-        let (few, many) = (size.div_ceil(64), size.div_ceil(4));
+        let few = size.div_ceil(64);
+        let many = size.div_ceil(4);
         self.row(&format!("4 KiB at random in {few} MiB, warm, 1/s"), &|dir| {
             // Fill the cache from the last page, because reading in order would start a read-ahead.
             let file = open(dir);
@@ -191,7 +200,8 @@ impl<'a> Run<'a> {
 
     /// Appends to a log, and reads as the shell command `read` does.
     fn lines(&mut self) {
-        let (time, text) = (self.time, noise(MIB));
+        let time = self.time;
+        let text = noise(MIB);
         self.row("append of 100 bytes, 1/s", &|dir| {
             let file = File::options().append(true).create(true).open(dir.join("log")).unwrap();
             rate(1, time, &|_, _| (&file).write_all(&[b'x'; 100]).unwrap())
@@ -208,7 +218,8 @@ impl<'a> Run<'a> {
         let through = |script| move |dir: &Path| count as f64 / timed(dir, script);
         for (side, dir) in self.sides.iter().zip(&self.dirs) {
             self.plan.sync();
-            let (untar, sync) = (timed(dir, UNTAR), timed(dir, "sync . && sync -f ."));
+            let untar = timed(dir, UNTAR);
+            let sync = timed(dir, "sync . && sync -f .");
             self.table.add(&format!("untar of {count} files, files/s"), &side.column, count as f64 / untar);
             self.table.add("the same with a sync, files/s", &side.column, count as f64 / (untar + sync));
         }
@@ -235,7 +246,8 @@ impl<'a> Run<'a> {
     }
 
     fn warm(&mut self) {
-        let (time, count) = (self.time, archive(self.plan.size(5_000, 50)));
+        let time = self.time;
+        let count = archive(self.plan.size(5_000, 50));
         for dir in &self.dirs {
             // `git status` needs no objects, and storing them would take longer than all measurements.
             timed(dir, &format!("{UNTAR} && git init -q && git update-index --add --info-only dir-*/*"));
@@ -315,7 +327,8 @@ pub const UNTAR: &str = r#"tar -xf "$TMPDIR/tree.tar""#;
 
 /// Makes the archive for [`UNTAR`]: text files as long as source files. Returns their number.
 pub fn archive(count: usize) -> usize {
-    let (source, mut lengths) = (new_dir(), StdRng::seed_from_u64(1));
+    let source = new_dir();
+    let mut lengths = StdRng::seed_from_u64(1);
     for path in (0..count).map(|index| source.join(source_name(index))) {
         let text: Vec<u8> = noise(lengths.random_range(200..12_200)).iter().map(|b| b'a' + b % 26).collect();
         fs::create_dir_all(path.parent().unwrap()).unwrap();

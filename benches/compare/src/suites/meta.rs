@@ -17,7 +17,8 @@ use crate::table::Table;
 const CONNECTIONS: usize = 3 * 16;
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (time, peer) = (plan.time(5_000), has("etcd").then(etcd::version).flatten());
+    let time = plan.time(5_000);
+    let peer = has("etcd").then(etcd::version).flatten();
     let mut method =
         format!("Three new members of each system in each run, fsync on, {time:?} for each figure.");
     method.extend(peer.iter().map(|version| format!("\nThe peer has no cipher ({version}).")));
@@ -41,7 +42,8 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
 }
 
 fn measure_etcd(plan: &Plan, time: Duration, table: &mut Table) {
-    let (etcd, keys) = (wait(Etcd::start(&[])), plan.size(10_000, 200));
+    let etcd = wait(Etcd::start(&[]));
+    let keys = plan.size(10_000, 200);
     let connect = |index| wait(grpc::connect(&etcd.address(index % 3))).unwrap();
     let connections: Vec<_> = (0..CONNECTIONS).map(connect).collect();
     let put = |key: u32| call(connections[0].clone(), grpc::PUT, format!("get-{key}"));

@@ -15,7 +15,8 @@ fn clusters(plan: &Plan) -> Vec<Ours> {
 }
 
 pub fn mount(plan: &Plan) -> Vec<Table> {
-    let (mut clusters, time) = (clusters(plan), plan.time(3_000));
+    let mut clusters = clusters(plan);
+    let time = plan.time(3_000);
     let mut method = format!("Three replicas, {time:?} for each rate. A cold row begins with a new mount.");
     let mut sides = vec![Side::disk()];
     if has("bindfs") {
@@ -41,11 +42,15 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
         for part in PARTS.into_iter().filter(|part| plan.has(part)) {
             Run::part(part, plan, time, &mut sides, &mut table);
         }
-        for ours in clusters.iter().filter(|_| plan.has("metadata")) {
-            creates(ours, time, &ours.build.column("write-through"), &mut table);
+        if plan.has("metadata") {
+            for ours in clusters.iter() {
+                creates(ours, time, &ours.build.column("write-through"), &mut table);
+            }
         }
-        for ours in clusters.iter().filter(|_| plan.has("metadata")) {
-            replacement(ours, &mut table);
+        if plan.has("metadata") {
+            for ours in clusters.iter() {
+                replacement(ours, &mut table);
+            }
         }
         // The first side of a row meets the background work of the row before.
         sides.reverse();
@@ -55,7 +60,8 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
 }
 
 pub fn link(plan: &Plan) -> Vec<Table> {
-    let (clusters, link) = (clusters(plan), Link::new(Duration::from_millis(1)));
+    let clusters = clusters(plan);
+    let link = Link::new(Duration::from_millis(1));
     let mut method = format!(
         "Three replicas. A round trip between mount and servers takes {:.2} ms.\n\
          A cold row begins with a new mount.",
@@ -75,7 +81,9 @@ pub fn link(plan: &Plan) -> Vec<Table> {
 /// slows both clusters down. Each run has new clusters, because the ratio of one pair can be off by a tenth
 /// for as long as that pair runs. Lookups are left out, because clients answer them from their own records.
 pub fn keys(plan: &Plan) -> Vec<Table> {
-    let (time, size, turn_count) = (plan.time(100), plan.mebibytes(64), plan.size(20, 1));
+    let time = plan.time(100);
+    let size = plan.mebibytes(64);
+    let turn_count = plan.size(20, 1);
     let mut table = Table::new(format!(
         "In each run, a new cluster with keys and one without take {turn_count} turns\n\
          of {time:?} or {size} MiB. \
@@ -83,7 +91,9 @@ pub fn keys(plan: &Plan) -> Vec<Table> {
     ))
     .ratio("with keys", "without keys");
     for _ in 0..plan.runs(5) {
-        let (mut clusters, mut sides, mut turns) = (Vec::new(), Vec::new(), Table::default());
+        let mut clusters = Vec::new();
+        let mut sides = Vec::new();
+        let mut turns = Table::default();
         for build in plan.builds() {
             for (name, no_keys) in [("without keys", true), ("with keys", false)] {
                 let mut plan = plan.clone();

@@ -47,7 +47,8 @@ fn start(plan: &Plan) -> Ours {
 /// Runs `work`, and returns the longest call of `other` meanwhile, in seconds.
 fn longest_call(other: &Client, work: impl FnOnce() + Send) -> f64 {
     std::thread::scope(|scope| {
-        let (work, mut longest) = (scope.spawn(work), 0_f64);
+        let work = scope.spawn(work);
+        let mut longest = 0_f64;
         while !work.is_finished() {
             let path = format!("/other-{}", rand::random::<u64>());
             longest = longest.max(seconds(|| wait(other.mkdir(&path, 0o755)).unwrap()));
@@ -77,7 +78,8 @@ fn grow(plan: &Plan) -> Table {
     let ratio = |table: Table, files: &u64| table.ratio(&column(*files), &column(sizes[0]));
     let mut table = sizes[1..].iter().fold(Table::new(method), ratio);
     let limits = [(); 3].map(|()| MemoryLimit::new(MEMORY_GIB << 30));
-    let (mut ours, mut tree) = (start(plan), RealTree::default());
+    let mut ours = start(plan);
+    let mut tree = RealTree::default();
     for (node, limit) in ours.cluster.nodes.iter_mut().zip(&limits) {
         node.place.launcher = limit.launcher();
     }
@@ -143,11 +145,15 @@ impl AtSize<'_> {
     }
 
     fn lookups(&mut self, what: &str) {
-        let (client, tree) = (self.ours.uncached_client(), Arc::new(self.tree.clone()));
-        let (caller, time, mut rate) = (client.clone(), self.plan.time(8_000), 0.0);
+        let client = self.ours.uncached_client();
+        let tree = Arc::new(self.tree.clone());
+        let caller = client.clone();
+        let time = self.plan.time(8_000);
+        let mut rate = 0.0;
         let spent = growth(self.ours.cluster.meta(), processor_seconds, || {
             let calls = Calls::measure(CALLERS, time, move |_, _| {
-                let (client, (dir, name)) = (caller.clone(), tree.any_file());
+                let client = caller.clone();
+                let (dir, name) = tree.any_file();
                 Box::pin(async move { drop(client.lookup(dir, &name).await.unwrap()) })
             });
             rate = calls.speed().0[0];
@@ -159,9 +165,11 @@ impl AtSize<'_> {
     }
 
     fn whole_passes(&mut self) {
-        let (other, dump) = (self.ours.uncached_client(), new_dir().join("dump"));
+        let other = self.ours.uncached_client();
+        let dump = new_dir().join("dump");
         for (what, words) in [("check", "check".into()), ("dump", format!("dump {}", dump.display()))] {
-            let (ours, mut took) = (&*self.ours, 0.0);
+            let ours = &*self.ours;
+            let mut took = 0.0;
             let servers = ours.cluster.meta();
             // This sets the peak to the present memory.
             servers
@@ -203,7 +211,8 @@ impl AtSize<'_> {
         let took = seconds(|| wait(stream::iter(0..count / DIR_LEN).for_each_concurrent(CALLERS, &one)));
         wait(client.close());
         self.ours.settle();
-        let (after, count) = (figures(self.ours), count as f64);
+        let after = figures(self.ours);
+        let count = count as f64;
         self.add("creates, 1/s", count / took);
         self.add("a create, processor µs of all servers", 1e6 * (after[0] - before[0]) / count);
         self.add("a create, bytes written by a server", (after[1] - before[1]) / count);
@@ -220,8 +229,10 @@ impl AtSize<'_> {
     }
 
     fn wipe(&mut self) {
-        let (index, other) = (wait(self.ours.cluster.follower()), self.ours.uncached_client());
-        let (ours, mut took) = (&mut *self.ours, 0.0);
+        let index = wait(self.ours.cluster.follower());
+        let other = self.ours.uncached_client();
+        let ours = &mut *self.ours;
+        let mut took = 0.0;
         ours.cluster.nodes[index].kill();
         ours.cluster.nodes[index].wipe();
         let longest = longest_call(&other, || took = seconds(|| ours.start_missing()));
@@ -235,9 +246,11 @@ impl AtSize<'_> {
 fn stalls(plan: &Plan) -> Table {
     let (files, extents) = plan.size((100_000, 1 << 20), (1_000, 1 << 13));
     let mut table = Table::new(format!("Long calls over {files} files or {extents} extents."));
-    let (ours, target) = (start(plan), new_dir().join("backup"));
+    let ours = start(plan);
+    let target = new_dir().join("backup");
     RealTree::default().fill(&ours, files);
-    let (client, other) = (ours.uncached_client(), ours.uncached_client());
+    let client = ours.uncached_client();
+    let other = ours.uncached_client();
     let mut beside = |what: &str, work: &(dyn Fn() + Sync)| {
         let mut took = 0.0;
         table.add(what, "longest call of another client, s", longest_call(&other, || took = seconds(work)));
@@ -281,8 +294,10 @@ fn directory(plan: &Plan) -> Table {
     let ours = Ours::start(plan, &plan.builds()[0], 3, 1);
     let mut side = Side::ours(&ours, "", "writeback,nosupervisor", None);
     for count in plan.inodes(&[100_000, 1_000_000]) {
-        let (column, count) = (format!("{count} names"), usize::try_from(count).unwrap());
-        let (dir, sample) = (side.root.join(count.to_string()), MOUNT_REMOVALS.min(count / 10));
+        let column = format!("{count} names");
+        let count = usize::try_from(count).unwrap();
+        let dir = side.root.join(count.to_string());
+        let sample = MOUNT_REMOVALS.min(count / 10);
         fs::create_dir(&dir).unwrap();
         let create = |index| drop(fs::File::create(dir.join(format!("file-{index:08}.dat"))).unwrap());
         let paths = || dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
@@ -301,7 +316,8 @@ fn directory(plan: &Plan) -> Table {
             table.add(&format!("{what}: peak memory of the mount, MiB"), &column, peak);
             side.remount();
         }
-        let (client, inode) = (ours.uncached_client(), InodeId(dir.metadata().unwrap().ino()));
+        let client = ours.uncached_client();
+        let inode = InodeId(dir.metadata().unwrap().ino());
         wait(empty(&client, inode)).add_to(&mut table, "remove by the library", &column, count - sample);
         wait(client.close());
         table.add("rmdir, s", &column, seconds(|| fs::remove_dir(&dir).unwrap()));
@@ -311,7 +327,8 @@ fn directory(plan: &Plan) -> Table {
 
 /// Removes each file of a directory by an update of its own.
 async fn empty(client: &Client, dir: InodeId) -> Laps {
-    let (mut laps, mut after) = (Laps::begin(), Cookie(0));
+    let mut laps = Laps::begin();
+    let mut after = Cookie(0);
     loop {
         let (entries, _) = client.readdir_page(dir, after, 1000, false).await.unwrap();
         let Some(last) = entries.last() else { return laps };

@@ -25,7 +25,8 @@ const ABSENCE: Duration = Duration::from_secs(1);
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
     let method = format!("The longest call of {WRITERS} writers. Both tolerate 400 ms of silence.");
-    let (mut table, events) = (Table::new(method).ratio("POHMELFS", "etcd"), EVENTS.repeat(plan.runs(7)));
+    let mut table = Table::new(method).ratio("POHMELFS", "etcd");
+    let events = EVENTS.repeat(plan.runs(7));
     for build in plan.builds() {
         let shape = Shape { meta_timers: TIMERS.into(), ..Shape::default().meta_only() };
         let mut cluster = Ours::of(plan, &build, shape).cluster;

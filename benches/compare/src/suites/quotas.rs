@@ -29,7 +29,8 @@ fn limits(plan: &Plan) -> Table {
     ORDERS.iter().for_each(|words| ours.order(words));
     figures.add("`trash restore`, files a second", "figure", restore(&ours, plan.size(10_000, 100)));
     figures.add("16 writers on four mounts fill a quota, %", "figure", fill(&ours, plan.size(1024, 16)));
-    let (client, mut names) = (ours.uncached_client(), Names::default());
+    let client = ours.uncached_client();
+    let mut names = Names::default();
     for inodes in plan.inodes(&[10_000_000]) {
         names.fill(&ours, inodes);
         let took = seconds(|| assert!(wait(client.quota(Account::Dir(ROOT_INODE))).unwrap().usage.is_some()));
@@ -56,7 +57,8 @@ fn fill(ours: &Ours, mebibytes: usize) -> f64 {
     let sides = [(); 4].map(|()| Side::ours(ours, "writer", "writeback", None));
     let paths = Vec::from_iter((0..16).map(|writer| sides[writer % 4].root.join(format!("full/{writer}"))));
     together(paths.len(), &|writer| {
-        let (mut file, bytes) = (File::create(&paths[writer]).unwrap(), vec![7; MIB]);
+        let mut file = File::create(&paths[writer]).unwrap();
+        let bytes = vec![7; MIB];
         let error = (0..=mebibytes).find_map(|_| file.write_all(&bytes).err()).unwrap();
         assert_eq!(error.kind(), ErrorKind::QuotaExceeded);
         file.sync_all().unwrap();

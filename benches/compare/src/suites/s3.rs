@@ -36,9 +36,11 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
                 server.pages(plan, &mut add);
             }
         }
-        for (column, mut command) in peers().filter(|_| plan.has("objects")) {
-            let server = Server::start(&mut command, format!("{WORD}:{WORD}"));
-            server.objects(plan, &mut |row, figure| table.add(row, column, figure));
+        if plan.has("objects") {
+            for (column, mut command) in peers() {
+                let server = Server::start(&mut command, format!("{WORD}:{WORD}"));
+                server.objects(plan, &mut |row, figure| table.add(row, column, figure));
+            }
         }
     }
     vec![table]
@@ -112,7 +114,8 @@ impl Server {
     }
 
     fn objects(&self, plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
-        let (count, mib) = (plan.size(3000, 1000), large_mib(plan));
+        let count = plan.size(3000, 1000);
+        let mib = large_mib(plan);
         for (method, puts) in [("PUT", true), ("GET", false)] {
             let took = self.time(16, &format!("/d/k[1-{count}]"), puts.then_some("small"));
             add(&format!("{method} of 4 KiB, 16 callers, per second"), f64::from(count) / took);
@@ -125,7 +128,8 @@ impl Server {
         self.time(1, "/d/k1", None);
         // Some caches keep only what is read repeatedly.
         for state in [Some("cold"), None, None, Some("warm")] {
-            let (before, rate) = (disk_bytes_read(), rate(None));
+            let before = disk_bytes_read();
+            let rate = rate(None);
             if let Some(state) = state {
                 add(&format!("{state} GET of {mib} MiB, 4 callers, MiB/s"), rate);
                 let share = (disk_bytes_read() - before) / (4 * mib * MIB) as f64;
@@ -136,7 +140,8 @@ impl Server {
 
     fn pages(&self, plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
         for count in [1000, plan.size(1_000_000, 2000)] {
-            let (dir, is_over) = (count.to_string(), AtomicBool::new(false));
+            let dir = count.to_string();
+            let is_over = AtomicBool::new(false);
             self.time(64, &format!("/{dir}/k[1-{count}]"), Some("empty"));
             add(&format!("a page of {count} keys, ms"), 1e3 * self.page(&dir));
             std::thread::scope(|scope| {

@@ -120,7 +120,8 @@ impl Round<'_> {
                         std::thread::scope(|scope| {
                             for writer in 0..writers {
                                 // Segments begin at multiples of 64 MiB, the chunks of MooseFS.
-                                let (path, from) = (path(writer), writer / files * each.next_multiple_of(64));
+                                let path = path(writer);
+                                let from = writer / files * each.next_multiple_of(64);
                                 scope.spawn(move || write(&path, from..from + each));
                             }
                         });
@@ -140,7 +141,8 @@ impl Round<'_> {
                 side.remount();
                 self.limit(true, false);
                 let began = Instant::now();
-                let (file, mut buffer) = (File::open(side.root.join("read")).unwrap(), vec![0; MIB]);
+                let file = File::open(side.root.join("read")).unwrap();
+                let mut buffer = vec![0; MIB];
                 let mut done = 0;
                 while done < size && began.elapsed() < read_time(self.plan) {
                     file.read_exact_at(&mut buffer, (done * MIB) as u64).unwrap();

@@ -20,7 +20,8 @@ const CLIENTS: usize = 15;
 const RANGE: usize = 128;
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (dirs, inodes) = (plan.size(300, 20), plan.inodes(&[10_000])[0]);
+    let dirs = plan.size(300, 20);
+    let inodes = plan.inodes(&[10_000])[0];
     let mut shares =
         Table::new(format!("{MOUNTS} new mounts read {dirs} directories of three files, on three servers."));
     let mut times =
@@ -75,7 +76,8 @@ fn time(mut ours: Ours, inodes: u64, column: &str, table: &mut Table) {
             client.lookup(names.dirs[number / DIR_LEN], &names::file(number % DIR_LEN)).await.unwrap();
         }
     };
-    let (nodes, mut used) = (ours.cluster.meta(), Vec::new());
+    let nodes = ours.cluster.meta();
+    let mut used = Vec::new();
     let asked = growth(nodes, questions, || {
         used = growth(nodes, processor_seconds, || {
             drop(wait(futures::future::join_all(clients.iter().map(read))))
@@ -88,14 +90,16 @@ fn time(mut ours: Ours, inodes: u64, column: &str, table: &mut Table) {
 }
 
 fn recalls(plan: &Plan, build: &Build, table: &mut Table) {
-    let (mut ours, count) = (Ours::start(plan, build, 3, 0), plan.size(200, 20));
+    let mut ours = Ours::start(plan, build, 3, 0);
+    let count = plan.size(200, 20);
     let [writer, reader] = [(); 2].map(|()| wait(ours.cluster.client()));
     let mut add = |what: &str, figure| table.add(what, &build.column("POHMELFS"), figure);
     let update_ms = |file: &InodeId| {
         let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
         1e3 * seconds(|| wait(writer.setattr_at(*file, set, false)).unwrap())
     };
-    let (leader, mut took) = (wait(ours.cluster.leader()), [Vec::new(), Vec::new()]);
+    let leader = wait(ours.cluster.leader());
+    let mut took = [Vec::new(), Vec::new()];
     for (index, file) in new_files(&writer, count).into_iter().enumerate() {
         reader.read_from(Some(&ours.cluster.nodes[(leader + index % 2) % 3].address)).unwrap();
         if let Some(server) = lease(&ours, leader, &reader, file) {
@@ -109,7 +113,8 @@ fn recalls(plan: &Plan, build: &Build, table: &mut Table) {
     add("the second time against the first", median(&took[1]) / median(&took[0]));
     reader.read_from(None).unwrap();
     for event in ["killed", "stopped"] {
-        let (leader, files) = (wait(ours.cluster.leader()), new_files(&writer, count));
+        let leader = wait(ours.cluster.leader());
+        let files = new_files(&writer, count);
         let servers: Vec<usize> =
             files.iter().filter_map(|file| lease(&ours, leader, &reader, *file)).collect();
         let follower = servers.iter().copied().rfind(|server| *server != leader).unwrap_or((leader + 1) % 3);
@@ -146,5 +151,5 @@ fn lease(ours: &Ours, leader: usize, reader: &Client, file: InodeId) -> Option<u
     let [first, again] = [(); 2].map(|()| growth(ours.cluster.meta(), questions, look));
     // If a follower was asked as well as the leader, the follower has declined.
     let server = [leader, 0, 1, 2].into_iter().find(|server| first[*server] > 0.0);
-    server.filter(|_| highest(&again) == 0.0)
+    if highest(&again) == 0.0 { server } else { None }
 }

@@ -19,9 +19,10 @@ const DIRS: usize = 10;
 pub fn memory(plan: &Plan) -> Vec<Table> {
     let mut table = Table::new("The largest metadata server, right after the files were made.".into());
     for build in (0..plan.runs(1)).flat_map(|_| plan.builds()) {
-        let (ours, mut names) =
-            (Ours::start(plan, &build, if plan.single { 1 } else { 3 }, 0), Names::default());
-        let (nodes, column) = (ours.cluster.meta(), build.column("POHMELFS"));
+        let ours = Ours::start(plan, &build, if plan.single { 1 } else { 3 }, 0);
+        let mut names = Names::default();
+        let nodes = ours.cluster.meta();
+        let column = build.column("POHMELFS");
         let empty = most(nodes, resident_mib);
         table.add("empty: resident, MiB", &column, empty);
         table.add("empty: on disk, MiB", &column, most(nodes, disk_mib));
@@ -39,7 +40,9 @@ pub fn memory(plan: &Plan) -> Vec<Table> {
 
 /// One cluster of each build grows through all sizes. At each size it takes turns with a new small cluster.
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (time, small, mut tables) = (plan.time(10_000), plan.size(10_000, 1_000), Vec::new());
+    let time = plan.time(10_000);
+    let small = plan.size(10_000, 1_000);
+    let mut tables = Vec::new();
     let start = |name| plan.builds().iter().map(|build| Filled::start(plan, build, name)).collect::<Vec<_>>();
     let servers = if plan.single { "One metadata server" } else { "Three metadata servers" };
     let mut large = start("large");
@@ -48,14 +51,17 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         let method = format!(
             "{servers}, {CALLERS} callers, {time:?} for each rate. Starts are repeated only with --runs."
         );
-        let (mut table, mut smalls) = (Table::new(method).ratio("large", "small"), start("small"));
+        let mut table = Table::new(method).ratio("large", "small");
+        let mut smalls = start("small");
         smalls.iter_mut().for_each(|one| one.fill(small, &mut table));
         large.iter_mut().for_each(|one| one.fill(inodes, &mut table));
         let mut in_turns = |is_wanted: bool, runs: usize, step: &dyn Fn(&mut Filled, &mut Table)| {
-            for _ in (0..runs).filter(|_| is_wanted) {
-                for one in smalls.iter_mut().chain(&mut large) {
-                    step(one, &mut table);
-                    one.ours.settle();
+            if is_wanted {
+                for _ in 0..runs {
+                    for one in smalls.iter_mut().chain(&mut large) {
+                        step(one, &mut table);
+                        one.ours.settle();
+                    }
                 }
             }
         };
@@ -72,8 +78,10 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     }
     drop(large);
     let mut table = Table::new(format!("{servers}; {CALLERS} callers create files for {:?}.", 60 * time));
-    for build in plan.builds().iter().filter(|_| plan.has("steady")) {
-        Filled::start(plan, build, "POHMELFS").steady(small, time, &mut table);
+    if plan.has("steady") {
+        for build in plan.builds().iter() {
+            Filled::start(plan, build, "POHMELFS").steady(small, time, &mut table);
+        }
     }
     tables.push(table);
     tables.extend(plan.has("blocks").then(|| blocks(plan)));
@@ -184,7 +192,8 @@ impl Filled {
         });
         self.ours.settle();
         let logs: String = self.ours.cluster.meta().iter().map(|node| node.log_text()).collect();
-        let (mut spans, mut sizes) = (Vec::new(), Vec::new());
+        let mut spans = Vec::new();
+        let mut sizes = Vec::new();
         for line in logs.lines().filter(|line| line.contains("snapshot built")) {
             let end = output(shell(r#"date -d "${1%% *}" +%s.%N"#).arg(line)).parse::<f64>().unwrap() - began;
             if end > 0.0 {
@@ -195,7 +204,8 @@ impl Filled {
         // After the last snapshot in the logs, another one may have been under way. That time does not count.
         let known = spans.iter().map(|span| span.end).fold(0.0, f64::max);
         let builds = |at: f64| spans.iter().any(|span| span.contains(&at));
-        let (during, between) = (calls.rate_when(builds), calls.rate_when(|at| at < known && !builds(at)));
+        let during = calls.rate_when(builds);
+        let between = calls.rate_when(|at| at < known && !builds(at));
         let mut add = |what: &str, figure| table.add(what, &self.column, figure);
         add(&format!("snapshots in {time:?} of creates, one in {entries} entries"), spans.len() as f64);
         add("a snapshot, s", median(&spans.iter().map(|span| span.end - span.start).collect::<Vec<_>>()));
@@ -209,7 +219,8 @@ impl Filled {
     fn steady(mut self, inodes: u64, time: Duration, table: &mut Table) {
         self.names.fill(&self.ours, inodes);
         let calls = self.load(|client| self.names.creates(client, 60 * time, DIRS));
-        let (first, all) = (calls.rate_when(|at| at < time.as_secs_f64()), calls.rate_when(|_| true));
+        let first = calls.rate_when(|at| at < time.as_secs_f64());
+        let all = calls.rate_when(|_| true);
         let mut add = |what: &str, figure| table.add(what, &self.column, figure);
         add(&format!("in the first {time:?}, 1/s"), first);
         add(&format!("in the last {time:?}, 1/s"), calls.rate_when(|at| at >= 59.0 * time.as_secs_f64()));

@@ -56,7 +56,8 @@ fn take(plan: &Plan, client: &Client) -> f64 {
 }
 
 fn large(plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
-    let (ours, mut names) = (Ours::start(plan, &plan.builds()[0], 3, 3), Names::default());
+    let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
+    let mut names = Names::default();
     let client = ours.uncached_client();
     for inodes in plan.inodes(&[10_000_000]) {
         names.fill(&ours, inodes);
@@ -78,7 +79,8 @@ fn large(plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
     let row = format!("a diff of {changes} changes among these inodes, beside a busy neighbour, s");
     add(&row, diff(plan, &client, &names, changes));
     let rate = || names.creates(&client, plan.time(5_000), 16).rate_when(|_| true);
-    let (before, kept) = (rate(), wait(client.create_snapshot("/", "kept")).unwrap());
+    let before = rate();
+    let kept = wait(client.create_snapshot("/", "kept")).unwrap();
     // Each new name in an older directory leaves one old record.
     let records = plan.size(1_000_000, 1_000);
     while wait(client.snapshot("/", "kept")).unwrap().kept_records < records {
@@ -99,7 +101,8 @@ fn diff(plan: &Plan, client: &Client, names: &Names, changes: usize) -> f64 {
     let neighbour = Names { dirs: vec![wait(client.mkdir("/busy", 0o755)).unwrap().inode] };
     let [_, one] = ["/busy", "/tree"].map(|dir| wait(client.create_snapshot(dir, "one")).unwrap());
     for change in 0..changes {
-        let (dir, name) = (names.dirs[change * names.dirs.len() / changes], Name::new(change.to_string()));
+        let dir = names.dirs[change * names.dirs.len() / changes];
+        let name = Name::new(change.to_string());
         wait(client.create_at(dir, name.unwrap(), 0o644, true)).unwrap();
     }
     neighbour.creates(client, plan.time(5_000), 1);
@@ -120,7 +123,8 @@ fn diff(plan: &Plan, client: &Client, names: &Names, changes: usize) -> f64 {
 
 fn coded(plan: &Plan) -> f64 {
     let shape = Shape { data: 6, meta_timers: "rewrite_ms = 300".into(), ..Shape::default() };
-    let (ours, blocks) = (Ours::of(plan, &plan.builds()[0], shape), plan.size(64, 8));
+    let ours = Ours::of(plan, &plan.builds()[0], shape);
+    let blocks = plan.size(64, 8);
     let client = ours.uncached_client();
     wait(client.write("/f", content_of("f", blocks * 4 * MIB))).unwrap();
     wait(client.close());

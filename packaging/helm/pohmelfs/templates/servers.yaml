@@ -5,7 +5,7 @@
 {{- $labels := include "pohmelfs.labels" (list $ $role) }}
 {{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) | int }}
 {{- if and (eq $role "meta") $running (ne $running (int $servers.count)) }}{{ fail "servers.meta.count cannot change" }}{{ end }}
-{{- if lt (int $servers.count) (max 1 $running) }}{{ fail "too few data servers: drain and remove the last one first, as docs/kubernetes.md says" }}{{ end }}
+{{- if lt (int $servers.count) (max 1 $running) }}{{ fail "too few data servers: drain and remove the last one first, as docs/reference/kubernetes.md says" }}{{ end }}
 ---
 apiVersion: v1
 kind: ConfigMap

@@ -66,16 +66,18 @@ impl Span {
         if let Some(after) = range.after {
             keys = keys.behind(&keys::block(after));
         }
-        let (mut routes, retains) = (Routes::new(view), retains_blocks(view)?);
-        let (mut sums, mut block_count) = (BTreeMap::new(), 0);
+        let mut routes = Routes::new(view);
+        let retains = retains_blocks(view)?;
+        let mut sums = BTreeMap::new();
+        let mut block_count = 0;
         scan(view, &keys, |key, value| {
             let id = block_id(key).ok_or_else(|| corrupt(format!("key {key:02x?} has a wrong length")))?;
             let block = Block::decode(value)?.block_ref(id);
-            let (group, is_retained) =
-                (routes.group(id, block.group)?, retains && is_only_retained(view, id)?);
+            let group = routes.group(id, block.group)?;
+            let is_retained = retains && is_only_retained(view, id)?;
             let empty = GroupSum { group, is_retained, summary: Summary::default(), len: 0 };
-            let (sum, block) =
-                (sums.entry((group, is_retained)).or_insert(empty), BlockRef { group, ..block });
+            let sum = sums.entry((group, is_retained)).or_insert(empty);
+            let block = BlockRef { group, ..block };
             sum.summary += Summary::of_block(block);
             sum.len += u64::from(block.stored_len());
             block_count += 1;
@@ -163,7 +165,7 @@ mod tests {
     use xxhash_rust::xxh3::xxh3_64;
 
     use super::*;
-    use crate::namespace::contents::routes::Route;
+    use crate::namespace::contents::routes::BlockRoute;
     use crate::namespace::{MemoryView, blocks};
     use crate::types::{Checksum, SessionId};
 
@@ -190,11 +192,13 @@ mod tests {
         /// Compares the cache with a listing, and returns the number of blocks that the cache has read.
         fn check(&mut self, range: IdRange) -> u64 {
             let [mut cached, mut listed] = [(); 2].map(|()| BTreeMap::<GroupId, Summary>::new());
-            let (mut rest, mut scanned) = (Some(range), 0);
+            let mut rest = Some(range);
+            let mut scanned = 0;
             while let Some(range) = rest {
                 let (span, count) = self.1.first(&self.0, range).unwrap();
                 span.sums.iter().for_each(|sum| *cached.entry(sum.group).or_default() += sum.summary);
-                (rest, scanned) = (range.behind(span.range.last), scanned + count);
+                rest = range.behind(span.range.last);
+                scanned += count;
             }
             for block in blocks(&self.0, None, usize::MAX).unwrap().iter().filter(|b| range.contains(b.id)) {
                 *listed.entry(block.group).or_default() += Summary::of_block(*block);
@@ -213,7 +217,7 @@ mod tests {
             if step == 700 {
                 state.change(
                     &keys::route(GroupId(1)),
-                    Some(Route::Parts([5, 6].map(GroupId).into()).encode()),
+                    Some(BlockRoute::Parts([5, 6].map(GroupId).into()).encode()),
                 );
             }
             let part = IdRange { after: Some(id(draw(2))), last: id(draw(2) + 1 + draw(3) / 4) };

@@ -92,7 +92,8 @@ pub fn trash_usage(
     short: &ShortGroups,
     after: Option<&[u8]>,
 ) -> Result<(Vec<TrashUsage>, Option<Vec<u8>>), ViewError> {
-    let (mut txn, (items, next)) = (Txn::new(view), space::candidates(view, after, PAGE_LEN)?);
+    let mut txn = Txn::new(view);
+    let (items, next) = space::candidates(view, after, PAGE_LEN)?;
     Ok((items.into_iter().map(|item| usage_of(&mut txn, short, item)).collect::<Result<_, _>>()?, next))
 }
 

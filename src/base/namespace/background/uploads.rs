@@ -101,7 +101,8 @@ mod tests {
     fn a_block_is_either_published_or_abandoned() {
         let mut bench = Bench::new();
         bench.with_groups();
-        let (inode, group) = (bench.make_file("a"), GroupId(1));
+        let inode = bench.make_file("a");
+        let group = GroupId(1);
         let publish = |id| {
             let block = BlockRef { id, group, len: 10, checksum: Checksum(1) };
             let extents =
@@ -125,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_list_with_a_gap_gives_no_answer() {
-        let (bench, mut published) = (Bench::new(), Published::default());
+        let bench = Bench::new();
+        let mut published = Published::default();
         for (from, to) in [(0, 3), (7, 8), (8, 9)] {
             published.note(LogIndex(from), LogIndex(to), &[]);
         }

@@ -20,13 +20,13 @@ use crate::types::{
 
 /// Names an extent in a violation.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct Place {
+struct ExtentLabel {
     inode: InodeId,
     offset: u64,
     len: u64,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ExtentLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "extent {}+{} of inode {}", self.offset, self.len, self.inode)
     }
@@ -35,7 +35,7 @@ impl fmt::Display for Place {
 /// What a reference says about its block.
 type Description = (u32, Checksum, GroupId);
 /// Only the extent of a file has a place.
-type Reference = (Description, Option<Place>);
+type Reference = (Description, Option<ExtentLabel>);
 
 struct Contents<'c> {
     check: &'c Checker<'c>,
@@ -54,7 +54,8 @@ pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<u64
     each_inode(check, |id, inode| {
         // The range includes the extents of missing inodes before this one.
         let range = Range { from: std::mem::take(&mut rest.from), to: keys::extents(id).to };
-        let (said, used) = (u128::from(inode.used), contents.extents(&range, Some((id, inode)))?);
+        let said = u128::from(inode.used);
+        let used = contents.extents(&range, Some((id, inode)))?;
         let used =
             used.saturating_add_signed(contents.edited.get(&id).map_or(0, |more| more.saturating_neg()));
         hold!(check, said == used, "inode {id} counts {said} used bytes, but its extents cover {used}");
@@ -63,7 +64,8 @@ pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<u64
     })?;
     contents.extents(&rest, None)?;
     let surplus = contents.edited.values().copied().fold(0, i128::saturating_add);
-    let (said, total) = (superblock.used, contents.total.saturating_add_signed(surplus.saturating_neg()));
+    let said = superblock.used;
+    let total = contents.total.saturating_add_signed(surplus.saturating_neg());
     hold!(check, said == total, "the superblock counts {said} used bytes, but extents cover {total}");
     let retained = keys::retained_before(Timestamp(i64::MAX));
     check.each(&retained, |_, block| contents.refer(BlockRef::decode(block)?, None))?;
@@ -79,16 +81,19 @@ pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<u64
 }
 
 impl Contents<'_> {
-    fn refer(&mut self, block: BlockRef, place: Option<Place>) -> Result<(), ViewError> {
+    fn refer(&mut self, block: BlockRef, place: Option<ExtentLabel>) -> Result<(), ViewError> {
         Ok(self.references.push(block.id, ((block.len, block.checksum, block.group), place))?)
     }
 
     /// Checks the extents of a range in which only the inode `owner` exists. Returns the bytes of its own.
     fn extents(&mut self, range: &Range, owner: Option<(InodeId, &Inode)>) -> Result<u128, ViewError> {
-        let (check, mut before, mut used) = (self.check, (InodeId(0), 0), 0_u128);
+        let check = self.check;
+        let mut before = (InodeId(0), 0);
+        let mut used = 0_u128;
         check.each(range, |key, value| {
-            let (id, extent) = (InodeId(two(key)?.0), extents::from_record(key, value)?);
-            let at = Place { inode: id, offset: extent.offset, len: extent.len };
+            let id = InodeId(two(key)?.0);
+            let extent = extents::from_record(key, value)?;
+            let at = ExtentLabel { inode: id, offset: extent.offset, len: extent.len };
             let is_edited = self.edited.contains_key(&id);
             hold!(check, is_edited || (id, extent.offset) >= before, "{at} overlaps the extent before it");
             before = (id, extent.end());
@@ -117,9 +122,11 @@ fn block_in(key: &[u8]) -> Result<BlockId, ViewError> {
 
 fn blocks(check: &Checker<'_>, mut references: Sorted<BlockId, Reference>) -> Result<u64, ViewError> {
     let groups = BTreeSet::from_iter(nodes::groups(check.view)?.into_iter().map(|group| group.group));
-    let (mut routes, mut block_count) = (Routes::new(check.view), 0);
+    let mut routes = Routes::new(check.view);
+    let mut block_count = 0;
     check.each(&keys::all_blocks(), |key, value| {
-        let (id, Block { refs, len, checksum, group }) = (block_in(key)?, Block::decode(value)?);
+        let id = block_in(key)?;
+        let Block { refs, len, checksum, group } = Block::decode(value)?;
         block_count += 1;
         unrecorded(check, &mut references, Some(id))?;
         if let Some((seen, count)) = take(check, &mut references, id)? {

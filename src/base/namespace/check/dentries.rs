@@ -8,23 +8,23 @@ use crate::namespace::bounded_check::{Checker, hold};
 use crate::namespace::dentry::{self, HashRule};
 use crate::namespace::inodes::lookup::inode_of;
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Record, Slot, read};
+use crate::namespace::store::records::{DirSlot, Record, read};
 use crate::types::sorter::Sorted;
 use crate::types::{Cookie, FileKind, InodeId, Name};
 
 /// A dentry without its name.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Link {
+pub(super) struct DentryLink {
     pub(super) dir: InodeId,
     pub(super) cookie: Cookie,
     /// None if the directory is missing.
     pub(super) kind: Option<FileKind>,
 }
 
-impl Link {
+impl DentryLink {
     pub(super) fn report(self, check: &Checker<'_>, fault: &str) -> Result<(), ViewError> {
         if !check.is_full()
-            && let Some(Slot { entry: Some(entry), .. }) =
+            && let Some(DirSlot { entry: Some(entry), .. }) =
                 read(check.view, &keys::dentry(self.dir, self.cookie))?
         {
             check.report(format_args!("dentry {}/{} {fault}", self.dir, entry.name));
@@ -33,12 +33,16 @@ impl Link {
     }
 }
 
-pub(super) fn verify(check: &Checker<'_>, rule: HashRule) -> Result<Sorted<InodeId, Link>, ViewError> {
-    let (mut links, mut displaced) = (check.sorter(), check.sorter());
-    let (mut last, mut is_dir) = (None, None);
+pub(super) fn verify(check: &Checker<'_>, rule: HashRule) -> Result<Sorted<InodeId, DentryLink>, ViewError> {
+    let mut links = check.sorter();
+    let mut displaced = check.sorter();
+    let mut last = None;
+    let mut is_dir = None;
     check.each(&keys::all_dentries(), |key, value| {
-        let ((dir, cookie), slot) = (two(key)?, Slot::decode(value)?);
-        let (dir, cookie) = (InodeId(dir), Cookie(cookie));
+        let (dir, cookie) = two(key)?;
+        let slot = DirSlot::decode(value)?;
+        let dir = InodeId(dir);
+        let cookie = Cookie(cookie);
         if last.replace(dir) != Some(dir) {
             is_dir = inode_of(check.view, dir)?.map(|inode| inode.is_dir());
         }
@@ -48,7 +52,7 @@ pub(super) fn verify(check: &Checker<'_>, rule: HashRule) -> Result<Sorted<Inode
             hold!(check, slot.chain > 0, "the tombstone at {dir}/{cookie} has an empty chain");
             return Ok(());
         };
-        links.push(entry.inode, Link { dir, cookie, kind: is_dir.and(Some(entry.kind)) })?;
+        links.push(entry.inode, DentryLink { dir, cookie, kind: is_dir.and(Some(entry.kind)) })?;
         let home = rule.home(&entry.name);
         if home != cookie {
             displaced.push((dir, home, entry.name), cookie)?;
@@ -66,7 +70,7 @@ fn verify_displaced(
 ) -> Result<(), ViewError> {
     while let Some((key, cookie)) = names.pop()? {
         let (dir, home, name) = &key;
-        let slot = read(check.view, &keys::dentry(*dir, *home))?.unwrap_or(Slot { chain: 0, entry: None });
+        let slot = read(check.view, &keys::dentry(*dir, *home))?.unwrap_or(DirSlot { chain: 0, entry: None });
         let is_alone = names.peek() != Some(&key) && slot.entry.is_none_or(|entry| entry.name != *name);
         hold!(check, is_alone, "dentry {dir}/{name} exists twice");
         let is_reached = (1..=slot.chain).any(|steps| dentry::behind(*home, steps) == cookie);

@@ -18,7 +18,9 @@ pub(super) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
     let table = |kind| Range::prefix(&[VERSIONS, kind]);
     check
         .each(&table(BUCKET), |key, value| bucket(check, subject(&key[1..])?, &Versioning::decode(value)?))?;
-    let (mut inodes, mut tips, mut last) = (check.sorter(), check.sorter(), None::<Entry>);
+    let mut inodes = check.sorter();
+    let mut tips = check.sorter();
+    let mut last = None::<Entry>;
     check.each(&table(HISTORY), |key, value| {
         let both = decode_entry(key, value)?;
         let (of, entry) = &both;
@@ -45,7 +47,8 @@ pub(super) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
         Ok(())
     })?;
     check.join(inodes, &table(VERSIONED), |key, entry, stored| {
-        let (id, stored) = (subject(&key[1..])?, stored.map(|value| Versioned::decode(value)).transpose()?);
+        let id = subject(&key[1..])?;
+        let stored = stored.map(|value| Versioned::decode(value)).transpose()?;
         hold!(check, entry.is_some(), "inode {id} is kept as a version, but is in no history");
         entry.map_or(Ok(()), |entry| inode(check, &entry, stored))
     })
@@ -63,7 +66,8 @@ fn named((of, entry): &Entry) -> String {
 fn bucket(check: &Checker<'_>, dir: InodeId, stored: &Versioning) -> Result<(), ViewError> {
     let is_dir = inode_of(check.view, dir)?.is_some_and(|inode| inode.is_dir() && inode.nlink > 0);
     hold!(check, is_dir, "inode {dir} keeps versions, but is removed or no directory");
-    let (mut totals, mut highest) = (HistoryTotals::default(), 0);
+    let mut totals = HistoryTotals::default();
+    let mut highest = 0;
     check.each(&version_records::history(dir, b""), |_, value| {
         let entry = HistoryEntry::decode(value)?;
         highest = entry.number.max(highest);
@@ -96,7 +100,8 @@ fn links(check: &Checker<'_>, first: Option<&Entry>, second: Option<&Entry>) {
 }
 
 fn inode(check: &Checker<'_>, both: &Entry, stored: Option<Versioned>) -> Result<(), ViewError> {
-    let ((of, entry), id) = (both, both.1.inode);
+    let (of, entry) = both;
+    let id = both.1.inode;
     let agrees = stored.is_some_and(|stored| stored.key == *of && stored.number == entry.number);
     hold!(check, agrees, "inode {id} is not kept as {}", named(both));
     let Some(inode) = inode_of(check.view, id)? else {

@@ -8,7 +8,7 @@ use super::{one, two};
 use crate::namespace::bounded_check::{Checker, hold};
 use crate::namespace::contents::extents;
 use crate::namespace::inodes::lookup::inode_of;
-use crate::namespace::locks::{LOCKS_MAX, LockCount, StoredLock, Table};
+use crate::namespace::locks::{LOCKS_MAX, LockCount, LockTable, StoredLock};
 use crate::namespace::ops::session;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Record, Session, StoredReply, Superblock};
@@ -81,7 +81,7 @@ fn locks(check: &Checker<'_>, open: &BTreeSet<SessionId>) -> Result<(), ViewErro
     for file in files {
         let usable = inode_of(check.view, file)?.is_some_and(|inode| !inode.freeing);
         hold!(check, usable, "inode {file} is gone, but still has locks");
-        let table = Table::load(check.view, file)?;
+        let table = LockTable::load(check.view, file)?;
         hold!(
             check,
             table.len() <= 2 * LOCKS_MAX,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::namespace::ops::fixture::Bench;
-use crate::namespace::store::records::{Block, Reclaim, Record, Slot};
+use crate::namespace::store::records::{Block, DirSlot, Reclaim, Record};
 use crate::namespace::{MemoryView, Op};
 use crate::types::space::{Account, Limit, SpaceUpdate};
 use crate::types::{BlockId, FileKind, GroupId, Level, MakeNode, ROOT_INODE, SessionId, Update, Version};
@@ -61,7 +61,8 @@ fn each_kind_of_damage_is_found() {
         |b| {
             let range = keys::all_dentries();
             let (key, value) = b.view.records.range(range.from..range.to).next().unwrap();
-            let (mut key, value) = (key.clone(), value.clone());
+            let mut key = key.clone();
+            let value = value.clone();
             b.view.records.remove(&key);
             *key.last_mut().unwrap() ^= 1;
             b.view.records.insert(key, value);
@@ -72,9 +73,11 @@ fn each_kind_of_damage_is_found() {
 
 /// A chain of `depth` directories below a quota, with `width` files in each. Returns the directories.
 fn chain(depth: usize, width: usize) -> (Bench, Vec<InodeId>) {
-    let (mut bench, mut dirs) = (Bench::new(), vec![ROOT_INODE]);
+    let mut bench = Bench::new();
+    let mut dirs = vec![ROOT_INODE];
     (2..=Level::NEWEST.0).for_each(|level| drop(bench.command(Op::RaiseLevel(Level(level))).unwrap()));
-    let (account, limit) = (Account::Dir(ROOT_INODE), Limit::new(Some(1 << 40), None));
+    let account = Account::Dir(ROOT_INODE);
+    let limit = Limit::new(Some(1 << 40), None);
     bench.update(Update::Space(SpaceUpdate::SetLimit { account, limit, force: true })).unwrap();
     for at in 0..depth {
         dirs.push(bench.made(MakeNode { parent: dirs[at], kind: FileKind::Dir, ..bench.file("d") }));
@@ -103,7 +106,7 @@ fn exactly_the_directories_that_miss_the_root_are_found() {
 fn a_name_that_exists_twice_is_found() {
     let twice = |bench: &mut Bench| {
         let (key, value) = bench.view.records.range_mut(vec![keys::DENTRY]..).next().unwrap();
-        *value = Slot { chain: 1, ..Slot::decode(value).unwrap() }.encode();
+        *value = DirSlot { chain: 1, ..DirSlot::decode(value).unwrap() }.encode();
         let next = keys::dentry(ROOT_INODE, crate::types::Cookie(keys::second(key).unwrap() + 1));
         let copy = value.clone();
         bench.view.records.insert(next.to_vec(), copy);

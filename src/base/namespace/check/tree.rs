@@ -20,14 +20,14 @@ enum Ancestor {
 }
 
 /// The directories of one round.
-pub(super) struct Tree {
+pub(super) struct CheckedTree {
     by_dir: Sorter<InodeId, Ancestor>,
     /// The directories whose way goes on, each with whether it must reach the root.
     by_ancestor: Sorter<InodeId, (InodeId, bool)>,
     open_count: u64,
 }
 
-impl Tree {
+impl CheckedTree {
     pub(super) fn new(check: &Checker<'_>) -> Self {
         Self { by_dir: check.sorter(), by_ancestor: check.sorter(), open_count: 0 }
     }
@@ -58,7 +58,8 @@ impl Tree {
     }
 
     fn round(self, check: &Checker<'_>, is_first: bool) -> Result<Self, ViewError> {
-        let (mut dirs, mut open) = (self.by_dir.finish()?, self.by_ancestor.finish()?);
+        let mut dirs = self.by_dir.finish()?;
+        let mut open = self.by_ancestor.finish()?;
         let mut next = Self::new(check);
         while let Some(id) = dirs.peek().into_iter().chain(open.peek()).min().copied() {
             let known = dirs.pop_if(|dir| *dir == id)?.map(|(_, ancestor)| ancestor);

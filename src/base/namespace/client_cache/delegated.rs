@@ -17,7 +17,7 @@ use crate::namespace::inodes::access;
 use crate::namespace::inodes::lookup::{hash_rule, inode_of};
 use crate::namespace::inodes::policies::NO_DIR;
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Delegation, Record, Slot};
+use crate::namespace::store::records::{Delegation, DirSlot, Record};
 use crate::namespace::txn::Stop;
 use crate::namespace::{Key, Txn, View, ViewError, delegations, dentry, ops};
 use crate::types::{
@@ -52,13 +52,16 @@ pub fn delegated_records(
     with_cluster: bool,
 ) -> Result<Records, ViewError> {
     let mut single = Vec::new();
-    for table in CLUSTER_TABLES.into_iter().filter(|_| with_cluster) {
-        view.scan(&[table], &[table + 1], &mut |key, value| {
-            single.push((Bytes::copy_from_slice(key), Some(value.clone())));
-            ControlFlow::Continue(())
-        })?;
+    if with_cluster {
+        for table in CLUSTER_TABLES {
+            view.scan(&[table], &[table + 1], &mut |key, value| {
+                single.push((Bytes::copy_from_slice(key), Some(value.clone())));
+                ControlFlow::Continue(())
+            })?;
+        }
     }
-    let (mut ranges, mut len) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut len = 0;
     for &id in inodes {
         if delegations::delegation_on(view, id)?.is_none_or(|delegation| delegation.session != session) {
             continue;
@@ -91,7 +94,9 @@ fn read_inode(
 ) -> Result<Option<Vec<RecordRange>>, ViewError> {
     let mut all = Vec::new();
     for mut range in keys::of_inode(id) {
-        if let Some(tail) = tail.filter(|_| range.from.starts_with(&[keys::EXTENT])) {
+        if let Some(tail) = tail
+            && range.from.starts_with(&[keys::EXTENT])
+        {
             range = range.starting(&keys::extent(id, tail));
         }
         let mut records = Vec::new();
@@ -187,7 +192,8 @@ impl DelegatedRecords {
     pub fn change(&mut self, at: Timestamp, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         let rights = access::rights_of(self, cred).ok()?;
         let caller = Caller { at, session: self.session, request: RequestId(0), cred, rights };
-        let (mut delegation, mut txn) = (self.delegation.clone(), Txn::new(self));
+        let mut delegation = self.delegation.clone();
+        let mut txn = Txn::new(self);
         txn.records.is_authoritative = false;
         let reply = match ops::delegation::change(
             &mut txn,
@@ -232,7 +238,8 @@ impl DelegatedRecords {
     /// What an update finds if it runs now. `None` if it needs an inode that is not delegated.
     #[doc(hidden)]
     pub fn basis(&self, update: &Update) -> Option<Basis> {
-        let (needed, mut basis) = (delegations::needed_by(update), Basis::default());
+        let needed = delegations::needed_by(update);
+        let mut basis = Basis::default();
         let version = |id| Some((id, inode_of(self, id).ok()??.version));
         for (dir, name) in &needed.names {
             basis.dirs.push(version(*dir)?);
@@ -245,7 +252,8 @@ impl DelegatedRecords {
         }
         if let Some(id) = needed.inodes.get(needed.names.len()) {
             let inode = inode_of(self, *id).ok()??;
-            (basis.expected.subject, basis.home) = (Some((*id, inode.version)), inode.parent);
+            basis.expected.subject = Some((*id, inode.version));
+            basis.home = inode.parent;
             basis.before = Some(Box::new(inode.attr(*id)));
         }
         Some(basis)
@@ -306,10 +314,11 @@ impl DelegatedRecords {
     #[doc(hidden)]
     pub fn evict_names(&mut self, limit: usize) -> usize {
         let is_unused = |_: &Key, value: &mut Bytes| {
-            Slot::decode(value)
+            DirSlot::decode(value)
                 .is_ok_and(|slot| slot.entry.is_some_and(|entry| !self.inodes.contains(&entry.inode)))
         };
-        let (all, mut count) = (Key::from([keys::DENTRY])..Key::from([keys::DENTRY + 1]), 0);
+        let all = Key::from([keys::DENTRY])..Key::from([keys::DENTRY + 1]);
+        let mut count = 0;
         for (key, value) in self.records.extract_if(all, is_unused).take(limit) {
             self.evicted
                 .entry(keys::subject(&key).unwrap_or_default())
@@ -323,7 +332,10 @@ impl DelegatedRecords {
 
     /// The evicted cookies of the directory to which a key of a dentry belongs.
     fn evicted_beside(&self, key: &[u8]) -> Option<&BTreeSet<u64>> {
-        self.evicted.get(&keys::subject(key).filter(|_| key.starts_with(&[keys::DENTRY]))?)
+        if !key.starts_with(&[keys::DENTRY]) {
+            return None;
+        }
+        self.evicted.get(&keys::subject(key)?)
     }
 
     fn set(&mut self, key: Key, value: Option<Bytes>) {

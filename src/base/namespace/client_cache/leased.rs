@@ -27,7 +27,7 @@ use crate::namespace::inodes::lookup::{hash_rule, inode_of};
 use crate::namespace::inodes::policies::NO_DIR;
 use crate::namespace::store::keys;
 use crate::namespace::store::keys::subject;
-use crate::namespace::store::records::{Inode, Record, Slot};
+use crate::namespace::store::records::{DirSlot, Inode, Record};
 use crate::namespace::{DelegatedRecords, Key, View, ViewError, dentry};
 use crate::types::{
     Attr, Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
@@ -191,7 +191,7 @@ impl Partial {
     pub fn names(&self) -> impl Iterator<Item = (InodeId, (InodeId, Name))> {
         self.records.iter().filter(|(key, _)| key.first() == Some(&keys::DENTRY)).filter_map(
             |(key, known)| {
-                let entry = Slot::decode(known.value.as_ref()?).ok()?.entry?;
+                let entry = DirSlot::decode(known.value.as_ref()?).ok()?.entry?;
                 Some((entry.inode, (subject(key)?, entry.name)))
             },
         )
@@ -312,7 +312,8 @@ impl Partial {
     }
 
     fn put_range(&mut self, inode: InodeId, range: RecordRange, as_of: LogIndex) {
-        let (from, to) = (Key::from(&range.from[..]), Key::from(&range.to[..]));
+        let from = Key::from(&range.from[..]);
+        let to = Key::from(&range.to[..]);
         if from >= to {
             return;
         }
@@ -369,7 +370,8 @@ impl Partial {
     }
 
     fn remove(&mut self, range: &keys::Range) {
-        let (from, to) = (Key::from(&range.from[..]), Key::from(&range.to[..]));
+        let from = Key::from(&range.from[..]);
+        let to = Key::from(&range.to[..]);
         let gone = self.records.extract_if((Included(from), Excluded(to)), |_, _| true);
         self.len -= gone.map(|(key, known)| weight(&key, known.value.as_ref())).sum::<usize>();
     }
@@ -466,7 +468,8 @@ impl View for Reader<'_> {
                 _ => footprint.inodes.push(inode),
             }
         }
-        for part in std::iter::once(self.part).chain(self.spare.filter(|_| key[0] == keys::INODE)) {
+        let spare = if key.starts_with(&[keys::INODE]) { self.spare } else { None };
+        for part in std::iter::once(self.part).chain(spare) {
             if let Some(known) = part.records.get(key) {
                 return Ok(known.value.clone());
             }

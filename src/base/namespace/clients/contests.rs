@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::records::{CONTESTED, LAPSED, LOCKS, Lapsed, key, numbers};
-use crate::namespace::locks::{self, StoredLock, Table, lapsed as lapsed_locks};
+use crate::namespace::locks::{self, LockTable, StoredLock, lapsed as lapsed_locks};
 use crate::namespace::store::records::read;
 use crate::namespace::{View, ViewError};
 use crate::types::{InodeId, Lock, Logged, OwnerUpdate, SessionId, Update, codec};
@@ -29,7 +29,7 @@ pub struct Contest {
 pub fn contests(view: &dyn View, limit: usize) -> Result<Vec<Contest>, ViewError> {
     let mut found = Vec::new();
     for inode in numbers(view, CONTESTED, 0, limit)?.into_iter().map(InodeId) {
-        let table = Table::load(view, inode)?;
+        let table = LockTable::load(view, inode)?;
         for (_, request) in table.waiters() {
             let StoredLock { session: waiter, owner, pid, range, write, .. } = *request;
             let lock = Lock { inode, owner, pid, range, write, wait: true };
@@ -47,7 +47,7 @@ pub fn contests(view: &dyn View, limit: usize) -> Result<Vec<Contest>, ViewError
 pub fn holders_against_lock(view: &dyn View, session: SessionId, lock: &Lock) -> Result<Holders, ViewError> {
     match locks::wanted(session, lock) {
         Ok(wanted) if lapsed_locks::is_lapsed_lock_in_the_way(view, lock)? => {
-            let conflicts = Table::load(view, lock.inode)?.lapsed_conflicts(&wanted);
+            let conflicts = LockTable::load(view, lock.inode)?.lapsed_conflicts(&wanted);
             with_ttls(view, conflicts.iter().map(|held| held.session))
         }
         _ => Ok(Holders::new()),
@@ -60,7 +60,8 @@ pub fn holders_against_lock(view: &dyn View, session: SessionId, lock: &Lock) ->
 /// # Errors
 /// When the view cannot be read.
 pub fn holders_against_write(view: &dyn View, update: &Update) -> Result<Holders, ViewError> {
-    let (mut files, mut own) = (BTreeSet::from_iter(update.written_file()), None);
+    let mut files = BTreeSet::from_iter(update.written_file());
+    let mut own = None;
     if let Update::Resend(resend) = update {
         own = Some(resend.session);
         files.extend(resend.changes.iter().filter_map(|resent| resent.update()?.written_file()));

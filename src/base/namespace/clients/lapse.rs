@@ -2,7 +2,7 @@
 
 use super::records::{INFO, LAPSED, Lapsed, all, is_evicted, key, numbers};
 use crate::namespace::feed::closes;
-use crate::namespace::locks::{self, Table, lapsed as lapsed_locks};
+use crate::namespace::locks::{self, LockTable, lapsed as lapsed_locks};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Session, read};
 use crate::namespace::{Txn, View, ViewError, ops};
@@ -27,7 +27,7 @@ pub(super) fn lapse(
         Lapsed { session, client, at, locked: Vec::new(), files: files.to_vec(), is_evicted: false };
     let mut held = Vec::new();
     for file in locks::files_of(&txn.records, id, usize::MAX)? {
-        let table = Table::load(&txn.records, file)?;
+        let table = LockTable::load(&txn.records, file)?;
         let own = Vec::from_iter(table.holders().filter(|lock| lock.session == id).copied());
         held.extend((!own.is_empty()).then_some((file, own)));
     }
@@ -40,7 +40,7 @@ pub(super) fn lapse(
     ops::session::end_but_replies(txn, id)?;
     for (file, own) in held {
         // A request that was waiting has its lock by now.
-        let table = Table::load(&txn.records, file)?;
+        let table = LockTable::load(&txn.records, file)?;
         if own.iter().all(|lock| table.conflict(lock).is_none()) {
             lapsed_locks::keep(&txn.records, file, &own)?;
         }

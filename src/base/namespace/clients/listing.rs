@@ -7,7 +7,7 @@ use super::records::{
 };
 use crate::namespace::confined_keys::DEPTH_MAX;
 use crate::namespace::inodes::backrefs;
-use crate::namespace::locks::{self, StoredLock, Table, lapsed as lapsed_locks};
+use crate::namespace::locks::{self, LockTable, StoredLock, lapsed as lapsed_locks};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, read};
 use crate::namespace::store::view::page;
@@ -83,7 +83,8 @@ pub fn list(view: &dyn View) -> Result<BTreeMap<SessionId, ListedClient>, ViewEr
     }
     for (id, Eviction { label, until }) in all(view, EVICTION)? {
         let client = listed.entry(SessionId(id)).or_insert(ListedClient { label, ..ListedClient::default() });
-        (client.is_evicted, client.barred_until) = (true, Some(until));
+        client.is_evicted = true;
+        client.barred_until = Some(until);
     }
     for (id, fences) in fences(view)? {
         listed.entry(id).or_default().fences = fences;
@@ -105,7 +106,8 @@ pub fn fences(view: &dyn View) -> Result<Vec<(SessionId, Vec<FencedLock>)>, View
 /// When the view cannot be read.
 pub fn locked_files(view: &dyn View, after: InodeId, limit: usize) -> Result<Vec<InodeId>, ViewError> {
     let lapsed = numbers(view, LOCKS, after.0.saturating_add(1), limit)?;
-    let (mut files, mut last) = (BTreeSet::from_iter(lapsed), after);
+    let mut files = BTreeSet::from_iter(lapsed);
+    let mut last = after;
     for _ in 0..limit {
         let next = page(view, &keys::all_locks().behind(&keys::lock(last, u64::MAX)), 1)?;
         let Some(file) = next.first().and_then(|(key, _)| keys::first(key)) else { break };
@@ -132,7 +134,8 @@ pub fn claims_on_locks(view: &dyn View, limit: usize) -> Result<Vec<Claim>, View
 /// # Errors
 /// When the view cannot be read.
 pub fn locks_on(view: &dyn View, file: InodeId) -> Result<Vec<ListedLock>, ViewError> {
-    let (table, lapsed) = (Table::load(view, file)?, lapsed_locks::on(view, file)?);
+    let table = LockTable::load(view, file)?;
+    let lapsed = lapsed_locks::on(view, file)?;
     let with = |state| move |lock: &StoredLock| (lock.held(), state);
     let waiting = table.waiters().map(|(_, lock)| lock).map(with(LockState::Waiting));
     let held = table.holders().map(with(LockState::Held));
@@ -155,7 +158,8 @@ pub fn path_of(view: &dyn View, mut id: InodeId) -> Result<Option<Vec<u8>>, View
         };
         let Some(place) = backrefs::of(view, id, &inode, 1)?.pop() else { break };
         let Some(name) = backrefs::at(view, id, place)?.pop() else { break };
-        (id, path) = (place.0, [b"/", name.as_bytes(), &path].concat());
+        id = place.0;
+        path = [b"/", name.as_bytes(), &path].concat();
     }
     Ok(None)
 }

@@ -27,6 +27,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use super::locks::lapsed::is_lapsed_lock_in_the_way;
+pub use super::store::session_kinds::sessions_of_kind;
 pub use contests::{Contest, Holders, contests, holders_against_lock, holders_against_write};
 pub(super) use eviction::evict;
 pub use eviction::{barred_until, ended_evictions};
@@ -36,7 +37,7 @@ pub use listing::{
 };
 pub use records::is_evicted;
 
-use self::records::{FENCES, Fences, INFO, LAPSED, LOCK_CLAIMS, LOCKS, Lapsed, all};
+use self::records::{FENCES, Fences, INFO, KIND, LAPSED, LOCK_CLAIMS, LOCKS, Lapsed, all};
 use super::command::Caller;
 use super::locks::claims::{self, LockClaims};
 use super::locks::lapsed::{self as lapsed_locks, LapsedLocks};
@@ -58,8 +59,13 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SessionUpd
             }
             Ok(UpdateReply::Done)
         }
+        SessionUpdate::DeclareKind(kind) => {
+            txn.records.put(&records::key(KIND, caller.session.0), kind)?;
+            Ok(UpdateReply::Done)
+        }
         SessionUpdate::ClaimLocks(file) => claims::begin(txn, caller, *file),
         SessionUpdate::ReturnLocks { file, held } => claims::end(txn, caller.session, *file, held.as_deref()),
+        SessionUpdate::RetainLocks { unlock, keeper } => ops::lock::retain(txn, caller, unlock, *keeper),
         &SessionUpdate::Evict { session, barred_ms } => {
             eviction::evict(txn, caller.at, session, barred_ms).map(|()| UpdateReply::Done)
         }
@@ -93,20 +99,21 @@ pub(super) fn close(txn: &mut Txn<'_>, at: Timestamp, session: SessionId) -> Ste
 
 /// The oldest reply of each lapsed session, and a line for each record that contradicts others.
 pub(super) fn verify(view: &dyn View) -> Result<(BTreeMap<SessionId, RequestId>, Vec<String>), ViewError> {
-    let (lapsed, mut bad) = (BTreeMap::from_iter(all::<Lapsed>(view, LAPSED)?), Vec::new());
+    let lapsed = BTreeMap::from_iter(all::<Lapsed>(view, LAPSED)?);
+    let mut bad = Vec::new();
     for session in lapsed.keys() {
         if session_alive(view, SessionId(*session))? {
             bad.push(format!("session {session} has lapsed, but is open"));
         }
     }
     let sessions_with = |kind| records::numbers(view, kind, 0, usize::MAX);
-    for session in [sessions_with(INFO)?, sessions_with(FENCES)?].concat() {
+    for session in [sessions_with(INFO)?, sessions_with(FENCES)?, sessions_with(KIND)?].concat() {
         if !session_alive(view, SessionId(session))? {
             bad.push(format!("session {session} has ended, but still describes its client"));
         }
     }
     for (file, LapsedLocks(kept)) in all(view, LOCKS)? {
-        let table = locks::Table::load(view, InodeId(file))?;
+        let table = locks::LockTable::load(view, InodeId(file))?;
         for lock in kept {
             let is_owned = lapsed.get(&lock.session.0).is_some_and(|of| of.locked.contains(&InodeId(file)));
             if !is_owned || table.conflict(&lock).is_some() {

@@ -9,12 +9,13 @@
 //! 3d 05 inode:8      the unchanged bytes of the claims that ended sessions had on a file
 //! 3d 06 session:8    the fences that the client of an open session has reported
 //! 3d 07 inode:8      the claims on the locks of a file
+//! 3d 08 session:8    the kind that an open session has declared
 //! ```
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use crate::namespace::store::keys::clients::{
-    CONTESTED, EVICTION, FENCES, INFO, LAPSED, LOCK_CLAIMS, LOCKS, key,
+    CONTESTED, EVICTION, FENCES, INFO, KIND, LAPSED, LOCK_CLAIMS, LOCKS, key,
 };
 use crate::namespace::store::keys::{self, CLIENTS, Range};
 use crate::namespace::store::records::{Record, Session, records};

@@ -9,7 +9,7 @@ use super::records::{INFO, LAPSED, Lapsed, key};
 use super::{eviction, lapse};
 use crate::namespace::command::Caller;
 use crate::namespace::feed::closes;
-use crate::namespace::locks::{LOCKS_MAX, StoredLock, Table, claims, lapsed as lapsed_locks};
+use crate::namespace::locks::{LOCKS_MAX, LockTable, StoredLock, claims, lapsed as lapsed_locks};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Born, Orphan, read};
 use crate::namespace::store::view::corrupt;
@@ -41,13 +41,17 @@ pub(super) fn resume(txn: &mut Txn<'_>, caller: &Caller<'_>, resume: &Resume) ->
     let is_evicted = kept.iter().any(|(_, lapsed)| lapsed.is_evicted);
     let mut resumed = Resumed { is_evicted, ..Resumed::default() };
     let ids = Vec::from_iter(kept.iter().map(|(id, _)| *id));
-    for (id, lapsed) in kept.iter().filter(|_| !is_evicted) {
-        lapsed.locked.iter().try_for_each(|file| take_locks(txn, *file, *id, caller.session))?;
-        lapsed.files.iter().try_for_each(|file| take_orphan(txn, *file, &ids, caller.session))?;
-        closes::pass_on(txn, *id, caller.session)?;
+    if !is_evicted {
+        for (id, lapsed) in kept.iter() {
+            lapsed.locked.iter().try_for_each(|file| take_locks(txn, *file, *id, caller.session))?;
+            lapsed.files.iter().try_for_each(|file| take_orphan(txn, *file, &ids, caller.session))?;
+            closes::pass_on(txn, *id, caller.session)?;
+        }
     }
     for file in BTreeSet::from_iter(kept.iter().flat_map(|(_, lapsed)| &lapsed.locked)) {
-        resumed.lost.extend((!Table::load(&txn.records, *file)?.is_held_by(caller.session)).then_some(*file));
+        resumed
+            .lost
+            .extend((!LockTable::load(&txn.records, *file)?.is_held_by(caller.session)).then_some(*file));
     }
     for request in BTreeSet::from_iter(unanswered) {
         if let Some(reply) = remembered(&txn.records, first, *request)? {
@@ -73,7 +77,8 @@ fn maybe_open(txn: &Txn<'_>, id: SessionId, named: &[InodeId]) -> Result<Vec<Ino
     for file in named {
         files.extend(read::<Orphan>(&txn.records, &keys::orphan(*file))?.map(|_| *file));
     }
-    let (named, mut others) = (BTreeSet::from_iter(named), orphans(&txn.records, None, ORPHANS_MAX)?);
+    let named = BTreeSet::from_iter(named);
+    let mut others = orphans(&txn.records, None, ORPHANS_MAX)?;
     others.retain(|one| !one.freeing && id < one.sessions_below && one.holder.is_none_or(|own| own == id));
     others.sort_by_key(|one| (one.holder.is_none(), one.at));
     files.extend(others.iter().map(|one| one.inode).filter(|file| !named.contains(file)));
@@ -83,7 +88,8 @@ fn maybe_open(txn: &Txn<'_>, id: SessionId, named: &[InodeId]) -> Result<Vec<Ino
 
 /// Those of `sessions` that have lapsed, and that the caller's key has opened.
 fn own(txn: &Txn<'_>, caller: &Caller<'_>, sessions: &[SessionId]) -> Step<Vec<(SessionId, Lapsed)>> {
-    let (opener, mut found) = (Opener::of(&txn.records, caller.session)?, Vec::new());
+    let opener = Opener::of(&txn.records, caller.session)?;
+    let mut found = Vec::new();
     for id in sessions {
         let lapsed = read::<Lapsed>(&txn.records, &key(LAPSED, id.0))?;
         let is_own = |lapsed: &Lapsed| Some(Opener::split(&lapsed.session.label).0) == opener;
@@ -94,7 +100,7 @@ fn own(txn: &Txn<'_>, caller: &Caller<'_>, sessions: &[SessionId]) -> Step<Vec<(
 
 fn take_locks(txn: &Txn<'_>, file: InodeId, from: SessionId, to: SessionId) -> Result<(), ViewError> {
     let kept = lapsed_locks::remove(&txn.records, file, |lock| lock.session == from)?;
-    let mut table = Table::load(&txn.records, file)?;
+    let mut table = LockTable::load(&txn.records, file)?;
     if table.len() + kept.len() <= LOCKS_MAX && table.has_room(&txn.records, to)? {
         kept.into_iter().for_each(|lock| table.hold(StoredLock { session: to, ..lock }));
         claims::pass_on(&txn.records, file, from, to)?;

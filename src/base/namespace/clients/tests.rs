@@ -1,6 +1,7 @@
 //! A lapsed session gets back exactly what no other client has asked for.
 
 mod lock_claims;
+mod retained_locks;
 
 use super::*;
 use crate::namespace::ops::fixture::{Bench, name};
@@ -60,7 +61,8 @@ fn resume(bench: &mut Bench, earlier: &[SessionId], unanswered: Vec<RequestId>) 
 fn reported_fences_stay_until_the_next_report_or_the_end_of_the_session() {
     let mut b = bench();
     b.command(Op::RaiseLevel(Level::FENCES)).unwrap();
-    let (own, fence) = (open_as(&mut b, "a"), crate::golden::sessions::fence());
+    let own = open_as(&mut b, "a");
+    let fence = crate::golden::sessions::fence();
     for count in [2, 0, 1] {
         send(&mut b, SessionUpdate::Fences(vec![fence.clone(); count])).unwrap();
         assert_eq!(list(&b.view).unwrap()[&own].fences.len(), count);
@@ -89,7 +91,8 @@ fn only_a_conflict_takes_lapsed_locks_and_only_on_its_file() {
     ];
     for (index, (act, is_lost)) in cases.into_iter().enumerate() {
         let mut b = bench();
-        let (file, other) = (b.make_file("f"), b.make_file("g"));
+        let file = b.make_file("f");
+        let other = b.make_file("g");
         let silent = b.session;
         for (inode, first, write) in [(file, 0, true), (file, 20, false), (other, 0, true)] {
             lock(&mut b, inode, first, write).unwrap();
@@ -112,7 +115,8 @@ fn only_a_conflict_takes_lapsed_locks_and_only_on_its_file() {
 #[test]
 fn at_level_6_a_waiter_gets_the_lock_when_its_holder_lapses() {
     let mut b = bench();
-    let (file, silent) = (b.make_file("f"), b.session);
+    let file = b.make_file("f");
+    let silent = b.session;
     lock(&mut b, file, 0, true).unwrap();
     let waiter = open_as(&mut b, "waiter");
     b.update(Update::Lock(Lock { wait: true, ..wanted(file, 0, true) })).unwrap();
@@ -130,7 +134,9 @@ fn at_level_6_a_waiter_gets_the_lock_when_its_holder_lapses() {
 fn a_resume_without_an_answer_can_be_repeated_in_the_next_session() {
     for is_applied in [false, true] {
         let mut b = bench();
-        let (kept, lost, first) = (b.make_file("f"), b.make_file("g"), b.session);
+        let kept = b.make_file("f");
+        let lost = b.make_file("g");
+        let first = b.session;
         lock(&mut b, kept, 0, true).unwrap();
         lock(&mut b, lost, 0, true).unwrap();
         let asked = Vec::from_iter((0..20).map(RequestId));
@@ -245,7 +251,8 @@ fn a_mount_that_gives_its_session_up_keeps_the_files_that_it_names_among_any_num
 fn a_file_without_a_name_outlasts_a_resume_without_an_answer() {
     let mut b = bench();
     resume(&mut b, &[], vec![]);
-    let (first, file) = (b.session, unnamed(&mut b));
+    let first = b.session;
+    let file = unnamed(&mut b);
     let_lapse(&mut b, first, &[file]);
     let second = open_as(&mut b, "second");
     resume(&mut b, &[first], vec![]).unwrap();
@@ -259,7 +266,8 @@ fn a_file_without_a_name_outlasts_a_resume_without_an_answer() {
 fn an_evicted_client_regains_nothing_and_is_barred_for_its_time() {
     for lapses_first in [false, true] {
         let mut b = bench();
-        let (file, admin) = (b.make_file("f"), b.session);
+        let file = b.make_file("f");
+        let admin = b.session;
         let hog = open_as(&mut b, "hog");
         lock(&mut b, file, 0, true).unwrap();
         if lapses_first {
@@ -287,7 +295,8 @@ fn an_evicted_client_regains_nothing_and_is_barred_for_its_time() {
 #[test]
 fn lapsed_sessions_are_bounded_and_those_with_locks_stay_longest() {
     let mut b = bench();
-    let (file, locker) = (b.make_file("f"), b.session);
+    let file = b.make_file("f");
+    let locker = b.session;
     lock(&mut b, file, 0, true).unwrap();
     let_lapse(&mut b, locker, &[]);
     for _ in 0..10 {
@@ -306,7 +315,8 @@ fn lapsed_sessions_are_bounded_and_those_with_locks_stay_longest() {
 fn contested() -> (Bench, InodeId, [SessionId; 2]) {
     let mut b = bench();
     b.command(Op::RaiseLevel(Level::GRACE)).unwrap();
-    let (file, holder) = (b.make_file("f"), b.session);
+    let file = b.make_file("f");
+    let holder = b.session;
     lock(&mut b, file, 0, true).unwrap();
     let waiter = open_as(&mut b, "waiter");
     b.update(Update::Lock(Lock { wait: true, ..wanted(file, 0, true) })).unwrap();
@@ -342,7 +352,8 @@ fn writes_in_batches_and_resends_meet_the_lapsed_locks_of_other_clients() {
 
     let (mut b, inode, [holder, other]) = contested();
     let_lapse(&mut b, holder, &[]);
-    let (at, set) = (b.now, SetAttr { size: Some(0), ..SetAttr::default() });
+    let at = b.now;
+    let set = SetAttr { size: Some(0), ..SetAttr::default() };
     let truncate = Update::SetAttrs(SetAttrs { inode, set, by_handle: true });
     let encoded = || bytes::Bytes::from(codec::encode(&truncate).unwrap());
     let again = |session| {

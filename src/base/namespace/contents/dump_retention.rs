@@ -70,7 +70,12 @@ impl Dumps {
         // that has not changed since the dump began, and all blocks while the dump is known to be under way.
         let is_unchanged = file.mtime.min(file.ctime).max(file.btime) <= self.last;
         let is_under_way = backups.is_some_and(|b| b.is_dumping) && now < self.last.plus_millis(COPY_MS_MAX);
-        (is_older || is_unchanged || is_under_way) && self.last > expired(backups, now)
+        (is_older || is_unchanged || is_under_way) && self.is_recent(now, backups)
+    }
+
+    /// True if the last dump has not expired at `now`.
+    pub(in crate::namespace) fn is_recent(&self, now: Timestamp, backups: Option<&Backups>) -> bool {
+        self.last > expired(backups, now)
     }
 }
 
@@ -94,7 +99,8 @@ pub(in crate::namespace) fn note_dump(txn: &mut Txn<'_>, at: Timestamp) -> Resul
     if txn.founded()?.inode_count <= 1 {
         return Ok(());
     }
-    let (next_session, mut open) = (txn.founded()?.next_session, Vec::new());
+    let next_session = txn.founded()?.next_session;
+    let mut open = Vec::new();
     scan(&txn.records, &keys::all_sessions(), |key, _| {
         open.extend(keys::first(key).map(SessionId));
         Ok(if open.len() < SESSIONS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
@@ -109,7 +115,9 @@ pub(in crate::namespace) fn note_dump(txn: &mut Txn<'_>, at: Timestamp) -> Resul
 /// function finds that block by a binary search.
 fn next_index(view: &dyn View, session: SessionId) -> Result<u64, ViewError> {
     let key = |index| keys::block(BlockId { session, index });
-    let (mut low, mut high, mut probe) = (0, u64::MAX, 0);
+    let mut low = 0;
+    let mut high = u64::MAX;
+    let mut probe = 0;
     while low < high {
         let mut found = None;
         scan(view, &keys::all_blocks().starting(&key(probe)).until(&key(high)), |key, _| {
@@ -237,7 +245,8 @@ mod tests {
         let at = Timestamp(T0);
         let mut txn = Txn::new(&bench.view);
         note_dump(&mut txn, at).unwrap();
-        let (dumps, file) = (Dumps::read(&txn.records).unwrap(), txn.inode(inode).unwrap());
+        let dumps = Dumps::read(&txn.records).unwrap();
+        let file = txn.inode(inode).unwrap();
         let need = |session| dumps.need(&file, BlockId { session: SessionId(session), index: 0 }, at, None);
         let last_listed = SESSIONS_MAX as u64;
         assert_eq!(dumps.next_indexes.len(), SESSIONS_MAX);

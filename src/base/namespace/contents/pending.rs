@@ -18,7 +18,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::dump_retention;
+use super::{dump_retention, staged};
 use crate::namespace::bounded_check::{Checker, hold};
 use crate::namespace::store::keys::{self, CRAWLS, PACKING, Range};
 use crate::namespace::store::records::{Record, read, records};
@@ -60,7 +60,8 @@ pub(in crate::namespace) struct Pack(pub(in crate::namespace) u64);
 pub struct Crawls {
     /// A directory has got another policy, also by a move.
     pub has_new_policy: bool,
-    /// A block that is no pack has lost some of its references, and is not queued as [`Thinned`].
+    /// A block that is no pack has lost some of its references, and is not queued as [`Thinned`]. Or
+    /// snapshots may have blocks to recode.
     pub is_thinned: bool,
     pub schedule: CrawlSchedule,
 }
@@ -136,6 +137,11 @@ pub fn crawls(view: &dyn View) -> Result<Option<Crawls>, ViewError> {
     read(view, CRAWLS_KEY)
 }
 
+/// Makes the rewriter crawl all files soon.
+pub(in crate::namespace) fn owe_crawl(records: &Overlay<'_>) -> Result<(), ViewError> {
+    crawls(records)?.map_or(Ok(()), |old| records.put(CRAWLS_KEY, &Crawls { is_thinned: true, ..old }))
+}
+
 /// Up to `limit` ranges of a queue, from the range `from` on.
 pub fn dirty_ranges(
     view: &dyn View,
@@ -182,6 +188,12 @@ pub(in crate::namespace) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &Pendin
                     records.delete(&thinned_key(&keys::block(block)))?;
                 }
             }
+        }
+        PendingStep::ListStaged(ref places) => {
+            places.iter().try_for_each(|(file, end)| staged::list(records, *file, *end))?;
+        }
+        PendingStep::Backfilled(ref next) => {
+            records.put(staged::BACKFILL, &staged::Unlisted(next.clone()))?
         }
         PendingStep::CrawlBegins => {
             records.delete_range(&Range::prefix(THINNED), DEQUEUED_MAX)?;

@@ -25,7 +25,7 @@ use crate::types::{BlockId, BlockRef, Extent, ExtentSource, GroupId};
 
 /// Where the blocks with one tag are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) enum Route {
+pub(in crate::namespace) enum BlockRoute {
     /// The blocks are divided between these tags, which are all higher than the divided tag. The first of
     /// them leads to the group that was split.
     Parts(Vec<GroupId>),
@@ -33,12 +33,12 @@ pub(in crate::namespace) enum Route {
     Group(GroupId),
 }
 
-records! { Route = "route"; }
+records! { BlockRoute = "route"; }
 
 /// Follows routes from tags to groups. It caches the routes, so each is read from the view only once.
 pub(in crate::namespace) struct Routes<'v> {
     view: &'v dyn View,
-    known: BTreeMap<GroupId, Option<Route>>,
+    known: BTreeMap<GroupId, Option<BlockRoute>>,
 }
 
 impl<'v> Routes<'v> {
@@ -86,8 +86,8 @@ impl<'v> Routes<'v> {
         loop {
             let parts = match self.route(tag)? {
                 None => return Ok((tag, tag)),
-                Some(Route::Group(group)) => return Ok((tag, *group)),
-                Some(Route::Parts(parts)) => parts,
+                Some(BlockRoute::Group(group)) => return Ok((tag, *group)),
+                Some(BlockRoute::Parts(parts)) => parts,
             };
             let index = draw(tag).checked_rem(parts.len() as u64).and_then(|i| usize::try_from(i).ok());
             let next = index.map(|index| parts[index]).filter(|next| *next > tag);
@@ -95,7 +95,7 @@ impl<'v> Routes<'v> {
         }
     }
 
-    fn route(&mut self, tag: GroupId) -> Result<&Option<Route>, ViewError> {
+    fn route(&mut self, tag: GroupId) -> Result<&Option<BlockRoute>, ViewError> {
         Ok(match self.known.entry(tag) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(free) => free.insert(read(self.view, &keys::route(tag))?),

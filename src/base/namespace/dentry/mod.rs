@@ -19,9 +19,9 @@
 
 pub(super) mod sorted;
 
-use self::sorted::{Progress, Target};
+use self::sorted::{SortProgress, SortedTarget};
 use super::store::keys;
-use super::store::records::{Entry, Slot, Superblock, read};
+use super::store::records::{DentryRecord, DirSlot, Superblock, read};
 use super::txn::{Naming, Overlay, Step};
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, FsError, InodeId, Name};
@@ -62,17 +62,17 @@ pub(super) fn find(
     rule: HashRule,
     parent: InodeId,
     name: &Name,
-) -> Result<Option<(Cookie, Entry)>, ViewError> {
+) -> Result<Option<(Cookie, DentryRecord)>, ViewError> {
     let home = rule.home(name);
-    let Some(slot) = read::<Slot>(view, &keys::dentry(parent, home))? else { return Ok(None) };
-    let is_it = |slot: Slot| slot.entry.filter(|e| e.name == *name);
+    let Some(slot) = read::<DirSlot>(view, &keys::dentry(parent, home))? else { return Ok(None) };
+    let is_it = |slot: DirSlot| slot.entry.filter(|e| e.name == *name);
     let chain = slot.chain;
     if let Some(entry) = is_it(slot) {
         return Ok(Some((home, entry)));
     }
     for steps in 1..=chain {
         let cookie = behind(home, steps);
-        if let Some(entry) = read::<Slot>(view, &keys::dentry(parent, cookie))?.and_then(is_it) {
+        if let Some(entry) = read::<DirSlot>(view, &keys::dentry(parent, cookie))?.and_then(is_it) {
             return Ok(Some((cookie, entry)));
         }
     }
@@ -81,45 +81,50 @@ pub(super) fn find(
 
 /// A holder has no sorted names: the servers change them when they apply its batch.
 fn is_sorted(records: &Overlay<'_>, parent: InodeId) -> Result<bool, ViewError> {
-    Ok(records.is_authoritative && Progress::of(records, parent)?.is_some())
+    Ok(records.is_authoritative && SortProgress::of(records, parent)?.is_some())
 }
 
-fn sort_in(records: &Overlay<'_>, parent: InodeId, entry: &Entry) -> Result<(), ViewError> {
+fn sort_in(records: &Overlay<'_>, parent: InodeId, entry: &DentryRecord) -> Result<(), ViewError> {
     if is_sorted(records, parent)? {
-        records.put(&sorted::key(parent, entry), &Target(entry.inode))
+        records.put(&sorted::key(parent, entry), &SortedTarget(entry.inode))
     } else {
         Ok(())
     }
 }
 
-fn sort_out(records: &Overlay<'_>, parent: InodeId, entry: &Entry) -> Result<(), ViewError> {
+fn sort_out(records: &Overlay<'_>, parent: InodeId, entry: &DentryRecord) -> Result<(), ViewError> {
     if is_sorted(records, parent)? { records.delete(&sorted::key(parent, entry)) } else { Ok(()) }
 }
 
 /// Adds a dentry. The directory must not have a dentry of that name yet.
-pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, entry: Entry) -> Step<()> {
+pub(super) fn insert(
+    records: &Overlay<'_>,
+    rule: HashRule,
+    parent: InodeId,
+    entry: DentryRecord,
+) -> Step<()> {
     let home = rule.home(&entry.name);
     let home_key = keys::dentry(parent, home);
-    let home_slot = match read::<Slot>(records, &home_key)? {
+    let home_slot = match read::<DirSlot>(records, &home_key)? {
         Some(slot) if slot.entry.is_some() => slot,
         free => {
             note(records, entry.inode, parent, home, true);
             let chain = free.map_or(0, |tombstone| tombstone.chain);
             sort_in(records, parent, &entry)?;
-            return Ok(records.put(&home_key, &Slot { chain, entry: Some(entry) })?);
+            return Ok(records.put(&home_key, &DirSlot { chain, entry: Some(entry) })?);
         }
     };
-    for steps in 1..=Slot::CHAIN_MAX {
+    for steps in 1..=DirSlot::CHAIN_MAX {
         let key = keys::dentry(parent, behind(home, steps));
-        let chain = match read::<Slot>(records, &key)? {
+        let chain = match read::<DirSlot>(records, &key)? {
             Some(slot) if slot.entry.is_some() => continue,
             free => free.map_or(0, |tombstone| tombstone.chain),
         };
         note(records, entry.inode, parent, behind(home, steps), true);
         sort_in(records, parent, &entry)?;
-        records.put(&key, &Slot { chain, entry: Some(entry) })?;
+        records.put(&key, &DirSlot { chain, entry: Some(entry) })?;
         if steps > home_slot.chain {
-            records.put(&home_key, &Slot { chain: steps, ..home_slot })?;
+            records.put(&home_key, &DirSlot { chain: steps, ..home_slot })?;
         }
         return Ok(());
     }
@@ -133,13 +138,13 @@ fn note(records: &Overlay<'_>, inode: InodeId, dir: InodeId, cookie: Cookie, com
 /// Removes the dentry at `cookie`.
 pub(super) fn remove(records: &Overlay<'_>, parent: InodeId, cookie: Cookie) -> Result<(), ViewError> {
     let key = keys::dentry(parent, cookie);
-    let slot = read::<Slot>(records, &key)?;
-    if let Some(Slot { entry: Some(entry), .. }) = &slot {
+    let slot = read::<DirSlot>(records, &key)?;
+    if let Some(DirSlot { entry: Some(entry), .. }) = &slot {
         note(records, entry.inode, parent, cookie, false);
         sort_out(records, parent, entry)?;
     }
     match slot {
-        Some(slot) if slot.chain > 0 => records.put(&key, &Slot { chain: slot.chain, entry: None }),
+        Some(slot) if slot.chain > 0 => records.put(&key, &DirSlot { chain: slot.chain, entry: None }),
         _ => records.delete(&key),
     }
 }
@@ -153,7 +158,7 @@ pub(super) fn point(
     kind: FileKind,
 ) -> Result<(), ViewError> {
     let key = keys::dentry(parent, cookie);
-    if let Some(mut slot) = read::<Slot>(records, &key)?
+    if let Some(mut slot) = read::<DirSlot>(records, &key)?
         && let Some(entry) = &mut slot.entry
     {
         note(records, entry.inode, parent, cookie, false);
@@ -208,7 +213,7 @@ mod tests {
                     remove(records, parent, cookie).unwrap();
                 }
                 None => {
-                    let entry = Entry { inode: InodeId(9), kind: FileKind::File, name: n.clone() };
+                    let entry = DentryRecord { inode: InodeId(9), kind: FileKind::File, name: n.clone() };
                     assert!(insert(records, rule, parent, entry).is_ok());
                     assert!(there.insert(n.clone()));
                 }

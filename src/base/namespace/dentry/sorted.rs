@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::namespace::bounded_check::{Checker, hold};
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Entry, Record, Slot, read, records};
+use crate::namespace::store::records::{DentryRecord, DirSlot, Record, read, records};
 use crate::namespace::{View, ViewError};
 use crate::types::{Cookie, FileKind, InodeId, Name};
 
@@ -22,9 +22,9 @@ pub(in crate::namespace) const UNSORTED_MAX: u32 = 256;
 
 /// The dentries up to this cookie are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) struct Progress(pub(in crate::namespace) Cookie);
+pub(in crate::namespace) struct SortProgress(pub(in crate::namespace) Cookie);
 
-impl Progress {
+impl SortProgress {
     pub(in crate::namespace) const DONE: Self = Self(Cookie(u64::MAX));
 
     pub(in crate::namespace) fn of(view: &dyn View, dir: InodeId) -> Result<Option<Self>, ViewError> {
@@ -32,42 +32,43 @@ impl Progress {
     }
 }
 
-records! { Progress = "progress of sorting"; }
+records! { SortProgress = "progress of sorting"; }
 
 /// The inode that a sorted name leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) struct Target(pub(in crate::namespace) InodeId);
+pub(in crate::namespace) struct SortedTarget(pub(in crate::namespace) InodeId);
 
-records! { Target = "sorted name"; }
+records! { SortedTarget = "sorted name"; }
 
 /// A name as it is sorted.
 pub(in crate::namespace) fn form(name: &Name, kind: FileKind) -> Vec<u8> {
     [name.as_bytes(), if kind == FileKind::Dir { b"/" } else { b"" }].concat()
 }
 
-pub(in crate::namespace) fn key(dir: InodeId, entry: &Entry) -> Vec<u8> {
+pub(in crate::namespace) fn key(dir: InodeId, entry: &DentryRecord) -> Vec<u8> {
     keys::sorted(dir, &form(&entry.name, entry.kind))
 }
 
 /// Reports each violation of what this module holds.
 pub(in crate::namespace) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
-    let dir_in = |key: &[u8]| keys::first(key).filter(|_| key.len() == 9).map(InodeId);
+    let dir_in = |key: &[u8]| if key.len() == 9 { keys::first(key).map(InodeId) } else { None };
     let mut names = check.sorter();
     check.each(&keys::all_sorted(), |at, value| {
         let Some(dir) = dir_in(at) else { return Ok(()) };
-        let Progress(until) = Progress::decode(value)?;
+        let SortProgress(until) = SortProgress::decode(value)?;
         hold!(check, check.view.get(&keys::inode(dir))?.is_some(), "directory {dir} is sorted, but missing");
         check.each(&keys::dentries(dir), |at, value| {
-            let Some(entry) = Slot::decode(value)?.entry else { return Ok(()) };
+            let Some(entry) = DirSlot::decode(value)?.entry else { return Ok(()) };
             Ok(names.push(key(dir, &entry), (entry.inode, keys::second(at) <= Some(until.0)))?)
         })
     })?;
     check.join(names, &keys::all_sorted(), |at, dentry, stored| {
-        let target =
-            stored.filter(|_| dir_in(at).is_none()).map(|value| Target::decode(value)).transpose()?;
+        let stored = if dir_in(at).is_none() { stored } else { None };
+        let target = stored.map(|value| SortedTarget::decode(value)).transpose()?;
         match dentry {
             Some((inode, is_due)) if target.map_or(is_due, |target| target.0 != inode) => {
-                let (dir, name) = (keys::first(at).unwrap_or_default(), String::from_utf8_lossy(&at[9..]));
+                let dir = keys::first(at).unwrap_or_default();
+                let name = String::from_utf8_lossy(&at[9..]);
                 let name = name.trim_end_matches('/').escape_debug();
                 check.report(format_args!("dentry {dir}/{name} is not among the sorted names"));
             }

@@ -8,7 +8,7 @@ use crate::namespace::txn::Overlay;
 use crate::types::{Extent, InodeId};
 
 /// A change of the extents of a file. Its offsets are checked.
-pub(in crate::namespace) enum Change {
+pub(in crate::namespace) enum ExtentChange {
     /// Each extent replaces what lies in its range, earlier extents of the list too.
     Write(Vec<Extent>),
     /// These extents, which are in order, replace all.
@@ -26,7 +26,7 @@ pub(in crate::namespace) enum Change {
     Insert { hole: Range<u64>, size: u64 },
 }
 
-impl Change {
+impl ExtentChange {
     /// The ranges whose old bytes no longer count as used, in order and apart.
     pub(super) fn replaced(&self) -> Vec<Range<u64>> {
         let only = match self {

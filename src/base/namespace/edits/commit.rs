@@ -4,10 +4,10 @@
 
 use std::ops::Range;
 
-use super::change::Change;
+use super::change::ExtentChange;
 use super::count;
 use super::overtake::overtake;
-use super::records::{Lock, Task, Work, lock_key, task_key};
+use super::records::{EditLock, Task, Work, lock_key, task_key};
 use super::view::Edited;
 use crate::namespace::contents::extents::{self, Edit, Used};
 use crate::namespace::store::level_record;
@@ -18,14 +18,14 @@ use crate::types::{Extent, FsError, InodeId, Level};
 
 /// Changes the extents of a file. Returns by how much its used bytes change. Call this before any other
 /// write, because it may defer the update with [`FsError::TooManyInFlight`].
-pub(in crate::namespace) fn apply(txn: &mut Txn<'_>, file: InodeId, change: Change) -> Step<Used> {
+pub(in crate::namespace) fn apply(txn: &mut Txn<'_>, file: InodeId, change: ExtentChange) -> Step<Used> {
     // A step of a batch cannot wait. So a holder does not log a long change, but sends it by itself.
     let is_holder = !txn.records.is_authoritative;
     if !(txn.deferrable.is_some() || is_holder) || level_record::level(&txn.records)?.0 < Level::LONG_EDITS {
         return Ok(change.at_once(&txn.records, file)?);
     }
     let used = txn.any_inode(file)?.map_or(0, |inode| inode.used);
-    if !is_holder && let Some(Lock::Rewriting { surplus }) = read(&txn.records, &lock_key(file))? {
+    if !is_holder && let Some(EditLock::Rewriting { surplus }) = read(&txn.records, &lock_key(file))? {
         if count::is_long(&Edited(&txn.records), (file, used), &change)? {
             return Err(FsError::TooManyInFlight.into());
         }
@@ -36,13 +36,15 @@ pub(in crate::namespace) fn apply(txn: &mut Txn<'_>, file: InodeId, change: Chan
     }
     let request = txn.deferrable.ok_or(FsError::TooManyInFlight)?;
     let change = match change {
-        Change::Copy { from, size } if from == file => Change::Cut(size..u64::MAX),
+        ExtentChange::Copy { from, size } if from == file => ExtentChange::Cut(size..u64::MAX),
         other => other,
     };
     let replaced = change.replaced();
     let removed = count::covered(txn, request, file, &replaced)?;
     let copied = match change {
-        Change::Copy { from, size } => count::covered(txn, request, from, std::slice::from_ref(&(0..size)))?,
+        ExtentChange::Copy { from, size } => {
+            count::covered(txn, request, from, std::slice::from_ref(&(0..size)))?
+        }
         _ => 0,
     };
     let mut commit = Commit { edit: Edit::new(&txn.records, file), tasks: Vec::new(), added: copied };
@@ -52,7 +54,7 @@ pub(in crate::namespace) fn apply(txn: &mut Txn<'_>, file: InodeId, change: Chan
     }
     let used = Used(i128::from(commit.added) - i128::from(removed));
     let surplus = commit.edit.write_counts()?.0 - used.0;
-    txn.records.put(&lock_key(file), &Lock::Rewriting { surplus })?;
+    txn.records.put(&lock_key(file), &EditLock::Rewriting { surplus })?;
     Ok(used)
 }
 
@@ -67,32 +69,32 @@ impl Commit<'_, '_> {
     fn plan(
         &mut self,
         records: &Overlay<'_>,
-        change: Change,
+        change: ExtentChange,
         replaced: &[Range<u64>],
     ) -> Result<(), ViewError> {
         match change {
-            Change::Write(pieces) => {
+            ExtentChange::Write(pieces) => {
                 pieces.iter().for_each(|piece| self.edit.mention(piece));
                 self.replace(replaced, visible(pieces)?)?;
             }
-            Change::Replace(pieces) => self.replace(replaced, pieces)?,
-            Change::Cut(_) => self.replace(replaced, Vec::new())?,
-            Change::Copy { from, size } => {
+            ExtentChange::Replace(pieces) => self.replace(replaced, pieces)?,
+            ExtentChange::Cut(_) => self.replace(replaced, Vec::new())?,
+            ExtentChange::Copy { from, size } => {
                 self.replace(replaced, Vec::new())?;
                 if size > 0 {
                     self.leave(0, size, Work::Copy(from));
-                    records.put(&lock_key(from), &Lock::Copied)?;
+                    records.put(&lock_key(from), &EditLock::Copied)?;
                 }
             }
-            Change::Fill(range) => {
+            ExtentChange::Fill(range) => {
                 self.added = range.end - range.start;
                 self.leave(range.start, range.end, Work::Fill);
             }
-            Change::Collapse(range) => {
+            ExtentChange::Collapse(range) => {
                 self.replace(replaced, Vec::new())?;
                 self.leave(range.end, u64::MAX, Work::Lower(range.end - range.start));
             }
-            Change::Insert { hole, size } => {
+            ExtentChange::Insert { hole, size } => {
                 self.edit.split(hole.start)?;
                 self.replace(replaced, Vec::new())?;
                 self.leave(hole.start, size, Work::Raise { by: hole.end - hole.start, window: size });
@@ -126,7 +128,8 @@ impl Commit<'_, '_> {
 
 /// The extents that writing `pieces` leaves in an empty file.
 fn visible(pieces: Vec<Extent>) -> Result<Vec<Extent>, ViewError> {
-    let (empty, file) = (MemoryView::default(), InodeId(0));
+    let empty = MemoryView::default();
+    let file = InodeId(0);
     let scratch = Txn::new(&empty);
     let mut edit = Edit::new(&scratch.records, file);
     pieces.into_iter().try_for_each(|piece| edit.insert(piece))?;

@@ -4,8 +4,8 @@ use std::ops::{ControlFlow, Range};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::change::Change;
-use super::records::{Count, Lock, at_once_max, counted_max, ending_in, lock_key};
+use super::change::ExtentChange;
+use super::records::{Count, EditLock, at_once_max, counted_max, ending_in, lock_key};
 use crate::namespace::contents::extents;
 use crate::namespace::store::records::read;
 use crate::namespace::store::view::scan;
@@ -21,7 +21,8 @@ fn sum(
     ranges: impl IntoIterator<Item = Range<u64>>,
     budget: &mut usize,
 ) -> Result<(u64, Option<u64>), ViewError> {
-    let (mut covered, mut rest) = (0_u64, None);
+    let mut covered = 0_u64;
+    let mut rest = None;
     for range in ranges.into_iter().filter(|range| !range.is_empty()) {
         scan(view, &ending_in(file, range.start, u64::MAX), |key, value| {
             let extent = extents::from_record(key, value)?;
@@ -45,9 +46,10 @@ fn sum(
 pub(super) fn is_long(
     view: &dyn View,
     (file, used): (InodeId, u64),
-    change: &Change,
+    change: &ExtentChange,
 ) -> Result<bool, ViewError> {
-    let ((source, carried), mut budget) = (change.carried(file), at_once_max());
+    let (source, carried) = change.carried(file);
+    let mut budget = at_once_max();
     // An extent has at least one byte, so the first write to a file needs no scan.
     if source == file && used <= budget as u64 {
         return Ok(false);
@@ -67,7 +69,7 @@ pub(super) fn covered(
     let bounds = ranges.iter().flat_map(|range| [range.start, range.end]);
     let digest = xxh3_128(&Vec::from_iter(bounds.flat_map(u64::to_le_bytes)));
     let (below, counted) = match read(&txn.records, &lock_key(file))? {
-        Some(Lock::Counting(count)) if count.digest == digest => (count.below, count.covered),
+        Some(EditLock::Counting(count)) if count.digest == digest => (count.below, count.covered),
         _ => (0, 0),
     };
     // For all or most of a file, it is faster to count the rest.
@@ -82,6 +84,6 @@ pub(super) fn covered(
     let covered = counted.saturating_add(more);
     let Some(below) = rest else { return Ok(covered) };
     let count = Count { request, digest, below, covered, is_idle: false };
-    txn.records.put(&lock_key(file), &Lock::Counting(count))?;
+    txn.records.put(&lock_key(file), &EditLock::Counting(count))?;
     Err(FsError::TooManyInFlight.into())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::records::{Lock, final_task, lock_key};
+use super::records::{EditLock, final_task, lock_key};
 use super::steps::{Phase, in_progress};
 use crate::namespace::inodes::backrefs;
 use crate::namespace::store::records::read;
@@ -25,8 +25,8 @@ pub(in crate::namespace) fn admit(
     update: &Update,
 ) -> Step<()> {
     let admit_to = |file, may_overtake: bool| match read(view, &lock_key(file))? {
-        Some(Lock::Counting(count)) if count.request == request => Ok(()),
-        Some(Lock::Rewriting { .. }) if may_overtake && final_task(view, file)?.is_none() => Ok(()),
+        Some(EditLock::Counting(count)) if count.request == request => Ok(()),
+        Some(EditLock::Rewriting { .. }) if may_overtake && final_task(view, file)?.is_none() => Ok(()),
         Some(_) => Err(FsError::TooManyInFlight.into()),
         None => Step::Ok(()),
     };
@@ -42,7 +42,8 @@ pub(in crate::namespace) fn admit(
 
 /// Defers a snapshot of `dir` while a file below it has tasks: the snapshot would keep half of an edit.
 pub(in crate::namespace) fn admit_snapshot(txn: &mut Txn<'_>, dir: InodeId) -> Step<()> {
-    let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut next = Vec::new();
+    let mut seen = BTreeSet::new();
     for (id, _) in in_progress(&txn.records)?.into_iter().filter(|(_, phase)| *phase == Phase::Rewriting) {
         let file = txn.named(id)?;
         let names = backrefs::of(&txn.records, id, &file, NAMES_MAX)?;

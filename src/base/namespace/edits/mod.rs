@@ -33,7 +33,7 @@ mod tests;
 mod verify;
 mod view;
 
-pub(super) use change::Change;
+pub(super) use change::ExtentChange;
 pub(super) use commit::apply;
 pub(super) use locks::{admit, admit_snapshot, is_locked};
 #[cfg(any(test, feature = "testing"))]

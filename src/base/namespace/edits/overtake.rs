@@ -2,8 +2,8 @@
 //!
 //! The change is computed on the extents that readers see. Each key that it stores leaves its task.
 
-use super::change::Change;
-use super::records::{Lock, Task, deletion_of, lock_key, task_key};
+use super::change::ExtentChange;
+use super::records::{EditLock, Task, deletion_of, lock_key, task_key};
 use super::view::Edited;
 use crate::namespace::contents::extents::{self, Edit, Used};
 use crate::namespace::txn::Overlay;
@@ -14,10 +14,11 @@ pub(super) fn overtake(
     records: &Overlay<'_>,
     file: InodeId,
     surplus: i128,
-    change: Change,
+    change: ExtentChange,
 ) -> Result<Used, ViewError> {
-    let (shown, mut edit) = (Edited(records), Edit::new(records, file));
-    if let Change::Write(pieces) = &change {
+    let shown = Edited(records);
+    let mut edit = Edit::new(records, file);
+    if let ExtentChange::Write(pieces) = &change {
         pieces.iter().for_each(|piece| edit.mention(piece));
     }
     let mut scratch = Txn::new(&shown);
@@ -33,7 +34,7 @@ pub(super) fn overtake(
         }
     }
     let surplus = surplus.saturating_add(edit.write_counts()?.0 - used.0);
-    records.put(&lock_key(file), &Lock::Rewriting { surplus })?;
+    records.put(&lock_key(file), &EditLock::Rewriting { surplus })?;
     Ok(used)
 }
 

@@ -47,7 +47,7 @@ pub(super) fn counted_max() -> usize {
 
 /// Why a file is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) enum Lock {
+pub(in crate::namespace) enum EditLock {
     /// An update counts its bytes, and has changed nothing yet.
     Counting(Count),
     /// The file has tasks. Its records cover `surplus` more bytes than the inode and the superblock say.
@@ -95,7 +95,7 @@ pub(in crate::namespace) enum Work {
 }
 
 records! {
-    Lock = "lock of a long edit";
+    EditLock = "lock of a long edit";
     Task = "task of a long edit";
 }
 
@@ -158,7 +158,7 @@ pub(super) fn ending_in(file: InodeId, after: u64, last: u64) -> Range {
 /// Fails unless the record can be read.
 pub(in crate::namespace) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
     match (key.get(1), key.len()) {
-        (Some(&LOCK), 10) => Lock::decode(value).map(drop),
+        (Some(&LOCK), 10) => EditLock::decode(value).map(drop),
         (Some(&TASK), 19) => Task::decode(value).map(drop),
         _ => Err(corrupt(format!("key {key:02x?} is none of a long edit"))),
     }

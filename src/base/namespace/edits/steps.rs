@@ -2,7 +2,7 @@
 //!
 //! Holds: a step changes no inode and no byte that a reader sees, so it recalls no lease.
 
-use super::records::{Count, Lock, Task, Work, all_locks, ending_in, lock_key, step_extents, tasks};
+use super::records::{Count, EditLock, Task, Work, all_locks, ending_in, lock_key, step_extents, tasks};
 use crate::namespace::contents::extents::{self, Edit};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Record, read};
@@ -27,10 +27,10 @@ pub enum Phase {
 pub fn in_progress(view: &dyn View) -> Result<Vec<(InodeId, Phase)>, ViewError> {
     let mut all = Vec::new();
     for (key, lock) in page(view, &all_locks(), usize::MAX)? {
-        let phase = match Lock::decode(&lock)? {
-            Lock::Counting(_) => Phase::Counting,
-            Lock::Rewriting { .. } => Phase::Rewriting,
-            Lock::Copied => continue,
+        let phase = match EditLock::decode(&lock)? {
+            EditLock::Counting(_) => Phase::Counting,
+            EditLock::Rewriting { .. } => Phase::Rewriting,
+            EditLock::Copied => continue,
         };
         all.extend(keys::first(&key[1..]).map(|file| (InodeId(file), phase)));
     }
@@ -38,15 +38,16 @@ pub fn in_progress(view: &dyn View) -> Result<Vec<(InodeId, Phase)>, ViewError> 
 }
 
 pub(in crate::namespace) fn step(txn: &Txn<'_>, file: InodeId) -> Step<UpdateReply> {
-    let (records, key) = (&txn.records, lock_key(file));
+    let records = &txn.records;
+    let key = lock_key(file);
     let next = match read(records, &key)? {
-        None | Some(Lock::Copied) => return Ok(UpdateReply::Done),
-        Some(Lock::Counting(count)) => {
-            (!count.is_idle).then_some(Lock::Counting(Count { is_idle: true, ..count }))
+        None | Some(EditLock::Copied) => return Ok(UpdateReply::Done),
+        Some(EditLock::Counting(count)) => {
+            (!count.is_idle).then_some(EditLock::Counting(Count { is_idle: true, ..count }))
         }
-        Some(Lock::Rewriting { surplus }) => {
+        Some(EditLock::Rewriting { surplus }) => {
             let surplus = surplus.saturating_add(rewrite(records, file)?);
-            (!page(records, &tasks(file), 1)?.is_empty()).then_some(Lock::Rewriting { surplus })
+            (!page(records, &tasks(file), 1)?.is_empty()).then_some(EditLock::Rewriting { surplus })
         }
     };
     next.map_or_else(|| records.delete(&key), |lock| records.put(&key, &lock))?;
@@ -55,7 +56,8 @@ pub(in crate::namespace) fn step(txn: &Txn<'_>, file: InodeId) -> Step<UpdateRep
 
 /// Works on the first tasks. Returns by how much the covered bytes have changed.
 fn rewrite(records: &Overlay<'_>, file: InodeId) -> Result<i128, ViewError> {
-    let (mut edit, mut cost) = (Edit::new(records, file), 0);
+    let mut edit = Edit::new(records, file);
+    let mut cost = 0;
     for (key, task) in page(records, &tasks(file), step_extents())? {
         let mut task = Task::decode(&task)?;
         while task.after < task.last && cost < step_extents() {
@@ -80,14 +82,16 @@ fn advance(
     file: InodeId,
     task: &mut Task,
 ) -> Result<usize, ViewError> {
-    let (Task { after, last, work }, limit) = (*task, step_extents());
+    let Task { after, last, work } = *task;
+    let limit = step_extents();
     let (found, more) = match work {
         Work::Delete | Work::Lower(_) => ending(records, file, after, last)?,
         Work::Raise { window, .. } => ending(records, file, after.max(last.saturating_sub(window)), last)?,
         Work::Fill => extents::touching(records, file, after, last, limit)?,
         Work::Copy(from) => extents::touching(records, from, after, last, limit)?,
     };
-    let reached = found.last().filter(|_| more).map_or(last, Extent::end);
+    let page_end = if more { found.last() } else { None };
+    let reached = page_end.map_or(last, Extent::end);
     match work {
         Work::Delete => found.iter().try_for_each(|extent| edit.delete(extent))?,
         Work::Lower(by) => carry(edit, &found, |end| end.checked_sub(by))?,

@@ -48,7 +48,8 @@ fn two_files() -> (Bench, [InodeId; 2]) {
         let extents = (0..LEN / 4).map(|n| piece(4 * n, 3, 100 * file.0 + n / 3)).collect();
         bench.update(publish(file, extents)).unwrap();
     }
-    let (account, limit) = (Account::Dir(ROOT_INODE), Limit::new(Some(LEN / 2 * 3 + 30), None));
+    let account = Account::Dir(ROOT_INODE);
+    let limit = Limit::new(Some(LEN / 2 * 3 + 30), None);
     bench.update(Update::Space(SpaceUpdate::SetLimit { account, limit, force: true })).unwrap();
     (0..4).for_each(|_| drop(bench.command(Op::Space(SpaceStep::Count)).unwrap()));
     (bench, files)
@@ -71,7 +72,8 @@ fn bytes_of(extent: &Extent) -> Contents {
 
 /// Reads a file in pages.
 fn contents(view: &dyn View, file: InodeId) -> Contents {
-    let (mut all, mut offset) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut offset = 0;
     loop {
         let (page, _) = extents::touching(&Edited(view), file, offset, u64::MAX, 7).unwrap();
         all.extend(page.iter().flat_map(bytes_of));
@@ -81,7 +83,9 @@ fn contents(view: &dyn View, file: InodeId) -> Contents {
 }
 
 fn contents_then(bench: &Bench, inode: InodeId) -> Contents {
-    let (mut all, mut offset, mut skipped) = (Vec::new(), 0, 0);
+    let mut all = Vec::new();
+    let mut offset = 0;
+    let mut skipped = 0;
     loop {
         let query = Query::Extents { inode, offset, len: u64::MAX, limit: 999 };
         let past = PastQuery::At { number: 1, query, skipped };
@@ -89,7 +93,10 @@ fn contents_then(bench: &Bench, inode: InodeId) -> Contents {
             PastAnswer::Skipped(until) => skipped = until,
             PastAnswer::At(QueryReply::Extents { extents, end, .. }) => {
                 all.extend(extents.iter().flat_map(bytes_of));
-                let Some(last) = extents.last().filter(|_| !end) else { return all };
+                let Some(last) = extents.last() else { return all };
+                if end {
+                    return all;
+                }
                 offset = last.end();
             }
             other => panic!("{other:?}"),
@@ -101,7 +108,9 @@ fn drawn(seed: u64, [a, b]: [InodeId; 2]) -> Update {
     use FallocateMode::*;
     let draw =
         |salt: u64, below: u64| xxhash_rust::xxh3::xxh3_64_with_seed(&seed.to_le_bytes(), salt) % below;
-    let (offset, len, block) = (draw(0, LEN / 3), 1 + draw(1, LEN), 1000 + 10 * seed);
+    let offset = draw(0, LEN / 3);
+    let len = 1 + draw(1, LEN);
+    let block = 1000 + 10 * seed;
     match draw(2, 11) {
         0 => range(a, offset, len, Punch),
         1 => range(a, offset, len, Zero),
@@ -122,12 +131,17 @@ fn drawn(seed: u64, [a, b]: [InodeId; 2]) -> Update {
 
 #[test]
 fn a_long_edit_is_atomic_and_no_command_of_it_grows_with_the_file() {
-    let (mut step_count, mut refusal_count) = (0, 0);
+    let mut step_count = 0;
+    let mut refusal_count = 0;
     for story in 0..40 {
-        let ((mut bench, files), (mut twin, _)) = (two_files(), two_files());
-        let (old, has_snapshot) = (contents(&bench.view, files[0]), story % 2 == 0);
-        for one in [&mut bench, &mut twin].into_iter().filter(|_| has_snapshot) {
-            one.update(snapshot(ROOT_INODE)).unwrap();
+        let (mut bench, files) = two_files();
+        let (mut twin, _) = two_files();
+        let old = contents(&bench.view, files[0]);
+        let has_snapshot = story % 2 == 0;
+        if has_snapshot {
+            for one in [&mut bench, &mut twin] {
+                one.update(snapshot(ROOT_INODE)).unwrap();
+            }
         }
         for update in (0..3).map(|turn| drawn(3 * story + turn, files)) {
             let outcome = |bench: &mut Bench| {
@@ -135,7 +149,8 @@ fn a_long_edit_is_atomic_and_no_command_of_it_grows_with_the_file() {
                 (reply, files.map(|file| bench.attr(file)).map(|attr| (attr.size, attr.used, attr.version)))
             };
             lower_bounds(usize::MAX);
-            let (expected, mut before) = (outcome(&mut twin), extent_keys(&bench));
+            let expected = outcome(&mut twin);
+            let mut before = extent_keys(&bench);
             let shown = contents(&twin.view, files[0]);
             lower_bounds(if story % 4 < 2 { 1 } else { 3 });
             assert_eq!(outcome(&mut bench), expected, "{update:?}");
@@ -152,7 +167,8 @@ fn a_long_edit_is_atomic_and_no_command_of_it_grows_with_the_file() {
                 }
                 let Some((file, _)) = next else { break };
                 bench.command(Op::ContinueEdit(file)).unwrap();
-                (step_count, before) = (step_count + 1, now);
+                step_count += 1;
+                before = now;
             }
             for table in [keys::RECLAIM, keys::BLOCK, keys::EDITS] {
                 assert_eq!(keys_in(&bench, table), keys_in(&twin, table), "{update:?}");
@@ -165,11 +181,14 @@ fn a_long_edit_is_atomic_and_no_command_of_it_grows_with_the_file() {
 #[test]
 fn small_changes_overtake_the_tasks_of_a_hole() {
     for story in 0..20 {
-        let ((mut bench, [a, _]), (mut twin, _)) = (two_files(), two_files());
-        let (old, mut overtaken) = (contents(&bench.view, a), 0);
+        let (mut bench, [a, _]) = two_files();
+        let (mut twin, _) = two_files();
+        let old = contents(&bench.view, a);
+        let mut overtaken = 0;
         let hole = range(a, 5, 100, [FallocateMode::Punch, FallocateMode::Zero][usize::from(story % 2 == 0)]);
         let small = (0..12).map(|turn| {
-            let (offset, len) = ((story * 7 + turn * 37) % 115, 1 + (story + turn) % 3);
+            let offset = (story * 7 + turn * 37) % 115;
+            let len = 1 + (story + turn) % 3;
             match turn % 4 {
                 0 => range(a, offset, len, FallocateMode::Punch),
                 1 => range(a, offset, len, FallocateMode::Zero),
@@ -208,7 +227,8 @@ fn extent_keys(bench: &Bench) -> std::collections::BTreeSet<Vec<u8>> {
 #[test]
 fn nothing_changes_frees_or_keeps_the_files_of_a_long_edit() {
     let (mut bench, [a, b]) = two_files();
-    let (other, copied) = (bench.make_file("c"), contents(&bench.view, b));
+    let other = bench.make_file("c");
+    let copied = contents(&bench.view, b);
     let elsewhere = bench.made(MakeNode { kind: FileKind::Dir, ..bench.file("d") });
     lower_bounds(1);
     send(&mut bench, &replace(a, NewContents::Of(b))).unwrap();
@@ -253,7 +273,9 @@ fn a_restored_cluster_ends_a_long_edit_as_the_dumped_one_does() {
     for story in 0..48 {
         lower_bounds(usize::MAX);
         let (mut bench, [a, b]) = two_files();
-        let (old, update, has_snapshot) = (contents(&bench.view, a), drawn(story, [a, b]), story % 2 == 0);
+        let old = contents(&bench.view, a);
+        let update = drawn(story, [a, b]);
+        let has_snapshot = story % 2 == 0;
         if has_snapshot {
             bench.update(snapshot(ROOT_INODE)).unwrap();
         }
@@ -262,7 +284,8 @@ fn a_restored_cluster_ends_a_long_edit_as_the_dumped_one_does() {
         let reply = if story % 3 == 0 { bench.update(update) } else { send(&mut bench, &update) };
         bench.commands(&Vec::from_iter((0..story % 3 * story).map(|_| Op::ContinueEdit(a))));
         bench.update(Update::Unlink(Unlink { parent: ROOT_INODE, name: name("b"), dir: false })).unwrap();
-        let (shown, mut copy) = (contents(&bench.view, a), bench.restored());
+        let shown = contents(&bench.view, a);
+        let mut copy = bench.restored();
         assert!(reply.is_ok() || shown == old, "story {story}");
         assert_eq!(check(&copy.view).unwrap(), [""; 0], "story {story}");
         phases.extend(in_progress(&copy.view).unwrap().into_iter().map(|(_, phase)| phase));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::records::{Lock, Task, Work, lock_key, validate};
+use super::records::{EditLock, Task, Work, lock_key, validate};
 use crate::namespace::ViewError;
 use crate::namespace::bounded_check::{Checker, hold};
 use crate::namespace::store::keys::{self, Range};
@@ -24,10 +24,10 @@ pub(in crate::namespace) fn verify(check: &Checker<'_>) -> Result<BTreeMap<Inode
             return Ok(());
         }
         hold!(check, check.view.get(&keys::inode(file))?.is_some(), "inode {file} of a long edit is missing");
-        match Lock::decode(value)? {
-            Lock::Counting(_) => {}
-            Lock::Rewriting { surplus } => _ = surpluses.insert(file, surplus),
-            Lock::Copied => _ = copied.insert(file),
+        match EditLock::decode(value)? {
+            EditLock::Counting(_) => {}
+            EditLock::Rewriting { surplus } => _ = surpluses.insert(file, surplus),
+            EditLock::Copied => _ = copied.insert(file),
         }
         Ok(())
     })?;

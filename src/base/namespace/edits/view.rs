@@ -40,7 +40,8 @@ fn segments(view: &dyn View, file: InodeId, done: u64) -> Result<(Vec<Segment>, 
     // Extents that are yet to move may lie anywhere.
     let mut done = if final_task.is_some() { 0 } else { done };
     let mut all = deletions(view, file, done, TASKS_MAX)?;
-    let (mut segments, has_more) = (Vec::new(), all.len() == TASKS_MAX && final_task.is_none());
+    let mut segments = Vec::new();
+    let has_more = all.len() == TASKS_MAX && final_task.is_none();
     all.extend(final_task);
     all.sort_by_key(|task| task.after);
     for Task { after, last, work } in all {
@@ -80,13 +81,15 @@ impl View for Edited<'_> {
             _ => return self.0.scan(from, to, each),
         };
         let skipped = from.get(..17).and_then(keys::second).map_or(0, |end| end.saturating_sub(1));
-        let (mut flow, mut next, mut more) =
-            (ControlFlow::Continue(()), Vec::new().into_iter(), Some(skipped));
+        let mut flow = ControlFlow::Continue(());
+        let mut next = Vec::new().into_iter();
+        let mut more = Some(skipped);
         while flow.is_continue() {
             let Some(Segment { file, after, last, shift }) = next.next() else {
                 let Some(done) = more else { break };
                 let (found, rest) = segments(self.0, edited, done)?;
-                (next, more) = (found.into_iter(), rest);
+                next = found.into_iter();
+                more = rest;
                 continue;
             };
             let start = after.max(shifted(skipped, -shift));

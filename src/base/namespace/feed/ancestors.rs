@@ -21,7 +21,10 @@ pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Ancestry>, Vi
     if let Some(known) = txn.events.ways.get(&dir) {
         return Ok(known.clone());
     }
-    let (now, mut above, mut marked_len, mut id) = (txn.founded()?.newest, Vec::new(), 0, dir);
+    let now = txn.founded()?.newest;
+    let mut above = Vec::new();
+    let mut marked_len = 0;
+    let mut id = dir;
     while above.len() < (if marked_len == 0 { DEPTH_MAX } else { WAY_MAX })
         && above.last().is_none_or(|(last, _)| *last != ROOT_INODE)
     {
@@ -37,7 +40,8 @@ pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Ancestry>, Vi
     if marked_len == 0 {
         above.clear();
     }
-    let (mut way, mut path_len) = (Vec::with_capacity(above.len()), 0);
+    let mut way = Vec::with_capacity(above.len());
+    let mut path_len = 0;
     for (height, (id, mark)) in above.into_iter().enumerate().rev() {
         let inode = txn.named(id)?;
         let needs_name = !way.is_empty() && (height < marked_len || path_len < KEY_PATH_MAX);
@@ -62,7 +66,8 @@ pub(super) fn events_of(
     for backref in backrefs::of(&txn.records, id, &inode, NAMES_MAX)? {
         let Some(way) = to(txn, backref.0)? else { continue };
         for name in backrefs::at(&txn.records, id, backref)? {
-            let (file, at) = ((id, inode.kind), Some((way.clone(), name)));
+            let file = (id, inode.kind);
+            let at = Some((way.clone(), name));
             events.push(Event { at, ..txn.events.event(kind, session, file) });
         }
     }

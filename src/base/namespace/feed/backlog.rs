@@ -8,25 +8,27 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::namespace::txn::events::{Ancestor, Event};
-use crate::types::feed::Position;
-use crate::types::{LogIndex, Name};
+use crate::types::audit::Effect;
+use crate::types::feed::{Cursor, Position};
+use crate::types::{LogIndex, Name, Timestamp};
 
 /// The backlog takes at most this many bytes. That is about 300,000 events, so a reader may pause while a
 /// source tree of Linux is unpacked.
-const LEN_MAX: usize = 64 << 20;
+const LEN_MAX: u64 = 64 << 20;
 /// One read returns at most this many events, because `apply` waits during the read.
 const READ_EVENTS_MAX: usize = 4096;
 /// The allocator adds about this many bytes to each allocation.
 const OVERHEAD: usize = 16;
 
-/// An event, with its position and its bytes of memory.
-type Entry = (Position, Arc<Event>, usize);
+/// An event, with its position and the value of [`Backlog::added_len`] before it.
+type Entry = (Position, Arc<Event>, u64);
 
 /// The newest events.
 #[derive(Debug, Default)]
 pub struct Backlog {
     events: VecDeque<Entry>,
-    len: usize,
+    /// The bytes of memory of all events so far, including the dropped ones.
+    added_len: u64,
     first: Position,
     applied: LogIndex,
 }
@@ -36,6 +38,23 @@ pub struct Stretch {
     pub(super) events: Vec<Entry>,
     pub(super) end: Position,
     pub(super) has_more: bool,
+}
+
+/// The events that a reader has yet to read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unread {
+    /// Their bytes of memory.
+    pub len: u64,
+    /// The time of the first one, if an audit ran.
+    pub since: Option<Timestamp>,
+}
+
+impl Unread {
+    /// How much of the backlog they take.
+    #[must_use]
+    pub const fn percent(self) -> u64 {
+        self.len * 100 / LEN_MAX
+    }
 }
 
 fn weight_of_name(name: &Name) -> usize {
@@ -52,7 +71,7 @@ fn weight_of_ancestor(dir: &Ancestor) -> usize {
 /// The bytes that an audit adds to an event. Lets the event share its origin with the one before it.
 fn weight_of_audit(event: &mut Event, last: Option<&Event>) -> usize {
     let Some(stamp) = event.stamp.as_deref_mut() else { return 0 };
-    let mut len = OVERHEAD + size_of_val(stamp);
+    let mut len = 2 * OVERHEAD + size_of_val(stamp) + event.effects.iter().map(Effect::weight).sum::<usize>();
     match (&mut stamp.1.origin, last.and_then(|last| last.stamp.as_ref()?.1.origin.as_ref())) {
         (Some(origin), Some(shared)) if *origin == *shared => *origin = shared.clone(),
         (Some(origin), _) => len += 8 * OVERHEAD + size_of_val(&**origin) + origin.weight(),
@@ -87,14 +106,35 @@ impl Backlog {
                     _ => len += way.iter().map(weight_of_ancestor).sum::<usize>(),
                 }
             }
-            self.events.push_back(((index.0, number), Arc::new(event), len));
-            self.len += len;
-            while self.len > LEN_MAX
-                && let Some(((index, number), _, len)) = self.events.pop_front()
+            self.events.push_back(((index.0, number), Arc::new(event), self.added_len));
+            self.added_len += len as u64;
+            while let Some(&((index, number), _, before)) = self.events.front()
+                && self.added_len - before > LEN_MAX
             {
-                (self.first, self.len) = ((index, number + 1), self.len - len);
+                self.events.pop_front();
+                self.first = (index, number + 1);
             }
         }
+    }
+
+    /// The position from which no event is missing.
+    pub(super) const fn first(&self) -> Position {
+        self.first
+    }
+
+    /// The position after the newest event.
+    pub(super) fn newest(&self) -> Position {
+        self.events.back().map_or(self.first, |((index, number), ..)| (*index, number + 1))
+    }
+
+    /// The events after `cursor` that the backlog still has.
+    #[must_use]
+    pub fn unread(&self, cursor: Cursor) -> Unread {
+        let start = self.events.partition_point(|kept| kept.0 < cursor.next);
+        self.events.get(start).map_or_else(Unread::default, |(_, event, before)| Unread {
+            len: self.added_len - before,
+            since: event.stamp.as_ref().map(|stamp| stamp.0),
+        })
     }
 
     /// The next events from `from` on, up to the log index `until`. `None` if some may be missing.

@@ -120,7 +120,8 @@ pub(super) fn close(txn: &mut Txn<'_>, session: SessionId, files: &[InodeId]) ->
             if marks::audit(&txn.records, now)?.is_some() {
                 // The sender of this command need not be the writer: think of an eviction.
                 let actor = if writer == NO_WRITER { Actor::default() } else { Actor::decode(&writer)? };
-                events.iter_mut().for_each(|event| event.stamp = Some(Box::new((now, actor.clone()))));
+                let stamp = Box::new((txn.present.now(), actor));
+                events.iter_mut().for_each(|event| event.stamp = Some(stamp.clone()));
             }
             txn.events.made.extend(events);
         }

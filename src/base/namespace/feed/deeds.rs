@@ -2,12 +2,16 @@
 //!
 //! Holds: an update gives a deed only if it has succeeded.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
-use super::{ancestors, marks};
+use super::{ancestors, effects, marks};
+use crate::namespace::store::version_records;
 use crate::namespace::txn::events::{Ancestry, Event};
 use crate::namespace::{Txn, ViewError};
-use crate::types::audit::{Actor, AuditStep, Deed, DeedKind};
+use crate::types::audit::{Actor, AuditOrigin, AuditStep, Deed, DeedKind, Effect, OrderOutcome};
+use crate::types::calendar::rfc3339;
 use crate::types::feed::ChangeKind;
 use crate::types::object_versions::{Amendment, LockChange, Outcome, Period, Retention, VersionsUpdate};
 use crate::types::objects::{Note, ObjectUpdate};
@@ -19,13 +23,20 @@ use crate::types::{
 pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &AuditStep) -> Result<UpdateReply, ViewError> {
     match step {
         AuditStep::Origin(origin) => txn.events.next_origin = Some(origin.clone()),
-        AuditStep::Order(origin, text) if marks::audit(&txn.records, at)?.is_some() => {
-            txn.events.stamp = Some((at, Actor { uid: None, origin: Some(origin.clone()) }));
-            tell(txn, None, Deed::new(DeedKind::Order, text.clone()));
+        _ if marks::audit(&txn.records, at)?.is_none() => {}
+        AuditStep::Order(origin, text) => {
+            tell_order(txn, origin, Deed::new(DeedKind::Order, text.clone()), OrderOutcome::Received);
         }
-        AuditStep::Order(..) => {}
+        AuditStep::OrderEnded(origin, text, outcome) => {
+            tell_order(txn, origin, Deed::new(DeedKind::OrderEnded, text.clone()), outcome.clone());
+        }
     }
     Ok(UpdateReply::Done)
+}
+
+fn tell_order(txn: &mut Txn<'_>, origin: &Arc<AuditOrigin>, deed: Deed, outcome: OrderOutcome) {
+    txn.events.stamp = Some((txn.present.now(), Actor { uid: None, origin: Some(origin.clone()) }));
+    tell(txn, None, deed, &[Effect::Outcome(outcome)]);
 }
 
 /// Tells the deeds of an update that has given `reply`.
@@ -39,6 +50,7 @@ pub(super) fn follow(txn: &mut Txn<'_>, update: &Update, reply: &UpdateReply) ->
         },
         _ => &Outcome::Done,
     };
+    let done = [Effect::Outcome(OrderOutcome::Done)];
     match update {
         // An audit renews its mark all the time.
         Update::Feed(_) => Ok(()),
@@ -46,16 +58,16 @@ pub(super) fn follow(txn: &mut Txn<'_>, update: &Update, reply: &UpdateReply) ->
         _ if matches!(description.need, Need::Admin) || matches!(update, Update::Snapshot(_)) => {
             let dir = update.subject().or(description.reach.read.map(|(dir, _)| dir));
             let way = dir.map(|dir| ancestors::to(txn, dir)).transpose()?.flatten();
-            tell(txn, way, Deed::new(DeedKind::Order, order_text::of_update(update)));
+            tell(txn, way, Deed::new(DeedKind::Order, order_text::of_update(update)), &done);
             Ok(())
         }
         Update::Versions(change) if matches!(**change, VersionsUpdate::WriteOff(_)) => {
-            tell(txn, None, Deed::new(DeedKind::Order, order_text::of_update(update)));
+            tell(txn, None, Deed::new(DeedKind::Order, order_text::of_update(update)), &done);
             of_versions(txn, change, outcome)
         }
         Update::Versions(update) => of_versions(txn, update, outcome),
-        Update::Object(update) => match **update {
-            ObjectUpdate::Note(inode, note, _) => of_note(txn, inode, note),
+        Update::Object(update) => match &**update {
+            ObjectUpdate::Note(inode, note, bytes) => of_note(txn, *inode, *note, bytes),
             _ => Ok(()),
         },
         _ => Ok(()),
@@ -69,9 +81,12 @@ const fn is_trial(update: &VersionsUpdate) -> bool {
 fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) -> Result<(), ViewError> {
     let bypassing = |id: &Option<String>| if id.is_some() { ", asking to bypass governance" } else { "" };
     let (kind, key, version, text) = match (update, outcome) {
-        (VersionsUpdate::Put(new), Outcome::Put(_, version)) => {
-            let hold = (new.lock.hold == Some(true)).then(|| "legal hold".to_owned());
-            let locks = Vec::from_iter(new.lock.retention.map(in_words).into_iter().chain(hold));
+        (VersionsUpdate::Put(new), Outcome::Put(attr, version)) => {
+            // The stored lock includes the bucket's default.
+            let stored = version_records::versioned(&txn.records, attr.inode)?;
+            let lock = stored.map(|stored| stored.lock.shown).unwrap_or_default();
+            let hold = (lock.hold == Some(true)).then(|| "legal hold".to_owned());
+            let locks = Vec::from_iter(lock.retention.map(in_words).into_iter().chain(hold));
             (DeedKind::VersionAdded, &new.key, Some(*version), locks.join(", "))
         }
         (VersionsUpdate::Delete(delete), Outcome::Deleted { version, .. }) if delete.version.is_none() => {
@@ -103,12 +118,14 @@ fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) ->
             *version,
             retention.map_or("none".to_owned(), in_words) + bypassing(bypass),
         ),
-        (VersionsUpdate::Amend(Amendment::Note(inode, note, _)), _) => return of_note(txn, *inode, *note),
+        (VersionsUpdate::Amend(Amendment::Note(inode, note, bytes)), _) => {
+            return of_note(txn, *inode, *note, bytes);
+        }
         (VersionsUpdate::Seal(SealUpdate::Step { dir, is_suspended, .. }), _) => {
             let text = if *is_suspended { "versioning suspended" } else { "versioning enabled" };
-            return tell_of(txn, *dir, Deed::new(DeedKind::BucketSet, text.to_owned()));
+            return tell_of(txn, *dir, Deed::new(DeedKind::BucketSet, text.to_owned()), &[]);
         }
-        (VersionsUpdate::ConfigureLock(dir, default), _) => {
+        (VersionsUpdate::ConfigureLock(dir, default) | VersionsUpdate::StrengthenLock(dir, default), _) => {
             let default = default.map_or("none".to_owned(), |rule| match rule.period {
                 Period::Days(days) => format!("{:?} for {days}d", rule.mode),
                 Period::Years(years) => format!("{:?} for {years}y", rule.mode),
@@ -117,66 +134,54 @@ fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) ->
                 txn,
                 *dir,
                 Deed::new(DeedKind::BucketSet, format!("object lock, default: {default}")),
+                &[],
             );
         }
         _ => return Ok(()),
     };
-    let (path, version) = (Some(key.key.clone()), version.map(|version| version.to_string()));
-    tell_of(txn, key.bucket, Deed { kind, path, version, detail: text })
+    let path = Some(key.key.clone());
+    let version = version.map(|version| version.to_string());
+    tell_of(txn, key.bucket, Deed { kind, path, version, detail: text }, &[])
 }
 
 fn in_words(retention: Retention) -> String {
     format!("{:?} until {}", retention.mode, rfc3339(retention.until))
 }
 
-/// The form of an audit's field `time`. Clients link this crate, so it does without a calendar library.
-fn rfc3339(at: Timestamp) -> String {
-    let leap_days = |year: i64| i64::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0));
-    let (mut year, mut month, mut day) = (1970, 1, at.secs().div_euclid(86_400));
-    while day < 0 {
-        year -= 1;
-        day += 365 + leap_days(year);
-    }
-    while day >= 365 + leap_days(year) {
-        day -= 365 + leap_days(year);
-        year += 1;
-    }
-    for len in [31, 28 + leap_days(year), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if day < len {
-            break;
-        }
-        (month, day) = (month + 1, day - len);
-    }
-    let secs = at.secs().rem_euclid(86_400);
-    let (hour, minute, second, micros) = (secs / 3600, secs / 60 % 60, secs % 60, at.nanos() / 1000);
-    format!("{year}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z", day + 1)
-}
-
-fn of_note(txn: &mut Txn<'_>, inode: InodeId, note: Note) -> Result<(), ViewError> {
-    match note {
-        Note::Tags => tell_of(txn, inode, Deed::new(DeedKind::TagsSet, String::new())),
-        Note::Cors => tell_of(txn, inode, Deed::new(DeedKind::BucketSet, "CORS rules".into())),
-        Note::Head | Note::Parts | Note::Implied | Note::Upload | Note::Settled => Ok(()),
-    }
+fn of_note(txn: &mut Txn<'_>, id: InodeId, note: Note, bytes: &[u8]) -> Result<(), ViewError> {
+    let effect = txn.any_inode(id)?.and_then(|inode| effects::of_note(inode, note, bytes));
+    let deed = match effect {
+        Some(Effect::Public(_)) => Deed::new(DeedKind::AclSet, String::new()),
+        Some(Effect::Note(Note::Cors, _)) => Deed::new(DeedKind::BucketSet, "CORS rules".into()),
+        Some(_) => Deed::new(DeedKind::TagsSet, String::new()),
+        None => return Ok(()),
+    };
+    tell_of(txn, id, deed, effect.as_slice())
 }
 
 /// Tells a deed in a directory, or under each name of a file, as far as these are watched.
-pub(super) fn tell_of(txn: &mut Txn<'_>, inode: InodeId, deed: Deed) -> Result<(), ViewError> {
+pub(super) fn tell_of(
+    txn: &mut Txn<'_>,
+    inode: InodeId,
+    deed: Deed,
+    effects: &[Effect],
+) -> Result<(), ViewError> {
     if let Some(way) = ancestors::to(txn, inode)? {
-        tell(txn, Some(way), deed);
+        tell(txn, Some(way), deed, effects);
         return Ok(());
     }
     let named = ancestors::events_of(txn, SessionId(0), inode, ChangeKind::Changed)?;
     for (way, name) in named.into_iter().filter_map(|event| event.at) {
-        tell(txn, Some(way), Deed { path: Some(Bytes::copy_from_slice(name.as_bytes())), ..deed.clone() });
+        let path = Some(Bytes::copy_from_slice(name.as_bytes()));
+        tell(txn, Some(way), Deed { path, ..deed.clone() }, effects);
     }
     Ok(())
 }
 
 /// The event has no site, so ordinary readers pass over it.
-fn tell(txn: &mut Txn<'_>, way: Option<Ancestry>, deed: Deed) {
+fn tell(txn: &mut Txn<'_>, way: Option<Ancestry>, deed: Deed, effects: &[Effect]) {
     let event = txn.events.event(ChangeKind::Changed, SessionId(0), (ROOT_INODE, FileKind::Dir));
-    txn.events.made.push(Event { deed: Some(Box::new((way, deed))), ..event });
+    txn.events.made.push(Event { deed: Some(Box::new((way, deed))), effects: effects.into(), ..event });
 }
 
 #[cfg(test)]

@@ -78,7 +78,9 @@ pub(super) fn set_audit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId) ->
 /// Fails with `Busy` while the crawl of names runs: without it, files have no paths.
 pub(super) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId) -> Step<()> {
     access::require(&txn.dir(dir)?, caller.rights, LIST)?;
-    let (records, now, until) = (&txn.records, caller.at, caller.at.plus_millis(MARK_MS));
+    let records = &txn.records;
+    let now = caller.at;
+    let until = caller.at.plus_millis(MARK_MS);
     if !backrefs::are_known(records)? {
         return Err(FsError::Busy.into());
     }

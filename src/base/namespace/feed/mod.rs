@@ -14,14 +14,18 @@
 //! 3c 03 session:8 inode:8    watched file that this session has written and not closed; in an audit, by whom
 //! 3c 04 dir:8                pin of a directory that is the root of a mount or of a key
 //! 3c 05                      mark of all audits
+//! 3c 06                      progress of the audit logs
 //! ```
 //!
-//! Reading order: `marks`, `ancestors`, `closes`, `deeds`, `observe`; for readers `backlog` and `visibility`.
+//! Reading order: `marks`, `ancestors`, `closes`, `deeds`, `effects`, `observe`; for readers `backlog`,
+//! `visibility` and `audit_logs`.
 
 mod ancestors;
+pub(super) mod audit_logs;
 mod backlog;
 pub(super) mod closes;
 pub(super) mod deeds;
+mod effects;
 pub(super) mod marks;
 mod observe;
 pub(super) mod pins;
@@ -29,7 +33,8 @@ pub(super) mod pins;
 mod tests;
 mod visibility;
 
-pub use backlog::Backlog;
+pub use audit_logs::{AuditLog, known_logs};
+pub use backlog::{Backlog, Unread};
 pub use closes::unclosed;
 pub use marks::is_audited;
 pub(super) use observe::observed;
@@ -45,6 +50,7 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &FeedUpdate
     match update {
         FeedUpdate::Mark(dir) => marks::set(txn, caller, *dir)?,
         FeedUpdate::Audit(dir) => marks::set_audit(txn, caller, *dir)?,
+        FeedUpdate::Logged(progress) => audit_logs::report(txn, progress)?,
         FeedUpdate::Pin(dir) => pins::set(txn, caller, *dir)?,
         FeedUpdate::Closed(files) if files.len() > CLOSED_MAX => return Err(FsError::Invalid.into()),
         FeedUpdate::Closed(files) => closes::close(txn, caller.session, files)?,

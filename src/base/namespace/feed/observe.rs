@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ancestors, closes, deeds, marks};
+use super::{ancestors, closes, deeds, effects, marks};
 use crate::namespace::command::Caller;
 use crate::namespace::store::records::Inode;
 use crate::namespace::txn::events::{Ancestor, Event, Site};
@@ -48,15 +48,18 @@ pub(crate) fn observed(
     if marks::audit(&txn.records, now)?.is_some() {
         // A mount sends the user that cannot exist for a root that lacks a capability.
         let uid = if caller.cred.uid == u32::MAX { 0 } else { caller.cred.uid };
-        txn.events.stamp = Some((now, Actor { uid: Some(uid), origin: txn.events.origin.clone() }));
+        let actor = Actor { uid: Some(uid), origin: txn.events.origin.clone() };
+        txn.events.stamp = Some((txn.present.now(), actor));
     }
     let mut observer = Observer { txn, session: caller.session, update };
-    let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut names = Vec::new();
+    let mut seen = BTreeSet::new();
     for (dir, name) in Touched::by(update).names.into_iter().filter(|name| seen.insert(name.clone())) {
         names.push(observer.look(dir, name)?);
     }
-    let subject = match update.subject().filter(|_| names.is_empty()) {
-        Some(id) => observer.txn.any_inode(id)?.map(|inode| (id, inode.version, permissions_of(id, inode))),
+    let subject = if names.is_empty() { update.subject() } else { None };
+    let subject = match subject {
+        Some(id) => observer.txn.any_inode(id)?.map(|inode| (id, inode.clone())),
         None => None,
     };
     let reply = run(observer.txn);
@@ -64,10 +67,11 @@ pub(crate) fn observed(
         return reply;
     }
     observer.follow_names(names)?;
-    if let Some((id, version, before)) = subject
-        && observer.txn.any_inode(id)?.is_some_and(|inode| inode.version != version)
+    if let Some((id, before)) = subject
+        && let Some(after) =
+            observer.txn.any_inode(id)?.filter(|inode| inode.version != before.version).cloned()
     {
-        observer.follow_subject(id, before)?;
+        observer.follow_subject(id, &before, &after)?;
     }
     if let (Ok(reply), true) = (&reply, txn.events.stamp.is_some()) {
         deeds::follow(txn, update, reply)?;
@@ -104,7 +108,19 @@ impl Observer<'_, '_> {
                 None => false,
             };
             let event = self.txn.events.event(kind, self.session, file);
-            self.txn.events.made.push(Event { at, from, replaced, lives_on, ..event });
+            let effects = match kind {
+                _ if event.stamp.is_none() => Vec::new(),
+                Created => effects::of_new_name(self.update, &self.txn.named(file.0)?),
+                _ => Vec::from_iter(effects::of_restore(self.update)),
+            };
+            self.txn.events.made.push(Event {
+                at,
+                from,
+                replaced,
+                lives_on,
+                effects: effects.into(),
+                ..event
+            });
         }
         Ok(())
     }
@@ -121,7 +137,8 @@ impl Observer<'_, '_> {
             let kind = if rename.mode == RenameMode::Exchange { Exchanged } else { Renamed };
             self.tell(kind, file, [to.site.clone(), from.site.clone()], to.target)?;
             // Only a whiteout is left to tell.
-            (from.target, to.target) = (to.target.filter(|_| kind == Exchanged), Some(file));
+            from.target = if kind == Exchanged { to.target } else { None };
+            to.target = Some(file);
         }
         for name in names {
             let mut made = self.follow_name(name)?;
@@ -165,18 +182,23 @@ impl Observer<'_, '_> {
         Ok(Some(file.0))
     }
 
-    fn follow_subject(&mut self, id: InodeId, before: Option<Ancestor>) -> Result<(), ViewError> {
-        let after = self.txn.any_inode(id)?.and_then(|inode| permissions_of(id, inode));
-        if after.is_some() {
+    fn follow_subject(&mut self, id: InodeId, before: &Inode, after: &Inode) -> Result<(), ViewError> {
+        let is_audited = self.txn.events.stamp.is_some();
+        let effects = if is_audited { effects::of_change(self.update, before, after) } else { Vec::new() };
+        if after.is_dir() {
             self.txn.events.ways.clear();
-            if let Some((now, _)) = self.txn.events.stamp
-                && marks::of(&self.txn.records, id, now)?.is_some()
-            {
-                deeds::tell_of(self.txn, id, Deed::new(DeedKind::TopChanged, String::new()))?;
+            let now = self.txn.founded()?.newest;
+            if is_audited && marks::of(&self.txn.records, id, now)?.is_some() {
+                deeds::tell_of(self.txn, id, Deed::new(DeedKind::TopChanged, String::new()), &effects)?;
             }
         }
         let mut events = ancestors::events_of(self.txn, self.session, id, Changed)?;
-        if let Some(event) = events.first_mut().filter(|_| before != after) {
+        events.iter_mut().for_each(|event| event.effects = effects.as_slice().into());
+        let before = permissions_of(id, before);
+        let after = permissions_of(id, after);
+        if let Some(event) = events.first_mut()
+            && before != after
+        {
             event.permissions = before.zip(after).map(|both| Box::new(both.into()));
         }
         if self.update.writes() && !events.is_empty() {

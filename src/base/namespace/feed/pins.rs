@@ -38,7 +38,8 @@ pub(in crate::namespace) fn is_held(
 pub(super) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId) -> Step<()> {
     access::require(&txn.dir(dir)?, caller.rights, LIST)?;
     // The time picks where the sweep begins, among the older directories.
-    let (records, after) = (&txn.records, caller.at.0.cast_unsigned() % dir.0.max(1));
+    let records = &txn.records;
+    let after = caller.at.0.cast_unsigned() % dir.0.max(1);
     for (key, _) in &page(records, &Range::prefix(&PINS).behind(&key(after)), SWEPT)? {
         if let Some(other) = keys::first(&key[1..])
             && lookup::inode_of(records, InodeId(other))?.is_none()

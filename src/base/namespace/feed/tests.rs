@@ -7,12 +7,13 @@ use crate::namespace::ops::fixture::{Bench, name};
 use crate::namespace::store::records::Record;
 use crate::namespace::store::version_records;
 use crate::namespace::{Command, Op, Txn, apply};
-use crate::types::audit::{AuditStep, Origin};
-use crate::types::feed::{Audited, Cursor, Fact, FeedAnswer, FeedQuery, FeedUpdate, MARK_MS};
+use crate::types::audit::{AttributeValue, AuditOrigin, AuditStep, Effect};
+use crate::types::feed::{AuditPage, Audited, Cursor, Fact, FeedAnswer, FeedQuery, FeedUpdate, MARK_MS};
 use crate::types::object_versions::*;
 use crate::types::objects::{AccessKey, AccessKeyUpdate, Body, Expect, Note, ObjectUpdate, Put};
 use crate::types::{
-    Cred, FileKind, InodeId, Level, LogIndex, MakeNode, ROOT_INODE, SetAttr, SetAttrs, Unlink, Update,
+    Cred, FileKind, InodeId, Level, LogIndex, MakeNode, ROOT_INODE, SetAttr, SetAttrs, SetXattr, Timestamp,
+    Unlink, Update, XattrMode,
 };
 
 /// A server on which the root is audited.
@@ -23,8 +24,8 @@ struct Server {
     cursor: Option<Cursor>,
 }
 
-fn origin(label: &str) -> Arc<Origin> {
-    Arc::new(Origin { label: label.into(), ..Origin::default() })
+fn origin(label: &str) -> Arc<AuditOrigin> {
+    Arc::new(AuditOrigin { label: label.into(), ..AuditOrigin::default() })
 }
 
 impl Server {
@@ -67,15 +68,30 @@ impl Server {
         self.commit(label, vec![op]);
     }
 
-    fn ask(&self) -> FeedAnswer {
+    fn make(&mut self, text: &str) {
+        let update = Update::Make(self.bench.file(text));
+        self.send("m", 0, update);
+    }
+
+    /// The effects in the last entry of an update by root.
+    fn effects_of(&mut self, update: Update) -> Vec<Effect> {
+        self.read();
+        self.send("m", 0, update);
+        self.ask().entries.pop().unwrap().1
+    }
+
+    fn ask(&self) -> AuditPage {
         let query = FeedQuery { cred: Cred::root(), dir: ROOT_INODE, since: self.cursor, waits: false };
         let visibility = Visibility::of_audit(&self.bench.view, self.at, &query).unwrap().unwrap();
-        visibility.answer(|from, to| self.backlog.read(from, to)).unwrap()
+        match visibility.audit_page(self.cursor, || &self.backlog).unwrap() {
+            FeedAnswer::AuditPage(page) => page,
+            other => panic!("{other:?}"),
+        }
     }
 
     /// The new entries, each as "event path uid label".
     fn read(&mut self) -> Vec<String> {
-        let FeedAnswer::Audited { entries, next, .. } = self.ask() else { panic!("a gap") };
+        let AuditPage { gap, entries, next, .. } = self.ask();
         self.cursor = Some(next);
         let line = |Audited { fact, stamp: (_, actor) }| {
             let (event, path) = match fact {
@@ -86,7 +102,8 @@ impl Server {
             let label = actor.origin.as_ref().map_or("-", |origin| origin.label.as_str());
             format!("{event} /{} {uid} {label}", String::from_utf8_lossy(&path))
         };
-        entries.into_iter().map(line).collect()
+        let lines = entries.into_iter().map(|(entry, _)| line(entry));
+        gap.map(|_| "gap".to_owned()).into_iter().chain(lines).collect()
     }
 }
 
@@ -94,7 +111,8 @@ impl Server {
 fn an_origin_covers_one_command_and_a_close_names_the_last_writer() {
     let mut server = Server::new();
     let [a, b] = ["a", "b"].map(|text| Update::Make(server.bench.file(text)));
-    let (a, b) = (server.op(5, a), server.op(6, b));
+    let a = server.op(5, a);
+    let b = server.op(6, b);
     server.commit("one", vec![a.clone(), b]);
     server.commit("resend", vec![a]);
     assert_eq!(server.read(), ["created /a 5 one", "created /b 6 -"]);
@@ -108,7 +126,9 @@ fn an_origin_covers_one_command_and_a_close_names_the_last_writer() {
 fn deeds_are_told_if_they_succeed_and_without_secrets() {
     let mut server = Server::new();
     let file = server.bench.make_file("a");
-    let (name, id, secret) = ("backup".into(), "PFS3ID".into(), "hush".into());
+    let name = "backup".into();
+    let id = "PFS3ID".into();
+    let secret = "hush".into();
     let key =
         AccessKey { name, id, secret, uid: 1, gid: 1, path: Vec::new(), bucket: None, read_only: false };
     server.send("admin", 0, Update::AccessKey(AccessKeyUpdate::Add(Box::new(key))));
@@ -130,7 +150,75 @@ fn an_audit_that_has_lapsed_has_a_gap_although_others_have_watched() {
         server.bench.now = server.bench.now.plus_millis(MARK_MS * 2 / 3);
         server.send("", 0, Update::Feed(update));
     }
-    assert_eq!(server.ask(), FeedAnswer::Unmarked);
+    assert_eq!(server.read(), ["gap"]);
+}
+
+#[test]
+fn an_audit_that_returns_too_late_gets_the_events_of_its_earlier_mark() {
+    let mut server = Server::new();
+    server.make("read");
+    server.read();
+    server.make("kept");
+    server.bench.now = server.bench.now.plus_millis(2 * MARK_MS);
+    server.send("", 0, Update::Feed(FeedUpdate::Mark(ROOT_INODE)));
+    server.make("unaudited");
+    server.send("", 0, Update::Feed(FeedUpdate::Audit(ROOT_INODE)));
+    server.make("new");
+    assert_eq!(server.read(), ["gap", "created /kept 0 m", "created /new 0 m"]);
+    assert!(server.read().is_empty());
+}
+
+#[test]
+fn a_full_backlog_costs_an_audit_only_the_dropped_events() {
+    let mut server = Server::new();
+    let cursor = server.cursor.unwrap();
+    let order = |text: String| vec![Op::Audit(AuditStep::Order(origin("tool"), text))];
+    server.commit("", order("a".repeat(32 << 20)));
+    server.make("kept");
+    assert_eq!(server.backlog.unread(cursor).percent(), 50);
+    server.commit("", order("b".repeat(32 << 20)));
+    assert_eq!(server.read(), ["gap", "created /kept 0 m", "order / - tool"]);
+    assert_eq!(server.backlog.unread(server.cursor.unwrap()).len, 0);
+}
+
+#[test]
+fn an_entry_has_the_resulting_rights_but_no_value_of_a_users_attribute() {
+    let mut server = Server::new();
+    let inode = server.bench.make_file("a");
+    let attrs = |set| Update::SetAttrs(SetAttrs { inode, set, by_handle: false });
+    let chmod = attrs(SetAttr { mode: Some(0o4755), ..SetAttr::default() });
+    assert_eq!(server.effects_of(chmod), [Effect::Mode(0o4755)]);
+    let chown = attrs(SetAttr { uid: Some(9), ..SetAttr::default() });
+    assert_eq!(server.effects_of(chown), [Effect::Mode(0o755), Effect::Owner(9)]);
+    let list: &[u8] = b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x04\0\x08\0\0\0\
+        \x04\0\0\0\xff\xff\xff\xff\x10\0\x05\0\xff\xff\xff\xff\x20\0\x05\0\xff\xff\xff\xff";
+    let text = "user::rwx,user:8:r--,group::---,mask::r-x,other::r-x";
+    for (name, value, shown) in [
+        ("user.a", &b"hush"[..], AttributeValue::Withheld(4)),
+        ("system.posix_acl_access", list, AttributeValue::Bytes(text.into())),
+    ] {
+        let set = SetXattr { inode, name: name.into(), value: value.into(), mode: XattrMode::Any };
+        let expected = Effect::Attribute(Box::new((name.into(), shown)));
+        assert_eq!(server.effects_of(Update::SetXattr(set)), [expected]);
+    }
+    let publish = Update::Object(Box::new(ObjectUpdate::Note(inode, Note::Cors, "p".into())));
+    assert_eq!(server.effects_of(publish), [Effect::Public(true)]);
+    assert_eq!(server.read(), ["acl_set /a 0 m"]);
+}
+
+#[test]
+fn changes_closes_and_orders_show_the_present_time_although_commands_are_ahead() {
+    let mut server = Server::new();
+    let now = Timestamp(5);
+    let make = Update::Make(server.bench.file("a"));
+    let ops = vec![
+        Op::Clock { now, command_count: 3 },
+        server.op(0, make),
+        server.op(0, Update::CloseSession),
+        Op::Audit(AuditStep::Order(origin("tool"), "drain".into())),
+    ];
+    server.commit("", ops);
+    assert_eq!(Vec::from_iter(server.ask().entries.iter().map(|(entry, _)| entry.stamp.0)), [now; 3]);
 }
 
 #[test]
@@ -140,9 +228,11 @@ fn versions_and_holds_are_told_and_a_refused_deletion_is_not() {
     let versioning = Versioning { has_lock: true, ..Versioning::new(BucketState::Suspended) };
     let record = version_records::key(version_records::BUCKET, bucket).to_vec();
     server.bench.view.records.insert(record, versioning.encode());
-    let (key, now, version) =
-        (ObjectKey { bucket, key: "k".into() }, server.bench.now, Some(VersionId::Null));
-    let (expect, body) = (Expect::Any, Body::Extents(Vec::new()));
+    let key = ObjectKey { bucket, key: "k".into() };
+    let now = server.bench.now;
+    let version = Some(VersionId::Null);
+    let expect = Expect::Any;
+    let body = Body::Extents(Vec::new());
     let put = Put { parent: bucket, name: name("k"), below: vec![], expect, body, umask: 0, notes: vec![] };
     let put = PutVersion { key: key.clone(), put, sources: Vec::new(), lock: ObjectLock::default(), now };
     let names = vec![Unlink { parent: bucket, name: name("k"), dir: true }];

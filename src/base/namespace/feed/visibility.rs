@@ -5,16 +5,20 @@
 //!
 //! - The watched directory had its present mark, and lay within the path of the reader's key.
 //! - The reader could reach that directory, and list each directory from there down to the name.
+//!
+//! An audit has an admin's key, so it also hears of what happened under an earlier mark.
 
-use super::backlog::Stretch;
+use std::ops::Deref;
+
+use super::backlog::{Backlog, Stretch};
 use super::marks::{self, LIST};
 use crate::namespace::inodes::{access, lookup};
 use crate::namespace::txn::events::{Ancestor, Ancestry, Event, Site};
 use crate::namespace::txn::{Step, for_caller};
 use crate::namespace::{Verdict, View, ViewError, confined_keys, judge};
-use crate::types::audit::{Deed, DeedKind};
+use crate::types::audit::{Deed, DeedKind, Effect};
 use crate::types::feed::{
-    Audited, ChangeKind, Cursor, Fact, FeedAnswer, FeedQuery, Position, Reported, ReportedName,
+    AuditPage, Audited, ChangeKind, Cursor, Fact, FeedAnswer, FeedQuery, Position, Reported, ReportedName,
 };
 use crate::types::objects::UPLOADS;
 use crate::types::{Access, Cred, FsError, FsResult, InodeId, KeyInfo, KeyUsers, LogIndex, ROOT_INODE, Use};
@@ -33,11 +37,11 @@ pub struct Visibility {
     is_for_all_users: bool,
     key_path: Option<String>,
     at: LogIndex,
-    /// `None` if the directory has no mark, or the reader's cursor belongs to another one.
+    /// `None` if the directory has no mark, or the reader's cursor belongs to another one. For an audit,
+    /// it is the cursor of the present.
     since: Option<Cursor>,
     is_removed: bool,
-    /// For an audit: what its cursors add to the mark of the directory.
-    audit: Option<u64>,
+    is_audit: bool,
 }
 
 fn names_in(change: &Reported) -> impl Iterator<Item = &[u8]> {
@@ -47,6 +51,28 @@ fn names_in(change: &Reported) -> impl Iterator<Item = &[u8]> {
 
 fn len_of(change: &Reported) -> usize {
     CHANGE_LEN + names_in(change).map(|name| 1 + name.len()).sum::<usize>()
+}
+
+/// Takes one answer out of `stretch`, and lets the stretch end after it. `show` gives an item with its bytes.
+fn page<T>(
+    stretch: &mut Stretch,
+    since: Cursor,
+    show: impl Fn(&Event, Cursor) -> Option<(T, usize)>,
+) -> Vec<T> {
+    let mut items = Vec::new();
+    let mut len = 0;
+    for ((index, number), event, _) in std::mem::take(&mut stretch.events) {
+        if len >= PAGE_LEN {
+            stretch.end = (index, number);
+            stretch.has_more = true;
+            break;
+        }
+        if let Some((item, item_len)) = show(&event, Cursor { next: (index, number + 1), ..since }) {
+            items.push(item);
+            len += item_len;
+        }
+    }
+    items
 }
 
 impl Visibility {
@@ -63,8 +89,8 @@ impl Visibility {
         for_caller(Self::judge(view, at, key.filter(|key| key.is_confined()), query))
     }
 
-    /// Like [`Visibility::of`], for an audit. Its cursors also belong to the mark of the audits, because
-    /// events from outside that mark lack actors and deeds.
+    /// Like [`Visibility::of`], for [`Visibility::audit_page`]. The cursors of an audit also belong to the
+    /// mark of the audits, because events from outside that mark lack actors and deeds.
     ///
     /// # Errors
     /// When the view cannot be read.
@@ -73,12 +99,13 @@ impl Visibility {
     }
 
     fn judge_audit(view: &dyn View, at: LogIndex, query: &FeedQuery) -> Step<Self> {
-        let audit =
-            marks::audit(view, lookup::superblock(view)?.newest)?.map(|mark| mark.since.0.cast_unsigned());
-        let since =
-            query.since.map(|since| Cursor { mark: since.mark.wrapping_sub(audit.unwrap_or(0)), ..since });
-        let judged = Self::judge(view, at, None, &FeedQuery { since, ..query.clone() })?;
-        Ok(Self { since: audit.and(judged.since), audit, ..judged })
+        let audit = marks::audit(view, lookup::superblock(view)?.newest)?;
+        let judged = Self::judge(view, at, None, &FeedQuery { since: None, ..query.clone() })?;
+        let present = judged.since.zip(audit).map(|(present, audit)| Cursor {
+            mark: present.mark.wrapping_add(audit.since.0.cast_unsigned()),
+            ..present
+        });
+        Ok(Self { since: present, is_audit: true, ..judged })
     }
 
     fn judge(view: &dyn View, at: LogIndex, key: Option<&KeyInfo>, query: &FeedQuery) -> Step<Self> {
@@ -112,7 +139,7 @@ impl Visibility {
             at,
             since,
             is_removed: inode.is_none_or(|inode| inode.nlink == 0),
-            audit: None,
+            is_audit: false,
         })
     }
 
@@ -128,39 +155,66 @@ impl Visibility {
     /// `NotFound` once the reader has all changes of a directory that was removed.
     pub fn answer(&self, read: impl FnOnce(Position, LogIndex) -> Option<Stretch>) -> FsResult<FeedAnswer> {
         let Some(since) = self.since else { return Ok(FeedAnswer::Unmarked) };
-        let Some(Stretch { events, mut end, mut has_more }) = read(since.next, self.at) else {
-            return Ok(FeedAnswer::Forgotten);
-        };
-        let since = Cursor { mark: since.mark.wrapping_add(self.audit.unwrap_or(0)), ..since };
-        let (mut changes, mut entries, mut len) = (Vec::new(), Vec::new(), 0);
-        for ((index, number), event, _) in events {
-            if len >= PAGE_LEN {
-                (end, has_more) = ((index, number), true);
-                break;
-            }
-            let cursor = Cursor { next: (index, number + 1), ..since };
-            if self.audit.is_some() {
-                let Some((entry, entry_len)) = self.audited(&event, cursor) else { continue };
-                len += entry_len;
-                entries.push(entry);
-            } else if let Some(change) = self.show(&event, cursor) {
-                len += len_of(&change);
-                changes.push(change);
-            }
+        let Some(mut stretch) = read(since.next, self.at) else { return Ok(FeedAnswer::Forgotten) };
+        let changes = page(&mut stretch, since, |event, cursor| {
+            let change = self.show(event, cursor)?;
+            let len = len_of(&change);
+            Some((change, len))
+        });
+        if changes.is_empty() {
+            self.require_more(&stretch)?;
         }
-        if self.is_removed && len == 0 && end.0 > self.at.0 {
-            return Err(FsError::NotFound);
-        }
-        let next = Cursor { next: end, ..since };
-        Ok(match self.audit {
-            Some(_) => FeedAnswer::Audited { entries, next, has_more },
-            None => FeedAnswer::Page { changes, next, has_more },
+        Ok(FeedAnswer::Page {
+            changes,
+            next: Cursor { next: stretch.end, ..since },
+            has_more: stretch.has_more,
         })
+    }
+
+    /// Answers an audit with all that the backlog has after `since`, even if some events are missing.
+    ///
+    /// # Errors
+    /// Those of [`Visibility::answer`].
+    pub fn audit_page<B: Deref<Target = Backlog>>(
+        &self,
+        since: Option<Cursor>,
+        borrow: impl FnOnce() -> B,
+    ) -> FsResult<FeedAnswer> {
+        let Some(present) = self.since else { return Ok(FeedAnswer::Unmarked) };
+        let since = since.unwrap_or(present);
+        let backlog = borrow();
+        // A position in the future comes from before the restore of a dump.
+        let next = if since.next > present.next { backlog.first() } else { since.next.max(backlog.first()) };
+        let start = Cursor { next, ..present };
+        let Some(mut stretch) = backlog.read(next, self.at) else { return Ok(FeedAnswer::Forgotten) };
+        let newest = backlog.newest();
+        // `apply` waits while the backlog is borrowed.
+        drop(backlog);
+        let entries = page(&mut stretch, start, |event, cursor| {
+            let (entry, len) = self.audited(event, cursor)?;
+            Some(((entry, event.effects.to_vec()), len))
+        });
+        let gap = (start != since).then_some(start);
+        if entries.is_empty() && gap.is_none() {
+            self.require_more(&stretch)?;
+        }
+        Ok(FeedAnswer::AuditPage(AuditPage {
+            gap,
+            entries,
+            next: Cursor { next: stretch.end, ..start },
+            has_more: stretch.has_more,
+            newest,
+        }))
+    }
+
+    /// Fails if the directory was removed, and no change can follow `stretch`.
+    const fn require_more(&self, stretch: &Stretch) -> FsResult<()> {
+        if self.is_removed && stretch.end.0 > self.at.0 { Err(FsError::NotFound) } else { Ok(()) }
     }
 
     /// An event as an audit gets it, with about its bytes.
     fn audited(&self, event: &Event, cursor: Cursor) -> Option<(Audited, usize)> {
-        let stamp = event.stamp.as_deref().cloned().unwrap_or_default();
+        let stamp = event.stamp.as_deref()?.clone();
         let origin = stamp.1.origin.as_deref();
         let (len, fact) = if let Some((way, deed)) = event.deed.as_deref() {
             let deed = self.deed(way.as_ref(), deed)?;
@@ -174,7 +228,9 @@ impl Visibility {
             }
             (len_of(&change), Fact::Change(change))
         };
-        let len = len + origin.map_or(0, |origin| origin.weight());
+        let len = len
+            + origin.map_or(0, |origin| origin.weight())
+            + event.effects.iter().map(Effect::weight).sum::<usize>();
         Some((Audited { fact, stamp }, len))
     }
 
@@ -187,7 +243,7 @@ impl Visibility {
             Some(names.join(&b'/'))
         });
         let is_shown = match deed.kind {
-            DeedKind::Order => true,
+            DeedKind::Order | DeedKind::OrderEnded => true,
             DeedKind::TopChanged => below.is_some_and(<[Ancestor]>::is_empty),
             _ => path.is_some(),
         };
@@ -195,7 +251,8 @@ impl Visibility {
     }
 
     fn may(&self, dir: &Ancestor, wanted: Access) -> bool {
-        let ((_, uid, gid), acl) = (dir.rights, dir.acl.as_deref());
+        let (_, uid, gid) = dir.rights;
+        let acl = dir.acl.as_deref();
         let passes = |cred: &Cred| cred.is_root() || access::permits(dir.rights, acl, cred, wanted);
         passes(&self.rights)
             || (self.is_for_all_users && confined_keys::any_user_of(self.users, (uid, gid), acl, passes))
@@ -218,7 +275,8 @@ impl Visibility {
     fn name(&self, site: Option<&Site>) -> Option<ReportedName> {
         let (way, name) = site?;
         let depth = way.iter().position(|dir| dir.id == self.dir)?;
-        let had_mark = way[depth].mark?.0.cast_unsigned() == self.since?.mark;
+        let mark = way[depth].mark?.0.cast_unsigned();
+        let had_mark = self.is_audit || mark == self.since?.mark;
         let way = (had_mark && self.reaches(&way[..=depth])).then_some(&way[depth..])?;
         way.iter().all(|dir| self.may(dir, LIST)).then_some(())?;
         let dirs = way[1..].iter().map(|dir| dir.name.clone()).collect::<Option<_>>()?;

@@ -66,7 +66,8 @@ pub(in crate::namespace) fn note(
         return Ok(());
     }
     let Some(Generation(generation)) = read(records, &head(session))? else { return Ok(()) };
-    let (key, bit) = (key(session, right, inode), 1 << (inode.0 % 64));
+    let key = key(session, right, inode);
+    let bit = 1 << (inode.0 % 64);
     let old = read::<Bits>(records, &key)?.map_or(0, |bits| bits.0);
     if is_held && old == 0 {
         records.put(&head(session), &Generation(generation.wrapping_add(1)))?;
@@ -146,12 +147,12 @@ impl Verifier {
 
 /// A place in the list of a session.
 #[derive(Debug)]
-pub(in crate::namespace) struct Cursor {
+pub(in crate::namespace) struct ListCursor {
     pub(in crate::namespace) session: SessionId,
     after: Vec<u8>,
 }
 
-impl Cursor {
+impl ListCursor {
     /// The start of the list, if the session has one.
     pub(in crate::namespace) fn first(
         view: &dyn View,
@@ -164,7 +165,8 @@ impl Cursor {
     pub(in crate::namespace) fn advance(&mut self, view: &dyn View) -> Result<Vec<InodeId>, ViewError> {
         let rest = Range::prefix(&head(self.session)).behind(&self.after);
         let Some((key, bits)) = page(view, &rest, 1)?.pop() else { return Ok(Vec::new()) };
-        let (first, Bits(bits)) = (keys::first(&key[9..]).unwrap_or_default() << 6, Bits::decode(&bits)?);
+        let first = keys::first(&key[9..]).unwrap_or_default() << 6;
+        let Bits(bits) = Bits::decode(&bits)?;
         self.after = key;
         Ok((0..64).filter(|bit| (bits >> bit) & 1 == 1).map(|bit| InodeId(first | bit)).collect())
     }

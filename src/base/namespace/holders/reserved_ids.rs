@@ -70,7 +70,8 @@ pub(in crate::namespace) fn set_delegation(
 ) -> Result<(), ViewError> {
     let key = keys::delegation(session);
     let old = read::<Delegation>(records, &key)?;
-    let (before, after) = (old.as_ref().and_then(key_of), new.and_then(key_of));
+    let before = old.as_ref().and_then(key_of);
+    let after = new.and_then(key_of);
     if before != after && level(records)?.0 >= LEVEL {
         before.iter().try_for_each(|key| records.delete(key))?;
         after.iter().try_for_each(|key| records.put(key, &Reserver(session)))?;

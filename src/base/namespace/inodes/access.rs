@@ -180,7 +180,9 @@ mod tests {
         let acl =
             Extended { users: named(&[(11, 7), (12, 0)]), group: 4, groups: named(&[(30, 2), (31, 6)]) };
         let with = |mode| Inode { acl: Some(Box::new(acl.clone())), ..file(mode) };
-        let (r, w, x) = (Access::READ, Access::WRITE, Access::EXEC);
+        let r = Access::READ;
+        let w = Access::WRITE;
+        let x = Access::EXEC;
         let all = |f: &Inode, c: Cred| [r, w, x].map(|access| may(f, &c, access));
         let f = with(0o467);
         assert_eq!(all(&f, cred(10, 20, &[30])), [true, false, false], "the owner, without the mask");

@@ -15,7 +15,7 @@ use super::lookup::inode_of;
 use super::policies::NO_DIR;
 use crate::namespace::bounded_check::{Checker, Ledger, hold};
 use crate::namespace::holders::writers;
-use crate::namespace::store::records::{Inode, Record, Slot, read, records};
+use crate::namespace::store::records::{DirSlot, Inode, Record, read, records};
 use crate::namespace::store::view::{corrupt, page, scan};
 use crate::namespace::store::{keys, level_record};
 use crate::namespace::txn::{Naming, Overlay};
@@ -107,7 +107,7 @@ pub(in crate::namespace) fn at(
         [0, 1].map(|more| keys::dentry(dir, Cookie((u64::from(hint) + more) << HINT_SHIFT)).to_vec());
     let mut found = Vec::new();
     scan(view, &keys::Range { from, to }, |_, slot| {
-        found.extend(Slot::decode(slot)?.entry.filter(|entry| entry.inode == id).map(|entry| entry.name));
+        found.extend(DirSlot::decode(slot)?.entry.filter(|entry| entry.inode == id).map(|entry| entry.name));
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(found)
@@ -143,8 +143,10 @@ pub(in crate::namespace) fn follow(txn: &mut Txn<'_>) -> Result<(), ViewError> {
 fn follow_inode(txn: &mut Txn<'_>, namings: &[Naming], crawl: Crawl) -> Result<(), ViewError> {
     let id = namings[0].inode;
     let Some(inode) = txn.any_inode(id)? else { return Ok(()) };
-    let (parent, own, is_named, has_several) =
-        (inode.parent, inode.hint, inode.nlink > 0, has_several(inode));
+    let parent = inode.parent;
+    let own = inode.hint;
+    let is_named = inode.nlink > 0;
+    let has_several = has_several(inode);
     let mut known = namings.iter().filter(|naming| Crawl(naming.dir, naming.cookie) < crawl);
     let may_be_listed = own.is_none() && namings.iter().any(|naming| !naming.comes);
     let (parent, own) = if has_several || may_be_listed {
@@ -197,7 +199,7 @@ pub(in crate::namespace) fn crawl(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     let slots =
         page(&txn.records, &keys::all_dentries().starting(&keys::dentry(dir, cookie)), CRAWL_STEP + 1)?;
     for (key, slot) in slots.iter().take(CRAWL_STEP) {
-        let (Crawl(dir, cookie), Some(entry)) = (Crawl::at(key)?, Slot::decode(slot)?.entry) else {
+        let (Crawl(dir, cookie), Some(entry)) = (Crawl::at(key)?, DirSlot::decode(slot)?.entry) else {
             continue;
         };
         follow_inode(txn, &[Naming { inode: entry.inode, dir, cookie, comes: true }], Crawl::DONE)?;
@@ -216,12 +218,12 @@ pub(in crate::namespace) fn crawl(txn: &mut Txn<'_>) -> Result<(), ViewError> {
 
 /// The names that an inode's own record promises, until the check has seen them.
 #[derive(Clone, Copy, Default)]
-pub(in crate::namespace) struct Expected {
+pub(in crate::namespace) struct ExpectedNames {
     own: Option<Backref>,
     parent: Option<InodeId>,
 }
 
-impl Expected {
+impl ExpectedNames {
     pub(in crate::namespace) fn of(inode: &Inode) -> Self {
         let own = inode.hint.map(|hint| (inode.parent, hint));
         Self { own, parent: has_several(inode).then_some(inode.parent) }
@@ -245,7 +247,7 @@ impl<'c> Verifier<'c> {
         &mut self,
         id: InodeId,
         (dir, cookie): (InodeId, Cookie),
-        expected: &mut Expected,
+        expected: &mut ExpectedNames,
     ) -> Result<(), ViewError> {
         let backref = (dir, hint(cookie));
         expected.parent.take_if(|parent| *parent == dir);
@@ -256,7 +258,11 @@ impl<'c> Verifier<'c> {
     }
 
     /// Takes what is still expected after all dentries of an inode.
-    pub(in crate::namespace) fn unmet(&mut self, id: InodeId, expected: Expected) -> Result<(), ViewError> {
+    pub(in crate::namespace) fn unmet(
+        &mut self,
+        id: InodeId,
+        expected: ExpectedNames,
+    ) -> Result<(), ViewError> {
         let is_in_parent = expected.parent.is_none() || self.crawl != Crawl::DONE;
         hold!(self.check, is_in_parent, "inode {id} has no name in its parent");
         expected.own.map_or(Ok(()), |own| self.surplus.add((id, own), 1))

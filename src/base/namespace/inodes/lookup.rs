@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use super::access;
 use crate::namespace::dentry::{self, HashRule};
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Inode, Record, Slot, Superblock, read};
+use crate::namespace::store::records::{DirSlot, Inode, Record, Superblock, read};
 use crate::namespace::store::view::{corrupt, scan};
 use crate::namespace::txn::{Step, usable};
 use crate::namespace::{View, ViewError};
@@ -71,7 +71,7 @@ pub(in crate::namespace) fn dentries(
     let mut end = true;
     let range = keys::dentries(id).behind(&keys::dentry(id, after));
     scan(view, &range, |key, value| {
-        let Some(entry) = Slot::decode(value)?.entry else { return Ok(ControlFlow::Continue(())) };
+        let Some(entry) = DirSlot::decode(value)?.entry else { return Ok(ControlFlow::Continue(())) };
         if entries.len() == limit as usize {
             end = false;
             return Ok(ControlFlow::Break(()));

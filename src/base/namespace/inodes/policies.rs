@@ -7,18 +7,24 @@
 //! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter lets the
 //! directory with the safest policy adopt such files, and all that have several names.
 //!
-//! Holds: a file with names follows a directory that contains one. A noncurrent version follows its bucket.
+//! Holds: a file with names follows a directory that contains one. A noncurrent version follows the
+//! deepest directory of its key that exists, since no removal of keys takes a directory that has a policy.
+//! A file in the trash follows the directory of its item, which for a version is not its `parent`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use super::lookup::inode_of;
-use crate::namespace::store::keys;
+use super::trashed::TrashedInode;
+use crate::namespace::dentry::{self, HashRule};
 use crate::namespace::store::records::{Inode, Record, Superblock, read, records};
 use crate::namespace::store::view::{corrupt, scan};
+use crate::namespace::store::{keys, version_records};
 use crate::namespace::{Txn, View, ViewError};
+use crate::types::object_versions::ObjectKey;
 use crate::types::{
-    Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass, StoragePolicy, StoragePolicyOf,
+    Erasure, FileKind, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass, StoragePolicy,
+    StoragePolicyOf,
 };
 
 /// The `parent` of a file whose directory is not known.
@@ -42,7 +48,7 @@ pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf,
     let mut policies = Policies::new(view)?;
     let inherited = match inode_of(view, id)? {
         _ if id == ROOT_INODE => StoragePolicy::default(),
-        Some(inode) => policies.of_dir(inode.parent)?.unwrap_or(policies.root),
+        Some(inode) => policies.inherited_by(id, &inode)?.unwrap_or(policies.root),
         None => policies.root,
     };
     Ok(StoragePolicyOf { own: own(view, id)?, inherited, is_uniform: policies.is_uniform })
@@ -51,7 +57,8 @@ pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf,
 /// The policies that apply in some directory, each once.
 #[doc(hidden)]
 pub fn policies_in_use(view: &dyn View) -> Result<Vec<StoragePolicy>, ViewError> {
-    let (mut policies, mut dirs) = (Policies::new(view)?, Vec::new());
+    let mut policies = Policies::new(view)?;
+    let mut dirs = Vec::new();
     scan(view, &keys::all_policies(), |key, _| {
         dirs.extend(keys::first(key).map(InodeId));
         Ok(ControlFlow::Continue(()))
@@ -137,6 +144,27 @@ impl<'v> Policies<'v> {
         Ok(Self { view, cluster, is_uniform, root: own(view, ROOT_INODE)?, known: BTreeMap::new() })
     }
 
+    /// The policy of the directory that an inode follows; none if that directory is missing.
+    pub(in crate::namespace) fn inherited_by(
+        &mut self,
+        id: InodeId,
+        inode: &Inode,
+    ) -> Result<Option<StoragePolicy>, ViewError> {
+        if inode.nlink > 0 || self.is_uniform {
+            return self.of_dir(inode.parent);
+        }
+        if let Some(version) = version_records::versioned(self.view, id)? {
+            let dir = deepest_dir(self.view, &version.key)?;
+            return self.of_dir(dir);
+        }
+        if let Some(trashed) = TrashedInode::of(self.view, id)?
+            && let Some(policy) = self.of_dir(trashed.newest.dir)?
+        {
+            return Ok(Some(policy));
+        }
+        self.of_dir(inode.parent)
+    }
+
     /// The policy that applies in `dir`; none if that depends on a directory that is missing.
     pub(in crate::namespace) fn of_dir(&mut self, dir: InodeId) -> Result<Option<StoragePolicy>, ViewError> {
         if self.is_uniform {
@@ -152,4 +180,20 @@ impl<'v> Policies<'v> {
         self.known.insert(dir, policy);
         Ok(policy)
     }
+}
+
+/// The last of the directories above a key that exists.
+fn deepest_dir(view: &dyn View, key: &ObjectKey) -> Result<InodeId, ViewError> {
+    let superblock = read::<Superblock>(view, keys::SUPERBLOCK)?;
+    let rule = HashRule::of(&superblock.ok_or_else(|| corrupt("the superblock is missing".into()))?);
+    let mut names = key.names().map_err(|_| corrupt(format!("{key:?} is no valid key")))?;
+    names.pop();
+    let mut dir = key.bucket;
+    for name in &names {
+        match dentry::find(view, rule, dir, name)? {
+            Some((_, entry)) if entry.kind == FileKind::Dir => dir = entry.inode,
+            _ => break,
+        }
+    }
+    Ok(dir)
 }

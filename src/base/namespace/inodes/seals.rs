@@ -21,7 +21,7 @@ use crate::types::seals::SealInfo;
 use crate::types::{InodeId, Name, ROOT_INODE};
 
 /// Climbs the directories of a run.
-pub(in crate::namespace) struct Tree<'t, 'v>(pub(in crate::namespace) &'t mut Txn<'v>);
+pub(in crate::namespace) struct SealTree<'t, 'v>(pub(in crate::namespace) &'t mut Txn<'v>);
 
 impl Seals {
     pub(in crate::namespace) const fn is_empty(&self) -> bool {
@@ -33,7 +33,7 @@ impl Seals {
     }
 }
 
-impl Tree<'_, '_> {
+impl SealTree<'_, '_> {
     fn view(&self) -> &dyn View {
         &self.0.records
     }
@@ -157,7 +157,7 @@ pub(in crate::namespace) fn info(
     or_below: bool,
 ) -> Result<SealInfo, ViewError> {
     let mut txn = Txn::new(view);
-    let mut tree = Tree(&mut txn);
+    let mut tree = SealTree(&mut txn);
     let seals = tree.seals()?;
     if seals.is_empty() {
         return Ok(SealInfo::default());
@@ -175,7 +175,8 @@ pub(in crate::namespace) fn info(
 /// The paths of the directories with an allowance, sorted.
 pub(in crate::namespace) fn allowed_paths(view: &dyn View) -> Result<Vec<String>, ViewError> {
     let mut txn = Txn::new(view);
-    let (mut tree, mut paths) = (Tree(&mut txn), Vec::new());
+    let mut tree = SealTree(&mut txn);
+    let mut paths = Vec::new();
     for dir in tree.allowances()? {
         paths.push(format!("/{}", String::from_utf8_lossy(&tree.path(ROOT_INODE, dir)?)));
     }

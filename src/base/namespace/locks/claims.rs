@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FILES_MAX, StoredLock, Table, file_count, lapsed, range_of, wanted};
+use super::{FILES_MAX, LockTable, Standing, StoredLock, file_count, lapsed, range_of, wanted};
 use crate::namespace::command::Caller;
 use crate::namespace::store::keys;
 use crate::namespace::store::keys::clients::{LOCK_CLAIMS, key};
@@ -59,7 +59,7 @@ fn put(records: &Overlay<'_>, file: InodeId, claims: Vec<LockClaim>) -> Result<(
 
 fn stored(session: SessionId, lock: &HeldLock) -> StoredLock {
     let HeldLock { owner, pid, range, write, .. } = *lock;
-    StoredLock { session, owner, pid, range, write, waiting: None }
+    StoredLock { session, owner, pid, range, write, standing: Standing::Held }
 }
 
 fn is_flock(lock: &HeldLock) -> bool {
@@ -87,14 +87,17 @@ pub(in crate::namespace) fn begin(
     if txn.inode(file)?.kind != FileKind::File {
         return Err(FsError::Invalid.into());
     }
-    let (session, mut claims) = (caller.session, on(&txn.records, file)?);
-    let mut table = Table::load(&txn.records, file)?;
+    let session = caller.session;
+    let mut claims = on(&txn.records, file)?;
+    let mut table = LockTable::load(&txn.records, file)?;
     let before = Vec::from_iter(table.holders().filter(|one| one.session == session).map(StoredLock::held));
     // An idle claim counts as a locked file, and must not use up the session's last ones.
     let has_room = claims.len() < CLAIMS_MAX
         && before.len() <= SessionUpdate::CLAIMED_LOCKS_MAX
         && file_count(&txn.records, session)? <= FILES_MAX / 2;
-    let is_busy = table.waiters().next().is_some() || claims.iter().any(|claim| claim.session == session);
+    let is_busy = table.waiters().next().is_some()
+        || table.retainers().contains(&session)
+        || claims.iter().any(|claim| claim.session == session);
     if before.is_empty() || is_busy || !has_room {
         return Err(FsError::WouldBlock.into());
     }
@@ -123,7 +126,8 @@ pub(in crate::namespace) fn end(
         return Ok(UpdateReply::Done);
     };
     let before = claims.remove(at).before;
-    let (mut table, stand_ins) = (Table::load(&txn.records, file)?, stand_ins(&before));
+    let mut table = LockTable::load(&txn.records, file)?;
+    let stand_ins = stand_ins(&before);
     table.forget(session);
     for lock in held.unwrap_or(&before) {
         let real = StoredLock { range: range_of(lock.owner, lock.range)?, ..stored(session, lock) };
@@ -140,7 +144,7 @@ pub(in crate::namespace) fn end(
 }
 
 /// Forgets the claims whose stand-ins are neither in `table` nor among the lapsed locks.
-pub(super) fn follow(records: &Overlay<'_>, table: &Table) -> Result<(), ViewError> {
+pub(super) fn follow(records: &Overlay<'_>, table: &LockTable) -> Result<(), ViewError> {
     let mut claims = on(records, table.inode)?;
     if claims.iter().all(|claim| table.is_held_by(claim.session)) {
         return Ok(());
@@ -202,20 +206,23 @@ pub(in crate::namespace) fn in_the_way(
     session: SessionId,
     update: &Update,
 ) -> Result<Vec<Claim>, ViewError> {
-    match update {
-        Update::Lock(lock) => against_lock(view, session, lock),
-        Update::Unlock(unlock) => {
-            Ok(standing(view, unlock.inode)?.into_keys().filter(|claim| claim.session == session).collect())
-        }
-        _ => Ok(Vec::new()),
-    }
+    let unlock = match update {
+        Update::Lock(lock) => return against_lock(view, session, lock),
+        Update::Unlock(unlock) => unlock,
+        Update::Session(update) => match &**update {
+            SessionUpdate::RetainLocks { unlock, .. } => unlock,
+            _ => return Ok(Vec::new()),
+        },
+        _ => return Ok(Vec::new()),
+    };
+    Ok(standing(view, unlock.inode)?.into_keys().filter(|claim| claim.session == session).collect())
 }
 
 /// The real locks behind the stand-ins of a claim. Its client keeps them, by the rules of the cluster.
 pub struct LocalLocks {
     session: SessionId,
     stand_ins: Vec<HeldLock>,
-    table: Table,
+    table: LockTable,
 }
 
 impl LocalLocks {
@@ -223,7 +230,7 @@ impl LocalLocks {
     #[must_use]
     pub fn new(session: SessionId, inode: InodeId, held: &[HeldLock]) -> Self {
         let locks = (0..).zip(held.iter().map(|lock| stored(session, lock))).collect();
-        let table = Table { inode, before: BTreeMap::new(), locks, lapsed: Vec::new() };
+        let table = LockTable { inode, before: BTreeMap::new(), locks, lapsed: Vec::new() };
         Self { session, stand_ins: stand_ins(held), table }
     }
 
@@ -244,7 +251,10 @@ impl LocalLocks {
 
     /// Refuses a lock, or grants it if `confirm` agrees. `None`: the cluster must decide, or queue it.
     pub fn lock(&mut self, lock: &Lock, confirm: impl FnOnce() -> bool) -> Option<Result<(), FsError>> {
-        let wanted = self.covered(lock).filter(|_| self.has_room())?;
+        let wanted = self.covered(lock)?;
+        if !self.has_room() {
+            return None;
+        }
         if self.table.conflict(&wanted).is_some() {
             return (!lock.wait).then_some(Err(FsError::WouldBlock));
         }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LOCKS_MAX, StoredLock, Table, wanted};
+use super::{LOCKS_MAX, LockTable, StoredLock, wanted};
 use crate::namespace::store::keys::clients::{CONTESTED, LOCKS, key};
 use crate::namespace::store::level_record::level;
 use crate::namespace::store::records::{Record, read, records};
@@ -69,7 +69,7 @@ pub(in crate::namespace) fn revoke(
 
 /// Call this after lapsed locks on a file were given up.
 pub(in crate::namespace) fn serve_waiters(records: &Overlay<'_>, file: InodeId) -> Result<(), ViewError> {
-    let mut table = Table::load(records, file)?;
+    let mut table = LockTable::load(records, file)?;
     if level(records)?.0 >= Level::GRACE {
         table.grant();
     }

@@ -18,6 +18,9 @@
 //! wait, which clients also try first for each shared lock. The other comes from an owner that holds locks
 //! already: an earlier request may wait for one of these, and then both would wait for ever.
 //!
+//! A *retained* lock protects bytes that its session cannot store yet. The owners of that session see these
+//! bytes, so they pass the lock, and the requests that may wait for it (decision 0097).
+//!
 //! Not here: sessions; permissions (an open file is enough); how a waiting client learns that it has the
 //! lock.
 
@@ -58,8 +61,18 @@ pub(super) struct StoredLock {
     pub(super) pid: u32,
     pub(super) range: LockRange,
     pub(super) write: bool,
-    /// Set while a request waits for the lock.
-    pub(super) waiting: Option<Waiting>,
+    pub(super) standing: Standing,
+}
+
+/// Whom a lock keeps out. The first two variants have the bytes of an `Option<Waiting>`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Standing {
+    /// All other owners.
+    Held,
+    /// At most later requests.
+    Waiting(Waiting),
+    /// The owners of other sessions.
+    Retained,
 }
 
 /// The additional fields of a waiting request.
@@ -88,9 +101,19 @@ impl StoredLock {
         (self.session, self.owner)
     }
 
+    const fn waiting(&self) -> Option<Waiting> {
+        if let Standing::Waiting(waiting) = self.standing { Some(waiting) } else { None }
+    }
+
+    fn is_retained(&self) -> bool {
+        self.standing == Standing::Retained
+    }
+
     /// True if two locks cannot be held at the same time.
     pub(super) fn conflicts(&self, other: &Self) -> bool {
+        let passes = self.session == other.session && (self.is_retained() || other.is_retained());
         self.locker() != other.locker()
+            && !passes
             && (self.owner.kind == LockKind::Flock) == (other.owner.kind == LockKind::Flock)
             && (self.write || other.write)
             && self.range.overlaps(other.range)
@@ -105,7 +128,14 @@ impl StoredLock {
 /// The lock that a request asks for.
 pub(super) fn wanted(session: SessionId, lock: &Lock) -> Result<StoredLock, FsError> {
     let range = range_of(lock.owner, lock.range)?;
-    Ok(StoredLock { session, owner: lock.owner, pid: lock.pid, range, write: lock.write, waiting: None })
+    Ok(StoredLock {
+        session,
+        owner: lock.owner,
+        pid: lock.pid,
+        range,
+        write: lock.write,
+        standing: Standing::Held,
+    })
 }
 
 /// The range that a request means: for a flock, the whole file.
@@ -118,7 +148,7 @@ pub(super) fn range_of(owner: LockOwner, range: LockRange) -> Result<LockRange, 
 }
 
 /// The locks and waiting requests of one file.
-pub(super) struct Table {
+pub(super) struct LockTable {
     inode: InodeId,
     before: BTreeMap<u64, StoredLock>,
     locks: BTreeMap<u64, StoredLock>,
@@ -126,7 +156,7 @@ pub(super) struct Table {
     lapsed: Vec<StoredLock>,
 }
 
-impl Table {
+impl LockTable {
     pub(super) fn load(view: &dyn View, inode: InodeId) -> Result<Self, ViewError> {
         let mut locks = BTreeMap::new();
         scan(view, &keys::locks(inode), |key, value| {
@@ -143,7 +173,7 @@ impl Table {
     }
 
     pub(super) fn holders(&self) -> impl Iterator<Item = &StoredLock> {
-        self.locks.values().filter(|l| l.waiting.is_none())
+        self.locks.values().filter(|l| l.waiting().is_none())
     }
 
     /// True if `session` holds any lock on this file.
@@ -152,7 +182,7 @@ impl Table {
     }
 
     pub(super) fn waiters(&self) -> impl Iterator<Item = (u64, &StoredLock)> {
-        self.locks.iter().filter(|(_, l)| l.waiting.is_some()).map(|(number, l)| (*number, l))
+        self.locks.iter().filter(|(_, l)| l.waiting().is_some()).map(|(number, l)| (*number, l))
     }
 
     /// Of the held locks that conflict with `lock`, the one whose range begins first.
@@ -170,6 +200,7 @@ impl Table {
 
     /// The owners for which the request `lock`, with sequence number `number`, has to wait.
     pub(super) fn in_the_way(&self, number: u64, lock: &StoredLock, heeds_waiters: bool) -> BTreeSet<Locker> {
+        let heeds_waiters = heeds_waiters && !self.retainers().contains(&lock.session);
         let holders = self.holders().chain(&self.lapsed).filter(|held| held.conflicts(lock));
         let earlier = self
             .waiters()
@@ -201,7 +232,7 @@ impl Table {
     /// Puts a request for `lock` at the end of the queue.
     pub(super) fn queue(&mut self, lock: StoredLock, waiting: Waiting) {
         let number = self.next_number();
-        self.locks.insert(number, StoredLock { waiting: Some(waiting), ..lock });
+        self.locks.insert(number, StoredLock { standing: Standing::Waiting(waiting), ..lock });
     }
 
     /// Takes a waiting request out of the queue; false if it does not wait.
@@ -219,7 +250,7 @@ impl Table {
         let mine: Vec<(u64, StoredLock)> = self
             .locks
             .iter()
-            .filter(|(_, l)| l.waiting.is_none() && l.locker() == locker && l.range.overlaps(range))
+            .filter(|(_, l)| l.waiting().is_none() && l.locker() == locker && l.range.overlaps(range))
             .map(|(number, l)| (*number, *l))
             .collect();
         for (number, lock) in mine {
@@ -239,13 +270,14 @@ impl Table {
     /// Makes `lock` held, in place of its owner's locks in that range, and joins it with adjacent locks of
     /// the same mode.
     pub(super) fn hold(&mut self, lock: StoredLock) {
+        let standing = if lock.is_retained() { Standing::Retained } else { Standing::Held };
         self.release(lock.locker(), lock.range);
         let mut range = lock.range;
         let like: Vec<u64> = self
             .locks
             .iter()
             .filter(|(_, l)| {
-                l.waiting.is_none()
+                l.standing == standing
                     && l.locker() == lock.locker()
                     && l.write == lock.write
                     && (l.range.last.checked_add(1) == Some(range.first)
@@ -260,7 +292,31 @@ impl Table {
             }
         }
         let number = self.next_number();
-        self.locks.insert(number, StoredLock { range, waiting: None, ..lock });
+        self.locks.insert(number, StoredLock { range, standing, ..lock });
+    }
+
+    /// Gives the owner with the id `keeper` retained copies of the locks of `locker` within `range`.
+    pub(super) fn retain(&mut self, locker: Locker, range: LockRange, keeper: u64) {
+        let owner = LockOwner { id: keeper, ..locker.1 };
+        let mut copies = Vec::new();
+        for lock in self.holders() {
+            if lock.locker() == (locker.0, owner) {
+                copies.push(*lock);
+            } else if lock.locker() == locker && lock.range.overlaps(range) {
+                let first = lock.range.first.max(range.first);
+                let last = lock.range.last.min(range.last);
+                let range = LockRange { first, last };
+                copies.push(StoredLock { owner, range, standing: Standing::Retained, ..*lock });
+            }
+        }
+        // Exclusive locks come last, so that no shared one replaces them.
+        copies.sort_by_key(|lock| lock.write);
+        copies.into_iter().for_each(|lock| self.hold(lock));
+    }
+
+    /// The sessions that have retained locks.
+    fn retainers(&self) -> BTreeSet<SessionId> {
+        self.holders().filter(|lock| lock.is_retained()).map(|lock| lock.session).collect()
     }
 
     /// Removes all locks and waiting requests of a session.
@@ -278,9 +334,11 @@ impl Table {
     /// request, so most searches for a conflict end there.
     pub(super) fn next(&self) -> Option<u64> {
         let holders: Vec<&StoredLock> = self.holders().chain(&self.lapsed).collect();
+        let retainers = self.retainers();
         let mut earlier: Vec<&StoredLock> = Vec::new();
         for (number, waiter) in self.waiters() {
-            let heeds_waiters = waiter.waiting.is_some_and(|w| w.heeds_waiters);
+            let heeds_waiters =
+                waiter.waiting().is_some_and(|w| w.heeds_waiters) && !retainers.contains(&waiter.session);
             let conflicts = |others: &[&StoredLock]| others.iter().any(|other| other.conflicts(waiter));
             let is_kept_out = conflicts(&holders) || heeds_waiters && conflicts(&earlier);
             if !is_kept_out {
@@ -314,7 +372,7 @@ impl Table {
     /// Writes the records that changed. Lapsed locks give way to the held ones.
     pub(super) fn store(self, records: &Overlay<'_>) -> Result<(), ViewError> {
         lapsed::remove(records, self.inode, |lock| self.conflict(lock).is_some())?;
-        if self.before.values().chain(self.locks.values()).any(|lock| lock.waiting.is_some()) {
+        if self.before.values().chain(self.locks.values()).any(|lock| lock.waiting().is_some()) {
             let is_contested = self.waiters().any(|(_, waiter)| !self.lapsed_conflicts(waiter).is_empty());
             lapsed::note_contest(records, self.inode, is_contested)?;
         }
@@ -326,9 +384,11 @@ impl Table {
                 records.put(&keys::lock(self.inode, *number), lock)?;
             }
         }
-        let (before, now) = (Self::counts(&self.before), Self::counts(&self.locks));
+        let before = Self::counts(&self.before);
+        let now = Self::counts(&self.locks);
         for session in before.keys().chain(now.keys()).collect::<BTreeSet<_>>() {
-            let (old, new) = (before.get(session).copied(), now.get(session).copied());
+            let old = before.get(session).copied();
+            let new = now.get(session).copied();
             if old == new {
                 continue;
             }
@@ -428,7 +488,7 @@ pub fn still_waits_at(
 }
 
 fn is_request(lock: &StoredLock, session: SessionId, request: RequestId) -> bool {
-    lock.session == session && lock.waiting.is_some_and(|waiting| waiting.request == request)
+    lock.session == session && lock.waiting().is_some_and(|waiting| waiting.request == request)
 }
 
 /// True if `locker` is known to hold no lock. If its session has locks on more than [`SEARCHED_FILES`] files,
@@ -439,7 +499,7 @@ pub(super) fn holds_nothing(view: &dyn View, locker: Locker) -> Result<bool, Vie
         return Ok(false);
     }
     for inode in files {
-        if Table::load(view, inode)?.is_holder(locker) {
+        if LockTable::load(view, inode)?.is_holder(locker) {
             return Ok(false);
         }
     }
@@ -459,7 +519,7 @@ pub(super) fn deadlocks(
         return Ok(false);
     }
     let mut seen: BTreeSet<Locker> = BTreeSet::new();
-    let mut tables: BTreeMap<InodeId, Table> = BTreeMap::new();
+    let mut tables: BTreeMap<InodeId, LockTable> = BTreeMap::new();
     let mut next: Vec<Locker> = in_the_way.iter().copied().collect();
     while let Some(other) = next.pop() {
         if other == locker {
@@ -476,10 +536,10 @@ pub(super) fn deadlocks(
             // once.
             let table = match tables.entry(inode) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(unknown) => unknown.insert(Table::load(view, inode)?),
+                Entry::Vacant(unknown) => unknown.insert(LockTable::load(view, inode)?),
             };
             for (number, waiter) in table.waiters().filter(|(_, w)| w.locker() == other) {
-                let heeds = waiter.waiting.is_some_and(|w| w.heeds_waiters);
+                let heeds = waiter.waiting().is_some_and(|w| w.heeds_waiters);
                 next.extend(table.in_the_way(number, waiter, heeds));
             }
         }
@@ -502,11 +562,11 @@ mod tests {
             pid: 300,
             range: LockRange { first: 2, last: u64::MAX },
             write: true,
-            waiting: None,
+            standing: Standing::Held,
         };
         frozen(&held, "01010109fb2c0102fdffffffffffffffff0100");
-        let waiting = Some(Waiting { request: RequestId(5), heeds_waiters: true });
-        frozen(&StoredLock { waiting, ..held }, "01010109fb2c0102fdffffffffffffffff01010501");
+        let standing = Standing::Waiting(Waiting { request: RequestId(5), heeds_waiters: true });
+        frozen(&StoredLock { standing, ..held }, "01010109fb2c0102fdffffffffffffffff01010501");
         let whole = LockRange::WHOLE;
         let flock = LockOwner { kind: LockKind::Flock, id: 0x1_0000 };
         frozen(

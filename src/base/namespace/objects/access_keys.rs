@@ -56,7 +56,7 @@ pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<Update
     let all = all(&txn.records)?;
     let called = |word: &str| all.iter().find(|key| key.name == word || key.id == word);
     match update {
-        AccessKeyUpdate::Add(key) => {
+        AccessKeyUpdate::Add(key) | AccessKeyUpdate::AddKeepingLocks(key) => {
             let is_short = codec::encode(key).is_ok_and(|bytes| bytes.len() <= AccessKey::LEN_MAX);
             if !is_short || key.name.len() > AccessKey::NAME_LEN_MAX {
                 return Err(FsError::Invalid.into());
@@ -67,12 +67,18 @@ pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<Update
             if all.len() >= AccessKey::COUNT_MAX {
                 return Err(FsError::TooBig.into());
             }
-            txn.records.put(&keys::access_key(&key.name), &**key)?;
+            let mut stored = AccessKey::clone(key);
+            if matches!(update, AccessKeyUpdate::AddKeepingLocks(_)) && !key.read_only {
+                stored.read_only = true;
+                txn.records.put(&object_locks::keeper_key(&key.id), &object_locks::Keeper)?;
+            }
+            txn.records.put(&keys::access_key(&key.name), &stored)?;
         }
         AccessKeyUpdate::Revoke(word) => {
             let key = called(word).ok_or(FsError::NotFound)?;
             txn.records.delete(&keys::access_key(&key.name))?;
             txn.records.delete(&object_locks::bypass_key(&key.id))?;
+            txn.records.delete(&object_locks::keeper_key(&key.id))?;
         }
     }
     Ok(UpdateReply::Done)

@@ -33,7 +33,8 @@ pub(in crate::namespace) fn remove(
     let dir = txn.dir(first.parent)?;
     let (id, inode) = expected(txn, first.parent, &first.name, expect)?.ok_or(FsError::NotFound)?;
     access::require_remove(&dir, &inode, caller.rights)?;
-    let (keeps, is_dir) = (is_reached(txn, Level::OBJECTS_KEEP)?, first.dir && inode.is_dir());
+    let keeps = is_reached(txn, Level::OBJECTS_KEEP)?;
+    let is_dir = first.dir && inode.is_dir();
     if is_dir && inode.size > 0 {
         return end_key(txn, id, if keeps { EMPTIED } else { 0 });
     }
@@ -137,7 +138,9 @@ fn is_protected(view: &dyn View, dir: InodeId) -> Result<bool, ViewError> {
 
 /// True if a directory has anything that would be missing after its removal and the next put below it.
 fn has_settings(txn: &mut Txn<'_>, caller: &Caller<'_>, parent_id: InodeId, id: InodeId) -> Step<bool> {
-    let (parent, dir, view) = (txn.named(parent_id)?, txn.named(id)?, &txn.records);
+    let parent = txn.named(parent_id)?;
+    let dir = txn.named(id)?;
+    let view = &txn.records;
     let default = ops::acl::default_of(view, parent_id, &parent)?;
     let (bits, list) = default.clone().map_or((0o777 & !UMASK, None), |default| default.inherited(0o777));
     let (gid, mode) = access::group_and_mode_of_new(&parent, caller.cred, bits, true);

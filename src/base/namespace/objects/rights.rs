@@ -29,7 +29,9 @@ pub(super) fn succeed(new: &mut Inode, old: &Inode, dir: &Inode, caller: &Caller
     };
     let with_list = original.mode_with_list(uid, gid);
     new.mode = with_list.unwrap_or_else(|| original.mode_of_copy(uid, gid, gid)) & 0o777 | OF_OWNER;
-    (new.uid, new.gid, new.acl) = (uid, gid, with_list.and_then(|_| old.acl.clone()));
+    new.uid = uid;
+    new.gid = gid;
+    new.acl = with_list.and_then(|_| old.acl.clone());
 }
 
 /// Takes from `copy` the rights that `source` does not give.

@@ -29,7 +29,8 @@ fn send(bench: &mut Bench, update: Update) -> Reply {
 
 fn send_as(bench: &mut Bench, cred: Cred, update: Update) -> Reply {
     bench.request = bench.request.next();
-    let (session, request) = (bench.session, bench.request);
+    let session = bench.session;
+    let request = bench.request;
     bench.command(Op::Client { session, request, lowest_unanswered: request, cred, update })
 }
 
@@ -53,7 +54,8 @@ fn find(bench: &Bench, key: &str) -> Trail {
 }
 
 fn putting(bench: &Bench, key: &str) -> Put {
-    let (path, steps) = (Vec::from_iter(key.split('/').map(name)), find(bench, key).steps);
+    let path = Vec::from_iter(key.split('/').map(name));
+    let steps = find(bench, key).steps;
     let at = steps.len().min(path.len()) - 1;
     Put {
         parent: steps[at].inode,
@@ -93,9 +95,11 @@ fn listed(bench: &Bench, limit: u16) -> Vec<String> {
 #[test]
 fn a_refused_put_changes_nothing() {
     let mut bench = bench();
-    let (old, claimed) = (put(&mut bench, "d/a"), put(&mut bench, "d/c"));
+    let old = put(&mut bench, "d/a");
+    let claimed = put(&mut bench, "d/c");
     send(&mut bench, Update::Claim { inode: claimed.inode, number: 1 }).unwrap();
-    let (good, before) = (putting(&bench, "d/a"), bench.without_replies());
+    let good = putting(&bench, "d/a");
+    let before = bench.without_replies();
     let huge = Extent { offset: 0, len: u64::MAX, source: ExtentSource::Zero };
     for bad in [
         Put { expect: Expect::Absent, ..good.clone() },
@@ -153,7 +157,8 @@ fn pages_of_any_length_give_all_keys_in_the_order_of_their_bytes() {
 #[test]
 fn a_page_of_a_large_directory_reads_few_records_while_names_change() {
     let count: usize = std::env::var("POHMELFS_KEY_COUNT").map_or(5000, |count| count.parse().unwrap());
-    let (mut bench, mut model) = (bench(), BTreeSet::new());
+    let mut bench = bench();
+    let mut model = BTreeSet::new();
     for key in (0..count).map(|n| format!("k{n}")) {
         let make = bench.file(&key);
         send(&mut bench, Update::Make(make)).unwrap();
@@ -171,7 +176,8 @@ fn a_page_of_a_large_directory_reads_few_records_while_names_change() {
         put(&mut bench, &format!("{new}/f"));
         for (from, to, mode) in [(&new, &swapped, RenameMode::Exchange), (&gone, &kept, RenameMode::Replace)]
         {
-            let (from_parent, to_parent) = (ROOT_INODE, ROOT_INODE);
+            let from_parent = ROOT_INODE;
+            let to_parent = ROOT_INODE;
             send(
                 &mut bench,
                 Update::Rename(Rename {
@@ -398,7 +404,8 @@ fn a_copy_is_no_more_open_than_its_source_and_lists_outlive_a_replacement() {
     let old = inode_at(&bench, "b").unwrap();
     send(&mut bench, xattr(old, ACCESS_LIST, list_for_user_9())).unwrap();
     let list_of = |bench: &Bench, inode| bench.ask(&Query::GetXattr { inode, name: ACCESS_LIST.into() });
-    let (list, new) = (list_of(&bench, old).unwrap(), put(&mut bench, "b").inode);
+    let list = list_of(&bench, old).unwrap();
+    let new = put(&mut bench, "b").inode;
     assert_eq!(list_of(&bench, new), Ok(list));
     assert_eq!(check(&bench.view).unwrap(), [""; 0]);
 }

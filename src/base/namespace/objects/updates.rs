@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::conditions::expected;
 use super::{removals, rights};
 use crate::namespace::command::Caller;
-use crate::namespace::dentry::sorted::{self, Progress, Target, UNSORTED_MAX};
+use crate::namespace::dentry::sorted::{self, SortProgress, SortedTarget, UNSORTED_MAX};
 use crate::namespace::inodes::{access, lookup, object_notes};
 use crate::namespace::ops::xattr_record::XATTR_COUNT_MAX;
 use crate::namespace::store::keys;
@@ -135,7 +135,9 @@ fn admit(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<()> {
         _ if put.below.len() > DEPTH_MAX => return Err(FsError::NameTooLong.into()),
         Body::Dir => {}
         Body::Extents(extents) => {
-            let next = |at: u64, extent: &Extent| at.checked_add(extent.len).filter(|_| extent.offset == at);
+            let next = |at: u64, extent: &Extent| {
+                if extent.offset == at { at.checked_add(extent.len) } else { None }
+            };
             extents.iter().try_fold(0, next).ok_or(FsError::BadExtent)?;
             ops::publish::admitted(txn, caller, extents, 0)?;
         }
@@ -150,14 +152,18 @@ fn admit(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<()> {
 
 fn store(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
     let make = |txn: &mut Txn<'_>, parent, name: &Name, kind, content| -> Step<InodeId> {
-        let (id, name, umask) = (txn.founded()?.next_inode, name.clone(), put.umask);
+        let id = txn.founded()?.next_inode;
+        let name = name.clone();
+        let umask = put.umask;
         let mode = if kind == FileKind::Dir { 0o777 } else { 0o666 };
         let make = MakeNode { parent, name, kind, mode, umask, rdev: 0, content, exclusive: true };
         ops::make::make(txn, caller, &make).map(|_| id)
     };
-    let (mut parent, mut name) = (put.parent, &put.name);
+    let mut parent = put.parent;
+    let mut name = &put.name;
     for next in &put.below {
-        (parent, name) = (make(txn, parent, name, FileKind::Dir, Bytes::new())?, next);
+        parent = make(txn, parent, name, FileKind::Dir, Bytes::new())?;
+        name = next;
         object_notes::add(txn, parent, Note::Implied, &[IMPLIED])?;
     }
     let id = match &put.body {
@@ -182,11 +188,13 @@ fn store(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
 
 fn sort(txn: &mut Txn<'_>, dir: InodeId) -> Step<()> {
     txn.dir(dir)?;
-    let Progress(after) = Progress::of(&txn.records, dir)?.unwrap_or(Progress(Cookie(0)));
+    let SortProgress(after) = SortProgress::of(&txn.records, dir)?.unwrap_or(SortProgress(Cookie(0)));
     let (entries, end) = lookup::dentries(&txn.records, dir, after, SORT_STEP)?;
     for entry in &entries {
-        txn.records.put(&keys::sorted(dir, &sorted::form(&entry.name, entry.kind)), &Target(entry.inode))?;
+        txn.records
+            .put(&keys::sorted(dir, &sorted::form(&entry.name, entry.kind)), &SortedTarget(entry.inode))?;
     }
-    let progress = entries.last().filter(|_| !end).map_or(Progress::DONE, |last| Progress(last.cookie));
+    let last = if end { None } else { entries.last() };
+    let progress = last.map_or(SortProgress::DONE, |last| SortProgress(last.cookie));
     Ok(txn.records.put(&keys::sorted(dir, b""), &progress)?)
 }

@@ -17,7 +17,8 @@ pub(crate) fn update(
     id: InodeId,
     step: &RangeClaim,
 ) -> Step<UpdateReply> {
-    let (file, session) = (txn.inode(id)?, caller.session);
+    let file = txn.inode(id)?;
+    let session = caller.session;
     if file.kind != FileKind::File {
         return Err(FsError::Invalid.into());
     }
@@ -39,7 +40,10 @@ pub(crate) fn update(
             (*number, changed(&file, (session, *number), ranges, *ahead_to)?)
         }
     };
-    let last = ranges.last().filter(|_| !ranges.iter().any(Range::is_empty)).ok_or(FsError::Invalid)?.clone();
+    if ranges.iter().any(Range::is_empty) {
+        return Err(FsError::Invalid.into());
+    }
+    let last = ranges.last().ok_or(FsError::Invalid)?.clone();
     txn.with_inode(id, |file| {
         file.claim = None;
         if let Some(held) = file.range_claims.iter_mut().find(|held| held.claim == (session, number)) {

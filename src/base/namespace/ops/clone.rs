@@ -40,11 +40,15 @@ pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) 
     let max = CloneRange::EXTENTS_MAX;
     let (taken, more) = extents::touching(&txn.records, from, from_offset, from_end, max)?;
     let mut done = whole;
-    if let Some(last) = taken.last().filter(|_| more) {
+    if let Some(last) = taken.last()
+        && more
+    {
         done = done.min(last.end() - from_offset);
     }
     let (replaced, more) = extents::touching(&txn.records, to, to_offset, to_offset + done, max)?;
-    if let Some(last) = replaced.last().filter(|_| more) {
+    if let Some(last) = replaced.last()
+        && more
+    {
         done = done.min(last.end() - to_offset);
     }
     let pieces: Vec<Extent> = taken
@@ -109,7 +113,8 @@ mod tests {
     fn a_block_stays_until_the_last_range_that_has_it_is_gone() {
         let mut bench = Bench::new();
         bench.with_groups();
-        let (a, b) = (bench.make_file("a"), bench.make_file("b"));
+        let a = bench.make_file("a");
+        let b = bench.make_file("b");
         let id = BlockId { session: bench.session, index: 1 };
         let block = BlockRef { id, group: GroupId(1), len: 100, checksum: Checksum(4) };
         let whole = Extent { offset: 10, len: 100, source: ExtentSource::Block { block, block_offset: 0 } };
@@ -140,7 +145,8 @@ mod tests {
     #[test]
     fn bytes_and_holes_are_cloned_and_what_was_there_is_gone() {
         let mut bench = Bench::new();
-        let (a, b) = (bench.make_file("a"), bench.make_file("b"));
+        let a = bench.make_file("a");
+        let b = bench.make_file("b");
         bench.write(a, 2, b"bytes");
         bench.write(a, 10, b"more");
         bench.write(b, 0, b"................");
@@ -158,7 +164,8 @@ mod tests {
     #[test]
     fn ranges_that_make_no_sense_are_refused() {
         let mut bench = Bench::new();
-        let (a, b) = (bench.make_file("a"), bench.make_file("b"));
+        let a = bench.make_file("a");
+        let b = bench.make_file("b");
         let dir = bench.made(MakeNode { kind: FileKind::Dir, ..bench.file("d") });
         bench.write(a, 0, b"0123456789");
         let before = bench.without_replies();
@@ -194,7 +201,8 @@ mod tests {
         // The source has many extents, or the target has, or both have.
         for (of_source, of_target) in [(true, false), (false, true), (true, true)] {
             let mut bench = Bench::new();
-            let (a, b) = (bench.make_file("a"), bench.make_file("b"));
+            let a = bench.make_file("a");
+            let b = bench.make_file("b");
             if of_source {
                 assert!(bench.update(spotted(a, 0)).is_ok());
             }

@@ -10,7 +10,7 @@ use crate::namespace::contents::routes::Routes;
 use crate::namespace::holders::inode_lists::{self, Right};
 use crate::namespace::holders::{reserved_ids, writers};
 use crate::namespace::inodes::access;
-use crate::namespace::inodes::seals::Tree;
+use crate::namespace::inodes::seals::SealTree;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Delegation, Inode, read};
 use crate::namespace::txn::{Step, Stop};
@@ -71,7 +71,8 @@ pub(crate) fn update(
     update: &OwnerUpdate,
     run: Run,
 ) -> Step<UpdateReply> {
-    let (number, key) = (update.delegation(), keys::delegation(caller.session));
+    let number = update.delegation();
+    let key = keys::delegation(caller.session);
     let stored = read::<Delegation>(&txn.records, &key)?.filter(|delegation| delegation.number == number);
     let mut delegation = stored.clone().unwrap_or(Delegation { number, ids: 0..0 });
     let sequel = match update {
@@ -113,10 +114,12 @@ pub(crate) fn make_delegated(
     run: Run,
 ) -> Step<Option<UpdateReply>> {
     let delegation = read::<Delegation>(&txn.records, &keys::delegation(caller.session))?;
-    let Some(delegation) = delegation.filter(|_| make.kind == FileKind::File && make.content.is_empty())
-    else {
+    let Some(delegation) = delegation else {
         return Ok(None);
     };
+    if make.kind != FileKind::File || !make.content.is_empty() {
+        return Ok(None);
+    }
     let update = Update::MakeClaimed { make: make.clone(), number };
     let attr = match admit(txn, &update).and_then(|()| run(txn, caller, &update)) {
         Ok(UpdateReply::Made { attr, created: true }) => attr,
@@ -156,7 +159,7 @@ fn take(
             && txn.any_inode(*id)?.is_some_and(can_be_delegated)
             && standing(txn, *id)?.is_none()
             && !edits::is_locked(&txn.records, *id)?
-            && !Tree(txn).is_sealed(*id)?
+            && !SealTree(txn).is_sealed(*id)?
             // A write may have to wait for the holder of a lapsed lock, and would hold up its whole batch.
             && locks::lapsed::in_force(&txn.records, *id)?.is_empty()
         {

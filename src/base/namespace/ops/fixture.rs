@@ -58,7 +58,9 @@ impl Bench {
     /// A new cluster with the state of this one.
     pub(crate) fn restored(&self) -> Self {
         let mut bench = Self { view: MemoryView::default(), ..*self };
-        let (mut tally, mut packed, floor) = (Tally::default(), bytes::BytesMut::new(), 1 << 20);
+        let mut tally = Tally::default();
+        let mut packed = bytes::BytesMut::new();
+        let floor = 1 << 20;
         for (key, value) in &self.view.records {
             tally.add(key, value);
             pack_record(&mut packed, key, value);
@@ -103,7 +105,8 @@ impl Bench {
     /// An update of root in the bench's session, with the next request id.
     pub(crate) fn update(&mut self, update: Update) -> Reply {
         self.request = self.request.next();
-        let (session, request) = (self.session, self.request);
+        let session = self.session;
+        let request = self.request;
         self.command(Op::Client {
             session,
             request,

@@ -62,8 +62,10 @@ pub(super) fn edit(
     id: InodeId,
     change: impl FnOnce(&mut Vec<LapsedClaim>),
 ) -> Result<(), ViewError> {
-    let (before, now) = (load(&txn.records, id)?, txn.founded()?.newest);
-    let (mut all, mut room) = (before.clone(), UNCHANGED_MAX);
+    let before = load(&txn.records, id)?;
+    let now = txn.founded()?.newest;
+    let mut all = before.clone();
+    let mut room = UNCHANGED_MAX;
     change(&mut all);
     for one in all.iter_mut().rev() {
         one.unchanged.truncate(if now < one.until { room } else { 0 });
@@ -120,7 +122,8 @@ pub(super) fn keep(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64)) -> R
 pub(crate) fn follow_update(txn: &mut Txn<'_>, session: SessionId, update: &Update) -> Result<(), ViewError> {
     let Some(id) = update.written_file() else { return Ok(()) };
     let Some(file) = txn.any_inode(id)? else { return Ok(()) };
-    let (size, others) = (file.size, Vec::from_iter(file.claims().filter(|claim| claim.0 != session)));
+    let size = file.size;
+    let others = Vec::from_iter(file.claims().filter(|claim| claim.0 != session));
     // A resent change passes the claims of ended sessions without ending them.
     others.into_iter().try_for_each(|claim| keep(txn, id, claim))?;
     if txn.records.get(&key(CLAIMS, id.0))?.is_none() {

@@ -44,6 +44,10 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     if from > Level::FIRST && from < Level::PACKS && to >= Level::PACKS && txn.founded()?.inode_count > 1 {
         pending::note_upgrade(&txn.records)?;
     }
+    // No crawl has looked at the extents of snapshots yet.
+    if from < Level::OLD_EXTENTS && to >= Level::OLD_EXTENTS {
+        pending::owe_crawl(&txn.records)?;
+    }
     Ok(UpdateReply::Done)
 }
 

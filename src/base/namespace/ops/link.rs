@@ -4,7 +4,7 @@ use super::parent::parent_after_move;
 use crate::namespace::command::Caller;
 use crate::namespace::inodes::access;
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Entry, Inode, Orphan, read};
+use crate::namespace::store::records::{DentryRecord, Inode, Orphan, read};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, dentry};
 use crate::types::{Access, FsError, Link, UpdateReply};
@@ -34,7 +34,7 @@ pub(crate) fn link(txn: &mut Txn<'_>, caller: &Caller<'_>, link: &Link) -> Step<
     }
 
     let rule = txn.hash_rule()?;
-    let entry = Entry { inode: link.inode, kind: inode.kind, name: link.name.clone() };
+    let entry = DentryRecord { inode: link.inode, kind: inode.kind, name: link.name.clone() };
     dentry::insert(&txn.records, rule, link.parent, entry)?;
     txn.with_inode(link.parent, |parent| {
         parent.modified(caller.at);

@@ -1,7 +1,7 @@
 //! Lock, unlock, cancel a request that waits; and grant the locks that become free.
 
 use crate::namespace::command::Caller;
-use crate::namespace::locks::{self, LOCKS_MAX, Table, Waiting};
+use crate::namespace::locks::{self, LOCKS_MAX, LockTable, Waiting};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, ViewError};
 use crate::types::{CancelLock, FsError, InodeId, Lock, LockKind, LockRange, SessionId, Unlock, UpdateReply};
@@ -10,7 +10,7 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
     txn.inode(lock.inode)?;
     let wanted = locks::wanted(caller.session, lock)?;
     let locker = wanted.locker();
-    let mut table = Table::load(&txn.records, lock.inode)?;
+    let mut table = LockTable::load(&txn.records, lock.inode)?;
     // Leave room for two more records: a new lock in the middle of an old one turns one lock into three.
     if table.len() + 2 > LOCKS_MAX || !table.has_room(&txn.records, caller.session)? {
         return Err(FsError::TooManyLocks.into());
@@ -55,7 +55,7 @@ pub(crate) fn lock(txn: &mut Txn<'_>, caller: &Caller<'_>, lock: &Lock) -> Step<
 
 pub(crate) fn unlock(txn: &mut Txn<'_>, caller: &Caller<'_>, unlock: &Unlock) -> Step<UpdateReply> {
     let range = locks::range_of(unlock.owner, unlock.range)?;
-    let mut table = Table::load(&txn.records, unlock.inode)?;
+    let mut table = LockTable::load(&txn.records, unlock.inode)?;
     if table.len() + 1 > LOCKS_MAX && range != LockRange::WHOLE {
         return Err(FsError::TooManyLocks.into());
     }
@@ -65,9 +65,27 @@ pub(crate) fn unlock(txn: &mut Txn<'_>, caller: &Caller<'_>, unlock: &Unlock) ->
     Ok(UpdateReply::Done)
 }
 
+/// Gives `keeper` retained copies of the locks that `unlock` would release.
+pub(crate) fn retain(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    unlock: &Unlock,
+    keeper: u64,
+) -> Step<UpdateReply> {
+    let range = locks::range_of(unlock.owner, unlock.range)?;
+    let mut table = LockTable::load(&txn.records, unlock.inode)?;
+    table.retain((caller.session, unlock.owner), range, keeper);
+    if table.len() > LOCKS_MAX {
+        return Err(FsError::TooManyLocks.into());
+    }
+    table.grant();
+    table.store(&txn.records)?;
+    Ok(UpdateReply::Done)
+}
+
 /// Cancels a waiting request. Answers `Done` if the request was waiting, and `Locked` if it no longer waits.
 pub(crate) fn cancel(txn: &mut Txn<'_>, caller: &Caller<'_>, cancel: &CancelLock) -> Step<UpdateReply> {
-    let mut table = Table::load(&txn.records, cancel.inode)?;
+    let mut table = LockTable::load(&txn.records, cancel.inode)?;
     if !table.cancel(caller.session, cancel.request) {
         return Ok(UpdateReply::Locked);
     }
@@ -80,7 +98,7 @@ pub(crate) fn cancel(txn: &mut Txn<'_>, caller: &Caller<'_>, cancel: &CancelLock
 /// Releases all locks of a session that has ended.
 pub(crate) fn session_ended(txn: &mut Txn<'_>, session: SessionId) -> Result<(), ViewError> {
     for inode in locks::files_of(&txn.records, session, usize::MAX)? {
-        let mut table = Table::load(&txn.records, inode)?;
+        let mut table = LockTable::load(&txn.records, inode)?;
         table.forget(session);
         table.grant();
         table.store(&txn.records)?;
@@ -91,7 +109,7 @@ pub(crate) fn session_ended(txn: &mut Txn<'_>, session: SessionId) -> Result<(),
 /// Deletes the locks of an inode that is being freed. No session has it open, so none needs them.
 pub(crate) fn inode_freed(txn: &mut Txn<'_>, inode: InodeId) -> Result<(), ViewError> {
     locks::lapsed::revoke(&txn.records, inode, |_| true)?;
-    let mut table = Table::load(&txn.records, inode)?;
+    let mut table = LockTable::load(&txn.records, inode)?;
     if table.len() > 0 {
         table.clear();
         table.store(&txn.records)?;
@@ -143,7 +161,8 @@ mod tests {
 
         fn lock(&mut self, who: usize, kind: LockKind, range: (u64, u64), how: &str) -> String {
             let range = LockRange { first: range.0, last: range.1 };
-            let (write, wait) = (how.contains('w'), how.contains('+'));
+            let write = how.contains('w');
+            let wait = how.contains('+');
             let lock = Lock { inode: self.inode, owner: owner(kind, 1), pid: 5, range, write, wait };
             match self.send(who, Update::Lock(lock)) {
                 Ok(UpdateReply::Locked) => "locked".into(),
@@ -164,7 +183,8 @@ mod tests {
         fn map(&self, kind: LockKind, len: u64) -> String {
             let at = |byte| {
                 let range = LockRange { first: byte, last: byte };
-                let (session, owner) = (SessionId(0), owner(kind, 9));
+                let session = SessionId(0);
+                let owner = owner(kind, 9);
                 let lock = Lock { inode: self.inode, owner, pid: 0, range, write: true, wait: false };
                 match self.bench.ask(&Query::TestLock { session, lock }) {
                     Ok(QueryReply::Conflict(None)) => ".".into(),
@@ -284,7 +304,8 @@ mod tests {
         let mut last = String::new();
         for i in 0..=LOCKS_MAX as u64 {
             let range = LockRange { first: 2 * i, last: 2 * i };
-            let (inode, owner) = (l.inode, owner(P, 1));
+            let inode = l.inode;
+            let owner = owner(P, 1);
             let lock = Lock { inode, owner, pid: 5, range, write: true, wait: false };
             last = format!("{:?}", l.bench.update(Update::Lock(lock)));
         }

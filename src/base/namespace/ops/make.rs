@@ -6,7 +6,7 @@ use super::acl;
 use crate::namespace::command::Caller;
 use crate::namespace::inodes::access;
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Entry, Inode, StoredExtent};
+use crate::namespace::store::records::{DentryRecord, Inode, StoredExtent};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, ViewError, dentry};
 use crate::types::{
@@ -57,7 +57,7 @@ pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeNode) -> S
         &txn.records,
         rule,
         make.parent,
-        Entry { inode: id, kind: make.kind, name: make.name.clone() },
+        DentryRecord { inode: id, kind: make.kind, name: make.name.clone() },
     )?;
     txn.new_inode(inode)?;
     if used > 0 {
@@ -130,7 +130,9 @@ mod tests {
 
     fn make_as(bench: &mut Bench, cred: &Cred, make: MakeNode) -> Reply {
         bench.request = bench.request.next();
-        let (session, request, cred) = (bench.session, bench.request, cred.clone());
+        let session = bench.session;
+        let request = bench.request;
+        let cred = cred.clone();
         bench.command(Op::Client {
             session,
             request,
@@ -150,7 +152,8 @@ mod tests {
         let parent = bench.made(private);
         let file = MakeNode { parent, ..bench.file("a") };
         let device = MakeNode { kind: FileKind::BlockDev, rdev: 7, parent, ..bench.file("b") };
-        let (user, vouched) = (Cred { uid: 5, gid: 6, groups: vec![7] }, Cred::vouched(5, 6, vec![7]));
+        let user = Cred { uid: 5, gid: 6, groups: vec![7] };
+        let vouched = Cred::vouched(5, 6, vec![7]);
         assert!(bench.command(Op::RaiseLevel(Level(2))).is_ok());
         assert_eq!(make_as(&mut bench, &vouched, file.clone()), Err(FsError::Denied));
         assert!(bench.command(Op::RaiseLevel(Level(3))).is_ok());

@@ -11,7 +11,7 @@ use crate::namespace::store::site_records::{SITES, sites};
 use crate::namespace::store::view::scan;
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
-use crate::types::sites::{Place, Site, Sites};
+use crate::types::sites::{ServerPlace, Site, Sites};
 use crate::types::{
     Capacity, DataNode, DomainLabel, FsError, Group, GroupId, Level, MetaNode, NodeId, NodeReport, NodeSpec,
     NodeState, Orders, StorageClass, Timestamp, UpdateReply,
@@ -179,7 +179,7 @@ fn enter_site(txn: &mut Txn<'_>, spec: &NodeSpec) -> Step<DomainLabel> {
     let site = site_for(&txn.records, &sites, spec)?.ok_or(FsError::Invalid)?;
     if sites.configured.get(&spec.node) != Some(&spec.domain) {
         sites.configured.insert(spec.node, spec.domain.clone());
-        sites.places.insert(spec.node, Place::In(site));
+        sites.places.insert(spec.node, ServerPlace::In(site));
         put_sites(txn, &sites)?;
     }
     Ok(sites.names[site.index()].clone())

@@ -156,7 +156,8 @@ mod tests {
         bench.command(Op::RaiseLevel(Level::LONG_XATTRS)).unwrap();
         let mut inodes = Vec::new();
         for _ in 0..70 {
-            let (inode, value) = (bench.make_file("a"), vec![7; 64 << 10].into());
+            let inode = bench.make_file("a");
+            let value = vec![7; 64 << 10].into();
             let set = SetXattr { inode, name: "user.a".into(), value, mode: XattrMode::Any };
             bench.update(Update::SetXattr(set)).unwrap();
             bench.update(Update::Unlink(Unlink { parent: ROOT_INODE, name: name("a"), dir: false })).unwrap();

@@ -9,14 +9,14 @@ use crate::namespace::Txn;
 use crate::namespace::command::Caller;
 use crate::namespace::contents::extents::{self, SIZE_MAX};
 use crate::namespace::contents::routes::Routes;
-use crate::namespace::edits::{self, Change};
+use crate::namespace::edits::{self, ExtentChange};
 use crate::namespace::inodes::access;
 use crate::namespace::txn::Step;
 use crate::namespace::txn::usable::require_file;
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, FsError, Level, Publish, UpdateReply};
 
 pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish) -> Step<UpdateReply> {
-    publish_with(txn, caller, publish, Change::Write)
+    publish_with(txn, caller, publish, ExtentChange::Write)
 }
 
 /// Checks extents that begin at `base`. Returns them, and their blocks as they are stored.
@@ -52,7 +52,7 @@ pub(super) fn publish_with(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     publish: &Publish,
-    change: fn(Vec<Extent>) -> Change,
+    change: fn(Vec<Extent>) -> ExtentChange,
 ) -> Step<UpdateReply> {
     let id = publish.inode;
     let inode = txn.inode(id)?;
@@ -134,7 +134,8 @@ mod tests {
         let mut bench = Bench::new();
         bench.with_groups();
         let inode = bench.make_file("a");
-        let (old, new) = (block(bench.session, 1), block(bench.session, 2));
+        let old = block(bench.session, 1);
+        let new = block(bench.session, 2);
         assert!(bench.update(of(inode, vec![whole(old, 0)])).is_ok());
         assert!(bench.update(of(inode, vec![whole(new, 0)])).is_ok());
         assert_eq!(bench.update(of(inode, vec![whole(old, 0)])), Err(FsError::BadExtent), "it is queued");

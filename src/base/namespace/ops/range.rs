@@ -8,7 +8,7 @@ use super::xattr::drop_outdated;
 use crate::namespace::Txn;
 use crate::namespace::command::Caller;
 use crate::namespace::contents::extents::SIZE_MAX;
-use crate::namespace::edits::{self, Change};
+use crate::namespace::edits::{self, ExtentChange};
 use crate::namespace::inodes::access;
 use crate::namespace::txn::Step;
 use crate::namespace::txn::usable::require_file;
@@ -32,7 +32,7 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
     let size = match mode {
         FallocateMode::Allocate | FallocateMode::Zero => inode.size.max(end),
         FallocateMode::Collapse => inode.size - len,
-        FallocateMode::Insert => inode.size + len,
+        FallocateMode::Insert => inode.size.saturating_add(len),
         FallocateMode::AllocateKeepSize | FallocateMode::Punch | FallocateMode::ZeroKeepSize => inode.size,
     };
     if size > SIZE_MAX {
@@ -40,13 +40,13 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
     }
 
     let change = match mode {
-        FallocateMode::Allocate | FallocateMode::AllocateKeepSize => Change::Fill(offset..end),
-        FallocateMode::Punch => Change::Cut(offset..end),
+        FallocateMode::Allocate | FallocateMode::AllocateKeepSize => ExtentChange::Fill(offset..end),
+        FallocateMode::Punch => ExtentChange::Cut(offset..end),
         FallocateMode::Zero | FallocateMode::ZeroKeepSize => {
-            Change::Write(vec![Extent { offset, len, source: ExtentSource::Zero }])
+            ExtentChange::Write(vec![Extent { offset, len, source: ExtentSource::Zero }])
         }
-        FallocateMode::Collapse => Change::Collapse(offset..end),
-        FallocateMode::Insert => Change::Insert { hole: offset..end, size: inode.size },
+        FallocateMode::Collapse => ExtentChange::Collapse(offset..end),
+        FallocateMode::Insert => ExtentChange::Insert { hole: offset..end, size: inode.size },
     };
     let used = edits::apply(txn, id, change)?;
     let superblock = txn.founded()?;

@@ -90,8 +90,8 @@ pub(super) fn changed(
     ranges: &[Range<u64>],
     ahead_to: u64,
 ) -> Result<Vec<Range<u64>>, FsError> {
-    let (last, rest) =
-        ranges.split_last().filter(|_| ranges.len() <= RangeClaim::RANGES_MAX).ok_or(FsError::Invalid)?;
+    let split = if ranges.len() <= RangeClaim::RANGES_MAX { ranges.split_last() } else { None };
+    let (last, rest) = split.ok_or(FsError::Invalid)?;
     if !file.claims().any(|standing| standing == claim) {
         return Err(FsError::NotFound);
     }
@@ -130,7 +130,8 @@ pub(super) fn end(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64)) -> Re
 pub(crate) fn forget_overwritten(txn: &mut Txn<'_>, update: &Update) -> Result<(), ViewError> {
     let writes = update.writes() && !matches!(update, Update::Claim { .. } | Update::ClaimRanges(..));
     let is_overwritten = |held: &StoredRangeClaim| held.has_lapsed && concerns(update, held);
-    if let Some(id) = update.subject().filter(|_| writes)
+    if let Some(id) = update.subject()
+        && writes
         && txn.any_inode(id)?.is_some_and(|file| file.range_claims.iter().any(is_overwritten))
     {
         txn.with_inode(id, |file| file.range_claims.retain(|held| !is_overwritten(held)))?;

@@ -5,7 +5,7 @@
 
 use super::nodes;
 use crate::namespace::Txn;
-use crate::namespace::contents::routes::{Route, Routes};
+use crate::namespace::contents::routes::{BlockRoute, Routes};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::read;
 use crate::namespace::txn::Step;
@@ -68,11 +68,11 @@ fn split(txn: &mut Txn<'_>, group: GroupId, part_count: u8) -> Step<()> {
     // group are free.
     let parts: Vec<GroupId> = (highest + 1..=last).map(GroupId).collect();
     let tag = Routes::new(&txn.records).newest_tag(group)?;
-    txn.records.put(&keys::route(parts[0]), &Route::Group(group))?;
+    txn.records.put(&keys::route(parts[0]), &BlockRoute::Group(group))?;
     for &group in &parts[1..] {
         txn.records.put(&keys::group(group), &Group { group, members: members.clone() })?;
     }
-    Ok(txn.records.put(&keys::route(tag), &Route::Parts(parts))?)
+    Ok(txn.records.put(&keys::route(tag), &BlockRoute::Parts(parts))?)
 }
 
 fn order(txn: &mut Txn<'_>, at: Timestamp, orders: &Orders) -> Step<()> {

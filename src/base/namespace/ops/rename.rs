@@ -8,7 +8,7 @@ use super::parent::parent_after_move;
 use super::unlink::drop_dentry;
 use crate::namespace::command::Caller;
 use crate::namespace::inodes::{access, object_notes};
-use crate::namespace::store::records::{Entry, Inode};
+use crate::namespace::store::records::{DentryRecord, Inode};
 use crate::namespace::store::view::corrupt;
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, ViewError, dentry};
@@ -18,7 +18,7 @@ use crate::types::{Access, Cookie, FileKind, FsError, InodeId, ROOT_INODE, Renam
 /// A dentry, its cookie, and the inode to which it leads.
 struct End {
     cookie: Cookie,
-    entry: Entry,
+    entry: DentryRecord,
     inode: Inode,
 }
 
@@ -150,7 +150,7 @@ fn replace(
         dentry::point(&txn.records, rename.to_parent, to.cookie, id, from.inode.kind)?;
     } else {
         let rule = txn.hash_rule()?;
-        let entry = Entry { name: rename.to_name.clone(), ..from.entry };
+        let entry = DentryRecord { name: rename.to_name.clone(), ..from.entry };
         dentry::insert(&txn.records, rule, rename.to_parent, entry)?;
     }
     txn.with_inode(rename.from_parent, |parent| {

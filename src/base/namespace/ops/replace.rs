@@ -6,7 +6,7 @@ use super::xattr::drop_outdated;
 use crate::namespace::Txn;
 use crate::namespace::command::Caller;
 use crate::namespace::contents::extents::Used;
-use crate::namespace::edits::{self, Change};
+use crate::namespace::edits::{self, ExtentChange};
 use crate::namespace::inodes::access;
 use crate::namespace::txn::Step;
 use crate::namespace::txn::usable::require_file;
@@ -24,15 +24,16 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
             if !are_in_order(extents, *size) {
                 return Err(FsError::BadExtent.into());
             }
-            let (extents, grow_to) = (extents.clone(), Some(*size));
+            let extents = extents.clone();
+            let grow_to = Some(*size);
             let publish = Publish { inode: id, extents, grow_to, append: false, mtime: None };
-            super::publish::publish_with(txn, caller, &publish, Change::Replace)?;
+            super::publish::publish_with(txn, caller, &publish, ExtentChange::Replace)?;
             (*size, txn.named(id)?.home, Used::default())
         }
         NewContents::Of(from) => {
             let source = txn.inode(*from)?;
             require_file(&source)?;
-            let used = edits::apply(txn, id, Change::Copy { from: *from, size: source.size })?;
+            let used = edits::apply(txn, id, ExtentChange::Copy { from: *from, size: source.size })?;
             super::rewrite::note_clone(txn, [*from, id])?;
             (source.size, source.home, used)
         }
@@ -43,7 +44,7 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
     let attr = txn.with_inode(id, |inode| {
         inode.size = size;
         inode.used = used.of(inode.used);
-        inode.home = home.filter(|_| inode.used > 0);
+        inode.home = if inode.used > 0 { home } else { None };
         inode.mode = match replace.mode {
             Some(mode) => access::mode_after_chmod(mode & MODE_BITS, inode.gid, caller.rights),
             None => access::mode_after_write(inode, caller.rights),
@@ -81,7 +82,8 @@ mod tests {
     #[test]
     fn nothing_of_the_old_contents_stays() {
         let mut bench = Bench::new();
-        let (a, b) = (bench.make_file("a"), bench.make_file("b"));
+        let a = bench.make_file("a");
+        let b = bench.make_file("b");
         bench.write(a, 0, b"0123456789");
         bench.write(b, 0, b"0123456789");
         for (inode, contents) in [(a, pairs_at(&[1, 4], 7)), (b, NewContents::Of(a)), (b, NewContents::Of(b))]
@@ -111,15 +113,18 @@ mod tests {
     fn work_and_weight_are_linear_in_the_extents() {
         let many = pairs_at(&Vec::from_iter((0..300).map(|index| 3 * index)), 900);
         let mut bench = Bench::new();
-        let (a, b) = (bench.make_file("a"), bench.make_file("b"));
+        let a = bench.make_file("a");
+        let b = bench.make_file("b");
         bench.update(with(a, many.clone())).unwrap();
         bench.update(with(b, many.clone())).unwrap();
         for new in [many, NewContents::Of(b)] {
             let recorder = Recorder::new(&bench.view);
-            let (mut txn, mut request) = (Txn::new(&recorder), bench.request);
+            let mut txn = Txn::new(&recorder);
+            let mut request = bench.request;
             for update in [with(a, pairs_at(&[], 0)), with(a, new)] {
                 request = request.next();
-                let (session, cred) = (bench.session, Cred::root());
+                let session = bench.session;
+                let cred = Cred::root();
                 let op = Op::Client { session, request, lowest_unanswered: request, cred, update };
                 assert!(op.weight() >= codec::encode(&op).unwrap().len());
                 apply(&mut txn, &Command { at: bench.now, op }).unwrap().unwrap();

@@ -41,7 +41,8 @@ pub(crate) fn resend(txn: &mut Txn<'_>, sender: &Caller<'_>, resend: &Resend, ru
     let key = keys::ended_delegation(resend.session);
     let kept =
         read::<Delegation>(&txn.records, &key)?.filter(|delegation| delegation.number == resend.delegation);
-    let (mut delegation, mut done) = (kept.ok_or(FsError::Stale)?, 0);
+    let mut delegation = kept.ok_or(FsError::Stale)?;
+    let mut done = 0;
     for resent in &resend.changes {
         match change(txn, sender, &mut delegation, resent, run) {
             Ok(()) => done += 1,
@@ -63,13 +64,15 @@ fn change(
     resent: &Resent,
     run: Run,
 ) -> Step<()> {
-    let (update, Resent { at, cred, expected, .. }) = (resent.update().ok_or(FsError::Invalid)?, resent);
+    let update = resent.update().ok_or(FsError::Invalid)?;
+    let Resent { at, cred, expected, .. } = resent;
     if let Some(id) = update.subject()
         && (!expected.allows_subject(&txn.inode(id)?.attr(id)) || is_in_use(txn, sender.session, id)?)
     {
         return Err(FsError::Busy.into());
     }
-    let (mut newer_dirs, mut changed) = (Vec::new(), Vec::from_iter(update.subject()));
+    let mut newer_dirs = Vec::new();
+    let mut changed = Vec::from_iter(update.subject());
     for (index, (dir, name)) in Touched::by(&update).names.iter().enumerate() {
         newer_dirs.extend((txn.dir(*dir)?.ctime > *at).then_some(*dir));
         let target = txn.child(*dir, name)?.map(|(_, entry)| entry.inode);
@@ -113,7 +116,7 @@ fn is_in_use(txn: &mut Txn<'_>, sender: SessionId, id: InodeId) -> Result<bool, 
             return Ok(true);
         }
     }
-    let table = locks::Table::load(&txn.records, id)?;
+    let table = locks::LockTable::load(&txn.records, id)?;
     Ok(table.len() > 0 && !(table.is_held_by(sender) && super::level::is_reached(txn, Level::LAPSES)?))
 }
 

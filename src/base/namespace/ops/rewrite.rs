@@ -16,7 +16,7 @@ use crate::namespace::contents::dump_retention;
 use crate::namespace::contents::extents::{self, Edit};
 use crate::namespace::contents::routes::Routes;
 use crate::namespace::inodes::policies::{self, NO_DIR, losses_max};
-use crate::namespace::store::records::{Reclaim, Record, Slot, read, records};
+use crate::namespace::store::records::{DirSlot, Reclaim, Record, read, records};
 use crate::namespace::store::{keys, version_records};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError, edits};
@@ -64,15 +64,24 @@ fn set_policy(txn: &mut Txn<'_>, dir: InodeId, old: Policy, new: Policy) -> Step
     Ok(())
 }
 
-fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece]) -> Step<()> {
+/// Checks the new block of a swap, and returns it as extents store it.
+pub(in crate::namespace) fn admit_block(txn: &Txn<'_>, named: BlockRef) -> Step<BlockRef> {
     let block = BlockRef { group: Routes::new(&txn.records).tag_to_store(&named)?, ..named };
     // The session that wrote the block must still be open: once it has ended, data servers delete its
     // unpublished blocks.
     txn.records.get(&keys::session(block.id.session))?.ok_or(FsError::SessionExpired)?;
     extents::admit(&txn.records, block.id.session, &block, named.group)?;
-    let (mut runs, mut dumped) = (Vec::<(InodeId, Extent)>::new(), BTreeMap::new());
-    let (mut before, mut is_void) = ((NO_DIR, 0), false);
-    let (dumps, backups) = (dump_retention::Dumps::read(&txn.records)?, Backups::read(&txn.records)?);
+    Ok(block)
+}
+
+fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece]) -> Step<()> {
+    let block = admit_block(txn, named)?;
+    let mut runs = Vec::<(InodeId, Extent)>::new();
+    let mut dumped = BTreeMap::new();
+    let mut before = (NO_DIR, 0);
+    let mut is_void = false;
+    let dumps = dump_retention::Dumps::read(&txn.records)?;
+    let backups = Backups::read(&txn.records)?;
     let takes_parts = level::is_reached(txn, Level::INLINE_WRITES)?;
     let cluster = txn.founded()?.layout;
     let losses = |block: BlockRef| losses_max(block.group.class(), cluster);
@@ -126,7 +135,11 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         let mut edit = Edit::new(&txn.records, inode);
         edit.insert(run)?;
         edit.write_counts()?;
-        txn.with_inode(inode, |file| file.home = file.home.filter(|_| !is_first).or(Some(named.group)))?;
+        txn.with_inode(inode, |file| {
+            if is_first || file.home.is_none() {
+                file.home = Some(named.group);
+            }
+        })?;
     }
     Ok(())
 }
@@ -202,9 +215,10 @@ pub(super) fn note_clone(txn: &Txn<'_>, files: [InodeId; 2]) -> Result<(), ViewE
 /// Makes a file follow the policy of `dir`, if that policy is safer than the one that the file follows now.
 /// The file is the entry of `dir` at `cookie`.
 fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewError> {
-    let entry = read::<Slot>(&txn.records, &keys::dentry(dir, cookie))?.and_then(|slot| slot.entry);
+    let entry = read::<DirSlot>(&txn.records, &keys::dentry(dir, cookie))?.and_then(|slot| slot.entry);
     let Some(entry) = entry.filter(|entry| entry.kind == FileKind::File) else { return Ok(()) };
-    let (cluster, followed) = (txn.founded()?.layout, txn.named(entry.inode)?.parent);
+    let cluster = txn.founded()?.layout;
+    let followed = txn.named(entry.inode)?.parent;
     let mut safety = |dir| {
         policies::of_dir_in(txn, dir).map(|policy| policy.map(|of| policies::safety(of.policy, cluster)))
     };

@@ -12,7 +12,7 @@ use crate::namespace::store::records::{Record, Session, read, records};
 use crate::namespace::store::view::{corrupt, scan};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
-use crate::types::{FsError, KeySerial, RightsStep, SessionId, Signing, Timestamp, UpdateReply};
+use crate::types::{FsError, KeySerial, RightsStep, SessionId, Signing, Timestamp, UpdateReply, compat};
 
 /// A revoked key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,9 +103,7 @@ impl Opener {
     #[doc(hidden)]
     #[must_use]
     pub fn split(label: &str) -> (Self, &str) {
-        let marked = label.strip_prefix("key ").and_then(|rest| rest.split_once(':'));
-        let keyed = marked.and_then(|(serial, stated)| Some((Self::Key(serial.parse().ok()?), stated)));
-        keyed
-            .map_or((Self::Keyless, label), |(key, stated)| (key, stated.strip_prefix(' ').unwrap_or(stated)))
+        compat::split_key(label)
+            .map_or((Self::Keyless, label), |(serial, stated)| (Self::Key(serial), stated))
     }
 }

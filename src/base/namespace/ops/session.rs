@@ -77,6 +77,7 @@ pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(
     end_waiver(txn, session)?;
     txn.records.delete(&keys::clients::key(keys::clients::INFO, session.0))?;
     txn.records.delete(&keys::clients::key(keys::clients::FENCES, session.0))?;
+    txn.records.delete(&keys::clients::key(keys::clients::KIND, session.0))?;
     txn.records.delete(&keys::session(session))?;
     super::resend::keep_delegation(txn, session)?;
     crate::namespace::holders::reserved_ids::set_delegation(&txn.records, session, None)?;
@@ -277,7 +278,8 @@ mod tests {
     /// commands in one run, and the other voter in two.
     #[test]
     fn the_window_does_not_depend_on_how_the_log_is_cut() {
-        let (mut one, mut two) = (Bench::new(), Bench::new());
+        let mut one = Bench::new();
+        let mut two = Bench::new();
         let log = [unlink(one.session, 5, 5), unlink(one.session, 4099, 2)];
         let replies = one.commands(&log);
         assert_eq!(replies, log.map(|op| two.command(op)));
@@ -296,9 +298,11 @@ mod tests {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 (state >> 33) % bound
             };
-            let (mut plain, mut knowing) = (Bench::new(), Bench::new());
+            let mut plain = Bench::new();
+            let mut knowing = Bench::new();
             let mut memo = crate::namespace::Memo::default();
-            let (mut newest, mut open) = (BTreeMap::<u64, u64>::new(), vec![plain.session]);
+            let mut newest = BTreeMap::<u64, u64>::new();
+            let mut open = vec![plain.session];
             for step in 0..300 {
                 let run: Vec<Op> = (0..=below(6))
                     .map(|_| {

@@ -4,7 +4,7 @@ use super::xattr::{drop_capability, drop_outdated};
 use crate::namespace::Txn;
 use crate::namespace::command::Caller;
 use crate::namespace::contents::extents::SIZE_MAX;
-use crate::namespace::edits::{self, Change};
+use crate::namespace::edits::{self, ExtentChange};
 use crate::namespace::inodes::access;
 use crate::namespace::store::records::Inode;
 use crate::namespace::txn::Step;
@@ -107,7 +107,7 @@ fn check_times(
 
 /// Sets the size. Extents beyond it are freed; a range that is added is a hole.
 fn truncate(txn: &mut Txn<'_>, id: InodeId, size: u64) -> Step<()> {
-    let used = edits::apply(txn, id, Change::Cut(size..u64::MAX))?;
+    let used = edits::apply(txn, id, ExtentChange::Cut(size..u64::MAX))?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     txn.with_inode(id, |inode| {

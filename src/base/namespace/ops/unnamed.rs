@@ -73,7 +73,8 @@ mod tests {
     #[test]
     fn an_unnamed_file_is_linked_only_by_its_session_and_only_if_linkable() {
         let mut bench = Bench::new();
-        let (open_to_all, sealed) = (unnamed(&mut bench, true), unnamed(&mut bench, false));
+        let open_to_all = unnamed(&mut bench, true);
+        let sealed = unnamed(&mut bench, false);
         assert_eq!(bench.update(link(sealed)), Err(FsError::NotFound));
         let open = Update::OpenSession(OpenSession { ttl_ms: 9_000, label: "other".into() });
         let Ok(UpdateReply::Session { session, .. }) = bench.update(open) else { panic!("no session") };

@@ -261,7 +261,8 @@ mod tests {
     use crate::types::Update;
 
     fn set(inode: InodeId, name: &[u8], value: &[u8], mode: XattrMode) -> Update {
-        let (name, value) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
+        let name = Bytes::copy_from_slice(name);
+        let value = Bytes::copy_from_slice(value);
         Update::SetXattr(SetXattr { inode, name, value, mode })
     }
 

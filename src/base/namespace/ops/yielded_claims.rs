@@ -26,7 +26,8 @@ pub(super) fn begin(
     inode: InodeId,
     number: u64,
 ) -> Step<UpdateReply> {
-    let (file, session) = (txn.inode(inode)?, caller.session);
+    let file = txn.inode(inode)?;
+    let session = caller.session;
     if file.claims().any(|claim| claim == (session, number)) {
         super::claim::end(txn, &[Claim { session, number, inode }])?;
         txn.with_inode(inode, |file| file.changed(caller.at))?;

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use crate::namespace::holders::inode_lists::Cursor;
+use crate::namespace::holders::inode_lists::ListCursor;
 use crate::namespace::inodes::backrefs;
 use crate::namespace::inodes::lookup::inode_of;
 use crate::namespace::store::keys;
@@ -29,7 +29,7 @@ pub struct HoldingsSearch {
     sessions: BTreeMap<SessionId, Option<Delegation>>,
     dirs: BTreeSet<InodeId>,
     /// The lists that are left to read.
-    lists: Vec<Cursor>,
+    lists: Vec<ListCursor>,
     /// Where the pass over all inodes goes on, if one is needed.
     next: Option<InodeId>,
 }
@@ -41,7 +41,7 @@ impl HoldingsSearch {
     /// When the view cannot be read.
     pub fn new(view: &dyn View, sessions: &[SessionId], dirs: &[InodeId]) -> Result<Self, ViewError> {
         let with_delegation = |id: &SessionId| Ok((*id, read(view, &keys::delegation(*id))?));
-        let lists = sessions.iter().filter_map(|id| Cursor::first(view, *id).transpose());
+        let lists = sessions.iter().filter_map(|id| ListCursor::first(view, *id).transpose());
         let lists = lists.collect::<Result<Vec<_>, _>>()?;
         let next = (lists.len() < sessions.len()).then_some(InodeId(0));
         let sessions = sessions.iter().map(with_delegation).collect::<Result<_, ViewError>>()?;
@@ -76,8 +76,11 @@ impl HoldingsSearch {
     }
 
     fn next_listed(&mut self, view: &dyn View) -> Result<Vec<(InodeId, Inode)>, ViewError> {
-        let (mut found, mut count) = (Vec::new(), 0);
-        while let Some(list) = self.lists.last_mut().filter(|_| count < STEP_LEN) {
+        let mut found = Vec::new();
+        let mut count = 0;
+        while let Some(list) = self.lists.last_mut()
+            && count < STEP_LEN
+        {
             let ids = list.advance(view)?;
             if ids.is_empty() {
                 self.lists.pop();
@@ -91,7 +94,8 @@ impl HoldingsSearch {
     }
 
     fn next_of_all(&mut self, view: &dyn View) -> Result<Vec<(InodeId, Inode)>, ViewError> {
-        let (mut marked, mut count) = (Vec::new(), 0);
+        let mut marked = Vec::new();
+        let mut count = 0;
         let Some(first) = self.next.take() else { return Ok(marked) };
         scan(view, &keys::all_inodes().starting(&keys::inode(first)), |key, record| {
             let id = InodeId(keys::first(key).unwrap_or_default());

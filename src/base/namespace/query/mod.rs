@@ -22,7 +22,7 @@ use super::contents::routes::Routes;
 use super::dentry::HashRule;
 use super::inodes::access;
 use super::inodes::lookup::{dentries, hash_rule, named, step, superblock, usable, usable_dir};
-use super::locks::{self, Table};
+use super::locks::{self, LockTable};
 use super::ops::xattr;
 use super::store::keys;
 use super::store::records::{Healthy, Inode, read};
@@ -108,7 +108,7 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
         Query::TestLock { session, lock } => {
             usable(view, lock.inode)?;
             let wanted = locks::wanted(*session, lock)?;
-            let table = Table::load(view, lock.inode)?;
+            let table = LockTable::load(view, lock.inode)?;
             Ok(QueryReply::Conflict(
                 table.conflict(&wanted).or_else(|| table.lapsed_conflicts(&wanted).pop()),
             ))
@@ -169,7 +169,8 @@ fn ahead(
 /// one is below `file_len`, so the first step also frees all ranges that are reserved beyond the end of the
 /// file.
 fn cuts(view: &dyn View, id: InodeId, size: u64, file_len: u64) -> Result<QueryReply, ViewError> {
-    let (mut sizes, mut count) = (Vec::new(), 0);
+    let mut sizes = Vec::new();
+    let mut count = 0;
     scan(view, &keys::extents(id).behind(&keys::extent(id, size)), |key, _| {
         count += 1;
         if count % Query::CUT_EXTENTS == 0 {
@@ -199,7 +200,9 @@ fn walk(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name]) -> Step<Qu
         return Err(FsError::NameTooLong.into());
     }
     let rule = hash_rule(view)?;
-    let (mut id, mut inode, mut parent) = (start, usable(view, start)?, start);
+    let mut id = start;
+    let mut inode = usable(view, start)?;
+    let mut parent = start;
     let mut rest = names;
     while let Some((name, behind)) = rest.split_first() {
         if inode.kind == FileKind::Symlink {
@@ -253,7 +256,8 @@ fn read_dir(view: &dyn View, id: InodeId, after: Cookie, limit: u32, with_attrs:
 
 fn totals(view: &dyn View) -> Step<FsTotals> {
     let superblock = superblock(view)?;
-    let (nodes, sites) = (super::servers::tiers::standard_nodes(view)?, super::sites::sites(view)?);
+    let nodes = super::servers::tiers::standard_nodes(view)?;
+    let sites = super::sites::sites(view)?;
     let (total, free) = room_for_files(nodes, superblock.layout, sites.as_ref());
     Ok(FsTotals {
         total,
@@ -279,7 +283,8 @@ pub fn room_for_files(
     }
     // If fewer data servers are up than the layout has replicas, new blocks get fewer replicas, but at least
     // as many as the write rule asks.
-    let (least, most) = (usize::from(layout.durable_min.max(1)), usize::from(layout.replica_count.max(1)));
+    let least = usize::from(layout.durable_min.max(1));
+    let most = usize::from(layout.replica_count.max(1));
     let replicas = nodes.len().max(least).min(most);
     // A write quorum above 1 needs room in two domains.
     let needs_two = least > 1 && nodes.iter().any(|node| node.domain != nodes[0].domain);
@@ -323,7 +328,7 @@ mod tests {
     use super::*;
     use crate::namespace::ops::fixture::{Bench, name};
     use crate::namespace::{MemoryView, Op};
-    use crate::types::sites::{Place, Site, SitePlan, SiteState};
+    use crate::types::sites::{ServerPlace, Site, SitePlan, SiteState};
     use crate::types::{Capacity, Epoch, MakeNode, NodeAddress, ROOT_INODE, Timestamp};
 
     #[test]
@@ -421,7 +426,7 @@ mod tests {
             "each block needs a replica in the small domain"
         );
 
-        let place = |id| (NodeId(id), Place::In(if id < 104 { Site::First } else { Site::Second }));
+        let place = |id| (NodeId(id), ServerPlace::In(if id < 104 { Site::First } else { Site::Second }));
         let places = (101..=105).map(place).collect();
         let mut sites = Sites::new(SitePlan { names: Default::default(), places, preferred: None });
         let nodes = [(101, "a", 600), (102, "a", 600), (103, "a", 600), (104, "b", 100), (105, "b", 50)];

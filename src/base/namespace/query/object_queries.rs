@@ -12,11 +12,12 @@ use serde::Serialize;
 use super::version_queries;
 use crate::namespace::contents::extents;
 use crate::namespace::contents::routes::Routes;
-use crate::namespace::dentry::sorted::{self, Progress, Target, UNSORTED_MAX};
+use crate::namespace::dentry::sorted::{self, SortProgress, SortedTarget, UNSORTED_MAX};
 use crate::namespace::inodes::lookup::{dentries, hash_rule, named, usable_dir};
 use crate::namespace::inodes::{access, object_notes, seals};
 use crate::namespace::ops::rights::Opener;
-use crate::namespace::store::records::{Inode, Record};
+use crate::namespace::store::records::{Inode, Record, read};
+use crate::namespace::store::seal_records::{SEALS, Seals};
 use crate::namespace::store::view::scan;
 use crate::namespace::store::{keys, object_locks};
 use crate::namespace::txn::Step;
@@ -59,6 +60,7 @@ pub(crate) fn about_versions(
             let owns = |opener: Opener| opener == Opener::Keyless || opener == Opener::Key(*key);
             encoded(&(Opener::of(view, *session)?.map(owns), Vec::new()))
         }
+        VersionsQuery::LockKeepers => encoded(&(object_locks::keepers(view)?, Vec::new())),
         VersionsQuery::LockRules => encoded(&(object_locks::rules(view)?, Vec::new())),
         VersionsQuery::List(listing) => {
             encoded(&(version_queries::list(view, cred, dir, listing)?, Vec::new()))
@@ -78,7 +80,9 @@ fn find_key(view: &dyn View, cred: &Cred, start: InodeId, asked: &FindKey) -> St
     let path = [&asked.bucket[..], &asked.names[..]].concat();
     let (trail, claims) = find(view, cred, start, &path, &asked.notes, asked.extents)?;
     let mut found = version_queries::find(view, asked, trail)?;
-    if let Some(version) = found.version.as_ref().filter(|_| asked.version.is_some()) {
+    if let Some(version) = found.version.as_ref()
+        && asked.version.is_some()
+    {
         let id = version.attr.inode;
         describe(view, cred, (id, &named(view, id)?), &asked.notes, asked.extents, &mut found.trail)?;
     }
@@ -96,7 +100,9 @@ fn find(
     if path.len() > DEPTH_MAX || wanted.len() > NOTES_MAX {
         return Err(FsError::NameTooLong.into());
     }
-    let (rule, mut id, mut inode) = (hash_rule(view)?, start, usable_dir(view, start)?);
+    let rule = hash_rule(view)?;
+    let mut id = start;
+    let mut inode = usable_dir(view, start)?;
     let mut trail = Trail { steps: vec![inode.attr(id)], ..Trail::default() };
     for name in path {
         if !inode.is_dir() {
@@ -105,7 +111,8 @@ fn find(
         access::require(&inode, cred, Access::EXEC)?;
         trail.may_change = access::require_change(&inode, cred).is_ok();
         let Some((_, entry)) = dentry::find(view, rule, id, name)? else { return Ok((trail, Vec::new())) };
-        (id, inode) = (entry.inode, named(view, entry.inode)?);
+        inode = named(view, entry.inode)?;
+        id = entry.inode;
         trail.steps.push(inode.attr(id));
     }
     describe(view, cred, (id, &inode), wanted, with_extents, &mut trail)?;
@@ -121,7 +128,9 @@ fn describe(
     with_extents: bool,
     trail: &mut Trail,
 ) -> Step<()> {
-    (trail.may_read, trail.notes, trail.extents) = (access::may(inode, cred, Access::READ), Vec::new(), None);
+    trail.may_read = access::may(inode, cred, Access::READ);
+    trail.notes = Vec::new();
+    trail.extents = None;
     if trail.may_read {
         for note in wanted {
             trail.notes.push((*note, object_notes::get(view, id, inode, *note)?));
@@ -141,8 +150,11 @@ type Keys = Vec<(Vec<u8>, InodeId)>;
 fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<Answer<KeyPage>> {
     let from = &(&listing.from).max(&listing.prefix)[..];
     let limit = usize::from(listing.limit.clamp(1, PAGE_MAX));
-    let (mut page, mut claims, mut effort) = (KeyPage::default(), Vec::new(), SEARCHED_MAX);
+    let mut page = KeyPage::default();
+    let mut claims = Vec::new();
+    let mut effort = SEARCHED_MAX;
     usable_dir(view, top)?;
+    let has_versions = read::<Seals>(view, SEALS)?.is_some_and(|seals| seals.bucket_count > 0);
     // The keys that are still to be visited, the next one last.
     let mut coming: Keys = vec![(Vec::new(), top)];
     while let Some((key, id)) =
@@ -166,7 +178,9 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
                 if may_read { object_notes::get(view, id, &inode, Note::Head)? } else { Bytes::new() };
             head.truncate(HEAD_LISTED);
             claims.extend(inode.shown_claim(id));
-            page.keys.push(ListedKey { key: key.clone().into(), attr: inode.attr(id), head });
+            let attr =
+                if has_versions { version_queries::dated(view, inode.attr(id))? } else { inode.attr(id) };
+            page.keys.push(ListedKey { key: key.clone().into(), attr, head });
         }
         if id == top || (listing.deep && inode.is_dir() && inode.size > 0 && key.len() < KEY_LEN_MAX) {
             access::require(&inode, cred, Access::READ.and(Access::EXEC))?;
@@ -224,11 +238,11 @@ fn names_from(
         names.retain(|(name, _)| &name[..] >= first);
         names.sort_unstable();
         names.truncate(count);
-    } else if Progress::of(view, id)? == Some(Progress::DONE) {
+    } else if SortProgress::of(view, id)? == Some(SortProgress::DONE) {
         // The empty name holds the progress.
         let range = keys::sorted_names(id).starting(&keys::sorted(id, first.max(&[0][..])));
         scan(view, &range, |key, value| {
-            names.push((keys::xattr_name(key).to_vec(), Target::decode(value)?.0));
+            names.push((keys::xattr_name(key).to_vec(), SortedTarget::decode(value)?.0));
             Ok(if names.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
     } else {

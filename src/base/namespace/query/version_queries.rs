@@ -37,7 +37,10 @@ pub(super) fn find(view: &dyn View, asked: &FindKey, trail: Trail) -> Step<Found
     }
     if let Some(entry) = records::find(view, &key, asked.version)? {
         found.version = Some(shown(view, &entry, &named(view, entry.inode)?)?);
-        if let Some(older) = entry.older.filter(|_| entry.newer.is_none() && asked.version.is_some()) {
+        if let Some(older) = entry.older
+            && entry.newer.is_none()
+            && asked.version.is_some()
+        {
             found.heir = Some(records::entry(view, &key, older)?.inode);
         }
     } else if let Some(end) = found.trail.steps.get(asked.bucket.len() + asked.names.len())
@@ -45,11 +48,19 @@ pub(super) fn find(view: &dyn View, asked: &FindKey, trail: Trail) -> Step<Found
         && records::tip(view, &key)?.is_none()
         && object_notes::is_object(view, asked.is_dir, end.inode, &named(view, end.inode)?)?
     {
-        let (id, attr, lock) = (VersionId::Null, end.clone(), ObjectLock::default());
+        let id = VersionId::Null;
+        let attr = end.clone();
+        let lock = ObjectLock::default();
         found.version =
             Some(ObjectVersion { id, attr, is_marker: false, is_oldest: true, replaced: None, lock });
     }
     Ok(found)
+}
+
+/// The attributes of an object, with the date of its version if it is one.
+pub(super) fn dated(view: &dyn View, attr: Attr) -> Result<Attr, ViewError> {
+    let Some(version) = records::versioned(view, attr.inode)? else { return Ok(attr) };
+    Ok(Attr { mtime: records::entry(view, &version.key, version.number)?.mtime, ..attr })
 }
 
 fn shown(view: &dyn View, entry: &HistoryEntry, inode: &Inode) -> Result<ObjectVersion, ViewError> {
@@ -73,7 +84,8 @@ pub(super) fn list(
     bucket: InodeId,
     listing: &VersionListing,
 ) -> Step<VersionPage> {
-    let (limit, mut entries) = (usize::from(listing.limit.clamp(1, PAGE_MAX)), Vec::new());
+    let limit = usize::from(listing.limit.clamp(1, PAGE_MAX));
+    let mut entries = Vec::new();
     let top = listing.prefix.split(|byte| *byte == b'/').count() - 1;
     let mut rights = Rights { view, cred, bucket, top, checked: Vec::new() };
     rights.require_dir(bucket, 0)?;
@@ -125,12 +137,16 @@ fn range_of(view: &dyn View, bucket: InodeId, listing: &VersionListing) -> Resul
         Some(VersionId::Number(number)) => number,
         Some(VersionId::Null) => records::tip(view, &key)?.and_then(|tip| tip.null).unwrap_or(0),
     };
-    let (range, start) = (records::history(bucket, &listing.prefix), records::entry_key(&key, older_than));
+    let range = records::history(bucket, &listing.prefix);
+    let start = records::entry_key(&key, older_than);
     Ok(if start < range.from { range } else { range.behind(&start) })
 }
 
 fn common_prefix(VersionListing { prefix, delimiter, .. }: &VersionListing, of: &ObjectKey) -> Option<Bytes> {
-    let rest = of.key.get(prefix.len()..).filter(|_| !delimiter.is_empty())?;
+    let rest = of.key.get(prefix.len()..)?;
+    if delimiter.is_empty() {
+        return None;
+    }
     let at = rest.windows(delimiter.len()).position(|window| window == &delimiter[..])?;
     Some(of.key.slice(..prefix.len() + at + delimiter.len()))
 }

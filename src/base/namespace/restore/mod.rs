@@ -8,13 +8,15 @@
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
 //!               reclaim queue, revoked keys, policies, retained blocks, backrefs, snapshots,
 //!               sorted names, access keys, packs and their policy, versions and locks of objects
-//! changed       superblock (identity, counters, time), data servers (down until they register), lineage
+//! changed       superblock (identity, counters, time), data servers (down until they register), lineage,
+//!               the two sites (`sites`)
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, delegations, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
 //!               the running time, marks of watched directories, lapsed sessions, evictions, pending crawls
 //! computed      the list of groups whose members are all up
 //! ```
 
+mod sites;
 pub(super) mod steps;
 
 use std::ops::ControlFlow;
@@ -24,13 +26,15 @@ use serde::{Deserialize, Serialize};
 
 use super::contents::dump_retention::{Dumps, RetainedAt};
 use super::contents::extents;
-use super::contents::routes::Route;
-use super::dentry::sorted::{Progress, Target};
+use super::contents::routes::BlockRoute;
+use super::dentry::sorted::{SortProgress, SortedTarget};
 use super::inodes::backrefs::{Crawl, NameCount, backref_in};
 use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
 use super::query::inspect::{SuperblockInfo, info};
-use super::store::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read, records};
+use super::store::records::{
+    Block, DirSlot, Inode, Label, Orphan, Reclaim, Record, Superblock, read, records,
+};
 use super::store::view::corrupt;
 use super::store::{keys, level_record};
 use super::{View, ViewError, snapshots};
@@ -167,7 +171,7 @@ pub fn dumped_lineage(key: &[u8], value: &Bytes) -> Result<Option<Vec<Restored>>
     (key == keys::LINEAGE).then(|| Ok(Lineage::decode(value)?.restored)).transpose()
 }
 
-/// True for the record of a dump that has the two sites, which a restore drops.
+/// True for the record of a dump that has the two sites.
 #[doc(hidden)]
 #[must_use]
 pub fn is_dumped_sites(key: &[u8]) -> bool {
@@ -185,7 +189,7 @@ pub fn is_dumped_bucket(key: &[u8]) -> bool {
 /// class, but may have been split.
 #[doc(hidden)]
 pub fn dumped_block(key: &[u8], value: &Bytes) -> Result<Option<(BlockRef, u64)>, ViewError> {
-    let id = super::query::inspect::block_id(key).filter(|_| key.first() == Some(&keys::BLOCK));
+    let id = if key.first() == Some(&keys::BLOCK) { super::query::inspect::block_id(key) } else { None };
     id.map(|id| Block::decode(value).map(|block| (block.block_ref(id), block.refs))).transpose()
 }
 
@@ -251,12 +255,15 @@ impl Fate {
     /// later.
     pub(super) fn of(key: &[u8], value: &Bytes) -> Result<Self, ViewError> {
         let wrong_key = || corrupt(format!("key {key:02x?} is of no table that this program knows"));
-        let one = || keys::first(key).filter(|_| key.len() == 9).ok_or_else(wrong_key);
+        let one = || match keys::first(key) {
+            Some(id) if key.len() == 9 => Ok(id),
+            _ => Err(wrong_key()),
+        };
         let two = || keys::second(key).map(drop).ok_or_else(wrong_key);
         match key.first().copied() {
             _ if key == keys::SUPERBLOCK => Self::of_superblock(value),
             Some(keys::INODE) => Ok(Self::Inode(InodeId(one()?), Box::new(Inode::decode(value)?))),
-            Some(keys::DENTRY) => two().and_then(|()| Slot::decode(value)).map(|_| Self::Kept),
+            Some(keys::DENTRY) => two().and_then(|()| DirSlot::decode(value)).map(|_| Self::Kept),
             Some(keys::XATTR) if (10..=9 + 255).contains(&key.len()) => Ok(Self::Kept),
             Some(keys::EXTENT) => two().and_then(|()| extents::from_record(key, value)).map(|_| Self::Kept),
             Some(keys::BLOCK) => two().and_then(|()| Block::decode(value)).map(|_| Self::Kept),
@@ -271,8 +278,8 @@ impl Fate {
                 if *key == keys::data_node(node.node) { Ok(Self::DataNode(node)) } else { Err(wrong_key()) }
             }
             Some(tag) if DROPPED.contains(&tag) => Ok(Self::Dropped),
-            Some(keys::SORTED) if key.len() == 9 => Progress::decode(value).map(|_| Self::Kept),
-            Some(keys::SORTED) if key.len() > 9 => Target::decode(value).map(|_| Self::Kept),
+            Some(keys::SORTED) if key.len() == 9 => SortProgress::decode(value).map(|_| Self::Kept),
+            Some(keys::SORTED) if key.len() > 9 => SortedTarget::decode(value).map(|_| Self::Kept),
             Some(keys::EDITS) => super::edits::records::validate(key, value).map(|()| Self::Kept),
             Some(keys::VERSIONS) => super::store::version_records::validate(key, value).map(|()| Self::Kept),
             Some(keys::ACCESS_KEY) => AccessKey::decode(value).map(|_| Self::Kept),
@@ -300,7 +307,7 @@ impl Fate {
             _ if key.starts_with(keys::CLONE_COUNTS) => CloneCount::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::RETAINED) => BlockRef::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::RETAINED_AT) => RetainedAt::decode(value).map(|_| Self::Kept),
-            Some(keys::ROUTE) if key.len() == 5 => Route::decode(value).map(|_| Self::Kept),
+            Some(keys::ROUTE) if key.len() == 5 => BlockRoute::decode(value).map(|_| Self::Kept),
             _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
             _ if key == keys::RATE_IS_AUTO => {
                 super::servers::rate_limit::RateIsAuto::decode(value).map(|_| Self::Kept)

@@ -13,7 +13,7 @@
 //!
 //! Not here: what becomes of each record (`mod.rs`).
 
-use super::{Fate, LIVES_MAX, Lineage, Restored, obstacles};
+use super::{Fate, LIVES_MAX, Lineage, Restored, obstacles, sites};
 use crate::namespace::Txn;
 use crate::namespace::contents::dump_history::Backups;
 use crate::namespace::inodes::backrefs::Crawl;
@@ -115,9 +115,11 @@ fn part(
     restoring.next = number.saturating_add(1);
     // Copy the key, because a slice would keep the whole part in memory.
     restoring.last_key = bytes::Bytes::copy_from_slice(&restoring.last_key);
+    let keeps_sites = level::is_reached(txn, Level::RESTORED_SITES)?;
     for ((key, value), fate) in records.into_iter().zip(fates) {
         match fate {
             Fate::Level(theirs) if theirs >= Level::SAFEGUARDS => txn.records.delete(keys::CRAWL)?,
+            Fate::Dropped if keeps_sites => sites::set_aside(txn, &key, &value)?,
             Fate::Superblock(_) | Fate::Level(_) | Fate::Dropped => {}
             Fate::Inode(id, inode) => txn.restore_inode(id, *inode)?,
             Fate::DataNode(node) => {
@@ -176,5 +178,8 @@ fn end(txn: &mut Txn<'_>, at: Timestamp, dump: StateHash, floor: u64) -> Step<Up
         restoring: None,
         ..theirs
     };
+    if level::is_reached(txn, Level::RESTORED_SITES)? {
+        sites::restore(txn, at)?;
+    }
     Ok(UpdateReply::Done)
 }

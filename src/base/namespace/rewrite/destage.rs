@@ -7,7 +7,8 @@
 use super::neighbours::{DISTANCE_MAX, SHORT_MAX};
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Reason, SMALL_MAX};
-use super::tier_and_class::Target;
+use super::snapshot_bytes;
+use super::tier_and_class::StorageTarget;
 use crate::namespace::contents::extents;
 use crate::namespace::contents::staged::{self, Staged};
 use crate::namespace::inodes::lookup::inode_of;
@@ -15,7 +16,7 @@ use crate::namespace::inodes::policies::Policies;
 use crate::namespace::ops::rewrite::clone_count;
 use crate::namespace::servers::tiers;
 use crate::namespace::store::keys;
-use crate::namespace::store::view::corrupt;
+use crate::namespace::store::view::{corrupt, page};
 use crate::namespace::{View, ViewError, delegation_on, edits};
 use crate::types::{Claim, Extent, ExtentSource, InodeId, Timestamp};
 
@@ -38,19 +39,22 @@ pub struct Destaging {
 pub struct StagedScan {
     /// The last entry that was dealt with; `None` at the end.
     after: Option<(InodeId, u64)>,
+    /// The entries of snapshots that are left. They come last.
+    old: Option<keys::Range>,
     weight_min: u64,
 }
 
 impl StagedScan {
-    /// The pass leaves out the files whose staged extents weigh less than `weight_min`.
+    /// The pass leaves out the files whose staged extents weigh less than `weight_min`. No write replaces
+    /// the extents of snapshots, so these do not wait.
     #[must_use]
-    pub const fn new(weight_min: u64) -> Self {
-        Self { after: Some((InodeId(0), 0)), weight_min }
+    pub fn new(weight_min: u64) -> Self {
+        Self { after: Some((InodeId(0), 0)), old: Some(keys::Range::prefix(staged::OLD_INDEX)), weight_min }
     }
 
     /// Plans the next page. Returns `None` at the end of the pass.
     pub fn step(&mut self, view: &dyn View, now: Timestamp) -> Result<Option<Destaging>, ViewError> {
-        let Some(after) = self.after.take() else { return Ok(None) };
+        let Some(after) = self.after.take() else { return self.step_in_snapshots(view) };
         let page = staged::after(view, after, PAGE)?;
         let mut files = Vec::from_iter(page.chunk_by(|a, b| a.file == b.file));
         if page.len() == PAGE {
@@ -63,11 +67,21 @@ impl StagedScan {
         });
         plan(view, &files, now).map(Some)
     }
+
+    fn step_in_snapshots(&mut self, view: &dyn View) -> Result<Option<Destaging>, ViewError> {
+        let Some(range) = self.old.take() else { return Ok(None) };
+        let entries = page(view, &range, PAGE)?;
+        self.old = entries.get(PAGE - 1).map(|(key, _)| range.behind(key));
+        let places = entries.iter().map(|(key, _)| staged::old_place(key)).collect::<Result<Vec<_>, _>>()?;
+        Ok(Some(Destaging { plans: snapshot_bytes::destaging(view, &places)?, delegations: Vec::new() }))
+    }
 }
 
 fn plan(view: &dyn View, files: &[&[Staged]], now: Timestamp) -> Result<Destaging, ViewError> {
-    let (mut policies, fast_width) = (Policies::new(view)?, tiers::fast_width(view)?);
-    let (mut work, mut last_kin) = (Destaging::default(), None);
+    let mut policies = Policies::new(view)?;
+    let fast_width = tiers::fast_width(view)?;
+    let mut work = Destaging::default();
+    let mut last_kin = None;
     for entries in files {
         let inode = entries[0].file;
         let Some(file) = inode_of(view, inode)?.filter(|file| !file.freeing) else { continue };
@@ -77,8 +91,9 @@ fn plan(view: &dyn View, files: &[&[Staged]], now: Timestamp) -> Result<Destagin
             continue;
         }
         // The directory of a removed file may be gone.
-        let policy = policies.of_dir(file.parent)?.unwrap_or_default();
-        let Target { class, block_len, .. } = Target::of(&file, policy, policies.cluster, fast_width, now);
+        let policy = policies.inherited_by(inode, &file)?.unwrap_or_default();
+        let StorageTarget { class, block_len, .. } =
+            StorageTarget::of(&file, policy, policies.cluster, fast_width, now);
         // Files share a block only if `neighbours` can find them all. Under an erasure code, the reader of
         // one file could read the others.
         let kin = (file.size <= SHORT_MAX && class.code().is_none()).then_some((
@@ -94,7 +109,7 @@ fn plan(view: &dyn View, files: &[&[Staged]], now: Timestamp) -> Result<Destagin
             let len = short_len(&extent);
             let last = work.plans.pop_if(|(last, _)| joins && last.len + len <= block_len);
             let mut block = last.map_or_else(|| Rewrite::empty(Reason::Fragments, class), |last| last.0);
-            block.parts.push(Part { inode, extent, block_offset: block.len, clone_count });
+            block.parts.push(Part { inode, extent, block_offset: block.len, clone_count, era: None });
             block.len += len;
             work.plans.push((block, write_rule));
             joins = true;

@@ -13,17 +13,18 @@ use std::collections::btree_map::Entry;
 use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Reason, SMALL_MAX, block_of, choose};
-use super::search::is_worth_a_scan;
+use super::search::{has_data, is_worth_a_scan};
 use super::shared::SharedUse;
-use super::tier_and_class::Target;
+use super::tier_and_class::StorageTarget;
 use crate::namespace::contents::{dump_retention, extents, pending};
 use crate::namespace::edits::Edited;
 use crate::namespace::inodes::lookup::inode_of;
 use crate::namespace::inodes::policies::Policies;
 use crate::namespace::ops::rewrite::clone_count;
+use crate::namespace::store::records::Inode;
 use crate::namespace::store::version_records;
 use crate::namespace::{View, ViewError};
-use crate::types::{BlockId, BlockRef, Extent, ExtentSource, InodeId, Timestamp};
+use crate::types::{BlockId, BlockRef, Extent, ExtentSource, InodeId, StoragePolicy, Timestamp};
 
 /// The number of extents that the first pass reads in one call.
 const PAGE: usize = 256;
@@ -82,9 +83,9 @@ pub struct Window {
 #[derive(Debug)]
 pub struct FileScan {
     inode: InodeId,
-    target: Target,
+    target: StorageTarget,
     /// The target of its bytes in packs.
-    packed: Target,
+    packed: StorageTarget,
     misplaced: Option<bool>,
     clone_count: u64,
     blocks: BTreeMap<BlockId, Uses>,
@@ -111,15 +112,40 @@ impl FileScan {
             _ => return Ok(Looked::Nothing),
         };
         let mut policies = Policies::new(view)?;
-        let Some(policy) = policies.of_dir(file.parent)? else { return Ok(Looked::Unadopted) };
+        let Some(policy) = policies.inherited_by(inode, &file)? else { return Ok(Looked::Unadopted) };
+        Self::under(view, inode, &file, policy, &policies, now).map(Looked::File)
+    }
+
+    /// Begins a scan for [`FileScan::shrink_step`]. A shrunk block keeps its class, so the file needs no
+    /// policy, and no name: a program may overwrite a file that it has removed.
+    #[doc(hidden)]
+    pub fn begin_shrinking(
+        view: &dyn View,
+        inode: InodeId,
+        now: Timestamp,
+    ) -> Result<Option<Self>, ViewError> {
+        let Some(file) = inode_of(view, inode)?.filter(|file| has_data(file) && !file.freeing) else {
+            return Ok(None);
+        };
+        Self::under(view, inode, &file, StoragePolicy::default(), &Policies::new(view)?, now).map(Some)
+    }
+
+    fn under(
+        view: &dyn View,
+        inode: InodeId,
+        file: &Inode,
+        policy: StoragePolicy,
+        policies: &Policies<'_>,
+        now: Timestamp,
+    ) -> Result<Self, ViewError> {
         let fast_width =
             if policy.tier.is_some() { crate::namespace::servers::tiers::fast_width(view)? } else { 0 };
         let is_locked = version_records::is_locked(view, inode)?;
-        let [target, packed] = [Target::of, Target::of_packed]
-            .map(|of| Target { is_locked, ..of(&file, policy, policies.cluster, fast_width, now) });
+        let [target, packed] = [StorageTarget::of, StorageTarget::of_packed]
+            .map(|of| StorageTarget { is_locked, ..of(file, policy, policies.cluster, fast_width, now) });
         // A pack becomes an ordinary shared block when a distant file clones from it.
         let may_be_packed = file.size <= SMALL_MAX && pending::packing(view)?.is_chosen;
-        Ok(Looked::File(Self {
+        Ok(Self {
             inode,
             target: if may_be_packed { packed } else { target },
             packed,
@@ -132,7 +158,7 @@ impl FileScan {
             is_busy: false,
             offset: 0,
             is_linked: file.nlink > 1 && !policies.is_uniform,
-        }))
+        })
     }
 
     /// The time at which the file becomes cold. The file then needs another scan, even if it has not changed.
@@ -153,7 +179,8 @@ impl FileScan {
     #[doc(hidden)]
     pub fn resume(&mut self, earlier: Self) {
         if earlier.clone_count == self.clone_count {
-            (self.blocks, self.counted) = (earlier.blocks, earlier.counted);
+            self.blocks = earlier.blocks;
+            self.counted = earlier.counted;
         }
     }
 
@@ -233,7 +260,7 @@ impl FileScan {
     /// Returns the wasteful blocks of this file alone whose last extent is in this page.
     fn count(&mut self, view: &dyn View, from: u64) -> Result<Vec<(Waste, BlockRef, Vec<Used>)>, ViewError> {
         let (page, more) = extents::touching(&Edited(view), self.inode, from, u64::MAX, PAGE)?;
-        self.counted = page.last().filter(|_| more).map(|last| last.end());
+        self.counted = if more { page.last().map(|last| last.end()) } else { None };
         let mut wasteful = Vec::new();
         for extent in &page {
             let ExtentSource::Block { block, block_offset } = extent.source else { continue };
@@ -258,7 +285,7 @@ impl FileScan {
             uses.ranges.push(used);
             if uses.ranges.len() as u64 == uses.refs {
                 let ranges = uses.complete();
-                let waste = Waste::of(&block, uses.live).filter(|_| uses.is_private);
+                let waste = if uses.is_private { Waste::of(&block, uses.live) } else { None };
                 wasteful.extend(waste.map(|waste| (waste, block, ranges)));
             }
         }
@@ -301,8 +328,10 @@ impl FileScan {
         let start = first.offset.max(self.offset);
         let end = (start - start % u64::from(target.block_len)).saturating_add(target.block_len.into());
         let (there, more) = extents::touching(&Edited(view), inode, start, end, WINDOW_EXTENTS_MAX)?;
-        self.offset = there.last().filter(|_| more).map_or(end, |last| last.end());
-        let (mut private, mut shared) = (Vec::new(), Vec::new());
+        let last = if more { there.last() } else { None };
+        self.offset = last.map_or(end, |last| last.end());
+        let mut private = Vec::new();
+        let mut shared = Vec::new();
         for extent in there.into_iter().filter(|extent| extent.source != ExtentSource::Zero) {
             self.recount(view, &extent)?;
             match block_of(&extent).and_then(|block| Some((*block, self.blocks.get(&block.id)?))) {
@@ -310,7 +339,7 @@ impl FileScan {
                 Some((_, uses)) if !uses.is_private && extent.offset < start => {}
                 Some((block, uses)) if !uses.is_private => {
                     let is_suspect = target.flaw(&block, uses.live).is_some();
-                    shared.push(SharedUse { inode, extent, refs: uses.refs, target, is_suspect });
+                    shared.push(SharedUse { inode, extent, era: None, refs: uses.refs, target, is_suspect });
                 }
                 uses => {
                     let has_block = block_of(&extent).is_some() && !is_packed(view, &extent)?;
@@ -326,19 +355,21 @@ impl FileScan {
 
     fn plan(&self, reason: Reason, chosen: Vec<Extent>) -> Rewrite {
         let Self { inode, target, clone_count, .. } = *self;
-        let (mut len, mut parts) = (0, Vec::new());
+        let mut len = 0;
+        let mut parts = Vec::new();
         let adds_safety = chosen.iter().any(|extent| target.exposes(extent));
         for extent in chosen {
             let block_offset = len;
             len += short_len(&extent);
-            parts.push(Part { inode, extent, block_offset, clone_count });
+            parts.push(Part { inode, extent, block_offset, clone_count, era: None });
         }
         Rewrite { reason, class: target.class, len, parts, shared: None, is_pack: false, adds_safety }
     }
 }
 
 fn is_packed(view: &dyn View, extent: &Extent) -> Result<bool, ViewError> {
-    block_of(extent)
-        .filter(|_| extent.end() <= SMALL_MAX)
-        .map_or(Ok(false), |block| pending::is_pack(view, block.id))
+    match block_of(extent) {
+        Some(block) if extent.end() <= SMALL_MAX => pending::is_pack(view, block.id),
+        _ => Ok(false),
+    }
 }

@@ -3,17 +3,19 @@
 //! No operation knows of this: `apply` runs each command through `following`, which looks at what was
 //! written. Holds: the files of a range share one record, which only the first change after a visit writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::neighbours::SHORT_MAX;
-use super::rules::SMALL_MAX;
+use super::rules::{SMALL_MAX, block_of};
 use super::search::has_data;
+use super::snapshot_bytes::retired_codes;
 use crate::namespace::contents::pending::{
     self, CRAWLS_KEY, Crawls, Pack, Packing, Thinned, UNPACKED_LEN_MAX, pack_key, thinned_key,
 };
 use crate::namespace::inodes::policies;
+use crate::namespace::snapshots::old_extents;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, Inode, Record, StoredExtent, read};
 use crate::namespace::store::version_records::is_in_history;
@@ -29,7 +31,8 @@ pub(crate) fn following(
     command: &Command,
     run: &dyn Fn(&mut Txn<'_>) -> Step<UpdateReply>,
 ) -> Step<UpdateReply> {
-    let (packing, crawls) = (pending::packing(&txn.records)?, pending::crawls(&txn.records)?);
+    let packing = pending::packing(&txn.records)?;
+    let crawls = pending::crawls(&txn.records)?;
     if (!packing.is_chosen && crawls.is_none()) || matches!(command.op, Op::Restore(_) | Op::Pending(_)) {
         return run(txn);
     }
@@ -46,9 +49,25 @@ pub(crate) fn following(
     effects.of_records(&txn.records, &before)?;
     if let Some(crawls) = crawls {
         effects.of_inodes(txn, &before)?;
+        effects.is_thinned |= !crawls.is_thinned && saves_retired_code(&txn.records, &before)?;
         effects.store(&txn.records, crawls)?;
     }
     reply
+}
+
+/// True if snapshots have taken over a block whose erasure code no policy names. Only a crawl recodes it.
+fn saves_retired_code(records: &Overlay<'_>, before: &Before) -> Result<bool, ViewError> {
+    let mut classes = BTreeSet::new();
+    for (key, old) in &before.records {
+        if old.is_none()
+            && old_extents::is_key(key)
+            && let Some(value) = records.get(key)?
+            && let Some((_, extent)) = old_extents::decode(key, &value)?
+        {
+            classes.extend(block_of(&extent).map(|block| block.group.class()));
+        }
+    }
+    Ok(!retired_codes(records, classes)?.is_empty())
 }
 
 /// Makes the new block of a swap a pack, if it fits the definition.
@@ -95,7 +114,8 @@ impl Effects {
             if !matches!(key[0], keys::EXTENT | keys::BLOCK | keys::POLICY | keys::BACKREF) {
                 continue;
             }
-            let (id, new) = (InodeId(keys::first(key).unwrap_or_default()), records.get(key)?);
+            let id = InodeId(keys::first(key).unwrap_or_default());
+            let new = records.get(key)?;
             match (key[0], old) {
                 _ if *old == new => {}
                 (keys::EXTENT, _) => {
@@ -103,7 +123,9 @@ impl Effects {
                     if end > SMALL_MAX && self.written.last() != Some(&id) {
                         self.written.push(id);
                     }
-                    if let Some(old) = old.as_ref().filter(|_| self.has_queues && end <= SHORT_MAX)
+                    if let Some(old) = old.as_ref()
+                        && self.has_queues
+                        && end <= SHORT_MAX
                         && let ExtentSource::Block { block, .. } = StoredExtent::decode(old)?.source
                     {
                         self.leavers.insert(keys::block(block.id).to_vec(), id);
@@ -131,7 +153,8 @@ impl Effects {
         let source =
             |value: Option<&Bytes>| value.map(|v| StoredExtent::decode(v).map(|e| e.source)).transpose();
         let enqueue = |due| pending::enqueue(records, Queue::Packs, Queue::Packs.range_of(file), 1, due);
-        if let Some(ExtentSource::Block { block, .. }) = source(old.filter(|_| end <= SMALL_MAX))?
+        if end <= SMALL_MAX
+            && let Some(ExtentSource::Block { block, .. }) = source(old)?
             && pending::is_pack(records, block.id)?
         {
             enqueue(self.at)?;

@@ -7,18 +7,25 @@ use std::collections::BTreeMap;
 
 use super::plan::{Part, Rewrite};
 use super::rules::block_of;
+use super::search::has_data;
 use crate::namespace::contents::dump_history::Backups;
 use crate::namespace::contents::dump_retention::Dumps;
 use crate::namespace::contents::extents;
 use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::inodes::policies::Policies;
 use crate::namespace::ops::rewrite::copied;
-use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, read};
-use crate::namespace::{View, ViewError, snapshots};
+use crate::namespace::store::{keys, version_records};
+use crate::namespace::{View, ViewError, orphans, snapshots};
+use crate::types::snapshots::SnapshotStep;
 use crate::types::{BlockRef, Timestamp};
 
 /// Fewer dead bytes may free no page of a disk.
 const DEAD_MIN: u64 = 4096;
+/// A removed file is freed within two keep-alives of each client. After this time, a program has it open.
+const RELEASE_MS: u64 = 15_000;
+/// The removed files that one question of a waiting writer looks at.
+const ORPHANS_MAX: usize = 1024;
 
 /// How much of a block is dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,13 +56,31 @@ impl Rewrite {
         self.parts.iter().filter_map(|part| block_of(&part.extent))
     }
 
+    /// The strictest write rule of the files. `None` for a locked version, which keeps all its replicas.
+    #[doc(hidden)]
+    pub fn write_rule(&self, view: &dyn View) -> Result<Option<u8>, ViewError> {
+        let mut policies = Policies::new(view)?;
+        // Packed bytes were on a majority of the metadata servers.
+        let mut strictest = if self.is_pack { 2 } else { 1 };
+        for parts in self.parts.chunk_by(|a, b| a.inode == b.inode) {
+            let Some(file) = inode_of(view, parts[0].inode)? else { continue };
+            if version_records::is_locked(view, parts[0].inode)? {
+                return Ok(None);
+            }
+            let policy = policies.inherited_by(parts[0].inode, &file)?.unwrap_or_default().policy;
+            strictest = policy.layout(policies.cluster).durable_min.max(strictest);
+        }
+        Ok(Some(strictest))
+    }
+
     /// The blocks that would be deleted if the new block were swapped in `now`.
     ///
     /// # Errors
     /// When the view cannot be read.
     #[doc(hidden)]
     pub fn freed(&self, view: &dyn View, now: Timestamp) -> Result<Vec<BlockRef>, ViewError> {
-        let (dumps, backups) = (Dumps::read(view)?, Backups::read(view)?);
+        let dumps = Dumps::read(view)?;
+        let backups = Backups::read(view)?;
         let mut removed = BTreeMap::new();
         for parts in self.parts.chunk_by(|a, b| a.inode == b.inode) {
             let Some(file) = inode_of(view, parts[0].inode)? else { continue };
@@ -83,6 +108,17 @@ impl Rewrite {
     }
 }
 
+/// True if files or snapshots were removed whose blocks have yet to enter the reclaim queue.
+pub fn has_pending_removals(view: &dyn View, now: Timestamp) -> Result<bool, ViewError> {
+    for orphan in orphans(view, None, ORPHANS_MAX)? {
+        let is_new = orphan.holder.is_none() && now < orphan.at.plus_millis(RELEASE_MS);
+        if (orphan.freeing || is_new) && inode_of(view, orphan.inode)?.is_some_and(|file| has_data(&file)) {
+            return Ok(true);
+        }
+    }
+    Ok(snapshots::chore(view)? == Some(SnapshotStep::Sweep))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,7 +144,8 @@ mod tests {
     fn scattered(live: u32) -> (Bench, InodeId) {
         let mut bench = Bench::new();
         bench.with_groups();
-        let (inode, block) = (bench.make_file("table"), block(&bench, 1, 32 * PAGE));
+        let inode = bench.make_file("table");
+        let block = block(&bench, 1, 32 * PAGE);
         let extent = |page: u32| Extent {
             offset: u64::from(page) << 22,
             len: PAGE.into(),

@@ -12,8 +12,11 @@
 //! Reading order: `tier_and_class` (how a file should be stored), `rules` (what is worth a rewrite), `plan`
 //! (one new block), `file` (the blocks of one file), `shared` (blocks of several files), `search` (which
 //! files to look at), `gain` (what a rewrite frees), `follow` (what commands leave to do), `packs` (small
-//! files), `sample` (whether packing would pay), `destage` (inline writes).
+//! files), `sample` (whether packing would pay), `destage` (inline writes), `backfill` (their index),
+//! `snapshot_bytes` (what only snapshots have), `class_holders` (what keeps an unwanted class).
 
+mod backfill;
+mod class_holders;
 mod destage;
 mod file;
 mod follow;
@@ -25,16 +28,21 @@ mod rules;
 mod sample;
 mod search;
 mod shared;
+mod snapshot_bytes;
 #[cfg(test)]
 mod tests;
 mod tier_and_class;
 
 #[doc(hidden)]
+pub use self::backfill::{Backfill, BackfillSteps};
+#[doc(hidden)]
+pub use self::class_holders::{ClassHolders, HolderScan};
+#[doc(hidden)]
 pub use self::destage::{Destaging, StagedScan};
 pub use self::file::{FileScan, Looked, Window};
 pub(super) use self::follow::following;
 #[doc(hidden)]
-pub use self::gain::Waste;
+pub use self::gain::{Waste, has_pending_removals};
 #[doc(hidden)]
 pub use self::neighbours::Neighbours;
 #[doc(hidden)]
@@ -45,4 +53,6 @@ pub use self::rules::Reason;
 pub use self::sample::InlineSample;
 pub use self::search::{Changed, adoptions, files_after, have_same_policy};
 pub use self::shared::{SharedBlocks, SharedUse};
+#[doc(hidden)]
+pub use self::snapshot_bytes::RecodingScan;
 pub use super::contents::dump_retention::{release_due, retains_blocks};

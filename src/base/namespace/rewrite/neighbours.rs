@@ -45,7 +45,9 @@ impl Neighbours {
 
     /// Reads the next inodes on both sides. False at the end of the search.
     pub fn step(&mut self, view: &dyn View) -> Result<bool, ViewError> {
-        let (near, from, to) = (self.near.0, self.distance, self.distance + STRIDE);
+        let near = self.near.0;
+        let from = self.distance;
+        let to = self.distance + STRIDE;
         self.read(view, near.saturating_add(from), near.saturating_add(to))?;
         self.read(view, near.saturating_sub(to), near.saturating_sub(from))?;
         self.distance = to;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Reason, SMALL_MAX, block_of};
-use super::tier_and_class::{Target, idle_since};
+use super::tier_and_class::{StorageTarget, idle_since};
 use crate::namespace::contents::pending::{self, UNPACKED_LEN_MAX};
 use crate::namespace::contents::{dump_retention, extents};
 use crate::namespace::edits::Edited;
@@ -38,7 +38,7 @@ pub fn replicas_for_packs(map: &ClusterMap) -> usize {
 struct File {
     /// The directory, the place in its listing, and the inode.
     order: (InodeId, Option<u16>, InodeId),
-    target: Target,
+    target: StorageTarget,
     /// Those in packs, and the inline ones that are due.
     extents: Vec<Extent>,
     /// If its extents moved in one swap, a snapshot would keep the old bytes.
@@ -80,16 +80,18 @@ impl PackScan {
     /// Reads the next inodes. False at the end of the range.
     pub fn step(&mut self, view: &dyn View) -> Result<bool, ViewError> {
         let inodes = page(view, &self.unread, PAGE)?;
-        let (mut policies, fast_width) = (Policies::new(view)?, tiers::fast_width(view)?);
+        let mut policies = Policies::new(view)?;
+        let fast_width = tiers::fast_width(view)?;
         for (key, value) in &inodes {
-            let (id, file) = (keys::subject(key).unwrap_or_default(), Inode::decode(value)?);
+            let id = keys::subject(key).unwrap_or_default();
+            let file = Inode::decode(value)?;
             let extents = self.extents_of(view, id, &file)?;
             if extents.is_empty() {
                 continue;
             }
             // The directory of a removed file may be gone.
-            let policy = policies.of_dir(file.parent)?.unwrap_or_default();
-            let mut target = Target::of_packed(&file, policy, policies.cluster, fast_width, self.now);
+            let policy = policies.inherited_by(id, &file)?.unwrap_or_default();
+            let mut target = StorageTarget::of_packed(&file, policy, policies.cluster, fast_width, self.now);
             target.is_locked = version_records::is_locked(view, id)?;
             // Its neighbours may leave the pack, so a locked file moves on within the class that it has.
             for block in extents.iter().filter_map(block_of) {
@@ -117,7 +119,8 @@ impl PackScan {
             return Ok(Vec::new());
         }
         let (all, has_more) = extents::touching(&Edited(view), id, 0, SMALL_MAX, EXTENTS_MAX)?;
-        let (mut found, mut inline_len) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut inline_len = 0;
         for extent in all.into_iter().filter(|extent| !has_more && extent.end() <= SMALL_MAX) {
             match &extent.source {
                 ExtentSource::Inline(_) => inline_len += extent.len,
@@ -130,7 +133,8 @@ impl PackScan {
             }
             found.push(extent);
         }
-        let after_ms = self.after_ms.filter(|_| file.size <= SMALL_MAX && inline_len > UNPACKED_LEN_MAX);
+        let after_ms =
+            if file.size <= SMALL_MAX && inline_len > UNPACKED_LEN_MAX { self.after_ms } else { None };
         // A time from a wrong clock must not keep a file warm until it comes.
         let since = Some(idle_since(file)).filter(|at| *at <= self.now.plus_millis(pending::SKEW_MS));
         let cold_at = after_ms.map(|ms| since.map_or(self.now, |at| at.plus_millis(ms)));
@@ -187,9 +191,9 @@ impl PackScan {
 }
 
 /// A block, an offset in it, and a length.
-type Place = (BlockId, u32, u32);
+type PackedRange = (BlockId, u32, u32);
 
-fn place(extent: &Extent) -> Option<Place> {
+fn place(extent: &Extent) -> Option<PackedRange> {
     let ExtentSource::Block { block, block_offset } = extent.source else { return None };
     Some((block.id, block_offset, short_len(extent)))
 }
@@ -197,7 +201,7 @@ fn place(extent: &Extent) -> Option<Place> {
 struct NewPack {
     plan: Rewrite,
     /// Where the bytes of older packs go, so that clones stay shared.
-    offsets: BTreeMap<Place, u32>,
+    offsets: BTreeMap<PackedRange, u32>,
 }
 
 impl NewPack {
@@ -211,7 +215,13 @@ impl NewPack {
         let block_offset = place(extent).map_or(plan.len, |place| *offsets.entry(place).or_insert(plan.len));
         plan.len = plan.len.max(block_offset + short_len(extent));
         plan.adds_safety |= file.target.exposes(extent);
-        plan.parts.push(Part { inode: file.order.2, extent: extent.clone(), block_offset, clone_count: 0 });
+        plan.parts.push(Part {
+            inode: file.order.2,
+            extent: extent.clone(),
+            block_offset,
+            clone_count: 0,
+            era: None,
+        });
     }
 
     fn close(mut self) -> Option<Rewrite> {

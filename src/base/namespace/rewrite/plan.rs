@@ -4,7 +4,9 @@ use super::rules::{Reason, block_of};
 use crate::namespace::contents::dump_retention;
 use crate::namespace::contents::routes::Routes;
 use crate::namespace::ops::rewrite::{clone_count, copied, range_now};
+use crate::namespace::snapshots::old_extents;
 use crate::namespace::{View, ViewError};
+use crate::types::snapshots::{OldPlace, SnapshotStep};
 use crate::types::{BlockId, BlockRef, Extent, GroupId, InodeId, RewriteStep, StorageClass, SwapPiece};
 
 /// A range of a file, and its place in a new block. Where clones share bytes, their parts overlap in the
@@ -18,6 +20,16 @@ pub struct Part {
     /// Where its bytes begin in the new block.
     pub block_offset: u32,
     pub(super) clone_count: u64,
+    /// The era of the extent, if only snapshots have it.
+    pub(super) era: Option<u32>,
+}
+
+impl Part {
+    fn piece(&self) -> Option<SwapPiece> {
+        let Self { inode, block_offset, clone_count, .. } = *self;
+        let Extent { offset, len, .. } = self.extent;
+        Some(SwapPiece { inode, clone_count, offset, len, was: copied(&self.extent)?, block_offset })
+    }
 }
 
 /// A block to write.
@@ -93,8 +105,12 @@ impl Rewrite {
     /// # Errors
     /// When the view cannot be read.
     pub fn is_current(&self, view: &dyn View) -> Result<bool, ViewError> {
-        for Part { inode, extent, .. } in &self.parts {
-            if range_now(view, *inode, extent)?.is_none_or(|now| copied(&now) != copied(extent)) {
+        for Part { inode, extent, era, .. } in &self.parts {
+            let now = match *era {
+                Some(era) => old_extents::at(view, OldPlace { file: *inode, era, end: extent.end() })?,
+                None => range_now(view, *inode, extent)?,
+            };
+            if now.is_none_or(|now| copied(&now) != copied(extent)) {
                 return Ok(false);
             }
         }
@@ -104,13 +120,30 @@ impl Rewrite {
     /// The steps that swap in `block`, which has the planned contents.
     #[must_use]
     pub fn swaps(&self, block: BlockRef) -> Vec<RewriteStep> {
-        let piece = |&Part { inode, ref extent, block_offset, clone_count }: &Part| {
-            let (offset, len) = (extent.offset, extent.len);
-            Some(SwapPiece { inode, clone_count, offset, len, was: copied(extent)?, block_offset })
-        };
-        let swap =
-            |parts: &[Part]| RewriteStep::Swap { block, pieces: parts.iter().filter_map(piece).collect() };
-        self.parts.chunks(RewriteStep::ITEMS_MAX).map(swap).collect()
+        let pieces =
+            Vec::from_iter(self.parts.iter().filter(|part| part.era.is_none()).filter_map(Part::piece));
+        pieces
+            .chunks(RewriteStep::ITEMS_MAX)
+            .map(|some| RewriteStep::Swap { block, pieces: some.to_vec() })
+            .collect()
+    }
+
+    /// True if only snapshots have some of the bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_old_extents(&self) -> bool {
+        self.parts.iter().any(|part| part.era.is_some())
+    }
+
+    /// As [`Rewrite::swaps`], for the extents that only snapshots have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn old_swaps(&self, block: BlockRef) -> Vec<SnapshotStep> {
+        let pieces = Vec::from_iter(self.parts.iter().filter_map(|part| Some((part.era?, part.piece()?))));
+        pieces
+            .chunks(RewriteStep::ITEMS_MAX)
+            .map(|some| SnapshotStep::Swap { block, pieces: some.to_vec() })
+            .collect()
     }
 }
 

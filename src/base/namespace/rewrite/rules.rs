@@ -3,7 +3,7 @@
 //! A file is judged in *windows*: aligned ranges of one block length. Holds: a rewritten block has no
 //! flaw, and each folding lowers the number of extents. So rewriting terminates.
 
-use super::tier_and_class::Target;
+use super::tier_and_class::StorageTarget;
 use crate::namespace::inodes::policies::losses_max;
 use crate::types::{BlockRef, Extent, ExtentSource, INLINE_LEN_MAX};
 
@@ -34,7 +34,7 @@ pub enum Reason {
     Fragments,
 }
 
-impl Target {
+impl StorageTarget {
     /// True if the bytes of `extent` would not survive as many lost servers as this target asks for.
     pub(super) fn exposes(&self, extent: &Extent) -> bool {
         let losses = |class| losses_max(class, self.cluster);
@@ -70,7 +70,7 @@ pub(super) fn is_wasteful(block_len: u32, live: u64) -> bool {
 /// must leave out reserved zeros and extents in other shared blocks.
 pub(super) fn choose(
     mut extents: Vec<(Extent, Option<u64>)>,
-    target: &Target,
+    target: &StorageTarget,
     is_busy: bool,
 ) -> Option<(Reason, Vec<Extent>)> {
     extents.retain(|(extent, _)| !block_of(extent).is_some_and(|block| target.pins(block)));

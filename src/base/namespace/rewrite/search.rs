@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use crate::namespace::inodes::lookup::named;
 use crate::namespace::inodes::policies::{NO_DIR, Policies, safety};
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Block, Inode, Record, Slot};
+use crate::namespace::store::records::{Block, DirSlot, Inode, Record};
 use crate::namespace::store::version_records::is_in_history;
 use crate::namespace::store::view::{page, scan};
 use crate::namespace::{Change, View, ViewError};
@@ -117,7 +117,8 @@ pub(super) fn is_worth_a_scan(view: &dyn View, id: InodeId, inode: &Inode) -> Re
 /// # Errors
 /// When the view cannot be read.
 pub fn files_after(view: &dyn View, after: InodeId) -> Result<(Vec<InodeId>, Option<InodeId>), ViewError> {
-    let (mut files, mut last) = (Vec::new(), after);
+    let mut files = Vec::new();
+    let mut last = after;
     let inodes = page(view, &keys::all_inodes().behind(&keys::inode(after)), PAGE)?;
     for (key, value) in &inodes {
         last = InodeId(keys::first(key).unwrap_or(u64::MAX));
@@ -140,7 +141,7 @@ pub fn adoptions(view: &dyn View, after: Dentry) -> Result<(Option<RewriteStep>,
     let mut page = Vec::new();
     scan(view, &keys::all_dentries().behind(&keys::dentry(after.0, after.1)), |key, value| {
         let [dir, cookie] = [keys::first(key), keys::second(key)].map(|number| number.unwrap_or(u64::MAX));
-        page.push(((InodeId(dir), Cookie(cookie)), Slot::decode(value)?.entry));
+        page.push(((InodeId(dir), Cookie(cookie)), DirSlot::decode(value)?.entry));
         Ok(if page.len() < PAGE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     let cluster = policies.cluster;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::neighbours::SHORT_MAX;
 use super::plan::{Part, Rewrite, short_len};
 use super::rules::{Reason, block_of};
-use super::tier_and_class::Target;
+use super::tier_and_class::StorageTarget;
 use crate::types::{BlockId, Extent, ExtentSource, InodeId};
 
 /// A reference to a shared block.
@@ -20,8 +20,10 @@ use crate::types::{BlockId, Extent, ExtentSource, InodeId};
 pub struct SharedUse {
     pub(super) inode: InodeId,
     pub(super) extent: Extent,
+    /// The era of the extent, if only snapshots have it.
+    pub(super) era: Option<u32>,
     pub(super) refs: u64,
-    pub(super) target: Target,
+    pub(super) target: StorageTarget,
     /// True if the block would be rewritten if it belonged to this file alone.
     pub is_suspect: bool,
 }
@@ -31,7 +33,10 @@ impl SharedUse {
     #[doc(hidden)]
     #[must_use]
     pub fn block_of_neighbours(&self) -> Option<BlockId> {
-        let block = block_of(&self.extent).filter(|_| self.extent.end() <= SHORT_MAX)?;
+        let block = block_of(&self.extent)?;
+        if self.extent.end() > SHORT_MAX {
+            return None;
+        }
         self.target.flaw(block, block.len.into()).is_none().then_some(block.id)
     }
 
@@ -80,7 +85,8 @@ impl SharedBlocks {
     }
 
     fn gather(&mut self, found: SharedUse) -> Option<Vec<SharedUse>> {
-        let (id, refs) = (block_of(&found.extent)?.id, found.refs);
+        let id = block_of(&found.extent)?.id;
+        let refs = found.refs;
         if Some(id) < self.from || self.rest.is_some_and(|rest| id >= rest) {
             return None;
         }
@@ -119,10 +125,13 @@ fn range(found: &SharedUse) -> (u32, u32) {
 
 /// The rewrites that a block needs. `uses` are the references of all files that have a name.
 fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
-    let (block, refs) = (*block_of(&uses.first()?.extent)?, uses.first()?.refs.max(uses.len() as u64));
+    let block = *block_of(&uses.first()?.extent)?;
+    let refs = uses.first()?.refs.max(uses.len() as u64);
     uses.sort_by_key(range);
     // References that overlap form a run, which moves as a whole.
-    let (mut runs, mut end, mut live) = (Vec::<Vec<SharedUse>>::new(), 0, 0);
+    let mut runs = Vec::<Vec<SharedUse>>::new();
+    let mut end = 0;
+    let mut live = 0;
     for found in uses {
         let (from, to) = range(&found);
         live += to.saturating_sub(from.max(end));
@@ -134,10 +143,11 @@ fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
     }
     let mut rewrites = BTreeMap::new();
     for run in runs {
-        let target = run.iter().map(|found| found.target).max_by_key(Target::rank)?;
-        let target = Target { is_locked: run.iter().any(|found| found.target.is_locked), ..target };
+        let target = run.iter().map(|found| found.target).max_by_key(StorageTarget::rank)?;
+        let target = StorageTarget { is_locked: run.iter().any(|found| found.target.is_locked), ..target };
         let Some(reason) = target.flaw(&block, live.into()) else { continue };
-        let (class, shared) = (target.class, Some((block.id, refs)));
+        let class = target.class;
+        let shared = Some((block.id, refs));
         let owner = class.code().and(run.iter().map(|found| found.inode).min());
         let new = rewrites.entry((class, owner)).or_insert(Rewrite {
             reason,
@@ -148,12 +158,19 @@ fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
             is_pack: false,
             adds_safety: target.exposes(&run.first()?.extent),
         });
-        let (base, start) = (new.len, range(run.first()?).0);
+        let base = new.len;
+        let start = range(run.first()?).0;
         for found in run {
             let (from, to) = range(&found);
             new.len = new.len.max(base + to - start);
             let block_offset = base + from - start;
-            new.parts.push(Part { inode: found.inode, extent: found.extent, block_offset, clone_count: 0 });
+            new.parts.push(Part {
+                inode: found.inode,
+                extent: found.extent,
+                block_offset,
+                clone_count: 0,
+                era: found.era,
+            });
         }
     }
     rewrites.values_mut().for_each(|new| new.parts.sort_by_key(|part| (part.inode, part.extent.offset)));

@@ -34,8 +34,12 @@ fn noise(seed: u64, len: u64) -> Bytes {
 
 impl World {
     fn new() -> Self {
+        Self::at(Level::NEWEST)
+    }
+
+    fn at(level: Level) -> Self {
         let mut world = Self { bench: Bench::new(), blocks: Vec::new(), snapshot_count: 0 };
-        world.bench.command(Op::RaiseLevel(Level::NEWEST)).unwrap();
+        world.bench.command(Op::RaiseLevel(level)).unwrap();
         world.bench.with_groups();
         world.record(PendingStep::CrawlBegins);
         world
@@ -82,7 +86,8 @@ impl World {
     }
 
     fn move_to(&mut self, text: &str, to_parent: InodeId) {
-        let (name, mode) = (name(text), RenameMode::Replace);
+        let name = name(text);
+        let mode = RenameMode::Replace;
         let rename =
             Rename { from_parent: ROOT_INODE, from_name: name.clone(), to_parent, to_name: name, mode };
         self.bench.update(Update::Rename(rename)).unwrap();
@@ -133,7 +138,8 @@ impl World {
     }
 
     fn read(&self, snapshot: Option<u32>, inode: InodeId) -> (Attr, Vec<u8>) {
-        let (mut all, mut skipped) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut skipped = 0;
         loop {
             let query = Query::Extents { inode, offset: all.len() as u64, len: 1 << 20, limit: 999 };
             let answer = match snapshot {
@@ -189,7 +195,11 @@ impl World {
             plan.parts.iter().for_each(|part| self.copy(&part.extent, part.block_offset.into(), &mut bytes));
             let id = BlockId { session: self.bench.session, index: self.blocks.len() as u64 };
             self.blocks.push(bytes);
-            for swap in plan.swaps(BlockRef { id, group: GroupId(1), len: plan.len, checksum: Checksum(0) }) {
+            let block = BlockRef { id, group: GroupId(1), len: plan.len, checksum: Checksum(0) };
+            for swap in plan.old_swaps(block) {
+                self.bench.command(Op::Snapshots(swap)).unwrap();
+            }
+            for swap in plan.swaps(block) {
                 self.bench.command(Op::Rewrite(swap)).unwrap();
             }
         }
@@ -202,7 +212,8 @@ impl World {
                 assert_eq!(check(&self.bench.view).unwrap(), [""; 0]);
                 return blocks(&self.bench.view, None, 999).unwrap().iter().map(|block| block.len).collect();
             }
-            let (plans, kept) = (self.visit(), self.kept_bytes());
+            let plans = self.visit();
+            let kept = self.kept_bytes();
             self.carry_out(&plans);
             assert_eq!(self.kept_bytes(), kept, "snapshots share what is packed");
         }
@@ -317,7 +328,8 @@ fn a_file_with_several_names_is_packed_once_and_follows_the_safest() {
     let dirs = [1, 5].map(|count| {
         world.dir(&format!("d{count}"), Policy { replica_count: Some(count), ..Policy::default() })
     });
-    let (inode, bytes) = (files[0], world.read(None, files[0]).1);
+    let inode = files[0];
+    let bytes = world.read(None, files[0]).1;
     let link = |parent| Update::Link(Link { inode, parent, name: name("link") });
     let unlink = |parent| Update::Unlink(Unlink { parent, name: name("link"), dir: false });
     let classes = |world: &mut World| {
@@ -380,7 +392,8 @@ fn an_upgraded_cluster_does_not_begin_to_pack() {
 #[test]
 fn packing_amid_random_changes_shows_in_no_file_and_no_snapshot() {
     for seed in 0..std::env::var("SEEDS").map_or(8, |count| count.parse().unwrap()) {
-        let ((mut world, files), mut draws) = (World::with_files(5), 0_u64..);
+        let (mut world, files) = World::with_files(5);
+        let mut draws = 0_u64..;
         let mut draw = |below| xxh3_64_with_seed(&draws.next().unwrap().to_le_bytes(), seed) % below;
         let look = |world: &World, number| Vec::from_iter(files.iter().map(|file| world.read(number, *file)));
         let mut copies = BTreeMap::new();
@@ -388,7 +401,8 @@ fn packing_amid_random_changes_shows_in_no_file_and_no_snapshot() {
             let plans = world.visit();
             for _ in 0..3 {
                 let [inode, other] = [0; 2].map(|_| InodeId(files[0].0 + draw(5)));
-                let (offset, len) = (draw(12) * 300, 100 + draw(8) * 100);
+                let offset = draw(12) * 300;
+                let len = 100 + draw(8) * 100;
                 match draw(10) {
                     0 => _ = copies.insert(world.snapshot(), look(&world, None)),
                     1 => copies.pop_first().into_iter().for_each(|(number, _)| world.remove_snapshot(number)),

@@ -1,7 +1,7 @@
 //! Decides which tier and storage class should keep the blocks of a file, from its policy and its age.
 //!
 //! A file leaves the fast tier, or is erasure-coded, once it has been unchanged for the time that its policy
-//! sets. `rules` compares the stored blocks with this [`Target`].
+//! sets. `rules` compares the stored blocks with this [`StorageTarget`].
 //! Not here: the class of a new block, which its writer chooses, and the servers of a tier
 //! (`placement/tiers`).
 
@@ -11,7 +11,7 @@ use crate::types::{CodingTime, Erasure, Layout, Policy, StorageClass, StoragePol
 
 /// How one file should be stored at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct StorageTarget {
     /// The class of rewritten blocks.
     pub(super) class: StorageClass,
     /// A second class whose blocks need no rewrite. A write makes a cold file warm again, and that must not
@@ -29,7 +29,7 @@ pub(super) struct Target {
     pub(super) is_locked: bool,
 }
 
-impl Target {
+impl StorageTarget {
     /// The fast tier has room for `fast_width` replicas. A file that belongs there is not coded.
     pub(super) fn of(
         file: &Inode,
@@ -40,7 +40,8 @@ impl Target {
     ) -> Self {
         let standard = Self::standard(file, of.policy, cluster, now);
         let cold_at = of.demotion_ms().map(|ms| idle_since(file).plus_millis(ms));
-        let Some(fast) = of.fast_class(cluster).filter(|_| cold_at.is_none_or(|at| now < at)) else {
+        let fast = if cold_at.is_none_or(|at| now < at) { of.fast_class(cluster) } else { None };
+        let Some(fast) = fast else {
             return standard;
         };
         let fits = fast.width().is_some_and(|width| usize::from(width) <= fast_width);
@@ -65,8 +66,23 @@ impl Target {
         Self::of(file, of, cluster, fast_width, now)
     }
 
+    /// The target of bytes that belong in `class`, whatever their age.
+    pub(super) const fn only(class: StorageClass, cluster: Layout) -> Self {
+        Self {
+            class,
+            also: class,
+            fast: None,
+            block_len: cluster.block_len,
+            is_len_chosen: false,
+            cold_at: None,
+            cluster,
+            is_locked: false,
+        }
+    }
+
     fn standard(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
-        let (class, also, cold_at) = match policy.coding().filter(|_| file.used >= Erasure::LEN_MIN) {
+        let coding = if file.used >= Erasure::LEN_MIN { policy.coding() } else { None };
+        let (class, also, cold_at) = match coding {
             Some((coded, CodingTime::OnWrite)) => (coded, coded, None),
             Some((coded, CodingTime::AfterMs(cold_ms))) => {
                 let cold_at = idle_since(file).plus_millis(cold_ms);

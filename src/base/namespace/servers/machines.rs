@@ -30,12 +30,12 @@ pub(in crate::namespace) struct Maintenance(pub(in crate::namespace) Timestamp);
 
 /// The address for which an id was handed out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) struct Reservation(pub(in crate::namespace) NodeAddress);
+pub(in crate::namespace) struct IdReservation(pub(in crate::namespace) NodeAddress);
 
 records! {
     Settings = "shared settings";
     Maintenance = "maintenance";
-    Reservation = "reserved id";
+    IdReservation = "reserved id";
 }
 
 pub(in crate::namespace) fn key(kind: u8, node: NodeId) -> Vec<u8> {
@@ -49,7 +49,7 @@ pub(in crate::namespace) fn step(txn: &mut Txn<'_>, step: &MachineStep) -> Step<
             if txn.records.get(&key(RESERVATION, *node))?.is_some() {
                 return Err(FsError::Exists.into());
             }
-            txn.records.put(&key(RESERVATION, *node), &Reservation(address.clone()))?;
+            txn.records.put(&key(RESERVATION, *node), &IdReservation(address.clone()))?;
         }
         MachineStep::Maintain { nodes, until } => {
             for key in nodes.iter().map(|node| key(MAINTENANCE, *node)) {
@@ -85,7 +85,7 @@ pub fn maintenance(view: &dyn View, now: Timestamp) -> Result<BTreeMap<NodeId, T
 /// # Errors
 /// When the view cannot be read.
 pub fn reservations(view: &dyn View) -> Result<BTreeMap<NodeId, NodeAddress>, ViewError> {
-    Ok(all(view, RESERVATION)?.into_iter().map(|(node, Reservation(address))| (node, address)).collect())
+    Ok(all(view, RESERVATION)?.into_iter().map(|(node, IdReservation(address))| (node, address)).collect())
 }
 
 fn all<T: Record>(view: &dyn View, kind: u8) -> Result<Vec<(NodeId, T)>, ViewError> {

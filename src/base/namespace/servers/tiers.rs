@@ -48,7 +48,8 @@ pub fn fast_servers(view: &dyn View) -> Result<BTreeSet<NodeId>, ViewError> {
 }
 
 fn nodes_of(view: &dyn View, tier: Tier) -> Result<Vec<DataNode>, ViewError> {
-    let (mut nodes, fast) = (nodes::data_nodes(view)?, fast_servers(view)?);
+    let mut nodes = nodes::data_nodes(view)?;
+    let fast = fast_servers(view)?;
     nodes.retain(|server| Tier::fast_if(fast.contains(&server.node)) == tier);
     Ok(nodes)
 }

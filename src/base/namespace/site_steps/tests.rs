@@ -6,7 +6,7 @@ use crate::namespace::store::object_locks::{HOLDS, LockCount};
 use crate::namespace::store::records::Record;
 use crate::namespace::{self, Op};
 use crate::types::sites::Site::{First, Second};
-use crate::types::sites::{Place, Waiver};
+use crate::types::sites::{ServerPlace, Waiver};
 use crate::types::{ClusterMap, DomainLabel, GroupId, NodeSpec, NodeState};
 
 const BEHIND: SiteState = SiteState::CatchingUp { ahead: Some(First) };
@@ -20,7 +20,7 @@ impl Story {
         story.0.with_groups();
         story.0.command(Op::RegisterData(node_spec(14))).unwrap();
         let places = [(11, First), (12, First), (13, Second), (14, Second)];
-        let places = places.map(|(node, site)| (NodeId(node), Place::In(site))).into();
+        let places = places.map(|(node, site)| (NodeId(node), ServerPlace::In(site))).into();
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
         assert!(story.order(SiteOrder::Set(SitePlan { names, places, preferred: None })));
         story
@@ -127,7 +127,7 @@ fn the_survivors_stay_in_their_groups_when_a_site_is_given_up() {
 #[test]
 fn a_new_data_server_needs_a_site() {
     let mut story = Story::in_step();
-    for (node, place) in [(15, Place::In(First)), (16, Place::TieBreaker)] {
+    for (node, place) in [(15, ServerPlace::In(First)), (16, ServerPlace::TieBreaker)] {
         assert!(story.order(SiteOrder::Place { nodes: vec![NodeId(node)], place }));
     }
     for (spec, site) in [

@@ -7,15 +7,15 @@ use bytes::Bytes;
 use super::catalog::Catalog;
 use super::past::Past;
 use super::records::{
-    self, COMMON, ENTRY, HEAD, Head, List, OLD, SCHEDULE, STATE, State, old_key, saved_for, settings_key,
-    snapshot_key, split_old, wrong,
+    self, COMMON, ENTRY, HEAD, List, ListHead, OLD, SCHEDULE, STATE, SnapshotsState, old_key, saved_for,
+    settings_key, snapshot_key, split_old, wrong,
 };
 use super::visibility::{Requester, VisibleTree};
 use super::{old_records, rebuilds, walk};
 use crate::namespace::inodes::lookup::{inode_of, usable_dir};
 use crate::namespace::inodes::{access, object_notes};
 use crate::namespace::store::keys::{self, Range};
-use crate::namespace::store::records::{Record, Slot, read};
+use crate::namespace::store::records::{DirSlot, Record, read};
 use crate::namespace::store::view::page;
 use crate::namespace::txn::{Before, Step, Stop, for_caller};
 use crate::namespace::{Touched, Txn, View, ViewError, confined_keys};
@@ -87,7 +87,8 @@ fn list(
     name: Option<&str>,
     upto: u32,
 ) -> Step<PastAnswer> {
-    let (Requester { live, cred, .. }, mut numbers) = (asker, BTreeSet::new());
+    let Requester { live, cred, .. } = asker;
+    let mut numbers = BTreeSet::new();
     let newest = match which {
         Which::All => vec![List { dir: COMMON, number: upto }],
         Which::Of(dir) => {
@@ -124,7 +125,8 @@ fn list(
 }
 
 fn listed(asker: Requester<'_>, which: Which, name: Option<&str>, number: u32) -> Step<Option<Snapshot>> {
-    let (tree, cred) = (asker.open(number)?, asker.cred);
+    let tree = asker.open(number)?;
+    let cred = asker.cred;
     if name.is_some_and(|name| name != tree.snapshot.name) {
         return Ok(None);
     }
@@ -146,7 +148,7 @@ fn listed(asker: Requester<'_>, which: Which, name: Option<&str>, number: u32) -
 
 fn with_kept(view: &dyn View, mut snapshot: Snapshot) -> Result<Snapshot, ViewError> {
     for list in List::both(&snapshot) {
-        let head = read::<Head>(view, &list.key(HEAD))?.unwrap_or_default();
+        let head = read::<ListHead>(view, &list.key(HEAD))?.unwrap_or_default();
         snapshot.kept_bytes = snapshot.kept_bytes.saturating_add(head.bytes);
         snapshot.kept_records = snapshot.kept_records.saturating_add(head.entry_count);
     }
@@ -163,7 +165,8 @@ fn at(asker: Requester<'_>, number: u32, query: &Query, skipped: u64) -> Step<Pa
         query,
         GetAttr { .. } | Query::Access { .. } | ReadLink { .. } | GetXattr { .. } | ListXattr { .. }
     );
-    let (id, used) = query.uses().filter(|_| walks || pages || looks).ok_or(FsError::Unsupported)?;
+    let used = if walks || pages || looks { query.uses() } else { None };
+    let (id, used) = used.ok_or(FsError::Unsupported)?;
     let tree = asker.open(number)?;
     // As in the live tree, the caller's own way to an inode was checked when it was walked.
     let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
@@ -190,7 +193,8 @@ fn at(asker: Requester<'_>, number: u32, query: &Query, skipped: u64) -> Step<Pa
 }
 
 fn notes_of(asker: Requester<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
-    let (tree, mut found) = (asker.open(number)?, Vec::new());
+    let tree = asker.open(number)?;
+    let mut found = Vec::new();
     let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
     if access::may(&inode, asker.cred, Access::READ) {
         for note in Note::ALL {
@@ -252,7 +256,7 @@ fn touched(
             access::require(&inode, asker.cred, Access::READ)?;
             for key in &slots {
                 found.extend(
-                    read::<Slot>(&tree.past, key)?
+                    read::<DirSlot>(&tree.past, key)?
                         .and_then(|slot| slot.entry)
                         .map(|entry| Touch::Name(id, entry.name)),
                 );
@@ -263,7 +267,9 @@ fn touched(
 }
 
 fn paths(asker: Requester<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
-    let (tree, mut all, mut count) = (whole(asker, top, number)?, Vec::new(), 0);
+    let tree = whole(asker, top, number)?;
+    let mut all = Vec::new();
+    let mut count = 0;
     for id in inodes.iter().take(PAGE) {
         let paths = tree.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
         count += paths.len();
@@ -276,7 +282,9 @@ fn paths(asker: Requester<'_>, top: Option<InodeId>, number: u32, inodes: &[Inod
 }
 
 fn removed(asker: Requester<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
-    let (tree, mut found, mut last) = (whole(asker, None, number)?, Vec::new(), after);
+    let tree = whole(asker, None, number)?;
+    let mut found = Vec::new();
+    let mut last = after;
     let range = Range::prefix(&[OLD, STATE]).behind(&old_key(&settings_key(after), u32::MAX));
     let olds = page(asker.live, &range, PAGE)?;
     for (old, _) in &olds {
@@ -296,7 +304,8 @@ fn removed(asker: Requester<'_>, number: u32, after: InodeId) -> Step<PastAnswer
 }
 
 fn schedules_of(asker: Requester<'_>, after: InodeId) -> Step<PastAnswer> {
-    let (all, mut found) = (schedules_after(asker.live, after, PAGE)?, Vec::new());
+    let all = schedules_after(asker.live, after, PAGE)?;
+    let mut found = Vec::new();
     let next = all.get(PAGE - 1).map(|last| last.dir);
     for schedule in all {
         found.extend(asker.has(schedule.dir, &schedule.path)?.then_some(schedule));
@@ -352,10 +361,11 @@ pub fn in_the_way(view: &dyn View, update: &Update) -> Result<Option<Snapshot>, 
     // The calls of a holder have returned, and access times save nothing.
     let is_exempt =
         matches!(update.describe().payload, Payload::Delegation(_) | Payload::Resend(_) | Payload::Reads(_));
-    if is_exempt || State::of(view)?.count == 0 {
+    if is_exempt || SnapshotsState::of(view)?.count == 0 {
         return Ok(None);
     }
-    let (touched, mut txn) = (Touched::by(update), Txn::new(view));
+    let touched = Touched::by(update);
+    let mut txn = Txn::new(view);
     for id in touched.find_targets(view)?.into_iter().chain(touched.inodes) {
         if let Some((list, _)) =
             walk::lists(&mut txn, &Before::default(), id)?.iter().find(|(_, head)| id < head.next_inode)

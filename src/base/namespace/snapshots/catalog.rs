@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::records::{List, SNAPSHOT, State, snapshot_key};
+use super::records::{List, SNAPSHOT, SnapshotsState, snapshot_key};
 use crate::namespace::store::keys::Range;
 use crate::namespace::store::records::Record;
 use crate::namespace::store::view::scan;
@@ -42,7 +42,7 @@ impl Catalog {
     }
 
     fn follow(&mut self, view: &dyn View) -> Result<(), ViewError> {
-        let state = State::of(view)?;
+        let state = SnapshotsState::of(view)?;
         if state.era < self.era || self.count / 2 > state.count {
             *self = Self::default();
         }

@@ -11,13 +11,14 @@
 //! what the command has written.
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
-//! Reading order: `records`, `past`, `walk`, `old_records`, `rebuilds`, `settings`, `save`, `updates`,
-//! `visibility`, `catalog`, `answers`, `verify`.
+//! Reading order: `records`, `past`, `walk`, `old_extents`, `old_records`, `rebuilds`, `settings`, `save`,
+//! `updates`, `visibility`, `catalog`, `answers`, `verify`.
 
 mod answers;
 mod catalog;
 #[cfg(test)]
 mod model;
+pub(super) mod old_extents;
 mod old_records;
 mod past;
 mod rebuilds;

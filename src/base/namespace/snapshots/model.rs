@@ -9,12 +9,13 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::records::{STATE, TAGS};
-use super::{answer, chore};
+use super::{answer, chore, old_extents};
 use crate::namespace::contents::extents;
 use crate::namespace::inodes::lookup::named;
 use crate::namespace::ops::fixture::{Bench, name};
 use crate::namespace::ops::rewrite::{clone_count, copied};
 use crate::namespace::store::keys;
+use crate::namespace::store::view::page;
 use crate::namespace::{Op, Reply, check};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::*;
@@ -58,7 +59,8 @@ impl World {
     }
 
     fn update(&mut self, update: Update) -> Reply {
-        let (session, request) = (self.bench.session, RequestId(self.log.len() as u64 + 2));
+        let session = self.bench.session;
+        let request = RequestId(self.log.len() as u64 + 2);
         self.run(Op::Client { session, request, lowest_unanswered: request, cred: Cred::root(), update })
     }
 
@@ -78,8 +80,8 @@ impl World {
     }
 
     fn block(&mut self, bytes: Vec<u8>) -> BlockRef {
-        let (id, len) =
-            (BlockId { session: self.bench.session, index: self.blocks.len() as u64 }, bytes.len());
+        let id = BlockId { session: self.bench.session, index: self.blocks.len() as u64 };
+        let len = bytes.len();
         self.blocks.push(bytes);
         BlockRef { id, group: GroupId(1), len: len.try_into().unwrap(), checksum: Checksum(0) }
     }
@@ -101,8 +103,10 @@ impl World {
     }
 
     fn change(&mut self) -> Update {
-        let (parent, inode, offset, len) =
-            (self.inode(true), self.inode(false), self.draw(8), 1 + self.draw(4));
+        let parent = self.inode(true);
+        let inode = self.inode(false);
+        let offset = self.draw(8);
+        let len = 1 + self.draw(4);
         let new = name(&self.draw(4).to_string());
         let from = self.pick(&self.ids(keys::DENTRY)).unwrap_or(ROOT_INODE);
         let there =
@@ -162,7 +166,8 @@ impl World {
             id_count: 4,
         }))
         .unwrap();
-        let (delegation, at) = (self.draws, self.bench.now);
+        let delegation = self.draws;
+        let at = self.bench.now;
         if self.draw(4) == 0 {
             self.snapshot(ROOT_INODE);
         }
@@ -177,11 +182,15 @@ impl World {
 
     /// Compaction and erasure coding both move a range into a new block.
     fn swap(&mut self) {
-        let (inode, from) = (self.inode(false), self.draw(6));
-        let (to, clone_count) = (from + 1 + self.draw(8), clone_count(&self.bench.view, inode).unwrap());
-        let (mut bytes, mut pieces) = (Vec::new(), Vec::new());
+        let inode = self.inode(false);
+        let from = self.draw(6);
+        let to = from + 1 + self.draw(8);
+        let clone_count = clone_count(&self.bench.view, inode).unwrap();
+        let mut bytes = Vec::new();
+        let mut pieces = Vec::new();
         for extent in extents::touching(&self.bench.view, inode, from, to, 99).unwrap().0 {
-            let (part, block_offset) = (extents::part(&extent, from, to), bytes.len().try_into().unwrap());
+            let part = extents::part(&extent, from, to);
+            let block_offset = bytes.len().try_into().unwrap();
             pieces.push(SwapPiece {
                 inode,
                 clone_count,
@@ -196,6 +205,27 @@ impl World {
             let block = self.block(bytes);
             self.run(Op::Rewrite(RewriteStep::Swap { block, pieces })).unwrap();
         }
+    }
+
+    /// Moves an extent that only snapshots have into a new block.
+    fn swap_old(&mut self) {
+        let records = page(&self.bench.view, &old_extents::all(), usize::MAX).unwrap();
+        let all = Vec::from_iter(
+            records.iter().filter_map(|(key, value)| old_extents::decode(key, value).unwrap()),
+        );
+        let Some((place, extent)) = self.pick(&all) else { return };
+        let was = copied(&extent).unwrap();
+        let piece = SwapPiece {
+            inode: place.file,
+            clone_count: 0,
+            offset: extent.offset,
+            len: extent.len,
+            was,
+            block_offset: 0,
+        };
+        let bytes = self.bytes(&extent);
+        let block = self.block(bytes);
+        self.run(Op::Snapshots(SnapshotStep::Swap { block, pieces: vec![(place.era, piece)] })).unwrap();
     }
 
     fn snapshot(&mut self, dir: InodeId) {
@@ -229,6 +259,7 @@ impl World {
             3 => self.remove(),
             4..10 => _ = self.chore(),
             10..13 => self.swap(),
+            16 => self.swap_old(),
             13..15 => self.batch(),
             15 => _ = self.run(Op::FreeOrphans(self.ids(keys::ORPHAN))).unwrap(),
             _ => {
@@ -246,7 +277,8 @@ impl World {
     }
 
     fn ask(&self, number: Option<u32>, query: &Query) -> QueryReply {
-        let (Some(number), mut skipped) = (number, 0) else { return self.bench.ask(query).unwrap() };
+        let Some(number) = number else { return self.bench.ask(query).unwrap() };
+        let mut skipped = 0;
         loop {
             match self.past(&PastQuery::At { number, query: query.clone(), skipped }) {
                 PastAnswer::At(reply) => return reply,
@@ -295,7 +327,8 @@ impl World {
     }
 
     fn tree(&self, number: Option<u32>, top: InodeId) -> Tree {
-        let (mut tree, mut next) = (Tree::new(), vec![(top, Vec::new())]);
+        let mut tree = Tree::new();
+        let mut next = vec![(top, Vec::new())];
         while let Some((inode, path)) = next.pop() {
             let node = tree.entry(inode).or_insert_with(|| self.node(number, inode));
             next.extend(
@@ -324,7 +357,9 @@ impl World {
                 );
             }
         }
-        let (dir, mut showing, mut next) = (self.inode(true), Vec::new(), Some(u32::MAX));
+        let dir = self.inode(true);
+        let mut showing = Vec::new();
+        let mut next = Some(u32::MAX);
         while let Some(upto) = next {
             let PastAnswer::List(page, rest) =
                 self.past(&PastQuery::List { which: Which::Showing(dir), name: None, upto })
@@ -356,7 +391,8 @@ impl World {
 
     /// `top` is the directory of the newer snapshot, if the older one is of a directory above it.
     fn judge_diff(&mut self, top: Option<InodeId>, older: u32, newer: u32) {
-        let (mut touched, mut next) = (Vec::new(), Some(None));
+        let mut touched = Vec::new();
+        let mut next = Some(None);
         while let Some(after) = next {
             let query = match top {
                 Some(top) => PastQuery::TouchedBelow { top, older, newer, after },

@@ -4,10 +4,12 @@
 
 use bytes::Bytes;
 
+use super::old_extents::staged_in;
 use super::records::{
-    ENTRY, Era, HEAD, Head, List, Old, REMOVED, State, TIES, eras, old_key, saved_for, split_old, wrong,
+    ENTRY, Era, HEAD, List, ListHead, Old, REMOVED, SnapshotsState, TIES, eras, old_key, saved_for,
+    split_old, wrong,
 };
-use crate::namespace::contents::extents;
+use crate::namespace::contents::{extents, staged};
 use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{Record, read};
 use crate::namespace::store::view::page;
@@ -39,6 +41,9 @@ pub(super) fn save(
         records.delete(&keys::reclaim(block.id))?;
         extents::count_references(records, block, 1, 0)?;
     }
+    if let Some((place, weight)) = staged_in(key, era, &old)? {
+        staged::follow_old(records, place, weight)?;
+    }
     records.put(&old_key(key, era), &old)
 }
 
@@ -50,8 +55,9 @@ fn enter(records: &Overlay<'_>, list: List, key: &[u8], era: u32, old: &mut Old)
 
 fn count(records: &Overlay<'_>, list: List, bytes: u64, by: fn(u64, u64) -> u64) -> Result<(), ViewError> {
     let key = list.key(HEAD);
-    let Some(head) = read::<Head>(records, &key)? else { return Ok(()) };
-    records.put(&key, &Head { entry_count: by(head.entry_count, 1), bytes: by(head.bytes, bytes), ..head })
+    let Some(head) = read::<ListHead>(records, &key)? else { return Ok(()) };
+    records
+        .put(&key, &ListHead { entry_count: by(head.entry_count, 1), bytes: by(head.bytes, bytes), ..head })
 }
 
 /// Takes an entry out of its list, and gives it to the `heir`.
@@ -75,6 +81,9 @@ fn leave(
         return records.put(&place, &old);
     }
     records.delete(&place)?;
+    if let Some((place, _)) = staged_in(key, era, &old)? {
+        staged::follow_old(records, place, 0)?;
+    }
     block.map_or(Ok(()), |block| extents::count_references(records, block, 0, 1))
 }
 
@@ -93,8 +102,8 @@ pub(super) fn tidy(records: &Overlay<'_>, key: &[u8]) -> Result<(), ViewError> {
 
 /// True if [`sweep`] has work.
 pub(super) fn has_litter(view: &dyn View) -> Result<bool, ViewError> {
-    let (state, has) =
-        (State::of(view)?, |table| page(view, &Range::prefix(&[table]), 1).map(|found| !found.is_empty()));
+    let state = SnapshotsState::of(view)?;
+    let has = |table| page(view, &Range::prefix(&[table]), 1).map(|found| !found.is_empty());
     Ok(state.era > 0 && (has(REMOVED)? || (state.count == 0 && has(TIES)?)))
 }
 
@@ -103,8 +112,8 @@ pub(super) fn sweep(records: &Overlay<'_>) -> Result<(), ViewError> {
     let mut budget = SWEEP_STEP;
     for (removed, list) in page(records, &Range::prefix(&[REMOVED]), SWEEP_STEP)? {
         let list = List::decode(&list)?;
-        let (entries, older) =
-            (page(records, &Range::prefix(&list.key(ENTRY)), budget)?, list.or_older(records)?);
+        let entries = page(records, &Range::prefix(&list.key(ENTRY)), budget)?;
+        let older = list.or_older(records)?;
         for (entry, era) in &entries {
             pass_on(records, list, List::split(entry)?.1, Era::decode(era)?.0, older)?;
         }
@@ -114,7 +123,7 @@ pub(super) fn sweep(records: &Overlay<'_>) -> Result<(), ViewError> {
         }
         records.delete(&removed)?;
     }
-    if State::of(records)?.count == 0 {
+    if SnapshotsState::of(records)?.count == 0 {
         records.delete_range(&Range::prefix(&[TIES]), budget)?;
     }
     Ok(())
@@ -126,7 +135,7 @@ fn pass_on(
     list: List,
     key: &[u8],
     era: u32,
-    older: Option<(List, Head)>,
+    older: Option<(List, ListHead)>,
 ) -> Result<(), ViewError> {
     let mut heir = older.filter(|(_, head)| saved_for(key) < Some(head.next_inode)).map(|(list, _)| list);
     if let Some(older) = heir {

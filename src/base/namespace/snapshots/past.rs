@@ -50,7 +50,8 @@ impl<'v> Past<'v> {
         if file.used != file.size || file.size > TRACED_MAX * u64::from(BLOCK_LEN_MAX) {
             return Ok(());
         }
-        let (mut found, mut end) = (Vec::new(), file.size);
+        let mut found = Vec::new();
+        let mut end = file.size;
         while end > 0 && (found.len() as u64) < TRACED_MAX {
             let key = keys::extent(id, end);
             let Some(value) = self.get(&key)? else { break };
@@ -66,12 +67,14 @@ impl<'v> Past<'v> {
         let live = page(self.live, range, limit + 1)?;
         let mut end = live.get(limit).map_or(&range.to, |(key, _)| key).clone();
         // A key that has only earlier eras counts too, so that the work stays bounded.
-        let (mut values, mut saved) = (Values::new(), Values::new());
+        let mut values = Values::new();
+        let mut saved = Values::new();
         let mut next = Some(old_bound(&range.from));
         while let Some(olds) = next.take().map(|from| Range { from, to: old_bound(&end) })
             && olds.from < olds.to
         {
-            let (mut last, mut era_count) = (Vec::new(), 0);
+            let mut last = Vec::new();
+            let mut era_count = 0;
             scan(self.live, &olds, |old, value| {
                 let (key, era) = split_old(old)?;
                 if values.len() == limit && !values.contains_key(&key) {
@@ -121,7 +124,9 @@ impl View for Past<'_> {
         if saved_for(from).is_none() {
             return self.live.scan(from, to, each);
         }
-        if let Some(traced) = self.traced.as_ref().filter(|_| from[0] == keys::EXTENT) {
+        if let Some(traced) = self.traced.as_ref()
+            && from[0] == keys::EXTENT
+        {
             for (key, value) in traced.iter().rev().filter(|(key, _)| (from..to).contains(&&key[..])) {
                 if each(key, value).is_break() {
                     break;
@@ -130,11 +135,12 @@ impl View for Past<'_> {
             return Ok(());
         }
         let mut range = Range { from: from.to_vec(), to: to.to_vec() };
-        let skipped = self.skipped.filter(|_| matches!(from[0], keys::DENTRY | keys::EXTENT));
+        let skipped = if matches!(from, [keys::DENTRY | keys::EXTENT, ..]) { self.skipped } else { None };
         if let Some(skipped) = skipped {
             range.from = range.from.max([&from[..9], &skipped.saturating_add(1).to_be_bytes()].concat());
         }
-        let (mut limit, mut skip_count) = (AHEAD.0, 0);
+        let mut limit = AHEAD.0;
+        let mut skip_count = 0;
         while range.from < range.to {
             for (key, value) in self.take(&mut range, limit)? {
                 skip_count += usize::from(value.is_none());

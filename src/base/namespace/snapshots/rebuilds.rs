@@ -42,7 +42,8 @@ pub(super) fn begin<T>(
     dir: InodeId,
     snapshot: impl FnOnce(&mut Txn<'_>) -> Step<T>,
 ) -> Step<T> {
-    let (session, mut all) = (caller.session, living(&txn.records)?);
+    let session = caller.session;
+    let mut all = living(&txn.records)?;
     all.retain(|other| (other.dir, other.session) != (dir, session));
     if all.len() >= COUNT_MAX || all.iter().any(|other| other.dir == dir) {
         return Err(FsError::WouldBlock.into());

@@ -43,7 +43,7 @@ pub(super) const SCHEDULE: u8 = 0x2a;
 pub(super) const COMMON: InodeId = InodeId(0);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct State {
+pub(super) struct SnapshotsState {
     /// The number of the last snapshot that was taken.
     pub(super) era: u32,
     pub(super) count: u32,
@@ -51,7 +51,7 @@ pub(super) struct State {
     pub(super) next_inode: InodeId,
 }
 
-impl State {
+impl SnapshotsState {
     pub(super) fn of(view: &dyn View) -> Result<Self, ViewError> {
         Ok(read(view, &[STATE])?.unwrap_or_default())
     }
@@ -85,16 +85,16 @@ impl List {
     }
 
     /// Up to `limit` lists of this directory whose snapshots exist, from this one to older ones.
-    pub(super) fn and_older(self, view: &dyn View, limit: usize) -> Result<Vec<(Self, Head)>, ViewError> {
+    pub(super) fn and_older(self, view: &dyn View, limit: usize) -> Result<Vec<(Self, ListHead)>, ViewError> {
         let range = Range::prefix(&keys::one(HEAD, self.dir.0)).starting(&self.key(HEAD));
         page(view, &range, limit)?
             .iter()
-            .map(|(key, head)| Ok((Self::split(key)?.0, Head::decode(head)?)))
+            .map(|(key, head)| Ok((Self::split(key)?.0, ListHead::decode(head)?)))
             .collect()
     }
 
     /// The first of [`List::and_older`].
-    pub(super) fn or_older(self, view: &dyn View) -> Result<Option<(Self, Head)>, ViewError> {
+    pub(super) fn or_older(self, view: &dyn View) -> Result<Option<(Self, ListHead)>, ViewError> {
         match read(view, &self.key(HEAD))? {
             Some(head) => Ok(Some((self, head))),
             None => Ok(self.and_older(view, 1)?.pop()),
@@ -104,7 +104,7 @@ impl List {
 
 /// Exists as long as the snapshot of its list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Head {
+pub(super) struct ListHead {
     /// The snapshot contains no inode from this id on.
     pub(super) next_inode: InodeId,
     pub(super) entry_count: u64,
@@ -155,7 +155,7 @@ impl Ties {
     }
 
     /// The newest list of each tie that still has one.
-    pub(super) fn resolve(&self, view: &dyn View) -> Result<Vec<(List, Head)>, ViewError> {
+    pub(super) fn resolve(&self, view: &dyn View) -> Result<Vec<(List, ListHead)>, ViewError> {
         self.lists().filter_map(|list| list.or_older(view).transpose()).collect()
     }
 }
@@ -176,7 +176,7 @@ pub(super) struct Rebuilds(pub(super) Vec<Rebuild>);
 
 /// What admins have set on a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Settings {
+pub(super) struct DirSettings {
     pub(super) limit: Limit,
     pub(super) keep_ms: Option<u64>,
     pub(super) policy: Policy,
@@ -186,7 +186,7 @@ pub(super) struct Settings {
     pub(super) tier: Option<TierRule>,
 }
 
-impl Record for Settings {
+impl Record for DirSettings {
     const NAME: &'static str = "settings of a removed directory";
 
     fn encode(&self) -> Bytes {
@@ -206,9 +206,9 @@ macro_rules! named {
 }
 
 named! {
-    State = "state of snapshots";
+    SnapshotsState = "state of snapshots";
     Snapshot = "snapshot";
-    Head = "head of a list";
+    ListHead = "head of a list";
     Era = "entry of a list";
     Old = "old";
     Ties = "ties";

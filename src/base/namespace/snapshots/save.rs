@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::records::{COMMON, List, State, TIES, eras, old_key, saved_for, settings_key, split_old};
+use super::records::{COMMON, List, SnapshotsState, TIES, eras, old_key, saved_for, settings_key, split_old};
 use super::{old_records, rebuilds, settings, walk};
 use crate::namespace::ops::level;
 use crate::namespace::store::keys;
@@ -33,7 +33,7 @@ pub(crate) fn saving(
     op: &Op,
     run: &dyn Fn(&mut Txn<'_>) -> Step<UpdateReply>,
 ) -> Step<UpdateReply> {
-    let state = State::of(&txn.records)?;
+    let state = SnapshotsState::of(&txn.records)?;
     let is_watched = state.era > 0 && rebuilds::may_exist(&txn.records)?;
     if (state.count == 0 && !is_watched) || matches!(op, Op::Restore(_)) {
         return run(txn);
@@ -73,7 +73,7 @@ fn changed_inodes(txn: &mut Txn<'_>, before: &Before) -> Result<Vec<InodeId>, Vi
 /// A swap changes no byte of a file, so snapshots share its new block. But an old record under one of its
 /// keys would not fit between the new extents. So the snapshots up to the era of the newest such record keep
 /// all their extents, as if the swap had happened in that era.
-fn save_swap(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewError> {
+fn save_swap(txn: &mut Txn<'_>, before: &Before, state: SnapshotsState) -> Result<(), ViewError> {
     let extents = || before.records.iter().filter(|(key, _)| key[0] == keys::EXTENT);
     let mut newest = BTreeMap::<InodeId, u32>::new();
     for (key, _) in extents() {
@@ -117,7 +117,7 @@ fn newest_era(view: &dyn View, key: &[u8]) -> Result<Option<u32>, ViewError> {
     page(view, &eras(key, 0), usize::MAX)?.pop().map(|(old, _)| Ok(split_old(&old)?.1)).transpose()
 }
 
-fn save(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewError> {
+fn save(txn: &mut Txn<'_>, before: &Before, state: SnapshotsState) -> Result<(), ViewError> {
     let mut moved = Vec::new();
     for (id, Changed { unsaved, has_moved }) in changes(txn, before, state)? {
         let found = walk::lists(txn, before, id)?;
@@ -159,11 +159,12 @@ fn may_hold_older(inode: &Inode) -> bool {
 fn changes(
     txn: &mut Txn<'_>,
     before: &Before,
-    state: State,
+    state: SnapshotsState,
 ) -> Result<BTreeMap<InodeId, Changed>, ViewError> {
     let mut all = BTreeMap::<InodeId, Changed>::new();
     for (&id, old) in &before.inodes {
-        let (Some(old), now) = (old, txn.any_inode(id)?) else { continue };
+        let Some(old) = old else { continue };
+        let now = txn.any_inode(id)?;
         let is_older = id < state.next_inode;
         let has_moved = |now: &Inode| now.parent != old.parent || (now.nlink == 0 && old.nlink > 0);
         if now.is_some_and(|now| has_moved(now) && (is_older || may_hold_older(now))) {

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::past::Past;
-use super::records::{Old, SCHEDULE, Settings, eras, settings_key};
+use super::records::{DirSettings, Old, SCHEDULE, eras, settings_key};
 use crate::namespace::inodes::{backrefs, policies};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, Record, read};
@@ -22,17 +22,18 @@ use crate::types::{FileKind, FsError, InodeId};
 const DEPTH_MAX: usize = 4096;
 
 /// What is set on a directory itself.
-pub(super) fn of(view: &dyn View, dir: InodeId) -> Result<Settings, ViewError> {
-    let ((limit, keep_ms), own) = (space::settings_of(view, dir)?, policies::own(view, dir)?);
+pub(super) fn of(view: &dyn View, dir: InodeId) -> Result<DirSettings, ViewError> {
+    let (limit, keep_ms) = space::settings_of(view, dir)?;
+    let own = policies::own(view, dir)?;
     let schedule = read::<Schedule>(view, &keys::one(SCHEDULE, dir.0))?;
     let periods = schedule.into_iter().flat_map(|schedule| schedule.periods).map(|(period, _)| period);
-    Ok(Settings { limit, keep_ms, policy: own.policy, tier: own.tier, periods: periods.collect() })
+    Ok(DirSettings { limit, keep_ms, policy: own.policy, tier: own.tier, periods: periods.collect() })
 }
 
 /// The value to save for a directory that a command has removed, if it had settings.
 pub(super) fn lost(live: &dyn View, before: &Before, dir: InodeId) -> Result<Option<Bytes>, ViewError> {
     let settings = of(&Earlier { live, before }, dir)?;
-    Ok((settings != Settings::default()).then(|| settings.encode()))
+    Ok((settings != DirSettings::default()).then(|| settings.encode()))
 }
 
 /// Single records as they were before a command.
@@ -57,17 +58,20 @@ impl View for Earlier<'_> {
 }
 
 /// The live directory at the path that `removed` has in a snapshot, and the settings of `removed`.
-pub(super) fn heir(txn: &mut Txn<'_>, snapshot: &Snapshot, removed: InodeId) -> Step<(InodeId, Settings)> {
+pub(super) fn heir(txn: &mut Txn<'_>, snapshot: &Snapshot, removed: InodeId) -> Step<(InodeId, DirSettings)> {
     let number = snapshot.number;
     let settings = read(&Past::new(&txn.records, number, None), &settings_key(removed))?;
-    let (settings, mut way, mut at) = (settings.ok_or(FsError::NotFound)?, Vec::new(), removed);
+    let settings = settings.ok_or(FsError::NotFound)?;
+    let mut way = Vec::new();
+    let mut at = removed;
     while at != snapshot.dir {
         // The inodes that this run has changed are not among its records yet.
         let dir = match page(&txn.records, &eras(&keys::inode(at), number), 1)?.pop() {
             Some((_, old)) => Old::decode(&old)?.value.map(|value| Inode::decode(&value)).transpose()?,
             None => txn.any_inode(at)?.cloned(),
         };
-        let dir = dir.filter(|_| way.len() < DEPTH_MAX).ok_or(FsError::NotFound)?;
+        let dir = if way.len() < DEPTH_MAX { dir } else { None };
+        let dir = dir.ok_or(FsError::NotFound)?;
         let name = backrefs::name_of(&Past::new(&txn.records, number, None), at, &dir)?;
         way.push(name.ok_or(FsError::NotFound)?);
         at = dir.parent;

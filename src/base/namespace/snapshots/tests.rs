@@ -81,9 +81,11 @@ fn a_snapshot_keeps_neither_neighbours_nor_claims_nor_temporary_names() {
 /// The records without those that change no answer: an old record "absent" that only absence follows, its
 /// entries, and their count. Any command that touches the key may drop them.
 pub(crate) fn shown(records: &BTreeMap<Vec<u8>, Bytes>) -> BTreeMap<Vec<u8>, Bytes> {
-    let (mut shown, mut present) = (records.clone(), None);
+    let mut shown = records.clone();
+    let mut present = None;
     for (place, old) in records.range(vec![OLD]..vec![OLD + 1]).rev() {
-        let ((key, _), old) = (split_old(place).unwrap(), Old::decode(old).unwrap());
+        let (key, _) = split_old(place).unwrap();
+        let old = Old::decode(old).unwrap();
         if old.value.is_some() || records.contains_key(&key) || present.as_ref() == Some(&key) {
             present = Some(key);
             continue;
@@ -92,8 +94,8 @@ pub(crate) fn shown(records: &BTreeMap<Vec<u8>, Bytes>) -> BTreeMap<Vec<u8>, Byt
         for list in old.lists {
             shown.remove(&list.entry(&key)[..]);
             if let Some(bytes) = shown.get_mut(&list.key(HEAD)[..]) {
-                let head = Head::decode(bytes).unwrap();
-                *bytes = Head { entry_count: head.entry_count - 1, ..head }.encode();
+                let head = ListHead::decode(bytes).unwrap();
+                *bytes = ListHead { entry_count: head.entry_count - 1, ..head }.encode();
             }
         }
     }
@@ -109,7 +111,8 @@ fn a_refused_update_drops_only_old_records_that_no_snapshot_shows() {
     bench.update(unlink(a, "t")).unwrap();
     take(&mut bench, a, "kept").unwrap();
     bench.update(unlink(a, "f")).unwrap();
-    let (account, limit) = (space::Account::Dir(a), space::Limit::new(None, Some(0)));
+    let account = space::Account::Dir(a);
+    let limit = space::Limit::new(None, Some(0));
     bench.update(Update::Space(space::SpaceUpdate::SetLimit { account, limit, force: true })).unwrap();
     for (text, is_tidied) in [("f", false), ("t", true)] {
         let before = bench.without_replies();
@@ -212,8 +215,8 @@ fn a_schedule_keeps_its_count_and_what_is_held_or_ends_a_chain() {
     let (mut bench, [(dir, _), _]) = two_trees();
     run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 60, keep: 2 }])).unwrap();
     for round in 1..=9 {
-        let (new, due) =
-            (Box::new(new(dir, &round.to_string())), schedules(&bench.view).unwrap()[0].periods[0].1);
+        let new = Box::new(new(dir, &round.to_string()));
+        let due = schedules(&bench.view).unwrap()[0].periods[0].1;
         let step =
             Op::Snapshots(SnapshotStep::Take { new, period_secs: 60, due, next: due.plus_millis(60_000) });
         // A second leader repeats the step.
@@ -247,7 +250,8 @@ fn a_jumping_clock_removes_no_snapshot_before_its_time() {
     for (days, oldest) in [(0, 1), (1, 1), (1, 1), (1, 2), (0, 3), (0, 3), (0, 3), (0, 3), (1, 4), (1, 8)] {
         bench.command(Op::Backup(BackupStep::Ran { ms: days * DAY_MS })).unwrap();
         let due = schedules(&bench.view).unwrap()[0].periods[0].1;
-        let (new, next) = (Box::new(new(dir, &due.to_string())), due.plus_millis(DAY_MS));
+        let new = Box::new(new(dir, &due.to_string()));
+        let next = due.plus_millis(DAY_MS);
         bench.command(Op::Snapshots(SnapshotStep::Take { new, period_secs: 86_400, due, next })).unwrap();
         assert_eq!(all(&bench.view).unwrap().pop().unwrap().number, oldest);
     }
@@ -256,7 +260,8 @@ fn a_jumping_clock_removes_no_snapshot_before_its_time() {
 /// Lets the schedule of `dir` take its next snapshot. Returns the numbers of all snapshots.
 fn take_due(bench: &mut Bench, dir: InodeId) -> Vec<u32> {
     let due = schedules(&bench.view).unwrap()[0].periods[0].1;
-    let (new, next) = (Box::new(new(dir, &due.to_string())), due.plus_millis(1000));
+    let new = Box::new(new(dir, &due.to_string()));
+    let next = due.plus_millis(1000);
     bench.command(Op::Snapshots(SnapshotStep::Take { new, period_secs: 1, due, next })).unwrap();
     all(&bench.view).unwrap().iter().map(|kept| kept.number).collect()
 }
@@ -273,7 +278,8 @@ fn a_schedule_spares_a_snapshot_until_its_reader_is_gone() {
     let (mut bench, [(dir, _), _]) = two_trees();
     run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 1, keep: 1 }])).unwrap();
     take_due(&mut bench, dir);
-    let (owner, range) = (LockOwner { kind: LockKind::Posix, id: 1 }, LockRange { first: 1, last: 1 });
+    let owner = LockOwner { kind: LockKind::Posix, id: 1 };
+    let range = LockRange { first: 1, last: 1 };
     bench.update(Update::Lock(Lock { inode: dir, owner, pid: 1, range, write: false, wait: false })).unwrap();
     assert_eq!([(); 2].map(|()| take_due(&mut bench, dir)), [[2, 1], [3, 1]]);
     assert_eq!(check(&bench.view).unwrap(), [""; 0]);
@@ -362,14 +368,16 @@ fn file_under_snapshots() -> (Bench, InodeId) {
         .update(Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None }))
         .unwrap();
     take(&mut bench, dir, "tuesday").unwrap();
-    let (old, new) = (Policy::default(), Policy { replica_count: Some(5), ..Policy::default() });
+    let old = Policy::default();
+    let new = Policy { replica_count: Some(5), ..Policy::default() };
     bench.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Policy { dir, old, new }))).unwrap();
     (bench, inode)
 }
 
 fn rewrites(bench: &Bench, file: InodeId) -> Vec<Rewrite> {
     let Looked::File(mut scan) = FileScan::begin(&bench.view, file, bench.now).unwrap() else { panic!() };
-    let (mut all, mut shared) = (Vec::new(), SharedBlocks::new(None, 9));
+    let mut all = Vec::new();
+    let mut shared = SharedBlocks::new(None, 9);
     while let Some(window) = scan.step(&bench.view).unwrap() {
         all.extend(window.rewrite);
         all.extend(window.shared.into_iter().flat_map(|found| shared.add(found)));
@@ -412,10 +420,11 @@ fn old_records_of_attributes_sort_like_their_names() {
 
 #[test]
 fn golden_snapshots() {
-    let (list, key) = (List { dir: InodeId(300), number: 2 }, keys::xattr(InodeId(3), b"a\0"));
+    let list = List { dir: InodeId(300), number: 2 };
+    let key = keys::xattr(InodeId(3), b"a\0");
     let inode = Inode { hint: Some(0x0102), ..Inode::new(FileKind::File, Timestamp(T0)) };
     let rebuild = Rebuild { dir: list.dir, session: SessionId(4), uid: 5, is_disturbed: true };
-    let settings = Settings {
+    let settings = DirSettings {
         tier: None,
         limit: space::Limit::new(Some(1), Some(2)),
         keep_ms: Some(3),
@@ -423,9 +432,9 @@ fn golden_snapshots() {
         periods: vec![Period { secs: 5, keep: 6 }],
     };
     let all = [
-        ("state", vec![STATE], State { era: 1, count: 2, next_inode: InodeId(3) }.encode()),
+        ("state", vec![STATE], SnapshotsState { era: 1, count: 2, next_inode: InodeId(3) }.encode()),
         ("snapshot", snapshot_key(2), golden::snapshots::snapshot().encode()),
-        ("head", list.key(HEAD), Head { next_inode: InodeId(1), entry_count: 2, bytes: 3 }.encode()),
+        ("head", list.key(HEAD), ListHead { next_inode: InodeId(1), entry_count: 2, bytes: 3 }.encode()),
         ("entry", list.entry(&key), Era(4).encode()),
         ("old", old_key(&key, 4), Old { value: Some(Bytes::from_static(b"v")), lists: vec![list] }.encode()),
         ("ties", keys::one(TIES, 3).to_vec(), Ties([(list.dir, 2)].into()).encode()),
@@ -489,8 +498,9 @@ fn cost_of_reading(bench: &Bench, catalog: &mut Catalog, dir: InodeId, night: u6
 
 #[test]
 fn an_old_file_costs_at_most_twice_as_much_among_1000_snapshots_as_among_10() {
-    let ((mut bench, [(a, growing), _]), mut catalog, mut costs) =
-        (two_trees(), Catalog::default(), Vec::new());
+    let (mut bench, [(a, growing), _]) = two_trees();
+    let mut catalog = Catalog::default();
+    let mut costs = Vec::new();
     for night in 1..=1000 {
         bench.write(growing, 2 + night, b"x");
         let replaced = make(&mut bench, a, "replaced", FileKind::File, 0o600);
@@ -498,8 +508,10 @@ fn an_old_file_costs_at_most_twice_as_much_among_1000_snapshots_as_among_10() {
         take(&mut bench, a, &night.to_string()).unwrap();
         // A session has room for only so many unconfirmed replies.
         bench.request = bench.request.next();
-        let (session, request, cred, update) =
-            (bench.session, bench.request, Cred::root(), unlink(a, "replaced"));
+        let session = bench.session;
+        let request = bench.request;
+        let cred = Cred::root();
+        let update = unlink(a, "replaced");
         bench.command(Op::Client { session, request, lowest_unanswered: request, cred, update }).unwrap();
         if [10, 1000].contains(&night) {
             // A server reads the name of each snapshot once.

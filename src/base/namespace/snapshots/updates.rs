@@ -4,12 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, Settings, State, of_dir, snapshot_key};
-use super::{old_records, rebuilds, settings, walk};
+use super::records::{
+    DirSettings, HEAD, List, ListHead, REMOVED, SCHEDULE, STATE, SnapshotsState, of_dir, snapshot_key,
+};
+use super::{old_extents, old_records, rebuilds, settings, walk};
 use crate::namespace::command::Caller;
 use crate::namespace::contents::dump_history::Backups;
 use crate::namespace::inodes::{access, backrefs};
-use crate::namespace::locks::Table;
+use crate::namespace::locks::LockTable;
 use crate::namespace::ops::{level, rewrite};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::read;
@@ -75,6 +77,8 @@ pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &SnapshotStep) -> Ste
     match step {
         SnapshotStep::Name => backrefs::crawl(txn)?,
         SnapshotStep::Sweep => old_records::sweep(&txn.records)?,
+        SnapshotStep::ListStaged(places) => old_extents::list_staged(&txn.records, places)?,
+        SnapshotStep::Swap { block, pieces } => old_extents::swap(txn, at, *block, pieces)?,
         SnapshotStep::Take { new, period_secs, due, next } => {
             take(txn, at, NewSnapshot::clone(new), *period_secs, [*due, *next])?
         }
@@ -95,7 +99,7 @@ fn create_for(txn: &mut Txn<'_>, caller: &Caller<'_>, new: &NewSnapshot) -> Step
         return Err(FsError::Exists.into());
     }
     let manual = others.iter().filter(|other| other.period_secs.is_none()).count();
-    if manual >= Snapshot::OF_DIR_MAX || State::of(&txn.records)?.count >= Snapshot::OF_CLUSTER_MAX {
+    if manual >= Snapshot::OF_DIR_MAX || SnapshotsState::of(&txn.records)?.count >= Snapshot::OF_CLUSTER_MAX {
         return Err(FsError::TooManyLinks.into());
     }
     Ok(UpdateReply::Snapshot(Box::new(create(txn, new.clone(), caller.at, caller.cred.uid, None)?)))
@@ -108,7 +112,8 @@ fn create(
     uid: u32,
     period_secs: Option<u32>,
 ) -> Step<Snapshot> {
-    let (NewSnapshot { dir, name, id, received, silent }, state) = (new, State::of(&txn.records)?);
+    let NewSnapshot { dir, name, id, received, silent } = new;
+    let state = SnapshotsState::of(&txn.records)?;
     let is_too_long =
         silent.len() > Flush::SILENT_MAX || silent.iter().any(|label| label.len() > Flush::LABEL_LEN_MAX);
     if is_too_long || Snapshot::flaw_of_name(&name).is_some() {
@@ -121,7 +126,9 @@ fn create(
         return Err(FsError::TooManyLinks.into());
     }
     edits::admit_snapshot(txn, dir)?;
-    let (number, next_inode, path) = (state.era + 1, txn.founded()?.next_inode, path_of(txn, dir)?);
+    let number = state.era + 1;
+    let next_inode = txn.founded()?.next_inode;
+    let path = path_of(txn, dir)?;
     let is_received = received.is_some() && level::is_reached(txn, Level::REBUILDS)?;
     let snapshot = Snapshot {
         number,
@@ -137,10 +144,10 @@ fn create(
         silent,
         ..Snapshot::default()
     };
-    txn.records.put(&[STATE], &State { era: number, count: state.count + 1, next_inode })?;
+    txn.records.put(&[STATE], &SnapshotsState { era: number, count: state.count + 1, next_inode })?;
     txn.records.put(&snapshot_key(number), &snapshot)?;
     for list in List::both(&snapshot) {
-        txn.records.put(&list.key(HEAD), &Head { next_inode, ..Head::default() })?;
+        txn.records.put(&list.key(HEAD), &ListHead { next_inode, ..ListHead::default() })?;
     }
     walk::tie(&txn.records, dir, &[List { dir, number }])?;
     Ok(snapshot)
@@ -151,10 +158,12 @@ fn ran_ms(records: &Overlay<'_>) -> Result<u64, ViewError> {
 }
 
 fn path_of(txn: &mut Txn<'_>, mut id: InodeId) -> Result<String, ViewError> {
-    let (mut way, mut dir) = (Vec::new(), txn.named(id)?);
+    let mut way = Vec::new();
+    let mut dir = txn.named(id)?;
     while let Some(name) = backrefs::name_of(&txn.records, id, &dir)? {
         way.push(name.to_string());
-        (id, dir) = (dir.parent, txn.named(dir.parent)?);
+        id = dir.parent;
+        dir = txn.named(id)?;
     }
     way.reverse();
     let mut path = format!("/{}", way.join("/"));
@@ -172,8 +181,8 @@ fn remove(records: &Overlay<'_>, snapshot: &Snapshot) -> Step<()> {
         records.delete(&list.key(HEAD))?;
         records.put(&list.key(REMOVED), &list)?;
     }
-    let state = State::of(records)?;
-    records.put(&[STATE], &State { count: state.count.saturating_sub(1), ..state })?;
+    let state = SnapshotsState::of(records)?;
+    records.put(&[STATE], &SnapshotsState { count: state.count.saturating_sub(1), ..state })?;
     Ok(walk::tie(records, snapshot.dir, &[])?)
 }
 
@@ -202,7 +211,8 @@ fn schedule(txn: &mut Txn<'_>, at: Timestamp, dir: InodeId, periods: &[Period]) 
 /// `policy` without the values that would not survive a site. It may be older than the sites.
 fn for_two_sites(mut policy: Policy) -> Policy {
     if policy.replica_count == Some(1) {
-        (policy.replica_count, policy.durable_min) = (None, None);
+        policy.replica_count = None;
+        policy.durable_min = None;
     }
     if let Some((class, _)) = policy.coding()
         && class.width().is_some_and(|width| usize::from(width / 2) < class.needed())
@@ -213,8 +223,9 @@ fn for_two_sites(mut policy: Policy) -> Policy {
 }
 
 /// Gives `dir` each of the `old` settings for which it has none of its own.
-fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &Settings) -> Step<()> {
-    let (own, unset) = (settings::of(&txn.records, dir)?, Settings::default());
+fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &DirSettings) -> Step<()> {
+    let own = settings::of(&txn.records, dir)?;
+    let unset = DirSettings::default();
     if own.limit == unset.limit && old.limit != unset.limit {
         let set = SpaceUpdate::SetLimit { account: Account::Dir(dir), limit: old.limit, force: true };
         space::update(txn, caller, &set)?;
@@ -247,7 +258,8 @@ fn take(
     secs: u32,
     [due, next]: [Timestamp; 2],
 ) -> Step<()> {
-    let (dir, key) = (new.dir, keys::one(SCHEDULE, new.dir.0));
+    let dir = new.dir;
+    let key = keys::one(SCHEDULE, new.dir.0);
     let Some(mut schedule) = read::<Schedule>(&txn.records, &key)? else { return Ok(()) };
     // Another leader may have taken it.
     let Some(rule) = schedule.periods.iter_mut().find(|rule| (rule.0.secs, rule.1) == (secs, due)) else {
@@ -286,7 +298,9 @@ fn take(
 /// The next stream of a chain needs the snapshot that was sent last, or the base of that stream if the
 /// receiver has failed. A sender into a pipe does not learn of such a failure.
 fn bases(newest_first: &[Snapshot], of_each_chain: bool) -> Vec<u32> {
-    let (mut bases, mut continued, mut counts) = (Vec::new(), BTreeSet::new(), [0; 2]);
+    let mut bases = Vec::new();
+    let mut continued = BTreeSet::new();
+    let mut counts = [0; 2];
     let sent = newest_first.iter().filter(|one| one.is_backup);
     for one in sent.take(if of_each_chain { usize::MAX } else { 1 }) {
         let count = &mut counts[usize::from(one.sent_since.is_some())];
@@ -304,7 +318,7 @@ fn bases(newest_first: &[Snapshot], of_each_chain: bool) -> Vec<u32> {
 /// has the newest first.
 fn spare_those_in_use(txn: &Txn<'_>, dir: InodeId, expired: &mut Vec<&Snapshot>) -> Result<(), ViewError> {
     if level::is_reached(txn, Level::REBUILDS)? {
-        let locks = Table::load(&txn.records, dir)?;
+        let locks = LockTable::load(&txn.records, dir)?;
         let is_used = |number: u32| {
             let range = LockRange { first: number.into(), last: number.into() };
             locks.holders().any(|lock| lock.owner.kind != LockKind::Flock && lock.range == range)

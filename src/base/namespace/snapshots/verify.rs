@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::old_extents;
 use super::records::{
-    ENTRY, Era, HEAD, Head, List, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE, SNAPSHOT, STATE, Settings,
-    State, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
+    DirSettings, ENTRY, Era, HEAD, List, ListHead, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE, SNAPSHOT,
+    STATE, SnapshotsState, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
 };
 use crate::namespace::ViewError;
 use crate::namespace::bounded_check::{Checker, hold};
+use crate::namespace::contents::staged::{self, Weight};
 use crate::namespace::inodes::backrefs::{self, NameCount};
 use crate::namespace::store::keys::{self, Range};
-use crate::namespace::store::records::{Inode, Record, Slot};
+use crate::namespace::store::records::{DirSlot, Inode, Record};
 use crate::types::BlockRef;
 use crate::types::snapshots::{Schedule, Snapshot};
 
@@ -18,16 +20,17 @@ use crate::types::snapshots::{Schedule, Snapshot};
 pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
     let fits = match key.first().copied() {
         Some(STATE) if key == REBUILDS => Rebuilds::decode(value).map(|_| true)?,
-        Some(STATE) => State::decode(value).map(|_| key.len() == 1)?,
+        Some(STATE) => SnapshotsState::decode(value).map(|_| key.len() == 1)?,
         Some(SNAPSHOT) => key == snapshot_key(Snapshot::decode(value)?.number),
-        Some(HEAD) => Head::decode(value).and_then(|_| List::split(key))?.1.is_empty(),
+        Some(HEAD) => ListHead::decode(value).and_then(|_| List::split(key))?.1.is_empty(),
         Some(ENTRY) => saved_for(Era::decode(value).and_then(|_| List::split(key))?.1).is_some(),
         Some(OLD) => {
-            let ((of, era), old) = (split_old(key)?, Old::decode(value)?);
+            let (of, era) = split_old(key)?;
+            let old = Old::decode(value)?;
             match (of.first().copied(), &old.value) {
                 (Some(keys::INODE), Some(value)) => Inode::decode(value).map(drop)?,
-                (Some(keys::DENTRY), Some(value)) => Slot::decode(value).map(drop)?,
-                (Some(STATE), Some(value)) => Settings::decode(value).map(drop)?,
+                (Some(keys::DENTRY), Some(value)) => DirSlot::decode(value).map(drop)?,
+                (Some(STATE), Some(value)) => DirSettings::decode(value).map(drop)?,
                 (Some(keys::BACKREF), Some(value)) => {
                     backrefs::backref_in(&of).and_then(|_| NameCount::decode(value)).map(drop)?
                 }
@@ -48,7 +51,7 @@ pub(crate) fn old_blocks(
     check: &Checker<'_>,
     mut visit: impl FnMut(BlockRef) -> Result<(), ViewError>,
 ) -> Result<(), ViewError> {
-    check.each(&Range::prefix(&[OLD, keys::EXTENT]), |key, value| {
+    check.each(&old_extents::all(), |key, value| {
         Old::decode(value)?.contents(&split_old(key)?.0)?.1.map_or(Ok(()), &mut visit)
     })
 }
@@ -56,16 +59,19 @@ pub(crate) fn old_blocks(
 /// Reports each contradiction among snapshots, lists and old records. The number of snapshots has a limit, so
 /// the heads of their lists are kept in memory.
 pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
-    let state = State::of(check.view)?;
-    let (mut lists, mut heads, mut entries) = (BTreeSet::new(), BTreeMap::new(), check.sorter());
+    let state = SnapshotsState::of(check.view)?;
+    let mut lists = BTreeSet::new();
+    let mut heads = BTreeMap::new();
+    let mut entries = check.sorter();
     let mut counted = BTreeMap::<List, (u64, u64)>::new();
     check.each(&Range { from: vec![SNAPSHOT], to: vec![SCHEDULE + 1] }, |key, value| {
         validate(key, value)?;
         match key[0] {
             SNAPSHOT => lists.extend(List::both(&Snapshot::decode(value)?)),
-            HEAD => heads.extend([(List::split(key)?.0, Head::decode(value)?)]),
+            HEAD => heads.extend([(List::split(key)?.0, ListHead::decode(value)?)]),
             OLD => {
-                let ((of, era), old) = (split_old(key)?, Old::decode(value)?);
+                let (of, era) = split_old(key)?;
+                let old = Old::decode(value)?;
                 for list in &old.lists {
                     entries.push(list.entry(&of), era)?;
                     let sums = counted.entry(*list).or_default();
@@ -82,7 +88,8 @@ pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
             check.report(format_args!("the entry {key:02x?} has no old record"));
             return Ok(());
         };
-        let ((list, of), stored) = (List::split(key)?, stored.map(|era| Era::decode(era)).transpose()?);
+        let (list, of) = List::split(key)?;
+        let stored = stored.map(|era| Era::decode(era)).transpose()?;
         let fits = stored == Some(Era(era)) && (list.number..=state.era).contains(&era);
         hold!(check, fits, "the old record {:02x?} has no fitting entry in {list:?}", old_key(of, era));
         Ok(())
@@ -95,7 +102,7 @@ pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
         lists.len() / 2,
         heads.len()
     );
-    for (list, Head { entry_count, bytes, .. }) in heads {
+    for (list, ListHead { entry_count, bytes, .. }) in heads {
         let found = counted.remove(&list).unwrap_or_default();
         let is_exact = found == (entry_count, bytes);
         hold!(check, is_exact, "{list:?} counts {entry_count} entries and {bytes} bytes, but has {found:?}");
@@ -103,5 +110,11 @@ pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
     for (list, (count, _)) in counted {
         check.report(format_args!("snapshot {} is gone, but keeps {count} records", list.number));
     }
-    Ok(())
+    check.each(&Range::prefix(staged::OLD_INDEX), |key, value| {
+        let place = staged::old_place(key)?;
+        let Weight(listed) = Weight::decode(value)?;
+        let agrees = old_extents::staged_weight(check.view, place)? == listed;
+        hold!(check, agrees, "no snapshot has a staged extent of weight {listed} at {place:?}");
+        Ok(())
+    })
 }

@@ -79,7 +79,8 @@ impl VisibleTree<'_> {
         if id == self.root {
             return Ok((id == self.top).then(|| (inode, vec![Vec::new()])));
         }
-        let (mut paths, mut is_barred) = (Vec::new(), false);
+        let mut paths = Vec::new();
+        let mut is_barred = false;
         for backref in backrefs::of(&self.past, id, &inode, usize::MAX)? {
             let Some((above, is_open)) = self.way(backref.0, id == self.top, cred)? else { continue };
             for name in backrefs::at(&self.past, id, backref)? {
@@ -104,7 +105,9 @@ impl VisibleTree<'_> {
         mut is_above_top: bool,
         cred: &Cred,
     ) -> Result<Option<(Vec<Name>, bool)>, ViewError> {
-        let (mut way, mut is_open, mut seen) = (Vec::new(), true, BTreeSet::new());
+        let mut way = Vec::new();
+        let mut is_open = true;
+        let mut seen = BTreeSet::new();
         while seen.insert(at)
             && let Some(dir) = inode_of(&self.past, at)?
         {

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::records::{COMMON, Head, List, State, TIES, Ties};
+use super::records::{COMMON, List, ListHead, SnapshotsState, TIES, Ties};
 use crate::namespace::inodes::backrefs;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::Inode;
@@ -25,22 +25,28 @@ const STEPS_MAX: usize = if cfg!(test) { 5 } else { 256 };
 
 /// The newest list of each directory whose snapshots may contain the inode. The walk takes the namespace as
 /// it was `before`.
-pub(super) fn lists(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Vec<(List, Head)>, ViewError> {
+pub(super) fn lists(
+    txn: &mut Txn<'_>,
+    before: &Before,
+    id: InodeId,
+) -> Result<Vec<(List, ListHead)>, ViewError> {
     let found = climb(txn, before, id)?.map(|ties| ties.resolve(&txn.records)).transpose()?;
     match found.filter(|found| found.len() <= WIDTH_MAX) {
         Some(found) => Ok(found),
-        None => Ties([(COMMON, State::of(&txn.records)?.era)].into()).resolve(&txn.records),
+        None => Ties([(COMMON, SnapshotsState::of(&txn.records)?.era)].into()).resolve(&txn.records),
     }
 }
 
 /// True if a snapshot may keep the blocks of a file when the file is freed.
 pub(crate) fn may_keep(txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
-    Ok(State::of(&txn.records)?.count > 0
+    Ok(SnapshotsState::of(&txn.records)?.count > 0
         && lists(txn, &Before::default(), id)?.iter().any(|(_, head)| id < head.next_inode))
 }
 
 fn climb(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Option<Ties>, ViewError> {
-    let (mut ties, mut seen, mut next) = (Ties::default(), Vec::new(), vec![id]);
+    let mut ties = Ties::default();
+    let mut seen = Vec::new();
+    let mut next = vec![id];
     while let Some(at) = next.pop() {
         if seen.contains(&at) {
             continue;
@@ -72,8 +78,8 @@ fn dirs_of(
     id: InodeId,
     file: &Inode,
 ) -> Result<Vec<InodeId>, ViewError> {
-    let (mut refs, range) =
-        (BTreeSet::from_iter(backrefs::of(records, id, file, usize::MAX)?), keys::backrefs(id));
+    let mut refs = BTreeSet::from_iter(backrefs::of(records, id, file, usize::MAX)?);
+    let range = keys::backrefs(id);
     for (key, old) in before.records.range(Key::from(&range.from[..])..Key::from(&range.to[..])) {
         let backref = backrefs::backref_in(key)?;
         if old.is_some() {

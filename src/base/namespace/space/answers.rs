@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::records::{
-    self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, State, account_key, item_key, key,
+    self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, SpaceState, account_key, item_key, key,
 };
 use super::{charges, cross_quota_links, trash};
 use crate::namespace::inodes::{access, backrefs};
@@ -45,7 +45,7 @@ pub struct Outlook {
 /// # Errors
 /// When the view cannot be read.
 pub fn outlook(view: &dyn View) -> Result<Outlook, ViewError> {
-    let state = State::of(view)?;
+    let state = SpaceState::of(view)?;
     let first = if state.trash.inodes > 0 { records::page(view, EXPIRY, None, 1)?.pop() } else { None };
     Ok(Outlook {
         is_counting: state.has_sums() && !state.is_counted(),
@@ -65,7 +65,7 @@ pub fn answer(view: &dyn View, cred: &Cred, query: SpaceQuery) -> Result<FsResul
 }
 
 fn decide(txn: &mut Txn<'_>, cred: &Cred, query: SpaceQuery) -> Step<SpaceAnswer> {
-    let state = State::of(&txn.records)?;
+    let state = SpaceState::of(&txn.records)?;
     Ok(match query {
         SpaceQuery::Payer(_) if !state.has_limits() => SpaceAnswer::Payer(None),
         SpaceQuery::Payer(id) => {
@@ -107,7 +107,8 @@ fn limited(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> Result<Vec<InodeId>
 }
 
 fn room(txn: &mut Txn<'_>, id: InodeId) -> Step<Room> {
-    let (inode, mut room) = (txn.inode(id)?, Room::default());
+    let inode = txn.inode(id)?;
+    let mut room = Room::default();
     for account in limited(txn, id, &inode)?.into_iter().map(Account::Dir) {
         let limit: Limit = records::of(&txn.records, LIMIT, account)?;
         let usage = records::total(&txn.records, account)?.usage();
@@ -140,7 +141,7 @@ fn quota(txn: &mut Txn<'_>, cred: &Cred, account: Account) -> Step<Quota> {
         Account::User(_) | Account::Group(_) => return Err(FsError::NotOwner.into()),
     };
     let records = &txn.records;
-    let is_counted = State::of(records)?.is_counted() && backrefs::are_known(records)?;
+    let is_counted = SpaceState::of(records)?.is_counted() && backrefs::are_known(records)?;
     let usage = is_counted.then_some(records::total(records, account)?.usage());
     Ok(Quota { account, path, limit: records::of(records, LIMIT, account)?, usage })
 }
@@ -148,7 +149,8 @@ fn quota(txn: &mut Txn<'_>, cred: &Cred, account: Account) -> Step<Quota> {
 /// Whoever may write in a directory sees each limit there, since writes would find it too.
 fn quotas_at(txn: &mut Txn<'_>, cred: &Cred, id: InodeId) -> Step<Vec<Quota>> {
     quota(txn, cred, Account::Dir(id))?;
-    let (dir, mut found) = (txn.dir(id)?, Vec::new());
+    let dir = txn.dir(id)?;
+    let mut found = Vec::new();
     if access::require_change(&dir, cred).is_err() {
         return Ok(found);
     }
@@ -165,7 +167,8 @@ fn quotas_at(txn: &mut Txn<'_>, cred: &Cred, id: InodeId) -> Step<Vec<Quota>> {
 fn quotas(txn: &mut Txn<'_>, cred: &Cred, after: Option<Account>) -> Step<SpaceAnswer> {
     let after = after.map(|account| account_key(LIMIT, account).to_vec());
     let page = records::page::<Limit>(&txn.records, LIMIT, after.as_deref(), SpaceUpdate::LIST_MAX)?;
-    let (mut quotas, mut len) = (Vec::new(), 0);
+    let mut quotas = Vec::new();
+    let mut len = 0;
     for (count, (key, _)) in (1..).zip(page) {
         let account = records::account_in(&key)?;
         match quota(txn, cred, account) {
@@ -193,8 +196,10 @@ fn removals(
     mut after: ItemId,
 ) -> Step<Removals> {
     access::require(&txn.dir(below)?, cred, Access::EXEC)?;
-    let (mut page, mut len) = (Removals::default(), 0);
-    let (mut known, mut passed) = (BTreeMap::new(), BTreeSet::new());
+    let mut page = Removals::default();
+    let mut len = 0;
+    let mut known = BTreeMap::new();
+    let mut passed = BTreeSet::new();
     let mut dir_count = 0;
     for _ in 0..SpaceUpdate::LIST_MAX {
         let Some((_, item)) = records::page::<Item>(&txn.records, ITEM, Some(&item_key(after)), 1)?.pop()

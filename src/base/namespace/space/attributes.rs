@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::records::{self, ATTRIBUTES, Attributes, key};
+use super::records::{self, ATTRIBUTES, XattrUsage, key};
 use crate::namespace::inodes::object_notes;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Inode, read};
@@ -21,7 +21,7 @@ const ALLOWANCE: u64 = 4096;
 
 /// What one change has done to the attributes of an inode.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Counted {
+pub(super) struct XattrDelta {
     pub(super) now: u64,
     /// The part that was there before, and did not count yet.
     pub(super) older: u64,
@@ -34,15 +34,14 @@ pub(super) fn add(view: &dyn View, id: InodeId, inode: Inode) -> Result<Inode, V
 
 pub(super) fn counted(view: &dyn View, id: InodeId, inode: &Inode) -> Result<u64, ViewError> {
     let record = if inode.xattr_count > 0 { read(view, &key(ATTRIBUTES, id.0))? } else { None };
-    Ok(record.map_or(0, |Attributes(bytes)| bytes))
+    Ok(record.map_or(0, |XattrUsage(bytes)| bytes))
 }
 
 fn len(key: &[u8], record: Option<&Bytes>) -> u64 {
     let name = keys::xattr_name(key);
     // A record begins with its version.
-    record
-        .filter(|_| !name.starts_with(object_notes::PREFIX))
-        .map_or(0, |record| name.len() + record.len() - 1) as u64
+    let counted = if name.starts_with(object_notes::PREFIX) { None } else { record };
+    counted.map_or(0, |record| name.len() + record.len() - 1) as u64
 }
 
 /// The bytes of an inode's attributes, with the allowance.
@@ -66,17 +65,19 @@ pub(super) fn follow(
     before: &Before,
     id: InodeId,
     was: u64,
-) -> Result<Counted, ViewError> {
-    let (range, mut lost, mut gained) = (keys::xattrs(id), 0, 0);
+) -> Result<XattrDelta, ViewError> {
+    let range = keys::xattrs(id);
+    let mut lost = 0;
+    let mut gained = 0;
     for (key, old) in before.records.range(Key::from(&range.from[..])..Key::from(&range.to[..])) {
         lost += len(key, old.as_ref());
         gained += len(key, records.get(key)?.as_ref());
     }
     if lost + gained == 0 {
-        return Ok(Counted { now: was, older: 0 });
+        return Ok(XattrDelta { now: was, older: 0 });
     }
     let total = total(records, id)?;
     let [now, old] = [total, total + lost - gained].map(|total| total.saturating_sub(ALLOWANCE));
-    records::change(records, &key(ATTRIBUTES, id.0), |record| *record = Attributes(now))?;
-    Ok(Counted { now, older: old.saturating_sub(was) })
+    records::change(records, &key(ATTRIBUTES, id.0), |record| *record = XattrUsage(now))?;
+    Ok(XattrDelta { now, older: old.saturating_sub(was) })
 }

@@ -22,7 +22,8 @@ pub(crate) fn versioned_buckets(
     top: InodeId,
     after: Option<InodeId>,
 ) -> Step<VersionedBuckets> {
-    let (txn, mut found) = (&mut Txn::new(view), VersionedBuckets::default());
+    let txn = &mut Txn::new(view);
+    let mut found = VersionedBuckets::default();
     access::require(&txn.dir(top)?, cred, Access::READ)?;
     let above = charges::way_up(txn, None, Some(top))?;
     let after = after.map(|dir| version_records::key(BUCKET, dir).to_vec());

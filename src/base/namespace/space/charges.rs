@@ -1,7 +1,7 @@
 //! What an inode adds to which accounts, and the way from a directory up to the root.
 
 use super::attributes;
-use super::records::{self, LOOSE, Loose, Sums, key};
+use super::records::{self, LOOSE, Loose, UsageSums, key};
 use crate::namespace::inodes::policies::NO_DIR;
 use crate::namespace::store::records::{Inode, read};
 use crate::namespace::store::version_records::is_in_history;
@@ -24,7 +24,7 @@ pub(super) fn place(id: InodeId, inode: &Inode) -> Option<InodeId> {
 pub(super) struct Charge {
     pub(super) dir: Option<InodeId>,
     pub(super) owner: (u32, u32),
-    pub(super) sums: Sums,
+    pub(super) sums: UsageSums,
 }
 
 impl Charge {
@@ -40,12 +40,12 @@ impl Charge {
     pub(super) fn of(id: InodeId, inode: &Inode, loose: Option<Loose>, is_version: bool) -> Option<Self> {
         let (dir, sums) = if inode.nlink == 0 && !is_version {
             let used = inode.used.checked_sub(loose?.uncounted).filter(|used| *used > 0)?;
-            (loose?.dir, Sums { used: used.into(), ..Sums::default() })
+            (loose?.dir, UsageSums { used: used.into(), ..UsageSums::default() })
         } else if inode.is_dir() {
-            (place(id, inode), Sums { used: inode.used.into(), dirs: 1, ..Sums::default() })
+            (place(id, inode), UsageSums { used: inode.used.into(), dirs: 1, ..UsageSums::default() })
         } else {
             let dir = if is_version { Some(inode.parent) } else { place(id, inode) };
-            (dir, Sums { used: inode.used.into(), size: inode.size.into(), files: 1, dirs: 0 })
+            (dir, UsageSums { used: inode.used.into(), size: inode.size.into(), files: 1, dirs: 0 })
         };
         Some(Self { dir, owner: (inode.uid, inode.gid), sums })
     }

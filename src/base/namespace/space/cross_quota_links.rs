@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::{self, Charge};
-use super::records::{self, LINK_CHARGE, LINKED, RECOUNT, Recount, Sums, key};
+use super::records::{self, LINK_CHARGE, LINKED, RECOUNT, Recount, UsageSums, key};
 use crate::namespace::inodes::backrefs;
 use crate::namespace::store::keys::{self, Range};
-use crate::namespace::store::records::{Inode, Record, Slot};
+use crate::namespace::store::records::{DirSlot, Inode, Record};
 use crate::namespace::store::view::page;
 use crate::namespace::{Txn, View, ViewError};
 use crate::types::{Cookie, FileKind, InodeId};
@@ -23,15 +23,15 @@ const BACKREFS_MAX: usize = 256;
 const RECOUNT_STEP: usize = if cfg!(test) { 6 } else { 1024 };
 
 /// By how much the linked sums of some directories have grown.
-pub(super) type Growth = BTreeMap<InodeId, Sums>;
+pub(super) type Growth = BTreeMap<InodeId, UsageSums>;
 
 /// The directories in which a file is linked.
 pub(super) fn linked_in(view: &dyn View, file: InodeId) -> Result<BTreeSet<InodeId>, ViewError> {
     Ok(link_charges(view, file)?.into_keys().collect())
 }
 
-fn link_charges(view: &dyn View, file: InodeId) -> Result<BTreeMap<InodeId, Sums>, ViewError> {
-    let all = records::page::<Sums>(view, &key(LINK_CHARGE, file.0), None, usize::MAX)?;
+fn link_charges(view: &dyn View, file: InodeId) -> Result<BTreeMap<InodeId, UsageSums>, ViewError> {
+    let all = records::page::<UsageSums>(view, &key(LINK_CHARGE, file.0), None, usize::MAX)?;
     all.into_iter().map(|(key, charge)| Ok((InodeId(records::last(&key)?), charge))).collect()
 }
 
@@ -63,19 +63,19 @@ pub(super) fn due_dirs(
 pub(super) fn store(
     txn: &Txn<'_>,
     file: InodeId,
-    sums: Sums,
+    sums: UsageSums,
     dirs: &BTreeSet<InodeId>,
     growth: &mut Growth,
 ) -> Result<(), ViewError> {
     let old = link_charges(&txn.records, file)?;
     for &dir in dirs.iter().chain(old.keys().filter(|dir| !dirs.contains(dir))) {
-        let charge = if dirs.contains(&dir) { sums } else { Sums::default() };
+        let charge = if dirs.contains(&dir) { sums } else { UsageSums::default() };
         let mut more = charge;
         more += -old.get(&dir).copied().unwrap_or_default();
-        records::change(&txn.records, &key(&key(LINK_CHARGE, file.0), dir.0), |old: &mut Sums| {
+        records::change(&txn.records, &key(&key(LINK_CHARGE, file.0), dir.0), |old: &mut UsageSums| {
             *old = charge
         })?;
-        records::change(&txn.records, &key(LINKED, dir.0), |linked: &mut Sums| *linked += more)?;
+        records::change(&txn.records, &key(LINKED, dir.0), |linked: &mut UsageSums| *linked += more)?;
         *growth.entry(dir).or_default() += more;
     }
     Ok(())
@@ -104,7 +104,8 @@ pub(super) fn recount_more(txn: &mut Txn<'_>) -> Result<(), ViewError> {
 
 /// Visits the next names in and below `dirs`, and queues the rest.
 fn visit(txn: &mut Txn<'_>, mut dirs: Vec<(InodeId, Cookie)>) -> Result<Growth, ViewError> {
-    let (mut left, mut growth) = (RECOUNT_STEP, Growth::new());
+    let mut left = RECOUNT_STEP;
+    let mut growth = Growth::new();
     while left > 0
         && let Some((dir, after)) = dirs.pop()
     {
@@ -114,7 +115,7 @@ fn visit(txn: &mut Txn<'_>, mut dirs: Vec<(InodeId, Cookie)>) -> Result<Growth, 
         }
         left -= slots.len().max(1);
         for (_, slot) in slots {
-            let Some(entry) = Slot::decode(&slot)?.entry else { continue };
+            let Some(entry) = DirSlot::decode(&slot)?.entry else { continue };
             if entry.kind == FileKind::Dir {
                 dirs.push((entry.inode, Cookie(0)));
             } else if let file = txn.named(entry.inode)?

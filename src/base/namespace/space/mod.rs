@@ -33,10 +33,10 @@ pub(super) use buckets::versioned_buckets;
 pub use quotas::is_crowded_by;
 pub(super) use quotas::session_ended;
 pub(super) use records::{TAGS, is_governed, is_in_trash, survives_restore};
-pub(super) use trash::{Candidate, candidates, closed_in_trash};
+pub(super) use trash::{Candidate, candidates, closed_in_trash, keep_version};
 pub(super) use verify::verify;
 
-use self::records::State;
+use self::records::SpaceState;
 use super::Txn;
 use super::command::Caller;
 use super::txn::{Step, Stop};
@@ -61,7 +61,7 @@ pub(super) fn accounted(
     author: Author<'_>,
     run: &mut dyn FnMut(&mut Txn<'_>) -> Step<UpdateReply>,
 ) -> Step<UpdateReply> {
-    let state = State::of(&txn.records)?;
+    let state = SpaceState::of(&txn.records)?;
     if !state.has_sums() && !state.has_trash() {
         return run(txn);
     }
@@ -142,8 +142,10 @@ pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &SpaceStep) -> Step<U
         SpaceStep::Count => sums::count_more(txn)?,
         SpaceStep::Expire { ran_ms } => trash::expire(txn, at, ran_ms)?,
         SpaceStep::GiveWay(rest) => trash::give_way(txn, at, rest)?,
-        SpaceStep::Bypass(is_on) => State::change(&txn.records, |state| state.trash.is_bypassed = is_on)?,
-        SpaceStep::FirstTrash { .. } if State::of(&txn.records)?.had_rule => {}
+        SpaceStep::Bypass(is_on) => {
+            SpaceState::change(&txn.records, |state| state.trash.is_bypassed = is_on)?
+        }
+        SpaceStep::FirstTrash { .. } if SpaceState::of(&txn.records)?.had_rule => {}
         SpaceStep::FirstTrash { keep_ms } => trash::set(txn, crate::types::ROOT_INODE, Some(keep_ms))?,
         SpaceStep::GiveUp(ref items) => items.iter().try_for_each(|item| trash::give_up(txn, *item, at))?,
         SpaceStep::Recount => cross_quota_links::recount_more(txn)?,
@@ -157,6 +159,7 @@ pub(super) fn settings_of(
     dir: crate::types::InodeId,
 ) -> Result<(crate::types::space::Limit, Option<u64>), super::ViewError> {
     let limit = records::of(view, records::LIMIT, crate::types::space::Account::Dir(dir))?;
-    let rule = super::store::records::read::<records::Rule>(view, &records::key(records::RULE, dir.0))?;
+    let rule =
+        super::store::records::read::<records::TrashRuleRecord>(view, &records::key(records::RULE, dir.0))?;
     Ok((limit, rule.map(|rule| rule.keep_ms)))
 }

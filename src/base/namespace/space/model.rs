@@ -77,20 +77,23 @@ impl World {
     }
 
     fn draw_change(&mut self, parent: InodeId, text: &str) -> Option<Update> {
-        let (all, trashed) = (tree(&self.bench, ROOT_INODE), self.items(0));
+        let all = tree(&self.bench, ROOT_INODE);
+        let trashed = self.items(0);
         let any = all.iter().map(|entry| entry.2).chain(trashed.iter().map(|item| item.inode));
-        let (any, dice) = (Vec::from_iter(any.chain(nameless(&self.bench))), &mut self.dice);
+        let any = Vec::from_iter(any.chain(nameless(&self.bench)));
+        let dice = &mut self.dice;
         Some(match dice.below(24) {
             0..=5 => {
-                let (kind, mode) =
-                    (dice.of(&[FileKind::Dir, FileKind::File])?, dice.of(&[0o777, 0o777, 0o700])?);
+                let kind = dice.of(&[FileKind::Dir, FileKind::File])?;
+                let mode = dice.of(&[0o777, 0o777, 0o700])?;
                 Update::Make(MakeNode { parent, kind, mode, ..self.bench.file(text) })
             }
             6..=8 => Update::Publish(write(dice.of(&any)?, dice.below(4000), 1 + dice.below(3000))),
             9..=12 => {
-                let ((from_parent, from, ..), mode) =
-                    (dice.of(&all)?, dice.of(&[RenameMode::Replace, RenameMode::Exchange])?);
-                let (from_name, to_name) = (name(&from), name(text));
+                let (from_parent, from, ..) = dice.of(&all)?;
+                let mode = dice.of(&[RenameMode::Replace, RenameMode::Exchange])?;
+                let from_name = name(&from);
+                let to_name = name(text);
                 Update::Rename(Rename { from_parent, from_name, to_parent: parent, to_name, mode })
             }
             13..=16 => Update::Link(Link { inode: dice.of(&any)?, parent, name: name(text) }),
@@ -104,9 +107,10 @@ impl World {
             }),
             _ => {
                 let bytes = Extent { offset: 0, len: 900, source: ExtentSource::Inline(vec![7; 900].into()) };
-                let (body, notes) =
-                    (dice.of(&[Body::Dir, Body::Extents(vec![bytes])])?, vec![(Note::Head, "h".into())]);
-                let (below, expect) = (dice.of(&[vec![], vec![name("c")]])?, Expect::Any);
+                let body = dice.of(&[Body::Dir, Body::Extents(vec![bytes])])?;
+                let notes = vec![(Note::Head, "h".into())];
+                let below = dice.of(&[vec![], vec![name("c")]])?;
+                let expect = Expect::Any;
                 let put = Put { parent, name: name(text), below, expect, body, umask: 0, notes };
                 Update::Object(Box::new(ObjectUpdate::Put(put)))
             }
@@ -135,8 +139,10 @@ impl World {
         let all = tree(&self.bench, ROOT_INODE);
         let dirs =
             Vec::from_iter(all.iter().filter(|entry| entry.3).map(|entry| entry.2).chain([ROOT_INODE]));
-        let (parent, text) = (self.dice.of(&dirs)?, self.dice.of(&["a", "b", "c"])?);
-        let (uid, is_raised) = (self.dice.of(&USERS)?, self.is_new || self.seen.contains_key("raise"));
+        let parent = self.dice.of(&dirs)?;
+        let text = self.dice.of(&["a", "b", "c"])?;
+        let uid = self.dice.of(&USERS)?;
+        let is_raised = self.is_new || self.seen.contains_key("raise");
         let update = match self.dice.below(44) {
             0..=23 => self.draw_change(parent, text)?,
             24..=29 => self.draw_removal(parent)?,
@@ -165,7 +171,8 @@ impl World {
             39 => {
                 let new =
                     NewSnapshot { dir: parent, name: text.into(), id: 1, received: None, silent: Vec::new() };
-                let old = self.dice.of(&snapshots::all(&self.bench.view).unwrap()).filter(|_| uid == 1);
+                let old = self.dice.of(&snapshots::all(&self.bench.view).unwrap());
+                let old = if uid == 1 { old } else { None };
                 let update =
                     old.map_or(SnapshotUpdate::Create(new), |old| SnapshotUpdate::ForceRemove(old.number));
                 return Some(op(&mut self.bench, 0, Update::Snapshot(Box::new(update))));
@@ -230,7 +237,8 @@ impl World {
     fn restore_keys(&mut self) {
         self.play_as_root(limit(Account::Dir(ROOT_INODE), None, None, true));
         self.play_as_root(Update::Space(SpaceUpdate::SetTrash { dir: ROOT_INODE, keep_ms: Some(90_000) }));
-        let (parent, expect) = (ROOT_INODE, Expect::Any);
+        let parent = ROOT_INODE;
+        let expect = Expect::Any;
         for below in [vec![name("child")], vec![]] {
             let notes = vec![(Note::Head, "h".into())];
             let put = Put { parent, name: name("key"), below, expect, body: Body::Dir, umask: 0, notes };
@@ -344,15 +352,19 @@ fn trash_and_quotas_keep_their_rules_in_random_histories() {
     let mut seen = BTreeMap::<&str, u32>::new();
     for seed in 0..std::env::var("SEEDS").map_or(8, |count| count.parse().unwrap()) {
         println!("seed {seed}");
-        let (is_new, limits, removed) = (seed % 2 == 0, BTreeMap::new(), BTreeMap::new());
+        let is_new = seed % 2 == 0;
+        let limits = BTreeMap::new();
+        let removed = BTreeMap::new();
         let begin = || {
             let mut bench = at_level(if is_new { 5 } else { 4 });
             let set = SetAttr { mode: Some(0o777), ..SetAttr::default() };
             bench.update(Update::SetAttrs(SetAttrs { inode: ROOT_INODE, set, by_handle: false })).unwrap();
-            keep(&mut bench, ROOT_INODE, Some(90_000).filter(|_| seed % 4 < 2));
+            let keep_ms = (seed % 4 < 2).then_some(90_000);
+            keep(&mut bench, ROOT_INODE, keep_ms);
             bench
         };
-        let (bench, dice) = (begin(), Dice(seed));
+        let bench = begin();
+        let dice = Dice(seed);
         let mut world =
             World { bench, dice, log: Vec::new(), is_new, limits, removed, seen: BTreeMap::new() };
         for round in 0..40 {

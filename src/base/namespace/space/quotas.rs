@@ -6,8 +6,8 @@
 //! Not here: spending a reservation (`client/reservations`).
 
 use super::records::{
-    self, LIMIT, Overdraft, RESERVATION, RESERVED, Reservation, Reserved, State, Sums, account_key, key,
-    overdraft_key, reservation_key,
+    self, LIMIT, Overdraft, RESERVATION, RESERVED, ReservationRecord, Reserved, SpaceState, UsageSums,
+    account_key, key, overdraft_key, reservation_key,
 };
 use super::sums::{self, Moves};
 use super::{charges, cross_quota_links};
@@ -50,7 +50,7 @@ pub(super) fn set(txn: &mut Txn<'_>, account: Account, limit: Limit, force: bool
     {
         return Err(FsError::Quota.into());
     }
-    if !State::of(&txn.records)?.has_sums() {
+    if !SpaceState::of(&txn.records)?.has_sums() {
         sums::count_more(txn)?;
     }
     if limit != old {
@@ -77,7 +77,7 @@ pub(super) fn allow_overdraft(txn: &mut Txn<'_>, account: Account) -> Result<(),
 }
 
 /// True if `total` and `reserved` together are beyond a limit towards which the account has grown.
-fn is_beyond(limit: Limit, total: Sums, growth: Sums, reserved: Amount) -> bool {
+fn is_beyond(limit: Limit, total: UsageSums, growth: UsageSums, reserved: Amount) -> bool {
     let total = total.usage();
     let is_over =
         |max: Option<u64>, used: u64, reserved| max.is_some_and(|max| used.saturating_add(reserved) > max);
@@ -102,7 +102,8 @@ pub(super) fn admit_step(
         {
             continue;
         }
-        let (key, more) = (overdraft_key(account), growth.usage());
+        let key = overdraft_key(account);
+        let more = growth.usage();
         let cost = more.inodes().saturating_mul(OVERDRAFT_INODE_BYTES).saturating_add(more.used);
         let open = read::<Overdraft>(records, &key)?.filter(|open| now < open.until && cost <= open.bytes);
         let Some(open) = open else { return Ok(false) };
@@ -144,7 +145,8 @@ pub(super) fn refusal(
     caller: &Caller<'_>,
     update: &Update,
 ) -> Result<Option<UpdateResult>, ViewError> {
-    let (mut crowded, mut overdrafts) = (Vec::new(), Vec::new());
+    let mut crowded = Vec::new();
+    let mut overdrafts = Vec::new();
     for (account, growth) in moves.growth() {
         if growth.used <= 0 && growth.inodes() <= 0 {
             continue;
@@ -194,7 +196,7 @@ fn has_reservation(view: &dyn View, session: SessionId, account: Account) -> Res
     Ok(reservations(view, session)?.iter().any(|(_, reservation)| reservation.accounts.contains(&account)))
 }
 
-fn reservations(view: &dyn View, session: SessionId) -> Result<Vec<(Vec<u8>, Reservation)>, ViewError> {
+fn reservations(view: &dyn View, session: SessionId) -> Result<Vec<(Vec<u8>, ReservationRecord)>, ViewError> {
     records::page(view, &key(RESERVATION, session.0), None, usize::MAX)
 }
 
@@ -219,10 +221,11 @@ pub(super) fn reserve(
     if accounts.is_empty() {
         return Ok(None);
     }
-    let (key, mut amount) = (reservation_key(caller.session, number), RESERVATION_MAX);
+    let key = reservation_key(caller.session, number);
+    let mut amount = RESERVATION_MAX;
     for &account in &accounts {
-        let (limit, reserved): (Limit, Reserved) =
-            (records::of(records, LIMIT, account)?, records::of(records, RESERVED, account)?);
+        let limit: Limit = records::of(records, LIMIT, account)?;
+        let reserved: Reserved = records::of(records, RESERVED, account)?;
         if caller.at < reserved.wanted_until {
             return Err(FsError::Quota.into());
         }
@@ -254,13 +257,13 @@ pub(super) fn reserve(
             reserved.wanted_until = Timestamp::default();
         })?;
     }
-    records.put(&key, &Reservation { amount, accounts })?;
+    records.put(&key, &ReservationRecord { amount, accounts })?;
     Ok(Some(amount))
 }
 
 pub(super) fn release(records: &Overlay<'_>, session: SessionId, number: u64) -> Result<(), ViewError> {
     let key = reservation_key(session, number);
-    let Some(reservation) = read::<Reservation>(records, &key)? else { return Ok(()) };
+    let Some(reservation) = read::<ReservationRecord>(records, &key)? else { return Ok(()) };
     for account in reservation.accounts {
         records::change(records, &account_key(RESERVED, account), |reserved: &mut Reserved| {
             reserved.amount = reserved.amount.minus(reservation.amount).unwrap_or_default();

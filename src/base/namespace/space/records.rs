@@ -23,6 +23,7 @@ use std::ops::{AddAssign, ControlFlow, Neg, RangeInclusive};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::namespace::inodes::trashed::{TRASHED_INODE, TrashedInode};
 use crate::namespace::store::keys::Range;
 use crate::namespace::store::level_record;
 use crate::namespace::store::records::{Record, read, records};
@@ -41,7 +42,6 @@ pub(super) const RESERVATION: &[u8] = &[0x34];
 pub(super) const LOOSE: &[u8] = &[0x35];
 pub(super) const RULE: &[u8] = &[0x36, 0];
 pub(super) const ITEM: &[u8] = &[0x36, 1];
-pub(super) const TRASHED_INODE: &[u8] = &[0x36, 2];
 pub(super) const ATTRIBUTES: &[u8] = &[0x36, 3];
 pub(super) const LINK_CHARGE: &[u8] = &[0x36, 4];
 pub(super) const LINKED: &[u8] = &[0x36, 5];
@@ -125,8 +125,8 @@ pub(super) fn of<T: Record + Default>(
 }
 
 /// All that counts against the limit of an account.
-pub(super) fn total(view: &dyn View, account: Account) -> Result<Sums, ViewError> {
-    let mut total: Sums = of(view, SUMS, account)?;
+pub(super) fn total(view: &dyn View, account: Account) -> Result<UsageSums, ViewError> {
+    let mut total: UsageSums = of(view, SUMS, account)?;
     if let Account::Dir(dir) = account {
         total += read(view, &key(LINKED, dir.0))?.unwrap_or_default();
     }
@@ -146,7 +146,7 @@ pub(super) fn change<T: Record + Default + PartialEq>(
 
 /// What is in use in this cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct State {
+pub(super) struct SpaceState {
     /// The sums include the inodes below this id: 0 before the first quota, and at last `u64::MAX`.
     pub(super) counted_below: InodeId,
     pub(super) dir_limit_count: u64,
@@ -160,7 +160,7 @@ pub(super) struct State {
     pub(super) ran_ms: u64,
 }
 
-impl State {
+impl SpaceState {
     pub(super) fn of(view: &dyn View) -> Result<Self, ViewError> {
         Ok(read(view, STATE)?.unwrap_or_default())
     }
@@ -188,14 +188,14 @@ impl State {
 
 /// A [`Usage`], or a difference of two. Three sparse files could overflow 64 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sums {
+pub(super) struct UsageSums {
     pub(super) used: i128,
     pub(super) size: i128,
     pub(super) files: i128,
     pub(super) dirs: i128,
 }
 
-impl Sums {
+impl UsageSums {
     pub(super) fn usage(self) -> Usage {
         let [used, size, files, dirs] = [self.used, self.size, self.files, self.dirs]
             .map(|sum| u64::try_from(sum.max(0)).unwrap_or(u64::MAX));
@@ -207,7 +207,7 @@ impl Sums {
     }
 }
 
-impl AddAssign for Sums {
+impl AddAssign for UsageSums {
     fn add_assign(&mut self, other: Self) {
         self.used = self.used.saturating_add(other.used);
         self.size = self.size.saturating_add(other.size);
@@ -216,7 +216,7 @@ impl AddAssign for Sums {
     }
 }
 
-impl Neg for Sums {
+impl Neg for UsageSums {
     type Output = Self;
 
     fn neg(self) -> Self {
@@ -236,7 +236,7 @@ pub(super) struct Reserved {
 
 /// The same amount, reserved in each of some accounts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Reservation {
+pub(super) struct ReservationRecord {
     pub(super) amount: Amount,
     pub(super) accounts: Vec<Account>,
 }
@@ -251,7 +251,7 @@ pub(super) struct Overdraft {
 
 /// The bytes with which the extended attributes of an inode count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Attributes(pub(super) u64);
+pub(super) struct XattrUsage(pub(super) u64);
 
 /// The last name of a directory that a recount has visited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -268,7 +268,7 @@ pub(super) struct Loose {
 
 /// For how long the trash keeps what is removed below a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Rule {
+pub(super) struct TrashRuleRecord {
     pub(super) keep_ms: u64,
 }
 
@@ -326,16 +326,6 @@ impl Record for Item {
     }
 }
 
-/// An inode that has items. Without a name, it has this record in place of that of an orphan.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct TrashedInode {
-    pub(super) item_count: u64,
-    /// The only item of a directory. That of a file may have left the trash before its others.
-    pub(super) newest: ItemId,
-    /// What it adds to the totals: nothing while it has a name.
-    pub(super) bytes: u64,
-}
-
 /// An entry in the order in which items expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Expiry {
@@ -344,18 +334,17 @@ pub(super) struct Expiry {
 }
 
 records! {
-    State = "state of quotas";
-    Sums = "sums";
+    SpaceState = "state of quotas";
+    UsageSums = "sums";
     Limit = "limit";
     Reserved = "lent room";
-    Reservation = "loan";
+    ReservationRecord = "loan";
     Loose = "file without a name";
-    Rule = "rule of the trash";
+    TrashRuleRecord = "rule of the trash";
     Overdraft = "overdraft";
-    Attributes = "counted attributes";
+    XattrUsage = "counted attributes";
     Recount = "recount";
     BareItem = "item in the trash";
-    TrashedInode = "inode with items";
     Expiry = "expiry";
 }
 
@@ -374,18 +363,22 @@ pub(super) fn put_limit(records: &Overlay<'_>, account: Account, limit: Limit) -
     if more < 0 {
         records.delete(&overdraft_key(account))?;
     }
-    State::change(records, |state| {
+    SpaceState::change(records, |state| {
         let is_dir = matches!(account, Account::Dir(_));
         let count = if is_dir { &mut state.dir_limit_count } else { &mut state.owner_limit_count };
         *count = count.saturating_add_signed(more);
     })
 }
 
-pub(super) fn put_rule(records: &Overlay<'_>, dir: InodeId, rule: Option<Rule>) -> Result<(), ViewError> {
+pub(super) fn put_rule(
+    records: &Overlay<'_>,
+    dir: InodeId,
+    rule: Option<TrashRuleRecord>,
+) -> Result<(), ViewError> {
     let key = key(RULE, dir.0);
     let more = i64::from(rule.is_some()) - i64::from(records.get(&key)?.is_some());
     rule.map_or_else(|| records.delete(&key), |rule| records.put(&key, &rule))?;
-    State::change(records, |state| {
+    SpaceState::change(records, |state| {
         state.rule_count = state.rule_count.saturating_add_signed(more);
         state.had_rule |= rule.is_some();
     })
@@ -413,16 +406,16 @@ pub(crate) fn is_in_trash(view: &dyn View, inode: InodeId) -> Result<bool, ViewE
 pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewError> {
     let is = |table: &[u8], len: usize| key.starts_with(table) && key.len() == len;
     match () {
-        () if is(STATE, 1) => State::decode(value).map(|_| true),
-        () if is(SUMS, 10) => account_in(key).and(Sums::decode(value)).map(|_| true),
+        () if is(STATE, 1) => SpaceState::decode(value).map(|_| true),
+        () if is(SUMS, 10) => account_in(key).and(UsageSums::decode(value)).map(|_| true),
         () if is(LIMIT, 10) => account_in(key).and(Limit::decode(value)).map(|_| true),
         () if is(RESERVED, 10) || is(RESERVATION, 17) => Ok(false),
         () if is(LOOSE, 9) => Loose::decode(value).map(|_| true),
-        () if is(RULE, 10) => Rule::decode(value).map(|_| true),
+        () if is(RULE, 10) => TrashRuleRecord::decode(value).map(|_| true),
         () if is(ITEM, 18) => Item::decode(value).map(|_| true),
         () if is(TRASHED_INODE, 10) => TrashedInode::decode(value).map(|_| true),
-        () if is(ATTRIBUTES, 10) => Attributes::decode(value).map(|_| true),
-        () if is(LINK_CHARGE, 18) || is(LINKED, 10) => Sums::decode(value).map(|_| true),
+        () if is(ATTRIBUTES, 10) => XattrUsage::decode(value).map(|_| true),
+        () if is(LINK_CHARGE, 18) || is(LINKED, 10) => UsageSums::decode(value).map(|_| true),
         () if is(RECOUNT, 10) => Recount::decode(value).map(|_| true),
         () if is(OVERDRAFT, 11) => Ok(false),
         () if is(EXPIRY, 17) => Expiry::decode(value).map(|_| true),
@@ -441,8 +434,10 @@ mod tests {
             survives_restore(key, &record.encode()).unwrap();
             (format!("{}: key and value", T::NAME), [key, &record.encode()].concat())
         }
-        let (dir, at, name) = (InodeId(300), Timestamp(5), Name::new("a").unwrap());
-        let state = State {
+        let dir = InodeId(300);
+        let at = Timestamp(5);
+        let name = Name::new("a").unwrap();
+        let state = SpaceState {
             counted_below: dir,
             dir_limit_count: 2,
             owner_limit_count: 3,
@@ -452,20 +447,22 @@ mod tests {
             last_item: 5,
             ran_ms: 6,
         };
-        let (id, inode) = (ItemId { dir, number: 8 }, InodeId(3));
-        let (top, expires) = (InodeId(2), Timestamp(6));
+        let id = ItemId { dir, number: 8 };
+        let inode = InodeId(3);
+        let top = InodeId(2);
+        let expires = Timestamp(6);
         let item = Item { id, inode, name, top, by: 3, removed: at, expires, due_ms: 7, origin: None };
         let samples = vec![
             of(STATE, &state),
-            of(&account_key(SUMS, Account::Dir(dir)), &Sums { used: 1, size: 2, files: 3, dirs: 4 }),
+            of(&account_key(SUMS, Account::Dir(dir)), &UsageSums { used: 1, size: 2, files: 3, dirs: 4 }),
             of(&account_key(LIMIT, Account::User(6)), &MAX),
             of(&account_key(RESERVED, Account::Group(7)), &Reserved { amount: AMOUNT, wanted_until: at }),
             of(
                 &reservation_key(SessionId(2), 3),
-                &Reservation { amount: AMOUNT, accounts: vec![Account::User(6)] },
+                &ReservationRecord { amount: AMOUNT, accounts: vec![Account::User(6)] },
             ),
             of(&key(LOOSE, 3), &Loose { dir: Some(dir), uncounted: 4 }),
-            of(&key(RULE, 3), &Rule { keep_ms: 9 }),
+            of(&key(RULE, 3), &TrashRuleRecord { keep_ms: 9 }),
             of(&item_key(id), &item),
             of(&key(TRASHED_INODE, 3), &TrashedInode { item_count: 2, newest: id, bytes: 9 }),
             of(&expiry_key(&item), &Expiry { due_ms: 7, item: id }),
@@ -473,8 +470,8 @@ mod tests {
         crate::golden::check("space_records", samples);
         let samples = vec![
             of(&item_key(id), &Item { origin: Some(ORIGIN), ..item }),
-            of(&key(ATTRIBUTES, 3), &Attributes(9)),
-            of(&key(&key(LINK_CHARGE, 3), dir.0), &Sums { used: 1, size: 2, files: 1, dirs: 0 }),
+            of(&key(ATTRIBUTES, 3), &XattrUsage(9)),
+            of(&key(&key(LINK_CHARGE, 3), dir.0), &UsageSums { used: 1, size: 2, files: 1, dirs: 0 }),
             of(&key(RECOUNT, dir.0), &Recount(Cookie(4))),
             of(&overdraft_key(Account::User(6)), &Overdraft { until: at, bytes: 9 }),
         ];

@@ -32,7 +32,8 @@ fn link(inode: InodeId, parent: InodeId, text: &str) -> Update {
 }
 
 fn rename(from_parent: InodeId, from: &str, to_parent: InodeId, to: &str) -> Update {
-    let (from_name, to_name) = (name(from), name(to));
+    let from_name = name(from);
+    let to_name = name(to);
     Update::Rename(Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::Replace })
 }
 
@@ -162,7 +163,8 @@ fn directories_on_the_way_stay_as_long_as_their_items_and_come_back_for_their_ow
 fn the_key_of_a_directory_comes_back_although_it_went_before_its_children() {
     let (mut bench, [ann, ..]) = homes(5);
     keep(&mut bench, ROOT_INODE, Some(1_000));
-    let (notes, expect) = (vec![(Note::Head, "head".into()), (Note::Tags, "tags".into())], Expect::Any);
+    let notes = vec![(Note::Head, "head".into()), (Note::Tags, "tags".into())];
+    let expect = Expect::Any;
     let put = Put { parent: ann, name: name("dir"), below: vec![], expect, body: Body::Dir, umask: 0, notes };
     let Ok(UpdateReply::Attr(dir)) = run(&mut bench, 0, Update::Object(Box::new(ObjectUpdate::Put(put))))
     else {
@@ -244,7 +246,8 @@ fn only_blocks_on_servers_that_are_short_of_space_count_as_trash_usage() {
     let map = crate::namespace::map(&bench.view).unwrap();
     let servers = [(11, 99), (12, 100)].map(|(node, free)| {
         let mut server = map.data[&NodeId(node)].clone();
-        (server.state, server.capacity.free) = (NodeState::Up, free);
+        server.state = NodeState::Up;
+        server.capacity.free = free;
         server
     });
     let short = ShortGroups::of(&map, &servers, 100);

@@ -1,18 +1,18 @@
 //! Keeps the sums of every directory, user and group.
 //!
 //! Each inode has a [`Charge`], which follows from its records. Holds: the sums of an account are the charges
-//! of its inodes below `State::counted_below`. A change costs one record for each directory above it, and so
-//! does the move of a whole tree.
+//! of its inodes below `SpaceState::counted_below`. A change costs one record for each directory above it,
+//! and so does the move of a whole tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::attributes::{self, Counted};
+use super::attributes::{self, XattrDelta};
 use super::charges::{Charge, limited, place, way_up};
 use super::cross_quota_links::{self, Growth};
-use super::records::{self, LOOSE, Loose, SUMS, State, Sums, account_key, key};
+use super::records::{self, LOOSE, Loose, SUMS, SpaceState, UsageSums, account_key, key};
 use crate::namespace::inodes::backrefs;
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Inode, Record, Slot, read};
+use crate::namespace::store::records::{DirSlot, Inode, Record, read};
 use crate::namespace::store::version_records::{is_in_history, is_in_history_by};
 use crate::namespace::txn::{Before, Overlay};
 use crate::namespace::{Txn, View, ViewError};
@@ -22,12 +22,15 @@ use crate::types::{FileKind, InodeId};
 /// The names that a change has made (true) and removed, by inode and directory.
 fn namings(records: &Overlay<'_>, before: &Before) -> Result<Vec<(InodeId, InodeId, bool)>, ViewError> {
     let inode_in = |slot: Option<&bytes::Bytes>| {
-        slot.map_or(Ok(None), |slot| Slot::decode(slot).map(|slot| slot.entry.map(|entry| entry.inode)))
+        slot.map_or(Ok(None), |slot| DirSlot::decode(slot).map(|slot| slot.entry.map(|entry| entry.inode)))
     };
     let mut all = Vec::new();
     for (key, old) in before.records.iter().filter(|(key, _)| key[0] == keys::DENTRY) {
-        let (old, now) = (inode_in(old.as_ref())?, inode_in(records.get(key)?.as_ref())?);
-        if let Some(dir) = keys::subject(key).filter(|_| old != now) {
+        let old = inode_in(old.as_ref())?;
+        let now = inode_in(records.get(key)?.as_ref())?;
+        if let Some(dir) = keys::subject(key)
+            && old != now
+        {
             all.extend(
                 old.map(|inode| (inode, dir, false)).into_iter().chain(now.map(|inode| (inode, dir, true))),
             );
@@ -54,12 +57,12 @@ fn in_history(
 /// Differences of sums that are not stored yet.
 #[derive(Default)]
 pub(super) struct Moves {
-    pub(super) sums: BTreeMap<Account, Sums>,
+    pub(super) sums: BTreeMap<Account, UsageSums>,
     /// The growth of linked sums, which is stored already.
     linked: Growth,
     /// The growth that no quota refuses, because it only counts what was there: a file that has lost a name
     /// and now counts under another one, or links and attributes from before format level 5.
-    excused: BTreeMap<Account, Sums>,
+    excused: BTreeMap<Account, UsageSums>,
     /// The accounts under which older inodes have come.
     pub(super) entered: BTreeSet<Account>,
     loose: Vec<(InodeId, Option<Loose>)>,
@@ -67,27 +70,32 @@ pub(super) struct Moves {
 
 impl Moves {
     /// What follows from the writes of one change. Writes the records of attributes and link charges.
-    pub(super) fn of(txn: &mut Txn<'_>, before: &Before, state: &State) -> Result<Self, ViewError> {
-        let (mut moves, mut gains, mut trees) = (Self::default(), Vec::new(), BTreeMap::new());
-        let (has_accounts, mut named) = (records::has_accounts(&txn.records)?, None);
+    pub(super) fn of(txn: &mut Txn<'_>, before: &Before, state: &SpaceState) -> Result<Self, ViewError> {
+        let mut moves = Self::default();
+        let mut gains = Vec::new();
+        let mut trees = BTreeMap::new();
+        let has_accounts = records::has_accounts(&txn.records)?;
+        let mut named = None;
         for (&id, old) in &before.inodes {
             let was = old.as_ref().map_or(Ok(0), |old| attributes::counted(&txn.records, id, old))?;
             let counted = if has_accounts {
                 attributes::follow(&txn.records, before, id, was)?
             } else {
-                Counted::default()
+                XattrDelta::default()
             };
             let [old, now] =
                 [(old.clone(), was), (txn.any_inode(id)?.cloned(), counted.now)].map(|(inode, more)| {
                     inode.map(|inode| Inode { used: inode.used.saturating_add(more), ..inode })
                 });
-            let (old, now) = (old.as_ref(), now.as_ref());
+            let old = old.as_ref();
+            let now = now.as_ref();
             let places = [old, now].map(|inode| inode.and_then(|inode| place(id, inode)));
             if old.is_some_and(Inode::is_dir) && places[0] != places[1] {
                 trees.insert(id, places);
             }
             let (was_version, is_version) = in_history(&txn.records, before, id, [old, now])?;
-            let (was_loose, is_loose) = moves.follow_loose(txn, id, old, now.filter(|_| !is_version))?;
+            let linked = if is_version { None } else { now };
+            let (was_loose, is_loose) = moves.follow_loose(txn, id, old, linked)?;
             let lost = old.and_then(|old| Charge::of(id, old, was_loose, was_version));
             let gained = now.and_then(|now| Charge::of(id, now, is_loose, is_version));
             if let (true, Some(old), Some(now)) = (has_accounts, old, now) {
@@ -103,7 +111,7 @@ impl Moves {
                     let idle = was_loose.map(|loose| Charge {
                         dir: loose.dir,
                         owner: (old.uid, old.gid),
-                        sums: Sums::default(),
+                        sums: UsageSums::default(),
                     });
                     moves.note_entered(txn, before, lost.or(idle), gained)?;
                 }
@@ -125,8 +133,10 @@ impl Moves {
         for (gained, is_excused) in gains {
             moves.charge(txn, None, gained, is_excused)?;
         }
-        for (tree, places) in trees.into_iter().filter(|_| has_accounts) {
-            moves.follow_tree(txn, tree, places)?;
+        if has_accounts {
+            for (tree, places) in trees {
+                moves.follow_tree(txn, tree, places)?;
+            }
         }
         Ok(moves)
     }
@@ -140,10 +150,11 @@ impl Moves {
         [lost, gained]: [Option<Charge>; 2],
         named: &[(InodeId, InodeId, bool)],
     ) -> Result<(), ViewError> {
-        let (mut linked_in, gained) =
-            (cross_quota_links::linked_in(&txn.records, id)?, gained.unwrap_or_default());
+        let mut linked_in = cross_quota_links::linked_in(&txn.records, id)?;
+        let gained = gained.unwrap_or_default();
         if named.iter().any(|(inode, ..)| *inode == id) {
-            let (mut left, mut entered) = (BTreeSet::new(), BTreeSet::new());
+            let mut left = BTreeSet::new();
+            let mut entered = BTreeSet::new();
             for &(_, dir, comes) in named.iter().filter(|(inode, ..)| *inode == id) {
                 if comes { &mut entered } else { &mut left }.extend(limited(txn, Some(dir))?);
             }
@@ -172,7 +183,8 @@ impl Moves {
         if from.is_none() || to.is_none() {
             return Ok(());
         }
-        let (left, entered) = (limited(txn, from)?, limited(txn, to)?);
+        let left = limited(txn, from)?;
+        let entered = limited(txn, to)?;
         if left != entered || cross_quota_links::is_recounting(&txn.records)? {
             for (dir, more) in cross_quota_links::recount(txn, tree)? {
                 if entered.contains(&dir) && !left.contains(&dir) {
@@ -208,7 +220,10 @@ impl Moves {
         charge: Option<Charge>,
         bytes: u64,
     ) -> Result<(), ViewError> {
-        let Some(charge) = charge.filter(|_| bytes > 0) else { return Ok(()) };
+        let Some(charge) = charge else { return Ok(()) };
+        if bytes == 0 {
+            return Ok(());
+        }
         let linked_in = cross_quota_links::linked_in(&txn.records, id)?.into_iter().map(Account::Dir);
         for account in charge.accounts(txn, None)?.into_iter().chain(linked_in) {
             self.excused.entry(account).or_default().used += i128::from(bytes);
@@ -217,7 +232,7 @@ impl Moves {
     }
 
     /// By how much the change has made each account grow, as far as a quota may refuse that.
-    pub(super) fn growth(&self) -> BTreeMap<Account, Sums> {
+    pub(super) fn growth(&self) -> BTreeMap<Account, UsageSums> {
         let mut growth = self.sums.clone();
         let linked = self.linked.iter().map(|(dir, more)| (Account::Dir(*dir), *more));
         for (account, more) in linked.chain(self.excused.iter().map(|(account, more)| (*account, -*more))) {
@@ -277,7 +292,7 @@ impl Moves {
         let mut cut = BTreeSet::new();
         for leaves in [true, false] {
             for (&tree, &[from, to]) in trees {
-                let mut sums: Sums = records::of(&txn.records, SUMS, Account::Dir(tree))?;
+                let mut sums: UsageSums = records::of(&txn.records, SUMS, Account::Dir(tree))?;
                 sums += self.sums.get(&Account::Dir(tree)).copied().unwrap_or_default();
                 let (way, sums) = if leaves {
                     cut.insert(tree);
@@ -295,15 +310,15 @@ impl Moves {
     }
 
     /// All that counts in an account with these moves.
-    pub(super) fn total(&self, records: &Overlay<'_>, account: Account) -> Result<Sums, ViewError> {
+    pub(super) fn total(&self, records: &Overlay<'_>, account: Account) -> Result<UsageSums, ViewError> {
         let mut total = records::total(records, account)?;
         total += self.sums.get(&account).copied().unwrap_or_default();
         Ok(total)
     }
 
     pub(super) fn store(self, records: &Overlay<'_>) -> Result<(), ViewError> {
-        for (account, more) in self.sums.into_iter().filter(|(_, more)| *more != Sums::default()) {
-            records::change(records, &account_key(SUMS, account), |sums: &mut Sums| *sums += more)?;
+        for (account, more) in self.sums.into_iter().filter(|(_, more)| *more != UsageSums::default()) {
+            records::change(records, &account_key(SUMS, account), |sums: &mut UsageSums| *sums += more)?;
         }
         self.loose.into_iter().try_for_each(|(id, loose)| match loose {
             Some(loose) => records.put(&key(LOOSE, id.0), &loose),
@@ -320,9 +335,10 @@ impl Moves {
 
 /// Ends the charge of a file without a name.
 pub(super) fn discharge(txn: &mut Txn<'_>, id: InodeId) -> Result<(), ViewError> {
-    let (file, mut moves) = (txn.named(id)?, Moves::default());
+    let file = txn.named(id)?;
+    let mut moves = Moves::default();
     let Some(charge) = Charge::stored(&txn.records, id, file.clone())? else { return Ok(()) };
-    if id < State::of(&txn.records)?.counted_below {
+    if id < SpaceState::of(&txn.records)?.counted_below {
         moves.charge(txn, None, Charge { sums: -charge.sums, ..charge }, false)?;
     }
     let uncounted = attributes::add(&txn.records, id, file)?.used;
@@ -332,13 +348,14 @@ pub(super) fn discharge(txn: &mut Txn<'_>, id: InodeId) -> Result<(), ViewError>
 
 /// Adds the next inodes to the sums.
 pub(super) fn count_more(txn: &mut Txn<'_>) -> Result<(), ViewError> {
-    let from = State::of(&txn.records)?.counted_below;
-    let (ids, mut moves) = (txn.inodes_from(from, SpaceUpdate::LIST_MAX)?, Moves::default());
+    let from = SpaceState::of(&txn.records)?.counted_below;
+    let ids = txn.inodes_from(from, SpaceUpdate::LIST_MAX)?;
+    let mut moves = Moves::default();
     for id in &ids {
         let inode = txn.named(*id)?;
         moves.count(txn, *id, &inode)?;
     }
     moves.store(&txn.records)?;
     let next = ids.get(SpaceUpdate::LIST_MAX - 1).map_or(InodeId(u64::MAX), |last| last.next());
-    State::change(&txn.records, |state| state.counted_below = next)
+    SpaceState::change(&txn.records, |state| state.counted_below = next)
 }

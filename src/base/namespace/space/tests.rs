@@ -29,7 +29,8 @@ fn user(uid: u32) -> Cred {
 
 pub(super) fn op(bench: &mut Bench, uid: u32, update: Update) -> Op {
     bench.request = bench.request.next();
-    let (session, request) = (bench.session, bench.request);
+    let session = bench.session;
+    let request = bench.request;
     Op::Client { session, request, lowest_unanswered: request, cred: user(uid), update }
 }
 
@@ -79,7 +80,8 @@ pub(super) fn keep(bench: &mut Bench, dir: InodeId, keep_ms: Option<u64>) {
 }
 
 pub(super) fn xattr(inode: InodeId, text: &str, len: usize) -> Update {
-    let (name, value) = (format!("user.{text}").into(), vec![7; len].into());
+    let name = format!("user.{text}").into();
+    let value = vec![7; len].into();
     Update::SetXattr(SetXattr { inode, name, value, mode: XattrMode::Any })
 }
 
@@ -127,7 +129,9 @@ impl Dice {
 fn draw(bench: &mut Bench, dice: &mut Dice) -> Option<Op> {
     let all = tree(bench, ROOT_INODE);
     let dirs = Vec::from_iter(all.iter().filter(|entry| entry.3).map(|entry| entry.2).chain([ROOT_INODE]));
-    let (parent, text, uid) = (dice.of(&dirs)?, dice.of(&["a", "b", "c"])?, dice.of(&[0, 1, 2])?);
+    let parent = dice.of(&dirs)?;
+    let text = dice.of(&["a", "b", "c"])?;
+    let uid = dice.of(&[0, 1, 2])?;
     let loose = Vec::from_iter(orphans(&bench.view, None, 100).unwrap().iter().map(|orphan| orphan.inode));
     let items = trash(bench, 0, ROOT_INODE);
     let trashed = Vec::from_iter(items.iter().map(|item| item.inode));
@@ -140,8 +144,8 @@ fn draw(bench: &mut Bench, dice: &mut Dice) -> Option<Op> {
         }
         5..=8 => Update::Publish(write(dice.of(&any)?, dice.below(200), 1 + dice.below(100))),
         9..=11 => {
-            let ((from_parent, from, ..), mode) =
-                (dice.of(&all)?, dice.of(&[RenameMode::Replace, RenameMode::Exchange])?);
+            let (from_parent, from, ..) = dice.of(&all)?;
+            let mode = dice.of(&[RenameMode::Replace, RenameMode::Exchange])?;
             Update::Rename(Rename {
                 from_parent,
                 from_name: name(&from),
@@ -187,9 +191,13 @@ fn draw(bench: &mut Bench, dice: &mut Dice) -> Option<Op> {
 /// the state does not depend on how the log is divided into runs.
 #[test]
 fn sums_and_trash_stay_exact_in_random_histories() {
-    let (mut refused, mut restored) = (0, 0);
+    let mut refused = 0;
+    let mut restored = 0;
     for seed in 0..16 {
-        let (mut bench, mut at_once, mut dice, mut log) = (bench(), bench(), Dice(seed), Vec::new());
+        let mut at_once = bench();
+        let mut bench = bench();
+        let mut dice = Dice(seed);
+        let mut log = Vec::new();
         for _ in 0..300 {
             let Some(op) = draw(&mut bench, &mut dice) else { continue };
             let before = bench.without_replies();
@@ -224,8 +232,8 @@ fn sums_and_trash_stay_exact_in_random_histories() {
 #[test]
 fn files_that_change_while_they_are_counted_count_once() {
     let mut bench = bench();
-    let (a, b) =
-        (make(&mut bench, ROOT_INODE, "a", FileKind::Dir), make(&mut bench, ROOT_INODE, "b", FileKind::Dir));
+    let a = make(&mut bench, ROOT_INODE, "a", FileKind::Dir);
+    let b = make(&mut bench, ROOT_INODE, "b", FileKind::Dir);
     for number in 0..1100 {
         let file = Update::Make(MakeNode { parent: a, ..bench.file(&number.to_string()) });
         let op = op(&mut bench, 0, file);
@@ -254,7 +262,8 @@ fn reserved_room_is_kept_for_its_holder_and_a_removed_file_is_no_way_around() {
     let file = make(&mut bench, dir, "file", FileKind::File);
     let mut send = |update| run(&mut bench, 0, update);
     send(limit(Account::Dir(dir), Some(80 * MIB), None, false)).unwrap();
-    let (payer, need) = (Payer { dir: Some(dir), owner: None }, Amount { bytes: 1, inodes: 0 });
+    let payer = Payer { dir: Some(dir), owner: None };
+    let need = Amount { bytes: 1, inodes: 0 };
     let reserve = |number| Update::Space(SpaceUpdate::Reserve { number, payer, need });
     assert!(matches!(send(reserve(1)), Ok(UpdateReply::Lent(Some(reserved))) if reserved.bytes == 10 * MIB));
     assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Ok(UpdateReply::RoomIsLent));

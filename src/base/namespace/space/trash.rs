@@ -9,27 +9,30 @@ use std::cmp::Reverse;
 
 use super::charges::{Charge, way_up};
 use super::records::{
-    self, EXPIRY, Expiry, ITEM, Item, RULE, Rule, State, TRASHED_INODE, TrashedInode, expiry_key,
-    has_accounts, item_key, key,
+    self, EXPIRY, Expiry, ITEM, Item, RULE, SpaceState, TrashRuleRecord, expiry_key, has_accounts, item_key,
+    key,
 };
 use super::{markers, sums};
 use crate::namespace::command::Caller;
+use crate::namespace::inodes::trashed::{TRASHED_INODE, TrashedInode};
 use crate::namespace::inodes::{access, object_notes};
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Entry, Inode, Orphan, Record, Slot, read};
+use crate::namespace::store::records::{DentryRecord, DirSlot, Inode, Orphan, Record, read};
 use crate::namespace::store::version_records::is_in_history;
 use crate::namespace::txn::{Before, Overlay, Step};
 use crate::namespace::{Txn, View, ViewError, dentry};
-use crate::types::objects::{Note, ObjectUpdate, UPLOADS};
+use crate::types::objects::{Note, ObjectUpdate, UMASK, UPLOADS};
 use crate::types::space::{Amount, Cause, ItemId, Origin, SpaceStep, SpaceUpdate, TrashTotals};
-use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp, Update};
+use crate::types::{
+    Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp, Unlink, Update,
+};
 
 /// An item that lay deeper than this is shown as if its directory were gone.
 const DEPTH_MAX: usize = 2048;
 
 pub(super) fn set(txn: &mut Txn<'_>, dir: InodeId, keep_ms: Option<u64>) -> Step<()> {
     txn.dir(dir)?;
-    Ok(records::put_rule(&txn.records, dir, keep_ms.map(|keep_ms| Rule { keep_ms }))?)
+    Ok(records::put_rule(&txn.records, dir, keep_ms.map(|keep_ms| TrashRuleRecord { keep_ms }))?)
 }
 
 /// The nearest directory with a rule, from `dir` up, and its time to keep.
@@ -39,7 +42,7 @@ pub(super) fn rule(
     dir: InodeId,
 ) -> Result<(InodeId, u64), ViewError> {
     for dir in way_up(txn, before, Some(dir))? {
-        if let Some(Rule { keep_ms }) = read(&txn.records, &key(RULE, dir.0))? {
+        if let Some(TrashRuleRecord { keep_ms }) = read(&txn.records, &key(RULE, dir.0))? {
             return Ok((dir, keep_ms));
         }
     }
@@ -53,15 +56,16 @@ pub(super) fn follow(
     caller: &Caller<'_>,
     update: &Update,
 ) -> Result<(), ViewError> {
-    let (has_accounts, mut removed) = (has_accounts(&txn.records)?, Vec::new());
+    let has_accounts = has_accounts(&txn.records)?;
+    let mut removed = Vec::new();
     // Younger directories come first, so that as a rule a directory expires after its contents.
     for (key, old) in before.records.iter().rev().filter(|(key, _)| key[0] == keys::DENTRY) {
         let (Some(dir), Some(old)) = (keys::subject(key), old) else { continue };
-        if let Some(entry) = Slot::decode(old)?.entry
+        if let Some(entry) = DirSlot::decode(old)?.entry
             && let Some(Some(old)) = before.inodes.get(&entry.inode)
             && let Some(now) = txn.any_inode(entry.inode)?
             && (now.nlink == 0 || (now.nlink < old.nlink && !now.is_dir()))
-            && let heir = read::<Slot>(&txn.records, key)?.and_then(|slot| slot.entry)
+            && let heir = read::<DirSlot>(&txn.records, key)?.and_then(|slot| slot.entry)
             && heir.as_ref() != Some(&entry)
         {
             let is_replaced = heir.is_some_and(|heir| heir.name == entry.name);
@@ -79,14 +83,14 @@ pub(super) fn follow(
         }
     }
     for (_, dir, entry, origin) in removed {
-        // A history takes the place of the trash. Only the way to older items stays.
+        // A version that loses its name is in its history. Only the way to items stays.
         if !matches!(update, Update::Versions(_)) || first_in(&txn.records, entry.inode)?.is_some() {
             keep(txn, before, caller, (dir, entry), origin)?;
         }
     }
     for (&id, old) in &before.inodes {
         let (Some(old), Some(&Inode { nlink: 0, used, .. })) = (old, txn.any_inode(id)?) else { continue };
-        let Some(kept) = kept(&txn.records, id)? else { continue };
+        let Some(kept) = TrashedInode::of(&txn.records, id)? else { continue };
         settle(txn, id, kept, caller.at)?;
         // A file that is removed first and then filled is a temporary file, which nobody wants back.
         if old.nlink == 0 && old.used == 0 && used > 0 {
@@ -111,10 +115,10 @@ fn keep(
     txn: &mut Txn<'_>,
     before: &Before,
     caller: &Caller<'_>,
-    (dir, entry): (InodeId, Entry),
+    (dir, entry): (InodeId, DentryRecord),
     origin: Option<Origin>,
 ) -> Result<(), ViewError> {
-    let Entry { inode, name, kind } = entry;
+    let DentryRecord { inode, name, kind } = entry;
     let nearest = if kind == FileKind::Dir { inode } else { dir };
     let (top, keep_ms) = rule(txn, Some(before), nearest)?;
     let is_way = keep_ms == 0 && kind == FileKind::Dir && origin.is_some();
@@ -130,6 +134,51 @@ fn keep(
     let item = Item { origin, ..new_item(&txn.records, caller, (dir, name, inode), (top, keep_ms))? };
     let (expires, due_ms) = inner.map_or((item.expires, item.due_ms), |inner| (inner.expires, inner.due_ms));
     add(&txn.records, &Item { expires, due_ms, ..item })
+}
+
+/// Keeps a file that has just left the history of its bucket. `names` lead upwards from the deepest directory
+/// of its key that existed before the command, and `below` is the rest of the key. An item finds its path by
+/// its directory, so the missing directories are made anew, as removed ones.
+pub(in crate::namespace) fn keep_version(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    file: InodeId,
+    (names, below): (&[Unlink], &[Name]),
+    cause: Cause,
+) -> Result<(), ViewError> {
+    let Some(deepest) = names.first() else { return Ok(()) };
+    let rule = rule_above(txn, names)?;
+    if rule.1 == 0 || is_bypassed(&txn.records, caller.at)? {
+        return Ok(());
+    }
+    let Inode { uid, gid, .. } = txn.named(file)?;
+    let mut parent = deepest.parent;
+    let mut name = &deepest.name;
+    let mut entries = Vec::new();
+    for next in below {
+        let empty = Inode::new(FileKind::Dir, caller.at);
+        let dir = txn.new_inode(Inode { nlink: 0, mode: 0o777 & !UMASK, uid, gid, parent, ..empty })?;
+        entries.push((parent, name.clone(), dir));
+        parent = dir;
+        name = next;
+    }
+    entries.push((parent, name.clone(), file));
+    let origin = Some(Origin { program: None, cause, is_marker: false });
+    for entry in entries.into_iter().rev() {
+        add(&txn.records, &Item { origin, ..new_item(&txn.records, caller, entry, rule)? })?;
+    }
+    Ok(())
+}
+
+/// The rule for the first of `names`, which lead upwards. A directory that has gone with its last key had no
+/// rule of its own.
+fn rule_above(txn: &mut Txn<'_>, names: &[Unlink]) -> Result<(InodeId, u64), ViewError> {
+    for name in names {
+        if txn.named(name.parent)?.nlink > 0 {
+            return rule(txn, None, name.parent);
+        }
+    }
+    rule(txn, None, ROOT_INODE)
 }
 
 fn keep_marker(
@@ -154,9 +203,9 @@ fn keep_marker(
 
 /// Counts a removal that passes the trash by.
 fn is_bypassed(records: &Overlay<'_>, at: Timestamp) -> Result<bool, ViewError> {
-    let is_bypassed = State::of(records)?.trash.is_bypassed;
+    let is_bypassed = SpaceState::of(records)?.trash.is_bypassed;
     if is_bypassed {
-        State::change(records, |state| gave_way(&mut state.trash, at))?;
+        SpaceState::change(records, |state| gave_way(&mut state.trash, at))?;
     }
     Ok(is_bypassed)
 }
@@ -167,19 +216,23 @@ fn new_item(
     (dir, name, inode): (InodeId, Name, InodeId),
     (top, keep_ms): (InodeId, u64),
 ) -> Result<Item, ViewError> {
-    let state = State::of(view)?;
+    let state = SpaceState::of(view)?;
     let id = ItemId { dir, number: state.last_item.wrapping_add(1) };
-    let (by, removed, expires) = (caller.cred.uid, caller.at, caller.at.plus_millis(keep_ms));
+    let by = caller.cred.uid;
+    let removed = caller.at;
+    let expires = caller.at.plus_millis(keep_ms);
     Ok(Item { id, inode, name, top, by, removed, expires, due_ms: due(state.ran_ms, keep_ms), origin: None })
 }
 
 fn add(records: &Overlay<'_>, item: &Item) -> Result<(), ViewError> {
     put(records, item)?;
     records::change(records, &key(TRASHED_INODE, item.inode.0), |kept: &mut TrashedInode| {
-        (kept.item_count, kept.newest) = (kept.item_count.saturating_add(1), item.id);
+        kept.item_count = kept.item_count.saturating_add(1);
+        kept.newest = item.id;
     })?;
-    State::change(records, |state| {
-        (state.last_item, state.trash.inodes) = (item.id.number, state.trash.inodes.saturating_add(1));
+    SpaceState::change(records, |state| {
+        state.last_item = item.id.number;
+        state.trash.inodes = state.trash.inodes.saturating_add(1);
     })
 }
 
@@ -204,13 +257,9 @@ const fn gave_way(totals: &mut TrashTotals, at: Timestamp) {
     totals.gave_way = Some(at);
 }
 
-fn kept(view: &dyn View, inode: InodeId) -> Result<Option<TrashedInode>, ViewError> {
-    read(view, &key(TRASHED_INODE, inode.0))
-}
-
 /// The item of a removed directory.
 pub(super) fn item_of(view: &dyn View, dir: InodeId) -> Result<Option<Item>, ViewError> {
-    kept(view, dir)?.map_or(Ok(None), |kept| read(view, &item_key(kept.newest)))
+    TrashedInode::of(view, dir)?.map_or(Ok(None), |kept| read(view, &item_key(kept.newest)))
 }
 
 fn put(records: &Overlay<'_>, item: &Item) -> Result<(), ViewError> {
@@ -224,8 +273,8 @@ pub(super) fn take(txn: &mut Txn<'_>, id: ItemId, at: Timestamp) -> Result<(), V
     let Some(item) = read::<Item>(records, &item_key(id))? else { return Ok(()) };
     records.delete(&item_key(id))?;
     records.delete(&expiry_key(&item))?;
-    State::change(records, |state| state.trash.inodes = state.trash.inodes.saturating_sub(1))?;
-    let kept = kept(records, item.inode)?.unwrap_or_default();
+    SpaceState::change(records, |state| state.trash.inodes = state.trash.inodes.saturating_sub(1))?;
+    let kept = TrashedInode::of(records, item.inode)?.unwrap_or_default();
     settle(txn, item.inode, TrashedInode { item_count: kept.item_count.saturating_sub(1), ..kept }, at)
 }
 
@@ -237,9 +286,9 @@ fn settle(txn: &mut Txn<'_>, id: InodeId, kept: TrashedInode, at: Timestamp) -> 
     if nameless.is_some() && is_in_history(&txn.records, id)? {
         nameless = None;
     }
-    let bytes = nameless.filter(|_| kept.item_count > 0).unwrap_or(0);
+    let bytes = if kept.item_count > 0 { nameless.unwrap_or(0) } else { 0 };
     // Huge reserved ranges may overflow the total. It wraps, so that it is right again when they are gone.
-    State::change(&txn.records, |State { trash, .. }| {
+    SpaceState::change(&txn.records, |SpaceState { trash, .. }| {
         trash.bytes = trash.bytes.wrapping_sub(kept.bytes).wrapping_add(bytes);
     })?;
     let orphan = Orphan { at, sessions_below: txn.founded()?.next_session, freeing: false, born: None };
@@ -272,8 +321,8 @@ pub(crate) fn closed_in_trash(txn: &mut Txn<'_>, id: InodeId) -> Result<(), View
 /// Lets running time pass, and frees some expired items. An item that the wall clock still keeps is queued
 /// again, so that it holds up no other.
 pub(super) fn expire(txn: &mut Txn<'_>, at: Timestamp, more_ms: u64) -> Result<(), ViewError> {
-    let ran_ms = State::of(&txn.records)?.ran_ms.saturating_add(more_ms.min(SpaceStep::RAN_MS_MAX));
-    State::change(&txn.records, |state| state.ran_ms = ran_ms)?;
+    let ran_ms = SpaceState::of(&txn.records)?.ran_ms.saturating_add(more_ms.min(SpaceStep::RAN_MS_MAX));
+    SpaceState::change(&txn.records, |state| state.ran_ms = ran_ms)?;
     let next = records::page::<Expiry>(&txn.records, EXPIRY, None, SpaceUpdate::LIST_MAX)?;
     for (key, expiry) in next.iter().take_while(|(_, expiry)| expiry.due_ms <= ran_ms) {
         txn.records.delete(key)?;
@@ -298,7 +347,7 @@ pub(super) fn expire(txn: &mut Txn<'_>, at: Timestamp, more_ms: u64) -> Result<(
 /// Frees an item before its time, if it is still there.
 pub(super) fn give_up(txn: &mut Txn<'_>, id: ItemId, at: Timestamp) -> Result<(), ViewError> {
     if txn.records.get(&item_key(id))?.is_some() {
-        State::change(&txn.records, |state| gave_way(&mut state.trash, at))?;
+        SpaceState::change(&txn.records, |state| gave_way(&mut state.trash, at))?;
     }
     take(txn, id, at)
 }
@@ -306,7 +355,7 @@ pub(super) fn give_up(txn: &mut Txn<'_>, id: ItemId, at: Timestamp) -> Result<()
 /// Frees some of the items that would expire next, while the trash holds more than `rest`.
 pub(super) fn give_way(txn: &mut Txn<'_>, at: Timestamp, rest: Amount) -> Result<(), ViewError> {
     for (_, Expiry { item, .. }) in records::page(&txn.records, EXPIRY, None, SpaceUpdate::LIST_MAX)? {
-        let TrashTotals { bytes, inodes, .. } = State::of(&txn.records)?.trash;
+        let TrashTotals { bytes, inodes, .. } = SpaceState::of(&txn.records)?.trash;
         if bytes <= rest.bytes && inodes <= rest.inodes {
             break;
         }
@@ -339,7 +388,8 @@ pub(super) fn way_to(
         while dirs.len() < DEPTH_MAX
             && let Some(dir) = txn.any_inode(at)?
         {
-            let (is_removed, parent) = (dir.nlink == 0, dir.parent);
+            let is_removed = dir.nlink == 0;
+            let parent = dir.parent;
             if !access::may(dir, cred, Access::EXEC) || (at == ROOT_INODE && at != below) {
                 return Ok(Ancestry { dirs: None, is_broken });
             }
@@ -397,7 +447,12 @@ pub(super) fn restore(
         return Err(FsError::TooManyLinks.into());
     }
     let rule = txn.hash_rule()?;
-    dentry::insert(&txn.records, rule, parent, Entry { inode: id, kind: inode.kind, name: name.clone() })?;
+    dentry::insert(
+        &txn.records,
+        rule,
+        parent,
+        DentryRecord { inode: id, kind: inode.kind, name: name.clone() },
+    )?;
     txn.with_inode(parent, |dir| {
         dir.modified(caller.at);
         dir.count_dentries(1, i32::from(inode.is_dir()))
@@ -440,7 +495,8 @@ pub(crate) fn candidates(
     after: Option<&[u8]>,
     max: usize,
 ) -> Result<(Vec<Candidate>, Option<Vec<u8>>), ViewError> {
-    let (page, mut found) = (records::page::<Expiry>(view, EXPIRY, after, max)?, Vec::new());
+    let page = records::page::<Expiry>(view, EXPIRY, after, max)?;
+    let mut found = Vec::new();
     for (_, expiry) in &page {
         if let Some(item) = read::<Item>(view, &item_key(expiry.item))?
             && first_in(view, item.inode)?.is_none()
@@ -448,7 +504,7 @@ pub(crate) fn candidates(
             found.push((
                 item.id,
                 item.inode,
-                kept(view, item.inode)?.map_or(1, |kept| kept.item_count.max(1)),
+                TrashedInode::of(view, item.inode)?.map_or(1, |kept| kept.item_count.max(1)),
             ));
         }
     }

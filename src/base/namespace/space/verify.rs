@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use super::attributes;
 use super::charges::{Charge, place};
 use super::records::{
-    self, Attributes, Expiry, Item, Loose, Reservation, Reserved, Rule, State, Sums, TrashedInode,
-    account_in, expiry_key, item_key, last,
+    self, Expiry, Item, Loose, ReservationRecord, Reserved, SpaceState, TrashRuleRecord, UsageSums,
+    XattrUsage, account_in, expiry_key, item_key, last,
 };
 use crate::namespace::ViewError;
 use crate::namespace::bounded_check::{Checker, hold};
 use crate::namespace::inodes::backrefs;
 use crate::namespace::inodes::lookup::inode_of;
+use crate::namespace::inodes::trashed::{TRASHED_INODE, TrashedInode};
 use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{Inode, Record};
 use crate::types::space::{Account, Amount, Limit};
@@ -19,7 +20,7 @@ use crate::types::{InodeId, SessionId};
 
 /// Reports each violation.
 pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
-    let state = State::of(check.view)?;
+    let state = SpaceState::of(check.view)?;
     sums(check, &state)?;
     shares(check)?;
     reservations(check)?;
@@ -37,10 +38,11 @@ fn each<T: Record>(
 
 /// The sums of a directory must be the charges of its own entries, plus the stored sums of its
 /// subdirectories. If that holds everywhere in a tree, all sums are right, and no way to the root is walked.
-fn sums(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
-    let (view, mut lack) = (check.view, check.ledger::<Account, Sums>());
-    let report = |account, rest: Sums| {
-        hold!(check, rest == Sums::default(), "the sums of {account:?} lack {rest:?}");
+fn sums(check: &Checker<'_>, state: &SpaceState) -> Result<(), ViewError> {
+    let view = check.view;
+    let mut lack = check.ledger::<Account, UsageSums>();
+    let report = |account, rest: UsageSums| {
+        hold!(check, rest == UsageSums::default(), "the sums of {account:?} lack {rest:?}");
         Ok(())
     };
     check.each(&keys::all_inodes().until(&keys::inode(state.counted_below)), |key, value| {
@@ -49,7 +51,7 @@ fn sums(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
         let mut accounts = [Account::User(uid), Account::Group(gid)].into_iter().chain(dir.map(Account::Dir));
         accounts.try_for_each(|account| lack.add(account, sums))
     })?;
-    each(check, records::SUMS, |key, stored: Sums| {
+    each(check, records::SUMS, |key, stored: UsageSums| {
         let account = account_in(key)?;
         if let Account::Dir(id) = account {
             let Some(dir) = inode_of(view, id)? else { return report(account, -stored) };
@@ -71,21 +73,23 @@ fn sums(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
 }
 
 fn shares(check: &Checker<'_>) -> Result<(), ViewError> {
-    let (view, mut linked) = (check.view, check.ledger::<u64, Sums>());
-    each(check, records::LINK_CHARGE, |key, link_charge: Sums| {
-        let (id, dir) = (InodeId(keys::first(&key[1..]).unwrap_or_default()), last(key)?);
+    let view = check.view;
+    let mut linked = check.ledger::<u64, UsageSums>();
+    each(check, records::LINK_CHARGE, |key, link_charge: UsageSums| {
+        let id = InodeId(keys::first(&key[1..]).unwrap_or_default());
+        let dir = last(key)?;
         let file = inode_of(view, id)?.filter(backrefs::has_several);
         let charge = file.map(|file| Charge::stored(view, id, file)).transpose()?.flatten();
         let is_right = charge.map(|charge| charge.sums) == Some(link_charge);
         hold!(check, is_right, "inode {id} has a wrong link charge in the quota of directory {dir}");
         linked.add(dir, link_charge)
     })?;
-    each(check, records::LINKED, |key, stored: Sums| linked.add(last(key)?, -stored))?;
+    each(check, records::LINKED, |key, stored: UsageSums| linked.add(last(key)?, -stored))?;
     linked.unbalanced(|dir, rest| {
         check.report(format_args!("the linked sums of directory {dir} lack {rest:?}"));
         Ok(())
     })?;
-    each(check, records::ATTRIBUTES, |key, Attributes(counted)| {
+    each(check, records::ATTRIBUTES, |key, XattrUsage(counted)| {
         let id = InodeId(last(key)?);
         hold!(
             check,
@@ -99,7 +103,7 @@ fn shares(check: &Checker<'_>) -> Result<(), ViewError> {
 /// Reservations grow with the clients and not with the files, so they are added up in memory.
 fn reservations(check: &Checker<'_>) -> Result<(), ViewError> {
     let mut reserved = BTreeMap::<Account, [Amount; 2]>::new();
-    each(check, records::RESERVATION, |key, reservation: Reservation| {
+    each(check, records::RESERVATION, |key, reservation: ReservationRecord| {
         let session = SessionId(keys::first(key).unwrap_or_default());
         let is_open = check.view.get(&keys::session(session))?.is_some();
         hold!(check, is_open, "session {session} has ended, but still has a reservation");
@@ -120,7 +124,7 @@ fn reservations(check: &Checker<'_>) -> Result<(), ViewError> {
     Ok(())
 }
 
-fn settings(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
+fn settings(check: &Checker<'_>, state: &SpaceState) -> Result<(), ViewError> {
     let governed = |dir: InodeId| -> Result<(), ViewError> {
         let is_dir = inode_of(check.view, dir)?.is_some_and(|inode| inode.is_dir());
         hold!(check, is_dir, "inode {dir} has a quota or a trash, but is no directory");
@@ -135,7 +139,7 @@ fn settings(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
         counts[1] += 1;
         Ok(())
     })?;
-    each(check, records::RULE, |key, _: Rule| {
+    each(check, records::RULE, |key, _: TrashRuleRecord| {
         counts[2] += 1;
         governed(InodeId(last(key)?))
     })?;
@@ -144,9 +148,11 @@ fn settings(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
     Ok(())
 }
 
-fn trash(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
-    let (mut expiries, mut surplus) = (check.sorter(), check.ledger::<InodeId, i128>());
-    let (mut inodes, mut bytes) = (0, 0_u64);
+fn trash(check: &Checker<'_>, state: &SpaceState) -> Result<(), ViewError> {
+    let mut expiries = check.sorter();
+    let mut surplus = check.ledger::<InodeId, i128>();
+    let mut inodes = 0;
+    let mut bytes = 0_u64;
     each(check, records::ITEM, |key, item: Item| {
         inodes += 1;
         let expiry = (key == item_key(item.id)).then_some(Expiry { due_ms: item.due_ms, item: item.id });
@@ -162,7 +168,7 @@ fn trash(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
         }
         Ok(())
     })?;
-    each(check, records::TRASHED_INODE, |key, kept: TrashedInode| {
+    each(check, TRASHED_INODE, |key, kept: TrashedInode| {
         let id = InodeId(last(key)?);
         bytes = bytes.wrapping_add(kept.bytes);
         let fits = |inode: Inode| inode.nlink == 0 || (!inode.is_dir() && kept.bytes == 0);

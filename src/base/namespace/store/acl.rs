@@ -51,7 +51,8 @@ pub(in crate::namespace) struct Extended {
 impl Extended {
     /// True if the list lets `cred`, which is not the owner, do everything in `wanted`.
     pub(in crate::namespace) fn permits(&self, mode: u32, gid: u32, cred: &Cred, wanted: u8) -> bool {
-        let (mask, other) = (class(mode, 3), class(mode, 0));
+        let mask = class(mode, 3);
+        let other = class(mode, 0);
         if let Some(user) = self.users.iter().find(|user| user.id == cred.uid) {
             return wanted & !(user.perm & mask) == 0;
         }
@@ -104,6 +105,19 @@ impl Acl {
         }
     }
 
+    /// The list as `setfacl` takes it.
+    pub(in crate::namespace) fn text(&self) -> String {
+        let letters =
+            |perm: u8| ["---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"][usize::from(perm & 7)];
+        let mut entries = vec![format!("user::{}", letters(self.owner))];
+        entries.extend(self.users.iter().map(|user| format!("user:{}:{}", user.id, letters(user.perm))));
+        entries.push(format!("group::{}", letters(self.group)));
+        entries.extend(self.groups.iter().map(|group| format!("group:{}:{}", group.id, letters(group.perm))));
+        entries.extend(self.mask.map(|mask| format!("mask::{}", letters(mask))));
+        entries.push(format!("other::{}", letters(self.other)));
+        entries.join(",")
+    }
+
     /// The list in the value of an attribute. None if it has no entries: setting such a value removes the
     /// list.
     pub(in crate::namespace) fn parse(value: &[u8]) -> FsResult<Option<Self>> {
@@ -127,7 +141,8 @@ impl Acl {
         let mut acl = Self { owner: 0, users: vec![], group: 0, groups: vec![], mask: None, other: 0 };
         let mut before = 0;
         for [t0, t1, p0, p1, id @ ..] in entries {
-            let (tag, id) = (u16::from_le_bytes([*t0, *t1]), u32::from_le_bytes(*id));
+            let tag = u16::from_le_bytes([*t0, *t1]);
+            let id = u32::from_le_bytes(*id);
             let perm = u8::try_from(u16::from_le_bytes([*p0, *p1])).unwrap_or(u8::MAX);
             // The tags must ascend. Only those of named users and groups may repeat.
             let in_order = tag > before || (tag == before && matches!(tag, USER | NAMED_GROUP));

@@ -46,7 +46,8 @@ impl Key {
 fn compare(a: &Short, b: &Short) -> Ordering {
     let word = |short: &Short, i: usize| u64::from_be_bytes(short[i]);
     for i in 0..2 {
-        let (a, b) = (word(a, i), word(b, i));
+        let a = word(a, i);
+        let b = word(b, i);
         if a != b {
             return a.cmp(&b);
         }

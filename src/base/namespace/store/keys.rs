@@ -421,6 +421,7 @@ pub(in crate::namespace) mod clients {
     pub(in crate::namespace) const CLAIMS: u8 = 5;
     pub(in crate::namespace) const FENCES: u8 = 6;
     pub(in crate::namespace) const LOCK_CLAIMS: u8 = 7;
+    pub(in crate::namespace) const KIND: u8 = 8;
 
     pub(in crate::namespace) fn key(kind: u8, number: u64) -> [u8; 10] {
         let mut key = [super::CLIENTS; 10];
@@ -477,7 +478,7 @@ pub(in crate::namespace) fn first(key: &[u8]) -> Option<u64> {
 /// The inode that a record belongs to; none for records of the cluster.
 pub(in crate::namespace) fn subject(key: &[u8]) -> Option<InodeId> {
     let is_of_inode = matches!(key.first(), Some(&(INODE | DENTRY | XATTR | EXTENT)));
-    first(key).filter(|_| is_of_inode).map(InodeId)
+    if is_of_inode { first(key).map(InodeId) } else { None }
 }
 
 /// The second number of a key that has two numbers.

@@ -12,6 +12,7 @@ pub(super) mod object_locks;
 pub(super) mod read_ahead;
 pub(super) mod records;
 pub(super) mod seal_records;
+pub(super) mod session_kinds;
 pub(super) mod site_records;
 pub(super) mod version_records;
 pub(super) mod view;

@@ -6,6 +6,7 @@
 //! 58 42 due_ms:8   the number of retentions that end at this running time, until it has come
 //! 58 43            the number of legal holds
 //! 58 44 id         an access key that may bypass governance
+//! 58 45 id         an access key that keeps locks
 //! ```
 //!
 //! Holds: the running time is never more than the time that has really passed.
@@ -25,6 +26,7 @@ pub(in crate::namespace) const LIMIT: &[u8] = &[VERSIONS, 0x41];
 const RETENTIONS: &[u8] = &[VERSIONS, 0x42];
 pub(in crate::namespace) const HOLDS: &[u8] = &[VERSIONS, 0x43];
 const BYPASSERS: &[u8] = &[VERSIONS, 0x44];
+const KEEPERS: &[u8] = &[VERSIONS, 0x45];
 
 /// The shortest piece in which versions need the running time.
 const PIECE_MS_MIN: u64 = 1_000;
@@ -52,11 +54,17 @@ pub(in crate::namespace) struct LockCount(pub(in crate::namespace) u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Bypass;
 
+/// Lets an access key write, as long as it weakens no lock. The key's own record says that it only reads, so
+/// a program that does not know this flag gives it fewer rights, and never more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::namespace) struct Keeper;
+
 records! {
     Clock = "clock of versions";
     ComplianceLimit = "limit of compliance";
     LockCount = "count of object locks";
     Bypass = "bypass of governance";
+    Keeper = "keeper of locks";
 }
 
 pub(in crate::namespace) fn retention_key(due_ms: u64) -> Vec<u8> {
@@ -70,6 +78,10 @@ fn running(ran_ms: u64) -> Range {
 
 pub(in crate::namespace) fn bypass_key(id: &str) -> Vec<u8> {
     [BYPASSERS, id.as_bytes()].concat()
+}
+
+pub(in crate::namespace) fn keeper_key(id: &str) -> Vec<u8> {
+    [KEEPERS, id.as_bytes()].concat()
 }
 
 pub(in crate::namespace) fn ran_ms(view: &dyn View) -> Result<u64, ViewError> {
@@ -127,9 +139,17 @@ pub(in crate::namespace) fn compliance_days_max(view: &dyn View) -> Result<u32, 
 }
 
 pub(in crate::namespace) fn rules(view: &dyn View) -> Result<LockRules, ViewError> {
-    let marks = page(view, &Range::prefix(BYPASSERS), AccessKey::COUNT_MAX)?;
-    let ids = marks.iter().map(|(key, _)| String::from_utf8_lossy(&key[BYPASSERS.len()..]).into_owned());
-    Ok(LockRules { compliance_days_max: compliance_days_max(view)?, bypassers: ids.collect() })
+    Ok(LockRules { compliance_days_max: compliance_days_max(view)?, bypassers: ids_in(view, BYPASSERS)? })
+}
+
+pub(in crate::namespace) fn keepers(view: &dyn View) -> Result<Vec<String>, ViewError> {
+    ids_in(view, KEEPERS)
+}
+
+/// The ids of the access keys that have a flag.
+fn ids_in(view: &dyn View, table: &[u8]) -> Result<Vec<String>, ViewError> {
+    let marks = page(view, &Range::prefix(table), AccessKey::COUNT_MAX)?;
+    Ok(marks.iter().map(|(key, _)| String::from_utf8_lossy(&key[table.len()..]).into_owned()).collect())
 }
 
 /// Checks a record of a dump.
@@ -139,6 +159,7 @@ pub(super) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
         (Some(LIMIT), 2) => ComplianceLimit::decode(value).map(drop),
         (Some(RETENTIONS), 10) | (Some(HOLDS), 2) => LockCount::decode(value).map(drop),
         (Some(BYPASSERS), _) => Bypass::decode(value).map(drop),
+        (Some(KEEPERS), _) => Keeper::decode(value).map(drop),
         _ => Err(corrupt(format!("key {key:02x?} is of no table that this program knows"))),
     }
 }

@@ -49,7 +49,9 @@ impl<'v> ReadAhead<'v> {
     fn read(&self, from: &Key) -> Result<Window, ViewError> {
         let next_table = from.first().map_or(Some(0), |tag| tag.checked_add(1));
         let end = next_table.map_or_else(|| vec![u8::MAX; from.len() + 1], |tag| vec![tag]);
-        let (mut to, mut records, mut len) = (Key::from(&end[..]), Vec::new(), 0);
+        let mut to = Key::from(&end[..]);
+        let mut records = Vec::new();
+        let mut len = 0;
         self.view.scan(from, &end, &mut |key, value| {
             if len >= WINDOW_LEN {
                 to = key.into();
@@ -77,7 +79,8 @@ impl View for ReadAhead<'_> {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
-        let (mut from, to) = (Key::from(from), Key::from(to));
+        let mut from = Key::from(from);
+        let to = Key::from(to);
         while from < to {
             let window = self.window(&from)?;
             let start = window.records.partition_point(|(key, _)| *key < from);

@@ -530,20 +530,20 @@ impl Inode {
 
 /// A slot of a directory; see `dentry.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) struct Slot {
+pub(in crate::namespace) struct DirSlot {
     /// The maximum distance, in slots, from this slot to a name that hashes to this slot.
     pub(in crate::namespace) chain: u32,
     /// None if the slot is a tombstone: it has no dentry, and exists only to keep `chain`.
-    pub(in crate::namespace) entry: Option<Entry>,
+    pub(in crate::namespace) entry: Option<DentryRecord>,
 }
 
-impl Slot {
+impl DirSlot {
     /// Maximum number of slots between a name and its home. Among 2^63 slots, random hashes never fill so
     /// many adjacent slots.
     pub(in crate::namespace) const CHAIN_MAX: u32 = 1 << 16;
 }
 
-impl Record for Slot {
+impl Record for DirSlot {
     const NAME: &'static str = "dentry";
 
     fn decode(bytes: &[u8]) -> Result<Self, ViewError> {
@@ -558,7 +558,7 @@ impl Record for Slot {
 
 /// A dentry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) struct Entry {
+pub(in crate::namespace) struct DentryRecord {
     pub(in crate::namespace) inode: InodeId,
     pub(in crate::namespace) kind: FileKind,
     pub(in crate::namespace) name: Name,

@@ -1,4 +1,4 @@
-//! The records of the two sites, which `site_steps` changes. A restore drops them.
+//! The records of the two sites, which `site_steps` changes.
 //!
 //! ```text
 //! 46 03              the sites

@@ -36,7 +36,7 @@ pub(in crate::namespace) struct HistoryEntry {
     pub(in crate::namespace) inode: InodeId,
     /// The size of a file, or else 0.
     pub(in crate::namespace) size: u64,
-    /// Its Last-Modified. The directory of a key `dir/` cannot keep that, because its entries change.
+    /// Its Last-Modified, which may differ from the time of its inode (`versions/dates`).
     pub(in crate::namespace) mtime: Timestamp,
     pub(in crate::namespace) is_marker: bool,
     pub(in crate::namespace) is_null: bool,
@@ -185,8 +185,10 @@ pub(in crate::namespace) fn history_from(
     from: &ObjectKey,
     prefix: &[u8],
 ) -> Result<Range, ViewError> {
-    let (bucket, all_tips) = (from.bucket, key(TIP, from.bucket));
-    let (mut tips, mut range) = (Range::prefix(&[&all_tips[..], prefix].concat()), history(bucket, prefix));
+    let bucket = from.bucket;
+    let all_tips = key(TIP, from.bucket);
+    let mut tips = Range::prefix(&[&all_tips[..], prefix].concat());
+    let mut range = history(bucket, prefix);
     tips.from = tips.from.max(tip_key(from));
     range.from.clone_from(&range.to);
     if tips.from < tips.to {

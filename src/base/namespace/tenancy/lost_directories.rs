@@ -9,7 +9,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::found;
-use crate::namespace::confined_keys::{self, Bounds, DEPTH_MAX, Verdict};
+use crate::namespace::confined_keys::{self, DEPTH_MAX, KeyBounds, Verdict};
 use crate::namespace::inodes::lookup::{hash_rule, inode_of, usable};
 use crate::namespace::store::acl::{self, Acl};
 use crate::namespace::store::records::Inode;
@@ -64,7 +64,9 @@ impl Departures {
     }
 
     fn add(&mut self, view: &dyn View, update: &Update) -> Step<()> {
-        if let Some(id) = update.subject().filter(|_| changes_permissions(update)) {
+        if let Some(id) = update.subject()
+            && changes_permissions(update)
+        {
             return self.change(view, id, update);
         }
         let (Update::Rename(rename) | Update::RenameWithWhiteout(rename)) = update else { return Ok(()) };
@@ -79,7 +81,8 @@ impl Departures {
             self.moved.insert(dir);
             arrivals.push((to.clone(), dir));
             if from.0 != to.0 {
-                let (before, after) = (upward(view, from.0)?, upward(view, to.0)?);
+                let before = upward(view, from.0)?;
+                let after = upward(view, to.0)?;
                 self.left.extend(before.difference(&after));
                 self.entered.extend(after.difference(&before).map(|above| (dir, *above)));
             }
@@ -100,7 +103,8 @@ impl Departures {
         match update {
             Update::SetAttrs(SetAttrs { set, .. }) => {
                 dir.mode = set.mode.unwrap_or(dir.mode);
-                (dir.uid, dir.gid) = (set.uid.unwrap_or(dir.uid), set.gid.unwrap_or(dir.gid));
+                dir.uid = set.uid.unwrap_or(dir.uid);
+                dir.gid = set.gid.unwrap_or(dir.gid);
             }
             Update::SetXattr(set) => {
                 (dir.mode, dir.acl) = Acl::parse(&set.value)?.map_or((dir.mode, None), Acl::into_mode);
@@ -126,7 +130,7 @@ impl Departures {
             lost.extend(inode_of(view, *above)?.is_none_or(|dir| !may_search(&dir)).then_some(*moved));
         }
         if !lost.is_empty()
-            && let Some(mut bounds) = Bounds::new(view, path, users)?
+            && let Some(mut bounds) = KeyBounds::new(view, path, users)?
         {
             for dir in lost {
                 if bounds.judge(dir, Use::Checked, false)? == Verdict::Allowed {

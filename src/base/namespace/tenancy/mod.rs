@@ -18,13 +18,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::client_cache::delegated::CLUSTER_TABLES;
-use super::confined_keys::{self, Bounds, Verdict};
+use super::confined_keys::{self, KeyBounds, Verdict};
 use super::contents::extents;
 use super::contents::routes::Routes;
 use super::inodes::lookup::inode_of;
 use super::inodes::policies::NO_DIR;
 use super::store::keys;
-use super::store::records::{Inode, Record, Slot, Superblock};
+use super::store::records::{DirSlot, Inode, Record, Superblock};
 use super::txn::{Step, for_caller};
 use super::{View, ViewError, delegation_on, needed_by};
 use crate::types::{
@@ -41,7 +41,7 @@ const SCOPES_MAX: usize = 32_768;
 pub struct Tenancy<'v> {
     view: &'v dyn View,
     /// `None` if the key's directory is missing.
-    bounds: Option<Bounds<'v>>,
+    bounds: Option<KeyBounds<'v>>,
     users: KeyUsers,
     /// The files for which the caller has shown tokens.
     reached: &'v BTreeSet<InodeId>,
@@ -79,7 +79,7 @@ fn has_own_blocks(session: SessionId, update: &Update) -> bool {
 impl<'v> Tenancy<'v> {
     /// Finds the key's directory.
     pub fn new(view: &'v dyn View, key: &KeyInfo, reached: &'v BTreeSet<InodeId>) -> Result<Self, ViewError> {
-        let bounds = found(Bounds::of(view, key))?.flatten();
+        let bounds = found(KeyBounds::of(view, key))?.flatten();
         Ok(Self { view, bounds, users: key.users, reached })
     }
 
@@ -115,13 +115,15 @@ impl<'v> Tenancy<'v> {
     pub fn narrow_follow_ups(&mut self, queries: &mut Vec<Query>) -> Result<(), ViewError> {
         self.narrow_queries(queries)?;
         let mut are_allowed = true;
-        for query in queries.iter().filter(|_| self.users != KeyUsers::Any) {
-            are_allowed &= match query {
-                Query::Here { names, .. } if names.is_empty() => true,
-                Query::Here { start, names } if names.len() == 1 => inode_of(self.view, *start)?
-                    .is_some_and(|dir| visible_records::grants(self.users, &dir, Access::EXEC)),
-                _ => false,
-            };
+        if self.users != KeyUsers::Any {
+            for query in queries.iter() {
+                are_allowed &= match query {
+                    Query::Here { names, .. } if names.is_empty() => true,
+                    Query::Here { start, names } if names.len() == 1 => inode_of(self.view, *start)?
+                        .is_some_and(|dir| visible_records::grants(self.users, &dir, Access::EXEC)),
+                    _ => false,
+                };
+            }
         }
         queries.retain(|_| are_allowed);
         Ok(())
@@ -177,7 +179,8 @@ impl<'v> Tenancy<'v> {
             }
             OwnerUpdate::Batch { steps, .. } => steps,
         };
-        let (mut judged, mut earliest) = (BTreeSet::new(), Timestamp(i64::MIN));
+        let mut judged = BTreeSet::new();
+        let mut earliest = Timestamp(i64::MIN);
         for step in steps {
             match step {
                 Logged::Change { at, update, .. } => {
@@ -207,7 +210,8 @@ impl<'v> Tenancy<'v> {
 
     /// The latest ctime of the inodes that an update needs.
     fn last_change(&self, update: &Update) -> Result<Timestamp, ViewError> {
-        let (needed, mut last) = (needed_by(update), Timestamp(i64::MIN));
+        let needed = needed_by(update);
+        let mut last = Timestamp(i64::MIN);
         for id in needed.find_targets(self.view)?.into_iter().chain(needed.inodes) {
             last = inode_of(self.view, id)?.map_or(last, |inode| last.max(inode.ctime));
         }
@@ -279,7 +283,9 @@ impl<'v> Tenancy<'v> {
         if let Some((_, Some(record))) =
             records.single.iter_mut().find(|(key, _)| key[..] == *keys::SUPERBLOCK)
         {
-            let (newest, next_inode, next_session) = (Timestamp(0), InodeId(0), SessionId(0));
+            let newest = Timestamp(0);
+            let next_inode = InodeId(0);
+            let next_session = SessionId(0);
             *record = Superblock { newest, next_inode, next_session, ..Superblock::decode(record)? }.encode();
         }
         let single = records.single.iter_mut().filter_map(|(key, value)| Some((key, value.as_mut()?)));
@@ -291,10 +297,12 @@ impl<'v> Tenancy<'v> {
             if listable.contains(&inode.parent) || self.judge(inode.parent, Use::Read, false)? {
                 listable.insert(inode.parent);
             } else {
-                (inode.hint, inode.parent) = (None, if inode.is_dir() { inode.parent } else { NO_DIR });
+                inode.parent = if inode.is_dir() { inode.parent } else { NO_DIR };
+                inode.hint = None;
             }
             if purpose == Purpose::Lease {
-                (inode.xattr_count, inode.delegation) = (inode.xattr_count.min(1), None);
+                inode.xattr_count = inode.xattr_count.min(1);
+                inode.delegation = None;
             }
             *record = inode.encode();
         }
@@ -314,7 +322,7 @@ impl<'v> Tenancy<'v> {
                 (Some(None), ..) => true,
                 (_, Some(&keys::INODE), Some(record)) => Inode::decode(record)?.acl.is_none(),
                 (Some(Some(name)), Some(&keys::DENTRY), Some(record)) => {
-                    Slot::decode(record)?.entry.is_some_and(|entry| entry.name == *name)
+                    DirSlot::decode(record)?.entry.is_some_and(|entry| entry.name == *name)
                 }
                 _ => false,
             })
@@ -328,14 +336,15 @@ impl<'v> Tenancy<'v> {
         &self,
         records: impl Iterator<Item = (&'r Bytes, &'r Bytes)>,
     ) -> Result<Vec<Scope>, ViewError> {
-        let (mut scopes, mut stored) = (Vec::new(), Vec::new());
+        let mut scopes = Vec::new();
+        let mut stored = Vec::new();
         for (key, value) in records {
             match key.first() {
                 Some(&keys::INODE) if !Inode::decode(value)?.is_dir() => {
                     scopes.extend(keys::subject(key).map(Scope::File));
                 }
                 Some(&keys::DENTRY) => {
-                    let file = Slot::decode(value)?.entry.filter(|entry| entry.kind != FileKind::Dir);
+                    let file = DirSlot::decode(value)?.entry.filter(|entry| entry.kind != FileKind::Dir);
                     scopes.extend(file.map(|file| Scope::File(file.inode)));
                 }
                 Some(&keys::EXTENT) => stored.push(extents::from_record(key, value)?),

@@ -20,7 +20,7 @@ use crate::namespace::confined_keys::{any_user, permits};
 use crate::namespace::inodes::access;
 use crate::namespace::ops::xattr;
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Inode, Record, Slot};
+use crate::namespace::store::records::{DirSlot, Inode, Record};
 use crate::types::{Access, InodeId, KeyUsers, Name, Query, Records, Use};
 
 /// The inodes with a record that `users` may not see. `queries` have read the records.
@@ -45,8 +45,8 @@ pub(in crate::namespace) fn hidden(
             (keys::INODE, inode) => inode.is_none_or(|inode| inode.range_claims.is_empty()) || may_read(&id),
             (keys::EXTENT | keys::DENTRY, _) if may_read(&id) => true,
             (keys::DENTRY, Some(dir)) => {
-                let slot = value.map(|record| Slot::decode(record)).transpose()?;
-                let is_asked = |slot: Slot| {
+                let slot = value.map(|record| DirSlot::decode(record)).transpose()?;
+                let is_asked = |slot: DirSlot| {
                     slot.chain == 0 && slot.entry.is_some_and(|entry| asks_for(queries, &entry.name))
                 };
                 grants(users, dir, Access::EXEC) && slot.is_none_or(is_asked)

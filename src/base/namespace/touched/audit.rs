@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Entry, Inode, Record, Slot};
+use crate::namespace::store::records::{DentryRecord, DirSlot, Inode, Record};
 use crate::namespace::txn::{Before, Step};
 use crate::namespace::{Touched, Txn, View, ViewError};
 use crate::types::{InodeId, Logged, OwnerUpdate, SessionId, Update, UpdateReply};
@@ -25,8 +25,10 @@ pub(in crate::namespace) fn checked(
         return run(txn);
     }
     let mut touched = Touched::by(update);
-    for (dir, name) in touched.names.iter().filter(|_| touched.targets) {
-        touched.inodes.extend(txn.child(*dir, name)?.map(|(_, entry)| entry.inode));
+    if touched.targets {
+        for (dir, name) in touched.names.iter() {
+            touched.inodes.extend(txn.child(*dir, name)?.map(|(_, entry)| entry.inode));
+        }
     }
     let (reply, before) = txn.noting_writes(run);
     if let Some(what) = (Audit { session, update, touched, before }).undeclared(txn)? {
@@ -47,7 +49,8 @@ impl Audit<'_> {
     fn undeclared(&self, txn: &mut Txn<'_>) -> Result<Option<String>, ViewError> {
         let Touched { inodes, names, .. } = &self.touched;
         for (id, old) in &self.before.inodes {
-            let (Some(old), now) = (old, txn.any_inode(*id)?) else { continue };
+            let Some(old) = old else { continue };
+            let now = txn.any_inode(*id)?;
             let is_allowed = now == Some(old)
                 || self.holds(old)
                 || inodes.contains(id)
@@ -58,7 +61,8 @@ impl Audit<'_> {
             }
         }
         for (key, old) in &self.before.records {
-            let (Some(id), now) = (keys::subject(key), txn.records.get(key)?) else { continue };
+            let Some(id) = keys::subject(key) else { continue };
+            let now = txn.records.get(key)?;
             let is_declared = if key[0] == keys::DENTRY {
                 let [old, now] = [entry(old.as_ref())?, entry(now.as_ref())?];
                 // A name that collides changes the chain in the slot of another name.
@@ -96,8 +100,8 @@ impl Audit<'_> {
     }
 }
 
-fn entry(slot: Option<&Bytes>) -> Result<Option<Entry>, ViewError> {
-    slot.map_or(Ok(None), |slot| Ok(Slot::decode(slot)?.entry))
+fn entry(slot: Option<&Bytes>) -> Result<Option<DentryRecord>, ViewError> {
+    slot.map_or(Ok(None), |slot| Ok(DirSlot::decode(slot)?.entry))
 }
 
 #[cfg(test)]

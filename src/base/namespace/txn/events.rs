@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::namespace::store::acl::Extended;
-use crate::types::audit::{Deed, Origin, Stamp};
+use crate::types::audit::{AuditOrigin, Deed, Effect, Stamp};
 use crate::types::feed::ChangeKind;
 use crate::types::{FileKind, InodeId, Name, SessionId, Timestamp};
 
@@ -45,8 +45,10 @@ pub struct Event {
     pub(in crate::namespace) permissions: Option<Box<[Ancestor; 2]>>,
     /// When and by whom, if an audit runs.
     pub(in crate::namespace) stamp: Option<Box<Stamp>>,
-    /// A deed, and the way to the directory at which its path begins. Beside it, only `stamp` counts.
+    /// A deed, and the way to the directory at which its path begins. It has no kind, file or site.
     pub(in crate::namespace) deed: Option<Box<(Option<Ancestry>, Deed)>>,
+    /// What the change has led to, if an audit runs.
+    pub(in crate::namespace) effects: Box<[Effect]>,
 }
 
 /// What a run of commands keeps for the feed.
@@ -56,8 +58,8 @@ pub(in crate::namespace) struct Events {
     /// The ways to directories, until the command ends or changes a directory.
     pub(in crate::namespace) ways: BTreeMap<InodeId, Option<Ancestry>>,
     /// The origins of this command and of the next one.
-    pub(in crate::namespace) origin: Option<Arc<Origin>>,
-    pub(in crate::namespace) next_origin: Option<Arc<Origin>>,
+    pub(in crate::namespace) origin: Option<Arc<AuditOrigin>>,
+    pub(in crate::namespace) next_origin: Option<Arc<AuditOrigin>>,
     /// The stamp of the update that runs now, during an audit.
     pub(in crate::namespace) stamp: Option<Stamp>,
 }
@@ -65,7 +67,8 @@ pub(in crate::namespace) struct Events {
 impl Events {
     pub(in crate::namespace) fn begin_command(&mut self) {
         self.ways.clear();
-        (self.origin, self.stamp) = (self.next_origin.take(), None);
+        self.origin = self.next_origin.take();
+        self.stamp = None;
     }
 
     /// An event of the update that runs now, as yet without names.
@@ -87,6 +90,7 @@ impl Events {
             permissions: None,
             stamp,
             deed: None,
+            effects: Box::default(),
         }
     }
 }

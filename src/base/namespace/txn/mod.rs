@@ -5,12 +5,16 @@
 //! `finish` returns. Inodes and the superblock are kept decoded. So if a run makes many files in one
 //! directory, the directory's inode is encoded only once.
 //!
-//! An error rolls nothing back, so an operation must not fail after it has written something.
+//! An error rolls nothing back by itself, so an operation must not fail after it has written something. Two
+//! callers can decide only after the writes: `space`, which judges a finished update, as against a quota,
+//! and `versions`, whose updates consist of several operations. They run under [`Txn::noting_writes`], and
+//! undo a refused update with [`Txn::take_back`].
 //!
 //! Holds: the superblock and the inodes (tables 01 and 02) are only in the decoded caches; all other records
 //! are only in [`Overlay`]. Not here: the rules of operations.
 
 pub(super) mod events;
+mod present;
 pub(super) mod usable;
 
 use std::cell::RefCell;
@@ -22,9 +26,10 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use self::events::{Event, Events};
+use self::present::Present;
 use super::dentry::{self, HashRule};
 use super::store::keys;
-use super::store::records::{Entry, Inode, Record, Superblock};
+use super::store::records::{DentryRecord, Inode, Record, Superblock};
 use super::store::view::{corrupt, scan};
 use super::{Change, ChangeSet, Key, View, ViewError};
 use crate::types::{Cookie, FsError, InodeId, Name, RequestId, SessionId};
@@ -257,6 +262,7 @@ pub struct Txn<'v> {
     superblock: Option<CachedSuperblock>,
     pub(super) memo: Memo,
     pub(super) events: Events,
+    pub(super) present: Present,
     /// The request that runs now, if it writes a file and its client sends it again after a deferral.
     pub(super) deferrable: Option<(SessionId, RequestId)>,
 }
@@ -281,6 +287,7 @@ impl<'v> Txn<'v> {
             superblock: None,
             memo,
             events: Events::default(),
+            present: Present::default(),
             deferrable: None,
         }
     }
@@ -481,7 +488,7 @@ impl<'v> Txn<'v> {
         &mut self,
         parent: InodeId,
         name: &Name,
-    ) -> Result<Option<(Cookie, Entry)>, ViewError> {
+    ) -> Result<Option<(Cookie, DentryRecord)>, ViewError> {
         let rule = self.hash_rule()?;
         dentry::find(&self.records, rule, parent, name)
     }

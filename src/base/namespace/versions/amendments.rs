@@ -1,5 +1,5 @@
-//! The changes that a gateway makes in a sealed bucket beside its versions: tags, ACLs, settings, and the
-//! removal of empty directories.
+//! The changes in a sealed bucket beside its versions: tags, ACLs, owners, settings, and the removal
+//! of empty directories.
 //!
 //! Holds: none of them changes the bytes or the headers of a version, or takes its name.
 
@@ -7,7 +7,7 @@ use super::halt::Ruled;
 use super::sealing;
 use crate::namespace::command::Caller;
 use crate::namespace::inodes::object_notes;
-use crate::namespace::inodes::seals::Tree;
+use crate::namespace::inodes::seals::SealTree;
 use crate::namespace::store::version_records;
 use crate::namespace::{Txn, objects, ops};
 use crate::types::object_versions::{Amendment, HistoryTotals};
@@ -34,6 +34,10 @@ pub(super) fn amend(txn: &mut Txn<'_>, caller: &Caller<'_>, amendment: &Amendmen
             let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
             ops::set_attrs::set_attrs(txn, caller, &SetAttrs { inode, set, by_handle: false })?
         }
+        &Amendment::Owner { inode, uid, gid } => {
+            let set = SetAttr { uid: Some(uid), gid, ..SetAttr::default() };
+            ops::set_attrs::set_attrs(txn, caller, &SetAttrs { inode, set, by_handle: false })?
+        }
         Amendment::SetXattr(set) if set.name.starts_with(SETTINGS) => ops::xattr::set(txn, caller, set)?,
         Amendment::RemoveXattr(old) if old.name.starts_with(SETTINGS) => {
             ops::xattr::remove(txn, caller, old)?
@@ -45,8 +49,8 @@ pub(super) fn amend(txn: &mut Txn<'_>, caller: &Caller<'_>, amendment: &Amendmen
 
 fn clear(txn: &mut Txn<'_>, caller: &Caller<'_>, name: &Unlink, mut clearing: Clearing) -> Ruled<()> {
     let id = txn.child(name.parent, &name.name)?.ok_or(FsError::NotFound)?.1.inode;
-    let seals = Tree(txn).seals()?;
-    if let Some(top) = Tree(txn).bucket_of(&seals, id)?
+    let seals = SealTree(txn).seals()?;
+    if let Some(top) = SealTree(txn).bucket_of(&seals, id)?
         && let Some(bucket) = version_records::bucket(&txn.records, top)?
     {
         // The rights of a directory guard the history below it. `ForKey` spares one with unusual rights.

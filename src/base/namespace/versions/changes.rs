@@ -3,12 +3,12 @@
 //! Names change through `objects`, so its rules for rights, conditions and implied directories apply.
 //! The current version of a key `dir/` is the notes of its directory. They move to an empty file while that
 //! version is noncurrent.
-//! Holds: only [`destroy`] ends a version, and it asks the lock.
+//! Holds: only [`destroy`] ends a version, and it asks the lock and the trash.
 
 use super::halt::Ruled;
 use super::history::{self, Addition};
-use super::locks;
 use super::paths::KeyPath;
+use super::{dates, locks};
 use crate::namespace::command::Caller;
 use crate::namespace::inodes::{access, object_notes};
 use crate::namespace::objects::{conditions, removals, updates};
@@ -16,12 +16,21 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::{Born, Inode, Orphan};
 use crate::namespace::store::version_records::{self as records, HistoryEntry, StoredLock, Versioned};
 use crate::namespace::txn::Step;
-use crate::namespace::{Txn, ViewError, ops};
+use crate::namespace::{Txn, ViewError, ops, space};
 use crate::types::object_versions::{
     BucketState, Delete, ObjectKey, Outcome, PutVersion, Refusal, SeenPath, VersionId, Versioning,
 };
 use crate::types::objects::{Body, Expect, Note, Notes, Put, UMASK};
-use crate::types::{Access, Cred, FileKind, FsError, InodeId, MakeUnnamed, Timestamp};
+use crate::types::space::Cause;
+use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Level, MakeUnnamed, Timestamp};
+
+/// Why a version leaves its history.
+#[derive(Clone, Copy)]
+enum Ending {
+    Replaced,
+    Deleted,
+    WrittenOff,
+}
 
 /// A key that is being changed, as the command has found it.
 struct Target<'a> {
@@ -45,7 +54,8 @@ impl<'a> Target<'a> {
                 return Err(FsError::TooManyLinks.into());
             }
             let lock = StoredLock::default();
-            target.push(txn, Addition { inode: *id, is_marker: false, is_null: true, lock })?;
+            let mtime = inode.mtime;
+            target.push(txn, Addition { inode: *id, is_marker: false, is_null: true, lock, mtime })?;
         }
         Ok(target)
     }
@@ -53,6 +63,15 @@ impl<'a> Target<'a> {
     fn push(&self, txn: &mut Txn<'_>, new: Addition) -> Result<VersionId, ViewError> {
         let ran_ms = locks::ran_ms(&txn.records)?;
         history::push(txn, self.key, new, (self.caller.at, ran_ms))
+    }
+
+    /// The date of the version that `inode` becomes. `now` is the sender's clock.
+    fn date(&self, txn: &mut Txn<'_>, inode: InodeId, now: Timestamp) -> Result<Timestamp, ViewError> {
+        if ops::level::is_reached(txn, Level::PRESENT_TIME)? {
+            dates::of_new(txn, self.key, self.caller.at, now)
+        } else {
+            Ok(txn.named(inode)?.mtime)
+        }
     }
 
     fn current(&self, txn: &Txn<'_>) -> Result<Option<HistoryEntry>, ViewError> {
@@ -75,12 +94,17 @@ pub(super) fn put(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &PutVersion) ->
     if key.is_dir() {
         txn.with_inode(inode, |dir| dir.modified(caller.at))?;
     }
-    let is_null = vacate_null(txn, &target, *now)?;
-    let version = target.push(txn, Addition { inode, is_marker: false, is_null, lock })?;
-    Ok(Outcome::Put(txn.named(inode)?.attr(inode), version))
+    let is_null = vacate_null(txn, &target, Ending::Replaced, *now)?;
+    let mtime = target.date(txn, inode, *now)?;
+    let version = target.push(txn, Addition { inode, is_marker: false, is_null, lock, mtime })?;
+    Ok(Outcome::Put(Attr { mtime, ..txn.named(inode)?.attr(inode) }, version))
 }
 
 pub(super) fn delete(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Delete) -> Ruled<Outcome> {
+    delete_as(txn, caller, asked, Ending::Deleted)
+}
+
+fn delete_as(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Delete, ending: Ending) -> Ruled<Outcome> {
     let target = Target::adopt(txn, caller, &asked.key)?;
     access::require_change(&target.path.dir, caller.rights)?;
     let Some(version) = asked.version else { return add_marker(txn, &target, asked) };
@@ -88,7 +112,7 @@ pub(super) fn delete(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Delete) -> 
         return Ok(Outcome::Done);
     };
     conditions::require(asked.expect, Some(&(entry.inode, txn.named(entry.inode)?)))?;
-    let older = entry.older.filter(|_| entry.newer.is_none());
+    let older = if entry.newer.is_none() { entry.older } else { None };
     let heir = older.map(|number| records::entry(&txn.records, target.key, number)).transpose()?;
     let heir = heir.filter(|heir| !heir.is_marker);
     if let Some(heir) = &heir {
@@ -105,7 +129,7 @@ pub(super) fn delete(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Delete) -> 
             Some(_) => ops::unlink::unlink(txn, caller, target.path.last()).map(drop),
         })?;
     }
-    destroy(txn, &target, entry.number, asked.bypass.as_deref(), asked.now)?;
+    destroy(txn, &target, entry.number, ending, asked.bypass.as_deref(), asked.now)?;
     if let Some(heir) = &heir {
         bring_back(txn, &target, heir)?;
     }
@@ -117,7 +141,7 @@ pub(super) fn write_off(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Delete) 
     let version = asked.version.ok_or(Refusal::NoSuchVersion)?;
     let (_, id, versioned) = version_to_lock(txn, caller, &asked.key, Some(version))?;
     locks::end_retention(txn, id, versioned)?;
-    delete(txn, caller, asked)
+    delete_as(txn, caller, asked, Ending::WrittenOff)
 }
 
 /// The bucket, the inode and the record of a version whose lock is to change.
@@ -146,9 +170,10 @@ fn add_marker(txn: &mut Txn<'_>, target: &Target<'_>, asked: &Delete) -> Ruled<O
     if target.current(txn)?.is_some() {
         retiring(txn, target, |txn| remove_name(txn, target, &asked.seen))?;
     }
-    let is_null = vacate_null(txn, target, asked.now)?;
+    let is_null = vacate_null(txn, target, Ending::Deleted, asked.now)?;
+    let mtime = target.date(txn, inode, asked.now)?;
     let version =
-        target.push(txn, Addition { inode, is_marker: true, is_null, lock: StoredLock::default() })?;
+        target.push(txn, Addition { inode, is_marker: true, is_null, lock: StoredLock::default(), mtime })?;
     Ok(Outcome::Deleted { version, is_marker: true })
 }
 
@@ -199,10 +224,10 @@ fn make_orphan(txn: &mut Txn<'_>, at: Timestamp, id: InodeId, born: Option<Born>
 }
 
 /// Tells whether the next version is `null`, and if so, destroys the one that has this id.
-fn vacate_null(txn: &mut Txn<'_>, target: &Target<'_>, now: Timestamp) -> Ruled<bool> {
+fn vacate_null(txn: &mut Txn<'_>, target: &Target<'_>, ending: Ending, now: Timestamp) -> Ruled<bool> {
     let is_suspended = target.bucket.state == BucketState::Suspended;
     if is_suspended && let Some(null) = records::find(&txn.records, target.key, Some(VersionId::Null))? {
-        destroy(txn, target, null.number, None, now)?;
+        destroy(txn, target, null.number, ending, None, now)?;
     }
     Ok(is_suspended)
 }
@@ -212,10 +237,12 @@ fn destroy(
     txn: &mut Txn<'_>,
     target: &Target<'_>,
     number: u64,
+    ending: Ending,
     bypass: Option<&str>,
     now: Timestamp,
 ) -> Ruled<()> {
-    let (entry, rights) = (records::entry(&txn.records, target.key, number)?, target.caller.rights);
+    let entry = records::entry(&txn.records, target.key, number)?;
+    let rights = target.caller.rights;
     let inode = txn.named(entry.inode)?;
     access::require_remove(&target.path.dir, &inode, rights)?;
     // The directory that once guarded a version may be gone, or made anew by another user. Only a current
@@ -230,13 +257,26 @@ fn destroy(
     let lock = records::of_entry(&txn.records, &entry)?.lock;
     locks::require_removable(txn, target.caller, &lock, bypass, now)?;
     history::forget(txn, target.key, &entry)?;
-    Ok(make_orphan(txn, target.caller.at, entry.inode, None)?)
+    make_orphan(txn, target.caller.at, entry.inode, None)?;
+    let cause = match ending {
+        // In the trash, its lost blocks would keep the cluster from becoming healthy.
+        Ending::WrittenOff => return Ok(()),
+        Ending::Deleted if entry.is_current() => Cause::Removal,
+        Ending::Deleted | Ending::Replaced => Cause::Work,
+    };
+    let is_file = !entry.is_marker && !target.key.is_dir();
+    if is_file && ops::level::is_reached(txn, Level::VERSION_SAFEGUARDS)? {
+        let KeyPath { names, below, .. } = &target.path;
+        space::keep_version(txn, target.caller, entry.inode, (names, below), cause)?;
+    }
+    Ok(())
 }
 
 /// Who gets the directories that come back with a version: its owner, else the caller, else the owner of the
 /// directory above. That user could make them anyway. Root needs none, and would lock the others out.
 fn owner_of_new_dirs(target: &Target<'_>, version: &Inode) -> Cred {
-    let (above, caller) = (&target.path.dir, target.caller.cred);
+    let above = &target.path.dir;
+    let caller = target.caller.cred;
     let owner = |of: &Inode| Cred { uid: of.uid, gid: of.gid, groups: Vec::new() };
     [owner(version), caller.clone(), owner(above)]
         .into_iter()
@@ -246,7 +286,9 @@ fn owner_of_new_dirs(target: &Target<'_>, version: &Inode) -> Cred {
 
 /// Gives the key to a version that has become the newest.
 fn bring_back(txn: &mut Txn<'_>, target: &Target<'_>, heir: &HistoryEntry) -> Ruled<()> {
-    let (caller, last, is_dir) = (target.caller, target.path.last(), target.key.is_dir());
+    let caller = target.caller;
+    let last = target.path.last();
+    let is_dir = target.key.is_dir();
     if txn.child(last.parent, &last.name)?.is_some_and(|(_, there)| !is_dir || there.kind != FileKind::Dir) {
         return Err(Refusal::Collision.into());
     }
@@ -258,7 +300,9 @@ fn bring_back(txn: &mut Txn<'_>, target: &Target<'_>, heir: &HistoryEntry) -> Ru
     // A put links only an orphan of its own session. The file with the notes of a directory stays an orphan.
     let born = (!is_dir).then_some(Born { session: caller.session, linkable: true });
     make_orphan(txn, caller.at, heir.inode, born)?;
-    let (parent, name, below) = (last.parent, last.name.clone(), target.path.below.clone());
+    let parent = last.parent;
+    let name = last.name.clone();
+    let below = target.path.below.clone();
     let put = Put { parent, name, below, expect: Expect::Any, body, umask: UMASK, notes };
     let cred = &owner_of_new_dirs(target, &txn.named(heir.inode)?);
     let id = updates::put_from(txn, &Caller { cred, ..*caller }, &put, &[])?.inode;

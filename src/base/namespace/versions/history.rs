@@ -18,13 +18,14 @@ pub(super) struct Addition {
     pub(super) is_marker: bool,
     pub(super) is_null: bool,
     pub(super) lock: StoredLock,
+    pub(super) mtime: Timestamp,
 }
 
 /// Adds an entry at a time and a running time.
 pub(super) fn push(
     txn: &mut Txn<'_>,
     key: &ObjectKey,
-    Addition { inode, is_marker, is_null, lock }: Addition,
+    Addition { inode, is_marker, is_null, lock, mtime }: Addition,
     (at, ran_ms): (Timestamp, u64),
 ) -> Result<VersionId, ViewError> {
     // Numbers follow the clock, so that none comes again after a restore, or after versioning has ended.
@@ -37,8 +38,7 @@ pub(super) fn push(
     if let Some(older) = older {
         change(txn, key, older, |older| older.newer = Some(Successor { number, at, ran_ms }))?;
     }
-    let (size, mtime) =
-        txn.with_inode(inode, |inode| (if inode.is_dir() { 0 } else { inode.size }, inode.mtime))?;
+    let size = txn.with_inode(inode, |inode| if inode.is_dir() { 0 } else { inode.size })?;
     let entry = HistoryEntry { number, inode, size, mtime, is_marker, is_null, older, newer: None };
     txn.records.put(&entry_key(key, number), &entry)?;
     count(txn, key, &entry, u64::wrapping_add)?;

@@ -46,8 +46,10 @@ impl Vault {
         &mut self,
         run: impl FnOnce(&Self, &mut Txn<'_>, &Caller<'_>) -> Ruled<()>,
     ) -> Result<(), Refusal> {
-        let (mut txn, cred) = (Txn::new(&self.bench.view), &Cred::root());
-        let (session, request) = (self.bench.session, self.bench.request);
+        let mut txn = Txn::new(&self.bench.view);
+        let cred = &Cred::root();
+        let session = self.bench.session;
+        let request = self.bench.request;
         locks::start_clock(&txn).unwrap();
         match run(self, &mut txn, &Caller { at: self.at, session, request, cred, rights: cred }) {
             Err(Halt::Refused(refusal)) => return Err(refusal),
@@ -107,13 +109,15 @@ impl Vault {
 fn a_retention_needs_both_its_running_time_and_its_date() {
     let mut vault = Vault::new();
     vault.put(until(Compliance, 20)).unwrap();
-    (vault.at, vault.now) = (time(365 * DAY), time(365 * DAY));
+    vault.at = time(365 * DAY);
+    vault.now = time(365 * DAY);
     vault.bench.now = vault.at;
     // Neither a piece from before the lock nor an extension under the wrong clock ends it.
     vault.run(1, 60_000);
     vault.retain(until(Compliance, 365 * DAY + 1)).unwrap();
     vault.run(15, 1_000);
-    (vault.at, vault.now) = (time(366 * DAY), time(366 * DAY));
+    vault.at = time(366 * DAY);
+    vault.now = time(366 * DAY);
     assert_eq!((vault.delete(None), vault.has_locks()), (LOCKED, true));
     vault.run(1, 1_000);
     vault.now = time(365 * DAY);
@@ -181,9 +185,11 @@ fn pieces_are_long_until_a_retention_ends_and_count_only_from_its_start() {
         vault.bench.now = time(last + 1);
         vault.run(1, 1_000);
         assert_eq!([piece(&vault, true), piece(&vault, false)], [Some(1_000), Some(60_000)]);
-        (vault.at, vault.now) = (time(at + 1), time(51));
+        vault.at = time(at + 1);
+        vault.now = time(51);
         vault.put(until(Compliance, 81)).unwrap();
-        (vault.at, vault.now) = (time(365 * DAY), time(365 * DAY));
+        vault.at = time(365 * DAY);
+        vault.now = time(365 * DAY);
         vault.run(1, 60_000);
         assert_eq!((vault.delete(None), piece(&vault, false)), (LOCKED, Some(rest_ms)));
         vault.run(1, rest_ms);

@@ -13,16 +13,14 @@ pub(super) use crate::namespace::store::object_locks::ran_ms;
 use crate::namespace::store::object_locks::{self, Bypass, Clock, ComplianceLimit, LAG_MS_MAX, LockCount};
 use crate::namespace::store::records::read;
 use crate::namespace::store::version_records::{self, BUCKET, StoredLock, VERSIONED, Versioned};
-use crate::namespace::{Txn, View, ViewError};
+use crate::namespace::{Txn, View, ViewError, ops};
 use crate::types::object_versions::{
     BucketState, DefaultRetention, LockChange, LockMode, LockRules, ObjectLock, Refusal, Retention,
     Versioning,
 };
-use crate::types::{Access, FsError, InodeId, Timestamp};
+use crate::types::{Access, FsError, InodeId, Level, Timestamp};
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// A period may exceed the limit by as much as the clock of an S3 client may be ahead.
-const SKEW_MS_MAX: u64 = 15 * 60_000;
 
 /// From now on, leaders count the running time.
 pub(super) fn start_clock(txn: &Txn<'_>) -> Result<(), ViewError> {
@@ -44,9 +42,11 @@ pub(super) fn of_new(
         return Err(Refusal::NoObjectLock.into());
     }
     let now = now.min(caller.at);
+    let has_calendar = ops::level::is_reached(txn, Level::VERSION_SAFEGUARDS)?;
     let by_default = |DefaultRetention { mode, period }| {
+        let days = if has_calendar { period.days_from(now) } else { u64::from(period.days()) };
         // Clients put back the date that they have read, without its fraction.
-        let end = now.plus_millis(u64::from(period.days()) * DAY_MS + 1_000);
+        let end = now.plus_millis(days * DAY_MS + 1_000);
         Retention { mode, until: Timestamp::from_parts(end.secs(), 0) }
     };
     let retention = asked.retention.or(bucket.default_retention.map(by_default));
@@ -97,7 +97,8 @@ pub(super) fn change(
     if !access::owns(&inode, caller.rights) {
         access::require(&inode, caller.rights, Access::WRITE)?;
     }
-    let (lock, now) = (&mut version.lock, now.min(caller.at));
+    let lock = &mut version.lock;
+    let now = now.min(caller.at);
     count(txn, lock, -1)?;
     match change {
         LockChange::Hold(is_on) => lock.shown.hold = Some(*is_on),
@@ -122,7 +123,8 @@ pub(super) fn change(
 /// Ends the retention of a version that is being written off. Its legal hold stays.
 pub(super) fn end_retention(txn: &Txn<'_>, id: InodeId, mut version: Versioned) -> Result<(), ViewError> {
     count(txn, &version.lock, -1)?;
-    (version.lock.shown.retention, version.lock.due_ms) = (None, 0);
+    version.lock.shown.retention = None;
+    version.lock.due_ms = 0;
     count(txn, &version.lock, 1)?;
     txn.records.put(&version_records::key(VERSIONED, id), &version)
 }
@@ -143,6 +145,20 @@ pub(super) fn configure(
     }
     let bucket = Versioning { has_lock: true, default_retention, ..bucket };
     Ok(txn.records.put(&version_records::key(BUCKET, dir), &bucket)?)
+}
+
+/// As [`configure`], unless new versions would get less protection than now.
+pub(super) fn strengthen(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    dir: InodeId,
+    new: Option<DefaultRetention>,
+) -> Ruled<()> {
+    let old = version_records::bucket(&txn.records, dir)?.and_then(|bucket| bucket.default_retention);
+    if old.is_some_and(|old| !new.is_some_and(|new| new.covers(old))) {
+        return Err(Refusal::WeakerDefault.into());
+    }
+    configure(txn, caller, dir, new)
 }
 
 pub(super) fn limit_compliance(txn: &Txn<'_>, days: u32) -> Ruled<()> {
@@ -186,7 +202,7 @@ fn require_period(days: u32) -> Result<(), Refusal> {
 
 fn require_within_limit(txn: &Txn<'_>, mode: LockMode, period_ms: u64) -> Ruled<()> {
     let days = object_locks::compliance_days_max(&txn.records)?;
-    if mode == LockMode::Compliance && period_ms > u64::from(days) * DAY_MS + SKEW_MS_MAX {
+    if mode == LockMode::Compliance && period_ms > u64::from(days) * DAY_MS + LockRules::SKEW_MS_MAX {
         return Err(Refusal::OverLimit(days).into());
     }
     Ok(())

@@ -7,6 +7,7 @@
 
 mod amendments;
 mod changes;
+mod dates;
 mod halt;
 mod history;
 #[cfg(test)]
@@ -55,6 +56,7 @@ fn run(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &VersionsUpdate) -> Ruled
             locks::change(txn, caller, &bucket, (id, versioned), change, *now)?;
         }
         VersionsUpdate::ConfigureLock(bucket, default) => locks::configure(txn, caller, *bucket, *default)?,
+        VersionsUpdate::StrengthenLock(bucket, default) => locks::strengthen(txn, caller, *bucket, *default)?,
         VersionsUpdate::LimitCompliance(days) => locks::limit_compliance(txn, *days)?,
         VersionsUpdate::AllowBypass(id) => locks::allow_bypass(txn, id)?,
     }

@@ -21,8 +21,10 @@ pub(super) struct KeyPath {
 impl KeyPath {
     /// EACCES unless `cred` may search each directory.
     pub(super) fn of(txn: &mut Txn<'_>, cred: &Cred, key: &ObjectKey) -> Step<Self> {
-        let (mut rest, mut names) = (key.names()?.into_iter(), Vec::new());
-        let (mut parent, mut dir) = (key.bucket, txn.dir(key.bucket)?);
+        let mut rest = key.names()?.into_iter();
+        let mut names = Vec::new();
+        let mut parent = key.bucket;
+        let mut dir = txn.dir(key.bucket)?;
         loop {
             access::require(&dir, cred, Access::EXEC)?;
             let name = rest.next().ok_or(FsError::Invalid)?;
@@ -49,7 +51,7 @@ impl KeyPath {
 
     /// The inode at the end of the whole key.
     pub(super) fn end(&self) -> Option<&(InodeId, Inode)> {
-        self.there.as_ref().filter(|_| self.below.is_empty())
+        if self.below.is_empty() { self.there.as_ref() } else { None }
     }
 
     /// The names that the sender has declared. EBUSY if it has seen another path.
@@ -57,6 +59,7 @@ impl KeyPath {
         let is_same = !seen.names.is_empty()
             && seen.below == self.below
             && seen.names.iter().zip(&self.names).all(|(a, b)| a.parent == b.parent && a.name == b.name);
-        self.names.get(..seen.names.len()).filter(|_| is_same).ok_or(FsError::Busy)
+        let names = if is_same { self.names.get(..seen.names.len()) } else { None };
+        names.ok_or(FsError::Busy)
     }
 }

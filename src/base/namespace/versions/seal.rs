@@ -6,7 +6,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
-use crate::namespace::inodes::seals::{Tree, is_uploads};
+use crate::namespace::inodes::seals::{SealTree, is_uploads};
 use crate::namespace::store::seal_records::Seals;
 use crate::namespace::txn::Step;
 use crate::namespace::{Touched, Txn, ViewError, ops};
@@ -27,7 +27,7 @@ enum Scope<'u> {
 }
 
 pub(in crate::namespace) fn admit(txn: &mut Txn<'_>, update: &Update) -> Step<()> {
-    let seals = Tree(txn).seals()?;
+    let seals = SealTree(txn).seals()?;
     let is_refused = !seals.is_empty()
         && match scope(update) {
             Scope::Nothing => false,
@@ -35,7 +35,7 @@ pub(in crate::namespace) fn admit(txn: &mut Txn<'_>, update: &Update) -> Step<()
             Scope::NewName(make) => {
                 touches_seal(txn, &seals, update)? && txn.child(make.parent, &make.name)?.is_none()
             }
-            Scope::Tree(dir) => Tree(txn).is_sealed(dir)? || Tree(txn).has_below(&seals, dir)?,
+            Scope::Tree(dir) => SealTree(txn).is_sealed(dir)? || SealTree(txn).has_below(&seals, dir)?,
         };
     if is_refused { Err(FsError::NotOwner.into()) } else { Ok(()) }
 }
@@ -115,13 +115,13 @@ const fn of_snapshot(update: &SnapshotUpdate) -> Scope<'static> {
 fn touches_seal(txn: &mut Txn<'_>, seals: &Seals, update: &Update) -> Result<bool, ViewError> {
     let Touched { mut inodes, names, targets } = Touched::by(update);
     for (dir, name) in &names {
-        if !(is_uploads(name) && Tree(txn).is_bucket(seals, *dir)?) {
+        if !(is_uploads(name) && SealTree(txn).is_bucket(seals, *dir)?) {
             inodes.push(*dir);
         }
         if targets
             && let Some((_, entry)) = txn.child(*dir, name)?
             && entry.kind == FileKind::Dir
-            && Tree(txn).is_bucket(seals, entry.inode)?
+            && SealTree(txn).is_bucket(seals, entry.inode)?
         {
             inodes.push(entry.inode);
         }
@@ -131,7 +131,7 @@ fn touches_seal(txn: &mut Txn<'_>, seals: &Seals, update: &Update) -> Result<boo
     let adds_claim = update.begins_claim() && seals.sealing.is_some_and(|sealing| sealing.is_walking);
     let spoils_walk = adds_claim || !(names.is_empty() || matches!(update, Update::Object(_)));
     for id in inodes {
-        let Some(bucket) = Tree(txn).bucket_of(seals, id)? else { continue };
+        let Some(bucket) = SealTree(txn).bucket_of(seals, id)? else { continue };
         // The change of a delegated inode has returned already, and the walk waits for it.
         if !seals.is_sealing(bucket) || (spoils_walk && ops::delegation::standing(txn, id)?.is_none()) {
             return Ok(true);

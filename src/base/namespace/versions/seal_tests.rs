@@ -8,6 +8,7 @@ use crate::types::object_versions::{Amendment, LockChange, ObjectKey, Outcome, P
 use crate::types::objects::{Body, Clearing, Expect, ObjectUpdate, Put, UPLOADS};
 use crate::types::seals::SealProgress::{Asking, Done, Hindered, Queued, Walking};
 use crate::types::seals::{Obstacle, SealInfo, SealProgress, SealUpdate};
+use crate::types::sessions::{SessionKind, SessionUpdate};
 use crate::types::snapshots::{NewSnapshot, SnapshotUpdate};
 use crate::types::space::SpaceUpdate;
 use crate::types::*;
@@ -24,7 +25,8 @@ fn make(bench: &mut Bench, parent: InodeId, text: &str, kind: FileKind) -> Inode
 
 /// The inodes along `/top/b/d/f`. Versioning is allowed in `/top`.
 fn tree() -> (Bench, [InodeId; 4]) {
-    let (mut bench, mut last) = (Bench::new(), ROOT_INODE);
+    let mut bench = Bench::new();
+    let mut last = ROOT_INODE;
     bench.command(Op::RaiseLevel(Level::NEWEST)).unwrap();
     let way = ["top", "b", "d", "f"].map(|text| {
         last = make(&mut bench, last, text, if text == "f" { FileKind::File } else { FileKind::Dir });
@@ -65,7 +67,8 @@ fn seal(bench: &mut Bench, dir: InodeId) -> SealProgress {
 }
 
 fn end(bench: &mut Bench, dir: InodeId, is_trial: bool) -> SealProgress {
-    let (mut progress, now) = (SealProgress::From(Bytes::new()), bench.now);
+    let mut progress = SealProgress::From(Bytes::new());
+    let now = bench.now;
     while let SealProgress::From(from) = progress {
         progress = send(bench, SealUpdate::End { dir, from, is_trial, now });
     }
@@ -81,7 +84,8 @@ fn info(bench: &Bench, inode: InodeId) -> SealInfo {
 }
 
 fn rename((from_parent, from): (InodeId, &str), (to_parent, to): (InodeId, &str)) -> Update {
-    let (from_name, to_name) = (name(from), name(to));
+    let from_name = name(from);
+    let to_name = name(to);
     Update::Rename(Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::Replace })
 }
 
@@ -99,12 +103,14 @@ fn rebuild(dir: InodeId) -> Update {
 }
 
 fn putting(parent: InodeId, text: &str) -> Put {
-    let (name, body) = (name(text), Body::Extents(Vec::new()));
+    let name = name(text);
+    let body = Body::Extents(Vec::new());
     Put { parent, name, below: Vec::new(), expect: Expect::Any, body, umask: 0, notes: Vec::new() }
 }
 
 fn put(bench: &mut Bench, bucket: InodeId, text: &str) -> InodeId {
-    let (key, put) = (ObjectKey::new(bucket, &[name(text)], false), putting(bucket, text));
+    let key = ObjectKey::new(bucket, &[name(text)], false);
+    let put = putting(bucket, text);
     let put = PutVersion { key, put, sources: Vec::new(), lock: Default::default(), now: bench.now };
     match change(bench, VersionsUpdate::Put(put)) {
         Ok(Outcome::Put(attr, _)) => attr.inode,
@@ -120,7 +126,8 @@ fn no_ordinary_update_changes_a_sealed_bucket() {
     let [noncurrent, _] = [(); 2].map(|()| put(&mut bench, b, "key"));
     let uploads = make(&mut bench, b, UPLOADS, FileKind::Dir);
     let publish = Publish { inode: f, extents: Vec::new(), grow_to: Some(9), append: false, mtime: None };
-    let (unlink, before) = (Unlink { parent: d, name: name("f"), dir: false }, bench.without_replies());
+    let unlink = Unlink { parent: d, name: name("f"), dir: false };
+    let before = bench.without_replies();
     for update in [
         Update::Make(making(&bench, d, UPLOADS, FileKind::Dir)),
         truncate(f),
@@ -224,6 +231,21 @@ fn a_sealing_waits_for_mounts_and_does_not_outlast_its_gateway() {
 }
 
 #[test]
+fn a_sealing_goes_by_the_declared_kind_of_a_session_whatever_its_label() {
+    for (label, kind, progress) in
+        [("reworded", SessionKind::Mount, Asking), ("the amount at stake", SessionKind::Program, Done)]
+    {
+        let (mut bench, [_, b, ..]) = tree();
+        bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: label.into() })).unwrap();
+        bench.session = SessionId(2);
+        bench.update(Update::Session(Box::new(SessionUpdate::DeclareKind(kind)))).unwrap();
+        assert_eq!(seal(&mut bench, b), progress, "{label}");
+        bench.update(Update::CloseSession).unwrap();
+        assert_eq!(crate::namespace::clients::verify(&bench.view).unwrap().1, Vec::<String>::new());
+    }
+}
+
+#[test]
 fn a_seal_ends_only_without_history_and_locks() {
     let (mut bench, [top, b, ..]) = tree();
     assert_eq!(seal(&mut bench, b), Done);
@@ -232,7 +254,8 @@ fn a_seal_ends_only_without_history_and_locks() {
     assert_eq!(send(&mut bench, suspend), hindered("", Obstacle::HasLock));
     let files = ["1", "2", "3", "4", "5"].map(|key| put(&mut bench, b, key));
     for (is_on, progress) in [(true, hindered("5", Obstacle::Locked)), (false, Done)] {
-        let (key, now) = (ObjectKey { bucket: b, key: "5".into() }, bench.now);
+        let key = ObjectKey { bucket: b, key: "5".into() };
+        let now = bench.now;
         change(&mut bench, VersionsUpdate::Lock { key, version: None, change: LockChange::Hold(is_on), now })
             .unwrap();
         let before = bench.without_replies();

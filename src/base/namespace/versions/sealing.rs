@@ -15,19 +15,20 @@ use bytes::Bytes;
 use super::halt::Ruled;
 use super::{history, locks};
 use crate::namespace::command::Caller;
-use crate::namespace::inodes::seals::{Tree, is_uploads};
+use crate::namespace::inodes::seals::{SealTree, is_uploads};
 use crate::namespace::inodes::{access, backrefs, lookup};
 use crate::namespace::ops::yielded_claims::yielded_claims;
 use crate::namespace::store::keys;
-use crate::namespace::store::records::{Record, Session, read};
+use crate::namespace::store::records::read;
 use crate::namespace::store::seal_records::{ALLOWANCES, Allowances, SEALS, SealWalk, Sealing, Seals, WALK};
+use crate::namespace::store::session_kinds::sessions_of_kind;
 use crate::namespace::store::version_records::{self, BUCKET, key};
-use crate::namespace::store::view::{corrupt, page};
+use crate::namespace::store::view::corrupt;
 use crate::namespace::{Txn, View, ViewError, ops, snapshots};
 use crate::types::object_versions::{BucketState, Versioning};
 use crate::types::objects::DEPTH_MAX;
 use crate::types::seals::{Obstacle, SealProgress, SealUpdate};
-use crate::types::snapshots::Flush;
+use crate::types::sessions::SessionKind;
 use crate::types::{
     Claim, Cookie, DirEntry, Epoch, FileKind, FsError, InodeId, ROOT_INODE, SessionId, Timestamp,
 };
@@ -47,7 +48,7 @@ const OBSTACLES_MAX: usize = 8;
 const PATH_LEN_MAX: usize = 1024;
 
 pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SealUpdate) -> Ruled<SealProgress> {
-    let seals = Tree(txn).seals()?;
+    let seals = SealTree(txn).seals()?;
     match *update {
         SealUpdate::Allow(dir, is_allowed) => return allow(txn, dir, is_allowed),
         SealUpdate::Step { dir, is_suspended, waits_for_mounts } => {
@@ -83,7 +84,7 @@ fn hindered(obstacle: Obstacle) -> SealProgress {
 
 fn allow(txn: &mut Txn<'_>, dir: InodeId, is_allowed: bool) -> Ruled<SealProgress> {
     txn.dir(dir)?;
-    let mut all = Tree(txn).allowances()?;
+    let mut all = SealTree(txn).allowances()?;
     if is_allowed && all.insert(dir) && all.len() > ALLOWANCES_MAX {
         return Ok(hindered(Obstacle::TooMany));
     }
@@ -112,8 +113,12 @@ fn step(
     waits_for_mounts: bool,
 ) -> Ruled<SealProgress> {
     if let Some(sealing) = seals.sealing.take_if(|sealing| sealing.dir == dir) {
-        let (mut walk, mut progress) = (stored_walk(txn)?, SealProgress::Asking);
-        for session in std::mem::take(&mut walk.silent).into_iter().filter(|_| waits_for_mounts) {
+        let mut walk = stored_walk(txn)?;
+        let mut progress = SealProgress::Asking;
+        if !waits_for_mounts {
+            walk.silent.clear();
+        }
+        for session in std::mem::take(&mut walk.silent) {
             walk.silent.extend(txn.records.get(&keys::session(session))?.map(|_| session));
         }
         // An open file ends the attempt before its writer is refused a claim.
@@ -126,7 +131,8 @@ fn step(
             return Ok(SealProgress::Hindered(walk.obstacles));
         }
         if !walk.way.is_empty() {
-            let (session, until) = (caller.session, caller.at.plus_millis(PAUSE_MS_MAX));
+            let session = caller.session;
+            let until = caller.at.plus_millis(PAUSE_MS_MAX);
             seals.sealing = Some(Sealing { session, until, is_walking, ..sealing });
             txn.records.put(SEALS, &seals)?;
             txn.records.put(WALK, &walk)?;
@@ -151,7 +157,7 @@ fn obstacle_to_begin(txn: &mut Txn<'_>, seals: &Seals, dir: InodeId) -> Ruled<Op
     if dir == ROOT_INODE {
         return Err(FsError::Invalid.into());
     }
-    let mut tree = Tree(txn);
+    let mut tree = SealTree(txn);
     Ok(if tree.allowances()?.is_disjoint(&tree.with_all_above(vec![dir])?) {
         Some(Obstacle::NotAllowed)
     } else if tree.is_sealed(dir)? {
@@ -170,12 +176,9 @@ fn begin(txn: &mut Txn<'_>, caller: &Caller<'_>, seals: Seals, dir: InodeId) -> 
         return Ok(SealProgress::Queued);
     }
     let mut walk = SealWalk { way: vec![(dir, Cookie(0))], ..SealWalk::default() };
-    for (key, record) in page(&txn.records, &keys::all_sessions(), usize::MAX)? {
-        if Session::decode(&record)?.label.contains(Flush::MOUNT) {
-            walk.silent.extend(keys::first(&key).map(SessionId));
-        }
-    }
-    let (epoch, until) = (txn.founded()?.epoch.next(), caller.at.plus_millis(PAUSE_MS_MAX));
+    walk.silent.extend(sessions_of_kind(&txn.records, SessionKind::Mount)?.into_keys());
+    let epoch = txn.founded()?.epoch.next();
+    let until = caller.at.plus_millis(PAUSE_MS_MAX);
     let sealing = Some(Sealing { dir, epoch, session: caller.session, until, is_walking: false });
     txn.records.put(WALK, &walk)?;
     announce(txn, Seals { sealing, ..seals })?;
@@ -190,7 +193,8 @@ fn heard(
     open: Option<InodeId>,
 ) -> Ruled<()> {
     let Some(sealing) = seals.sealing.filter(|sealing| sealing.epoch == epoch) else { return Ok(()) };
-    let (mut walk, mut tree) = (stored_walk(txn)?, Tree(txn));
+    let mut walk = stored_walk(txn)?;
+    let mut tree = SealTree(txn);
     match open {
         None => _ = walk.silent.remove(&mount),
         Some(file) if tree.bucket_of(seals, file)? == Some(sealing.dir) => {
@@ -215,10 +219,12 @@ fn advance(txn: &mut Txn<'_>, bucket: InodeId, walk: &mut SealWalk) -> Ruled<Vec
         && let Some((dir, mut after)) = walk.way.pop()
     {
         let (entries, is_last) = lookup::dentries(&txn.records, dir, after, PAGE)?;
-        let (mut claims, mut below) = (Vec::new(), None);
+        let mut claims = Vec::new();
+        let mut below = None;
         count += entries.len().max(1);
         for entry in entries.iter().filter(|entry| dir != bucket || !is_uploads(&entry.name)) {
-            let (id, holder) = (entry.inode, ops::delegation::standing(txn, entry.inode)?);
+            let id = entry.inode;
+            let holder = ops::delegation::standing(txn, entry.inode)?;
             claims.extend(holder.map(|(session, number)| Claim::of_grant(session, number, id)));
             claims.extend(txn.named(id)?.shown_claim(id));
             if !claims.is_empty() {
@@ -226,7 +232,7 @@ fn advance(txn: &mut Txn<'_>, bucket: InodeId, walk: &mut SealWalk) -> Ruled<Vec
             }
             after = entry.cookie;
             if let Some(obstacle) = obstacle_at(txn, entry, walk.way.len() + 1)? {
-                let mut path = Tree(txn).path(bucket, dir)?.to_vec();
+                let mut path = SealTree(txn).path(bucket, dir)?.to_vec();
                 path.extend((dir != bucket).then_some(b'/'));
                 path.extend(entry.name.as_bytes());
                 note(walk, &path, obstacle);
@@ -297,7 +303,7 @@ fn end(
 
 /// Lifts the seal of a bucket without history. Clients remember only where no seal is, so the epoch stays.
 pub(super) fn lift(txn: &mut Txn<'_>, dir: InodeId, bucket: &Versioning) -> Result<(), ViewError> {
-    let mut seals = Tree(txn).seals()?;
+    let mut seals = SealTree(txn).seals()?;
     seals.bucket_count = seals.bucket_count.saturating_sub(1);
     seals.last_number = seals.last_number.max(bucket.last_number);
     txn.records.delete(&key(BUCKET, dir))?;

@@ -1,5 +1,6 @@
 //! Versions in a namespace in memory.
 
+mod safeguards;
 mod tools;
 
 use std::collections::BTreeMap;
@@ -27,8 +28,12 @@ struct Bucket {
 impl Bucket {
     /// The `older` keys are put before versioning begins.
     fn new(older: &[&str]) -> Self {
+        Self::at_level(Level::NEWEST, older)
+    }
+
+    fn at_level(level: Level, older: &[&str]) -> Self {
         let mut bench = Bench::new();
-        bench.command(Op::RaiseLevel(Level::NEWEST)).unwrap();
+        bench.command(Op::RaiseLevel(level)).unwrap();
         let dir = bench.made(MakeNode { kind: FileKind::Dir, mode: 0o777, ..bench.file("b") });
         let mut bucket = Self { bench, dir, user: Cred::root() };
         for key in older {
@@ -48,7 +53,9 @@ impl Bucket {
 
     fn send(&mut self, update: Update) -> Reply {
         self.bench.request = self.bench.request.next();
-        let (session, request, cred) = (self.bench.session, self.bench.request, self.user.clone());
+        let session = self.bench.session;
+        let request = self.bench.request;
+        let cred = self.user.clone();
         self.bench.command(Op::Client { session, request, lowest_unanswered: request, cred, update })
     }
 
@@ -81,7 +88,9 @@ impl Bucket {
     }
 
     fn find(&self, key: &str, version: Option<VersionId>) -> FoundKey {
-        let (names, is_dir, notes) = (self.key(key).names().unwrap(), key.ends_with('/'), vec![Note::Head]);
+        let names = self.key(key).names().unwrap();
+        let is_dir = key.ends_with('/');
+        let notes = vec![Note::Head];
         let find = FindKey { bucket: vec![name("b")], names, is_dir, version, notes, extents: true };
         self.ask(ROOT_INODE, VersionsQuery::Find(find)).unwrap().0
     }
@@ -98,10 +107,13 @@ impl Bucket {
     }
 
     fn putting(&self, key: &str, text: &str) -> PutVersion {
-        let (SeenPath { names, below, .. }, text) = (self.seen(key, None), Bytes::from(text.to_owned()));
+        let SeenPath { names, below, .. } = self.seen(key, None);
+        let text = Bytes::from(text.to_owned());
         let extent = Extent { offset: 0, len: text.len() as u64, source: ExtentSource::Inline(text.clone()) };
         let body = if key.ends_with('/') { Body::Dir } else { Body::Extents(vec![extent]) };
-        let (parent, name, notes) = (names[0].parent, names[0].name.clone(), vec![(Note::Head, text)]);
+        let parent = names[0].parent;
+        let name = names[0].name.clone();
+        let notes = vec![(Note::Head, text)];
         let put = Put { parent, name, below, expect: Expect::Any, body, umask: 0o22, notes };
         PutVersion {
             key: self.key(key),
@@ -120,7 +132,8 @@ impl Bucket {
     }
 
     fn deleting(&self, key: &str, version: Option<VersionId>) -> Delete {
-        let (seen, now) = (self.seen(key, version), self.bench.now);
+        let seen = self.seen(key, version);
+        let now = self.bench.now;
         Delete { key: self.key(key), version, expect: Expect::Any, bypass: None, now, seen }
     }
 
@@ -172,7 +185,9 @@ impl Bucket {
 #[test]
 fn random_calls_leave_the_history_of_s3() {
     const KEYS: [&str; 6] = ["a", "d-", "d/", "d/e/", "d/e/f", "d/g"];
-    let (mut bucket, mut is_suspended, mut seed) = (Bucket::new(&[]), false, 1u32);
+    let mut bucket = Bucket::new(&[]);
+    let mut is_suspended = false;
+    let mut seed = 1u32;
     let mut draw = |bound: usize| {
         seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         (seed >> 16) as usize % bound
@@ -226,7 +241,8 @@ fn an_older_object_is_the_null_version_and_comes_back_as_it_was() {
     for key in ["d/e/a", "d/e/", &longest] {
         let mut bucket = Bucket::new(&[key]);
         let old = bucket.find(key, Some(VersionId::Null)).version.unwrap().attr;
-        let (new, marker) = (bucket.put(key, "new"), bucket.delete(key, None));
+        let new = bucket.put(key, "new");
+        let marker = bucket.delete(key, None);
         assert_eq!(bucket.bench.attr(bucket.dir).size, 0, "the directories go with the last key");
         assert_eq!(bucket.head("other", Some(new)), None);
         let inode = bucket.find(key, Some(new)).version.unwrap().attr.inode;
@@ -257,7 +273,8 @@ fn a_version_does_not_come_back_over_another_key() {
 #[test]
 fn an_update_that_has_seen_another_state_is_busy() {
     let mut bucket = Bucket::new(&["d/a", "e"]);
-    let (second, third) = (bucket.put("d/a", "2"), bucket.put("d/a", "3"));
+    let second = bucket.put("d/a", "2");
+    let third = bucket.put("d/a", "3");
     let outdated = bucket.deleting("d/a", Some(third));
     bucket.delete("d/a", Some(second));
     let mut short = bucket.deleting("d/a", None);
@@ -322,7 +339,8 @@ fn directories_come_back_to_a_user_who_could_make_them() {
 #[test]
 fn a_directory_that_is_made_anew_gives_no_right_to_destroy_a_version() {
     let mut bucket = Bucket::new(&[]);
-    let (version, marker) = (bucket.put("d/a", "x"), bucket.delete("d/a", None));
+    let version = bucket.put("d/a", "x");
+    let marker = bucket.delete("d/a", None);
     bucket.user = user(5);
     bucket.put("d/mine", "x");
     bucket.delete("d/a", Some(marker));
@@ -383,7 +401,9 @@ fn a_write_off_needs_a_servers_key_and_passes_a_retention_but_no_hold() {
     let mut bucket = Bucket::new(&[]);
     bucket.change(VersionsUpdate::ConfigureLock(bucket.dir, None)).unwrap().unwrap();
     bucket.put("d/a", "older");
-    let (version, key, now) = (Some(bucket.put("d/a", "lost")), bucket.key("d/a"), bucket.bench.now);
+    let version = Some(bucket.put("d/a", "lost"));
+    let key = bucket.key("d/a");
+    let now = bucket.bench.now;
     let lock = |change| VersionsUpdate::Lock { key: key.clone(), version, change, now };
     let retention = Some(Retention { mode: LockMode::Compliance, until: now.plus_millis(3_600_000) });
     bucket.change(lock(LockChange::Retention { retention, bypass: None })).unwrap().unwrap();

@@ -37,11 +37,11 @@ impl World {
         } else {
             (map_of(&Vec::from_iter(domains.split(' '))), None)
         };
-        let facts = Facts {
-            takers: map.data.keys().map(|node| (*node, ROOMY)).collect(),
-            fast: map.data.keys().copied().filter(|_| class.tier() == Tier::Fast).collect(),
-            ..Facts::default()
-        };
+        let mut facts =
+            Facts { takers: map.data.keys().map(|node| (*node, ROOMY)).collect(), ..Facts::default() };
+        if class.tier() == Tier::Fast {
+            facts.fast = map.data.keys().copied().collect();
+        }
         Self { map, sites, facts, class }
     }
 
@@ -83,6 +83,9 @@ impl World {
         for _ in 0..1000 {
             self.map.groups.values_mut().for_each(|group| group.members.truncate(width));
             let mut step = self.facts.new_groups_in(&self.map, self.sites.as_ref(), self.class);
+            if reuses {
+                trim_lack(&self.map, self.sites.as_ref(), self.map.layout.durable_min, &mut step);
+            }
             if reuses && !forms_at_once(&self.map, self.sites.as_ref(), &step) {
                 let (moves, formed) = self.supply();
                 step = [moves, formed].concat();
@@ -140,7 +143,9 @@ impl World {
         self.switch(&nodes, NodeState::Suspect);
         if fault != Fault::Silence {
             self.switch(&nodes, NodeState::Down);
-            self.facts.lost.extend(nodes.iter().copied().filter(|_| is_long));
+            if is_long {
+                self.facts.lost.extend(nodes.iter().copied());
+            }
             self.settle(true);
         }
         self.switch(&nodes, NodeState::Up);
@@ -192,7 +197,7 @@ fn groups_level_off_under_faults_of_all_kinds() {
         ("a a b b c c d d", "2+1".parse().unwrap(), &all[..], 0),
         ("a a b b", StorageClass::DEFAULT, &all[..], 0),
         ("a a a a b b b b", StorageClass::DEFAULT, &all[..5], 0),
-        ("a a a b b b", StorageClass::DEFAULT, &all[..], 12),
+        ("a a a b b b", StorageClass::DEFAULT, &all[..], 2),
     ] {
         let mut world = World::new(domains, class);
         let count = world.map.data.len();
@@ -210,8 +215,22 @@ fn groups_level_off_under_faults_of_all_kinds() {
 }
 
 #[test]
+fn outages_of_a_room_that_end_before_the_repair_stop_adding_groups() {
+    for domains in ["a a a b b b", "a a a a b b b b"] {
+        let mut world = World::new(domains, StorageClass::DEFAULT);
+        let count = world.map.data.len();
+        world.settle(true);
+        for node in [101, 106].repeat(40) {
+            world.suffer(Fault::Room, NodeId(node), false);
+        }
+        assert!(world.map.groups.len() <= 7 * count, "{} groups on {domains}", world.map.groups.len());
+    }
+}
+
+#[test]
 fn a_silent_second_domain_neither_adds_nor_moves_groups() {
     let mut world = World::repaired("b a a a");
+    world.map.layout.durable_min = 3;
     let before = world.map.groups.clone();
     world.switch(&[NodeId(101)], NodeState::Suspect);
     assert_eq!(world.map.groups, before);

@@ -59,8 +59,8 @@ fn new_groups_span_the_sites_on_different_machines_whoever_is_silent() {
     for silent in [&[][..], &[106], &[106, 107]] {
         let mut world = World::new("a1 a1 a2 a2 a3 b1 b2", &[101]);
         world.stop(silent);
-        let (groups, topology) =
-            (world.form(StorageClass::DEFAULT), Topology::new(&world.map, Some(&world.sites)));
+        let groups = world.form(StorageClass::DEFAULT);
+        let topology = Topology::new(&world.map, Some(&world.sites));
         assert!(!groups.is_empty());
         for group in groups {
             assert_eq!(by_site(&world.sites, &group.members), [2, 2]);

@@ -5,15 +5,18 @@ use utoipa::ToSchema;
 
 use super::ClusterStatus;
 use crate::types::NodeId;
+use crate::wire::health::Finding;
 
 /// The whole cluster, with its sites if it has any.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
 pub struct ClusterReport {
     #[serde(flatten)]
     pub status: ClusterStatus,
     /// Absent in a cluster without sites.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sites: Option<SitesStatus>,
+    /// All reasons and notes with their codes, the worst first.
+    pub findings: Vec<Finding>,
 }
 
 /// Whether a site may be lost, in one word.
@@ -95,8 +98,8 @@ mod tests {
     #[test]
     fn the_sites_are_one_more_key_of_the_released_status() {
         let status = ClusterStatus { leader: Some(NodeId(2)), ..ClusterStatus::default() };
-        let mut report = ClusterReport { status: status.clone(), sites: None };
-        assert_eq!(json!(report), json!(status));
+        let mut report = ClusterReport::from(status.clone());
+        assert_eq!(json!(report).get("sites"), None);
         assert_eq!(from_value::<ClusterReport>(json!(status)).unwrap(), report);
         for (state, word) in SitesHealth::WORDS {
             report.sites = Some(SitesStatus { state, ..SitesStatus::default() });

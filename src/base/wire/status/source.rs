@@ -5,9 +5,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::sites::ClusterReport;
-use super::{ClusterStatus, PathStatus, ServerStatus};
+use super::{ClusterStatus, PathStatus, ServerReport, ServerStatus};
 use crate::types::RetryClass;
-use crate::wire::error::is_unknown_request;
 use crate::wire::message::{MetaReply, Topic};
 use crate::wire::{PageTopic, RpcError};
 
@@ -40,13 +39,11 @@ impl StatusError {
     /// The error for a failed exchange with the metadata server that was asked for a report.
     #[must_use]
     pub fn no_report(error: &RpcError) -> Self {
-        match error {
-            RpcError::Refused { reason } if is_unknown_request(reason) => {
-                let what = "the metadata server runs an older program, which does not have these figures";
-                Self::unavailable(error.code(), what, "upgrade the metadata servers")
-            }
-            _ => Self::unavailable(error.code(), error.to_string(), "see `pohmelfs status`"),
+        if error.is_unknown_request() {
+            let what = "the metadata server runs an older program, which does not have these figures";
+            return Self::unavailable(error.code(), what, "upgrade the metadata servers");
         }
+        Self::unavailable(error.code(), error.to_string(), "see `pohmelfs status`")
     }
 
     /// The request itself is wrong (HTTP 400).
@@ -98,10 +95,16 @@ pub trait StatusSource: Send + Sync + 'static {
     /// As [`StatusSource::lookup`].
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>>;
 
-    /// As [`StatusSource::cluster`], with the sites.
+    /// As [`StatusSource::server`], with the findings.
+    #[doc(hidden)]
+    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
+        Box::pin(async { self.server().await.into() })
+    }
+
+    /// As [`StatusSource::cluster`], with the sites and the findings.
     #[doc(hidden)]
     fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
-        Box::pin(async { Ok(ClusterReport { status: self.cluster().await?, sites: None }) })
+        Box::pin(async { Ok(self.cluster().await?.into()) })
     }
 
     /// Metrics that the status does not have, by their names.

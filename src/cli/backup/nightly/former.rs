@@ -3,7 +3,7 @@
 //! Holds: only nights that the dump knew count. Later ones have data that the restore has lost, and stay. A
 //! mark on the source directory keeps that boundary after the source has removed its snapshots.
 
-use super::night::{Fault, tag_of, time_of};
+use super::night::{BackupFault, tag_of, time_of};
 use crate::cli::{Failure, Global, status};
 use crate::client::Client;
 use crate::client::backup::Origin;
@@ -37,7 +37,7 @@ impl Former {
         client: &Client,
         dir: InodeId,
         tag_in: impl Fn(&str) -> u32,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, BackupFault> {
         match lineage(global).await {
             Ok(clusters) => {
                 let tags = clusters.iter().map(|cluster| tag_in(cluster)).collect();
@@ -69,7 +69,7 @@ impl Former {
         client: &Client,
         dir: InodeId,
         night: &Origin,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), BackupFault> {
         if !self.has_tag_of(&night.name) {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl Former {
         self.removed = read_mark(client, dir).await?;
         self.removed.extend(stamp_of(night));
         let newest = self.removed[self.removed.len().saturating_sub(STAMPS_MAX)..].to_vec();
-        let mark = codec::encode(&newest).map_err(Fault::new)?;
+        let mark = codec::encode(&newest).map_err(BackupFault::new)?;
         Ok(client.set_mark(dir, MARK, mark.into()).await?)
     }
 }
@@ -87,7 +87,7 @@ async fn lineage(global: &Global) -> Result<Vec<String>, Failure> {
     status::report(&channels, MetaRequest::Page(PageTopic::Lineage)).await
 }
 
-async fn read_mark(client: &Client, dir: InodeId) -> Result<Vec<Stamp>, Fault> {
+async fn read_mark(client: &Client, dir: InodeId) -> Result<Vec<Stamp>, BackupFault> {
     match client.getxattr_at(dir, MARK).await {
         Err(error) if error.fs().is_some() => Ok(Vec::new()),
         // Users can write anything there, which must stop no backup.

@@ -21,7 +21,8 @@ pub(super) async fn write(output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) 
 
 /// Passes a stream on. Reads it to its end also if the reader of `output` leaves.
 pub(super) async fn read(input: &mut (impl AsyncRead + Unpin), mut output: DuplexStream) -> io::Result<()> {
-    let (mut piece, mut is_wanted) = (vec![0; PIECE_LEN], true);
+    let mut piece = vec![0; PIECE_LEN];
+    let mut is_wanted = true;
     while let mut left @ 1.. = input.read_u32_le().await? as usize {
         while left > 0 {
             let len = input.read(&mut piece[..left.min(PIECE_LEN)]).await?;

@@ -13,10 +13,10 @@ use std::time::Duration;
 use futures::future::join;
 
 use super::former::Former;
-use super::night::{self, Fault, Survey, tag_of};
+use super::night::{self, BackupFault, TargetSurvey, tag_of};
 use super::remote::Remote;
 use super::retention::Keep;
-use super::serve::Request;
+use super::serve::RemoteRequest;
 use super::streams::Streams;
 use crate::cli::backup::common::{doubt, showing};
 use crate::cli::connect::connect;
@@ -31,21 +31,21 @@ use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange};
 /// admits one receive at a time.
 const LOCK_TTL: Duration = Duration::from_secs(2);
 
-pub(super) enum Target {
+pub(super) enum BackupTarget {
     Streams(Streams),
     Remote(Remote),
 }
 
-pub(super) struct Job<'a> {
+pub(super) struct BackupJob<'a> {
     client: &'a Client,
     dir: InodeId,
-    target: Target,
+    target: BackupTarget,
     locker: Option<Client>,
     tag: u32,
     former: Former,
     /// The snapshots of the source, the oldest first.
     ours: Vec<Snapshot>,
-    theirs: Survey,
+    theirs: TargetSurvey,
     /// The target had no room for the last night that was sent.
     is_target_full: bool,
 }
@@ -57,8 +57,8 @@ pub(super) struct Saved {
     pub(super) lacks_attributes: bool,
 }
 
-impl<'a> Job<'a> {
-    pub(super) fn new(client: &'a Client, dir: InodeId, target: Target) -> Self {
+impl<'a> BackupJob<'a> {
+    pub(super) fn new(client: &'a Client, dir: InodeId, target: BackupTarget) -> Self {
         Self {
             client,
             dir,
@@ -67,17 +67,17 @@ impl<'a> Job<'a> {
             tag: 0,
             former: Former::default(),
             ours: Vec::new(),
-            theirs: Survey::default(),
+            theirs: TargetSurvey::default(),
             is_target_full: false,
         }
     }
 
     /// Locks the target, and refuses one that does not belong to the source.
-    pub(super) async fn begin(&mut self, global: &Global) -> Result<(), Fault> {
+    pub(super) async fn begin(&mut self, global: &Global) -> Result<(), BackupFault> {
         self.survey().await?;
         let cluster = self.client.refresh_map().await?.cluster;
         if self.theirs.above.as_ref().is_some_and(|(id, dirs)| *id == cluster.0 && dirs.contains(&self.dir)) {
-            return Err(Fault::new(super::INSIDE));
+            return Err(BackupFault::new(super::INSIDE));
         }
         let pair = format!("{} {}", self.dir.0, self.theirs.identity);
         let tag_in = |cluster: &str| crc32c::crc32c(format!("{cluster} {pair}").as_bytes());
@@ -89,39 +89,40 @@ impl<'a> Job<'a> {
         {
             self.former = Box::pin(Former::read(global, self.client, self.dir, tag_in)).await?;
         }
-        if !matches!(&self.target, Target::Streams(streams) if !streams.is_unguarded) {
+        if !matches!(&self.target, BackupTarget::Streams(streams) if !streams.is_unguarded) {
             Box::pin(self.lock(global)).await?;
             self.survey().await?;
         }
         let may_begin_anew = match &self.target {
-            Target::Streams(streams) => streams.last_tag().is_none_or(|tag| tag == self.tag),
-            Target::Remote(_) => self.theirs.nights.is_empty(),
+            BackupTarget::Streams(streams) => streams.last_tag().is_none_or(|tag| tag == self.tag),
+            BackupTarget::Remote(_) => self.theirs.nights.is_empty(),
         };
         if self.common().is_none() && !may_begin_anew {
-            return Err(Fault::new(
+            return Err(BackupFault::new(
                 "the target has the backups of another source, or their base was removed here: name a new directory",
             ));
         }
         Ok(())
     }
 
-    async fn lock(&mut self, global: &Global) -> Result<(), Fault> {
+    async fn lock(&mut self, global: &Global) -> Result<(), BackupFault> {
         let options = ClientOptions { session_ttl: LOCK_TTL, ..ClientOptions::default() };
-        let locker = self.locker.insert(connect(global, options).await.map_err(Fault::new)?);
+        let locker = self.locker.insert(connect(global, options).await.map_err(BackupFault::new)?);
         // Lower offsets stand for snapshots that are in use.
-        let (at, owner) = ((1 << 32) + u64::from(self.tag), LockOwner { kind: LockKind::Posix, id: 0 });
+        let at = (1 << 32) + u64::from(self.tag);
+        let owner = LockOwner { kind: LockKind::Posix, id: 0 };
         let range = LockRange { first: at, last: at };
         let lock = Lock { inode: self.dir, owner, pid: std::process::id(), range, write: true, wait: true };
         match Box::pin(locker.lock_unless(lock, runtime::sleep(LOCK_TTL * 3))).await {
             Err(error) if error.kind() == ErrorKind::Interrupted => {
-                Err(Fault::new("another backup uses this target: wait for its end"))
+                Err(BackupFault::new("another backup uses this target: wait for its end"))
             }
             locked => Ok(locked?),
         }
     }
 
     pub(super) async fn close(self) {
-        if let Target::Remote(remote) = self.target {
+        if let BackupTarget::Remote(remote) = self.target {
             remote.close().await;
         }
         if let Some(locker) = self.locker {
@@ -129,10 +130,10 @@ impl<'a> Job<'a> {
         }
     }
 
-    async fn survey(&mut self) -> Result<(), Fault> {
+    async fn survey(&mut self) -> Result<(), BackupFault> {
         self.theirs = match &mut self.target {
-            Target::Streams(streams) => streams.survey().await?,
-            Target::Remote(remote) => remote.survey().await?,
+            BackupTarget::Streams(streams) => streams.survey().await?,
+            BackupTarget::Remote(remote) => remote.survey().await?,
         };
         self.ours = self.client.list_snapshots(Which::Of(self.dir), None).await?;
         Ok(())
@@ -159,7 +160,7 @@ impl<'a> Job<'a> {
 
     /// Saves a night. If it does not fit, prunes the nights that `keep` lets go even without it, and tries
     /// again. Also returns their names.
-    pub(super) async fn save(&mut self, keep: &Keep) -> Result<(Saved, Vec<String>), Fault> {
+    pub(super) async fn save(&mut self, keep: &Keep) -> Result<(Saved, Vec<String>), BackupFault> {
         let mut pruned = Vec::new();
         loop {
             let full = match Box::pin(self.save_once()).await {
@@ -167,13 +168,14 @@ impl<'a> Job<'a> {
                 saved => return Ok((saved?, pruned)),
             };
             let more = Box::pin(self.prune(keep)).await;
-            let more = more.map_err(|why| Fault::new(format!("{full}; cannot prune: {}", why.message)))?;
+            let more =
+                more.map_err(|why| BackupFault::new(format!("{full}; cannot prune: {}", why.message)))?;
             if more.is_empty() {
                 let by_hand = match &self.target {
-                    Target::Streams(streams) => streams.dispensable(),
-                    Target::Remote(_) => "`pohmelfs snapshot rm` on the target may remove any backup before the last complete one".into(),
+                    BackupTarget::Streams(streams) => streams.dispensable(),
+                    BackupTarget::Remote(_) => "`pohmelfs snapshot rm` on the target may remove any backup before the last complete one".into(),
                 };
-                return Err(Fault::new(format!(
+                return Err(BackupFault::new(format!(
                     "{full}; this backup was not saved. Make room on the target, or keep fewer backups with the \
                      --keep flags. {by_hand}"
                 )));
@@ -184,7 +186,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    async fn save_once(&mut self) -> Result<Saved, Fault> {
+    async fn save_once(&mut self) -> Result<Saved, BackupFault> {
         if let Some(night) = self.pending() {
             text::complain(&match Box::pin(self.deliver(&night)).await {
                 Ok(Saved { copy, progress, .. }) => {
@@ -203,8 +205,8 @@ impl<'a> Job<'a> {
 
     fn free_name(&self) -> String {
         let theirs = self.theirs.nights.iter().map(|night| &night.origin.name);
-        let (used, mut at) =
-            (Vec::from_iter(theirs.chain(self.ours.iter().map(|one| &one.name))), runtime::wall_clock());
+        let used = Vec::from_iter(theirs.chain(self.ours.iter().map(|one| &one.name)));
+        let mut at = runtime::wall_clock();
         loop {
             let name = night::name(at, self.tag);
             if !used.iter().any(|used| used.starts_with(&name)) {
@@ -215,7 +217,7 @@ impl<'a> Job<'a> {
     }
 
     /// Sends a night, and removes the snapshots that the source no longer needs for this target.
-    async fn deliver(&mut self, night: &Snapshot) -> Result<Saved, Fault> {
+    async fn deliver(&mut self, night: &Snapshot) -> Result<Saved, BackupFault> {
         let progress = Progress::default();
         let sent = showing(&progress, Box::pin(self.send(night, &progress))).await;
         self.is_target_full = sent.as_ref().is_err_and(|fault| fault.lacks_room);
@@ -250,7 +252,7 @@ impl<'a> Job<'a> {
 
     /// If the target has the last snapshot that the source has received, the source was restored from it. The
     /// alert about late backups must then expect no further stream to arrive.
-    async fn mark_if_restored(&self) -> Result<(), Fault> {
+    async fn mark_if_restored(&self) -> Result<(), BackupFault> {
         let received = self.ours.iter().rfind(|one| one.is_received());
         let restored = received.filter(|one| self.theirs.nights.iter().any(|copy| copy.origin.id == one.id));
         let Some(restored) = restored else { return Ok(()) };
@@ -265,7 +267,7 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    async fn give_up(&mut self, night: &Snapshot) -> Result<(), Fault> {
+    async fn give_up(&mut self, night: &Snapshot) -> Result<(), BackupFault> {
         self.survey().await?;
         if self.pending().is_some_and(|pending| pending.id == night.id && !pending.is_backup) {
             self.client.remove_snapshot(night).await?;
@@ -273,22 +275,29 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    async fn send(&self, night: &Snapshot, progress: &Progress) -> Result<(Origin, Option<Snapshot>), Fault> {
+    async fn send(
+        &self,
+        night: &Snapshot,
+        progress: &Progress,
+    ) -> Result<(Origin, Option<Snapshot>), BackupFault> {
         let (base, copy) = self.common().unzip();
         let gaps = match &self.target {
-            Target::Streams(streams) => streams.follow(copy).await,
-            Target::Remote(_) => Some(self.gaps().await?),
+            BackupTarget::Streams(streams) => streams.follow(copy).await,
+            BackupTarget::Remote(_) => Some(self.gaps().await?),
         };
-        let base = base.filter(|_| gaps.is_some());
-        let gaps = gaps.filter(|_| self.lacking().is_some()).unwrap_or_default();
+        let base = if gaps.is_some() { base } else { None };
+        let gaps = match gaps {
+            Some(gaps) if self.lacking().is_some() => gaps,
+            _ => Default::default(),
+        };
         let all_attributes = self.lacks_attributes(copy).await?;
         let prepare = async |resume: &Resumption| {
             self.client.send_readable(night, base, &gaps, all_attributes, resume).await
         };
         let copy = match &self.target {
-            Target::Streams(streams) => streams.store(prepare, progress).await?,
-            Target::Remote(remote) => {
-                let sending = prepare(&remote.ask(Request::Resumption).await?).await?;
+            BackupTarget::Streams(streams) => streams.store(prepare, progress).await?,
+            BackupTarget::Remote(remote) => {
+                let sending = prepare(&remote.ask(RemoteRequest::Resumption).await?).await?;
                 remote.store(sending, all_attributes, progress).await?
             }
         };
@@ -296,10 +305,10 @@ impl<'a> Job<'a> {
     }
 
     /// True if the target cannot vouch for the owners and attributes of a night. Release 0.4 only warns.
-    async fn lacks_attributes(&self, copy: Option<&Origin>) -> Result<bool, Fault> {
+    async fn lacks_attributes(&self, copy: Option<&Origin>) -> Result<bool, BackupFault> {
         match (&self.target, copy) {
-            (Target::Remote(remote), Some(copy)) if self.theirs.takes_more => {
-                Ok(!remote.ask::<bool>(Request::HasAllAttributes(copy.name.clone())).await?)
+            (BackupTarget::Remote(remote), Some(copy)) if self.theirs.takes_more => {
+                Ok(!remote.ask::<bool>(RemoteRequest::HasAllAttributes(copy.name.clone())).await?)
             }
             _ => Ok(false),
         }
@@ -310,11 +319,13 @@ impl<'a> Job<'a> {
         self.common().filter(|(base, copy)| base.id != copy.id).map(|(_, copy)| copy)
     }
 
-    async fn gaps(&self) -> Result<Vec<InodeId>, Fault> {
+    async fn gaps(&self) -> Result<Vec<InodeId>, BackupFault> {
         match (self.lacking(), &self.target) {
             (None, _) => Ok(Vec::new()),
-            (Some(copy), Target::Streams(streams)) => streams.gaps(copy).await,
-            (Some(copy), Target::Remote(remote)) => remote.ask(Request::Gaps(copy.name.clone())).await,
+            (Some(copy), BackupTarget::Streams(streams)) => streams.gaps(copy).await,
+            (Some(copy), BackupTarget::Remote(remote)) => {
+                remote.ask(RemoteRequest::Gaps(copy.name.clone())).await
+            }
         }
     }
 
@@ -334,23 +345,25 @@ impl<'a> Job<'a> {
     }
 
     /// Returns the names of the removed nights.
-    pub(super) async fn prune(&self, keep: &Keep) -> Result<Vec<String>, Fault> {
+    pub(super) async fn prune(&self, keep: &Keep) -> Result<Vec<String>, BackupFault> {
         let expired = keep.expired(&self.nights());
         match &self.target {
             _ if expired.is_empty() => Ok(Vec::new()),
-            Target::Streams(streams) => streams.prune(&expired).await,
-            Target::Remote(remote) => remote.ask(Request::Prune(expired)).await,
+            BackupTarget::Streams(streams) => streams.prune(&expired).await,
+            BackupTarget::Remote(remote) => remote.ask(RemoteRequest::Prune(expired)).await,
         }
     }
 
     /// The newest common night, and a line for each difference and for each later night.
-    pub(super) async fn compare(&self) -> Result<(Origin, impl Iterator<Item = io::Result<String>>), Fault> {
+    pub(super) async fn compare(
+        &self,
+    ) -> Result<(Origin, impl Iterator<Item = io::Result<String>>), BackupFault> {
         let (night, copy) =
-            self.common().ok_or_else(|| Fault::new("the target has no backup to compare with"))?;
+            self.common().ok_or_else(|| BackupFault::new("the target has no backup to compare with"))?;
         let theirs = async {
             match &self.target {
-                Target::Streams(streams) => streams.inspect(copy).await,
-                Target::Remote(remote) => remote.inspect(&copy.name).await,
+                BackupTarget::Streams(streams) => streams.inspect(copy).await,
+                BackupTarget::Remote(remote) => remote.inspect(&copy.name).await,
             }
         };
         let gaps = self.gaps().await?;
@@ -362,7 +375,7 @@ impl<'a> Job<'a> {
         let newer = Vec::from_iter(newer.filter(|one| one.is_received).map(|one| {
             format!("{} is newer than {}, but the source lacks it: not compared", one.origin.name, copy.name)
         }));
-        let differences = ours?.differences(theirs).await.map_err(Fault::new)?;
+        let differences = ours?.differences(theirs).await.map_err(BackupFault::new)?;
         Ok((copy.clone(), newer.into_iter().map(Ok).chain(differences).chain(flaws.into_iter().map(Ok))))
     }
 }

@@ -24,15 +24,15 @@ use clap::Args;
 use serde_json::json;
 
 use self::address::Address;
-use self::job::{Job, Target};
+use self::job::{BackupJob, BackupTarget};
 use self::mount_points::MountPoints;
-use self::night::Fault;
+use self::night::BackupFault;
 use self::remote::{Remote, Transport};
 use self::retention::Keep;
 use self::ssh::Ssh;
 use self::streams::Streams;
 use super::common::{INCOMPLETE, outcome, summary, warn_of_versions};
-use crate::cli::connect::connect;
+use crate::cli::connect::{RateLimit, connect};
 use crate::cli::interrupt::unless_interrupted;
 use crate::cli::{Failure, Global, local_paths, text};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -69,6 +69,8 @@ pub(in crate::cli) struct BackupArgs {
     to: Address,
     #[command(flatten)]
     keep: Keep,
+    #[command(flatten)]
+    rate: RateLimit,
     /// Save nothing, but compare every byte of the newest backup with its snapshot
     #[arg(long)]
     compare: bool,
@@ -99,6 +101,7 @@ pub(in crate::cli) struct BackupArgs {
 pub(in crate::cli) async fn run(global: &Global, args: &BackupArgs) -> Result<ExitCode, Failure> {
     args.check()?;
     let client = connect(global, ClientOptions::default()).await?;
+    args.rate.apply(&client);
     let done = Box::pin(with_target(global, &client, args)).await;
     client.close().await;
     done
@@ -127,7 +130,7 @@ async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Res
             mount_points = None;
         }
     }
-    let mut job = Job::new(client, dir, args.target(global).await?);
+    let mut job = BackupJob::new(client, dir, args.target(global).await?);
     let work = Box::pin(async {
         job.begin(global).await?;
         warn_of_versions(client, dir, &args.dir).await?;
@@ -154,17 +157,20 @@ async fn refuse_inside(client: &Client, dir: InodeId, target: &Path) -> Result<(
     Ok(())
 }
 
-async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
+async fn save(job: &mut BackupJob<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
     let (saved, mut pruned) = Box::pin(job.save(&args.keep)).await?;
-    let (name, mut missing) = (&saved.copy.name, Vec::new());
+    let name = &saved.copy.name;
+    let mut missing = Vec::new();
     for (path, reason) in saved.progress.unreadable() {
-        let (path, mut one) = (args.dir.join(path), json!({ "reason": reason }));
+        let path = args.dir.join(path);
+        let mut one = json!({ "reason": reason });
         let path = path.as_os_str().as_encoded_bytes();
         text::complain(&format!("{} is not saved: {reason}", text::shown(path)));
         text::put_path(&mut one, path);
         missing.push(one);
     }
-    let unpruned = |fault: Fault| Failure::new(format!("saved {name}, but cannot prune: {}", fault.message));
+    let unpruned =
+        |fault: BackupFault| Failure::new(format!("saved {name}, but cannot prune: {}", fault.message));
     pruned.extend(Box::pin(job.prune(&args.keep)).await.map_err(unpruned)?);
     let json = args.json.then(|| {
         json!({
@@ -174,7 +180,9 @@ async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure>
     });
     let kind = saved.base.as_ref().map_or("in full".into(), |base| format!("since {base}"));
     let mut lines = summary(json, &format!("saved {name} {kind}"), &saved.progress);
-    lines.extend(pruned.iter().filter(|_| !args.json).map(|name| format!("pruned {name}\n")));
+    if !args.json {
+        lines.extend(pruned.iter().map(|name| format!("pruned {name}\n")));
+    }
     let mut code = outcome(&saved.copy);
     if saved.lacks_attributes {
         text::complain(&format!(
@@ -185,7 +193,7 @@ async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure>
     text::end(text::print(&lines), code)
 }
 
-async fn compare(job: &Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
+async fn compare(job: &BackupJob<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
     let (copy, differences) = Box::pin(job.compare()).await?;
     let mut differences = differences.peekable();
     let is_equal = differences.peek().is_none();
@@ -210,7 +218,8 @@ async fn compare(job: &Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> 
 
 impl BackupArgs {
     fn check(&self) -> Result<(), Failure> {
-        let (is_local, is_ssh) = (matches!(self.to, Address::Local(_)), matches!(self.to, Address::Ssh(..)));
+        let is_local = matches!(self.to, Address::Local(_));
+        let is_ssh = matches!(self.to, Address::Ssh(..));
         for (is_wrong, text) in [
             (
                 self.to_key.is_some() && (is_local || is_ssh),
@@ -228,12 +237,13 @@ impl BackupArgs {
         Ok(())
     }
 
-    async fn target(&self, global: &Global) -> Result<Target, Failure> {
+    async fn target(&self, global: &Global) -> Result<BackupTarget, Failure> {
         let transport = match &self.to {
             Address::Local(dir) => {
                 let full_every = self.full_every.unwrap_or(if self.keep.is_all() { 1000 } else { 30 });
-                let streams = Streams::lock(dir, full_every, !self.compare).map_err(|e| Fault::at(dir, e))?;
-                return Ok(Target::Streams(streams));
+                let streams =
+                    Streams::lock(dir, full_every, !self.compare).map_err(|e| BackupFault::at(dir, e))?;
+                return Ok(BackupTarget::Streams(streams));
             }
             Address::Ssh(host, dir) => Transport::Ssh(Box::new(Ssh::new(
                 self.ssh.as_deref(),
@@ -251,9 +261,11 @@ impl BackupArgs {
                     let advice = if error.is_about_key() { "; --to-key names the target's key" } else { "" };
                     Failure::new(format!("cannot reach the target: {error}{advice}"))
                 };
-                Transport::Direct(client.map_err(named)?, dir.into())
+                let client = client.map_err(named)?;
+                self.rate.apply(&client);
+                Transport::Direct(client, dir.into())
             }
         };
-        Ok(Target::Remote(Remote::new(transport, self.force)))
+        Ok(BackupTarget::Remote(Remote::new(transport, self.force)))
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::night::Fault;
+use super::night::BackupFault;
 use crate::client::Client;
 use crate::mount::fuse::mountinfo::mounts;
 use crate::types::{InodeId, codec};
@@ -47,9 +47,13 @@ pub(super) struct MountPoints {
 
 impl MountPoints {
     /// `None` without a table of mounts.
-    pub(super) async fn read(client: &Client, source: InodeId, target: &Path) -> Result<Option<Self>, Fault> {
+    pub(super) async fn read(
+        client: &Client,
+        source: InodeId,
+        target: &Path,
+    ) -> Result<Option<Self>, BackupFault> {
         // This comes before the table, because it makes an automounter mount the disk.
-        let (given, resolved) = resolve(target).map_err(|e| Fault::at(target, e))?;
+        let (given, resolved) = resolve(target).map_err(|e| BackupFault::at(target, e))?;
         let Some(table) = mounts() else { return Ok(None) };
         let above = table.into_iter().filter(|one| one.fs_type != "autofs" && resolved.starts_with(&one.dir));
         let mount_point = above.map(|one| one.dir).max().unwrap_or("/".into());
@@ -69,7 +73,7 @@ impl MountPoints {
     }
 
     /// Notes where the target lies now, and forgets a lost mount point.
-    pub(super) async fn remember(self, client: &Client, source: InodeId) -> Result<(), Fault> {
+    pub(super) async fn remember(self, client: &Client, source: InodeId) -> Result<(), BackupFault> {
         let is_known = self.known.contains(&self.now) && self.lost().is_none();
         let Self { now, mut known, resolved } = self;
         let count = known.len();
@@ -81,7 +85,7 @@ impl MountPoints {
         }
         known.extend(can_go.then_some(now));
         loop {
-            let mark = codec::encode(&known).map_err(Fault::new)?;
+            let mark = codec::encode(&known).map_err(BackupFault::new)?;
             if mark.len() <= MARK_LEN_MAX {
                 return Ok(client.set_mark(source, MARK, mark.into()).await?);
             }

@@ -22,7 +22,7 @@ pub(super) fn name(at: Timestamp, tag: u32) -> String {
 pub(super) fn tag_of(name: &str) -> Option<u32> {
     let rest = NaiveDateTime::parse_and_remainder(name, NAME_START).ok()?.1;
     let tag = rest.strip_suffix("-incomplete").unwrap_or(rest);
-    u32::from_str_radix(tag, 16).ok().filter(|_| tag.len() == 8)
+    if tag.len() == 8 { u32::from_str_radix(tag, 16).ok() } else { None }
 }
 
 /// The time in a name, which is from the clock of the command.
@@ -37,7 +37,7 @@ pub(super) fn time_of(name: &str) -> Option<Timestamp> {
 
 /// What a target has.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Survey {
+pub(super) struct TargetSurvey {
     /// The same by whichever way the target is reached.
     pub(super) identity: String,
     /// In a cluster: its id, and the directories from the target up.
@@ -57,7 +57,7 @@ pub(super) struct Night {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Fault {
+pub(super) struct BackupFault {
     pub(super) message: String,
     /// The same stream would fail again, but that of a newer snapshot may not.
     pub(super) is_refusal: bool,
@@ -66,7 +66,7 @@ pub(super) struct Fault {
     pub(super) lacks_room: bool,
 }
 
-impl Fault {
+impl BackupFault {
     pub(super) fn new(message: impl ToString) -> Self {
         Self { message: message.to_string(), is_refusal: false, lacks_room: false }
     }
@@ -77,7 +77,8 @@ impl Fault {
 
     /// For a sender, invalid data is a tree that no stream can carry. For a receiver it is a broken line.
     pub(super) fn of_sender(error: ClientError) -> Self {
-        let (is_invalid, fault) = (error.kind() == ErrorKind::InvalidData, Self::from(error));
+        let is_invalid = error.kind() == ErrorKind::InvalidData;
+        let fault = Self::from(error);
         Self { is_refusal: fault.is_refusal || is_invalid, ..fault }
     }
 }
@@ -86,7 +87,7 @@ pub(super) fn is_full(error: &ClientError) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge)
 }
 
-impl From<ClientError> for Fault {
+impl From<ClientError> for BackupFault {
     fn from(error: ClientError) -> Self {
         let is_refused = matches!(
             error.kind(),
@@ -104,8 +105,8 @@ impl From<ClientError> for Fault {
     }
 }
 
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
+impl From<BackupFault> for Failure {
+    fn from(fault: BackupFault) -> Self {
         Self::new(fault.message)
     }
 }

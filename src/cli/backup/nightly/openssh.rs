@@ -51,7 +51,10 @@ impl Shell {
         let mut file = std::env::split_paths(&std::env::var_os("PATH")?)
             .find_map(|dir| File::open(dir.join(name)).ok())?;
         let mut magic = [0; 4];
-        file.read_exact(&mut magic).ok().filter(|()| magic == *b"\x7fELF")?;
+        file.read_exact(&mut magic).ok()?;
+        if magic != *b"\x7fELF" {
+            return None;
+        }
         let output = self.command(&["-G"]).stdin(Stdio::null()).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     }

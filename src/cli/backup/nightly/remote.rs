@@ -8,9 +8,9 @@ use futures::future::join;
 use serde::de::DeserializeOwned;
 
 use super::frames::PIPE_LEN;
-use super::night::{Fault, Survey};
-use super::serve::{Request, answer, inspect};
-use super::ssh::{Body, Ssh, next_answer};
+use super::night::{BackupFault, TargetSurvey};
+use super::serve::{RemoteRequest, answer, inspect};
+use super::ssh::{Ssh, SshBody, next_answer};
 use crate::client::Client;
 use crate::client::backup::{Inventory, Origin, Progress, Sending};
 use crate::runtime;
@@ -21,7 +21,7 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(45);
 pub(super) struct Remote {
     transport: Transport,
     force: bool,
-    /// See [`Survey::takes_more`]. Assumed until the first answer.
+    /// See [`TargetSurvey::takes_more`]. Assumed until the first answer.
     takes_more: bool,
 }
 
@@ -44,29 +44,29 @@ impl Remote {
         }
     }
 
-    pub(super) async fn survey(&mut self) -> Result<Survey, Fault> {
-        let late = |_| Fault::new(format!("the target has not answered within {SURVEY_TIMEOUT:?}"));
-        let survey: Survey =
-            runtime::timeout(SURVEY_TIMEOUT, self.ask(Request::Survey)).await.map_err(late)??;
+    pub(super) async fn survey(&mut self) -> Result<TargetSurvey, BackupFault> {
+        let late = |_| BackupFault::new(format!("the target has not answered within {SURVEY_TIMEOUT:?}"));
+        let survey: TargetSurvey =
+            runtime::timeout(SURVEY_TIMEOUT, self.ask(RemoteRequest::Survey)).await.map_err(late)??;
         self.takes_more = survey.takes_more;
         Ok(survey)
     }
 
     pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
-        request: Request,
-    ) -> Result<T, Fault> {
+        request: RemoteRequest,
+    ) -> Result<T, BackupFault> {
         Box::pin(self.exchange(request, None)).await
     }
 
     /// The inventory of a night, and what has changed since.
-    pub(super) async fn inspect(&self, night: &str) -> Result<(Inventory, Vec<String>), Fault> {
+    pub(super) async fn inspect(&self, night: &str) -> Result<(Inventory, Vec<String>), BackupFault> {
         match &self.transport {
             // A direct answer passes through memory, and this one may be too long for that.
             Transport::Direct(client, dir) => {
                 Box::pin(inspect(client, dir, night)).await.map_err(|error| of_target(error.into()))
             }
-            Transport::Ssh(_) => self.ask(Request::Inspect(night.into())).await,
+            Transport::Ssh(_) => self.ask(RemoteRequest::Inspect(night.into())).await,
         }
     }
 
@@ -75,21 +75,21 @@ impl Remote {
         sending: Sending,
         all_attributes: bool,
         progress: &Progress,
-    ) -> Result<Origin, Fault> {
+    ) -> Result<Origin, BackupFault> {
         let force = self.force;
         let request = if self.takes_more {
-            Request::ReceiveFrames { force, all_attributes }
+            RemoteRequest::ReceiveFrames { force, all_attributes }
         } else {
-            Request::Receive { force }
+            RemoteRequest::Receive { force }
         };
         Box::pin(self.exchange(request, Some((sending, progress)))).await
     }
 
     async fn exchange<T: DeserializeOwned + Send + 'static>(
         &self,
-        request: Request,
+        request: RemoteRequest,
         stream: Stream<'_>,
-    ) -> Result<T, Fault> {
+    ) -> Result<T, BackupFault> {
         let (mut output, mut input) = tokio::io::duplex(PIPE_LEN);
         // Each side closes its end of the pipe when it is done.
         let writing = async move {
@@ -101,30 +101,32 @@ impl Remote {
                 Transport::Direct(client, dir) => {
                     let mut line = Vec::new();
                     Box::pin(answer(client, dir, &request, &mut input, &mut line)).await?;
-                    next_answer(&mut &line[..]).map_err(Fault::new)?.ok_or_else(|| Fault::new("no answer"))?
+                    next_answer(&mut &line[..])
+                        .map_err(BackupFault::new)?
+                        .ok_or_else(|| BackupFault::new("no answer"))?
                 }
                 Transport::Ssh(ssh) => {
                     if !self.takes_more {
                         ssh.log_out().await;
                     }
                     let body = match request {
-                        Request::ReceiveFrames { .. } => Body::Frames(input),
-                        Request::Receive { .. } => Body::Rest(input),
-                        _ => Body::None,
+                        RemoteRequest::ReceiveFrames { .. } => SshBody::Frames(input),
+                        RemoteRequest::Receive { .. } => SshBody::Rest(input),
+                        _ => SshBody::None,
                     };
-                    ssh.ask::<T>(&serde_json::to_string(&request).map_err(Fault::new)?, body).await
+                    ssh.ask::<T>(&serde_json::to_string(&request).map_err(BackupFault::new)?, body).await
                 }
             }
         };
         let (sent, answered) = join(writing, asking).await;
         match sent {
             // If the pipe broke, the target knows why.
-            Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(Fault::of_sender(error)),
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(BackupFault::of_sender(error)),
             _ => answered.map_err(of_target),
         }
     }
 }
 
-fn of_target(fault: Fault) -> Fault {
-    Fault { message: format!("target: {}", fault.message), ..fault }
+fn of_target(fault: BackupFault) -> BackupFault {
+    BackupFault { message: format!("target: {}", fault.message), ..fault }
 }

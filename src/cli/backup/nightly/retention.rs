@@ -54,8 +54,10 @@ impl Keep {
 
     /// The ids of the nights that no rule keeps. Every rule keeps the newest one, which is the next base.
     pub(super) fn expired(&self, oldest_first: &[&Origin]) -> BTreeSet<u128> {
-        let mut expired =
-            BTreeSet::from_iter(oldest_first.iter().filter(|_| !self.is_all()).map(|one| one.id));
+        let mut expired = BTreeSet::new();
+        if !self.is_all() {
+            expired.extend(oldest_first.iter().map(|one| one.id));
+        }
         let complete = Vec::from_iter(oldest_first.iter().copied().filter(|night| !night.is_incomplete()));
         for nights in [oldest_first, complete.as_slice()] {
             for clock in CLOCKS {
@@ -89,7 +91,9 @@ mod tests {
         let time = |day: i64| Timestamp::from_parts(day * 86_400, 0);
         let nights = Vec::from_iter(days.iter().zip(0_u128..).map(|(&(at, named), place)| {
             let mut night = Origin::from(&Snapshot::default());
-            (night.id, night.name, night.at) = (place << 64, name(time(named), 1), time(at));
+            night.id = place << 64;
+            night.name = name(time(named), 1);
+            night.at = time(at);
             if incomplete.contains(&place) { night.incomplete() } else { night }
         }));
         let daily = NonZeroU16::new(3);

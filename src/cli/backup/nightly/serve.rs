@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::frames::{self, PIPE_LEN};
-use super::night::{Fault, Night, Survey, is_full, tag_of};
+use super::night::{BackupFault, Night, TargetSurvey, is_full, tag_of};
 use super::ssh::wanted_dir;
 use crate::cli::backup::common::warn_of_left_out;
 use crate::cli::connect::connect;
@@ -30,7 +30,7 @@ const REQUEST_LEN_MAX: u64 = 1 << 20;
 const UNDONE: &str = "undone-backup";
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum RemoteRequest {
     Survey,
     Resumption,
     Gaps(String),
@@ -70,7 +70,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
         }
         let goes_on = match serde_json::from_slice(&line) {
             _ if line == b"\n" => true,
-            request @ Ok(Request::ReceiveFrames { .. }) => {
+            request @ Ok(RemoteRequest::ReceiveFrames { .. }) => {
                 let (output, mut stream) = tokio::io::duplex(PIPE_LEN);
                 let serving = async move { serve(global, args, request, &mut stream).await };
                 let (read, served) = join(frames::read(&mut input, output), serving).await;
@@ -78,7 +78,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
                 served.map(|()| read.is_ok())?
             }
             request => {
-                let is_last = matches!(request, Err(_) | Ok(Request::Receive { .. }));
+                let is_last = matches!(request, Err(_) | Ok(RemoteRequest::Receive { .. }));
                 serve(global, args, request, &mut input).await.map(|()| !is_last)?
             }
         };
@@ -92,22 +92,22 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
 async fn serve(
     global: &Global,
     args: &TargetArgs,
-    request: serde_json::Result<Request>,
+    request: serde_json::Result<RemoteRequest>,
     input: Input<'_>,
 ) -> Result<(), Failure> {
     let mut out = text::Out::new();
     let work = async {
         let forced = Path::new("/").join(&args.dir);
         if wanted_dir().is_some_and(|wanted| Path::new(&wanted) != forced) {
-            return Err(Fault::new(format!(
+            return Err(BackupFault::new(format!(
                 "this ssh key is confined to {}: name that directory, or use another key",
                 forced.display()
             )));
         }
         let request = request.map_err(|e| {
-            Fault::new(format!("this release does not know the request ({e}): upgrade its program"))
+            BackupFault::new(format!("this release does not know the request ({e}): upgrade its program"))
         })?;
-        let client = connect(global, ClientOptions::default()).await.map_err(Fault::new)?;
+        let client = connect(global, ClientOptions::default()).await.map_err(BackupFault::new)?;
         let answered = Box::pin(answer(&client, &args.dir, &request, input, &mut out)).await;
         client.close().await;
         answered
@@ -117,40 +117,42 @@ async fn serve(
     out.end()
 }
 
-fn line<T: Serialize>(out: &mut dyn Write, answer: &Result<T, Fault>) -> Result<(), Fault> {
+fn line<T: Serialize>(out: &mut dyn Write, answer: &Result<T, BackupFault>) -> Result<(), BackupFault> {
     // A login script, or an answer that has failed, may have begun a line.
-    writeln!(out).map_err(Fault::new)?;
-    serde_json::to_writer(&mut *out, answer).map_err(Fault::new)?;
-    writeln!(out).map_err(Fault::new)
+    writeln!(out).map_err(BackupFault::new)?;
+    serde_json::to_writer(&mut *out, answer).map_err(BackupFault::new)?;
+    writeln!(out).map_err(BackupFault::new)
 }
 
 pub(super) async fn answer(
     client: &Client,
     dir: &Path,
-    request: &Request,
+    request: &RemoteRequest,
     input: Input<'_>,
     out: &mut dyn Write,
-) -> Result<(), Fault> {
+) -> Result<(), BackupFault> {
     match request {
-        Request::Survey => line(out, &Ok(survey(client, dir).await?)),
-        Request::Resumption => line(out, &Ok(client.resumption(dir).await?)),
-        Request::Gaps(name) => line(out, &Ok(client.gaps_of(&client.snapshot(dir, name).await?).await?)),
-        Request::Receive { force } => line(out, &Ok(receive(client, dir, *force, false, input).await?)),
-        Request::ReceiveFrames { force, all_attributes } => {
+        RemoteRequest::Survey => line(out, &Ok(survey(client, dir).await?)),
+        RemoteRequest::Resumption => line(out, &Ok(client.resumption(dir).await?)),
+        RemoteRequest::Gaps(name) => {
+            line(out, &Ok(client.gaps_of(&client.snapshot(dir, name).await?).await?))
+        }
+        RemoteRequest::Receive { force } => line(out, &Ok(receive(client, dir, *force, false, input).await?)),
+        RemoteRequest::ReceiveFrames { force, all_attributes } => {
             line(out, &Ok(receive(client, dir, *force, *all_attributes, input).await?))
         }
-        Request::HasAllAttributes(name) => {
+        RemoteRequest::HasAllAttributes(name) => {
             line(out, &Ok(client.has_all_attributes(&client.snapshot(dir, name).await?).await?))
         }
-        Request::Prune(expired) => line(out, &Ok(prune(client, dir, expired).await?)),
-        Request::Inspect(name) => {
+        RemoteRequest::Prune(expired) => line(out, &Ok(prune(client, dir, expired).await?)),
+        RemoteRequest::Inspect(name) => {
             let (inventory, changes) = Box::pin(inspect(client, dir, name)).await?;
-            line(out, &Ok((inventory.into_map().map_err(Fault::new)?, changes)))
+            line(out, &Ok((inventory.into_map().map_err(BackupFault::new)?, changes)))
         }
     }
 }
 
-async fn survey(client: &Client, dir: &Path) -> Result<Survey, ClientError> {
+async fn survey(client: &Client, dir: &Path) -> Result<TargetSurvey, ClientError> {
     let path = PathBuf::from_iter(Path::new("/").join(dir).components());
     let (nearest, which) = match client.stat(path.join("")).await {
         Ok(dir) => (dir.inode, Which::Of(dir.inode)),
@@ -164,7 +166,7 @@ async fn survey(client: &Client, dir: &Path) -> Result<Survey, ClientError> {
     let nights = all.map(|one| Night { origin: (&one).into(), is_received: one.is_received() }).collect();
     let cluster = client.refresh_map().await?.cluster;
     let above = Some((cluster.0, above(client, nearest).await?));
-    Ok(Survey { identity: format!("{cluster} {}", path.display()), above, nights, takes_more: true })
+    Ok(TargetSurvey { identity: format!("{cluster} {}", path.display()), above, nights, takes_more: true })
 }
 
 /// `dir` and the directories above it, as far as the key reaches.
@@ -187,8 +189,8 @@ async fn receive(
     all_attributes: bool,
     input: Input<'_>,
 ) -> Result<Origin, ClientError> {
-    let (if_changed, progress) =
-        (if force { IfChanged::RollBack } else { IfChanged::Refuse }, Progress::default());
+    let if_changed = if force { IfChanged::RollBack } else { IfChanged::Refuse };
+    let progress = Progress::default();
     // A target without a night may be somebody else's, which a stream that does not fit must leave alone.
     if !survey(client, dir).await?.nights.is_empty() {
         client.undo_receive(dir, UNDONE).await?;
@@ -198,8 +200,6 @@ async fn receive(
     warn_of_left_out(&progress);
     let error = match received {
         Ok(copy) => return Ok((&copy).into()),
-        // That advice is for those who send by hand.
-        Err(ClientError::Partial { source, left }) if left.contains("send --resume") => *source,
         Err(error) => error,
     };
     if is_full(&error)

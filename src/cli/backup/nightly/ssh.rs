@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_util::sync::CancellationToken;
 
 use super::frames::{self, PIECE_LEN};
-use super::night::Fault;
+use super::night::BackupFault;
 use super::openssh::Shell;
 use crate::runtime;
 
@@ -33,7 +33,7 @@ pub(super) struct Ssh {
 }
 
 /// What follows the line of a request.
-pub(super) enum Body {
+pub(super) enum SshBody {
     None,
     Frames(DuplexStream),
     /// A stream that ends with the input of the login.
@@ -61,10 +61,10 @@ impl Ssh {
     pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         line: &str,
-        body: Body,
-    ) -> Result<T, Fault> {
+        body: SshBody,
+    ) -> Result<T, BackupFault> {
         let Login { mut process, input, mut output } =
-            self.log_in().map_err(|e| Fault::new(format!("cannot start ssh: {e}")))?;
+            self.log_in().map_err(|e| BackupFault::new(format!("cannot start ssh: {e}")))?;
         let answered = CancellationToken::new();
         let listen = async {
             let heard = runtime::blocking("ssh", move || (next_answer(&mut output), output)).await;
@@ -73,7 +73,7 @@ impl Ssh {
         };
         let (input, (answer, output)) = join(send(input, line, body, &answered), listen).await;
         // If the request could not be written, the answer or the exit code tells why.
-        match (answer.map_err(Fault::new)?, input.ok().flatten()) {
+        match (answer.map_err(BackupFault::new)?, input.ok().flatten()) {
             (Some(answer), Some(input)) => {
                 *self.idle.lock() = Some(Login { process, input, output });
                 answer
@@ -93,7 +93,8 @@ impl Ssh {
         {
             return Ok(login);
         }
-        let ((stdin, input), (output, stdout)) = (io::pipe()?, io::pipe()?);
+        let (stdin, input) = io::pipe()?;
+        let (output, stdout) = io::pipe()?;
         let child = self
             .shell
             .command(&[])
@@ -111,12 +112,12 @@ impl Ssh {
         process.wait().await;
     }
 
-    fn silence(&self, status: Option<ExitStatus>) -> Fault {
+    fn silence(&self, status: Option<ExitStatus>) -> BackupFault {
         let login = &self.shell.login;
         let Some(status) = status else {
-            return Fault::new(format!("{login} gave no answer: repeat the command"));
+            return BackupFault::new(format!("{login} gave no answer: repeat the command"));
         };
-        Fault::new(match status.code() {
+        BackupFault::new(match status.code() {
             Some(2) => {
                 format!("{login} has an earlier release of pohmelfs, or refuses its flags: upgrade it")
             }
@@ -141,17 +142,17 @@ pub(super) fn wanted_dir() -> Option<String> {
 async fn send(
     mut input: File,
     line: &str,
-    body: Body,
+    body: SshBody,
     answered: &CancellationToken,
 ) -> io::Result<Option<File>> {
     input.write_all(format!("{line}\n").as_bytes()).await?;
     match body {
-        Body::None => {}
-        Body::Rest(stream) => {
+        SshBody::None => {}
+        SshBody::Rest(stream) => {
             let mut stream = tokio::io::BufReader::with_capacity(PIECE_LEN, stream);
             return tokio::io::copy_buf(&mut stream, &mut input).await.map(|_| None);
         }
-        Body::Frames(mut stream) => {
+        SshBody::Frames(mut stream) => {
             let mut piece = vec![0; PIECE_LEN];
             while let Some(len @ 1..) =
                 answered.run_until_cancelled(stream.read(&mut piece)).await.transpose()?
@@ -171,7 +172,7 @@ async fn send(
 /// answer. No line is kept in memory.
 pub(super) fn next_answer<T: DeserializeOwned>(
     output: &mut impl BufRead,
-) -> io::Result<Option<Result<T, Fault>>> {
+) -> io::Result<Option<Result<T, BackupFault>>> {
     while !output.fill_buf()?.is_empty() {
         let mut start = Vec::new();
         Line(&mut *output).take(6).read_to_end(&mut start)?;

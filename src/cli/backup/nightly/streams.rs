@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-use super::night::{Fault, Night, Survey, is_full, tag_of};
+use super::night::{BackupFault, Night, TargetSurvey, is_full, tag_of};
 use crate::cli::backup::stream_file::{StreamFile, is_locked, remove_if_there, sync_dir};
 use crate::cli::text;
 use crate::client::ClientError;
@@ -39,14 +39,14 @@ pub(super) struct Streams {
     /// Why the others cannot.
     flaws: Vec<String>,
     /// The place and the tag of the last file, whole or not.
-    last: Option<(Place, u32)>,
+    last: Option<(ChainPosition, u32)>,
 }
 
 /// The number of a chain, and an index in it.
-type Place = (u32, u32);
+type ChainPosition = (u32, u32);
 
 struct Stream {
-    place: Place,
+    place: ChainPosition,
     path: PathBuf,
     night: Origin,
 }
@@ -79,8 +79,8 @@ impl Streams {
         Ok(Self { dir: dir.canonicalize()?, id, _lock: lock, is_unguarded, full_every, whole, flaws, last })
     }
 
-    pub(super) async fn survey(&mut self) -> Result<Survey, Fault> {
-        let files = self.files().map_err(|e| Fault::at(&self.dir, e))?;
+    pub(super) async fn survey(&mut self) -> Result<TargetSurvey, BackupFault> {
+        let files = self.files().map_err(|e| BackupFault::at(&self.dir, e))?;
         self.last = files.last().map(|(place, tag, _)| (*place, *tag));
         self.whole.clear();
         for (place, _, name) in files {
@@ -95,12 +95,12 @@ impl Streams {
                 }
                 Ok(_) => "its base is missing or damaged".to_owned(),
                 Err(error) if error.kind() == ErrorKind::InvalidData => error.to_string(),
-                Err(error) => return Err(Fault::at(&path, error)),
+                Err(error) => return Err(BackupFault::at(&path, error)),
             };
             self.flaws.push(format!("{} cannot be restored: {flaw}", path.display()));
         }
         let nights = self.whole.iter().map(|one| Night { origin: one.night.clone(), is_received: true });
-        Ok(Survey {
+        Ok(TargetSurvey {
             identity: format!("{} {}", self.id, self.dir.display()),
             above: None,
             takes_more: false,
@@ -108,7 +108,7 @@ impl Streams {
         })
     }
 
-    fn files(&self) -> io::Result<BTreeSet<(Place, u32, String)>> {
+    fn files(&self) -> io::Result<BTreeSet<(ChainPosition, u32, String)>> {
         let parse = |name: &str| {
             let mut parts = name.strip_suffix(".stream")?.splitn(3, '-');
             let place = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
@@ -133,11 +133,14 @@ impl Streams {
         gaps.inspect_err(|fault| text::complain(&format!("a new chain begins: {}", fault.message))).ok()
     }
 
-    pub(super) async fn gaps(&self, night: &Origin) -> Result<Vec<InodeId>, Fault> {
-        let Some(Stream { path, .. }) = self.chain(night).last().filter(|_| night.is_incomplete()) else {
+    pub(super) async fn gaps(&self, night: &Origin) -> Result<Vec<InodeId>, BackupFault> {
+        let Some(Stream { path, .. }) = self.chain(night).last() else {
             return Ok(Vec::new());
         };
-        backup::gaps_of_stream(&mut open(path).await?).await.map_err(|e| Fault::at(path, e))
+        if !night.is_incomplete() {
+            return Ok(Vec::new());
+        }
+        backup::gaps_of_stream(&mut open(path).await?).await.map_err(|e| BackupFault::at(path, e))
     }
 
     /// The streams that make a night.
@@ -150,7 +153,7 @@ impl Streams {
         &self,
         prepare: impl AsyncFnOnce(&Resumption) -> Result<Sending, ClientError>,
         progress: &Progress,
-    ) -> Result<Origin, Fault> {
+    ) -> Result<Origin, BackupFault> {
         let partial = self.dir.join("next.partial");
         let work = async {
             let (mut file, resume, len) = match reopen(&partial).await {
@@ -177,25 +180,27 @@ impl Streams {
         };
         let stored = Box::pin(work).await;
         if stored.as_ref().is_err_and(is_full) {
-            remove_if_there(&partial).map_err(|e| Fault::at(&partial, e))?;
+            remove_if_there(&partial).map_err(|e| BackupFault::at(&partial, e))?;
         }
         stored.map_err(|error| {
-            Fault::of_sender(if let ClientError::Io(_) = error { error.at(&self.dir) } else { error })
+            BackupFault::of_sender(if let ClientError::Io(_) = error { error.at(&self.dir) } else { error })
         })
     }
 
-    pub(super) async fn prune(&self, expired: &BTreeSet<u128>) -> Result<Vec<String>, Fault> {
+    pub(super) async fn prune(&self, expired: &BTreeSet<u128>) -> Result<Vec<String>, BackupFault> {
         let chains = self.whole.chunk_by(|a, b| a.place.0 == b.place.0);
         let ends =
             chains.flat_map(|chain| chain.iter().rev().take_while(|one| expired.contains(&one.night.id)));
         let needless = Vec::from_iter(ends);
-        if let Some(best) = self.best().filter(|_| !needless.is_empty()) {
+        if let Some(best) = self.best()
+            && !needless.is_empty()
+        {
             for stream in self.chain(&best.night) {
                 stream.verify().await?;
             }
         }
         for Stream { path, .. } in &needless {
-            fs::remove_file(path).and_then(|()| sync_dir(&self.dir)).map_err(|e| Fault::at(path, e))?;
+            fs::remove_file(path).and_then(|()| sync_dir(&self.dir)).map_err(|e| BackupFault::at(path, e))?;
         }
         Ok(needless.iter().map(|one| one.night.name.clone()).collect())
     }
@@ -219,8 +224,10 @@ impl Streams {
     }
 
     /// The inventory of a night, and the flaws of all other streams.
-    pub(super) async fn inspect(&self, night: &Origin) -> Result<(Inventory, Vec<String>), Fault> {
-        let (chain, mut files, mut flaws) = (self.chain(night), Vec::new(), self.flaws.clone());
+    pub(super) async fn inspect(&self, night: &Origin) -> Result<(Inventory, Vec<String>), BackupFault> {
+        let chain = self.chain(night);
+        let mut files = Vec::new();
+        let mut flaws = self.flaws.clone();
         for stream in &self.whole {
             let verified = stream.verify().await;
             if chain.iter().any(|one| one.path == stream.path) {
@@ -230,18 +237,21 @@ impl Streams {
                 flaws.extend(verified.err().map(|fault| fault.message));
             }
         }
-        Ok((backup::inventory_of_streams(&mut files).await.map_err(|e| Fault::at(&self.dir, e))?, flaws))
+        Ok((
+            backup::inventory_of_streams(&mut files).await.map_err(|e| BackupFault::at(&self.dir, e))?,
+            flaws,
+        ))
     }
 }
 
 impl Stream {
-    async fn verify(&self) -> Result<(), Fault> {
+    async fn verify(&self) -> Result<(), BackupFault> {
         let why = match backup::verify(&mut open(&self.path).await?, &Progress::default()).await {
             Ok(header) if header.snapshot.id == self.night.id => return Ok(()),
             Ok(header) => format!("the stream has the night {}", header.snapshot.name),
             Err(error) => error.to_string(),
         };
-        Err(Fault::new(format!("{}: {why}; --full-every 1 begins a new chain", self.path.display())))
+        Err(BackupFault::new(format!("{}: {why}; --full-every 1 begins a new chain", self.path.display())))
     }
 }
 
@@ -256,7 +266,8 @@ async fn reopen(partial: &Path) -> io::Result<(StreamFile<'_>, Resumption, u64)>
 /// Locks the file with the id of a target. Returns the id, which a writer makes if there is none, and true
 /// if the filesystem has no locks.
 fn lock_id(mut file: &File, may_write: bool) -> io::Result<(String, bool)> {
-    let (attempt, mut id) = (if may_write { file.try_lock() } else { file.try_lock_shared() }, Vec::new());
+    let attempt = if may_write { file.try_lock() } else { file.try_lock_shared() };
+    let mut id = Vec::new();
     let is_unguarded = !is_locked(attempt, "another backup uses this target: wait for its end")?;
     file.take(32).read_to_end(&mut id)?;
     // Without a journal, a power cut may leave any bytes in a new file. They serve as well.
@@ -271,6 +282,6 @@ fn lock_id(mut file: &File, may_write: bool) -> io::Result<(String, bool)> {
     Ok((id, is_unguarded))
 }
 
-async fn open(path: &Path) -> Result<tokio::fs::File, Fault> {
-    tokio::fs::File::open(path).await.map_err(|e| Fault::at(path, e))
+async fn open(path: &Path) -> Result<tokio::fs::File, BackupFault> {
+    tokio::fs::File::open(path).await.map_err(|e| BackupFault::at(path, e))
 }

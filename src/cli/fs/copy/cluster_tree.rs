@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use super::super::attributes::{Attributes, DEFAULT_LIST, is_copied};
+use super::super::attributes::{DEFAULT_LIST, FileAttributes, is_copied};
 use super::super::tree::require_listable;
 use super::flags::Flags;
 use super::local_tree::LocalTree;
 use super::same_bytes::SameBytes;
-use super::side::{PAGE, Page, Route, Side, Stat};
+use super::side::{CopyRoute, ListingPage, PAGE, Side, Stat};
 use crate::client::{Client, ClientError};
 use crate::runtime;
 use crate::types::copies::ACCESS_LIST;
@@ -42,7 +42,7 @@ pub struct ClusterTree<'c> {
     follows: bool,
     preserves: bool,
     /// `None` stands for the directory of the roots.
-    dirs: RefCell<HashMap<Option<Route>, Rc<OnceCell<Dir>>>>,
+    dirs: RefCell<HashMap<Option<CopyRoute>, Rc<OnceCell<Dir>>>>,
 }
 
 impl<'c> ClusterTree<'c> {
@@ -58,7 +58,7 @@ impl<'c> ClusterTree<'c> {
     /// of the inodes that it has seen last, so after a refusal the path is looked up again.
     pub async fn with_tokens<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
-        route: &Route,
+        route: &CopyRoute,
         call: impl Fn() -> F,
     ) -> Result<T, ClientError> {
         let mut done = Box::pin(call()).await;
@@ -75,7 +75,7 @@ impl<'c> ClusterTree<'c> {
         done.map_err(|error| error.at(self.path(route)))
     }
 
-    async fn look_up(&self, route: &Route) -> Result<Option<Stat>, ClientError> {
+    async fn look_up(&self, route: &CopyRoute) -> Result<Option<Stat>, ClientError> {
         let found = match route.names.last() {
             Some(name) => self.client.child(self.dir_of(route).await?.inode, name).await?,
             None => match self.client.resolve(&self.roots[route.root], self.follows).await {
@@ -87,7 +87,7 @@ impl<'c> ClusterTree<'c> {
     }
 
     /// The directory that has the name `route`.
-    pub async fn dir_of(&self, route: &Route) -> Result<Dir, ClientError> {
+    pub async fn dir_of(&self, route: &CopyRoute) -> Result<Dir, ClientError> {
         let parent = route.parent();
         let describe = || async {
             let stat = match &parent {
@@ -117,11 +117,11 @@ impl<'c> ClusterTree<'c> {
     }
 
     /// Notes a new directory, or with `None` that one has changed.
-    pub fn note_dir(&self, route: &Route, dir: Option<Dir>) {
+    pub fn note_dir(&self, route: &CopyRoute, dir: Option<Dir>) {
         self.dirs_with_room().insert(Some(route.clone()), Rc::new(OnceCell::new_with(dir)));
     }
 
-    fn dirs_with_room(&self) -> std::cell::RefMut<'_, HashMap<Option<Route>, Rc<OnceCell<Dir>>>> {
+    fn dirs_with_room(&self) -> std::cell::RefMut<'_, HashMap<Option<CopyRoute>, Rc<OnceCell<Dir>>>> {
         let mut dirs = self.dirs.borrow_mut();
         if dirs.len() >= DIRS_MAX {
             dirs.clear();
@@ -130,7 +130,7 @@ impl<'c> ClusterTree<'c> {
     }
 
     /// True if `file` has the bytes of the local file at `route`.
-    pub async fn has_bytes_of(&self, route: &Route, file: &Stat, local: &LocalTree) -> bool {
+    pub async fn has_bytes_of(&self, route: &CopyRoute, file: &Stat, local: &LocalTree) -> bool {
         let compare = || async {
             let (open, metadata) = local.at(route, |place| place.open()).await?;
             if let Some(time) = Stat::from(&metadata).unsettled_for(runtime::wall_clock()) {
@@ -167,11 +167,16 @@ impl Side for ClusterTree<'_> {
         &self.roots
     }
 
-    async fn stat(&self, route: &Route) -> Result<Option<Stat>, ClientError> {
+    async fn stat(&self, route: &CopyRoute) -> Result<Option<Stat>, ClientError> {
         self.with_tokens(route, || self.look_up(route)).await
     }
 
-    async fn page(&self, route: &Route, dir: &Stat, cursor: &mut Self::Cursor) -> Result<Page, ClientError> {
+    async fn page(
+        &self,
+        route: &CopyRoute,
+        dir: &Stat,
+        cursor: &mut Self::Cursor,
+    ) -> Result<ListingPage, ClientError> {
         // An earlier copy may have given a directory a mode that shuts out its owner, who can change that.
         if cursor.is_none() && dir.basic.uid != self.client.cred().uid {
             self.with_tokens(route, || require_listable(self.client, dir.id.inode)).await?;
@@ -182,10 +187,13 @@ impl Side for ClusterTree<'_> {
         *cursor = listed.last().map(|last| last.cookie);
         let entry =
             |Listed { name, seen, .. }| Ok((name, Stat { is_bare: seen.bare, ..Stat::from(&seen.attr) }));
-        Ok(Page { is_last: end || listed.is_empty(), entries: listed.into_iter().map(entry).collect() })
+        Ok(ListingPage {
+            is_last: end || listed.is_empty(),
+            entries: listed.into_iter().map(entry).collect(),
+        })
     }
 
-    async fn attributes(&self, route: &Route, stat: &Stat) -> Result<Attributes, ClientError> {
+    async fn attributes(&self, route: &CopyRoute, stat: &Stat) -> Result<FileAttributes, ClientError> {
         let mut all = stat.basic.clone();
         if !stat.is_bare {
             all.xattrs = self.with_tokens(route, || self.xattrs(stat.id.inode)).await?;
@@ -193,7 +201,7 @@ impl Side for ClusterTree<'_> {
         Ok(all)
     }
 
-    async fn read_link(&self, route: &Route, stat: &Stat) -> Result<Bytes, ClientError> {
+    async fn read_link(&self, route: &CopyRoute, stat: &Stat) -> Result<Bytes, ClientError> {
         self.with_tokens(route, || self.client.readlink_at(stat.id.inode)).await
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use clap::Args;
 
 use super::super::name_conflicts::refusal;
+use crate::cli::connect::RateLimit;
 use crate::cli::{Failure, text};
 use crate::client::ClientError;
 use crate::types::Name;
@@ -35,6 +36,8 @@ pub struct Flags {
     /// Neither copy nor delete what has exactly this name, in any directory. Can be repeated
     #[arg(long, value_name = "NAME", value_parser = exact_name, hide_short_help = true)]
     pub exclude: Vec<Name>,
+    #[command(flatten)]
+    pub rate: RateLimit,
     /// List the changes, and make none
     #[arg(short = 'n', long)]
     pub dry_run: bool,

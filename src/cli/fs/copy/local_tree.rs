@@ -14,10 +14,10 @@ use bytes::Bytes;
 use rustix::fs::{self, AtFlags, CWD, Mode, OFlags, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 
-use super::super::attributes::{Attributes, is_copied, local_names};
+use super::super::attributes::{FileAttributes, is_copied, local_names};
 use super::super::join;
 use super::super::name_conflicts::is_descriptor;
-use super::side::{PAGE, Page, Route, Side, Stat};
+use super::side::{CopyRoute, ListingPage, PAGE, Side, Stat};
 use crate::client::ClientError;
 use crate::runtime;
 use crate::types::Name;
@@ -41,14 +41,14 @@ pub fn existing(path: &Path) -> io::Result<Option<Metadata>> {
 
 /// A path for system calls, which is valid while this value lives. Its methods block.
 #[derive(Clone)]
-pub struct Place {
+pub struct LocalPath {
     pub path: PathBuf,
     /// True if a symlink here stands for the file behind it.
     follows: bool,
     _dir: Option<Arc<OwnedFd>>,
 }
 
-impl Place {
+impl LocalPath {
     /// The directory that has this name now.
     pub fn enter(&self) -> io::Result<Self> {
         let dir = fs::open(&self.path, self.flags(OFlags::PATH | OFlags::DIRECTORY), Mode::empty())?;
@@ -97,33 +97,41 @@ impl LocalTree {
     /// Runs `work` on a thread for blocking work.
     pub async fn at<T: Send + 'static>(
         &self,
-        route: &Route,
-        work: impl FnOnce(Place) -> io::Result<T> + Send + 'static,
+        route: &CopyRoute,
+        work: impl FnOnce(LocalPath) -> io::Result<T> + Send + 'static,
     ) -> Result<T, ClientError> {
-        let (path, names) = (self.roots[route.root].clone(), route.names.clone());
-        let root = Place { follows: self.follows || is_descriptor(&path), path, _dir: None };
+        let path = self.roots[route.root].clone();
+        let names = route.names.clone();
+        let root = LocalPath { follows: self.follows || is_descriptor(&path), path, _dir: None };
         let done =
-            runtime::blocking("use local file", move || work(names.iter().try_fold(root, Place::child)?));
+            runtime::blocking("use local file", move || work(names.iter().try_fold(root, LocalPath::child)?));
         done.await.map_err(|error| ClientError::Io(error).at(self.path(route)))
     }
 }
 
 impl Side for LocalTree {
-    type Cursor = Option<(Place, ReadDir)>;
+    type Cursor = Option<(LocalPath, ReadDir)>;
 
     fn roots(&self) -> &[PathBuf] {
         &self.roots
     }
 
-    async fn stat(&self, route: &Route) -> Result<Option<Stat>, ClientError> {
-        let stat = |at: Place| if at.follows { at.path.metadata().map(Some) } else { existing(&at.path) };
+    async fn stat(&self, route: &CopyRoute) -> Result<Option<Stat>, ClientError> {
+        let stat = |at: LocalPath| if at.follows { at.path.metadata().map(Some) } else { existing(&at.path) };
         Ok(self.at(route, stat).await?.as_ref().map(Stat::from))
     }
 
-    async fn page(&self, route: &Route, dir: &Stat, cursor: &mut Self::Cursor) -> Result<Page, ClientError> {
-        let (open, shown, device, finds_bare) =
-            (cursor.take(), self.path(route), dir.id.device, self.finds_bare);
-        let read = move |place: Place| {
+    async fn page(
+        &self,
+        route: &CopyRoute,
+        dir: &Stat,
+        cursor: &mut Self::Cursor,
+    ) -> Result<ListingPage, ClientError> {
+        let open = cursor.take();
+        let shown = self.path(route);
+        let device = dir.id.device;
+        let finds_bare = self.finds_bare;
+        let read = move |place: LocalPath| {
             let (dir, mut names) = match open {
                 Some(open) => open,
                 None => place.enter().and_then(|dir| dir.path.read_dir().map(|names| (dir, names)))?,
@@ -139,15 +147,15 @@ impl Side for LocalTree {
         };
         let (entries, open) = self.at(route, read).await?;
         *cursor = Some(open);
-        Ok(Page { is_last: entries.len() < PAGE.into(), entries })
+        Ok(ListingPage { is_last: entries.len() < PAGE.into(), entries })
     }
 
-    async fn attributes(&self, route: &Route, stat: &Stat) -> Result<Attributes, ClientError> {
+    async fn attributes(&self, route: &CopyRoute, stat: &Stat) -> Result<FileAttributes, ClientError> {
         let basic = stat.basic.clone();
         if stat.is_bare {
             return Ok(basic);
         }
-        let read = move |place: Place| match (&place.path, place.follows) {
+        let read = move |place: LocalPath| match (&place.path, place.follows) {
             (path, true) => {
                 basic.with_local(|to| fs::listxattr(path, to), |name, to| fs::getxattr(path, name, to))
             }
@@ -158,14 +166,15 @@ impl Side for LocalTree {
         self.at(route, read).await
     }
 
-    async fn read_link(&self, route: &Route, _: &Stat) -> Result<Bytes, ClientError> {
+    async fn read_link(&self, route: &CopyRoute, _: &Stat) -> Result<Bytes, ClientError> {
         Ok(self.at(route, |place| place.path.read_link()).await?.into_os_string().into_vec().into())
     }
 }
 
 /// `device` is that of the entry's directory.
 fn examine(entry: &DirEntry, device: u64, finds_bare: bool) -> Result<(Name, Stat), ClientError> {
-    let (mut stat, path) = (Stat::from(&entry.metadata()?), entry.path());
+    let mut stat = Stat::from(&entry.metadata()?);
+    let path = entry.path();
     // An error comes again when the attributes are read.
     stat.is_bare = finds_bare
         && local_names(|to| fs::llistxattr(&path, to))

@@ -21,13 +21,13 @@ mod survey;
 mod up_to_date;
 mod work;
 
-use self::job::{Copier, Job};
+use self::job::{Copier, CopyJob};
 use self::side::Stat;
 use crate::client::ClientError;
 
 /// Copies the roots of the source, which have the attributes `roots`. An error ends the whole copy; failures
 /// of single names are in the report.
-pub async fn run(job: &Job<'_, impl Copier>, roots: Vec<Stat>) -> Result<(), ClientError> {
+pub async fn run(job: &CopyJob<'_, impl Copier>, roots: Vec<Stat>) -> Result<(), ClientError> {
     let plan = Box::pin(survey::survey(job, roots)).await?;
     Box::pin(work::carry_out(job, &plan)).await
 }

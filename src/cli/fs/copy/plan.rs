@@ -7,26 +7,26 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::job::{Need, Pair};
-use super::side::{FileId, Route, Stat};
+use super::side::{CopyRoute, FileId, Stat};
 use super::spool::Spool;
 use crate::client::ClientError;
 
 /// Orders names by their depth, so that a directory comes before its entries.
-pub type TopDown = (usize, Route);
-pub type BottomUp = (Reverse<usize>, Route);
+pub type TopDown = (usize, CopyRoute);
+pub type BottomUp = (Reverse<usize>, CopyRoute);
 
-pub fn top_down(route: &Route) -> TopDown {
+pub fn top_down(route: &CopyRoute) -> TopDown {
     (route.names.len(), route.clone())
 }
 
-pub fn bottom_up(route: &Route) -> BottomUp {
+pub fn bottom_up(route: &CopyRoute) -> BottomUp {
     (Reverse(route.names.len()), route.clone())
 }
 
 /// Brings the names of a file together.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FileKey {
-    Single(Route),
+    Single(CopyRoute),
     Linked(FileId),
 }
 
@@ -53,12 +53,12 @@ impl Spared {
 }
 
 #[derive(Default)]
-pub struct Plan {
+pub struct CopyPlan {
     /// All directories of the source.
     pub dirs: Spool<TopDown, Pair>,
     /// The directories whose entries change. They may repeat.
     pub touched: Spool<TopDown, ()>,
-    last_touched: RefCell<Option<Route>>,
+    last_touched: RefCell<Option<CopyRoute>>,
     /// The first name of a file is the one that needs least.
     pub files: Spool<FileKey, Pair>,
     pub file_count: Cell<u64>,
@@ -70,28 +70,29 @@ pub struct Plan {
     pub extraneous: Spool<BottomUp, Stat>,
     pub leftovers: Spool<BottomUp, Stat>,
     /// The directories that cannot be emptied, each with one name that stays below it.
-    blocked: RefCell<HashMap<Route, (Spared, Route)>>,
+    blocked: RefCell<HashMap<CopyRoute, (Spared, CopyRoute)>>,
     /// True if something could not be listed. Then nothing proves that the source lacks a name.
     pub has_gaps: Cell<bool>,
 }
 
-impl Plan {
+impl CopyPlan {
     /// Notes that `route` stays, so that the directories above it cannot go.
-    pub fn spare(&self, route: &Route, why: Spared) {
-        let (mut blocked, cause) = (self.blocked.borrow_mut(), (why, route.clone()));
-        for dir in std::iter::successors(route.parent(), Route::parent) {
+    pub fn spare(&self, route: &CopyRoute, why: Spared) {
+        let mut blocked = self.blocked.borrow_mut();
+        let cause = (why, route.clone());
+        for dir in std::iter::successors(route.parent(), CopyRoute::parent) {
             if blocked.get(&dir).is_none_or(|known| cause < *known) {
                 blocked.insert(dir, cause.clone());
             }
         }
     }
 
-    pub fn blocker_of(&self, dir: &Route) -> Option<(Spared, Route)> {
+    pub fn blocker_of(&self, dir: &CopyRoute) -> Option<(Spared, CopyRoute)> {
         self.blocked.borrow().get(dir).cloned()
     }
 
     /// Notes that a name is made, replaced or removed.
-    pub async fn touch_parent(&self, route: &Route) -> Result<(), ClientError> {
+    pub async fn touch_parent(&self, route: &CopyRoute) -> Result<(), ClientError> {
         let Some(dir) = route.parent() else { return Ok(()) };
         if self.last_touched.replace(Some(dir.clone())).as_ref() == Some(&dir) {
             return Ok(());

@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::super::Failures;
-use super::super::attributes::Keeper;
+use super::super::attributes::AttributeKeeper;
 use super::flags::Flags;
 use crate::cli::{Failure, progress, text};
 use crate::client::ClientError;
 
 #[derive(Clone, Copy)]
-pub enum Change {
+pub enum CopyChange {
     Copy { len: u64 },
     Link,
     MakeDir,
@@ -65,22 +65,23 @@ impl<'a> Report<'a> {
         self.counts.lock().unchanged += 1;
     }
 
-    pub fn changed(&self, change: Change, path: &Path) {
+    pub fn changed(&self, change: CopyChange, path: &Path) {
         let counts = &mut *self.counts.lock();
         let (action, count) = match change {
-            Change::Copy { len } => {
+            CopyChange::Copy { len } => {
                 counts.bytes = counts.bytes.saturating_add(len);
                 ("copy", &mut counts.copied)
             }
-            Change::Link => ("link", &mut counts.linked),
-            Change::MakeDir => ("mkdir", &mut counts.directories),
-            Change::Attributes => ("attributes", &mut counts.attributes),
-            Change::Delete => ("delete", &mut counts.deleted),
-            Change::Leftover => ("leftover", &mut counts.leftovers),
+            CopyChange::Link => ("link", &mut counts.linked),
+            CopyChange::MakeDir => ("mkdir", &mut counts.directories),
+            CopyChange::Attributes => ("attributes", &mut counts.attributes),
+            CopyChange::Delete => ("delete", &mut counts.deleted),
+            CopyChange::Leftover => ("leftover", &mut counts.leftovers),
         };
         *count += 1;
         if self.flags.dry_run || self.flags.list {
-            let (mut object, path) = (json!({ "action": action }), path.as_os_str().as_bytes());
+            let mut object = json!({ "action": action });
+            let path = path.as_os_str().as_bytes();
             text::put_path(&mut object, path);
             self.print(&object, &format!("{action:10} {}", text::shown(path)));
         }
@@ -95,11 +96,12 @@ impl<'a> Report<'a> {
     }
 
     /// Prints the summary, and returns the exit code.
-    pub fn end(self, keeper: &Keeper) -> Result<ExitCode, Failure> {
+    pub fn end(self, keeper: &AttributeKeeper) -> Result<ExitCode, Failure> {
         keeper.tell();
         let Counts { copied, bytes, linked, directories, attributes, deleted, leftovers, unchanged } =
             *self.counts.lock();
-        let (failed, foreign_acls) = (self.failures.lock().0, keeper.foreign_list_count());
+        let failed = self.failures.lock().0;
+        let foreign_acls = keeper.foreign_list_count();
         if self.flags.has_summary() {
             let object = json!({
                 "copied": copied, "bytes": bytes, "linked": linked, "directories": directories,

@@ -1,10 +1,10 @@
 //! The names under which the cluster's other commands keep their unfinished work.
 
-use super::side::Route;
+use super::side::CopyRoute;
 use crate::types::objects::UPLOADS;
 
 /// True for a reserved name, and for everything below one.
-pub fn covers(route: &Route) -> bool {
+pub fn covers(route: &CopyRoute) -> bool {
     route.names.iter().any(|name| is_reserved(name.as_bytes()))
 }
 

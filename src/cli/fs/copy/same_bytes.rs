@@ -31,7 +31,8 @@ impl SameBytes {
         len: u64,
         check: impl FnOnce(&File, u64) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
-        let (file, at) = (self.file.clone(), self.at);
+        let file = self.file.clone();
+        let at = self.at;
         self.at += len;
         runtime::blocking("compare local file", move || check(&file, at)).await
     }

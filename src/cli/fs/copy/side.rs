@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::attributes::Attributes;
+use super::super::attributes::FileAttributes;
 use super::super::join;
 use crate::client::ClientError;
 use crate::types::{Attr, FileKind, InodeId, Name, Timestamp};
@@ -18,13 +18,13 @@ pub const PAGE: u16 = 1024;
 
 /// Where a name lies, on both sides.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Route {
+pub struct CopyRoute {
     /// An index into [`Side::roots`].
     pub root: usize,
     pub names: Vec<Name>,
 }
 
-impl Route {
+impl CopyRoute {
     pub const fn of_root(root: usize) -> Self {
         Self { root, names: Vec::new() }
     }
@@ -55,7 +55,7 @@ pub struct FileId {
 pub struct Stat {
     pub id: FileId,
     /// Without the extended attributes.
-    pub basic: Attributes,
+    pub basic: FileAttributes,
     pub size: u64,
     pub rdev: u64,
     pub nlink: u64,
@@ -94,7 +94,8 @@ impl Stat {
 impl From<&Attr> for Stat {
     fn from(attr: &Attr) -> Self {
         let Attr { inode, size, rdev, ctime, .. } = *attr;
-        let (id, nlink) = (FileId { device: 0, inode }, attr.nlink.into());
+        let id = FileId { device: 0, inode };
+        let nlink = attr.nlink.into();
         Self { id, basic: attr.into(), size, rdev, nlink, ctime, is_bare: false, is_mount_point: false }
     }
 }
@@ -115,7 +116,7 @@ impl From<&Metadata> for Stat {
 }
 
 /// A part of a directory. A name that cannot be examined hides no other.
-pub struct Page {
+pub struct ListingPage {
     pub entries: Vec<Result<(Name, Stat), ClientError>>,
     pub is_last: bool,
 }
@@ -128,13 +129,18 @@ pub trait Side {
     /// The paths that the command line stands for. A target lists the leftovers beside them last.
     fn roots(&self) -> &[PathBuf];
 
-    fn path(&self, route: &Route) -> PathBuf {
+    fn path(&self, route: &CopyRoute) -> PathBuf {
         route.names.iter().fold(self.roots()[route.root].clone(), |dir, name| join(&dir, name.as_bytes()))
     }
 
-    async fn stat(&self, route: &Route) -> Result<Option<Stat>, ClientError>;
-    async fn page(&self, route: &Route, dir: &Stat, cursor: &mut Self::Cursor) -> Result<Page, ClientError>;
+    async fn stat(&self, route: &CopyRoute) -> Result<Option<Stat>, ClientError>;
+    async fn page(
+        &self,
+        route: &CopyRoute,
+        dir: &Stat,
+        cursor: &mut Self::Cursor,
+    ) -> Result<ListingPage, ClientError>;
     /// Adds the extended attributes.
-    async fn attributes(&self, route: &Route, stat: &Stat) -> Result<Attributes, ClientError>;
-    async fn read_link(&self, route: &Route, stat: &Stat) -> Result<Bytes, ClientError>;
+    async fn attributes(&self, route: &CopyRoute, stat: &Stat) -> Result<FileAttributes, ClientError>;
+    async fn read_link(&self, route: &CopyRoute, stat: &Stat) -> Result<Bytes, ClientError>;
 }

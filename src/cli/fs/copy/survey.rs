@@ -13,9 +13,9 @@ use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 
 use super::super::name_conflicts::{check_named, refusal};
-use super::job::{Copier, Job, Need, Pair};
-use super::plan::{Plan, Spared, bottom_up, top_down};
-use super::side::{FileId, Route, Side, Stat};
+use super::job::{Copier, CopyJob, Need, Pair};
+use super::plan::{CopyPlan, Spared, bottom_up, top_down};
+use super::side::{CopyRoute, FileId, Side, Stat};
 use super::spool::{Spool, each, failed, group};
 use super::{leftovers, up_to_date};
 use crate::cli::{progress, text};
@@ -30,7 +30,7 @@ const DIRS_IN_FLIGHT: usize = 8;
 /// A name that at least one side has.
 #[derive(Serialize, Deserialize)]
 struct Found {
-    route: Route,
+    route: CopyRoute,
     source: Option<Stat>,
     old: Option<Stat>,
     /// The name lies on a filesystem that is mounted inside the target.
@@ -56,10 +56,10 @@ fn upper_case(name: &Name) -> Bytes {
     }
 }
 
-struct Survey<'a, C> {
-    job: &'a Job<'a, C>,
-    plan: Plan,
-    next_level: Spool<Route, Found>,
+struct CopySurvey<'a, C> {
+    job: &'a CopyJob<'a, C>,
+    plan: CopyPlan,
+    next_level: Spool<CopyRoute, Found>,
     /// Names whose copy has several names, by that copy.
     by_copy: Spool<FileId, Pair>,
     /// Names whose source has several names, by that source.
@@ -71,14 +71,15 @@ struct Survey<'a, C> {
     bar: ProgressBar,
 }
 
-pub async fn survey(job: &Job<'_, impl Copier>, roots: Vec<Stat>) -> Result<Plan, ClientError> {
+pub async fn survey(job: &CopyJob<'_, impl Copier>, roots: Vec<Stat>) -> Result<CopyPlan, ClientError> {
     let (plan, next_level, by_copy, by_source) = Default::default();
-    let (is_filled, bar) = (vec![Cell::new(false); roots.len()], progress::things(None, "names found"));
+    let is_filled = vec![Cell::new(false); roots.len()];
+    let bar = progress::things(None, "names found");
     let sources = roots.iter().map(|root| (root.id.inode, root.ctime.0)).collect();
-    let survey = Survey { job, plan, next_level, by_copy, by_source, sources, is_filled, bar };
+    let survey = CopySurvey { job, plan, next_level, by_copy, by_source, sources, is_filled, bar };
     survey.plan.has_gaps.set(job.report.has_failures());
     let mut indexes = 0..job.copier.target().roots().len();
-    each(|| Ok(indexes.next()), |index| survey.root(Route::of_root(index), roots.get(index).cloned()))
+    each(|| Ok(indexes.next()), |index| survey.root(CopyRoute::of_root(index), roots.get(index).cloned()))
         .await?;
     let mut level = survey.next_level.take().await?;
     while level.peek().is_some() {
@@ -96,7 +97,7 @@ pub async fn survey(job: &Job<'_, impl Copier>, roots: Vec<Stat>) -> Result<Plan
     Ok(survey.plan)
 }
 
-impl<C: Copier> Survey<'_, C> {
+impl<C: Copier> CopySurvey<'_, C> {
     /// Reports what cannot be listed. An outage ends the copy, because each name would wait for its timeout.
     fn gap(&self, error: ClientError) -> Result<(), ClientError> {
         if error.is_outage() {
@@ -107,7 +108,7 @@ impl<C: Copier> Survey<'_, C> {
         Ok(())
     }
 
-    async fn root(&self, route: Route, source: Option<Stat>) -> Result<(), ClientError> {
+    async fn root(&self, route: CopyRoute, source: Option<Stat>) -> Result<(), ClientError> {
         let target = self.job.copier.target();
         let old = match target.stat(&route).await {
             Ok(old) => old,
@@ -129,7 +130,8 @@ impl<C: Copier> Survey<'_, C> {
     }
 
     async fn look_into(&self, dirs: &[Found]) -> Result<(), ClientError> {
-        let (copier, entries) = (self.job.copier, &Entries::default());
+        let copier = self.job.copier;
+        let entries = &Entries::default();
         let list_both = |(index, dir)| async move {
             let sources = Box::pin(self.list(copier.source(), Role::Source, index, dir, entries));
             let copies = Box::pin(self.list(copier.target(), Role::Target, index, dir, entries));
@@ -147,7 +149,8 @@ impl<C: Copier> Survey<'_, C> {
     /// Examines entries of `dir` whose names differ at most in case. If the target ignores case, its entry is
     /// the copy of one of the source's spellings.
     async fn pair_up(&self, dir: &Found, alike: Vec<Entry>) -> Result<(), ClientError> {
-        let (mut sources, mut olds) = (BTreeMap::<Name, Stat>::new(), BTreeMap::<Name, Stat>::new());
+        let mut sources = BTreeMap::<Name, Stat>::new();
+        let mut olds = BTreeMap::<Name, Stat>::new();
         for (name, role, stat) in alike {
             let side = if role == Role::Source { &mut sources } else { &mut olds };
             side.insert(name, stat);
@@ -156,7 +159,8 @@ impl<C: Copier> Survey<'_, C> {
             (olds.len(), olds.first_key_value(), sources.keys().next())
             && !sources.contains_key(listed)
         {
-            let (route, is_mount_point) = (dir.route.child(name.clone()), old.is_mount_point);
+            let route = dir.route.child(name.clone());
+            let is_mount_point = old.is_mount_point;
             let alias = Box::pin(self.job.copier.alias(&route, listed)).await;
             if let Some(alias) = alias {
                 olds = BTreeMap::from([(name.clone(), Stat { is_mount_point, ..alias })]);
@@ -164,7 +168,8 @@ impl<C: Copier> Survey<'_, C> {
         }
         let is_in_the_way = dir.is_in_the_way || dir.source.as_ref().is_some_and(|new| !new.is_dir());
         while let Some(name) = sources.keys().next().or(olds.keys().next()).cloned() {
-            let (source, old) = (sources.remove(&name), olds.remove(&name));
+            let source = sources.remove(&name);
+            let old = olds.remove(&name);
             let is_foreign = dir.is_foreign || old.as_ref().is_some_and(|old| old.is_mount_point);
             self.examine(Found { route: dir.route.child(name), source, old, is_foreign, is_in_the_way })
                 .await?;
@@ -246,8 +251,11 @@ impl<C: Copier> Survey<'_, C> {
 
     /// Handles a name that only the target has.
     async fn extraneous(&self, found: Found) -> Result<(), ClientError> {
-        let (Job { copier, flags, report, .. }, plan, route) = (self.job, &self.plan, &found.route);
-        let (Some(old), Some(name)) = (found.old.clone(), route.names.last()) else { return Ok(()) };
+        let CopyJob { copier, flags, report, .. } = self.job;
+        let plan = &self.plan;
+        let route = &found.route;
+        let Some(old) = found.old.clone() else { return Ok(()) };
+        let Some(name) = route.names.last() else { return Ok(()) };
         let list = if !old.is_dir() && leftovers::is_temporary(C::TEMPORARY, name.as_bytes()) {
             &plan.leftovers
         } else if !flags.delete || plan.has_gaps.get() {

@@ -6,8 +6,8 @@
 //! Holds: the bytes of a copy are trusted only if it has the size and mtime of its source, and is younger
 //! than the source's ctime. Otherwise they are compared. No program can set a ctime back.
 
-use super::job::{Copier, Job, Need, Pair};
-use super::side::{Route, Side, Stat};
+use super::job::{Copier, CopyJob, Need, Pair};
+use super::side::{CopyRoute, Side, Stat};
 use crate::client::ClientError;
 use crate::types::{FileKind, Timestamp};
 
@@ -17,7 +17,11 @@ const TIME_UNITS: [i64; 5] = [100, 1000, 1_000_000, 10_000_000, Timestamp::NANOS
 const FAT_EPOCH_MAX: i64 = 315_619_200;
 
 /// `may_change` is false if the copy has names that are not those of its source.
-pub async fn need(job: &Job<'_, impl Copier>, pair: &Pair, may_change: bool) -> Result<Need, ClientError> {
+pub async fn need(
+    job: &CopyJob<'_, impl Copier>,
+    pair: &Pair,
+    may_change: bool,
+) -> Result<Need, ClientError> {
     let Pair { route, source, old, .. } = pair;
     let Some(old) = old.as_ref().filter(|old| old.basic.kind == source.basic.kind) else {
         return Ok(Need::Copy);
@@ -34,15 +38,17 @@ pub async fn need(job: &Job<'_, impl Copier>, pair: &Pair, may_change: bool) -> 
 }
 
 async fn compare(
-    job: &Job<'_, impl Copier>,
-    route: &Route,
+    job: &CopyJob<'_, impl Copier>,
+    route: &CopyRoute,
     source: &Stat,
     old: &Stat,
     may_change: bool,
 ) -> Result<Need, ClientError> {
-    let Job { copier, keeper, flags, .. } = *job;
-    let (from, to) = (copier.source(), copier.target());
-    let (wanted, found) = (from.attributes(route, source).await?, to.attributes(route, old).await?);
+    let CopyJob { copier, keeper, flags, .. } = *job;
+    let from = copier.source();
+    let to = copier.target();
+    let wanted = from.attributes(route, source).await?;
+    let found = to.attributes(route, old).await?;
     let is_younger = old.ctime >= source.settles_at();
     let has_time = found.mtime == wanted.mtime || (is_younger && is_rounded(found.mtime, wanted.mtime));
     let is_alike = match copier.is_on_fat(old) {

@@ -13,11 +13,11 @@ use indicatif::ProgressBar;
 use super::super::CopyBars;
 use super::super::attributes::Kept;
 use super::super::name_conflicts::{check_named, refusal};
-use super::job::{Copier, Job, Need, Pair, Stored, Twin};
+use super::job::{Copier, CopyJob, Need, Pair, Stored, Twin};
 use super::leftovers;
-use super::plan::{BottomUp, Plan, Spared, bottom_up};
-use super::report::Change;
-use super::side::{FileId, Route, Side, Stat};
+use super::plan::{BottomUp, CopyPlan, Spared, bottom_up};
+use super::report::CopyChange;
+use super::side::{CopyRoute, FileId, Side, Stat};
 use super::spool::{Spool, each, failed, group};
 use crate::cli::{progress, text};
 use crate::client::ClientError;
@@ -26,17 +26,17 @@ use crate::types::FileKind;
 use crate::types::sorter::{Sorted, Storable};
 
 struct Work<'a, C> {
-    job: &'a Job<'a, C>,
-    plan: &'a Plan,
+    job: &'a CopyJob<'a, C>,
+    plan: &'a CopyPlan,
     /// Nothing is changed below a directory that has failed: it may be open to more users than its source.
-    failed_dirs: RefCell<HashSet<Route>>,
+    failed_dirs: RefCell<HashSet<CopyRoute>>,
     /// True if a file could not be copied.
     lacks_file: Cell<bool>,
     /// The directories that are being filled: source and copy.
     begun: Spool<BottomUp, (Stat, Stat)>,
 }
 
-pub async fn carry_out(job: &Job<'_, impl Copier>, plan: &Plan) -> Result<(), ClientError> {
+pub async fn carry_out(job: &CopyJob<'_, impl Copier>, plan: &CopyPlan) -> Result<(), ClientError> {
     let (failed_dirs, lacks_file, begun) = Default::default();
     let work = &Work { job, plan, failed_dirs, lacks_file, begun };
     work.begin_dirs().await?;
@@ -62,33 +62,35 @@ pub async fn carry_out(job: &Job<'_, impl Copier>, plan: &Plan) -> Result<(), Cl
              that --dry-run lists",
         );
     }
-    let finish = async |route: &Route, (source, copy): (Stat, Stat)| work.mend(route, &source, &copy).await?;
+    let finish =
+        async |route: &CopyRoute, (source, copy): (Stat, Stat)| work.mend(route, &source, &copy).await?;
     work.by_level(work.begun.take().await?, "directories", finish).await
 }
 
 impl<C: Copier> Work<'_, C> {
-    fn is_barred(&self, route: &Route) -> bool {
+    fn is_barred(&self, route: &CopyRoute) -> bool {
         let dirs = self.failed_dirs.borrow();
         !dirs.is_empty()
-            && std::iter::successors(route.parent(), Route::parent).any(|dir| dirs.contains(&dir))
+            && std::iter::successors(route.parent(), CopyRoute::parent).any(|dir| dirs.contains(&dir))
     }
 
-    fn note(&self, route: &Route, result: Result<(), ClientError>) {
+    fn note(&self, route: &CopyRoute, result: Result<(), ClientError>) {
         self.job.report.note(result.map_err(|error| error.at(self.job.copier.target().path(route))));
     }
 
-    fn changed(&self, change: Change, route: &Route) {
+    fn changed(&self, change: CopyChange, route: &CopyRoute) {
         self.job.report.changed(change, &self.job.copier.target().path(route));
     }
 
     /// Runs `step` on each name, and ends each level before the next.
     async fn by_level<L: Copy + Ord + Storable, V: Storable>(
         &self,
-        mut names: Sorted<(L, Route), V>,
+        mut names: Sorted<(L, CopyRoute), V>,
         what: &'static str,
-        step: impl AsyncFn(&Route, V) -> Result<(), ClientError>,
+        step: impl AsyncFn(&CopyRoute, V) -> Result<(), ClientError>,
     ) -> Result<(), ClientError> {
-        let (bar, step) = (&progress::things(None, what), &step);
+        let bar = &progress::things(None, what);
+        let step = &step;
         while let Some(&(level, _)) = names.peek() {
             let one = |((_, route), value)| async move {
                 if !self.is_barred(&route) {
@@ -104,7 +106,8 @@ impl<C: Copier> Work<'_, C> {
 
     async fn begin_dirs(&self) -> Result<(), ClientError> {
         let plan = self.plan;
-        let (mut dirs, mut touched) = (plan.dirs.take().await?, plan.touched.take().await?);
+        let mut dirs = plan.dirs.take().await?;
+        let mut touched = plan.touched.take().await?;
         let bar = progress::things(None, "directories");
         while let Some(&(level, _)) = dirs.peek() {
             let next = || {
@@ -137,8 +140,8 @@ impl<C: Copier> Work<'_, C> {
             }
         }
         match pair.need {
-            Need::Copy => self.changed(Change::MakeDir, route),
-            Need::Attributes => self.changed(Change::Attributes, route),
+            Need::Copy => self.changed(CopyChange::MakeDir, route),
+            Need::Attributes => self.changed(CopyChange::Attributes, route),
             Need::Nothing | Need::Stamp => self.job.report.unchanged(),
         }
         Ok(())
@@ -146,7 +149,8 @@ impl<C: Copier> Work<'_, C> {
 
     /// Makes the copy of a directory, or prepares an existing one to be filled.
     async fn prepare_dir(&self, pair: &Pair) -> Result<Stat, ClientError> {
-        let (copier, route) = (self.job.copier, &pair.route);
+        let copier = self.job.copier;
+        let route = &pair.route;
         let source = copier.source().attributes(route, &pair.source).await?;
         let mut is_taken = pair.old.is_some();
         // Another copy may make the directory at the same time.
@@ -175,7 +179,7 @@ impl<C: Copier> Work<'_, C> {
         Err(refusal("another program keeps replacing it: copy it again"))
     }
 
-    async fn mend(&self, route: &Route, source: &Stat, copy: &Stat) -> Result<Kept, ClientError> {
+    async fn mend(&self, route: &CopyRoute, source: &Stat, copy: &Stat) -> Result<Kept, ClientError> {
         let source = self.job.copier.source().attributes(route, source).await?;
         Box::pin(self.job.copier.mend(route, &source, copy)).await
     }
@@ -183,20 +187,22 @@ impl<C: Copier> Work<'_, C> {
     /// Removes what must go before the files are copied.
     async fn make_way(&self) -> Result<(), ClientError> {
         let plan = self.plan;
-        let (copier, left) = (self.job.copier, plan.leftovers.take().await?);
+        let copier = self.job.copier;
+        let left = plan.leftovers.take().await?;
         if !self.job.flags.dry_run {
-            let open =
-                async |route: &Route, dir: Stat| copier.chmod_dir(route, &dir, dir.basic.mode | 0o700).await;
+            let open = async |route: &CopyRoute, dir: Stat| {
+                copier.chmod_dir(route, &dir, dir.basic.mode | 0o700).await
+            };
             self.by_level(plan.protected.take().await?, "directories", open).await?;
             if left.peek().is_some() {
                 runtime::sleep(leftovers::GRACE).await;
             }
         }
-        let sweep = async |route: &Route, old: Stat| {
+        let sweep = async |route: &CopyRoute, old: Stat| {
             if old.is_file() && copier.is_in_use(route).await {
                 return Ok(());
             }
-            match self.delete(route, &old, Change::Leftover).await {
+            match self.delete(route, &old, CopyChange::Leftover).await {
                 // Another user's copy has left the file.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !self.job.flags.delete => {
                     Ok(())
@@ -209,18 +215,19 @@ impl<C: Copier> Work<'_, C> {
     }
 
     async fn delete_all(&self, names: &Spool<BottomUp, Stat>) -> Result<(), ClientError> {
-        let delete = async |route: &Route, old: Stat| self.delete(route, &old, Change::Delete).await;
+        let delete = async |route: &CopyRoute, old: Stat| self.delete(route, &old, CopyChange::Delete).await;
         self.by_level(names.take().await?, "names deleted", delete).await
     }
 
     /// Fails if `old` is a directory in which a name stays. Otherwise tells which settings go with it.
-    async fn before_removal(&self, route: &Route, old: &Stat) -> Result<(), ClientError> {
+    async fn before_removal(&self, route: &CopyRoute, old: &Stat) -> Result<(), ClientError> {
         let target = self.job.copier.target();
         if !old.is_dir() {
             return Ok(());
         }
         if let Some((why, name)) = self.plan.blocker_of(route) {
-            let (name, reason) = (target.path(&name), why.reason());
+            let name = target.path(&name);
+            let reason = why.reason();
             return Err(refusal(format!(
                 "the directory stays, because it contains {}: {reason}",
                 name.display()
@@ -235,7 +242,7 @@ impl<C: Copier> Work<'_, C> {
         Ok(())
     }
 
-    async fn delete(&self, route: &Route, old: &Stat, change: Change) -> Result<(), ClientError> {
+    async fn delete(&self, route: &CopyRoute, old: &Stat, change: CopyChange) -> Result<(), ClientError> {
         let copier = self.job.copier;
         self.before_removal(route, old).await?;
         if !self.job.flags.dry_run {
@@ -266,7 +273,8 @@ impl<C: Copier> Work<'_, C> {
 
     /// Keeps or copies a file under the first of its names that works, and links the other names.
     async fn copy_file(&self, names: Vec<Pair>, bar: &ProgressBar) {
-        let (mut twin, mut kept_copy) = (None, None);
+        let mut twin = None;
+        let mut kept_copy = None;
         for pair in names.iter().filter(|pair| !self.is_barred(&pair.route)) {
             let route = &pair.route;
             if pair.old.as_ref().is_some_and(|old| Some(old.id) == kept_copy) {
@@ -277,7 +285,8 @@ impl<C: Copier> Work<'_, C> {
                 if twin.is_none()
                     && let Some(id) = Box::pin(self.keep(pair)).await?
                 {
-                    (twin, kept_copy) = (Some(Twin { route: route.clone(), id }), Some(id));
+                    twin = Some(Twin { route: route.clone(), id });
+                    kept_copy = Some(id);
                     return Ok(Ok(()));
                 }
                 if let Some(old) = &pair.old {
@@ -289,7 +298,7 @@ impl<C: Copier> Work<'_, C> {
                 };
                 let is_link = twin.is_some() && stored.linkable.is_some();
                 let len = if pair.source.is_file() { pair.source.size } else { 0 };
-                self.changed(if is_link { Change::Link } else { Change::Copy { len } }, route);
+                self.changed(if is_link { CopyChange::Link } else { CopyChange::Copy { len } }, route);
                 twin = twin.take().or(stored.linkable.map(|id| Twin { route: route.clone(), id }));
                 Ok(stored.kept)
             };
@@ -300,21 +309,28 @@ impl<C: Copier> Work<'_, C> {
 
     /// Keeps the existing copy, if the survey has found it usable and both files are still as it saw them.
     async fn keep(&self, pair: &Pair) -> Result<Option<FileId>, ClientError> {
-        let (copier, Pair { route, source, need, .. }) = (self.job.copier, pair);
-        let Some(old) = pair.old.as_ref().filter(|_| *need != Need::Copy) else { return Ok(None) };
+        let copier = self.job.copier;
+        let Pair { route, source, need, .. } = pair;
+        let Some(old) = pair.old.as_ref() else { return Ok(None) };
+        if *need == Need::Copy {
+            return Ok(None);
+        }
         if !self.job.flags.dry_run {
             // The ctime of the copy also moves when this command replaces one of its other names.
             let contents = |stat: &Stat| (stat.id, stat.size, stat.basic.mtime);
             let copy = copier.target().stat(route).await?.filter(|now| contents(now) == contents(old));
             let is_as_listed = |now: Stat| contents(&now) == contents(source) && now.ctime == source.ctime;
             let is_as_listed = copier.source().stat(route).await?.is_some_and(is_as_listed);
-            let Some(copy) = copy.filter(|_| is_as_listed) else { return Ok(None) };
+            let Some(copy) = copy else { return Ok(None) };
+            if !is_as_listed {
+                return Ok(None);
+            }
             if *need != Need::Nothing {
                 self.note(route, self.mend(route, source, &copy).await?);
             }
         }
         match need {
-            Need::Attributes => self.changed(Change::Attributes, route),
+            Need::Attributes => self.changed(CopyChange::Attributes, route),
             _ => self.job.report.unchanged(),
         }
         Ok(Some(old.id))

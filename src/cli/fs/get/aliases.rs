@@ -15,10 +15,10 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::super::FILES_IN_FLIGHT;
 use super::super::copy::local_tree::existing;
-use super::super::copy::side::Route;
+use super::super::copy::side::CopyRoute;
 
 /// A directory and its names. It is listed only if a new name turns out to be taken.
-type Listing = Option<(Route, HashSet<OsString>)>;
+type Listing = Option<(CopyRoute, HashSet<OsString>)>;
 
 /// Lets the new names of each directory appear one at a time.
 #[derive(Default)]
@@ -28,8 +28,9 @@ pub(super) struct NewNames {
 }
 
 impl NewNames {
-    pub(super) fn guard(&self, route: &Route, is_new: bool) -> Guard {
-        Guard(route.parent().filter(|_| is_new).map(|dir| {
+    pub(super) fn guard(&self, route: &CopyRoute, is_new: bool) -> AliasGuard {
+        let parent = if is_new { route.parent() } else { None };
+        AliasGuard(parent.map(|dir| {
             let index = usize::from(self.hasher.hash_one(&dir).to_le_bytes()[0]) % self.locks.len();
             (dir, self.locks[index].clone())
         }))
@@ -37,9 +38,9 @@ impl NewNames {
 }
 
 /// Checks one name. It has nothing to do for a name that the survey has found.
-pub(super) struct Guard(Option<(Route, Arc<Mutex<Listing>>)>);
+pub(super) struct AliasGuard(Option<(CopyRoute, Arc<Mutex<Listing>>)>);
 
-impl Guard {
+impl AliasGuard {
     /// Runs `make`, which makes or replaces `path`, unless that is an alias. Blocks.
     pub(super) fn make(&self, path: &Path, make: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let (Some((route, lock)), Some(dir), Some(name)) = (&self.0, path.parent(), path.file_name()) else {

@@ -13,14 +13,14 @@ use indicatif::ProgressBar;
 use rustix::fs::{self, CWD, FileType, FlockOperation, Mode};
 use rustix::io::Errno;
 
-use super::super::attributes::{Attributes, Keeper, Kept};
+use super::super::attributes::{AttributeKeeper, FileAttributes, Kept};
 use super::super::copy::cluster_tree::ClusterTree;
 use super::super::copy::job::{Copier, Pair, Stored, Twin};
-use super::super::copy::local_tree::{LocalTree, Place, existing};
+use super::super::copy::local_tree::{LocalPath, LocalTree, existing};
 use super::super::copy::reserved;
-use super::super::copy::side::{FileId, Route, Side, Stat};
+use super::super::copy::side::{CopyRoute, FileId, Side, Stat};
 use super::super::local::{LocalFile, sync};
-use super::aliases::{Guard, NewNames, look_alike};
+use super::aliases::{AliasGuard, NewNames, look_alike};
 use super::target::{self, Temporary};
 use crate::client::{Client, ClientError};
 use crate::runtime;
@@ -28,7 +28,7 @@ use crate::types::{FileKind, FsError, Name};
 
 pub(super) struct Getter<'a> {
     pub(super) client: &'a Client,
-    pub(super) keeper: &'a Keeper,
+    pub(super) keeper: &'a AttributeKeeper,
     pub(super) source: ClusterTree<'a>,
     pub(super) target: LocalTree,
     pub(super) cluster_devices: Vec<u64>,
@@ -47,7 +47,7 @@ impl Copier for Getter<'_> {
         &self.target
     }
 
-    fn is_reserved(&self, route: &Route, old: &Stat) -> bool {
+    fn is_reserved(&self, route: &CopyRoute, old: &Stat) -> bool {
         (old.is_dir() && matches!(&route.names[..], [name] if name.as_bytes() == b"lost+found"))
             || (self.cluster_devices.contains(&old.id.device) && reserved::covers(route))
     }
@@ -56,27 +56,27 @@ impl Copier for Getter<'_> {
         self.fat_device == Some(old.id.device)
     }
 
-    async fn alias(&self, route: &Route, listed: &Name) -> Option<Stat> {
+    async fn alias(&self, route: &CopyRoute, listed: &Name) -> Option<Stat> {
         let listed = OsStr::from_bytes(listed.as_bytes()).to_owned();
-        let compare = move |at: Place| Ok(look_alike(&at.path, &at.path.with_file_name(listed)));
+        let compare = move |at: LocalPath| Ok(look_alike(&at.path, &at.path.with_file_name(listed)));
         // After an error the name counts as new, and its copy reports what is wrong.
         if self.target.at(route, compare).await.ok()? { self.target.stat(route).await.ok()? } else { None }
     }
 
-    async fn has_same_bytes(&self, route: &Route, source: &Stat, _: &Stat) -> bool {
+    async fn has_same_bytes(&self, route: &CopyRoute, source: &Stat, _: &Stat) -> bool {
         self.source.has_bytes_of(route, source, &self.target).await
     }
 
-    async fn make_dir(&self, route: &Route, _: &Attributes) -> Result<Stat, ClientError> {
+    async fn make_dir(&self, route: &CopyRoute, _: &FileAttributes) -> Result<Stat, ClientError> {
         let guard = self.new_names.guard(route, true);
-        let make = move |place: Place| {
+        let make = move |place: LocalPath| {
             guard.make(&place.path, || DirBuilder::new().mode(0o700).create(&place.path))?;
             Ok(Stat::from(&place.path.symlink_metadata()?))
         };
         self.target.at(route, make).await
     }
 
-    async fn chmod_dir(&self, route: &Route, _: &Stat, mode: u32) -> Result<(), ClientError> {
+    async fn chmod_dir(&self, route: &CopyRoute, _: &Stat, mode: u32) -> Result<(), ClientError> {
         self.target
             .at(route, move |place| Ok(fs::chmod(&place.enter()?.path, Mode::from_raw_mode(mode))?))
             .await
@@ -89,11 +89,14 @@ impl Copier for Getter<'_> {
             e.is_about_key()
                 || matches!(e.kind(), io::ErrorKind::StaleNetworkFileHandle | io::ErrorKind::NotFound)
         };
-        let (route, mut source, mut attempts) = (&pair.route, pair.source.clone(), 1);
+        let route = &pair.route;
+        let mut source = pair.source.clone();
+        let mut attempts = 1;
         loop {
             let is_as_listed = source.id == pair.source.id;
             let guard = self.new_names.guard(route, pair.old.is_none());
-            let copied = match twin.filter(|_| is_as_listed) {
+            let twin = if is_as_listed { twin } else { None };
+            let copied = match twin {
                 Some(twin) => self.link(route, guard, twin).await.map(|()| (twin.id, Ok(()))),
                 None if source.is_file() => Box::pin(self.copy_file(route, guard, &source, bar)).await,
                 None => Box::pin(self.copy_special(route, guard, &source)).await,
@@ -107,15 +110,21 @@ impl Copier for Getter<'_> {
         }
     }
 
-    async fn mend(&self, route: &Route, source: &Attributes, copy: &Stat) -> Result<Kept, ClientError> {
-        let (id, is_dir) = (copy.id, copy.is_dir());
-        let open = move |place: Place| {
+    async fn mend(
+        &self,
+        route: &CopyRoute,
+        source: &FileAttributes,
+        copy: &Stat,
+    ) -> Result<Kept, ClientError> {
+        let id = copy.id;
+        let is_dir = copy.is_dir();
+        let open = move |place: LocalPath| {
             let file = if is_dir { place.open_dir()? } else { place.open()?.0 };
             let metadata = file.metadata()?;
             if !is_dir && Stat::from(&metadata).id != id {
                 return Err(io::Error::other("it was replaced meanwhile: copy it again"));
             }
-            Ok((Attributes::of_open(&file, &metadata)?, file))
+            Ok((FileAttributes::of_open(&file, &metadata)?, file))
         };
         let (now, file) = self.target.at(route, open).await?;
         let kept = self.keeper.mend(source, &file, &now).await;
@@ -123,34 +132,35 @@ impl Copier for Getter<'_> {
         kept
     }
 
-    async fn remove(&self, route: &Route, old: &Stat) -> Result<(), ClientError> {
+    async fn remove(&self, route: &CopyRoute, old: &Stat) -> Result<(), ClientError> {
         match old.is_dir() {
             true => self.target.at(route, |place| std::fs::remove_dir(&place.path)).await,
             false => self.target.at(route, |place| std::fs::remove_file(&place.path)).await,
         }
     }
 
-    async fn is_in_use(&self, route: &Route) -> bool {
-        let lock = |place: Place| Ok(fs::flock(place.open()?.0, FlockOperation::NonBlockingLockShared));
+    async fn is_in_use(&self, route: &CopyRoute) -> bool {
+        let lock = |place: LocalPath| Ok(fs::flock(place.open()?.0, FlockOperation::NonBlockingLockShared));
         matches!(self.target.at(route, lock).await, Ok(Err(Errno::WOULDBLOCK)))
     }
 }
 
 impl Getter<'_> {
-    async fn link(&self, route: &Route, guard: Guard, twin: &Twin) -> Result<(), ClientError> {
+    async fn link(&self, route: &CopyRoute, guard: AliasGuard, twin: &Twin) -> Result<(), ClientError> {
         let twin = self.target.at(&twin.route, Ok).await?;
         self.target.at(route, move |place| Temporary::beside(place, guard).link(&twin)).await
     }
 
     async fn copy_file(
         &self,
-        route: &Route,
-        guard: Guard,
+        route: &CopyRoute,
+        guard: AliasGuard,
         listed: &Stat,
         bar: &ProgressBar,
     ) -> Result<(FileId, Kept), ClientError> {
-        let create = move |place: Place| {
-            let (old, temporary) = (existing(&place.path)?, Temporary::beside(place, guard));
+        let create = move |place: LocalPath| {
+            let old = existing(&place.path)?;
+            let temporary = Temporary::beside(place, guard);
             Ok((old, Arc::new(temporary.create()?), temporary))
         };
         let (old, file, temporary) = self.target.at(route, create).await?;
@@ -161,11 +171,11 @@ impl Getter<'_> {
         let (found, read) =
             futures::future::try_join(self.source.attributes(route, &unknown), getting).await?;
         // The mode and the times are those of the contents that were read.
-        let source = Attributes { xattrs: found.xattrs, ..Attributes::from(&read) };
+        let source = FileAttributes { xattrs: found.xattrs, ..FileAttributes::from(&read) };
         let new = Stat::from(&file.metadata()?);
         let kept = self.keeper.apply(&source, &*file, &new.basic).await?;
         if let Some(old) = old {
-            self.keeper.compare(Attributes::from(&old).mode, source.mode);
+            self.keeper.compare(FileAttributes::from(&old).mode, source.mode);
         }
         runtime::blocking("store local file", move || temporary.store(&file)).await?;
         Ok((new.id, kept))
@@ -173,8 +183,8 @@ impl Getter<'_> {
 
     async fn copy_special(
         &self,
-        route: &Route,
-        guard: Guard,
+        route: &CopyRoute,
+        guard: AliasGuard,
         listed: &Stat,
     ) -> Result<(FileId, Kept), ClientError> {
         let source = self.source.attributes(route, listed).await?;

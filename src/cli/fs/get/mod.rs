@@ -19,12 +19,12 @@ use rustix::io::Errno;
 use self::copier::Getter;
 use self::target::{TEMPORARY, dir_of};
 use super::super::interrupt::unless_interrupted;
-use super::super::progress::{self, Counted};
+use super::super::progress::{self, ProgressIo};
 use super::super::{Failure, text};
-use super::attributes::{Attributes, Keeper};
+use super::attributes::{AttributeKeeper, FileAttributes};
 use super::copy::cluster_tree::ClusterTree;
 use super::copy::flags::Flags;
-use super::copy::job::Job;
+use super::copy::job::CopyJob;
 use super::copy::leftovers;
 use super::copy::local_tree::{LocalTree, existing};
 use super::copy::report::Report;
@@ -52,6 +52,7 @@ pub(super) struct GetArgs {
 }
 
 pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
+    args.flags.rate.apply(client);
     let client = &tree::reader(client, &args.source).await?;
     if args.target.as_os_str() == "-" {
         args.flags.check_for_stream()?;
@@ -66,7 +67,7 @@ pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Fai
 pub(super) async fn to_output(client: &Client, path: &Path, with_bar: bool) -> Result<(), Failure> {
     let attr = client.stat(path).await?;
     let bar = if with_bar { progress::bytes(Some(attr.size)) } else { ProgressBar::hidden() };
-    let written = client.get_shown(attr.inode, Counted(Output::new()?, bar)).await;
+    let written = client.get_shown(attr.inode, ProgressIo(Output::new()?, bar)).await;
     written.map(drop).map_err(|e| unwrap_io(e.at(path)))
 }
 
@@ -89,14 +90,17 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         to_stream(client, &attr, &named).await.map_err(|error| error.at(&named))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let keeper = Keeper::local(flags.preserve, ClientOptions::of_process().cred);
+    let keeper = AttributeKeeper::local(flags.preserve, ClientOptions::of_process().cred);
     let target = checked_target(&keeper, &attr, &named, flags.recursive).map_err(|error| error.at(&named))?;
-    let (dir, mut roots) = (dir_of(&target), vec![target.clone()]);
+    let dir = dir_of(&target);
+    let mut roots = vec![target.clone()];
     if attr.kind != FileKind::Dir {
         // A directory that cannot be listed may still take the file.
         let entries = dir.read_dir().into_iter().flatten().take(leftovers::BESIDE_MAX.into()).flatten();
         roots.extend(leftovers::beside(TEMPORARY, &roots, entries.map(|entry| entry.path())));
-    } else if let Some(advice) = flags.advice_for_new_target().filter(|_| !args.target.exists()) {
+    } else if let Some(advice) = flags.advice_for_new_target()
+        && !args.target.exists()
+    {
         text::complain(advice);
     }
     let fat_device = filesystems::fat_device(if target.is_dir() { &target } else { dir });
@@ -113,7 +117,7 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
         new_names: aliases::NewNames::default(),
     };
     let report = Report::new(flags);
-    let job = Job { copier, keeper: &keeper, flags, report: &report };
+    let job = CopyJob { copier, keeper: &keeper, flags, report: &report };
     report.note(super::copy::run(&job, vec![(&attr).into()]).await);
     if !flags.dry_run {
         match std::fs::File::open(dir).and_then(|dir| sync(&dir)) {
@@ -142,13 +146,13 @@ fn named_target(GetArgs { flags, source, target }: &GetArgs) -> Result<PathBuf, 
 /// Writes a file into a pipe or a device.
 async fn to_stream(client: &Client, attr: &Attr, path: &Path) -> Result<(), ClientError> {
     let output = Output::open(path).await?;
-    client.get_shown(attr.inode, Counted(output.clone(), progress::bytes(Some(attr.size)))).await?;
+    client.get_shown(attr.inode, ProgressIo(output.clone(), progress::bytes(Some(attr.size)))).await?;
     Ok(output.sync().await?)
 }
 
 /// The path that gets the copy of `source`, if the command line names `named`.
 fn checked_target(
-    keeper: &Keeper,
+    keeper: &AttributeKeeper,
     source: &Attr,
     named: &Path,
     is_recursive: bool,
@@ -156,7 +160,7 @@ fn checked_target(
     let follows = matches!(source.kind, FileKind::File | FileKind::Dir) && named.exists();
     let path = if follows && named.is_symlink() { named.canonicalize()? } else { named.to_owned() };
     dir_of(&path).metadata()?;
-    let Some(old) = existing(&path)?.as_ref().map(Attributes::from) else { return Ok(path) };
+    let Some(old) = existing(&path)?.as_ref().map(FileAttributes::from) else { return Ok(path) };
     if is_descriptor(&path)
         || matches!(old.kind, FileKind::CharDev | FileKind::BlockDev) && old.kind != source.kind
     {

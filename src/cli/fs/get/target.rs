@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use rustix::fs::{self, AtFlags, CWD, FlockOperation, Mode, OFlags, Timespec, Timestamps, XattrFlags};
 
-use super::super::attributes::{Attributes, Settable, local_names};
+use super::super::attributes::{FileAttributes, Settable, local_names};
 use super::super::copy::leftovers;
-use super::super::copy::local_tree::{Place, existing, path_of};
-use super::aliases::Guard;
+use super::super::copy::local_tree::{LocalPath, existing, path_of};
+use super::aliases::AliasGuard;
 use crate::client::ClientError;
 use crate::types::{FileKind, Timestamp};
 
@@ -26,12 +26,12 @@ pub(super) fn dir_of(path: &Path) -> &Path {
 /// A temporary name beside a target. It is removed on drop.
 pub(super) struct Temporary {
     pub(super) path: PathBuf,
-    target: Place,
-    guard: Guard,
+    target: LocalPath,
+    guard: AliasGuard,
 }
 
 impl Temporary {
-    pub(super) fn beside(target: Place, guard: Guard) -> Self {
+    pub(super) fn beside(target: LocalPath, guard: AliasGuard) -> Self {
         Self { path: target.path.with_file_name(leftovers::name_for(TEMPORARY, &target.path)), target, guard }
     }
 
@@ -59,7 +59,7 @@ impl Temporary {
     }
 
     /// Makes the target another name of `twin`.
-    pub(super) fn link(self, twin: &Place) -> io::Result<()> {
+    pub(super) fn link(self, twin: &LocalPath) -> io::Result<()> {
         std::fs::hard_link(&twin.path, &self.path)?;
         self.rename()
     }
@@ -92,7 +92,7 @@ fn done(result: rustix::io::Result<()>) -> Result<(), ClientError> {
     result.map_err(|errno| ClientError::Io(errno.into()))
 }
 
-fn times(source: &Attributes) -> Timestamps {
+fn times(source: &FileAttributes) -> Timestamps {
     let spec = |at: Timestamp| Timespec { tv_sec: at.secs(), tv_nsec: at.nanos().into() };
     Timestamps { last_access: spec(source.atime), last_modification: spec(source.mtime) }
 }
@@ -114,7 +114,7 @@ impl Settable for File {
         })
     }
 
-    async fn set_mode_and_times(&self, mode: u32, source: &Attributes) -> Result<(), ClientError> {
+    async fn set_mode_and_times(&self, mode: u32, source: &FileAttributes) -> Result<(), ClientError> {
         done(fs::fchmod(self, Mode::from_raw_mode(mode)).and_then(|()| fs::futimens(self, &times(source))))
     }
 }
@@ -136,7 +136,7 @@ impl Settable for Temporary {
         })
     }
 
-    async fn set_mode_and_times(&self, mode: u32, source: &Attributes) -> Result<(), ClientError> {
+    async fn set_mode_and_times(&self, mode: u32, source: &FileAttributes) -> Result<(), ClientError> {
         if source.kind != FileKind::Symlink {
             done(fs::chmod(&self.path, Mode::from_raw_mode(mode)))?;
         }

@@ -12,19 +12,20 @@ use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::super::attributes::{Attributes, Keeper, Kept, Settable};
+use super::super::attributes::{AttributeKeeper, FileAttributes, Kept, Settable};
 use super::super::copy::cluster_tree::{ClusterTree, Dir};
 use super::super::copy::flags::Flags;
 use super::super::copy::job::{Copier, Pair, Stored, Twin};
 use super::super::copy::leftovers;
 use super::super::copy::local_tree::LocalTree;
 use super::super::copy::reserved;
-use super::super::copy::side::{FileId, Route, Side, Stat};
+use super::super::copy::side::{CopyRoute, FileId, Side, Stat};
 use super::super::local::LocalFile;
 use super::super::name_conflicts::{check_named, overrides_protection};
-use super::sources::{self, Opened};
+use super::sources::{self, OpenedSource};
 use crate::cli::text;
 use crate::client::{Client, ClientError, PutOptions, Replaced};
+use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::snapshots::Schedule;
@@ -40,7 +41,7 @@ const ATTEMPTS_MAX: usize = 4;
 
 pub(super) struct Putter<'a> {
     pub(super) client: &'a Client,
-    pub(super) keeper: &'a Keeper,
+    pub(super) keeper: &'a AttributeKeeper,
     pub(super) flags: &'a Flags,
     pub(super) source: LocalTree,
     pub(super) target: ClusterTree<'a>,
@@ -63,12 +64,13 @@ impl Copier for Putter<'_> {
         &self.target
     }
 
-    fn is_reserved(&self, route: &Route, _: &Stat) -> bool {
+    fn is_reserved(&self, route: &CopyRoute, _: &Stat) -> bool {
         reserved::covers(route)
     }
 
-    async fn settings(&self, route: &Route, dir: &Stat) -> Result<Vec<&'static str>, ClientError> {
-        let (client, dir) = (self.client, dir.id.inode);
+    async fn settings(&self, route: &CopyRoute, dir: &Stat) -> Result<Vec<&'static str>, ClientError> {
+        let client = self.client;
+        let dir = dir.id.inode;
         let quota = self.target.with_tokens(route, || client.quota(Account::Dir(dir))).await;
         let policy = client.tiered_policy(dir).await;
         let schedules = self.schedules.get_or_try_init(|| client.snapshot_schedules()).await;
@@ -88,11 +90,11 @@ impl Copier for Putter<'_> {
         Ok(found)
     }
 
-    async fn has_same_bytes(&self, route: &Route, _: &Stat, old: &Stat) -> bool {
+    async fn has_same_bytes(&self, route: &CopyRoute, _: &Stat, old: &Stat) -> bool {
         self.target.has_bytes_of(route, old, &self.source).await
     }
 
-    async fn make_dir(&self, route: &Route, source: &Attributes) -> Result<Stat, ClientError> {
+    async fn make_dir(&self, route: &CopyRoute, source: &FileAttributes) -> Result<Stat, ClientError> {
         let make = || async {
             let (parent, name) = self.spot(route).await?;
             let mode = self.mode_at_birth(source, parent).unwrap_or(0) | 0o700;
@@ -103,7 +105,7 @@ impl Copier for Putter<'_> {
         self.target.with_tokens(route, make).await
     }
 
-    async fn chmod_dir(&self, route: &Route, dir: &Stat, mode: u32) -> Result<(), ClientError> {
+    async fn chmod_dir(&self, route: &CopyRoute, dir: &Stat, mode: u32) -> Result<(), ClientError> {
         let chmod = || {
             self.client.setattr_at(dir.id.inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, false)
         };
@@ -114,7 +116,8 @@ impl Copier for Putter<'_> {
     }
 
     async fn copy(&self, pair: &Pair, twin: Option<&Twin>, bar: &ProgressBar) -> Result<Stored, ClientError> {
-        let (twin, mut attempts) = (twin.map(|twin| twin.id.inode), 1);
+        let twin = twin.map(|twin| twin.id.inode);
+        let mut attempts = 1;
         let may_pass =
             |e: &ClientError| matches!(e.fs(), Some(FsError::Exists | FsError::Stale | FsError::NotFound));
         loop {
@@ -126,8 +129,14 @@ impl Copier for Putter<'_> {
         }
     }
 
-    async fn mend(&self, route: &Route, source: &Attributes, copy: &Stat) -> Result<Kept, ClientError> {
-        let (now, copy) = (self.target.attributes(route, copy).await?, InCluster(self.client, copy.id.inode));
+    async fn mend(
+        &self,
+        route: &CopyRoute,
+        source: &FileAttributes,
+        copy: &Stat,
+    ) -> Result<Kept, ClientError> {
+        let now = self.target.attributes(route, copy).await?;
+        let copy = InCluster(self.client, copy.id.inode);
         // A refusal for a lost token must not pass for an attribute that cannot be kept.
         if self.client.key().is_some_and(|key| key.info().is_confined()) {
             self.target.stat(route).await?;
@@ -135,7 +144,7 @@ impl Copier for Putter<'_> {
         self.keeper.mend(source, &copy, &now).await
     }
 
-    async fn remove(&self, route: &Route, old: &Stat) -> Result<(), ClientError> {
+    async fn remove(&self, route: &CopyRoute, old: &Stat) -> Result<(), ClientError> {
         let remove = || async {
             let (dir, name) = self.spot(route).await?;
             if !old.is_dir() {
@@ -163,7 +172,7 @@ impl Copier for Putter<'_> {
 
 impl Putter<'_> {
     /// The directory and the name of a copy.
-    async fn spot(&self, route: &Route) -> Result<(Dir, Name), ClientError> {
+    async fn spot(&self, route: &CopyRoute) -> Result<(Dir, Name), ClientError> {
         let name = Name::new(self.target.path(route).file_name().unwrap_or_default().as_bytes())?;
         Ok((self.target.dir_of(route).await?, name))
     }
@@ -175,15 +184,17 @@ impl Putter<'_> {
         twin: Option<InodeId>,
         bar: &ProgressBar,
     ) -> Result<Stored, ClientError> {
-        let (client, (dir, final_name)) = (self.client, self.spot(&listed.route).await?);
-        let Opened { stat, attributes: source, mut bytes } = self.open(listed, bar).await?;
+        let client = self.client;
+        let (dir, final_name) = self.spot(&listed.route).await?;
+        let OpenedSource { stat, attributes: source, mut bytes } = self.open(listed, bar).await?;
         // If an editor has replaced the file since the listing, the name has left its twins.
         let is_as_listed = stat.id == listed.source.id;
-        let twin = twin.filter(|_| is_as_listed);
+        let twin = if is_as_listed { twin } else { None };
         let stored =
             |inode, kept| Stored { linkable: is_as_listed.then_some(FileId { device: 0, inode }), kept };
         let old = if seems_free { None } else { client.child(dir.inode, &final_name).await? };
-        let (mut name, mut replaced) = (final_name.clone(), None);
+        let mut name = final_name.clone();
+        let mut replaced = None;
         if let Some(old) = &old {
             if twin == Some(old.inode) {
                 return Ok(stored(old.inode, Ok(())));
@@ -191,7 +202,8 @@ impl Putter<'_> {
             if listed.route.is_root() {
                 check_named(source.kind, old.kind)?;
             }
-            replaced = self.to_overwrite(&source, dir, old).await?.filter(|_| twin.is_none());
+            let old = self.to_overwrite(&source, dir, old).await?;
+            replaced = if twin.is_none() { old } else { None };
             name = Name::new(leftovers::name_for(Self::TEMPORARY, &self.target.path(&listed.route)))?;
         }
         if let Some(file) = replaced
@@ -208,7 +220,9 @@ impl Putter<'_> {
         }
         let (inode, kept) = match twin {
             Some(twin) => (client.link_at(twin, dir.inode, name.clone()).await?.inode, Ok(())),
-            None => self.make(listed, Opened { stat, attributes: source, bytes }, dir, name.clone()).await?,
+            None => {
+                self.make(listed, OpenedSource { stat, attributes: source, bytes }, dir, name.clone()).await?
+            }
         };
         if let Some(old) = old {
             if old.kind == FileKind::Dir {
@@ -220,7 +234,8 @@ impl Putter<'_> {
     }
 
     async fn rename(&self, dir: InodeId, temporary: &Name, to_name: Name) -> Result<(), ClientError> {
-        let (from_name, mode) = (temporary.clone(), RenameMode::Replace);
+        let from_name = temporary.clone();
+        let mode = RenameMode::Replace;
         self.client.rename_at(Rename { from_parent: dir, from_name, to_parent: dir, to_name, mode }).await?;
         self.temporary.lock().retain(|(_, other)| other != temporary);
         Ok(())
@@ -229,14 +244,15 @@ impl Putter<'_> {
     /// Gives the name of `file` new contents, and leaves it its owner, group and extended attributes.
     async fn overwrite(
         &self,
-        route: &Route,
-        source: &Attributes,
+        route: &CopyRoute,
+        source: &FileAttributes,
         bytes: LocalFile,
         file: &Replaced,
         temporary: Name,
     ) -> Result<Attr, ClientError> {
         let (dir, name) = self.spot(route).await?;
-        let (is_program, repeats) = (is_program(&name, &file.old), self.flags.recursive || self.flags.update);
+        let is_program = is_program(&name, &file.old);
+        let repeats = self.flags.recursive || self.flags.update;
         if !(is_program || repeats) {
             return self.client.put_over(bytes, file).await;
         }
@@ -279,7 +295,7 @@ impl Putter<'_> {
         }
         match self.client.tiered_policy(file.inode).await {
             Ok(policy) => Ok((policy.own != StoragePolicy::default()).then_some("storage policy")),
-            Err(error) if error.is_unknown_to_servers() => Ok(None),
+            Err(error) if Capabilities::is_lacking(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -287,7 +303,7 @@ impl Putter<'_> {
     /// Writes in place, and warns. `why` is what speaks against a new file.
     async fn fall_back(
         &self,
-        route: &Route,
+        route: &CopyRoute,
         bytes: LocalFile,
         file: &Replaced,
         why: String,
@@ -301,13 +317,15 @@ impl Putter<'_> {
     /// Makes a new file that is what `file` would be after a write in place, as far as the caller may.
     async fn make_successor(
         &self,
-        source: &Attributes,
+        source: &FileAttributes,
         bytes: LocalFile,
         file: &Replaced,
         dir: Dir,
         name: Name,
     ) -> Result<Attr, ClientError> {
-        let (client, keeper, mut old) = (self.client, self.keeper, Attributes::from(&file.old));
+        let client = self.client;
+        let keeper = self.keeper;
+        let mut old = FileAttributes::from(&file.old);
         for xattr in client.listxattr_at(file.old.inode).await? {
             // Capabilities and signatures belong to the old contents.
             if !matches!(&xattr[..], b"security.capability" | b"security.ima" | b"security.evm") {
@@ -335,7 +353,7 @@ impl Putter<'_> {
         client.put_over(bytes, &Replaced { dir: dir.inode, old: empty, mode, mtime: file.mtime }).await
     }
 
-    async fn open(&self, listed: &Pair, bar: &ProgressBar) -> Result<Opened, ClientError> {
+    async fn open(&self, listed: &Pair, bar: &ProgressBar) -> Result<OpenedSource, ClientError> {
         let opened = sources::open(&self.source, listed, bar.clone()).await?;
         match opened.stat.unsettled_for(runtime::wall_clock()) {
             // A write within the same tick of the clock would hide from the next `--update`.
@@ -350,7 +368,7 @@ impl Putter<'_> {
     /// How `old` gets the new contents; `None` if the copy may inherit nothing. Fails if `old` must stay.
     async fn to_overwrite(
         &self,
-        source: &Attributes,
+        source: &FileAttributes,
         dir: Dir,
         old: &Attr,
     ) -> Result<Option<Replaced>, ClientError> {
@@ -381,7 +399,7 @@ impl Putter<'_> {
     }
 
     /// The final mode of a new copy in `dir`, if the copy may have it from the start.
-    fn mode_at_birth(&self, source: &Attributes, dir: Dir) -> Option<u32> {
+    fn mode_at_birth(&self, source: &FileAttributes, dir: Dir) -> Option<u32> {
         let keeper = self.keeper;
         let gid = dir.gives_gid.unwrap_or(keeper.gid);
         let gets_readers = dir.gives_list && source.is_for_its_group();
@@ -393,12 +411,13 @@ impl Putter<'_> {
     async fn make(
         &self,
         listed: &Pair,
-        opened: Opened,
+        opened: OpenedSource,
         dir: Dir,
         name: Name,
     ) -> Result<(InodeId, Kept), ClientError> {
-        let (client, source) = (self.client, &opened.attributes);
-        let mode = self.mode_at_birth(source, dir).filter(|_| opened.bytes.is_some());
+        let client = self.client;
+        let source = &opened.attributes;
+        let mode = if opened.bytes.is_some() { self.mode_at_birth(source, dir) } else { None };
         let new = if let Some(bytes) = opened.bytes {
             let options = PutOptions {
                 mode: mode.unwrap_or(0o600),
@@ -447,7 +466,7 @@ impl Settable for InCluster<'_> {
         }
     }
 
-    async fn set_mode_and_times(&self, mode: u32, source: &Attributes) -> Result<(), ClientError> {
+    async fn set_mode_and_times(&self, mode: u32, source: &FileAttributes) -> Result<(), ClientError> {
         let mode = (source.kind != FileKind::Symlink).then_some(mode);
         let set = SetAttr { mode, mtime: Some(SetTime::At(source.mtime)), ..SetAttr::default() };
         self.0.setattr_at(self.1, set, false).await.map(drop)

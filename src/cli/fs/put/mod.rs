@@ -22,12 +22,12 @@ use indicatif::ProgressBar;
 use self::copier::Putter;
 use super::super::Failure;
 use super::super::interrupt::unless_interrupted;
-use super::super::progress::{self, Counted};
+use super::super::progress::{self, ProgressIo};
 use super::super::text;
-use super::attributes::Keeper;
+use super::attributes::AttributeKeeper;
 use super::copy::cluster_tree::ClusterTree;
 use super::copy::flags::Flags;
-use super::copy::job::{Copier, Job};
+use super::copy::job::{Copier, CopyJob};
 use super::copy::leftovers;
 use super::copy::local_tree::LocalTree;
 use super::copy::report::Report;
@@ -69,6 +69,7 @@ pub(super) async fn run(client: &Client, args: &PutArgs) -> Result<ExitCode, Fai
         return Err(Failure::usage("put SOURCE... TARGET"));
     };
     let flags = &args.flags;
+    flags.rate.apply(client);
     if paths == [Path::new("-")] {
         flags.check_for_stream()?;
         put_stream(client, text::stdin()?, io::stdin().is_terminal(), target, 0o666).await?;
@@ -98,7 +99,7 @@ pub(super) async fn run(client: &Client, args: &PutArgs) -> Result<ExitCode, Fai
         ));
     }
     let cred = client.key().map_or_else(|| client.cred().clone(), |key| key.info().users.map(client.cred()));
-    let keeper = &Keeper::in_cluster(flags.preserve, cred);
+    let keeper = &AttributeKeeper::in_cluster(flags.preserve, cred);
     let roots = list.iter().map(|source| source.local.clone()).collect();
     let copier = &Putter {
         client,
@@ -110,7 +111,7 @@ pub(super) async fn run(client: &Client, args: &PutArgs) -> Result<ExitCode, Fai
         temporary: parking_lot::Mutex::default(),
         schedules: tokio::sync::OnceCell::new(),
     };
-    let job = Job { copier, keeper, flags, report: &report };
+    let job = CopyJob { copier, keeper, flags, report: &report };
     let stats = list.iter().map(|source| (&source.metadata).into()).collect();
     let ended = unless_interrupted(copy::run(&job, stats)).await;
     if !matches!(runtime::timeout(CLEAN_UP_MAX, copier.clean_up()).await, Ok(Ok(()))) {
@@ -146,7 +147,7 @@ async fn put_stream(
     let options = PutOptions { mode: mode & !runtime::umask(), ..PutOptions::default() };
     let len = Some(input.metadata().await?).filter(Metadata::is_file).map(|file| file.len());
     let bar = if is_typed { ProgressBar::hidden() } else { progress::bytes(len) };
-    client.put(Counted(input, bar), target, options).await.map(drop)
+    client.put(ProgressIo(input, bar), target, options).await.map(drop)
 }
 
 /// Examines the sources that the command line names. All their copies lie in one directory.
@@ -163,7 +164,9 @@ async fn plan(
         }
         require_dir(client, target).await?;
     }
-    let (mut list, mut seen, mut targets) = (Vec::new(), HashSet::new(), HashSet::new());
+    let mut list = Vec::new();
+    let mut seen = HashSet::new();
+    let mut targets = HashSet::new();
     let trees = LazyCell::new(|| {
         let dirs = paths.iter().filter(|path| path.symlink_metadata().is_ok_and(|found| found.is_dir()));
         dirs.filter_map(|dir| dir.canonicalize().ok()).collect::<HashSet<_>>()
@@ -195,7 +198,9 @@ async fn plan(
             .file_name()
             .map(OsStr::to_owned)
             .or_else(|| local.canonicalize().ok()?.file_name().map(OsStr::to_owned));
-        let target = if let Some(name) = name.as_ref().filter(|_| paths.len() > 1) {
+        let target = if let Some(name) = name.as_ref()
+            && paths.len() > 1
+        {
             Name::new(name.as_bytes()).map_err(|error| ClientError::from(error).at(local))?;
             target.join(name)
         } else {
@@ -230,7 +235,10 @@ async fn only_target(
     if spot.must_be_dir && !source.is_dir() {
         return Err(ClientError::from(FsError::NotDir).at(path).into());
     }
-    if let Some(advice) = flags.advice_for_new_target().filter(|_| source.is_dir() && path == target) {
+    if let Some(advice) = flags.advice_for_new_target()
+        && source.is_dir()
+        && path == target
+    {
         text::complain(advice);
     }
     Ok(join(path.parent().unwrap_or(Path::new("/")), spot.name.as_bytes()))

@@ -167,7 +167,8 @@ impl Filter {
             return one.cause() == Cause::Work && self.dirs.contains(&(one.item.id.dir, one.program()));
         }
         // The first item before the pause stays, because it shows the pause.
-        let (is_recent, at) = (!self.is_past_pause, one.item.removed);
+        let is_recent = !self.is_past_pause;
+        let at = one.item.removed;
         self.is_past_pause |= self.earliest > Some(at.plus_millis(GAP_MS));
         self.earliest = Some(self.earliest.map_or(at, |earliest| earliest.min(at)));
         let shows_tree = !one.is_dir() && one.program().is_some_and(|by| self.dir_removers.remove(&by));
@@ -190,8 +191,8 @@ mod tests {
                 panic!("{line}")
             };
             let kind = if path.ends_with('/') { FileKind::Dir } else { FileKind::File };
-            let (path, at) =
-                (path.trim_end_matches('/'), Timestamp(0).plus_millis(1000 * second.parse::<u64>().unwrap()));
+            let path = path.trim_end_matches('/');
+            let at = Timestamp(0).plus_millis(1000 * second.parse::<u64>().unwrap());
             let id = ItemId { dir: inode(Path::new(path).parent().unwrap()), number };
             let fields = (inode(Path::new(path)), path.as_bytes().to_vec(), kind, 0_u64, 0_u32, at, at, id);
             let item: Trashed = codec::decode(&codec::encode(&fields).unwrap()).unwrap();
@@ -208,7 +209,8 @@ mod tests {
     }
 
     fn filtered(history: &str, options: &RestoreOptions) -> Vec<Removed> {
-        let (all, mut filter) = (items(history), Filter::new(options));
+        let all = items(history);
+        let mut filter = Filter::new(options);
         all.iter().for_each(|one| filter.note(one));
         let mut kept = Vec::from_iter(all.into_iter().rev().filter(|one| filter.keeps(one)));
         kept.reverse();
@@ -231,7 +233,8 @@ mod tests {
             let mut second = 500;
             let lines = (0..=story % 14).map(|_| {
                 second = second + [0, 30, 31, 40, 70, 100][draw(6)] - 30;
-                let (process, cause) = (["7", "8", "9", "0", "-"][draw(5)], ["r", "w", "w", "s"][draw(4)]);
+                let process = ["7", "8", "9", "0", "-"][draw(5)];
+                let cause = ["r", "w", "w", "s"][draw(4)];
                 let path = ["/d", "/d/", "/d/a", "/d/b", "/d/t/", "/d/t/f", "/d/t/g"][draw(7)];
                 format!("{second} {process} {cause} {path}")
             });

@@ -29,7 +29,9 @@ pub(super) fn split(
     all: NewestFirst,
     mut filter: Filter,
 ) -> Result<(Vec<Removed>, Companions), ScratchError> {
-    let (mut all, mut wanted, mut paths) = (all.finish()?, scratch::sorter(), scratch::sorter());
+    let mut all = all.finish()?;
+    let mut wanted = scratch::sorter();
+    let mut paths = scratch::sorter();
     while let Some((order, (item, origin))) = all.pop()? {
         let one = Removed { item, origin };
         if filter.keeps(&one) {
@@ -38,8 +40,10 @@ pub(super) fn split(
         }
     }
     drop(all);
-    let (mut wanted, repeating) = (wanted.finish()?, dirs_with_repeats(paths.finish()?)?);
-    let (mut kept, mut companions) = (Vec::<Removed>::new(), scratch::sorter());
+    let mut wanted = wanted.finish()?;
+    let repeating = dirs_with_repeats(paths.finish()?)?;
+    let mut kept = Vec::<Removed>::new();
+    let mut companions = scratch::sorter();
     // For each directory, the index of its last file in `kept`.
     let mut last_files = BTreeMap::<InodeId, usize>::new();
     while let Some((_, (item, origin))) = wanted.pop()? {
@@ -84,7 +88,8 @@ mod tests {
     #[tokio::test]
     async fn companions_take_no_memory_and_share_the_fate_of_their_item() {
         let fake = Fake::start(1, 0).await;
-        let (client, top) = (fake.client().await, Path::new("/t"));
+        let client = fake.client().await;
+        let top = Path::new("/t");
         client.set_trash("/", Some(Duration::from_secs(999))).await.unwrap();
         for dir in ["/t/old", "/t/new"] {
             client.mkdir_all(dir, 0o755).await.unwrap();

@@ -16,6 +16,7 @@ use self::choice::Filter;
 use self::companions::Companions;
 use crate::connection::unexpected;
 use crate::error::At;
+use crate::net::Capabilities;
 use crate::runtime::{self, scratch};
 use crate::types::sorter::Sorter;
 use crate::types::space::{
@@ -152,8 +153,8 @@ impl Client {
     /// If `dir` is no directory.
     #[macros::boxed]
     pub async fn set_trash(&self, dir: impl AsRef<Path>, keep: Option<Duration>) -> Result<(), ClientError> {
-        let (path, keep_ms) =
-            (dir.as_ref(), keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)));
+        let path = dir.as_ref();
+        let keep_ms = keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
         let dir = self.stat(path).await?.inode;
         self.update_space(SpaceUpdate::SetTrash { dir, keep_ms }).await.map(drop).at(path)
     }
@@ -189,7 +190,8 @@ impl Client {
         found: F,
     ) -> Result<impl Iterator<Item = std::io::Result<Trashed>> + use<F>, ClientError> {
         let path = Path::new("/").join(path);
-        let (mut search, mut items) = (self.search_trash(&path).await?, scratch::sorter());
+        let mut search = self.search_trash(&path).await?;
+        let mut items = scratch::sorter();
         while let Some(page) = search.page(self).await? {
             for (item, _) in page.items {
                 if item.path().starts_with(&path) {
@@ -240,8 +242,8 @@ impl Client {
 
     /// True if a process of this client has an exclusive record lock on a file.
     async fn is_locked_by(&self, dir: InodeId, name: &Name, pid: u32) -> Result<bool, ClientError> {
-        let (inode, owner) =
-            (self.lookup(dir, name).await?.attr.inode, LockOwner { kind: LockKind::Posix, id: 0 });
+        let inode = self.lookup(dir, name).await?.attr.inode;
+        let owner = LockOwner { kind: LockKind::Posix, id: 0 };
         let held = self
             .test_lock(Lock { inode, owner, pid, range: LockRange::WHOLE, write: false, wait: false })
             .await?;
@@ -287,7 +289,8 @@ impl Client {
     ) -> Result<(Listing, Option<Companions>), ClientError> {
         let mut search = self.search_trash(path).await?;
         let mut listing = Listing { below: search.below, ..Listing::default() };
-        let (mut unfiltered, mut count) = (scratch::sorter(), 0);
+        let mut unfiltered = scratch::sorter();
+        let mut count = 0;
         let mut room = if self.top.is_some() { FOR_OTHERS_LEN_MAX } else { usize::MAX };
         while let Some(page) = search.page(self).await? {
             let items = page.items.iter().map(|(item, _)| item).chain(&page.ways);
@@ -322,7 +325,8 @@ impl Client {
         if let Some(filter) = filter {
             let split = runtime::blocking("sort", move || companions::split(unfiltered, filter)).await;
             let (kept, others) = split.map_err(std::io::Error::from)?;
-            (listing.items, companions) = (kept, Some(others));
+            listing.items = kept;
+            companions = Some(others);
             listing.dropped_count = count - listing.items.len() as u64;
         }
         listing.items.sort_by_key(|one| one.item.id.number);
@@ -330,22 +334,14 @@ impl Client {
         Ok((listing, companions))
     }
 
-    /// A server of release 0.3 tells only the items.
     async fn removals(&self, below: InodeId, path: Vec<u8>, after: ItemId) -> Result<Removals, ClientError> {
-        let answer = match self.ask_space(SpaceQuery::Removals { below, path: path.clone(), after }).await {
-            Err(error) if error.is_unknown_to_servers() => {
-                self.ask_space(SpaceQuery::Trash { below, path, after }).await
+        match self.ask_space(SpaceQuery::Removals { below, path: path.clone(), after }).await {
+            Ok(SpaceAnswer::Removals(page)) => Ok(page),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) if Capabilities::is_lacking(&error) => {
+                self.removals_without_removers(below, path, after).await
             }
-            answer => answer,
-        };
-        match answer? {
-            SpaceAnswer::Removals(page) => Ok(page),
-            SpaceAnswer::Trash { items, next } => Ok(Removals {
-                items: items.into_iter().map(|item| (item, None)).collect(),
-                next,
-                ..Removals::default()
-            }),
-            other => Err(unexpected(&other)),
+            Err(error) => Err(error),
         }
     }
 }

@@ -62,8 +62,10 @@ impl<'l> Plan<'l> {
             }
         }
         // The directory of an item may have left the trash before those above it.
-        for dir in listing.above.iter().rev().filter(|_| !chosen.is_empty() && target.is_none()) {
-            plan.names.entry(dir.path().to_owned()).or_insert(dir);
+        if !chosen.is_empty() && target.is_none() {
+            for dir in listing.above.iter().rev() {
+                plan.names.entry(dir.path().to_owned()).or_insert(dir);
+            }
         }
         plan
     }
@@ -122,8 +124,8 @@ impl Client {
         options: &RestoreOptions,
         filter: Option<Filter>,
     ) -> Result<RestoredTrash, ClientError> {
-        let (path, target) =
-            (Path::new("/").join(path), options.to.as_ref().map(|to| Path::new("/").join(to)));
+        let path = Path::new("/").join(path);
+        let target = options.to.as_ref().map(|to| Path::new("/").join(to));
         let (listing, companions) = Box::pin(self.trash_at(&path, filter)).await?;
         let listing = &listing;
         let chosen = chosen(&listing.items, &path, options);
@@ -169,7 +171,8 @@ impl Client {
         // Nothing lies above a removed directory, so these answers show its own settings.
         let room = self.ask_space(SpaceQuery::Room(old)).await?;
         let had_quota = matches!(room, SpaceAnswer::Room(room) if room.bytes.or(room.inodes).is_some());
-        let (schedules, mut found) = (self.snapshot_schedules().await?, Vec::new());
+        let schedules = self.snapshot_schedules().await?;
+        let mut found = Vec::new();
         for dir in [old, new] {
             let policy = self.core.transfers.ask_tiered_policy(dir, self.core.deadline()).await?.own;
             let keep = self.ask_space(SpaceQuery::Keep(dir)).await?;
@@ -181,7 +184,8 @@ impl Client {
             ));
         }
         let lacks_quota = had_quota && self.quota(Account::Dir(new)).await?.limit == Limit::default();
-        let (had, has) = (found[0], found[1]);
+        let had = found[0];
+        let has = found[1];
         let all = [
             ("quota", lacks_quota),
             ("policy", had.0 && !has.0),
@@ -194,7 +198,8 @@ impl Client {
     /// Makes sure that the directory `new` may take the items of the removed directory `old`. An empty one
     /// gets the old rights for that.
     async fn require_closed(&self, new: &Attr, old: InodeId) -> Result<(), ClientError> {
-        let (now, old) = (self.rights(new.inode).await?, self.rights(old).await?);
+        let now = self.rights(new.inode).await?;
+        let old = self.rights(old).await?;
         if !now.exceed(&old, self.cred.uid) {
             return Ok(());
         }
@@ -324,7 +329,8 @@ impl Restore<'_> {
             Ok(placed) => placed,
             Err(error) => return (Err(error.at(to)), former),
         };
-        let (mut result, mut barred) = (Ok(is_back), Vec::new());
+        let mut result = Ok(is_back);
+        let mut barred = Vec::new();
         for old in former {
             if let Some(there) =
                 there.as_ref().filter(|there| there.kind == FileKind::Dir && there.inode != old)
@@ -345,12 +351,13 @@ impl Restore<'_> {
         parent: InodeId,
         to: &Path,
     ) -> Result<(bool, Option<Attr>), ClientError> {
-        let (name, is_dir) =
-            (Name::new(to.file_name().unwrap_or_default().as_bytes())?, item.kind == FileKind::Dir);
+        let name = Name::new(to.file_name().unwrap_or_default().as_bytes())?;
+        let is_dir = item.kind == FileKind::Dir;
         if is_dir && let Some(there) = self.client.child(parent, &name).await? {
             return Ok((false, Some(there)));
         }
-        let (below, inode) = (self.listing.below, item.inode);
+        let below = self.listing.below;
+        let inode = item.inode;
         let restore = SpaceUpdate::Restore { below, item: item.id, inode, parent, name: name.clone() };
         match self.client.update_space(restore).await {
             Ok(UpdateReply::Attr(attr)) => Ok((true, Some(attr))),
@@ -377,7 +384,8 @@ impl Rights {
     fn exceed(&self, old: &Self, caller: u32) -> bool {
         const STICKY: u32 = 0o1000;
         let classes = |rights: &Self| [rights.mode >> 3 & 7, rights.mode & 7];
-        let ([group, other], [old_group, old_other]) = (classes(self), classes(old));
+        let [group, other] = classes(self);
+        let [old_group, old_other] = classes(old);
         let everybody = if old.list.is_some() { 0 } else { old_group & old_other };
         let is_alike = (self.gid, &self.list) == (old.gid, &old.list);
         let [group_max, other_max] = if is_alike { [old_group, old_other] } else { [everybody; 2] };

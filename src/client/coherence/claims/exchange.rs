@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::ClientError;
 use crate::connection::{Connection, put_off, unexpected};
+use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId, Level};
 use crate::wire::Applied;
@@ -83,7 +84,7 @@ pub(crate) async fn recalled(connection: &Connection) -> Vec<Claim> {
 
 /// Recalls the claims on a file that other clients have yielded, and returns them without waiting.
 pub(crate) async fn yielded(connection: &Connection, inode: InodeId) -> Result<Vec<Claim>, ClientError> {
-    if connection.servers.any_lacks(Level::GRACE) {
+    if connection.capabilities.any_lacks(Level::GRACE) {
         return Ok(Vec::new());
     }
     match connection.request(&MetaRequest::Peek(Peek::Yielded(inode)), connection.deadline()).await {
@@ -92,7 +93,7 @@ pub(crate) async fn yielded(connection: &Connection, inode: InodeId) -> Result<V
             Ok(claims)
         }
         Ok(other) => Err(unexpected(&other)),
-        Err(error) if error.is_unknown_to_servers() => Ok(Vec::new()),
+        Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
         Err(error) => Err(error),
     }
 }

@@ -52,9 +52,11 @@ impl LockHistory {
     /// Counts a grant by the cluster. True if the file should be claimed now. A claim is only as strong as
     /// the locks that are held, so a program that writes gets it with an exclusive lock.
     pub(super) fn granted(&mut self, file: InodeId, write: bool, now: Instant) -> bool {
-        let (streak_min, past) = (self.streak_min, self.of(file, now));
+        let streak_min = self.streak_min;
+        let past = self.of(file, now);
         if now > std::mem::replace(&mut past.last, now) + GAP_MAX {
-            (past.streak, past.shared_streak) = (0, 0);
+            past.streak = 0;
+            past.shared_streak = 0;
         }
         past.streak = past.streak.saturating_add(1);
         past.shared_streak = if write { 0 } else { past.shared_streak.saturating_add(1) };
@@ -62,7 +64,8 @@ impl LockHistory {
         let is_due = streak >= streak_min && now >= past.paused_until;
         if is_due {
             // The streak outlasts a shared claim, so the exclusive lock that ends it begins a stronger one.
-            (past.streak, past.shared_streak) = (if write { 0 } else { past.streak }, 0);
+            past.streak = if write { 0 } else { past.streak };
+            past.shared_streak = 0;
         }
         is_due
     }
@@ -81,7 +84,8 @@ impl LockHistory {
             Some(lasted) if use_count >= PAID_USES && lasted >= PAID_TIME => PAUSE_MIN,
             _ => (past.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
         };
-        (past.last, past.paused_until) = (now, now + past.pause);
+        past.last = now;
+        past.paused_until = now + past.pause;
     }
 }
 
@@ -93,7 +97,9 @@ mod tests {
     /// Otherwise a database that is mostly read would lose its claim at each write.
     #[tokio::test]
     async fn a_write_turns_a_shared_claim_into_an_exclusive_one() {
-        let (mut history, file, began) = (LockHistory::new(2), InodeId(5), runtime::now());
+        let mut history = LockHistory::new(2);
+        let file = InodeId(5);
+        let began = runtime::now();
         assert!(!history.granted(file, false, began));
         assert!(history.granted(file, false, began));
         history.claim_ended(file, 100, None, began + PAID_TIME);
@@ -104,7 +110,9 @@ mod tests {
     async fn only_quick_locks_are_claimed_and_recalls_make_claims_rare() {
         // The time between two grants, the time until each recall, and the claims in 1,000 grants.
         for (gap_ms, recalled_after, expected) in [(500, None, 0), (10, None, 125), (10, Some(GAP_MAX), 6)] {
-            let (mut history, mut now, mut count) = (LockHistory::new(8), runtime::now(), 0);
+            let mut history = LockHistory::new(8);
+            let mut now = runtime::now();
+            let mut count = 0;
             for _ in 0..1000 {
                 now += Duration::from_millis(gap_ms);
                 if history.granted(InodeId(5), true, now) {

@@ -6,8 +6,8 @@
 //!
 //! `names/locks` leads each call through [`LockClaims::route`]. One task takes a claim through all stages.
 //! Holds: either the cluster or this client decides about the client's locks on a file, never both. A request
-//! to the cluster has a [`Pass`], and no pass exists from a claim's first update to the answer to its last.
-//! A claim is used only while the session that began it certainly lives.
+//! to the cluster has a [`LockPass`], and no pass exists from a claim's first update to the answer to its
+//! last. A claim is used only while the session that began it certainly lives.
 //! Not here: which locks a claim covers (`namespace/locks/claims`); when one pays (`lock_history`).
 
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ use crate::coherence::updates::Updates;
 use crate::connection::metadata::lockers::Lockers;
 use crate::connection::metadata::session::Session;
 use crate::namespace::lock_claims::{CLAIMED_FILES_MAX, LocalLocks};
+use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::sessions::SessionUpdate;
 use crate::types::{Cred, HeldLock, InodeId, Level, Lock, LockOwner, SessionId, Update, UpdateReply};
@@ -69,20 +70,21 @@ impl Claimed {
             return None;
         }
         let answer = call(self.locks.as_mut()?, self.session.id())?;
-        (self.used, self.use_count) = (runtime::now(), self.use_count + 1);
+        self.used = runtime::now();
+        self.use_count += 1;
         Some(answer)
     }
 }
 
 /// Who decides a call.
-pub(crate) enum Route<T> {
+pub(crate) enum LockRoute<T> {
     /// This client has done so.
     Local(T),
-    Cluster(Pass),
+    Cluster(LockPass),
 }
 
 /// Keeps the locks of a file from being claimed.
-pub(crate) struct Pass(Arc<LockClaims>, InodeId);
+pub(crate) struct LockPass(Arc<LockClaims>, InodeId);
 
 /// Keeps the files on which an owner has locks from being claimed.
 pub(crate) struct Blocking(Arc<LockClaims>, LockOwner);
@@ -93,7 +95,7 @@ fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) {
     }
 }
 
-impl Drop for Pass {
+impl Drop for LockPass {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         count_down(&mut state.passes, self.1);
@@ -132,17 +134,17 @@ impl LockClaims {
         self: &Arc<Self>,
         file: InodeId,
         call: impl Fn(&mut LocalLocks, SessionId) -> Option<T>,
-    ) -> Route<T> {
+    ) -> LockRoute<T> {
         self.until(move |state| {
             let Some(claim) = state.claims.get_mut(&file) else {
                 *state.passes.entry(file).or_default() += 1;
-                return Some(Route::Cluster(Pass(self.clone(), file)));
+                return Some(LockRoute::Cluster(LockPass(self.clone(), file)));
             };
             let answer = claim.decide(&call);
             if answer.is_none() && claim.locks.is_some() {
                 self.ask_to_end(claim);
             }
-            answer.map(Route::Local)
+            answer.map(LockRoute::Local)
         })
         .await
     }
@@ -204,14 +206,16 @@ impl LockClaims {
         cred: &Arc<Cred>,
         lock: &Lock,
     ) -> bool {
-        let (connection, file, used) = (&updates.connection, lock.inode, runtime::now());
+        let connection = &updates.connection;
+        let file = lock.inode;
+        let used = runtime::now();
         let Some(session) = connection.live_session() else { return false };
         let mut state = self.state.lock();
         let is_due = !state.claims.contains_key(&file)
             && state.history.as_mut().is_some_and(|history| history.granted(file, lock.write, used))
             && state.claims.len() < CLAIMED_FILES_MAX
             && !state.waiters.keys().any(|owner| session.lockers().knows(file, *owner))
-            && !connection.servers.any_lacks(Level::LOCK_CLAIMS);
+            && !connection.capabilities.any_lacks(Level::LOCK_CLAIMS);
         if is_due {
             let keeping = self.clone().keep(updates.clone(), session.clone(), cred.clone(), file);
             let claim =
@@ -277,7 +281,8 @@ impl LockClaims {
 /// Ends a claim, in whichever session has it by then. Nobody else knows the real locks, so this gives up only
 /// if no session can follow.
 async fn end(updates: &Updates, file: InodeId, held: Option<Vec<HeldLock>>) {
-    let (connection, has_begun) = (&updates.connection, held.is_some());
+    let connection = &updates.connection;
+    let has_begun = held.is_some();
     let update = Update::Session(Box::new(SessionUpdate::ReturnLocks { file, held }));
     while connection.check_open().is_ok() && connection.lockers().is_some() {
         let sending = async {
@@ -286,7 +291,7 @@ async fn end(updates: &Updates, file: InodeId, held: Option<Vec<HeldLock>>) {
         };
         match Box::pin(sending).await {
             Ok(_) => return,
-            Err(error) if !has_begun && error.is_unknown_to_servers() => return,
+            Err(error) if !has_begun && Capabilities::is_refusal(&error) => return,
             Err(error) => {
                 logs::debug!(%error, inode = file.0, "cannot end a claim on locks yet; trying again")
             }

@@ -22,16 +22,11 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::ClientError;
 use crate::connection::metadata::session::Session;
+use crate::net::{Capabilities, Feature, Lack};
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId, Level, SessionId};
-use crate::wire::RpcError;
 use crate::wire::claims::Written;
-
-/// After the cluster has refused a claim because its format level is too low, the client claims no file for
-/// this long.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Dropped claims are collected for this long, so that one command ends many of them.
 const GATHER: Duration = Duration::from_millis(50);
@@ -74,6 +69,7 @@ pub struct ClaimUse {
 /// The claims of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
+    capabilities: Arc<Capabilities>,
     table: Mutex<Table>,
     /// Notified at the first claim: from then on, the client listens for recalls.
     used: Notify,
@@ -92,21 +88,22 @@ struct Table {
     unstored: BTreeMap<InodeId, Weak<dyn Claimant>>,
     /// Dropped claims that are not reported to the cluster yet.
     dropped: Vec<Claim>,
-    paused_until: Option<Instant>,
-    ranges_paused_until: Option<Instant>,
     range_count: u64,
-    is_cluster_new: bool,
     recalled: u64,
 }
 
 impl Claims {
+    pub(crate) fn new(capabilities: Arc<Capabilities>) -> Self {
+        Self { capabilities, ..Self::default() }
+    }
+
     /// Makes a new claim. The caller must still send the update that requests the claim. Returns `None` while
     /// the cluster's format level is too low for claims.
     pub(crate) fn begin(self: &Arc<Self>) -> Option<HeldClaim> {
-        let mut table = self.table.lock();
-        if table.paused_until.is_some_and(|until| runtime::now() < until) {
+        if !self.capabilities.offers(Feature::Claims) {
             return None;
         }
+        let mut table = self.table.lock();
         table.last_number += 1;
         let number = table.last_number;
         table.held.insert(number, None);
@@ -226,23 +223,6 @@ impl Claims {
         }
     }
 
-    /// Notes that the cluster's format level is too low for claims.
-    pub(crate) fn pause(&self, refusal: &ClientError) {
-        let mut table = self.table.lock();
-        table.paused_until = Some(runtime::now() + REFUSED_PAUSE);
-        table.is_cluster_new = matches!(refusal, ClientError::Rpc { last, .. }
-            if matches!(**last, RpcError::LevelTooLow { active: Level::FIRST, .. }));
-    }
-
-    /// Notes that the cluster's format level is too low for claims on ranges.
-    pub(crate) fn pause_ranges(&self) {
-        self.table.lock().ranges_paused_until = Some(runtime::now() + REFUSED_PAUSE);
-    }
-
-    pub(crate) fn may_claim_ranges(&self) -> bool {
-        self.table.lock().ranges_paused_until.is_none_or(|until| until <= runtime::now())
-    }
-
     pub(crate) fn count_range(&self) {
         self.table.lock().range_count += 1;
     }
@@ -250,7 +230,7 @@ impl Claims {
     /// True if the last refusal came from a cluster at the first level. Such a cluster raises its level once
     /// all founders answer. Readers and snapshots would then miss unpublished bytes that have no claim.
     pub(crate) fn is_cluster_new(&self) -> bool {
-        self.table.lock().is_cluster_new
+        matches!(self.capabilities.last_lack(Feature::Claims), Some(Lack::Level { active: Level::FIRST, .. }))
     }
 
     pub(crate) fn usage(&self) -> ClaimUse {
@@ -286,7 +266,8 @@ impl HeldClaim {
 
     /// Notes that the cluster has committed the claim.
     pub(crate) fn grant(&mut self, session: Arc<Session>, inode: InodeId) {
-        (self.granted, self.began) = (Some((session, inode)), runtime::now());
+        self.granted = Some((session, inode));
+        self.began = runtime::now();
         self.claims.used.notify_one();
     }
 
@@ -315,9 +296,7 @@ impl Drop for HeldClaim {
             }
             // The cluster may have granted the claim although the caller gave up, so the client must listen
             // for recalls.
-            None if table.paused_until.is_none_or(|until| until <= runtime::now()) => {
-                self.claims.used.notify_one()
-            }
+            None if self.claims.capabilities.offers(Feature::Claims) => self.claims.used.notify_one(),
             None => {}
         }
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::heuristics::Heuristics;
-use super::log::{BATCH_LEN_MAX, Log};
-use super::{Delegations, Packing, State};
+use super::log::{BATCH_LEN_MAX, ChangeLog};
+use super::{Delegations, PublishPacking, State};
 use crate::ClientError;
 use crate::connection::link_speed::Uplink;
 use crate::connection::metadata::session::Session;
@@ -48,7 +48,7 @@ impl Delegations {
         session: &Session,
         cred: &Cred,
         update: &Update,
-        packing: Packing,
+        packing: PublishPacking,
     ) -> Option<UpdateResult> {
         if !self.is_on() || !update.can_be_logged() {
             return None;
@@ -64,11 +64,13 @@ impl Delegations {
         }
         let is_first = !state.log.ends_with_change();
         let result = match packing {
-            Packing::SharedBlock => delegation.change(cred, update, packed_max, &mut state.log)?,
-            Packing::Inline => delegation.change_unpacked(cred, update, &mut state.log)?,
+            PublishPacking::SharedBlock => delegation.change(cred, update, packed_max, &mut state.log)?,
+            PublishPacking::Inline => delegation.change_unpacked(cred, update, &mut state.log)?,
         };
         state.counts.changes += u64::from(result.is_ok());
-        if let Some(entry) = state.log.newest().filter(|_| result.is_ok()) {
+        if let Some(entry) = state.log.newest()
+            && result.is_ok()
+        {
             let changed = || entry.basis.versions().map(|(inode, _)| inode);
             changed().for_each(|inode| state.heuristics.logged(inode, entry.at));
             self.prefetcher.used(changed(), entry.at);
@@ -106,7 +108,8 @@ impl Delegations {
     /// Counts an update that needs `inodes`, and that appends to `grown`, or else changes a name in it. True
     /// if they are worth taking even alone; `None` if they must be left to other clients.
     pub(crate) fn weigh(&self, grown: Option<InodeId>, appends: bool, inodes: &[InodeId]) -> Option<bool> {
-        let (state, now) = (&mut *self.state.write(), runtime::now());
+        let state = &mut *self.state.write();
+        let now = runtime::now();
         let is_busy = grown.is_some_and(|inode| {
             let count = if appends { Heuristics::appends } else { Heuristics::changes };
             count(&mut state.heuristics, inode, now) || state.holds(inode) || self.prefetcher.pays(now)
@@ -174,7 +177,7 @@ impl Delegations {
         uplink: &Uplink,
         deadline: Option<Instant>,
     ) -> Result<(), ClientError> {
-        let has_room = |log: &Log| log.has_room(uplink.allowance(runtime::now()));
+        let has_room = |log: &ChangeLog| log.has_room(uplink.allowance(runtime::now()));
         if !has_room(&self.state.read().log) {
             self.state.write().log.hurry();
         }
@@ -195,7 +198,7 @@ impl Delegations {
 
     async fn wait_for_log(
         &self,
-        is_ready: impl Fn(&Log) -> bool,
+        is_ready: impl Fn(&ChangeLog) -> bool,
         deadline: Option<Instant>,
     ) -> Result<(), ClientError> {
         let began = runtime::now();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::log::{BATCH_LEN_MAX, Entry, Log};
+use super::log::{BATCH_LEN_MAX, ChangeLog, LogEntry};
 use super::packed_files::{PackedFiles, inline_len};
 use crate::coherence::leases::kernel_ttl::{AdaptiveTtl, SLACK};
 use crate::connection::metadata::session::Session;
@@ -111,7 +111,7 @@ impl Delegation {
 
     /// Releases inodes that are not in use, while the records take more than [`MEMORY_MAX`] and than `memory`
     /// bytes. A busy directory stays: once it is large, it cannot be taken again. Its names go last.
-    pub(super) fn evict(&mut self, memory: usize, log: &mut Log) {
+    pub(super) fn evict(&mut self, memory: usize, log: &mut ChangeLog) {
         let len_max = runtime::cache::bound(memory.max(MEMORY_MAX), 6000);
         let is_full = |own: &Self| {
             own.records.memory() + own.packed_files.memory() + own.names.len() * NAME_LEN > len_max
@@ -130,7 +130,8 @@ impl Delegation {
                     || self.attr_of(inode).is_some_and(is_busy)
             };
             let unused = self.records.inodes_after(self.evicted).find(|inode| !is_used(*inode));
-            match unused.filter(|_| is_full(self)) {
+            let surplus = if is_full(self) { unused } else { None };
+            match surplus {
                 Some(inode) => {
                     // Reports need the directories above later changes.
                     if self.kind_of(inode) != Some(FileKind::Dir) {
@@ -167,7 +168,7 @@ impl Delegation {
         cred: &Cred,
         update: &Update,
         packed_max: usize,
-        log: &mut Log,
+        log: &mut ChangeLog,
     ) -> Option<UpdateResult> {
         let first = self.packed_files.count();
         let Update::Publish(publish) = update else { return self.run(cred, update, (first, 0), log) };
@@ -195,7 +196,7 @@ impl Delegation {
         &mut self,
         cred: &Cred,
         update: &Update,
-        log: &mut Log,
+        log: &mut ChangeLog,
     ) -> Option<UpdateResult> {
         self.run(cred, update, (self.packed_files.count(), 0), log)
     }
@@ -205,7 +206,7 @@ impl Delegation {
         cred: &Cred,
         update: &Update,
         (first_packed, packed_len): (usize, usize),
-        log: &mut Log,
+        log: &mut ChangeLog,
     ) -> Option<UpdateResult> {
         let mut basis = self.records.basis(update)?;
         let encoded = codec::encode(update).ok().filter(|encoded| encoded.len() <= BATCH_LEN_MAX / 4)?;
@@ -235,12 +236,20 @@ impl Delegation {
             }
             _ => {}
         }
-        (self.changed, self.busy) = (at, runtime::now());
+        self.changed = at;
+        self.busy = runtime::now();
         self.adaptive.get_mut().changed();
         let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
         let packed = first_packed..self.packed_files.count();
         let contents = self.packed_files.bytes(&Vec::from_iter(packed.clone()));
-        log.push(Entry { basis, locks: LockSet::of_caller(), packed, packed_len, contents, ..step.into() });
+        log.push(LogEntry {
+            basis,
+            locks: LockSet::of_caller(),
+            packed,
+            packed_len,
+            contents,
+            ..step.into()
+        });
         Some(result)
     }
 
@@ -282,7 +291,8 @@ impl Delegation {
         let now = runtime::now();
         let ttl = self.session.surely_lives_until().and_then(|valid| self.adaptive.lock().ttl(valid, now));
         let Some(ttl) = ttl else { return Duration::ZERO };
-        let (until, mut in_kernel) = (now + ttl + SLACK, self.in_kernel.lock());
+        let until = now + ttl + SLACK;
+        let mut in_kernel = self.in_kernel.lock();
         for inode in inodes {
             // Never shorten the noted time: an earlier answer may have had a longer time to live.
             in_kernel.entry(inode).and_modify(|earlier| *earlier = until.max(*earlier)).or_insert(until);
@@ -294,23 +304,23 @@ impl Delegation {
         self.in_kernel.lock().get(&inode).is_some_and(|until| runtime::now() < *until)
     }
 
-    pub(super) fn release(&mut self, inode: InodeId, log: &mut Log) {
+    pub(super) fn release(&mut self, inode: InodeId, log: &mut ChangeLog) {
         if !self.is_ending && self.leaving.insert(inode) {
             self.records.release(inode);
             self.adaptive.get_mut().recalled(runtime::now());
             let at = self.in_kernel.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
-            log.push(Entry { at, ..Logged::Release(inode).into() });
+            log.push(LogEntry { at, ..Logged::Release(inode).into() });
         }
         if self.piggybacked.remove(&inode) {
             self.piggyback_wasted = Some(runtime::now());
         }
     }
 
-    pub(super) fn end(&mut self, log: &mut Log) {
+    pub(super) fn end(&mut self, log: &mut ChangeLog) {
         if !std::mem::replace(&mut self.is_ending, true) {
             self.records = DelegatedRecords::new(self.session.id(), self.number);
             let at = self.in_kernel.get_mut().values().copied().fold(runtime::now(), Instant::max);
-            log.push(Entry { at, ..Logged::End.into() });
+            log.push(LogEntry { at, ..Logged::End.into() });
             log.hurry();
         }
     }
@@ -330,12 +340,14 @@ mod tests {
     #[tokio::test]
     async fn the_log_has_all_bytes_that_it_publishes() {
         let fake = Fake::start(1, 1).await;
-        let (client, root) = (fake.client().await, Cred::root());
+        let client = fake.client().await;
+        let root = Cred::root();
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
         let take = OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
         client.core.update(&root, Update::Owner(take)).await.unwrap();
         let mut delegation = Delegation::new(client.core.connection.live_session().unwrap(), 1);
-        let (session, mut log) = (delegation.session.id(), Log::default());
+        let session = delegation.session.id();
+        let mut log = ChangeLog::default();
         let records = namespace::delegated_records(&fake.world.view(), session, &[inode], true).unwrap();
         delegation.records.learn(records, |_| true);
         let publish = |source| {

@@ -139,7 +139,8 @@ impl Heuristics {
 
     /// Counts a change of a name. True if the directory is worth taking.
     pub(super) fn changes(&mut self, dir: InodeId, now: Instant) -> bool {
-        let (is_repeated, gap) = (self.streak(dir).add(1, GAP_MAX, now) > CHANGES_MIN, self.quick_gap());
+        let is_repeated = self.streak(dir).add(1, GAP_MAX, now) > CHANGES_MIN;
+        let gap = self.quick_gap();
         let needed = if self.taken_in_vain.contains_key(&dir) { WARY_CHANGES_MIN } else { CHANGES_MIN };
         let is_quick =
             slot(&mut self.quick_changes, dir, |streak| streak.last).or_default().add(1, gap, now) > needed;
@@ -161,7 +162,8 @@ impl Heuristics {
         kind_of: impl Fn(InodeId) -> Option<FileKind>,
         now: Instant,
     ) -> Vec<InodeId> {
-        let (mut idle, period) = (Vec::new(), self.quick_gap() * KEPT_CHANGES);
+        let mut idle = Vec::new();
+        let period = self.quick_gap() * KEPT_CHANGES;
         if self.next_review.is_some_and(|next| now < next) {
             return idle;
         }
@@ -313,7 +315,9 @@ mod tests {
 
     #[test]
     fn an_old_directory_needs_changes_that_are_quick_for_the_link() {
-        let (ms, dir, start) = (Duration::from_millis, InodeId(7), crate::runtime::now());
+        let ms = Duration::from_millis;
+        let dir = InodeId(7);
+        let start = crate::runtime::now();
         for (update_ms, gap_ms, is_new, is_taken) in
             [(2, 20, false, true), (2, 500, false, false), (2, 500, true, true), (100, 500, false, true)]
         {
@@ -329,7 +333,9 @@ mod tests {
 
     #[test]
     fn a_look_costs_a_moment_and_a_rival_gets_more_and_more_time() {
-        let (mut heuristics, inode, start) = (Heuristics::default(), InodeId(7), crate::runtime::now());
+        let mut heuristics = Heuristics::default();
+        let inode = InodeId(7);
+        let start = crate::runtime::now();
         (0..WORTH_RECALL.0).for_each(|_| heuristics.logged(inode, start));
         let now = start + WORTH_RECALL.1;
         assert!(heuristics.recalled(inode, now) && heuristics.may_take(inode, now + AVOIDED_MIN));
@@ -339,7 +345,9 @@ mod tests {
 
     #[test]
     fn an_inode_is_taken_again_unless_own_updates_need_it_twice_in_a_row() {
-        let (mut heuristics, inode, now) = (Heuristics::default(), InodeId(7), crate::runtime::now());
+        let mut heuristics = Heuristics::default();
+        let inode = InodeId(7);
+        let now = crate::runtime::now();
         heuristics.gave_up(inode, now);
         assert!(heuristics.may_take(inode, now));
         let later = now + GAP_MAX;

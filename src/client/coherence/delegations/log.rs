@@ -35,7 +35,7 @@ const PLACEHOLDER_GROWTH: usize = 32;
 const PACKED_LEN_MAX: usize = 16 << 20;
 
 /// `Ok(None)`: no file was made, and the caller sends the create by itself.
-pub(super) type Outcome = Result<Option<UpdateReply>, ClientError>;
+pub(super) type CreateOutcome = Result<Option<UpdateReply>, ClientError>;
 
 /// A create that waits in the log (`piggyback_create`). If it is dropped unanswered, it was not sent.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) struct Create {
     pub(super) cred: Cred,
     pub(super) make: MakeNode,
     pub(super) number: u64,
-    pub(super) caller: Mutex<Option<oneshot::Sender<Outcome>>>,
+    pub(super) caller: Mutex<Option<oneshot::Sender<CreateOutcome>>>,
 }
 
 impl Create {
@@ -51,7 +51,7 @@ impl Create {
         self.caller.lock().as_ref().is_some_and(|caller| !caller.is_closed())
     }
 
-    pub(super) fn answer(&self, outcome: Outcome) {
+    pub(super) fn answer(&self, outcome: CreateOutcome) {
         if let Some(caller) = self.caller.lock().take() {
             // The caller may have given up.
             let _ = caller.send(outcome);
@@ -60,7 +60,7 @@ impl Create {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct LogEntry {
     pub(super) step: Logged,
     /// A create that ends the batch of this step.
     pub(super) create: Option<Arc<Create>>,
@@ -79,14 +79,14 @@ pub(super) struct Entry {
     pub(super) at: Instant,
 }
 
-impl Entry {
+impl LogEntry {
     /// Maximum number of bytes that the step takes in a batch, once its placeholders are replaced.
     fn weight(&self) -> usize {
         self.step.weight() + self.packed.len() * PLACEHOLDER_GROWTH
     }
 }
 
-impl From<Logged> for Entry {
+impl From<Logged> for LogEntry {
     fn from(step: Logged) -> Self {
         Self {
             step,
@@ -102,8 +102,8 @@ impl From<Logged> for Entry {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Log {
-    entries: VecDeque<Entry>,
+pub(super) struct ChangeLog {
+    entries: VecDeque<LogEntry>,
     /// Total number of steps that have left the log. Positions count from the first step ever logged.
     left: u64,
     /// Some call is waiting for the steps before this position, so these steps are sent without delay.
@@ -114,8 +114,8 @@ pub(super) struct Log {
     packed_len: usize,
 }
 
-impl Log {
-    pub(super) fn push(&mut self, entry: Entry) {
+impl ChangeLog {
+    pub(super) fn push(&mut self, entry: LogEntry) {
         self.len += entry.weight();
         self.packed_len += entry.packed_len;
         self.entries.push_back(entry);
@@ -151,7 +151,8 @@ impl Log {
     /// The time at which the next batch should be sent.
     pub(super) fn due(&self) -> Option<Instant> {
         let is_urgent = !self.has_passed(self.wanted) || self.fills_batch();
-        let (oldest, newest) = (self.entries.front()?.at, self.entries.back()?.at);
+        let oldest = self.entries.front()?.at;
+        let newest = self.entries.back()?.at;
         let idle = self.created.iter().map(|at| *at + GATHER).fold(newest + IDLE, Instant::max);
         Some(if is_urgent { oldest } else { (oldest + GATHER).min(idle) })
     }
@@ -166,11 +167,11 @@ impl Log {
         self.left
     }
 
-    pub(super) fn newest(&self) -> Option<&Entry> {
+    pub(super) fn newest(&self) -> Option<&LogEntry> {
         self.entries.back()
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = &LogEntry> {
         self.entries.iter()
     }
 
@@ -183,9 +184,10 @@ impl Log {
     /// Returns the steps of the next batch. The file contents of these steps fit into a block of `block_len`
     /// bytes. If `block_len` is `None`, the contents fit into the request itself. The steps take at most half
     /// of the link's `allowance`, because keep-alives wait behind them.
-    pub(super) fn batch(&self, block_len: Option<usize>, allowance: usize) -> Vec<Entry> {
+    pub(super) fn batch(&self, block_len: Option<usize>, allowance: usize) -> Vec<LogEntry> {
         let len_max = BATCH_LEN_MAX.min(allowance / 2);
-        let (mut len, mut packed_len) = (0, 0);
+        let mut len = 0;
+        let mut packed_len = 0;
         let create =
             self.entries.iter().take(OwnerUpdate::STEPS_MAX).position(|entry| entry.create.is_some());
         let fitting =
@@ -221,7 +223,7 @@ impl Log {
     /// The inodes that the steps change or release.
     pub(super) fn inodes(&self) -> BTreeSet<InodeId> {
         let released =
-            |entry: &Entry| if let Logged::Release(inode) = entry.step { Some(inode) } else { None };
+            |entry: &LogEntry| if let Logged::Release(inode) = entry.step { Some(inode) } else { None };
         self.entries.iter().flat_map(|entry| entry.basis.inodes().chain(released(entry))).collect()
     }
 
@@ -240,16 +242,17 @@ mod tests {
 
     #[test]
     fn the_log_takes_no_more_than_the_allowance_of_its_link() {
-        let mut log = Log::default();
-        log.push(Entry { packed_len: 100_000, ..Logged::Release(InodeId(2)).into() });
+        let mut log = ChangeLog::default();
+        log.push(LogEntry { packed_len: 100_000, ..Logged::Release(InodeId(2)).into() });
         assert!(log.has_room(400_000) && !log.has_room(300_000), "each replica crosses the link");
     }
 
     #[test]
     fn the_log_is_due_soon_after_its_last_step_and_a_busy_client_cannot_put_that_off() {
-        let (mut log, began) = (Log::default(), runtime::now());
+        let mut log = ChangeLog::default();
+        let began = runtime::now();
         for (after, due) in [(Duration::ZERO, IDLE), (IDLE, 2 * IDLE), (GATHER, GATHER)] {
-            log.push(Entry { at: began + after, ..Logged::Release(InodeId(2)).into() });
+            log.push(LogEntry { at: began + after, ..Logged::Release(InodeId(2)).into() });
             assert_eq!(log.due(), Some(began + due));
         }
     }

@@ -36,8 +36,8 @@ use tokio::sync::{Notify, oneshot};
 
 use self::delegation::Delegation;
 use self::heuristics::Heuristics;
-use self::log::Log;
-pub(crate) use self::packed_files::Packing;
+use self::log::ChangeLog;
+pub(crate) use self::packed_files::PublishPacking;
 pub use self::unstored::Unstored;
 use crate::losses::{Loss, LossRecord};
 use crate::prefetch::Prefetcher;
@@ -97,7 +97,7 @@ struct State {
     /// delegation, or an earlier one.
     lost_number: Option<u64>,
     /// The steps of `delegation` that are not durable yet.
-    log: Log,
+    log: ChangeLog,
     /// How often the client has begun to send a log again.
     resends: u64,
     /// Calls that wait for the log do not time out before this. See [`Delegations::prolong`].
@@ -130,7 +130,10 @@ impl State {
     /// Gives up the inodes that are not worth holding. While the log is late, few changes prove nothing.
     fn release_idle(&mut self) {
         let delegation = self.delegation.as_mut().filter(|delegation| delegation.is_usable());
-        let Some(delegation) = delegation.filter(|_| !self.log.is_overdue()) else { return };
+        let Some(delegation) = delegation else { return };
+        if self.log.is_overdue() {
+            return;
+        }
         for inode in self.heuristics.review(|inode| delegation.kind_of(inode), runtime::now()) {
             delegation.release(inode, &mut self.log);
         }
@@ -205,7 +208,8 @@ impl Delegations {
     /// that a recall ends one that the cluster still keeps.
     pub(crate) fn continue_after(&self, last_number: u64) {
         let state = &mut *self.state.write();
-        (state.last_number, state.lost_number) = (last_number, Some(last_number));
+        state.last_number = last_number;
+        state.lost_number = Some(last_number);
     }
 
     pub(crate) fn is_log_empty(&self) -> bool {

@@ -19,7 +19,7 @@ pub(super) const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Where the bytes of a logged publish go if they exceed a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Packing {
+pub(crate) enum PublishPacking {
     /// Into the block of their batch.
     SharedBlock,
     /// Into the batch itself, which saves a round. The publish must refer to no block.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::log::{Create, Entry, Outcome};
+use super::log::{Create, CreateOutcome, LogEntry};
 use super::{Delegations, State};
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
@@ -30,8 +30,9 @@ impl Delegations {
         cred: &Cred,
         update: &Update,
         deadline: Instant,
-    ) -> Outcome {
-        let (Update::MakeClaimed { make, number }, began) = (update, runtime::now()) else { return Ok(None) };
+    ) -> CreateOutcome {
+        let Update::MakeClaimed { make, number } = update else { return Ok(None) };
+        let began = runtime::now();
         // The leader would refuse the whole batch for too many groups.
         let fits =
             make.kind == FileKind::File && make.content.is_empty() && cred.groups.len() <= Cred::GROUPS_MAX;
@@ -76,7 +77,7 @@ impl State {
         {
             // No inode has this id, so the step only holds the place.
             let step = Logged::EndClaim(Claim::ALL_INODES, 0);
-            self.log.push(Entry { create: Some(Arc::new(create)), ..step.into() });
+            self.log.push(LogEntry { create: Some(Arc::new(create)), ..step.into() });
             self.log.hurry();
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::delegation::Delegation;
-use super::log::{Create, Entry, GATHER};
+use super::log::{Create, GATHER, LogEntry};
 use super::packed_files::{PackedFiles, UPLOAD_PATIENCE};
 use super::resend::resend_log;
 use super::{Delegations, State};
@@ -87,7 +87,8 @@ impl Sender {
     async fn next_work(&self) {
         loop {
             let next_look = {
-                let (mut state, now) = (self.delegations.state.write(), runtime::now());
+                let mut state = self.delegations.state.write();
+                let now = runtime::now();
                 if state.delegation.as_ref().is_some_and(|delegation| {
                     delegation.session.is_gone() || delegation.should_end(self.connection.epoch())
                 }) {
@@ -116,7 +117,8 @@ impl Sender {
     async fn watch_progress(&self, looked: &mut (runtime::Instant, u64)) {
         loop {
             runtime::sleep_until(looked.0 + LOOK_PERIOD).await;
-            let (is_moving, deadline) = (self.transfers.data.is_moving(), self.connection.deadline());
+            let is_moving = self.transfers.data.is_moving();
+            let deadline = self.connection.deadline();
             let mut state = self.delegations.state.write();
             let (_, before) = std::mem::replace(looked, (runtime::now(), state.log.position()));
             if state.log.is_overdue() && (is_moving || before != looked.1) {
@@ -173,7 +175,8 @@ impl Sender {
         if let Some(at) = entries.iter().map(|entry| entry.at).max().filter(|at| *at > runtime::now()) {
             runtime::sleep_until(at).await;
         }
-        let (len, began) = (steps.iter().map(Logged::weight).sum(), runtime::now());
+        let len = steps.iter().map(Logged::weight).sum();
+        let began = runtime::now();
         let create = entries.last().and_then(|entry| entry.create.as_deref());
         let sent =
             self.send_as_holder(&session, OwnerUpdate::Batch { grant: number, block, steps }, create).await;
@@ -245,7 +248,7 @@ impl Sender {
     /// Picks the steps of the next batch, and stores their file contents in a block. Returns the steps and
     /// the block. If no block can be stored, the contents travel inside the batch and stay in the metadata.
     /// The contents must not be dropped, because `close` has already reported them as written.
-    async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
+    async fn store_contents(&self, session: &Session) -> (Vec<LogEntry>, Option<BlockRef>) {
         let allowance = self.connection.uplink.allowance(runtime::now());
         let block_len = self.connection.map().layout.block_len as usize;
         let entries = self.delegations.state.read().log.batch(Some(block_len), allowance);
@@ -326,7 +329,8 @@ impl Sender {
     /// Takes the inodes that waiting calls have asked for. Serves as many of these calls as fit into one
     /// update.
     async fn take_requested(&self) {
-        let (mut inodes, mut waiting) = (Vec::new(), Vec::new());
+        let mut inodes = Vec::new();
+        let mut waiting = Vec::new();
         let must_send = {
             let state = &mut *self.delegations.state.write();
             while state
@@ -452,7 +456,7 @@ pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, reca
 }
 
 /// Returns a step as it is sent: with stored blocks or inline bytes in place of its placeholders.
-fn resolved(entry: &Entry, packed_files: &PackedFiles) -> Result<Logged, codec::CodecError> {
+fn resolved(entry: &LogEntry, packed_files: &PackedFiles) -> Result<Logged, codec::CodecError> {
     let mut step = entry.step.clone();
     if let Logged::Change { update, .. } = &mut step
         && !entry.packed.is_empty()
@@ -467,7 +471,7 @@ fn resolved(entry: &Entry, packed_files: &PackedFiles) -> Result<Logged, codec::
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coherence::delegations::log::Log;
+    use crate::coherence::delegations::log::ChangeLog;
     use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
     use crate::wire::message::META_REQUEST_LEN_MAX;
 
@@ -475,7 +479,8 @@ mod tests {
     /// request after that. Otherwise the whole log would be lost.
     #[test]
     fn a_batch_of_scattered_writes_fits_into_a_request() {
-        let (mut log, mut packed_files) = (Log::default(), PackedFiles::default());
+        let mut log = ChangeLog::default();
+        let mut packed_files = PackedFiles::default();
         for inode in (2..100).map(InodeId) {
             let source = ExtentSource::Inline(Bytes::from_static(b"eight by"));
             let mut extents: Vec<_> =
@@ -485,7 +490,7 @@ mod tests {
             let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
             let update = codec::encode(&Update::Publish(publish)).unwrap().into();
             let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update };
-            log.push(Entry { packed: first..packed_files.count(), packed_len: 999 * 8, ..step.into() });
+            log.push(LogEntry { packed: first..packed_files.count(), packed_len: 999 * 8, ..step.into() });
         }
         let entries = log.batch(Some(4 << 20), usize::MAX);
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();

@@ -53,7 +53,8 @@ impl Delegations {
                 let Some((dir, name)) = delegation.names.get(&inode).or_else(|| cached.get(&inode)) else {
                     break;
                 };
-                (inode, below) = (*dir, format!("/{name}{below}"));
+                inode = *dir;
+                below = format!("/{name}{below}");
             }
             path_from(inode, &below)
         };

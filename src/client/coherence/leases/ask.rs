@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::net::Capabilities;
 use crate::runtime::{self, StopSignal};
 use crate::types::{Cred, Epoch, Level, Query, codec};
 use crate::wire::RpcError;
@@ -20,10 +21,9 @@ use crate::connection::metadata::liveness::unless_found_silent;
 
 /// If a request for records fails, the client asks for none for this long: an election may be under way.
 const SILENT_PAUSE: Duration = Duration::from_millis(500);
-/// If the cluster refuses to give records, the client asks for none for this long. The cluster refuses if one
-/// of its servers runs an older version, or if the format of the records is too new for this program. The
-/// client pauses as long if it is so far away that leases end on their way: they would only delay others.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+/// A client asks for no records for this long if it is so far away that leases end on their way: they would
+/// only delay others.
+const DISTANT_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a watch request waits at the leader: a third of a lease, so that the lease survives one lost
 /// request.
@@ -60,14 +60,15 @@ impl RecordCache {
         query: &Query,
     ) -> Option<RecordsReply> {
         self.misses.fetch_add(1, Ordering::Relaxed);
-        let (holder, epoch) = (asked.holder, asked.epoch);
+        let holder = asked.holder;
+        let epoch = asked.epoch;
         let query = self.page_around(asked, query).unwrap_or_else(|| query.clone());
         let request = RecordsRequest { holder, cred: cred.clone(), query, epoch };
         self.request(connection, asked, request)
             .await
             .inspect_err(|error| {
                 if is_refusal(error) {
-                    self.pause(REFUSED_PAUSE);
+                    self.pause(Capabilities::MEMORY);
                 }
             })
             .ok()
@@ -86,10 +87,12 @@ impl RecordCache {
         asked: &Asked,
         request: RecordsRequest,
     ) -> Result<RecordsReply, RpcError> {
-        let (servers, unfit) = (&connection.servers, |reason| RpcError::Internal { reason });
+        let servers = &connection.servers;
+        let unfit = |reason| RpcError::Internal { reason };
         let suits_follower = asked.suits_follower() && !matches!(request.query, Query::Permissions { .. });
         let meta = codec::encode(&MetaRequest::Records(request)).map_err(|e| unfit(e.to_string()))?;
-        let (suspected, patience) = (|| connection.probe_wanted.notify_one(), self.sources.patience(servers));
+        let suspected = || connection.probe_wanted.notify_one();
+        let patience = self.sources.patience(servers);
         let reply = self.sources.ask(servers, meta, suits_follower, &suspected).await;
         let reply = reply.inspect_err(|error| {
             logs::debug!(%error, "cannot fetch records");
@@ -106,21 +109,25 @@ impl RecordCache {
         connection.saw_epoch(brought.epoch);
         let span = Duration::from_millis(brought.terms.span_ms.into());
         if !span.is_zero() && asked.at.elapsed() > span && 2 * servers.distance() > span.max(RENEWAL_SPAN) {
-            self.pause(REFUSED_PAUSE);
+            self.pause(DISTANT_PAUSE);
         }
         Ok(brought)
     }
 }
 
+/// True if the cluster gives this client no records: a server or the client is too old, or the key forbids.
 pub(super) fn is_refusal(error: &RpcError) -> bool {
-    matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. }) || error.denial().is_some()
+    Capabilities::is_refusal(error) || error.denial().is_some()
 }
 
 /// Carries out recalls, and extends the leases for as long as the cached records are in use.
 pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>, stop: StopSignal) {
-    let (mut used, mut round_trip) = (0, None);
+    let mut used = 0;
+    let mut round_trip = None;
     loop {
-        if records.state.read().dropped > DROPPED_MAX && connection.servers.any_lacks(Level::LEASE_EVICTION) {
+        if records.state.read().dropped > DROPPED_MAX
+            && connection.capabilities.any_lacks(Level::LEASE_EVICTION)
+        {
             records.state.write().begin();
         }
         let Some((asked, wait)) = records.leased() else {
@@ -148,7 +155,9 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>
         if let Some(terms) = &told {
             records.told(&asked, terms);
             // A recall ends the wait at an unknown moment.
-            if let Some(took) = asked.at.elapsed().checked_sub(wait).filter(|_| terms.recalls.is_empty()) {
+            if let Some(took) = asked.at.elapsed().checked_sub(wait)
+                && terms.recalls.is_empty()
+            {
                 records.sources.note_answer(took);
                 round_trip = Some(took);
             }
@@ -163,7 +172,8 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>
 async fn ask(connection: &Connection, request: &MetaRequest, patience: Duration) -> Option<Terms> {
     let meta = codec::encode(request).ok()?;
     let server = connection.servers.pick(connection.servers.start_of_update(), 0);
-    let (channel, patience) = (server.channel(), patience + server.lag());
+    let channel = server.channel();
+    let patience = patience + server.lag();
     match unless_found_silent(&server, channel.call_waiting(kind::META, meta, patience)).await {
         Ok(reply) => match codec::decode(&reply.meta) {
             Ok(MetaReply::Watched(terms)) => Some(terms),

@@ -65,7 +65,8 @@ impl AdaptiveTtl {
 
     /// Notes that this client has to release an inode.
     pub(crate) const fn recalled(&mut self, now: Instant) {
-        (self.answer_count, self.recalled) = (0, Some(now));
+        self.answer_count = 0;
+        self.recalled = Some(now);
     }
 }
 
@@ -201,7 +202,8 @@ mod tests {
 
     #[test]
     fn a_recall_waits_for_the_kernel_once_and_later_answers_in_the_directory_get_no_ttl() {
-        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
+        let mut in_kernel = KernelAnswers::default();
+        let now = crate::runtime::now();
         let lookup = Query::Lookup { parent: InodeId(1), name: crate::types::Name::new("a").unwrap() };
         let leased = now + Duration::from_millis(300);
         let note_answer = |in_kernel: &mut KernelAnswers, inode, now| {
@@ -222,7 +224,8 @@ mod tests {
 
     #[test]
     fn nothing_is_shown_for_longer_than_the_lease() {
-        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
+        let mut in_kernel = KernelAnswers::default();
+        let now = crate::runtime::now();
         let query = Query::GetAttr { inode: InodeId(7) };
         assert_eq!(in_kernel.note_answer(&query, &found(7), now + TTL_MIN, now), Duration::ZERO);
         assert_eq!(in_kernel.note_answer(&query, &found(7), now + KEPT, now), TTL_MIN);
@@ -230,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_steady_reader_gets_a_long_time_to_live_but_not_soon_after_a_recall() {
-        let (mut adaptive, now) = (AdaptiveTtl::default(), crate::runtime::now());
+        let mut adaptive = AdaptiveTtl::default();
+        let now = crate::runtime::now();
         let steady = |adaptive: &mut AdaptiveTtl, now| {
             assert!((0..RAISE_AFTER).all(|_| adaptive.ttl(now + QUIET, now) == Some(TTL_MIN)));
             adaptive.ttl(now + QUIET, now)
@@ -246,7 +250,8 @@ mod tests {
 
     #[test]
     fn a_recall_waits_for_the_longest_ttl_even_if_a_later_answer_had_a_short_one() {
-        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
+        let mut in_kernel = KernelAnswers::default();
+        let now = crate::runtime::now();
         let query = Query::GetAttr { inode: InodeId(7) };
         let note_answer =
             |in_kernel: &mut KernelAnswers| in_kernel.note_answer(&query, &found(7), now + QUIET, now);
@@ -257,7 +262,8 @@ mod tests {
 
     #[test]
     fn a_change_in_one_directory_shortens_no_time_to_live_in_another() {
-        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
+        let mut in_kernel = KernelAnswers::default();
+        let now = crate::runtime::now();
         in_kernel.adaptive.answer_count = RAISE_AFTER;
         // The root has the directories 2 and 3, and these have the files 20, 21 and 30.
         let ttls = |in_kernel: &mut KernelAnswers, now| {

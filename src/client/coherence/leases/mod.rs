@@ -54,7 +54,7 @@ pub(crate) use self::own_publishes::buffered;
 use self::own_updates::{OwnUpdates, Touching};
 use self::renewal::Renewal;
 use self::shared_dirs::SharedDirs;
-pub(crate) use self::stamps::Stamp;
+pub(crate) use self::stamps::CacheStamp;
 use crate::connection::Observer;
 use crate::connection::metadata::sources::Sources;
 
@@ -175,7 +175,8 @@ impl State {
     fn forget_all(&mut self) {
         self.give_up(None);
         (self.part, self.uses, self.shared.permissions, self.shared.names) = Default::default();
-        (self.epoch, self.until) = (Epoch(0), None);
+        self.epoch = Epoch(0);
+        self.until = None;
         self.clock += 1;
         self.all_changed = self.clock;
         self.changed.clear();
@@ -225,7 +226,8 @@ impl State {
             }
             // The leader has changed, or has forgotten this client: all leases are void.
             self.forget_all();
-            (self.holder.life, self.holder.told) = (terms.life, 0);
+            self.holder.life = terms.life;
+            self.holder.told = 0;
             self.late.clear();
         }
         let now = runtime::now();
@@ -422,7 +424,8 @@ impl RecordCache {
     /// Forgets all records if the machine has slept since the last call: its leases then seem to hold,
     /// because only its wall clock has gone on.
     pub(crate) fn forget_after_sleep(&self) {
-        let (mut state, now) = (self.state.write(), (runtime::now(), runtime::wall_clock()));
+        let mut state = self.state.write();
+        let now = (runtime::now(), runtime::wall_clock());
         let awake_ms =
             |since: Instant| u64::try_from((now.0 - since + SLEEP_MIN).as_millis()).unwrap_or(u64::MAX);
         if state.clocks.replace(now).is_some_and(|(since, wall)| wall.plus_millis(awake_ms(since)) < now.1) {
@@ -549,7 +552,8 @@ pub(crate) struct Updating {
 impl Updating {
     /// Wraps the update in the request that is sent to the cluster.
     pub(crate) fn request(&self, update: UpdateRequest) -> ChangeRequest {
-        let (own, then) = (self.touching.own(), self.touching.then.clone());
+        let own = self.touching.own();
+        let then = self.touching.then.clone();
         ChangeRequest { update, holder: self.asked.holder, own, then }
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn buffered<F: Future>(is_buffered: bool, sending: F) -> impl Future<
 
 /// What a buffered publish writes.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct PublishedWrite {
     pub(super) inode: InodeId,
     extents: Vec<Extent>,
     /// True if the file was cached when the publish began. Otherwise a change by somebody else may have been
@@ -44,11 +44,14 @@ pub(super) struct Written {
     was_cached: bool,
 }
 
-impl Written {
+impl PublishedWrite {
     /// `None` unless `update` is a buffered publish.
     pub(super) fn by(update: &Update, part: &Partial) -> Option<Arc<Self>> {
         let Payload::Extents(extents) = update.describe().payload else { return None };
-        let inode = update.subject().filter(|_| IS_BUFFERED.try_with(|is| *is).unwrap_or(false))?;
+        let inode = update.subject()?;
+        if !IS_BUFFERED.try_with(|is| *is).unwrap_or(false) {
+            return None;
+        }
         let mut extents = extents.to_vec();
         for extent in &mut extents {
             // A slice would keep its whole buffer alive.
@@ -66,14 +69,14 @@ impl Written {
 
 #[derive(Debug)]
 struct InFlight {
-    written: Arc<Written>,
+    written: Arc<PublishedWrite>,
     /// True once records of the file have arrived, which may or may not show this publish.
     is_mixed: bool,
 }
 
 #[derive(Debug)]
 struct Ended {
-    written: Arc<Written>,
+    written: Arc<PublishedWrite>,
     /// The event at which the reply came, and a state that has the publish.
     clock: u64,
     as_of: LogIndex,
@@ -101,12 +104,12 @@ pub(super) struct OwnPublishes {
 }
 
 impl OwnPublishes {
-    pub(super) fn begin(&mut self, written: &Arc<Written>) {
+    pub(super) fn begin(&mut self, written: &Arc<PublishedWrite>) {
         let publish = InFlight { written: written.clone(), is_mixed: false };
         self.in_flight.entry(written.inode).or_default().push(publish);
     }
 
-    pub(super) fn end(&mut self, written: &Arc<Written>) {
+    pub(super) fn end(&mut self, written: &Arc<PublishedWrite>) {
         if let Some(all) = self.in_flight.get_mut(&written.inode) {
             all.retain(|publish| !Arc::ptr_eq(&publish.written, written));
             if all.is_empty() {
@@ -136,11 +139,13 @@ impl OwnPublishes {
 
 impl State {
     /// Enters a publish that has taken effect. Call this before the records of its reply are cached.
-    pub(super) fn published(&mut self, written: &Arc<Written>, asked: &Asked, brought: &RecordsReply) {
+    pub(super) fn published(&mut self, written: &Arc<PublishedWrite>, asked: &Asked, brought: &RecordsReply) {
         self.follow_map(brought.epoch);
         let is_newest = written.was_cached && !self.has_changed(written.inode, asked);
         self.clock += 1;
-        let (clock, as_of, newest_in) = (self.clock, brought.as_of, is_newest.then_some(asked.epoch));
+        let clock = self.clock;
+        let as_of = brought.as_of;
+        let newest_in = is_newest.then_some(asked.epoch);
         let ended = Ended { written: written.clone(), clock, as_of, newest_in };
         self.part.forget_attrs_before(written.inode, as_of);
         ended.apply_extents(&mut self.part, self.epoch);

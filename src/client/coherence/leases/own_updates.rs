@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::own_publishes::Written;
+use super::own_publishes::PublishedWrite;
 use super::shared_names::SharedNames;
 use crate::namespace::{Footprint, Partial, Touched};
 use crate::types::{Cookie, FsResult, InodeId, Payload, Query, QueryReply, Update};
@@ -21,7 +21,7 @@ pub(super) struct Touching {
     /// True if only the attributes of `inodes` change, so that their extents stay valid.
     pub(super) only_attrs: bool,
     /// Set for a buffered publish, which follows the rules of `own_publishes`.
-    pub(super) written: Option<Arc<Written>>,
+    pub(super) written: Option<Arc<PublishedWrite>>,
 }
 
 impl Touching {
@@ -38,7 +38,7 @@ impl Touching {
         let mut touching = Self {
             inodes: touched.inodes.clone(),
             only_attrs: matches!(update, Update::Claim { .. } | Update::ClaimRanges(..)),
-            written: Written::by(update, part),
+            written: PublishedWrite::by(update, part),
             ..Self::default()
         };
         match update.describe().payload {
@@ -134,7 +134,7 @@ impl OwnUpdates {
         let changes_slot = |(dir, slot): &(InodeId, Cookie)| {
             self.touch(*dir) || self.slots.get(dir).is_some_and(|slots| slots.contains(slot))
         };
-        let shown = reply.as_ref().ok().filter(|_| !matches!(query, Query::Permissions { .. }));
+        let shown = if matches!(query, Query::Permissions { .. }) { None } else { reply.as_ref().ok() };
         footprint.inodes.iter().any(|inode| self.touch(*inode))
             || footprint.slots.iter().any(changes_slot)
             || footprint.listed.iter().any(|dir| self.touch(*dir) || self.touch_names(*dir))

@@ -10,19 +10,19 @@ use crate::types::{InodeId, SessionId};
 
 /// A moment in the life of the cache.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stamp {
+pub(crate) struct CacheStamp {
     asked: Asked,
     session: SessionId,
 }
 
 impl RecordCache {
-    pub(crate) fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> CacheStamp {
         let state = self.state.read();
-        Stamp { asked: state.asked(), session: state.session }
+        CacheStamp { asked: state.asked(), session: state.session }
     }
 
     /// True if the leases hold, and `file` neither has changed since `stamp` nor is changing.
-    pub(crate) fn holds(&self, stamp: &Stamp, file: InodeId) -> bool {
+    pub(crate) fn holds(&self, stamp: &CacheStamp, file: InodeId) -> bool {
         let state = self.state.read();
         (state.epoch, state.session) == (stamp.asked.epoch, stamp.session)
             && !state.has_changed(file, &stamp.asked)

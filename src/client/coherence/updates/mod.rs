@@ -21,6 +21,7 @@ use crate::connection::metadata::retry::{AttemptLimit, Watch};
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off, unexpected};
 use crate::error::ClientError;
+use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::{Cred, FsError, Level, Update, UpdateReply, UpdateResult};
 use crate::wire::message::{MetaReply, RecordsReply};
@@ -106,7 +107,7 @@ impl Updates {
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
-        pending.origin.take_if(|_| self.connection.servers.any_connected_lacks(Level::AUDIT));
+        pending.origin.take_if(|_| self.connection.capabilities.any_connected_lacks(Level::AUDIT));
         loop {
             let reply = self.connection.exchange(deadline, AttemptLimit::Short, pending).await;
             if reply.as_ref().is_err_and(|e| e.is_denial()) && pending.is_refused_in_doubt(FsError::Denied) {
@@ -114,13 +115,13 @@ impl Updates {
             }
             let reply = reply.map_err(ClientError::from);
             // An older server knows no origins, and so its cluster has no audit.
-            if reply.as_ref().is_err_and(ClientError::is_unknown_to_servers)
-                && pending.origin.take_if(|_| self.connection.servers.any_lacks(Level::AUDIT)).is_some()
+            if reply.as_ref().is_err_and(Capabilities::is_lacking)
+                && pending.origin.take_if(|_| self.connection.capabilities.any_lacks(Level::AUDIT)).is_some()
             {
                 continue;
             }
             // No further attempt could settle an earlier one that has no answer.
-            if reply.as_ref().is_err_and(ClientError::is_unknown_to_servers)
+            if reply.as_ref().is_err_and(Capabilities::is_refusal)
                 && pending.is_inline_publish()
                 && pending.is_refused_in_doubt(FsError::Busy)
             {
@@ -138,6 +139,10 @@ impl Updates {
                     // can be sent again under the same id, and may then succeed.
                     pending.not_applied();
                     if runtime::now() + NO_ROOM_PAUSE >= deadline {
+                        // The caller of a lock may want to go on waiting, so it gets the answer as it is.
+                        if pending.is_lock() && pending.applied() == Applied::No {
+                            return Err(FsError::TooManyInFlight.into());
+                        }
                         let reason = FsError::TooManyInFlight.to_string();
                         return Err(put_off(reason, began, pending.applied()));
                     }
@@ -151,7 +156,8 @@ impl Updates {
                 }
                 Err(FsError::SessionExpired) => {
                     pending.session().set_gone();
-                    let (session, applied) = (pending.session().id(), pending.applied());
+                    let session = pending.session().id();
+                    let applied = pending.applied();
                     if applied == Applied::Maybe && pending.is_awaited() {
                         return Box::pin(self.kept_reply(pending, deadline)).await;
                     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::runtime;
-use crate::types::audit::{Origin, Via};
+use crate::types::audit::{AuditOrigin, Via};
 use crate::types::{
     Cred, Delivery, FsError, ROOT_INODE, RequestId, SetAttr, SetAttrs, Update, UpdateReply, UpdateResult,
     codec,
@@ -25,12 +25,12 @@ use crate::connection::metadata::retry::Watch;
 use crate::connection::metadata::session::Session;
 
 runtime::task_local! {
-    static ORIGIN: Option<Arc<Origin>>;
+    static ORIGIN: Option<Arc<AuditOrigin>>;
 }
 
 /// Runs `work`, whose updates tell an audit for whom they are sent. It needs an admin's key.
 pub fn on_behalf<F: Future>(via: Via, work: F) -> impl Future<Output = F::Output> {
-    ORIGIN.scope(Some(Arc::new(Origin { via: Some(via), ..Origin::default() })), work)
+    ORIGIN.scope(Some(Arc::new(AuditOrigin { via: Some(via), ..AuditOrigin::default() })), work)
 }
 
 /// Lets `work` take the present [`on_behalf`] along into another task.
@@ -38,7 +38,7 @@ pub(crate) fn on_same_behalf<F: Future>(work: F) -> impl Future<Output = F::Outp
     ORIGIN.scope(origin(), work)
 }
 
-fn origin() -> Option<Arc<Origin>> {
+fn origin() -> Option<Arc<AuditOrigin>> {
     ORIGIN.try_with(Clone::clone).ok().flatten()
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct PendingUpdate {
     /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
     /// See [`on_behalf`].
-    pub(crate) origin: Option<Arc<Origin>>,
+    pub(crate) origin: Option<Arc<AuditOrigin>>,
     settle: mpsc::UnboundedSender<PendingUpdate>,
 }
 
@@ -183,6 +183,10 @@ impl PendingUpdate {
     /// True if the update is a claim. A claim does no harm if it is sent again under another request id.
     pub(crate) fn is_claim(&self) -> bool {
         matches!(&self.request, Some(MetaRequest::Update(request)) if request.update.begins_claim())
+    }
+
+    pub(super) fn is_lock(&self) -> bool {
+        matches!(&self.request, Some(MetaRequest::Update(UpdateRequest { update: Update::Lock(_), .. })))
     }
 
     pub(crate) fn is_inline_publish(&self) -> bool {

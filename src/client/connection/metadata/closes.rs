@@ -35,21 +35,21 @@ struct State {
 
 /// While this value exists, a file is open for writing.
 #[derive(Debug)]
-pub(crate) struct Writing {
+pub(crate) struct OpenForWriting {
     closes: Arc<Closes>,
     file: InodeId,
     /// True if the writer has left, and only its bytes have yet to be published.
     pub(crate) is_closing: bool,
 }
 
-/// A create or a handover on its way. Drop this value after its files have their [`Writing`].
+/// A create or a handover on its way. Drop this value after its files have their [`OpenForWriting`].
 #[derive(Debug)]
 pub(crate) struct Creating(Arc<Closes>, u64);
 
 impl Closes {
-    pub(crate) fn writing(self: &Arc<Self>, file: InodeId) -> Writing {
+    pub(crate) fn writing(self: &Arc<Self>, file: InodeId) -> OpenForWriting {
         *self.state.lock().writers.entry(file).or_default() += 1;
-        Writing { closes: self.clone(), file, is_closing: false }
+        OpenForWriting { closes: self.clone(), file, is_closing: false }
     }
 
     pub(crate) fn creating(self: &Arc<Self>) -> Creating {
@@ -100,7 +100,7 @@ impl Closes {
     }
 }
 
-impl Drop for Writing {
+impl Drop for OpenForWriting {
     fn drop(&mut self) {
         let mut state = self.closes.state.lock();
         if let Some(count @ 2..) = state.writers.remove(&self.file) {

@@ -99,7 +99,8 @@ async fn is_silent(servers: &MetaServers, asked: &Arc<MetaServer>, suspected: &i
         let sign = server.sign_of_life().await;
         (server, sign)
     });
-    let (signs, mut found) = (join_all(signs).await, false);
+    let signs = join_all(signs).await;
+    let mut found = false;
     if signs
         .iter()
         .all(|(_, sign)| matches!(sign, Err(RpcError::TimedOut { .. } | RpcError::Unreachable { .. })))
@@ -129,7 +130,8 @@ mod tests {
     async fn silence_lengthens_the_waits_for_a_server_only_until_it_answers_calls_quickly() {
         let fake = Fake::start(1, 0).await;
         let server = MetaServers::new(&fake.addresses(), &ClientOptions::default(), None).pick(0, 0);
-        let (request, long) = (codec::encode(&MetaRequest::Accepted).unwrap(), Duration::from_secs(60));
+        let request = codec::encode(&MetaRequest::Accepted).unwrap();
+        let long = Duration::from_secs(60);
         let calls = async || {
             for _ in 0..50 {
                 server.call(request.clone(), long, runtime::now() + 2 * long).await.unwrap();

@@ -83,7 +83,8 @@ impl Table {
         locker.of_file.get_or_insert_with(|| {
             let (known, count) = self.files.entry(whose.0).or_default();
             let locks = known.upgrade().map_or_else(FileLocks::default, FileLocks);
-            (*known, *count) = (Arc::downgrade(&locks.0), *count + 1);
+            *known = Arc::downgrade(&locks.0);
+            *count += 1;
             locks
         });
         locker
@@ -134,7 +135,8 @@ impl Lockers {
         session: Option<SessionId>,
         is_lost: impl Fn(InodeId) -> bool,
     ) -> BTreeSet<InodeId> {
-        let (table, mut lost) = (&mut *self.0.lock(), BTreeSet::new());
+        let table = &mut *self.0.lock();
+        let mut lost = BTreeSet::new();
         table.session = session;
         table.files.retain(|inode, _| !is_lost(*inode));
         table.owners.retain(|(inode, _), locker| {
@@ -368,8 +370,8 @@ mod tests {
     /// nothing else.
     #[tokio::test]
     async fn waiting_for_a_stronger_flock_gives_up_the_weaker_one() {
-        let (lockers, owner) =
-            (Lockers::holding(SessionId(1), Vec::new()), LockOwner { kind: LockKind::Flock, ..BOB });
+        let lockers = Lockers::holding(SessionId(1), Vec::new());
+        let owner = LockOwner { kind: LockKind::Flock, ..BOB };
         assert!(lockers.ask(INODE, owner, LockRange::WHOLE).held(SessionId(1)));
         let stronger = lockers.ask(INODE, owner, LockRange::WHOLE);
         drop(stronger.turn().await);
@@ -399,8 +401,8 @@ mod tests {
         for is_lost in [false, true] {
             let lockers = Lockers::holding(SessionId(1), Vec::new());
             take(&lockers, range(0, 9));
-            let (before, late) =
-                (lockers.of_owner(INODE, BOB).unwrap(), lockers.ask(INODE, BOB, range(20, 29)));
+            let before = lockers.of_owner(INODE, BOB).unwrap();
+            let late = lockers.ask(INODE, BOB, range(20, 29));
             assert_eq!(lockers.move_to(Some(SessionId(2)), |_| is_lost).len(), usize::from(is_lost));
             assert_eq!((before.are_lost(), any_holds(&lockers)), (is_lost, !is_lost));
             assert!(!late.held(SessionId(1)), "a grant in the ended session proves nothing");

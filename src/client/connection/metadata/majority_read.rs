@@ -56,7 +56,7 @@ impl Question<'_> {
 }
 
 /// An answer that is as new as the question demands.
-pub(crate) struct Answer {
+pub(crate) struct FreshAnswer {
     pub(crate) result: FsResult<QueryReply>,
     /// The epoch of the server's cluster map.
     pub(crate) epoch: Epoch,
@@ -66,7 +66,7 @@ pub(crate) struct Answer {
     pub(crate) claims: Vec<Claim>,
 }
 
-impl Answer {
+impl FreshAnswer {
     /// The answer in the reply to a query. Any other reply is given back.
     pub(crate) fn of(reply: MetaReply) -> Result<Self, Box<MetaReply>> {
         match reply {
@@ -88,7 +88,7 @@ impl Answer {
 #[derive(Default)]
 pub(crate) struct Tried {
     /// The answer. `None`: the caller must ask one server for an exact answer instead.
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<FreshAnswer>,
     /// True if a server became suspect during the read.
     pub(crate) suspects: bool,
 }
@@ -156,7 +156,7 @@ impl MajorityReads {
         if let Some(leader) = ends.iter().flatten().find_map(|end| end.leader) {
             servers.note_leader(Some(leader));
         }
-        if let Ok(Ok(answer @ Answer { as_of, .. })) = codec::decode(&reply.meta).map(Answer::of) {
+        if let Ok(Ok(answer @ FreshAnswer { as_of, .. })) = codec::decode(&reply.meta).map(FreshAnswer::of) {
             majority.asked.answered();
             let is_new_enough = if let Some(since) = question.since {
                 as_of.is_some_and(|as_of| as_of >= since)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 
 use crate::types::NodeId;
-use crate::types::sites::{Place, Site, Sites};
+use crate::types::sites::{ServerPlace, Site, Sites};
 
 /// The best choice comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,10 +30,10 @@ pub(super) struct Places {
 impl Places {
     pub(super) fn follow(&self, sites: Option<&Sites>, own: Option<Site>) {
         let near = sites.and_then(Sites::only).or(own);
-        let nearness = |place: Place| match place {
-            Place::TieBreaker => Nearness::TieBreaker,
-            Place::In(site) if near.is_none_or(|near| near == site) => Nearness::Near,
-            Place::In(_) => Nearness::Far,
+        let nearness = |place: ServerPlace| match place {
+            ServerPlace::TieBreaker => Nearness::TieBreaker,
+            ServerPlace::In(site) if near.is_none_or(|near| near == site) => Nearness::Near,
+            ServerPlace::In(_) => Nearness::Far,
         };
         let places = sites.into_iter().flat_map(|sites| &sites.places);
         *self.nodes.write() = places.map(|(node, place)| (*node, nearness(*place))).collect();
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn the_own_site_is_near_unless_the_other_goes_on_alone() {
-        let all = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker];
+        let all = [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker];
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
         let plan = SitePlan { names, places: (1..).map(NodeId).zip(all).collect(), preferred: None };
         for (state, own, expected) in [

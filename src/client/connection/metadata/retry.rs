@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use crate::net::Capabilities;
 use crate::runtime::{self, Backoff, Instant};
 use crate::types::{RetryClass, codec};
 use crate::wire::message::{META_REQUEST_LEN_MAX, MetaReply, kind};
@@ -44,7 +45,7 @@ pub(crate) enum AttemptLimit {
 
 /// Why an exchange failed.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct ExchangeFailure {
     /// The last error.
     pub(super) last: RpcError,
     /// Attempts made.
@@ -55,15 +56,15 @@ pub(crate) struct Failure {
     pub(super) applied: Applied,
 }
 
-impl Failure {
+impl ExchangeFailure {
     /// True if the request failed because the client's key does not permit it.
     pub(crate) fn is_denial(&self) -> bool {
         self.last.denial().is_some()
     }
 }
 
-impl From<Failure> for ClientError {
-    fn from(f: Failure) -> Self {
+impl From<ExchangeFailure> for ClientError {
+    fn from(f: ExchangeFailure) -> Self {
         Self::Rpc { last: Box::new(f.last), attempts: f.attempts, after: f.after, applied: f.applied }
     }
 }
@@ -129,19 +130,20 @@ pub(crate) trait Watch {
 /// suspect before.
 ///
 /// # Errors
-/// [`Failure`] with the last error.
+/// [`ExchangeFailure`] with the last error.
 pub(crate) async fn exchange(
     servers: &MetaServers,
     deadline: Instant,
     limit: AttemptLimit,
     suspected: impl Fn(),
     watch: &mut impl Watch,
-) -> Result<MetaReply, Failure> {
+) -> Result<MetaReply, ExchangeFailure> {
     let began = runtime::now();
     let start = if watch.is_update() { servers.start_of_update() } else { servers.start() };
     let mut attempts: u32 = 0;
-    let (mut strangers, mut ran_out) = (0_u32, 0);
-    let usual = servers.update_time.get().filter(|_| watch.is_update());
+    let mut strangers = 0_u32;
+    let mut ran_out = 0;
+    let usual = if watch.is_update() { servers.update_time.get() } else { None };
     let mut cause = None;
     let mut applied = Applied::No;
     loop {
@@ -162,7 +164,8 @@ pub(crate) async fn exchange(
             Ok(meta) => {
                 watch.sending();
                 let answer = if watch.waits() {
-                    let (channel, timeout) = (server.channel(), left.min(WAITING_TIMEOUT + server.lag()));
+                    let channel = server.channel();
+                    let timeout = left.min(WAITING_TIMEOUT + server.lag());
                     unless_found_silent(&server, channel.call_waiting(kind::META, meta, timeout)).await
                 } else {
                     let call = server.call(meta, timeout, deadline);
@@ -185,7 +188,8 @@ pub(crate) async fn exchange(
                 }
             }
         };
-        (attempts, ran_out) = (attempts + 1, ran_out + u32::from(now.elapsed() >= timeout * 7 / 8));
+        attempts += 1;
+        ran_out += u32::from(now.elapsed() >= timeout * 7 / 8);
         strangers = if error.is_by_stranger() { strangers + 1 } else { 0 };
         match error.applied() {
             Applied::No if applied == Applied::No => watch.not_applied(),
@@ -198,7 +202,7 @@ pub(crate) async fn exchange(
             }
             servers.leave(start);
         }
-        let failure = |last| Failure { last, attempts, after: began.elapsed(), applied };
+        let failure = |last| ExchangeFailure { last, attempts, after: began.elapsed(), applied };
         let Step::Again(pause) = next(&error, attempts, strangers, server_count) else {
             return Err(failure(error));
         };
@@ -237,7 +241,8 @@ pub(super) fn blames_server(error: &RpcError) -> bool {
     !error.is_busy()
         && !error.is_site_unavailable()
         && error.denial().is_none()
-        && !matches!(error, RpcError::LeaderLost | RpcError::Refused { .. } | RpcError::LevelTooLow { .. })
+        && *error != RpcError::LeaderLost
+        && !Capabilities::is_refusal(error)
 }
 
 #[cfg(test)]

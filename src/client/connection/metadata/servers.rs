@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::net::{Channel, ChannelOptions, Key, Reply};
+use crate::net::{Capabilities, Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Instant, Rounds, RuntimeId, current_runtime};
 use crate::types::sites::{Site, Sites};
 use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, codec};
@@ -182,8 +182,10 @@ impl MetaServer {
         patience: Duration,
         deadline: Instant,
     ) -> Result<Reply, RpcError> {
-        let (channel, began) = (self.channel(), runtime::now());
-        let (patience, left) = (patience + self.lag(), deadline.saturating_duration_since(began));
+        let channel = self.channel();
+        let began = runtime::now();
+        let patience = patience + self.lag();
+        let left = deadline.saturating_duration_since(began);
         let note = |_: &Reply| self.note_answer(began.elapsed());
         if left <= patience {
             return channel.call(kind::META, meta, Bytes::new(), left).await.inspect(note);
@@ -266,14 +268,16 @@ impl MetaServer {
     async fn ask_accepted(&self) -> Result<LogEnd, RpcError> {
         let internal = |reason: String| RpcError::Internal { reason };
         let meta = codec::encode(&MetaRequest::Accepted).map_err(|e| internal(e.to_string()))?;
-        let (channel, began, patience) = (self.channel(), runtime::now(), ACCEPTED_PATIENCE + self.lag());
+        let channel = self.channel();
+        let began = runtime::now();
+        let patience = ACCEPTED_PATIENCE + self.lag();
         let is_behind = channel.is_delivering(patience) || channel.is_receiving(patience);
         let reply = if is_behind {
             // The question or its answer waits for a long message on a slow link.
             channel.call_patiently(kind::META, meta, Bytes::new(), None, patience).await
         } else {
-            let (is_connected, had_missed) =
-                (channel.is_connected(), self.has_missed.load(Ordering::Relaxed));
+            let is_connected = channel.is_connected();
+            let had_missed = self.has_missed.load(Ordering::Relaxed);
             let reply = channel.call(kind::META, meta, Bytes::new(), patience).await;
             let took = began.elapsed().min(patience).min(ROUND_TRIP_MAX);
             if is_connected && reply.is_ok() {
@@ -315,7 +319,7 @@ impl MetaServer {
 
     /// True if the server's program can give records as a follower.
     pub(super) fn knows_subleases(&self) -> bool {
-        self.of_peer(Channel::peer_program).is_some_and(|program| program.levels.has(Level::SAFEGUARDS))
+        self.of_peer(|channel| Capabilities::peer_knows(channel, Level::SAFEGUARDS).then_some(())).is_some()
     }
 
     /// What the server has said about itself on any connection.
@@ -344,7 +348,7 @@ pub(crate) struct MetaServers {
     places: Places,
     /// The number of voters in the newest map; 0: not known.
     voter_count: AtomicUsize,
-    list: RwLock<Arc<Vec<Arc<MetaServer>>>>,
+    list: Arc<RwLock<Arc<Vec<Arc<MetaServer>>>>>,
     /// Given servers that no map has named. They are asked only for records (`sources`).
     pub(super) learners: RwLock<Vec<Arc<MetaServer>>>,
     turn: AtomicUsize,
@@ -385,7 +389,7 @@ impl MetaServers {
             given,
             places: Places::default(),
             voter_count: AtomicUsize::new(0),
-            list: RwLock::new(Arc::new(list)),
+            list: Arc::new(RwLock::new(Arc::new(list))),
             learners: RwLock::default(),
             turn: AtomicUsize::new(0),
             leader: AtomicU64::new(0),
@@ -463,15 +467,13 @@ impl MetaServers {
         channels.filter(|channel| channel.is_connected()).map(Channel::round_trip).min().unwrap_or_default()
     }
 
-    /// True if the program of some server does not know `level`.
-    pub(crate) fn any_lacks(&self, level: Level) -> bool {
-        self.list().iter().filter_map(|s| s.of_peer(Channel::peer_program)).any(|of| !of.levels.has(level))
-    }
-
-    /// Like [`Self::any_lacks`], but a server that has gone since its last hello does not count.
-    pub(crate) fn any_connected_lacks(&self, level: Level) -> bool {
-        let program = |channel: &Channel| channel.peer_program().filter(|_| channel.is_connected());
-        self.list().iter().filter_map(|s| s.of_peer(program)).any(|of| !of.levels.has(level))
+    /// New capabilities that follow the hellos of these servers.
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        let list = self.list.clone();
+        Capabilities::of_servers(move |test| {
+            let servers = list.read().clone();
+            servers.iter().any(|server| server.of_peer(test) == Some(true))
+        })
     }
 
     /// The current list of servers.

@@ -22,7 +22,7 @@ use crate::types::sessions::Resumed;
 use crate::types::{BlockId, Epoch, InodeId, RequestId, SessionId, Timestamp, UpdateResult};
 use crate::wire::Applied;
 
-use super::closes::Writing;
+use super::closes::OpenForWriting;
 use super::lockers::{HeldRanges, Lockers};
 use super::site_gaps::SiteGaps;
 use crate::error::ClientError;
@@ -214,7 +214,8 @@ impl Session {
 
     /// Call this before something is sent in the session. Fails if the session is gone.
     pub(crate) fn require_live(&self) -> Result<(), ClientError> {
-        let (session, applied) = (self.id, Applied::No);
+        let session = self.id;
+        let applied = Applied::No;
         if self.is_gone() { Err(ClientError::SessionExpired { session, applied }) } else { Ok(()) }
     }
 
@@ -486,9 +487,13 @@ impl Session {
 
     /// The state of a frozen session. `None` if it is gone, or a lock request has not ended.
     pub(crate) fn handed(&self) -> Option<HandedSession> {
-        let locks = self.lockers.held().filter(|_| !self.is_gone())?;
+        let locks = self.lockers.held()?;
+        if self.is_gone() {
+            return None;
+        }
         let denied = self.handles.lock().denied.order.clone();
-        let (next_request, next_block) = (self.window.lock().base, self.next_block.load(Ordering::Relaxed));
+        let next_request = self.window.lock().base;
+        let next_block = self.next_block.load(Ordering::Relaxed);
         Some(HandedSession {
             id: self.id,
             ttl: self.ttl,
@@ -522,7 +527,7 @@ pub(crate) struct Handle {
     /// True if the session may have denied a range with this inode. Only the leader knows what came of that.
     pub(crate) is_in_doubt: bool,
     /// Set while the file is written through this handle.
-    pub(crate) writing: Option<Writing>,
+    pub(crate) writing: Option<OpenForWriting>,
 }
 
 impl Handle {

@@ -62,7 +62,7 @@ struct Pace {
 
 impl Pace {
     fn time(&self) -> Option<Duration> {
-        self.times.iter().min().copied().filter(|_| self.times.len() == TIMES)
+        if self.times.len() == TIMES { self.times.iter().min().copied() } else { None }
     }
 }
 
@@ -96,7 +96,8 @@ impl Turns {
                 pace.failure_count = 0;
                 pace.times.push_front(took);
                 pace.times.truncate(TIMES);
-                (pace.penalty, pace.rests_until) = (0, pace.time().map(|_| now + REST));
+                pace.rests_until = pace.time().map(|_| now + REST);
+                pace.penalty = 0;
             }
             Outcome::Declined if self.chosen.is_some() => {}
             Outcome::Declined => {
@@ -167,7 +168,8 @@ impl Sources {
         // The leader may be found silent while a follower is asked.
         let leader = || servers.pick(servers.start_of_update(), 0);
         if may_ask_follower && let Some((node, server)) = self.pick(servers) {
-            let (began, is_leader) = (runtime::now(), Arc::ptr_eq(&server, &leader()));
+            let began = runtime::now();
+            let is_leader = Arc::ptr_eq(&server, &leader());
             let reply = self.call(servers, &server, (kind::LEASED, meta.clone()), suspected).await;
             let outcome = match &reply {
                 Ok(reply) if reply.meta.is_empty() => Outcome::Declined,
@@ -194,7 +196,8 @@ impl Sources {
         suspected: &(dyn Fn() + Sync),
     ) -> Result<Reply, RpcError> {
         let patience = if server.is_suspect() { SUSPECT_PATIENCE } else { self.patience(servers) };
-        let (channel, began) = (server.channel(), runtime::now());
+        let channel = server.channel();
+        let began = runtime::now();
         let call = channel.call(kind, meta, Bytes::new(), patience + server.lag());
         // Probes are requests too, so they begin only when an answer is slower than the last ones.
         let reply = unless_silent(servers, server, self.delay(), suspected, call).await;
@@ -206,7 +209,8 @@ impl Sources {
     }
 
     fn pick(&self, servers: &MetaServers) -> Option<(NodeId, Arc<MetaServer>)> {
-        let (list, mut turns) = (servers.list(), self.turns.lock());
+        let list = servers.list();
+        let mut turns = self.turns.lock();
         // A writer mostly asks about what it is changing, and subleases would only delay its next update.
         if turns.chosen.is_none() && servers.has_updated_lately() {
             return None;
@@ -233,7 +237,8 @@ impl Sources {
         servers: &MetaServers,
         map: &ClusterMap,
     ) -> io::Result<()> {
-        let (list, learners) = (servers.list(), servers.learners.read().clone());
+        let list = servers.list();
+        let learners = servers.learners.read().clone();
         let find = |word: &str| {
             let mut voters = map.meta.values();
             let voter =
@@ -264,7 +269,8 @@ mod tests {
 
     #[test]
     fn servers_take_turns_unless_they_are_slow_or_fail_or_decline() {
-        let (nodes, start) = ([1, 2, 3].map(NodeId), runtime::now());
+        let nodes = [1, 2, 3].map(NodeId);
+        let start = runtime::now();
         let after = |micros| Outcome::Answered(Duration::from_micros(micros));
         for (third, expected) in
             [(after(600), 300), (after(900), 8), (Outcome::Failed, 1), (Outcome::Declined, 13)]

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::Overlay;
 use crate::namespace::Op;
 use crate::testing::{Fake, Fault};
-use crate::types::{FsError, Job, Level, Name, Orders, RecoveryStep};
+use crate::types::{FsError, Job, Level, Name, Orders, RecoveryStep, Timestamp};
+use crate::wire::claims::Written;
 use crate::{Client, File, OpenOptions, Place};
 
 const PAGE: usize = 8192;
@@ -73,11 +75,32 @@ async fn a_sync_stores_a_block_if_the_cluster_refuses_its_bytes_or_has_too_few_v
     }
 }
 
+/// Near a quota, writes bypass the buffer.
+#[tokio::test]
+async fn a_page_that_is_written_through_gets_a_block_while_the_cluster_refuses_inline_ones() {
+    let fake = Fake::start(1, 1).await;
+    let (client, file) = table(&fake).await;
+    for (page, is_refused) in [(1_u8, false), (2, true)] {
+        let mut state = file.0.state.lock().await;
+        if is_refused {
+            drop(file.core().inline_writes.failed(&[], FsError::Busy.into()));
+        }
+        let offset = usize::from(page) * PAGE;
+        file.write_through(&mut state, client.cred(), Some(offset as u64), vec![7; 4096].into())
+            .await
+            .unwrap();
+        drop(state);
+        assert_eq!(is_inline(&client, &file, page).await, !is_refused);
+        assert!(client.read("/f").await.unwrap()[offset..][..4096] == [7; 4096]);
+    }
+}
+
 #[tokio::test]
 async fn a_journal_needs_no_block_from_its_second_life_on() {
     for writes_back in [false, true] {
         let fake = Fake::start(1, 1).await;
-        let (client, name) = (fake.client().await, Name::new("journal").unwrap());
+        let client = fake.client().await;
+        let name = Name::new("journal").unwrap();
         assert!(!writes_back || client.start_write_back());
         let dir = client.mkdir("/d", 0o755).await.unwrap().inode;
         for life in 0..3 {
@@ -88,6 +111,26 @@ async fn a_journal_needs_no_block_from_its_second_life_on() {
             client.unlink_at(dir, name.clone()).await.unwrap();
         }
     }
+}
+
+#[tokio::test]
+async fn logged_journals_soon_get_blocks_while_the_rewrite_is_paused() {
+    let fake = Fake::start(1, 1).await;
+    let orders = Orders { paused: [Job::Rewrite].into_iter().collect(), ..Orders::default() };
+    fake.world.apply(Op::Upkeep(RecoveryStep::Order(orders))).unwrap();
+    let client = fake.client().await;
+    let name = Name::new("journal").unwrap();
+    assert!(client.start_write_back());
+    let dir = client.mkdir("/d", 0o755).await.unwrap().inode;
+    let mut inline_count = 0;
+    for _ in 0..50 {
+        let file = client.create_open_at(dir, name.clone(), OpenOptions::writing()).await.unwrap().file;
+        file.write_at(0, vec![7; 3 * PAGE].into()).await.unwrap();
+        file.sync().await.unwrap();
+        inline_count += usize::from(is_inline(&client, &file, 0).await);
+        client.unlink_at(dir, name.clone()).await.unwrap();
+    }
+    assert!((1..=1 << 20).contains(&(inline_count * 3 * PAGE)), "{inline_count}");
 }
 
 /// No publish gets an answer until the end. Only a write that neither overlaps nor extends is sent beside it.
@@ -136,14 +179,22 @@ async fn a_flush_reports_the_failure_that_a_later_one_has_taken() {
     assert_eq!(first.await.unwrap_err().fs(), Some(FsError::NoSpace));
 }
 
-/// Writes the pages 1 and 2. The cluster applies one of their publishes, and answers neither.
-async fn leave_two_publishes_unanswered(fake: &Fake, file: &File) {
+/// Writes the pages 1 and 2. The cluster applies one of their publishes, and answers neither. The writer's
+/// clock shows `clock`, if that is given.
+async fn leave_two_publishes_unanswered(fake: &Fake, file: &File, clock: Option<Timestamp>) {
+    let write = async |page| {
+        put(file, page, 7).await;
+        if let Some(at) = clock {
+            let written = file.overlay().written().unwrap();
+            *file.0.overlay.lock() = Overlay::of(Written { at, ..written });
+        }
+    };
     let mut first = Some(Fault::Forgetful);
     *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
     // If both writes came before the first sync, they would share one publish.
-    put(file, 1, 7).await;
+    write(1).await;
     let answers = futures::join!(file.sync(), async {
-        put(file, 2, 7).await;
+        write(2).await;
         file.sync().await
     });
     assert!(matches!(answers, (Err(_), Err(_))), "{answers:?}");
@@ -154,8 +205,8 @@ async fn leave_two_publishes_unanswered(fake: &Fake, file: &File) {
 async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_never_lost_silently() {
     for is_claimed in [true, false] {
         let fake = Fake::start(1, 1).await;
-        let ((other, theirs), client) =
-            (table(&fake).await, fake.client_within(Duration::from_secs(2)).await);
+        let (other, theirs) = table(&fake).await;
+        let client = fake.client_within(Duration::from_secs(2)).await;
         let file = client.share(theirs.inode()).await.unwrap();
         let told = file.told();
         other.close().await;
@@ -163,7 +214,7 @@ async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_ne
             file.write_coherently(client.cred(), 0, vec![0].into()).await.unwrap();
         }
         put_synced(&file, 0, 0).await;
-        leave_two_publishes_unanswered(&fake, &file).await;
+        leave_two_publishes_unanswered(&fake, &file, None).await;
         // The cluster corrects the time of a wrong clock, so the writer does not recognize its own mtime.
         file.0.state.lock().await.sent_mtimes.fill(None);
         fake.expire_sessions();
@@ -177,14 +228,15 @@ async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_ne
 
 #[tokio::test]
 async fn an_outage_between_two_publishes_is_a_conflict_only_if_another_client_writes() {
-    for has_rival in [false, true] {
+    let behind = Some(Timestamp::from_parts(1, 0));
+    for (has_rival, clock) in [(false, None), (true, None), (false, behind), (true, behind)] {
         let fake = Fake::start(1, 1).await;
-        let ((other, theirs), client) =
-            (table(&fake).await, fake.client_within(Duration::from_secs(2)).await);
+        let (other, theirs) = table(&fake).await;
+        let client = fake.client_within(Duration::from_secs(2)).await;
         let file = client.share(theirs.inode()).await.unwrap();
         other.close().await;
         put_synced(&file, 0, 0).await;
-        leave_two_publishes_unanswered(&fake, &file).await;
+        leave_two_publishes_unanswered(&fake, &file, clock).await;
         fake.expire_sessions();
         *fake.world.dice.lock() = None;
         if has_rival {

@@ -77,7 +77,8 @@ async fn bytes_written_under_a_lock_are_lost_with_the_lock() {
 #[tokio::test]
 async fn an_unlock_is_completed_without_its_caller() {
     let fake = Fake::start(1, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = file(&one).await;
     one.lock(write(inode, false)).await.unwrap();
     fake.meta[0].set(Fault::Silent);
@@ -92,7 +93,8 @@ async fn an_unlock_is_completed_without_its_caller() {
 #[tokio::test]
 async fn a_waiting_client_gets_the_lock_when_it_is_released() {
     let fake = Fake::start(3, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = file(&one).await;
     one.lock(write(inode, false)).await.unwrap();
     assert_eq!(two.lock(write(inode, false)).await.unwrap_err().errno(), 11);
@@ -122,7 +124,8 @@ async fn a_waiting_client_gets_the_lock_when_it_is_released() {
 #[tokio::test]
 async fn a_shared_lock_is_granted_although_a_writer_waits() {
     let fake = Fake::start(1, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = file(&one).await;
     let read = |id| Lock { owner: LockOwner { id, ..BOB }, write: false, ..write(inode, true) };
     one.lock(read(1)).await.unwrap();
@@ -145,7 +148,8 @@ async fn a_shared_lock_is_granted_although_a_writer_waits() {
 #[tokio::test]
 async fn an_interrupted_or_dropped_wait_leaves_nothing_behind() {
     let fake = Fake::start(1, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = file(&one).await;
     one.lock(write(inode, false)).await.unwrap();
     let soon = runtime::sleep(Duration::from_millis(50));
@@ -167,9 +171,11 @@ async fn an_interrupted_or_dropped_wait_leaves_nothing_behind() {
 #[tokio::test]
 async fn a_lock_that_was_requested_again_is_not_released() {
     let fake = Fake::start(1, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = file(&one).await;
-    let (again, apart) = (write(inode, true), LockRange { first: 20, last: 29 });
+    let again = write(inode, true);
+    let apart = LockRange { first: 20, last: 29 };
     fake.meta[0].set(Fault::Refuses);
     for range in [again.range, apart] {
         let dropped = runtime::timeout(Duration::from_millis(50), one.lock(Lock { range, ..again })).await;
@@ -191,7 +197,8 @@ async fn a_lock_that_was_requested_again_is_not_released() {
 #[tokio::test]
 async fn a_lock_granted_after_an_unlock_is_released_by_the_close() {
     let fake = Fake::start(1, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = file(&one).await;
     two.lock(write(inode, false)).await.unwrap();
     let others = async {
@@ -215,7 +222,8 @@ async fn a_lock_granted_after_an_unlock_is_released_by_the_close() {
 #[tokio::test]
 async fn without_a_lock_no_bytes_are_lost_with_the_session() {
     let fake = Fake::start(1, 3).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = one.put(&b"old"[..], "/f", PutOptions::default()).await.unwrap().inode;
     let mine = write(inode, false);
     one.lock(Lock { range: LockRange { first: 20, last: 29 }, ..mine }).await.unwrap();
@@ -234,7 +242,8 @@ async fn without_a_lock_no_bytes_are_lost_with_the_session() {
 #[tokio::test]
 async fn locks_end_with_the_session() {
     let fake = Fake::start(1, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     let inode = file(&one).await;
     one.lock(write(inode, false)).await.unwrap();
     let session = one.session_id().unwrap();
@@ -269,7 +278,8 @@ async fn an_unlock_under_a_claim_makes_logged_changes_durable() {
 #[tokio::test]
 async fn locks_stay_with_a_cluster_whose_level_has_no_claims() {
     let fake = Fake::at_level(crate::types::Level::LAPSES, 1, 0).await;
-    let (one, two) = (fake.client().await, fake.client().await);
+    let one = fake.client().await;
+    let two = fake.client().await;
     one.claim_locks_after(1);
     let inode = file(&one).await;
     for _ in 0..2 {
@@ -278,4 +288,21 @@ async fn locks_stay_with_a_cluster_whose_level_has_no_claims() {
         one.release_owner(inode, BOB).await.unwrap();
         assert_eq!(two.test_lock(write(inode, false)).await.unwrap(), None);
     }
+}
+
+#[tokio::test]
+async fn a_deferred_lock_times_out_unless_it_may_wait() {
+    let fake = Fake::start(1, 0).await;
+    let inode = file(&fake.client().await).await;
+    let client = fake.client_within(Duration::from_secs(1)).await;
+    fake.meta[0].set(Fault::Defers);
+    let meanwhile = async {
+        let of_another = Lock { owner: LockOwner { id: 8, ..BOB }, ..write(inode, false) };
+        // Two timeouts in a row outlast that of the waiting request.
+        for _ in 0..2 {
+            assert_eq!(client.lock(of_another).await.unwrap_err().kind(), std::io::ErrorKind::TimedOut);
+        }
+        fake.meta[0].set(Fault::None);
+    };
+    tokio::join!(client.lock(write(inode, true)), meanwhile).0.unwrap();
 }

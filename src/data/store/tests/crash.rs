@@ -69,7 +69,8 @@ fn crash_everywhere(mode: Spread, count: u8) {
         for stop in 0..=calls {
             let what = format!("{mode:?}, {keep:?}, stopped after {stop} calls");
             let disk = plain_disk();
-            let (mut acked, mut touched) = (BTreeMap::new(), BTreeMap::new());
+            let mut acked = BTreeMap::new();
+            let mut touched = BTreeMap::new();
             let store = open(&disk, config(mode, count)).unwrap();
             disk.stop_after(stop);
             story(&store, &mut acked, &mut touched);
@@ -135,7 +136,8 @@ fn a_block_found_at_open_is_durable_before_a_resend_is_answered() {
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
     // Interrupt the put after five disk calls: statvfs, create, write, fsync and rename. So the folder is not
     // fsynced. `CrashKeeps::All` then acts as a killed process, `CrashKeeps::Nothing` as a power cut.
-    let (calls, renames) = (disk.calls(), disk.renames());
+    let calls = disk.calls();
+    let renames = disk.renames();
     disk.stop_after(5);
     put(&store, block, &data).unwrap_err();
     assert_eq!((disk.renames(), disk.calls() > calls + 5), (renames + 1, true));

@@ -73,7 +73,8 @@ fn a_small_read_of_a_large_block_verifies_its_pages_and_no_others() {
     put(&store, block, &data).unwrap();
     let file = block_file(&disk, "/a");
     for page in [1_u32, 15, 16, 17, 62] {
-        let (start, end) = (page * 4096, (page + 1) * 4096);
+        let start = page * 4096;
+        let end = (page + 1) * 4096;
         disk.flip(&file, 512 + start as usize + 9, 4);
         for (from, to) in [(start - 4096, start), (start - 1, start), (end, end + 4096), (end + 5, end + 6)] {
             assert_eq!(store.get(block, from..to).unwrap(), data[from as usize..to as usize]);
@@ -123,7 +124,8 @@ fn a_damaged_byte_is_read_and_repaired_from_the_mirror() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
     put(&store, block, &data).unwrap();
-    let (first, second) = (block_file(&disk, "/a"), block_file(&disk, "/b"));
+    let first = block_file(&disk, "/a");
+    let second = block_file(&disk, "/b");
     let len = disk.file_len(&first).unwrap();
     for at in 0..len {
         disk.flip(&first, at, 0x20);

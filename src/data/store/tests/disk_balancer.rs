@@ -15,7 +15,8 @@ fn drain(store: &BlockStore) -> Result<(), StoreError> {
 fn a_drain_outlasts_a_power_cut_at_every_call() {
     for mode in [Spread::Spread, Spread::Mirror(2)] {
         for calls in 0.. {
-            let (disk, mut config) = (plain_disk(), config(mode, mode.copy_count() + 1));
+            let disk = plain_disk();
+            let mut config = config(mode, mode.copy_count() + 1);
             let store = open(&disk, config.clone()).unwrap();
             let blocks = [0, 1].map(|index| (id(1, index), bytes_of(id(1, index), 100)));
             for (id, data) in &blocks {
@@ -52,7 +53,8 @@ fn a_drain_outlasts_a_power_cut_at_every_call() {
 #[test]
 fn no_failed_call_retires_a_directory_whose_block_is_nowhere_else() {
     for (is_at_start, call) in (0..30).flat_map(|call| [(true, call), (false, call)]) {
-        let (disk, config) = (plain_disk(), config(Spread::Spread, 2));
+        let disk = plain_disk();
+        let config = config(Spread::Spread, 2);
         let store = open(&disk, config.clone()).unwrap();
         put(&store, id(1, 1), &bytes_of(id(1, 1), 100)).unwrap();
         store.set_leaving(0, true).unwrap();

@@ -266,7 +266,8 @@ fn a_failed_directory_is_let_go_and_locked_again_when_it_is_back() {
     disk.set_threads(false);
     disk.set_total(1 << 30);
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
-    let (lock, total) = (Path::new("/a/pohmelfs-data.lock"), store.capacity().total);
+    let lock = Path::new("/a/pohmelfs-data.lock");
+    let total = store.capacity().total;
     put(&store, id(1, 1), &bytes_of(id(1, 1), 10)).unwrap();
     disk.fail_call(0, Errno::IO);
     put(&store, id(1, 2), &bytes_of(id(1, 2), 10)).unwrap_err();

@@ -7,7 +7,8 @@ fn writers_that_wait_share_one_directory_fsync() {
     const WRITERS: u64 = 8;
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
-    let (renames, syncs) = (disk.renames(), disk.dir_syncs());
+    let renames = disk.renames();
+    let syncs = disk.dir_syncs();
     disk.hold_dir_syncs(true);
     std::thread::scope(|scope| {
         for index in 0..WRITERS {
@@ -30,7 +31,8 @@ fn writers_that_wait_share_one_directory_fsync() {
 fn the_same_block_sent_twice_at_once_is_written_once() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
-    let (renames, syncs) = (disk.renames(), disk.dir_syncs());
+    let renames = disk.renames();
+    let syncs = disk.dir_syncs();
     let data = bytes_of(id(1, 1), 100);
     disk.hold_dir_syncs(true);
     let answers: Vec<_> = std::thread::scope(|scope| {

@@ -96,7 +96,8 @@ fn a_crash_or_an_error_at_any_call_leaves_an_index_file_that_agrees_with_the_fil
 fn an_old_damaged_or_missing_index_file_only_costs_listings_and_only_once() {
     for harm in ["old", "flipped", "cut", "removed"] {
         let (disk, store) = filled(4);
-        let (index, old) = (Path::new(INDEX), disk.read(Path::new(INDEX)).unwrap());
+        let index = Path::new(INDEX);
+        let old = disk.read(Path::new(INDEX)).unwrap();
         assert!(store.delete(id(1, 0)).unwrap() && add(&store, 2, 9).is_ok());
         store.save_indexes();
         match harm {
@@ -117,7 +118,8 @@ fn an_old_damaged_or_missing_index_file_only_costs_listings_and_only_once() {
 fn files_that_another_program_removes_or_adds_are_noticed() {
     for runs_on in [false, true] {
         let (disk, store) = filled(4);
-        let (moved, away) = (file(&store, id(1, 1)), Path::new("/away"));
+        let moved = file(&store, id(1, 1));
+        let away = Path::new("/away");
         disk.rename(&moved, away).unwrap();
         let (store, _) = restart(&disk, store, CrashKeeps::All);
         disk.rename(away, &moved).unwrap();
@@ -148,7 +150,8 @@ fn a_running_store_makes_a_removed_index_file_again_and_keeps_it_short() {
     disk.unlink(Path::new(INDEX)).unwrap();
     add(&store, 1, 9).unwrap();
     assert!(!tend(&store, 257));
-    let (path, listings) = (file(&store, id(1, 9)), &store.directories[0].files.listings);
+    let path = file(&store, id(1, 9));
+    let listings = &store.directories[0].files.listings;
     for _ in 0..6000 {
         listings.change(crate::store::format::fanout(id(1, 9)), [Some(&path); 2], || Ok(())).unwrap();
     }
@@ -164,7 +167,8 @@ fn the_stamps_of_a_real_disk_show_a_change_right_after_a_stop() {
     let config = StoreConfig { directories: vec![dir.path().into()], ..config(Spread::Spread, 1) };
     let store = BlockStore::open(config.clone(), WHO).unwrap();
     add(&store, 1, 0).unwrap();
-    let (path, mut other) = (file(&store, id(1, 0)), store.stat(id(1, 0)).unwrap());
+    let path = file(&store, id(1, 0));
+    let mut other = store.stat(id(1, 0)).unwrap();
     other.id = id(1, 1);
     store.save_indexes();
     std::fs::rename(&path, path.with_file_name(block_name(&other))).unwrap();

@@ -46,7 +46,8 @@ fn layout(disk: &MemoryDisk) -> (u8, bool) {
 #[test]
 fn a_short_block_costs_one_sync_with_its_checkpoints_and_its_removal() {
     let (disk, store) = with_journal(plain_disk());
-    let (before, data) = (disk.syncs(), bytes_of(id(1, 1), 16 << 10));
+    let before = disk.syncs();
+    let data = bytes_of(id(1, 1), 16 << 10);
     for index in 1..=1000 {
         put(&store, id(1, index), &data).unwrap();
         store.delete(id(1, index - 1)).unwrap();
@@ -82,7 +83,8 @@ fn story(store: &BlockStore) -> BTreeMap<BlockId, Bytes> {
     store.allow_journals();
     store.look_after(0);
     for (step, index) in [1, 2, 3, 2, 4, 5].into_iter().enumerate() {
-        let (block, data) = (id(index % 2, index), bytes_of(id(1, index), 5000));
+        let block = id(index % 2, index);
+        let data = bytes_of(id(1, index), 5000);
         if put(store, block, &data).is_ok() {
             acked.insert(block, data);
         }

@@ -7,7 +7,8 @@ const LEN: usize = 300_000;
 
 /// A store with one block, whose file in `/a` is open.
 fn with_open_block() -> (Arc<MemoryDisk>, BlockStore, BlockId) {
-    let (disk, block) = (plain_disk(), id(1, 1));
+    let disk = plain_disk();
+    let block = id(1, 1);
     let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
     put(&store, block, &bytes_of(block, LEN)).unwrap();
     store.look_after(0);
@@ -27,7 +28,8 @@ fn has_open_file(store: &BlockStore) -> bool {
 #[test]
 fn a_further_short_read_of_a_block_is_one_call_to_the_disk() {
     let (disk, store, block) = with_open_block();
-    let (before, data) = (disk.calls(), bytes_of(block, LEN));
+    let before = disk.calls();
+    let data = bytes_of(block, LEN);
     for start in [0_u32, 65_000, 200_704] {
         assert_eq!(store.get(block, start..start + 4096).unwrap(), data[start as usize..][..4096]);
     }
@@ -37,13 +39,17 @@ fn a_further_short_read_of_a_block_is_one_call_to_the_disk() {
 #[test]
 fn the_other_page_of_a_table_is_read_once_and_only_if_needed() {
     // A page of the file ends within the second row of the table.
-    let (disk, block, len) = (plain_disk(), id(1, 1), 74 * 4096 - 512 - 100);
-    let (store, data) = (open(&disk, config(Spread::Mirror(2), 2)).unwrap(), bytes_of(block, len));
+    let disk = plain_disk();
+    let block = id(1, 1);
+    let len = 74 * 4096 - 512 - 100;
+    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let data = bytes_of(block, len);
     put(&store, block, &data).unwrap();
     for sectors in [[0_u32, 0, 1, 3], [3, 2, 0, 1]] {
         store.look_after(0);
         let calls = sectors.map(|sector| {
-            let (before, start) = (disk.calls(), sector << 16);
+            let before = disk.calls();
+            let start = sector << 16;
             assert_eq!(store.get(block, start..start + 4096).unwrap(), data[start as usize..][..4096]);
             disk.calls() - before
         });

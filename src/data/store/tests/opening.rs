@@ -169,7 +169,8 @@ fn a_disk_that_fails_at_open_is_left_out() {
 #[test]
 fn a_disk_that_is_read_only_at_open_is_read_and_drained() {
     let disk = plain_disk();
-    let (block, data) = (id(1, 1), bytes_of(id(1, 1), 100));
+    let block = id(1, 1);
+    let data = bytes_of(id(1, 1), 100);
     put(&open(&disk, config(Spread::Spread, 1)).unwrap(), block, &data).unwrap();
     disk.fail_below(Path::new("/a/pohmelfs-data.lock"), Some(rustix::io::Errno::ROFS));
     let before = disk.files_below(Path::new("/a"));

@@ -47,7 +47,8 @@ fn a_silent_directory_stops_no_other_and_comes_back_with_its_blocks() {
     // Put one block of the silent directory again, and delete another. The put goes to the working directory.
     // Once the silent directory is back, `again` has a surplus copy, which `verify` drops, and `gone`
     // reappears.
-    let (again, gone) = (id(1, there[0]), id(1, there[1]));
+    let again = id(1, there[0]);
+    let gone = id(1, there[1]);
     put(&store, again, &data(again.index)).unwrap();
     assert!(store.delete(gone).unwrap());
     assert!(
@@ -73,7 +74,8 @@ fn a_silent_directory_stops_no_other_and_comes_back_with_its_blocks() {
 fn an_abandoned_write_does_no_harm() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
-    let (block, data) = (id(1, 1), bytes_of(id(1, 1), 1000));
+    let block = id(1, 1);
+    let data = bytes_of(id(1, 1), 1000);
     disk.hang_below(Path::new("/b/blocks"), true);
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| put(&store, block, &data));
@@ -163,8 +165,10 @@ fn an_empty_mount_point_is_not_used() {
 fn swapped_disks_are_not_taken_for_copies() {
     let disk = plain_disk();
     let store = open(&disk, config(Spread::Spread, 2)).unwrap();
-    let (a, b) = (Path::new("/a/pohmelfs-data"), Path::new("/b/pohmelfs-data"));
-    let (of_a, of_b) = (disk.read(a).unwrap(), disk.read(b).unwrap());
+    let a = Path::new("/a/pohmelfs-data");
+    let b = Path::new("/b/pohmelfs-data");
+    let of_a = disk.read(a).unwrap();
+    let of_b = disk.read(b).unwrap();
     store.directories[1].condemn("write", &rustix::io::Errno::IO.into());
     let refusal = || {
         store.directories[1].look_now();

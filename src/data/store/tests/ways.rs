@@ -11,7 +11,8 @@ use crate::store::{MemoryDisk, Spread};
 fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
-    let (block, other) = (id(1, 1), id(1, 2));
+    let block = id(1, 1);
+    let other = id(1, 2);
     let data = bytes_of(block, 300_000);
     put(&store, block, &data).unwrap();
     put(&store, other, &bytes_of(other, 300_000)).unwrap();
@@ -32,7 +33,8 @@ fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
 #[test]
 fn a_short_block_is_read_through_the_page_cache_and_verified_past_it() {
     for len in [1, 9000, 200_000] {
-        let (disk, block) = (Arc::new(MemoryDisk::new()), id(1, 1));
+        let disk = Arc::new(MemoryDisk::new());
+        let block = id(1, 1);
         let store = open(&disk, config(Spread::Spread, 1)).unwrap();
         put(&store, block, &bytes_of(block, len)).unwrap();
         store.get_all(block).unwrap();

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::subleases::Due;
-use super::table::Table;
+use super::table::LeaseTable;
 use crate::peers::Peers;
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, NodeId};
@@ -22,14 +22,14 @@ const COLLECTION_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct Collector {
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<LeaseTable>>,
     peers: Arc<Peers>,
     /// Notified when subleases have ended.
     ended: Arc<Notify>,
 }
 
 impl Collector {
-    pub(super) fn new(table: Arc<Mutex<Table>>, peers: Arc<Peers>) -> Self {
+    pub(super) fn new(table: Arc<Mutex<LeaseTable>>, peers: Arc<Peers>) -> Self {
         Self { table, peers, ended: Arc::default() }
     }
 
@@ -60,9 +60,11 @@ impl Collector {
         self.begin(term, |table, now| table.subleases.mark_old_due(now));
     }
 
-    fn begin(&self, term: u64, mark_due: impl FnOnce(&mut Table, Instant) -> Due) {
-        let (mut table, now) = (self.table.lock(), runtime::now());
-        let (lease_epoch, due) = (table.lease_epoch(term, now), mark_due(&mut table, now));
+    fn begin(&self, term: u64, mark_due: impl FnOnce(&mut LeaseTable, Instant) -> Due) {
+        let mut table = self.table.lock();
+        let now = runtime::now();
+        let lease_epoch = table.lease_epoch(term, now);
+        let due = mark_due(&mut table, now);
         drop(table);
         for (sublessee, ranges) in due {
             for ranges in ranges.chunks(RANGES_MAX) {
@@ -89,7 +91,7 @@ impl Collector {
     }
 
     /// Gives up on the leases of `followers`. Any client may have one of them, so all leases must end.
-    fn give_up_on(&self, table: &mut Table, followers: impl IntoIterator<Item = NodeId>, reason: &str) {
+    fn give_up_on(&self, table: &mut LeaseTable, followers: impl IntoIterator<Item = NodeId>, reason: &str) {
         let now = runtime::now();
         for node in followers {
             logs::warn!(%node, reason, "a follower does not hand over its leases: clients fetch their records anew");

@@ -24,7 +24,7 @@ struct Sublease {
 
 /// Why the follower cannot vouch for records.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Lack {
+pub(super) enum SubleaseLack {
     /// The client's leases are of another lease epoch.
     LeaseEpoch,
     Subleases(Vec<Range>),
@@ -78,30 +78,31 @@ impl FollowerTable {
         lease_epoch: LeaseEpoch,
         wanted: &BTreeMap<Range, Mask>,
         at: LogIndex,
-    ) -> Result<(), Lack> {
+    ) -> Result<(), SubleaseLack> {
         if lease_epoch != self.lease_epoch {
-            return Err(Lack::LeaseEpoch);
+            return Err(SubleaseLack::LeaseEpoch);
         }
-        let (mut missing, mut index) = (Vec::new(), at);
+        let mut missing = Vec::new();
+        let mut index = at;
         for (range, inodes) in wanted {
             match self.subleases.get(range) {
                 None => missing.push(*range),
-                Some(sublease) if inodes & !sublease.inodes != 0 => return Err(Lack::Inode),
-                Some(sublease) if !sublease.has_room => return Err(Lack::Room),
+                Some(sublease) if inodes & !sublease.inodes != 0 => return Err(SubleaseLack::Inode),
+                Some(sublease) if !sublease.has_room => return Err(SubleaseLack::Room),
                 Some(sublease) => index = index.max(sublease.index),
             }
         }
         if !missing.is_empty() {
-            return Err(Lack::Subleases(missing));
+            return Err(SubleaseLack::Subleases(missing));
         }
         if index > at {
-            return Err(Lack::Index(index));
+            return Err(SubleaseLack::Index(index));
         }
         if self.entry_count >= resources::scale(ENTRIES_MAX) {
-            return Err(Lack::Room);
+            return Err(SubleaseLack::Room);
         }
         for (range, inodes) in wanted {
-            let sublease = self.subleases.get_mut(range).ok_or(Lack::Inode)?;
+            let sublease = self.subleases.get_mut(range).ok_or(SubleaseLack::Inode)?;
             self.entry_count += usize::from(!sublease.leases.contains_key(&client));
             *sublease.leases.entry(client).or_default() |= inodes;
         }
@@ -131,7 +132,9 @@ mod tests {
 
     #[test]
     fn a_full_table_leaves_questions_to_the_leader_until_it_is_collected() {
-        let (mut table, lease_epoch, index) = (FollowerTable::default(), LeaseEpoch::default(), LogIndex(1));
+        let mut table = FollowerTable::default();
+        let lease_epoch = LeaseEpoch::default();
+        let index = LogIndex(1);
         let all = (Range::of(InodeId(1)).0, Mask::MAX);
         table.entry_count = resources::scale(ENTRIES_MAX) - 5;
         for (has_room, expected) in [(true, 5), (false, 0)].repeat(2) {

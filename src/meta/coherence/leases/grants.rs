@@ -48,7 +48,8 @@ impl Grants {
 
     /// Ends the leases on an inode, except that of `spared`. Returns their clients.
     pub(super) fn revoke(&mut self, inode: InodeId, spared: Option<u64>) -> Vec<u64> {
-        let ((range, bit), mut clients) = (Range::of(inode), Vec::new());
+        let (range, bit) = Range::of(inode);
+        let mut clients = Vec::new();
         for ((_, client), mask) in self.masks.range_mut((range, 0)..=(range, u64::MAX)) {
             if *mask & bit != 0 && Some(*client) != spared {
                 *mask &= !bit;
@@ -83,7 +84,10 @@ impl Grants {
     /// Removes the oldest entry of a client, if the client exceeds its share.
     pub(super) fn evict(&mut self, client: u64) -> Option<(Range, Mask)> {
         let is_due = self.exceeds_share(client);
-        let ranges = self.ranges.get_mut(&client).filter(|_| is_due)?;
+        let ranges = self.ranges.get_mut(&client)?;
+        if !is_due {
+            return None;
+        }
         if ranges.capacity() > 4 * ranges.len() {
             ranges.shrink_to_fit();
         }

@@ -38,7 +38,7 @@ use tokio::sync::Notify;
 use self::collector::Collector;
 use self::sublessee::FollowerLeases;
 pub(crate) use self::table::Own;
-use self::table::{Marks, Table, Wait};
+use self::table::{AwaitedRecall, LeaseTable, Marks};
 use crate::namespace::{self, Recorder, Touched, View, ViewError};
 use crate::peers::Peers;
 use crate::raft::Consensus;
@@ -62,7 +62,7 @@ pub(crate) struct LeaseManager {
     linearizer: Arc<Linearizer>,
     /// Longest wait until the state is new enough for an answer.
     wait_max: Duration,
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<LeaseTable>>,
     collector: Collector,
     pub(crate) follower: FollowerLeases,
     /// Notified when a client has carried out recalls.
@@ -153,12 +153,14 @@ impl LeaseManager {
     /// Prolongs the leases of a client by up to [`Consensus::lease_max`], as far as no other server can lead.
     /// Late followers so shorten the leases. Without any, each query of each client would come here.
     fn terms(&self, client: u64, life: u64, began: Instant) -> Terms {
-        let (now, longest) = (runtime::now(), self.consensus.lease_max());
+        let now = runtime::now();
+        let longest = self.consensus.lease_max();
         let mut ends = (1..=LEASE_STEPS).rev().map(|steps| now + longest * steps / LEASE_STEPS);
-        let (until, term) = (ends.find(|until| self.consensus.leads_until(*until)), self.term());
+        let until = ends.find(|until| self.consensus.leads_until(*until));
+        let term = self.term();
         let mut table = self.table.lock();
         let lease_epoch = table.lease_epoch(term, began);
-        let until = until.filter(|_| table.is_current(client, life, lease_epoch));
+        let until = if table.is_current(client, life, lease_epoch) { until } else { None };
         let span = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(began));
         table.evict(client, now);
         let recalls = table.prolong(client, until);
@@ -201,7 +203,8 @@ impl LeaseManager {
         ranges: &[Range],
     ) -> Result<Subleased, RpcError> {
         self.catch_up(runtime::now()).await?;
-        let (term, now) = (self.term(), runtime::now());
+        let term = self.term();
+        let now = runtime::now();
         let mut table = self.table.lock();
         if table.lease_epoch(term, now) != lease_epoch {
             return Err(RpcError::NotReady { reason: "this lease epoch is over".into() });
@@ -331,7 +334,7 @@ impl LeaseManager {
         self.wait_for(waits).await;
     }
 
-    async fn wait_for(&self, mut waits: Vec<Wait>) {
+    async fn wait_for(&self, mut waits: Vec<AwaitedRecall>) {
         while let Some(longest) = waits.iter().map(|wait| wait.until).max() {
             let seen = self.seen.notified();
             tokio::pin!(seen);

@@ -75,7 +75,8 @@ impl Subleases {
         };
         let sublease = self.ranges.entry(range).or_insert(unused);
         if sublease.sublessees.is_empty() && now >= sublease.paused_until {
-            (sublease.inodes, sublease.is_due) = (!(busy | sublease.changed), false);
+            sublease.inodes = !(busy | sublease.changed);
+            sublease.is_due = false;
         }
         if sublease.is_due {
             return None;
@@ -116,7 +117,8 @@ impl Subleases {
         for (range, sublease) in
             self.ranges.iter_mut().filter(|(_, sublease)| now >= sublease.since + AGE_MAX).take(OLD_MAX)
         {
-            (sublease.changed, sublease.since) = (0, now);
+            sublease.changed = 0;
+            sublease.since = now;
             sublease.mark_due(*range, &mut due);
         }
         due
@@ -154,8 +156,10 @@ mod tests {
 
     #[test]
     fn an_inode_that_keeps_changing_is_collected_once_and_its_neighbours_are_subleased_again() {
-        let (mut subleases, now) = (Subleases::default(), crate::runtime::now());
-        let (follower, busy) = (Sublessee { node: NodeId(2), table_id: 1 }, [InodeId(7)]);
+        let mut subleases = Subleases::default();
+        let now = crate::runtime::now();
+        let follower = Sublessee { node: NodeId(2), table_id: 1 };
+        let busy = [InodeId(7)];
         let (range, bit) = Range::of(busy[0]);
         let due = Due::from([(follower, vec![range])]);
         assert_eq!(subleases.give(follower, range, 0, now), Some(Mask::MAX));

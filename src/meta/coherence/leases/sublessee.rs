@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 
-use super::follower_table::{FollowerTable, Lack};
+use super::follower_table::{FollowerTable, SubleaseLack};
 use crate::namespace;
 use crate::peers::Peers;
 use crate::raft::Consensus;
@@ -77,20 +77,22 @@ impl FollowerLeases {
             };
             let deadline = runtime::now() + LOG_PATIENCE;
             let made_up = match &lack {
-                Lack::LeaseEpoch => self.open_table(lease_epoch).await,
-                Lack::Subleases(ranges) => {
+                SubleaseLack::LeaseEpoch => self.open_table(lease_epoch).await,
+                SubleaseLack::Subleases(ranges) => {
                     try_join_all(ranges.chunks(RANGES_MAX).map(|ranges| self.ask_for_subleases(ranges)))
                         .await
                         .map(drop)
                 }
-                Lack::Index(index) => self.consensus.wait_applied(*index, deadline).await.map_err(Into::into),
-                Lack::Inode | Lack::Room => break,
+                SubleaseLack::Index(index) => {
+                    self.consensus.wait_applied(*index, deadline).await.map_err(Into::into)
+                }
+                SubleaseLack::Inode | SubleaseLack::Room => break,
             };
             if let Err(error) = made_up {
                 logs::debug!(?lack, %error, "a question for records is left to the leader");
                 break;
             }
-            if matches!(lack, Lack::Index(_)) {
+            if matches!(lack, SubleaseLack::Index(_)) {
                 (as_of, own_epoch, records) = read().await?;
             }
         }

@@ -31,7 +31,7 @@ use crate::work_division::{LeaseEpoch, Leases, Mask, Range, Sublessee};
 const RECALLS_MAX: usize = 4096;
 /// No more leases of a client are evicted while it has this many recalls to confirm.
 const EVICTIONS_MAX: usize = RECALLS_MAX / 2;
-/// For this long after a recall, no client gets a lease on the inode, except [`Table::name_changers`].
+/// For this long after a recall, no client gets a lease on the inode, except [`LeaseTable::name_changers`].
 /// Otherwise readers would take new leases at once, and every update of a writer would wait for a recall.
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.
@@ -59,16 +59,16 @@ struct Holder {
 
 impl Holder {
     /// Queues a recall. Returns the wait for it, unless the leases have ended.
-    fn recall(&mut self, client: u64, inode: InodeId, now: Instant) -> Option<Wait> {
+    fn recall(&mut self, client: u64, inode: InodeId, now: Instant) -> Option<AwaitedRecall> {
         self.recalled += 1;
         self.recalls.push_back(Recall { number: self.recalled, inode });
-        (self.until > now).then_some(Wait { client, number: self.recalled, until: self.until })
+        (self.until > now).then_some(AwaitedRecall { client, number: self.recalled, until: self.until })
     }
 }
 
 /// A recall that an update waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Wait {
+pub(super) struct AwaitedRecall {
     client: u64,
     number: u64,
     /// When the client's leases end by themselves.
@@ -106,8 +106,8 @@ pub(super) struct Marks {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Table {
-    /// See [`Table::lease_epoch`]; `term` is the raft term in which the lease epoch began.
+pub(super) struct LeaseTable {
+    /// See [`LeaseTable::lease_epoch`]; `term` is the raft term in which the lease epoch began.
     lease_epoch: LeaseEpoch,
     term: Option<u64>,
     /// When the leases of earlier lease epochs end.
@@ -125,9 +125,9 @@ pub(super) struct Table {
     hasher: RandomState,
     /// Recalls that clients may not have confirmed yet, by inode. Every update of the inode waits for them,
     /// not only the update that caused them.
-    unconfirmed: HashMap<InodeId, Vec<Wait>>,
+    unconfirmed: HashMap<InodeId, Vec<AwaitedRecall>>,
     /// The unconfirmed recalls of evicted leases, by range.
-    evicted: BTreeMap<Range, Vec<(Mask, Wait)>>,
+    evicted: BTreeMap<Range, Vec<(Mask, AwaitedRecall)>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,
     /// Clients that are exempt from [`COOLING`] for an inode, and until when. Such a client has recently
@@ -139,7 +139,7 @@ pub(super) struct Table {
     runs: HashMap<u64, (usize, Instant)>,
 }
 
-impl Table {
+impl LeaseTable {
     /// The current lease epoch. Each raft term begins a new one: another server may lead between two terms of
     /// this server, and the updates of that leader recall none of these leases.
     pub(super) fn lease_epoch(&mut self, term: u64, now: Instant) -> LeaseEpoch {
@@ -205,7 +205,8 @@ impl Table {
         });
         holder.heard = now;
         if holder.lease_epoch != lease_epoch {
-            (holder.life, holder.lease_epoch) = (fresh, lease_epoch);
+            holder.life = fresh;
+            holder.lease_epoch = lease_epoch;
         }
         let before = holder.recalls.len();
         // Confirmations count only if they are about the current life.
@@ -297,7 +298,7 @@ impl Table {
     }
 
     /// Recalls the leases on all marked inodes, except those of `own`. Returns the recalls to wait for.
-    pub(super) fn recall(&mut self, marks: &Marks, own: Own<'_>, now: Instant) -> Vec<Wait> {
+    pub(super) fn recall(&mut self, marks: &Marks, own: Own<'_>, now: Instant) -> Vec<AwaitedRecall> {
         let mut waits = Vec::new();
         for (at, inode) in marks.inodes.iter().enumerate() {
             if let Some(mut earlier) = self.unconfirmed.remove(inode) {
@@ -327,7 +328,9 @@ impl Table {
             }
             if waits.len() > before {
                 self.cooling.insert(*inode, now + COOLING);
-                if let Some(client) = spared.filter(|_| !marks.names.is_empty()) {
+                if let Some(client) = spared
+                    && !marks.names.is_empty()
+                {
                     self.name_changers.insert((*inode, client), now + COOLING);
                 }
                 self.unconfirmed.entry(*inode).or_default().extend(&waits[before..]);
@@ -337,14 +340,14 @@ impl Table {
     }
 
     /// Tells a client to forget all its records. Its leases stay in the table.
-    pub(super) fn recall_all(&mut self, client: u64, now: Instant) -> Option<Wait> {
+    pub(super) fn recall_all(&mut self, client: u64, now: Instant) -> Option<AwaitedRecall> {
         let holder = self.holders.get_mut(&client)?;
         holder.news.notify_one();
         holder.recall(client, Claim::ALL_INODES, now)
     }
 
     /// True once the client has carried out the recall, or its leases have ended.
-    pub(super) fn is_over(&self, wait: &Wait, now: Instant) -> bool {
+    pub(super) fn is_over(&self, wait: &AwaitedRecall, now: Instant) -> bool {
         let first_left = |holder: &Holder| holder.recalls.front().map(|recall| recall.number);
         let is_confirmed =
             self.holders.get(&wait.client).and_then(first_left).is_none_or(|first| first > wait.number);

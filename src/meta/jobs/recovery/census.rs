@@ -15,6 +15,7 @@ use crate::runtime::{self, Instant};
 use crate::types::summary::IdRange;
 use crate::types::{ClusterMap, Epoch, GroupId, LogIndex, NodeId, StorageClass};
 use crate::wire::RpcError;
+use crate::wire::health::{Finding, HealthCode};
 
 /// A census stays valid for its own duration multiplied by this factor, but at least for [`TTL_MIN`].
 const REST: u32 = 50;
@@ -35,7 +36,8 @@ pub(super) struct Census {
 
 impl Census {
     pub(super) async fn take(reader: &StateReader) -> Result<Self, RpcError> {
-        let (began, (index, epoch)) = (runtime::now(), reader.read_at(|index, _, epoch| Ok((index, epoch)))?);
+        let began = runtime::now();
+        let (index, epoch) = reader.read_at(|index, _, epoch| Ok((index, epoch)))?;
         let (mut sizes, mut of_files, mut retained) = Default::default();
         let mut range = IdRange::ALL;
         loop {
@@ -71,14 +73,17 @@ impl Census {
     }
 
     /// Says how much is retained only for dumps, and how to free it; `None` if nothing is.
-    pub(super) fn retained_note(&self, map: &ClusterMap) -> Option<String> {
+    pub(super) fn retained_note(&self, map: &ClusterMap) -> Option<Finding> {
         let count: u64 = self.retained.values().map(|size| size.block_count).sum();
         let stored = self.retained.iter().map(|(group, size)| size.len * map.width(group.class()) as u64);
         (count > 0).then(|| {
-            format!(
-                "old blocks of rewritten files are retained for dumps ({count} in all, {}): they are freed \
-                 after two more runs of `pohmelfs dump FILE`, or after eight days",
-                HumanBytes(stored.sum())
+            Finding::new(
+                HealthCode::BlocksRetained,
+                format!(
+                    "old blocks of rewritten files are retained for dumps ({count} in all, {})",
+                    HumanBytes(stored.sum())
+                ),
+                "they are freed after two more runs of `pohmelfs dump FILE`, or after eight days",
             )
         })
     }

@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn replicas_and_domains_stay_but_a_dead_server_may_go() {
-        let (mut map, mut facts) = (map_of(&["a", "b", "c", "c"]), Facts::default());
+        let mut map = map_of(&["a", "b", "c", "c"]);
+        let mut facts = Facts::default();
         let policy = |count| Order::Policy { replica_count: Some(count), durable_min: Some(1) };
         assert_eq!([2, 3, 4].map(|n| objection(policy(n), &map, &facts).is_some()), [true, false, false]);
         let drain = |id| Order::Drain(NodeId(id), Drain::default());

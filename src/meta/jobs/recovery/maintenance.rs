@@ -59,7 +59,9 @@ mod tests {
 
     #[test]
     fn the_position_of_a_lost_server_is_kept_until_it_stays_again() {
-        let (mut absences, mut map, group) = (Absences::default(), ClusterMap::default(), GroupId(1));
+        let mut absences = Absences::default();
+        let mut map = ClusterMap::default();
+        let group = GroupId(1);
         let mut places = |members: &[u64], lost: Option<u64>| {
             map.epoch = map.epoch.next();
             map.groups.insert(group, Group { group, members: members.iter().copied().map(NodeId).collect() });

@@ -37,9 +37,9 @@ use self::maintenance::Absences;
 pub(crate) use self::repair_delay::Patience;
 use self::settled::{Inputs, Settled};
 use self::site_progress::{Awaited, SiteProgress};
-use self::table::Table;
-use super::runner::{Next, Worker};
-use super::status_board::{Board, Line};
+use self::table::RecoveryTable;
+use super::runner::{NextStep, Worker};
+use super::status_board::{Board, JobLine};
 use crate::namespace::{self, Op};
 use crate::placement::{self, Facts, Plan, Shortage};
 use crate::reads::reader::StateReader;
@@ -51,6 +51,7 @@ use crate::types::{
 };
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::recovery::{Duties, Order, Ordered, Report};
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 
@@ -68,7 +69,7 @@ const GROUPS_MAX: usize = 1024;
 pub(crate) struct Recovery {
     reader: Arc<StateReader>,
     proposer: Proposer,
-    table: Mutex<Table>,
+    table: Mutex<RecoveryTable>,
     absences: Mutex<Absences>,
     awaited: Mutex<Awaited>,
     census: Mutex<Option<Arc<Census>>>,
@@ -89,7 +90,7 @@ impl Recovery {
         Self {
             reader,
             proposer,
-            table: Mutex::new(Table::begin(runtime::now(), patience)),
+            table: Mutex::new(RecoveryTable::begin(runtime::now(), patience)),
             absences: Mutex::default(),
             awaited: Mutex::default(),
             census: Mutex::default(),
@@ -109,8 +110,8 @@ impl Recovery {
     }
 
     /// The job that runs the rounds.
-    pub(crate) const fn job(&self) -> Rounds<'_> {
-        Rounds { recovery: self, settled: None }
+    pub(crate) const fn job(&self) -> RecoveryRounds<'_> {
+        RecoveryRounds { recovery: self, settled: None }
     }
 
     /// Notes the report of a data server, and tells it what to do.
@@ -141,11 +142,16 @@ impl Recovery {
     }
 
     /// A line for each starting data server, and one about dumps; none while the state cannot be read.
-    pub(crate) fn notes(&self) -> Vec<String> {
-        let (map, now) = (self.reader.map().unwrap_or_default(), runtime::now());
+    pub(crate) fn notes(&self) -> Vec<Finding> {
+        let map = self.reader.map().unwrap_or_default();
+        let now = runtime::now();
         let starting = map.data.values().filter(|server| self.table.lock().is_starting(server, now));
         starting
-            .map(|server| format!("data server {} is starting, and the repair waits for it", server.name))
+            .map(|server| {
+                let what = format!("data server {} is starting, and the repair waits for it", server.name);
+                Finding::new(HealthCode::RepairDeferred, what, "let it read its directories")
+                    .on([server.node])
+            })
             .chain(self.retained_note())
             .collect()
     }
@@ -177,7 +183,7 @@ impl Recovery {
         let _deciding = self.deciding.lock().await;
         let (map, sites, mut facts) = self.facts()?;
         let sites = sites.as_deref();
-        let census = self.census().filter(|_| self.table.lock().knows_all(&map, runtime::now()));
+        let census = if self.table.lock().knows_all(&map, runtime::now()) { self.census() } else { None };
         if let Some(census) = &census {
             facts.sizes = census.sizes.clone();
         } else if matches!(order, Order::Drain(..) | Order::Policy { .. } | Order::Class(_)) {
@@ -273,9 +279,10 @@ impl Recovery {
     }
 
     /// Says how much is retained for dumps; `None` if nothing is, or while the state cannot be read.
-    fn retained_note(&self) -> Option<String> {
-        let (census, map) = (self.census.lock().clone()?, self.reader.map().ok()?);
-        census.retained_note(&map).filter(|_| self.retains().unwrap_or(false))
+    fn retained_note(&self) -> Option<Finding> {
+        let census = self.census.lock().clone()?;
+        let map = self.reader.map().ok()?;
+        if self.retains().unwrap_or(false) { census.retained_note(&map) } else { None }
     }
 
     /// The silent data servers that this leader has never heard, with the number of blocks in their groups.
@@ -359,7 +366,8 @@ impl Recovery {
         }
         let step_count = ended.len() + plan.moves.len() + plan.splits.len() + formed.len();
         if used == inputs && step_count == 0 {
-            *settled = Some(Settled { inputs, has_work, census: census.filter(|_| counts).map(|c| c.index) });
+            let counted = if counts { census } else { None };
+            *settled = Some(Settled { inputs, has_work, census: counted.map(|c| c.index) });
         }
         // Only an empty group may lose members. The last count of blocks may be minutes old, so count again.
         let shrinks = |new: &Group| new.members.len() < map.members(new.group).count();
@@ -431,7 +439,7 @@ impl Recovery {
     fn facts(&self) -> Result<PlanningInput, RpcError> {
         let reader = &self.reader;
         let (map, sites, orders) = reader.read(|view, epoch| {
-            Ok((reader.map_of(view, epoch)?, reader.sites_of(view, epoch)?, namespace::orders(view)?))
+            Ok((reader.map_with_space(view, epoch)?, reader.sites_of(view, epoch)?, namespace::orders(view)?))
         })?;
         let clock = runtime::wall_clock();
         let maintained = self.reader.read(|view, _| namespace::machines::maintenance(view, clock))?;
@@ -491,19 +499,19 @@ fn is_exposed(map: &ClusterMap, class: StorageClass) -> bool {
         && map.groups_of(class).any(|group| !placement::survives_a_domain(map, class, map.stayers(group)))
 }
 
-pub(crate) struct Rounds<'a> {
+pub(crate) struct RecoveryRounds<'a> {
     recovery: &'a Recovery,
     settled: Option<Settled>,
 }
 
-impl Worker for Rounds<'_> {
+impl Worker for RecoveryRounds<'_> {
     const NAME: &'static str = "upkeep";
     const PAUSE: Duration = ROUND_PAUSE;
     const DELAY: Duration = ROUND_PAUSE;
 
-    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
         let took = self.recovery.round(&mut self.settled).await?;
-        Ok(Next::IDLE.after(took * ROUND_REST))
+        Ok(NextStep::IDLE.after(took * ROUND_REST))
     }
 
     fn warn(error: &dyn Display, failures: u64) {

@@ -120,7 +120,7 @@ fn add_class(map: &ClusterMap, sites: Option<&Sites>, facts: &Facts, class: Stor
 fn admit(map: &ClusterMap, facts: &Facts, class: StorageClass, width: u8) -> Result<(), String> {
     let count = facts.fast_domain_count(map);
     if class.tier() == Tier::Fast && count < width.into() {
-        let domain_count = facts.width_max(map, Tier::Fast);
+        let domain_count = placement::domain_count(map, facts.takers.keys());
         let advice = if (1..usize::from(width)).contains(&domain_count) {
             format!(
                 "All running data servers are in {domain_count}: give each domain fast disks, and add `--replicas {domain_count}`"
@@ -201,9 +201,11 @@ fn require_room(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Result<()
             HumanBytes(len - room)
         ))
     };
-    let (mut stored, mut standard) = (0_u64, 0_u64);
+    let mut stored = 0_u64;
+    let mut standard = 0_u64;
     for class in map.classes() {
-        let (width, len) = (class.width().unwrap_or(replica_count), facts.total_len(class));
+        let width = class.width().unwrap_or(replica_count);
+        let len = facts.total_len(class);
         if len > 0 || class == StorageClass::DEFAULT {
             require_servers(map, facts, class, width)?;
             let [len, room] =
@@ -268,8 +270,9 @@ mod tests {
     fn a_refusal_names_the_snapshots_that_keep_most() {
         let snapshot = |kept_bytes: u64| {
             let mut snapshot = Snapshot::default();
-            (snapshot.path, snapshot.name, snapshot.kept_bytes) =
-                ("/a".into(), format!("s{kept_bytes}"), kept_bytes);
+            snapshot.path = "/a".into();
+            snapshot.name = format!("s{kept_bytes}");
+            snapshot.kept_bytes = kept_bytes;
             snapshot
         };
         assert_eq!(keepers(vec![snapshot(0)], 0, false), "");

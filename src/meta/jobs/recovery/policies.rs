@@ -3,18 +3,20 @@
 //! Holds: a policy is committed only after its classes have groups. Not here: converting the files
 //! (`meta/jobs/rewrite`).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::HumanBytes;
 
 use super::Recovery;
+use crate::namespace::rewrite::{ClassHolders, HolderScan};
 use crate::namespace::{self, Op};
 use crate::runtime;
 use crate::types::pending::PendingStep;
 use crate::types::sites::Sites;
 use crate::types::{
-    ClusterMap, Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Level, Policy,
-    Query, QueryReply, ROOT_INODE, RewriteStep, TierOrder, TierStep,
+    ClusterMap, Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Policy, Query,
+    QueryReply, ROOT_INODE, RewriteStep, StorageClass, TierOrder, TierStep,
 };
 use crate::wire::RpcError;
 use crate::wire::recovery::{Order, Ordered};
@@ -36,16 +38,6 @@ fn free_in_halves(map: &ClusterMap, sites: &Sites) -> u64 {
 }
 
 impl Recovery {
-    /// The format level that an order needs.
-    pub(crate) fn level_of(order: Order) -> Level {
-        match order {
-            Order::Files(FilesOrder::Policy { new, .. }) if new.code_on_write().is_some() => {
-                Level::CODED_WRITES
-            }
-            _ => Level::UPKEEP,
-        }
-    }
-
     /// Commits an operator's order about files or about groups, or returns the reason for refusing it.
     pub(crate) async fn take_order(&self, order: Order) -> Result<Ordered, RpcError> {
         if let Order::Policy { replica_count: Some(count @ 1..), .. } = order
@@ -76,6 +68,19 @@ impl Recovery {
             return Ok(answer);
         }
         self.commit_policy(Op::Rewrite(RewriteStep::Order(order))).await
+    }
+
+    /// What keeps the blocks of `classes`, as far as a search of [`WALK_MAX`] finds it.
+    pub(crate) async fn holders_of(
+        &self,
+        classes: BTreeSet<StorageClass>,
+    ) -> Result<BTreeMap<StorageClass, ClassHolders>, RpcError> {
+        let began = runtime::now();
+        let mut scan = HolderScan::new(classes.into_iter());
+        while self.reader.read(|view, _| scan.step(view))? && began.elapsed() < WALK_MAX {
+            runtime::yield_now().await;
+        }
+        Ok(scan.found)
     }
 
     /// Packs have at least the cluster's replicas, so these must not fall below what packing demands.
@@ -111,7 +116,8 @@ impl Recovery {
 
     /// Commits the age at which small files are packed, or returns the reason for refusing it.
     pub(crate) async fn set_packing(&self, after_ms: Option<u64>) -> Result<Ordered, RpcError> {
-        let (old, map) = (self.reader.read(|view, _| namespace::pending::packing(view))?, self.reader.map()?);
+        let old = self.reader.read(|view, _| namespace::pending::packing(view))?;
+        let map = self.reader.map()?;
         if old.is_chosen && old.after_ms == after_ms {
             return Ok(Ordered::Already);
         }
@@ -200,8 +206,12 @@ impl Recovery {
     /// Adds up the bytes of the files that inherit their number of replicas from the directory `top`. The
     /// walk through the tree stops after [`WALK_MAX`], so the sum may be too low.
     async fn used_below(&self, top: InodeId) -> Result<u64, RpcError> {
-        let (began, mut used, mut pending) = (runtime::now(), 0_u64, vec![(top, Cookie(0))]);
-        while let Some((inode, after)) = pending.pop().filter(|_| began.elapsed() < WALK_MAX) {
+        let began = runtime::now();
+        let mut used = 0_u64;
+        let mut pending = vec![(top, Cookie(0))];
+        while let Some((inode, after)) = pending.pop()
+            && began.elapsed() < WALK_MAX
+        {
             let listed = self.reader.read(|view, _| {
                 if inode != top && namespace::policy_of(view, inode)?.own.replica_count.is_some() {
                     return Ok(None);
@@ -213,7 +223,9 @@ impl Recovery {
                 let more = self.reader.read(|view, _| namespace::space::noncurrent_bytes(view, inode))?;
                 used = used.saturating_add(more);
             }
-            pending.extend(entries.last().filter(|_| !end).map(|last| (inode, last.cookie)));
+            if !end {
+                pending.extend(entries.last().map(|last| (inode, last.cookie)));
+            }
             for attr in entries.iter().map(|entry| &entry.seen.attr) {
                 if attr.kind == FileKind::Dir {
                     pending.push((attr.inode, Cookie(0)));

@@ -2,29 +2,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::table::{Table, Wait};
+use super::table::{MoveWait, RecoveryTable};
 use crate::placement::{Facts, Plan, newcomers};
 use crate::types::{ClusterMap, Group, GroupId, Job, NodeId};
 use crate::wire::recovery::Progress;
 use crate::wire::status::WorkStatus;
+use crate::wire::status::states::WorkState;
 
 /// The jobs that move groups.
 const MOVING: [Job; 3] = [Job::Repair, Job::Drain, Job::Rebalance];
 /// The workers of each data server.
 const WORKERS: [Job; 5] = [Job::CatchUp, Job::HandOver, Job::Reclaim, Job::Scrub, Job::Shift];
 
-fn line(name: &str, state: &str) -> WorkStatus {
-    WorkStatus { name: name.into(), state: state.into(), ..WorkStatus::default() }
+fn line(name: &str, state: WorkState) -> WorkStatus {
+    WorkStatus { name: name.into(), state: state.word().into(), ..WorkStatus::default() }
 }
 
 /// The status lines of the jobs that move groups, for a cluster whose format level is too low for moves.
 pub(super) fn before_upgrade() -> Vec<WorkStatus> {
     let waits_for = "a newer format level: see `pohmelfs cluster upgrade`";
-    MOVING.map(|job| WorkStatus { waits_for: waits_for.into(), ..line(job.name(), "waiting") }).into()
+    MOVING
+        .map(|job| WorkStatus { waits_for: waits_for.into(), ..line(job.name(), WorkState::Waiting) })
+        .into()
 }
 
 /// The status lines of the jobs that move groups.
-pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Table) -> Vec<WorkStatus> {
+pub(super) fn of_moves(
+    map: &ClusterMap,
+    facts: &Facts,
+    plan: &Plan,
+    table: &RecoveryTable,
+) -> Vec<WorkStatus> {
     let sites = table.sites.as_deref();
     // A group that moves without a leaver is getting one more replica.
     let moving = table.moving(map).into_iter();
@@ -36,7 +44,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
     let begins_rebalance = planned.any(|group| !jobs.contains_key(group));
     let of_job = |job: Job| {
         let groups = jobs.values().filter(|(_, of)| *of == job).map(|(group, _)| *group);
-        let drains = facts.orders.drains.keys().filter(|_| job == Job::Drain);
+        let drains = if job == Job::Drain { facts.orders.drains.keys() } else { Default::default() };
         let waits = groups.clone().filter_map(|group| table.wait_of(map, group));
         let wait =
             waits.chain(drains.clone().filter_map(|node| table.wait_of_drain(map, facts, *node))).max();
@@ -52,7 +60,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
         let is_idle =
             groups.clone().count() + drains.count() == 0 && !(job == Job::Rebalance && begins_rebalance);
         if is_idle {
-            return line(job.name(), "idle");
+            return line(job.name(), WorkState::Idle);
         }
         let fetches = fetchers.iter().filter_map(|node| worker(table, **node, Job::CatchUp.name()));
         let fetches = fetches.filter(|fetch| fetch.left_count > 0);
@@ -62,7 +70,11 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
             sizes.fold((uneven_len, 0), |sum, size| (sum.0 + size.len, sum.1 + size.block_count));
         let bytes_left = len.saturating_sub(sum(fetches.clone().map(|fetch| fetch.done_len)));
         let rate = sum(fetches.clone().map(rate));
-        let state = if fetchers.is_empty() && !waits_for.is_empty() { "waiting" } else { "running" };
+        let state = if fetchers.is_empty() && !waits_for.is_empty() {
+            WorkState::Waiting
+        } else {
+            WorkState::Running
+        };
         WorkStatus {
             blocks_left: count.saturating_sub(sum(fetches.map(|fetch| fetch.done_count))),
             bytes_left,
@@ -76,7 +88,7 @@ pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Tab
 }
 
 /// The lines of the workers of the data servers.
-pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
+pub(super) fn of_workers(map: &ClusterMap, table: &RecoveryTable) -> [WorkStatus; 5] {
     WORKERS.map(Job::name).map(|name| {
         let all = map.data.values().filter_map(|server| Some((server, worker(table, server.node, name)?)));
         let busy = all.clone().map(|(_, progress)| progress).filter(|progress| progress.left_count > 0);
@@ -98,7 +110,7 @@ pub(super) fn of_workers(map: &ClusterMap, table: &Table) -> [WorkStatus; 5] {
             error_count: sum(all.map(|(_, progress)| progress.error_count)),
             last_error: worst
                 .map_or_else(String::new, |(server, p)| format!("{}: {}", server.name, p.last_error)),
-            ..line(name, if blocks_left > 0 { "running" } else { "idle" })
+            ..line(name, if blocks_left > 0 { WorkState::Running } else { WorkState::Idle })
         }
     })
 }
@@ -114,17 +126,20 @@ pub(super) fn mark_paused(work: &mut [WorkStatus], paused: &BTreeSet<Job>) {
             Job::Repair | Job::Drain | Job::Rebalance => &[Job::CatchUp],
             _ => &[],
         };
-        let needed = needs.iter().find(|job| paused.contains(job)).filter(|_| line.state == "running");
+        let is_running = line.state() == Some(WorkState::Running);
+        let needed = if is_running { needs.iter().find(|job| paused.contains(job)) } else { None };
         if paused.contains(&job) {
-            (line.state, line.seconds_left) = ("paused".into(), None);
+            line.state = WorkState::Paused.word().into();
+            line.seconds_left = None;
         } else if let Some(needed) = needed {
-            (line.state, line.seconds_left) = ("waiting".into(), None);
+            line.state = WorkState::Waiting.word().into();
+            line.seconds_left = None;
             line.waits_for = format!("`pohmelfs workers resume {}`", needed.name());
         }
     }
 }
 
-pub(super) fn worker<'t>(table: &'t Table, node: NodeId, name: &str) -> Option<&'t Progress> {
+pub(super) fn worker<'t>(table: &'t RecoveryTable, node: NodeId, name: &str) -> Option<&'t Progress> {
     table.reports().get(&node)?.workers.iter().find(|progress| progress.name == name)
 }
 
@@ -136,16 +151,16 @@ pub(super) fn sum(reported: impl Iterator<Item = u64>) -> u64 {
     reported.fold(0, u64::saturating_add)
 }
 
-fn describe(map: &ClusterMap, wait: Wait) -> String {
+fn describe(map: &ClusterMap, wait: MoveWait) -> String {
     let (node, why) = match wait {
-        Wait::Working => return String::new(),
-        Wait::Unreported(node) => {
+        MoveWait::Working => return String::new(),
+        MoveWait::Unreported(node) => {
             (node, "has sent no report: if it runs an older program, upgrade it".into())
         }
-        Wait::Away(node) => {
+        MoveWait::Away(node) => {
             (node, format!("does not answer: start it, or give it up with `pohmelfs cluster remove {node}`"))
         }
-        Wait::Lacks(node) => (node, "cannot fetch some blocks: see `pohmelfs check`".into()),
+        MoveWait::Lacks(node) => (node, "cannot fetch some blocks: see `pohmelfs check`".into()),
     };
     let name = map.data.get(&node).map_or_else(|| node.to_string(), |server| server.name.clone());
     format!("data server {name}, which {why}")

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::table::{Table, Wait};
+use super::table::{MoveWait, RecoveryTable};
 use crate::placement::{Facts, Space};
 use crate::runtime::Instant;
 use crate::types::{ClusterMap, Epoch, GroupId, LogIndex, NodeId, Orders};
@@ -22,14 +22,20 @@ pub(super) struct Inputs {
     lost: BTreeSet<NodeId>,
     cramped: BTreeSet<(GroupId, NodeId)>,
     copies: bool,
-    waits: Vec<Option<Wait>>,
+    waits: Vec<Option<MoveWait>>,
     pub knows_all: bool,
     /// True if blocks are retained for dumps.
     pub retains: bool,
 }
 
 impl Inputs {
-    pub(super) fn of(map: &ClusterMap, facts: &Facts, table: &Table, retains: bool, now: Instant) -> Self {
+    pub(super) fn of(
+        map: &ClusterMap,
+        facts: &Facts,
+        table: &RecoveryTable,
+        retains: bool,
+        now: Instant,
+    ) -> Self {
         let Facts { orders, takers, lost, cramped, copying, sizes: _, fast: _ } = facts;
         Self {
             epoch: map.epoch,
@@ -78,8 +84,10 @@ mod tests {
 
     #[test]
     fn writes_alone_cause_no_round_until_servers_fill_unevenly() {
-        let (map, now) = (map_of(&["a", "b"]), runtime::now());
-        let table = Table::begin(now, Patience { down_after: Duration::ZERO, repair_after: Duration::ZERO });
+        let map = map_of(&["a", "b"]);
+        let now = runtime::now();
+        let table =
+            RecoveryTable::begin(now, Patience { down_after: Duration::ZERO, repair_after: Duration::ZERO });
         let inputs = |stored: [u64; 2]| {
             let spaces =
                 stored.map(|gib| Space { total: 100 << 30, free: (100 - gib) << 30, stored: gib << 30 });

@@ -77,10 +77,11 @@ impl<'a> Supply<'a> {
     ) -> Result<(), String> {
         let nodes = Vec::from_iter(self.rooms.keys().copied().filter(|node| suits(self.facts.tier(*node))));
         let counts = places_by_site(self.map, self.sites, class.tier(), &nodes);
-        let (half, rest) = (usize::from(width / 2), usize::from(width.div_ceil(2)));
+        let half = usize::from(width / 2);
+        let rest = usize::from(width.div_ceil(2));
         for site in &self.judged {
-            let (count, share) =
-                (counts[site.index()], if counts[site.other().index()] < rest { rest } else { half });
+            let count = counts[site.index()];
+            let share = if counts[site.other().index()] < rest { rest } else { half };
             if count < share {
                 let what =
                     if class.tier() == Tier::Fast { "machines with fast disks" } else { "data servers" };
@@ -99,7 +100,8 @@ impl<'a> Supply<'a> {
     pub(super) fn require_room(&self, replica_count: u8) -> Result<(), String> {
         let mut used = Vec::new();
         for class in self.map.classes() {
-            let (width, len) = (class.width().unwrap_or(replica_count), self.facts.total_len(class));
+            let width = class.width().unwrap_or(replica_count);
+            let len = self.facts.total_len(class);
             if len > 0 || class == StorageClass::DEFAULT {
                 self.require_servers(class, width, |tier| tier <= class.tier())?;
                 used.push((class.tier(), u64::from(width), len));

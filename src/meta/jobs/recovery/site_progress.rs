@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::progress::{rate, sum, worker};
-use super::table::Table;
+use super::table::RecoveryTable;
 use crate::placement::{Size, by_site};
 use crate::types::sites::{Site, SiteState, Sites};
 use crate::types::{ClusterMap, Epoch, GroupId, Job, NodeId};
@@ -42,7 +42,7 @@ impl Awaited {
         &mut self,
         map: &ClusterMap,
         sites: &Sites,
-        table: &Table,
+        table: &RecoveryTable,
         sizes: Option<&BTreeMap<GroupId, Size>>,
     ) -> SiteProgress {
         let mut groups_left = [0; 2];
@@ -72,7 +72,8 @@ impl Awaited {
     fn follow(&mut self, group: GroupId, stayers: &[NodeId], epoch: Epoch, least: Epoch) -> Epoch {
         let (known, since) = self.groups.entry(group).or_default();
         if known.as_slice() != stayers || *since < least {
-            (*known, *since) = (stayers.to_vec(), epoch);
+            *known = stayers.to_vec();
+            *since = epoch;
             for node in stayers {
                 let at = self.compare_at.entry(*node).or_default();
                 *at = epoch.max(*at);
@@ -83,7 +84,7 @@ impl Awaited {
 }
 
 /// Assumes that the remaining blocks are like those that were fetched.
-fn estimate(sites: &Sites, table: &Table, groups_left: [u64; 2]) -> SiteProgress {
+fn estimate(sites: &Sites, table: &RecoveryTable, groups_left: [u64; 2]) -> SiteProgress {
     let is_behind = |site: Site| groups_left[site.index()] > 0;
     let behind = table.reports().keys().filter(|node| sites.site_of(**node).is_some_and(is_behind));
     let fetches = behind.filter_map(|node| worker(table, *node, Job::CatchUp.name()));
@@ -110,12 +111,15 @@ mod tests {
 
     #[test]
     fn a_comparison_counts_only_after_the_last_waiver_and_the_last_change_of_the_group() {
-        let ((mut map, mut sites), group) = (two_sites("a1 a2 b1 b2"), GroupId(1));
+        let (mut map, mut sites) = two_sites("a1 a2 b1 b2");
+        let group = GroupId(1);
         sites.state = SiteState::CatchingUp { ahead: None };
         let patience = Patience { down_after: Duration::ZERO, repair_after: Duration::ZERO };
-        let (mut table, mut awaited) = (Table::begin(runtime::now(), patience), Awaited::default());
+        let mut table = RecoveryTable::begin(runtime::now(), patience);
+        let mut awaited = Awaited::default();
         let mut left = |[epoch, from, compared]: [u64; 3], members: &[u64], incomplete: &[GroupId]| {
-            (map.epoch, sites.compare_from) = (Epoch(epoch), Epoch(from));
+            map.epoch = Epoch(epoch);
+            sites.compare_from = Epoch(from);
             map.groups.insert(group, Group { group, members: members.iter().copied().map(NodeId).collect() });
             for &node in map.data.keys() {
                 let compared = Some(Comparison { epoch: Epoch(compared), incomplete: incomplete.into() });

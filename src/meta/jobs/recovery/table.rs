@@ -27,7 +27,7 @@ const STARTING: Duration = Duration::from_secs(15);
 
 /// What a move waits for; the more serious reasons come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Wait {
+pub(super) enum MoveWait {
     /// A server is still comparing its blocks with the namespace, or fetching blocks.
     Working,
     /// This server sends no reports.
@@ -49,7 +49,7 @@ struct Move {
     origin: Option<Vec<NodeId>>,
 }
 
-pub(super) struct Table {
+pub(super) struct RecoveryTable {
     began: Instant,
     patience: Patience,
     reports: BTreeMap<NodeId, Report>,
@@ -71,7 +71,7 @@ pub(super) struct Table {
     pub sites: Option<Arc<Sites>>,
 }
 
-impl Table {
+impl RecoveryTable {
     pub(super) fn begin(now: Instant, patience: Patience) -> Self {
         Self {
             began: now,
@@ -143,7 +143,7 @@ impl Table {
     }
 
     /// What each move and each drain waits for.
-    pub(super) fn waits(&self, map: &ClusterMap, facts: &Facts) -> Vec<Option<Wait>> {
+    pub(super) fn waits(&self, map: &ClusterMap, facts: &Facts) -> Vec<Option<MoveWait>> {
         let moves = self.moving(map).into_iter().map(|group| self.wait_of(map, group));
         moves.chain(self.groupless.keys().map(|node| self.wait_of_drain(map, facts, *node))).collect()
     }
@@ -197,7 +197,7 @@ impl Table {
         let cramped = self.cramped.iter().filter(|(_, since)| now >= **since + self.patience.repair_after);
         let cramped = cramped.filter_map(|(node, _)| Some((*node, self.compared(*node, Epoch(0))?)));
         let copying =
-            self.moving(map).into_iter().filter(|group| self.wait_of(map, group) == Some(Wait::Working));
+            self.moving(map).into_iter().filter(|group| self.wait_of(map, group) == Some(MoveWait::Working));
         Facts {
             lost: self.lost(map, &orders, now, clock),
             orders,
@@ -248,7 +248,8 @@ impl Table {
             }
             if known.members != group.members || known.stayer_count != stayers.len() {
                 known.members.clone_from(&group.members);
-                (known.stayer_count, known.since) = (stayers.len(), map.epoch);
+                known.stayer_count = stayers.len();
+                known.since = map.epoch;
             }
             for node in stayers {
                 let at = self.compare_at.entry(*node).or_default();
@@ -274,12 +275,12 @@ impl Table {
         server: &DataNode,
         since: Epoch,
         is_good: impl Fn(&Comparison) -> bool,
-    ) -> Option<Wait> {
+    ) -> Option<MoveWait> {
         match self.compared(server.node, since) {
-            _ if !server.state.answers() => Some(Wait::Away(server.node)),
-            Some(compared) => (!is_good(compared)).then_some(Wait::Lacks(server.node)),
-            None if self.reports.contains_key(&server.node) => Some(Wait::Working),
-            None => Some(Wait::Unreported(server.node)),
+            _ if !server.state.answers() => Some(MoveWait::Away(server.node)),
+            Some(compared) => (!is_good(compared)).then_some(MoveWait::Lacks(server.node)),
+            None if self.reports.contains_key(&server.node) => Some(MoveWait::Working),
+            None => Some(MoveWait::Unreported(server.node)),
         }
     }
 
@@ -289,7 +290,7 @@ impl Table {
     }
 
     /// What the move of a group waits for; none if it is complete, or the group does not move.
-    pub(super) fn wait_of(&self, map: &ClusterMap, group: &Group) -> Option<Wait> {
+    pub(super) fn wait_of(&self, map: &ClusterMap, group: &Group) -> Option<MoveWait> {
         let since = self.moves.get(&group.group)?.since;
         let (stayers, leavers) = group.members.split_at(map.stayers(group).len());
         let present = |nodes: &[NodeId]| nodes.iter().filter(|node| !self.is_absent(**node)).count();
@@ -319,17 +320,17 @@ impl Table {
     }
 
     /// Why the server `node`, which is being drained, cannot be removed yet. `None` if it may be removed.
-    pub(super) fn wait_of_drain(&self, map: &ClusterMap, facts: &Facts, node: NodeId) -> Option<Wait> {
+    pub(super) fn wait_of_drain(&self, map: &ClusterMap, facts: &Facts, node: NodeId) -> Option<MoveWait> {
         let (Some(&since), Some(server)) = (self.groupless.get(&node), map.data.get(&node)) else {
-            return Some(Wait::Working);
+            return Some(MoveWait::Working);
         };
         if server.state.answers() {
-            let Some(report) = self.reports.get(&node) else { return Some(Wait::Unreported(node)) };
-            return (report.empty_at < Some(since)).then_some(Wait::Working);
+            let Some(report) = self.reports.get(&node) else { return Some(MoveWait::Unreported(node)) };
+            return (report.empty_at < Some(since)).then_some(MoveWait::Working);
         }
         let gives_up = facts.orders.drains.get(&node).is_some_and(|drain| drain.gives_up);
         if !(facts.lost.contains(&node) || (gives_up && server.state == NodeState::Down)) {
-            return Some(Wait::Away(node));
+            return Some(MoveWait::Away(node));
         }
         // A block that was published after its group had moved may be on this server alone. So wait until the
         // other servers have compared their blocks and lack none.
@@ -354,13 +355,16 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     /// A table, and a map of epoch 7 in which a group moves from server 101 to 104.
-    fn moving() -> (Table, ClusterMap) {
+    fn moving() -> (RecoveryTable, ClusterMap) {
         let mut map = ClusterMap { epoch: Epoch(7), ..map_of(&["a", "b", "c", "d"]) };
         map.groups.insert(
             GroupId(1),
             Group { group: GroupId(1), members: [102, 103, 104, 101].map(NodeId).into() },
         );
-        (Table::begin(runtime::now(), Patience { down_after: MINUTE, repair_after: 10 * MINUTE }), map)
+        (
+            RecoveryTable::begin(runtime::now(), Patience { down_after: MINUTE, repair_after: 10 * MINUTE }),
+            map,
+        )
     }
 
     #[test]
@@ -382,7 +386,8 @@ mod tests {
 
     #[test]
     fn a_site_that_is_alone_ends_its_own_repairs_and_leaves_the_absent_one_as_it_is() {
-        let ((mut table, _), (mut map, mut sites)) = (moving(), two_sites("a1 a2 a3 b1 b2 b3"));
+        let (mut table, _) = moving();
+        let (mut map, mut sites) = two_sites("a1 a2 a3 b1 b2 b3");
         let group =
             |ids: &[u64]| Group { group: GroupId(1), members: ids.iter().copied().map(NodeId).collect() };
         (103..=106).for_each(|id| set_state(&mut map, NodeId(id), NodeState::Down));
@@ -398,7 +403,8 @@ mod tests {
                 table.observe(&map, Orders::default(), table.began, Timestamp(0).plus_millis(600_000));
             (table.ended(&map), Vec::from_iter(facts.lost))
         };
-        let (members, alone) = ([101, 102, 104, 105, 106, 103], SiteState::Only(Site::First));
+        let members = [101, 102, 104, 105, 106, 103];
+        let alone = SiteState::Only(Site::First);
         assert_eq!(observe(SiteState::InStep, &members), (vec![], vec![]));
         assert_eq!(observe(alone, &members), (vec![group(&members[..5])], vec![NodeId(103)]));
         assert!(observe(alone, &members[..5]).0.is_empty(), "106 may have the only replicas of its site");

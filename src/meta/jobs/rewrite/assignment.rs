@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn the_leader_rewrites_only_while_no_follower_offers() {
-        let (mut assignment, start) = (Assignment::default(), crate::runtime::now());
+        let mut assignment = Assignment::default();
+        let start = crate::runtime::now();
         let offers = [(0, 1), (0, 2), (2, 2), (4, 3), (6, 1), (6, 3), (13, 1), (13, 2)];
         let holders = offers.map(|(second, node)| {
             assignment.offer(NodeId(node), NodeId(1), 1, false, start + Duration::from_secs(second));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 
 use super::assignment::{Assignment, SILENCE_MAX};
-use super::space_shortage::Shortage;
+use super::space_shortage::SpaceShortage;
 use crate::coherence::Coherence;
 use crate::failover::while_leading;
 use crate::jobs::recovery::Recovery;
@@ -20,6 +20,7 @@ use crate::raft::Consensus;
 use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::pending::PendingStep;
+use crate::types::snapshots::SnapshotStep;
 use crate::types::{FsError, Level, NodeId, RewriteStep, UpdateResult};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
@@ -38,7 +39,7 @@ pub(crate) struct Coordinator {
     pub(crate) coherence: Arc<Coherence>,
     pub(crate) recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     pub(crate) assignment: Arc<Mutex<Assignment>>,
-    pub(crate) shortage: Arc<Mutex<Shortage>>,
+    pub(crate) shortage: Arc<Mutex<SpaceShortage>>,
 }
 
 pub(super) fn refused(error: FsError) -> RpcError {
@@ -54,7 +55,7 @@ impl Coordinator {
         self.applied(RewriteRequest::Record(step)).await?.map(drop).map_err(refused)
     }
 
-    async fn applied(&self, request: RewriteRequest) -> Result<UpdateResult, RpcError> {
+    pub(super) async fn applied(&self, request: RewriteRequest) -> Result<UpdateResult, RpcError> {
         let Assigned { result, index, .. } = self.ask(request).await?;
         self.consensus.wait_applied(index, runtime::now() + SILENCE_MAX).await?;
         result.ok_or_else(|| RpcError::NotReady { reason: "another server rewrites now".into() })
@@ -62,7 +63,8 @@ impl Coordinator {
 
     /// Takes a request to the leader, which may be this server.
     pub(super) async fn ask(&self, request: RewriteRequest) -> Result<Assigned, RpcError> {
-        let (own, leader) = (self.consensus.node(), self.consensus.leader().ok_or(RpcError::NoLeader)?);
+        let own = self.consensus.node();
+        let leader = self.consensus.leader().ok_or(RpcError::NoLeader)?;
         if leader.node == own {
             return while_leading(&self.consensus, leader, Box::pin(self.answer(own, request))).await;
         }
@@ -97,6 +99,14 @@ impl Coordinator {
             ),
             RewriteRequest::Commit(step) => result = Some(self.propose(step).await?),
             RewriteRequest::Record(step) => result = Some(self.proposer.submit(Op::Pending(step)).await?),
+            RewriteRequest::OldExtents(step @ (SnapshotStep::ListStaged(_) | SnapshotStep::Swap { .. })) => {
+                result = Some(self.proposer.submit(Op::Snapshots(step)).await?);
+            }
+            RewriteRequest::OldExtents(_) => {
+                return Err(RpcError::Refused {
+                    reason: "a rewriter only lists and swaps old extents".into(),
+                });
+            }
             RewriteRequest::Recall(delegations) => self.coherence.ask_to_release(delegations),
         }
         Ok(Assigned { has_job, result, index: self.reader.read_at(|at, _, _| Ok(at))? })
@@ -113,6 +123,12 @@ impl Coordinator {
 
     /// [`Coordinator::make_room`] on the rewriter's server.
     pub(crate) fn make_room_here(&self) -> Result<bool, RpcError> {
+        if self
+            .reader
+            .read(|view, _| namespace::rewrite::has_pending_removals(view, runtime::wall_clock()))?
+        {
+            self.shortage.lock().freed_at = Some(runtime::now());
+        }
         let next = self.reader.read(|view, _| namespace::reclaim_queue(view, None, 1))?.pop();
         Ok(self.shortage.lock().ask(next.map(|entry| entry.block), runtime::now()))
     }

@@ -3,20 +3,21 @@
 //! only the ranges that are still unchanged.
 //!
 //! If no data server can do that, the bytes pass through this server.
-//! Holds: a block is swapped in only when all servers of its group have it, so a rewrite never lowers the
-//! number of copies below the policy. During the grace after a restore, no older block is replaced. While a
-//! site is absent, blocks are replaced only to end a shortage of space, because that site lacks the new ones.
+//! Holds: a block is swapped in only when all servers of its group have it, in both sites, so that old bytes
+//! keep their redundancy. But a rewrite that ends a shortage of space needs no more than the writers that
+//! cause it: their write quorum. During the grace after a restore, no older block is replaced.
 //! Not here: the transfers (`client/blocks/copy`), and the choice of the group (`destinations`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::arrears::Arrears;
 use super::coordinator::Coordinator;
 use super::destinations::Destinations;
-use super::exposed::Exposed;
 use super::held_ranges::HeldRanges;
 use super::pacer::Pacer;
 use crate::client::{Client, ClientError, ClientOptions};
@@ -53,7 +54,7 @@ pub(crate) struct Tools {
     pub(crate) reader: Arc<StateReader>,
     pub(crate) data_servers: Arc<DataServers>,
     pub(crate) coordinator: Coordinator,
-    pub(crate) exposed: Arc<Exposed>,
+    pub(crate) arrears: Arc<Arrears>,
 }
 
 impl Tools {
@@ -61,7 +62,8 @@ impl Tools {
     pub(super) async fn connect(&self, own: &MetaNode) -> Result<Client, RpcError> {
         let label = format!("rewriter of {}", own.node);
         let options = ClientOptions { label, ..ClientOptions::default() };
-        let (servers, key) = (std::slice::from_ref(&own.address), self.coordinator.peers.key().cloned());
+        let servers = std::slice::from_ref(&own.address);
+        let key = self.coordinator.peers.key().cloned();
         let connected = Box::pin(Client::connect_with_key(servers, options, key)).await;
         connected
             .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
@@ -73,33 +75,52 @@ impl Tools {
         client: &Client,
         rewrite: &Rewrite,
         block: BlockRef,
-    ) -> Result<Outcome, RpcError> {
+    ) -> Result<RewriteOutcome, RpcError> {
+        let swapped = self.commit_swaps(client, rewrite, block).await;
+        match client.settle_swapped(block).await {
+            Ok(()) => swapped,
+            Err(error) => swapped.map(|_| RewriteOutcome::Failed(error.to_string())),
+        }
+    }
+
+    async fn commit_swaps(
+        &self,
+        client: &Client,
+        rewrite: &Rewrite,
+        block: BlockRef,
+    ) -> Result<RewriteOutcome, RpcError> {
         let _permit = match client.permit_swap(block).await {
             Ok(permit) => permit,
-            Err(error) => return Ok(Outcome::Failed(error.to_string())),
+            Err(error) => return Ok(RewriteOutcome::Failed(error.to_string())),
         };
-        for step in rewrite.swaps(block) {
-            match self.coordinator.commit(step).await.inspect_err(|_| client.doubt_swap())? {
+        let live = rewrite.swaps(block).into_iter().map(RewriteRequest::Commit);
+        let old = rewrite.old_swaps(block).into_iter().map(RewriteRequest::OldExtents);
+        for request in Vec::from_iter(live.chain(old)) {
+            match self.coordinator.applied(request).await.inspect_err(|_| client.doubt_swap())? {
                 Ok(_) => {}
                 // Earlier steps swapped the new block in, but no file uses the block any more, so it is being
                 // deleted.
-                Err(FsError::BadExtent) => return Ok(Outcome::Outdated),
-                Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
+                Err(FsError::BadExtent) => return Ok(RewriteOutcome::Outdated),
+                Err(error) => {
+                    return Ok(RewriteOutcome::Failed(format!("block {} was refused: {error}", block.id)));
+                }
             }
         }
         logs::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
-        Ok(Outcome::Done)
+        Ok(RewriteOutcome::Done)
     }
 }
 
 /// How a rewrite has ended.
-pub(super) enum Outcome {
+pub(super) enum RewriteOutcome {
     Done,
-    /// The files, a policy or the operator's orders have changed since the rewrite was planned, or a mount
-    /// holds the files.
+    /// The files, a policy, the servers or the operator's orders have changed since the rewrite was planned,
+    /// or a mount holds the files.
     Outdated,
     /// The rewrite cannot be done now; the text says what it waits for.
     Waits(String),
+    /// The rewrite needs the site that is absent.
+    WaitsForSite,
     Failed(String),
 }
 
@@ -118,88 +139,106 @@ pub(super) struct Copier<'a> {
     pub(super) held: Arc<HeldRanges>,
     /// The storage classes in which a block could not be stored. True if not even by borrowing.
     pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, bool>>,
+    /// A keeper has had no room even in its reserve. Each further block would wait seconds for that answer.
+    pub(super) is_loan_refused: AtomicBool,
 }
 
 impl Copier<'_> {
-    pub(super) async fn carry_out(&self, rewrite: Rewrite) -> Result<Outcome, RpcError> {
+    pub(super) async fn carry_out(&self, mut rewrite: Rewrite) -> Result<RewriteOutcome, RpcError> {
         let Tools { state, reader, .. } = self.tools;
         if self.is_in_grace(&rewrite)? {
-            return Ok(Outcome::Waits(
+            return Ok(RewriteOutcome::Waits(
                 "the end of the grace after the restore (`timers.reclaim_grace_ms`)".into(),
             ));
         }
         let (source, freed) = reader
             .read(|view, _| Ok((rewrite.source_group(view)?, rewrite.freed(view, runtime::wall_clock())?)))?;
-        let class = rewrite.class;
         let (gain, cost) = self.destinations.gain_and_cost(&rewrite, &freed);
         let frees = gain > cost;
-        let destination = match self.destination(&rewrite, source, &freed, frees)? {
-            Ok(destination) => destination,
-            Err(outcome) => return Ok(outcome),
+        let write_rule = if frees && self.is_space_short {
+            reader.read(|view, _| rewrite.write_rule(view))?
+        } else {
+            None
         };
+        let is_site_absent = reader.sites()?.is_some_and(|sites| sites.only().is_some());
+        let whole = if is_site_absent { None } else { self.destinations.choose(&rewrite, source, &freed) };
+        let chosen = whole.or_else(|| self.destinations.choose_quorum(&rewrite, source, gain, write_rule?));
+        let Some(destination) = chosen else {
+            return Ok(if is_site_absent {
+                RewriteOutcome::WaitsForSite
+            } else {
+                self.waits_for_servers(rewrite.class)
+            });
+        };
+        let class = destination.group.class();
+        rewrite.class = class;
         let is_urgent = rewrite.adds_safety || self.writes_packs || (frees && self.is_space_short);
-        let turn = self.destinations.turn_to_borrow(destination.as_ref()).await;
-        let composer = self.composer(source).filter(|_| destination.is_some());
+        let turn = self.destinations.turn_to_borrow(&destination).await;
+        let passes_over_full = write_rule.is_some() && self.is_loan_refused.load(Ordering::Relaxed);
+        let composer = if passes_over_full { None } else { self.composer(source) };
         let mut ticket = composer.map_or(self.own_pacer, |(_, pacer)| pacer).wait(!is_urgent).await;
         let orders = reader.read(|view, _| namespace::orders(view))?;
         if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
         {
-            return Ok(Outcome::Outdated);
+            return Ok(RewriteOutcome::Outdated);
         }
         if self.refusing.lock().get(&class).is_some_and(|all| *all || !frees) {
             return Ok(self.waits_for_servers(class));
         }
         if self.waits_for_holders(&rewrite)? {
-            return Ok(Outcome::Outdated);
+            return Ok(RewriteOutcome::Outdated);
         }
         self.own_pacer.set_rate(orders.rate_max);
         ticket.begin(self.charge(&rewrite));
         if !self.is_released(&rewrite).await? {
-            return Ok(Outcome::Outdated);
+            return Ok(RewriteOutcome::Outdated);
         }
         let Some(rewrite) = reader.read(|view, _| rewrite.confirm(view))? else {
-            return Ok(Outcome::Outdated);
+            return Ok(RewriteOutcome::Outdated);
         };
-        let copied = match composer.zip(destination) {
-            Some((composer, destination)) => self.compose(&rewrite, composer, destination).await,
-            None => self.copy(&rewrite).await,
+        let keepers = destination.keepers.clone();
+        let copying = async {
+            match composer {
+                Some(composer) => self.compose(&rewrite, composer, destination, write_rule).await,
+                None => self.copy(&rewrite, write_rule).await,
+            }
+        };
+        // A dropped copy gives its block up. It would wait in vain, and hold up the rewrites that free space.
+        let copied = tokio::select! {
+            biased;
+            _ = self.first_away(&keepers), if write_rule.is_none() => return Ok(RewriteOutcome::Outdated),
+            copied = Box::pin(copying) => copied,
         };
         drop((ticket, turn));
+        self.conclude(&rewrite, copied, frees).await
+    }
+
+    /// Swaps the new block in, or notes that its class takes none.
+    async fn conclude(
+        &self,
+        rewrite: &Rewrite,
+        copied: Result<BlockRef, ClientError>,
+        frees: bool,
+    ) -> Result<RewriteOutcome, RpcError> {
+        let reader = &self.tools.reader;
         match copied {
             Ok(block) => {
-                let outcome = self.tools.swap(self.client, &rewrite, block).await?;
-                if frees && matches!(outcome, Outcome::Done) {
+                let outcome = self.tools.swap(self.client, rewrite, block).await?;
+                if frees && matches!(outcome, RewriteOutcome::Done) {
                     self.tools.coordinator.shortage.lock().freed_at = Some(runtime::now());
                 }
                 Ok(outcome)
             }
             Err(ClientError::BlockLost { .. }) if !reader.read(|view, _| rewrite.is_current(view))? => {
-                Ok(Outcome::Outdated)
+                Ok(RewriteOutcome::Outdated)
             }
             Err(error) => {
                 if !matches!(error, ClientError::BlockLost { .. }) {
-                    *self.refusing.lock().entry(class).or_default() |= frees;
+                    *self.refusing.lock().entry(rewrite.class).or_default() |= frees;
                 }
-                Ok(Outcome::Failed(error.to_string()))
+                Ok(RewriteOutcome::Failed(error.to_string()))
             }
         }
-    }
-
-    /// The place for the new block, or what it waits for. `None` while a site is absent: the client then
-    /// chooses, as for any writer.
-    fn destination(
-        &self,
-        rewrite: &Rewrite,
-        source: Option<GroupId>,
-        freed: &[BlockRef],
-        frees: bool,
-    ) -> Result<Result<Option<Destination>, Outcome>, RpcError> {
-        if self.tools.reader.sites()?.is_some_and(|sites| sites.only().is_some()) {
-            let helps = frees && self.is_space_short && rewrite.class.code().is_none();
-            return Ok(if helps { Ok(None) } else { Err(Outcome::Waits(ABSENT_SITE.into())) });
-        }
-        let chosen = self.destinations.choose(rewrite, source, freed);
-        Ok(chosen.map(Some).ok_or_else(|| self.waits_for_servers(rewrite.class)))
     }
 
     /// True if `rewrite` replaces a block that a newer dump than the restored one may need.
@@ -255,7 +294,9 @@ impl Copier<'_> {
         rewrite: &Rewrite,
         (server, pacer): (&DataNode, &Pacer),
         destination: Destination,
+        write_rule: Option<u8>,
     ) -> Result<BlockRef, ClientError> {
+        let may_borrow = destination.may_borrow;
         let needed = [&destination.keepers[..], &[server.node]].concat();
         // A block whose composition is dropped is given up.
         let error = tokio::select! {
@@ -266,14 +307,19 @@ impl Copier<'_> {
                     pacer.follow(told);
                     return Ok(block);
                 }
-                Err(error) => error.to_string(),
+                Err(error) => {
+                    if may_borrow && error.fs() == Some(FsError::NoSpace) {
+                        self.is_loan_refused.store(true, Ordering::Relaxed);
+                    }
+                    error.to_string()
+                }
             },
         };
         // A client tries other groups, and pieces a block together from damaged replicas.
         logs::debug!(server = server.name, error, "a block was not composed: this server copies it");
         let mut ticket = self.own_pacer.wait(false).await;
         ticket.begin(self.charge(rewrite));
-        self.copy(rewrite).await
+        self.copy(rewrite, write_rule).await
     }
 
     /// Returns once the map shows that one of `servers` does not answer.
@@ -290,10 +336,10 @@ impl Copier<'_> {
         }
     }
 
-    async fn copy(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
+    async fn copy(&self, rewrite: &Rewrite, write_rule: Option<u8>) -> Result<BlockRef, ClientError> {
         let mut attempts = 1;
         loop {
-            match Box::pin(self.client.copy_block(rewrite)).await {
+            match Box::pin(self.client.copy_block(rewrite, write_rule)).await {
                 // Try again, because a server may only have been busy. But give up if the map has changed
                 // meanwhile: the change may mean that a server has gone away.
                 Err(ClientError::NotDurable { .. })
@@ -307,9 +353,9 @@ impl Copier<'_> {
         }
     }
 
-    fn waits_for_servers(&self, class: StorageClass) -> Outcome {
+    fn waits_for_servers(&self, class: StorageClass) -> RewriteOutcome {
         let width = self.destinations.map.width(class);
-        Outcome::Waits(format!("a group of {width} data servers that are all up and have room"))
+        RewriteOutcome::Waits(format!("a group of {width} data servers that are all up and have room"))
     }
 
     /// The bytes that the rewrite reads and writes, as the rate limit counts them.

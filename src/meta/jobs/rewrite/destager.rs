@@ -11,16 +11,17 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 
-use super::copier::{Outcome, Tools};
+use super::coordinator::refused;
+use super::copier::{ABSENT_SITE, RewriteOutcome, Tools};
 use crate::client::Client;
-use crate::jobs::runner::{Next, Worker};
-use crate::jobs::status_board::{ANOTHER_ATTEMPT, Line};
-use crate::namespace::rewrite::{Destaging, Rewrite, StagedScan};
+use crate::jobs::runner::{NextStep, Worker};
+use crate::jobs::status_board::{ANOTHER_ATTEMPT, JobLine};
+use crate::namespace::rewrite::{Backfill, Destaging, Rewrite, StagedScan};
 use crate::namespace::{self, staged};
 use crate::placement::{Demand, choose_in_sites};
 use crate::runtime::{self, Instant};
 use crate::types::sites::Sites;
-use crate::types::{Claim, ClusterMap, Job, MetaNode, StorageClass};
+use crate::types::{Claim, ClusterMap, Job, Level, MetaNode, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
 use crate::work_division::RewriteRequest;
@@ -46,6 +47,8 @@ const LINGER: Duration = Duration::from_secs(2);
 const BUSY_LINGER: Duration = Duration::from_secs(8);
 /// The rest after a pass in which no block could be stored.
 const SETBACK_REST: Duration = Duration::from_secs(2);
+/// The pages of extents that the backfill reads in one step: about 15,000 extents a second.
+const BACKFILL_PAGES: usize = 16;
 
 /// Decides when a pass is due.
 #[derive(Default)]
@@ -60,7 +63,7 @@ impl Sweeps {
     fn due(&mut self, total: u64, now: Instant) -> Option<u64> {
         let mut least = if total >= PRESSED_LEN { 0 } else { PROMPT_LEN };
         for (since, (period, len)) in self.since.iter_mut().zip(SWEEPS) {
-            *since = since.or(Some(now)).filter(|_| total > len);
+            *since = if total > len { since.or(Some(now)) } else { None };
             if since.take_if(|at| now >= *at + period).is_some() {
                 least = least.min(len);
             }
@@ -84,6 +87,7 @@ pub(super) struct Destager {
     tools: Tools,
     own: MetaNode,
     sweeps: Sweeps,
+    backfill: Option<Backfill>,
     /// The threshold of a pass that has recalled delegations. The next pass takes these files.
     recalled: Option<u64>,
     /// The client, and when it was last used.
@@ -95,7 +99,8 @@ impl Worker for Destager {
     const NAME: &'static str = "destage";
     const PAUSE: Duration = Duration::from_millis(250);
 
-    async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, line: &JobLine) -> Result<NextStep, RpcError> {
+        self.backfill().await?;
         let total = self.tools.reader.read(|view, _| staged::total(view))?;
         let linger = if total > SWEEPS[0].1 && self.waits_for.is_empty() { BUSY_LINGER } else { LINGER };
         if let Some((client, _)) = self.client.take_if(|(_, used)| used.elapsed() >= linger) {
@@ -111,10 +116,15 @@ impl Worker for Destager {
             None => 0,
         };
         // A silent holder must not make every pass a sweep.
-        self.recalled = self.recalled.filter(|_| !is_repeat);
+        if is_repeat {
+            self.recalled = None;
+        }
         line.show(WorkStatus { waits_for: self.waits_for.clone(), ..WorkStatus::default() });
         let is_stuck = moved_len == 0 && !self.waits_for.is_empty();
-        Ok(if is_stuck { Next::IDLE.after(SETBACK_REST) } else { Next::new(moved_len >= PROMPT_LEN) })
+        let is_paused =
+            self.tools.reader.read(|view, _| namespace::orders(view))?.paused.contains(&Job::Rewrite);
+        self.tools.arrears.note_staged(if is_stuck || is_paused { total } else { 0 });
+        Ok(if is_stuck { NextStep::IDLE.after(SETBACK_REST) } else { NextStep::new(moved_len >= PROMPT_LEN) })
     }
 
     fn warn(error: &dyn Display, failures: u64) {
@@ -124,16 +134,54 @@ impl Worker for Destager {
 
 impl Destager {
     pub(super) fn new(tools: Tools, own: MetaNode) -> Self {
-        Self { tools, own, sweeps: Sweeps::default(), recalled: None, client: None, waits_for: String::new() }
+        Self {
+            tools,
+            own,
+            sweeps: Sweeps::default(),
+            backfill: None,
+            recalled: None,
+            client: None,
+            waits_for: String::new(),
+        }
+    }
+
+    /// Completes a part of the index. After an error, it goes on from the progress that is stored.
+    async fn backfill(&mut self) -> Result<(), RpcError> {
+        let Tools { reader, coordinator, .. } = &self.tools;
+        // Until a data server has joined, a restore may still bring extents.
+        if reader.level()? < Level::OLD_EXTENTS || reader.map()?.data.is_empty() {
+            return Ok(());
+        }
+        let mut backfill = match self.backfill.take() {
+            Some(backfill) => backfill,
+            None => reader.read(|view, _| Backfill::resume(view))?,
+        };
+        for _ in 0..BACKFILL_PAGES {
+            let Some(steps) = reader.read(|view, _| backfill.step(view))? else { break };
+            if let Some(step) = steps.of_snapshots {
+                coordinator.applied(RewriteRequest::OldExtents(step)).await?.map_err(refused)?;
+            }
+            for step in steps.others {
+                coordinator.record(step).await?;
+            }
+            runtime::yield_now().await;
+        }
+        self.backfill = Some(backfill);
+        Ok(())
     }
 
     /// Destages the files with at least `least` staged bytes. Returns the length of the new blocks.
-    async fn pass(&mut self, least: u64, line: &Line) -> Result<u64, RpcError> {
-        let (reader, mut scan, mut moved_len) = (self.tools.reader.clone(), StagedScan::new(least), 0);
+    async fn pass(&mut self, least: u64, line: &JobLine) -> Result<u64, RpcError> {
+        let reader = self.tools.reader.clone();
+        let mut scan = StagedScan::new(least);
+        let mut moved_len = 0;
         while !reader.read(|view, _| namespace::orders(view))?.paused.contains(&Job::Rewrite) {
             let work = reader.read(|view, _| scan.step(view, runtime::wall_clock()))?;
             let Some(Destaging { plans, delegations }) = work else { break };
-            for delegations in delegations.chunks(Claim::BATCH_MAX).filter(|_| recalls(least)) {
+            for delegations in delegations.chunks(Claim::BATCH_MAX) {
+                if !recalls(least) {
+                    break;
+                }
                 self.tools.coordinator.ask(RewriteRequest::Recall(delegations.to_vec())).await?;
                 self.recalled = Some(least);
             }
@@ -153,7 +201,8 @@ impl Destager {
 
     /// The plans for which a group is ready.
     fn placeable(&mut self, plans: Vec<(Rewrite, u8)>) -> Result<Vec<(Rewrite, u8)>, RpcError> {
-        let (map, count) = (self.tools.reader.read(|view, _| namespace::map(view))?, plans.len());
+        let map = self.tools.reader.read(|view, _| namespace::map(view))?;
+        let count = plans.len();
         let sites = self.tools.reader.sites()?;
         let ready = Vec::from_iter(
             plans.into_iter().filter_map(|(plan, rule)| place(&map, sites.as_deref(), plan, rule)),
@@ -164,13 +213,14 @@ impl Destager {
         Ok(ready)
     }
 
-    async fn write(&mut self, plans: Vec<(Rewrite, u8)>, line: &Line) -> Result<u64, RpcError> {
+    async fn write(&mut self, plans: Vec<(Rewrite, u8)>, line: &JobLine) -> Result<u64, RpcError> {
         let connected = match self.client.take() {
             Some((client, _)) => client,
             None => self.tools.connect(&self.own).await?,
         };
         let (client, used) = self.client.insert((connected, runtime::now()));
-        let (tools, client) = (&self.tools, &*client);
+        let tools = &self.tools;
+        let client = &*client;
         let carry_out = |(plan, write_rule): (Rewrite, u8)| async move {
             let outcome = destage(tools, client, &plan, write_rule).await;
             (plan.len, outcome)
@@ -181,9 +231,10 @@ impl Destager {
         while let Some((len, outcome)) = outcomes.next().await {
             *used = runtime::now();
             match outcome? {
-                Outcome::Done => moved_len += u64::from(len),
-                Outcome::Outdated => {}
-                Outcome::Failed(error) | Outcome::Waits(error) => {
+                RewriteOutcome::Done => moved_len += u64::from(len),
+                RewriteOutcome::Outdated => {}
+                RewriteOutcome::WaitsForSite => self.waits_for = ABSENT_SITE.into(),
+                RewriteOutcome::Failed(error) | RewriteOutcome::Waits(error) => {
                     Self::item_failed(line, &error);
                     self.waits_for = ANOTHER_ATTEMPT.into();
                 }
@@ -201,9 +252,11 @@ fn place(
     mut plan: Rewrite,
     write_rule: u8,
 ) -> Option<(Rewrite, u8)> {
-    let (class, rule) = [plan.class, StorageClass::DEFAULT].into_iter().find_map(|class| {
+    // The rewriter does not give the blocks of snapshots more replicas later.
+    let substitute = (!plan.has_old_extents()).then_some(StorageClass::DEFAULT);
+    let (class, rule) = std::iter::once(plan.class).chain(substitute).find_map(|class| {
         // The fast tier takes only blocks that get all their replicas.
-        let all = class.width().filter(|_| class.tier() != StorageClass::DEFAULT.tier());
+        let all = if class.tier() == StorageClass::DEFAULT.tier() { None } else { class.width() };
         let rule = all.unwrap_or(write_rule).max(WRITE_RULE_MIN);
         choose_in_sites(map, sites, Demand { class, write_rule: Some(rule) }, plan.len.into(), 0, &[])
             .map(|_| (class, rule))
@@ -212,15 +265,15 @@ fn place(
     Some((plan, rule))
 }
 
-async fn destage(tools: &Tools, client: &Client, plan: &Rewrite, rule: u8) -> Result<Outcome, RpcError> {
-    let block = match client.destage(plan, rule).await {
-        Ok(block) => block,
-        Err(error) => return Ok(Outcome::Failed(error.to_string())),
-    };
-    let swapped = tools.swap(client, plan, block).await;
-    match client.settle_destaged(block).await {
-        Ok(()) => swapped,
-        Err(error) => swapped.map(|_| Outcome::Failed(error.to_string())),
+async fn destage(
+    tools: &Tools,
+    client: &Client,
+    plan: &Rewrite,
+    rule: u8,
+) -> Result<RewriteOutcome, RpcError> {
+    match client.copy_block(plan, Some(rule)).await {
+        Ok(block) => tools.swap(client, plan, block).await,
+        Err(error) => Ok(RewriteOutcome::Failed(error.to_string())),
     }
 }
 
@@ -231,7 +284,8 @@ mod tests {
     #[test]
     fn the_more_bytes_are_staged_the_sooner_they_move() {
         let first_pass = |total| {
-            let (mut sweeps, start) = (Sweeps::default(), runtime::now());
+            let mut sweeps = Sweeps::default();
+            let start = runtime::now();
             (0..99).find_map(|second| Some((second, sweeps.due(total, start + Duration::from_secs(second))?)))
         };
         let passes = [0, 4224, 8448, 3 << 20, PRESSED_LEN].map(first_pass);
@@ -240,7 +294,8 @@ mod tests {
 
     #[test]
     fn a_busy_file_gathers_bytes_between_two_passes() {
-        let (mut sweeps, start) = (Sweeps::default(), runtime::now());
+        let mut sweeps = Sweeps::default();
+        let start = runtime::now();
         let looks = [(0, 3 << 20), (1, 3 << 20), (2, 3 << 20), (3, 3 << 20), (3, GATHERED_LEN)];
         let passes = looks.map(|(second, total)| sweeps.due(total, start + Duration::from_secs(second)));
         assert_eq!(passes, [Some(PROMPT_LEN), None, Some(PROMPT_LEN), None, Some(PROMPT_LEN)]);

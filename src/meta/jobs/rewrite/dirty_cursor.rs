@@ -32,7 +32,8 @@ impl DirtyCursor {
         wait_ms_max: u64,
         limit: usize,
     ) -> Result<Vec<(u64, Dirty)>, RpcError> {
-        let (now, mut found) = (runtime::wall_clock(), Vec::new());
+        let now = runtime::wall_clock();
+        let mut found = Vec::new();
         let latest = now.plus_millis(wait_ms_max.saturating_add(pending::SKEW_MS));
         for _ in 0..PAGES_MAX {
             let page = reader.read(|view, _| pending::dirty_ranges(view, self.queue, self.next, PAGE))?;

@@ -12,7 +12,9 @@ use super::coordinator::{Coordinator, refused};
 use super::dirty_cursor::{DirtyCursor, after};
 use super::scan_queue::ScanQueue;
 use crate::config::resources;
-use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Neighbours, Rewrite, SharedBlocks, Waste};
+use crate::namespace::rewrite::{
+    self, Changed, FileScan, Looked, Neighbours, Reason, RecodingScan, Rewrite, SharedBlocks, Waste,
+};
 use crate::namespace::{View, ViewError, pending, tiers};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
@@ -57,11 +59,18 @@ pub(super) struct Amount {
     pub(super) len: u64,
     /// The blocks whose bytes are less safe than their policy says.
     pub(super) exposed_count: u64,
+    /// The blocks that are written to free dead bytes.
+    pub(super) dead_count: u64,
 }
 
 impl Amount {
     pub(super) fn of(rewrite: &Rewrite) -> Self {
-        Self { block_count: 1, len: rewrite.len.into(), exposed_count: rewrite.adds_safety.into() }
+        Self {
+            block_count: 1,
+            len: rewrite.len.into(),
+            exposed_count: rewrite.adds_safety.into(),
+            dead_count: (rewrite.reason == Reason::Dead).into(),
+        }
     }
 
     pub(super) fn plus(self, more: Self) -> Self {
@@ -77,6 +86,7 @@ impl Amount {
             block_count: by(self.block_count, other.block_count),
             len: by(self.len, other.len),
             exposed_count: by(self.exposed_count, other.exposed_count),
+            dead_count: by(self.dead_count, other.dead_count),
         }
     }
 }
@@ -86,7 +96,10 @@ struct Crawl {
     /// How far the crawl has read the dentries. A crawl reads dentries only if some files may need a
     /// directory to adopt them. It then reads all dentries before it scans files.
     after_dentry: Option<(InodeId, Cookie)>,
-    after_inode: InodeId,
+    /// `None` after the last file.
+    after_inode: Option<InodeId>,
+    /// The pass over the extents of snapshots, which comes last.
+    recoding: Option<RecodingScan>,
     shared: SharedBlocks,
     /// A policy has changed, so the crawl includes files that are still changing.
     is_urgent: bool,
@@ -185,7 +198,11 @@ impl Finder {
     /// The work in the queues.
     pub(super) fn left(&self) -> Amount {
         let queued = self.files.values().map(|(_, amount)| *amount).chain(self.shared.iter().map(Amount::of));
-        let pack = |is_exposed: &bool| Amount { block_count: 1, len: 0, exposed_count: (*is_exposed).into() };
+        let pack = |is_exposed: &bool| Amount {
+            block_count: 1,
+            exposed_count: (*is_exposed).into(),
+            ..Amount::default()
+        };
         queued
             .chain(self.misplaced.values().map(pack))
             .fold(Amount { exposed_count: self.exposed_count, ..Amount::default() }, Amount::plus)
@@ -274,13 +291,15 @@ impl Finder {
         if self.stored.replace(schedule) == Some(schedule) {
             return;
         }
-        let (now, clock) = (runtime::now(), runtime::wall_clock());
+        let now = runtime::now();
+        let clock = runtime::wall_clock();
         let until = |at: Timestamp| Duration::from_nanos(at.max(clock).0.abs_diff(clock.0));
         let CrawlSchedule { due, rests_until, .. } =
             if has_new_policy { CrawlSchedule::OWED } else { schedule };
         let rests_until = now + until(rests_until).min(INHERITED_REST_MAX);
         self.scan_queue.inherit(due.map(|at| now + until(at)), rests_until, now);
-        (self.fast_tier, self.saved) = (schedule.fast_tier, None);
+        self.fast_tier = schedule.fast_tier;
+        self.saved = None;
     }
 
     /// Scans the files that wait in the namespace's queue, and records what the next rewriter need not do.
@@ -378,7 +397,8 @@ impl Finder {
         if current == self.saved {
             return Ok(());
         }
-        let (now, clock) = (runtime::now(), runtime::wall_clock());
+        let now = runtime::now();
+        let clock = runtime::wall_clock();
         let time = |at: Instant| {
             if at > now { after(clock, at.saturating_duration_since(now)) } else { Timestamp(0) }
         };
@@ -390,7 +410,8 @@ impl Finder {
         if self.stored != Some(schedule) {
             self.coordinator.record(PendingStep::Schedule(schedule)).await?;
         }
-        (self.stored, self.saved) = (Some(schedule), current);
+        self.stored = Some(schedule);
+        self.saved = current;
         Ok(())
     }
 
@@ -433,13 +454,18 @@ impl Finder {
     }
 
     async fn shrinks_of(&mut self, least: Waste) -> Result<Vec<Rewrite>, RpcError> {
-        let (first, clock) = (self.next_shrink.0, runtime::wall_clock());
+        let first = self.next_shrink.0;
+        let clock = runtime::wall_clock();
         let in_turn = self.wasteful.range(first..).chain(self.wasteful.range(..first));
         let files = Vec::from_iter(in_turn.filter(|(_, waste)| **waste >= least).map(|(file, _)| *file));
-        let (mut found, mut part_count) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut part_count = 0;
         for file in files {
             self.next_shrink.0 = file.next();
-            let Some(mut scan) = self.begin_scan(file).await? else { continue };
+            let Some(mut scan) = self.read(|view| FileScan::begin_shrinking(view, file, clock)).await? else {
+                self.note_waste(file, None);
+                continue;
+            };
             while let Some(plans) = self.read(|view| scan.shrink_step(view)).await? {
                 for (_, plan) in plans.into_iter().filter(|(waste, _)| *waste >= least) {
                     if !self.read(|view| plan.freed(view, clock)).await?.is_empty() {
@@ -460,8 +486,12 @@ impl Finder {
         // Until a data server has joined, the cluster stays empty, so that a dump can be restored.
         if self.reader.level()? >= Level::PACKS && !self.reader.map()?.data.is_empty() {
             self.coordinator.record(PendingStep::CrawlBegins).await.inspect_err(|_| self.doubt_all())?;
-            (self.stored, self.saved, self.scan_queue.is_backed) = (Some(CrawlSchedule::OWED), None, true);
+            self.stored = Some(CrawlSchedule::OWED);
+            self.saved = None;
+            self.scan_queue.is_backed = true;
         }
+        let map = self.reader.map()?;
+        let recoding = self.read(|view| RecodingScan::begin(view, &map)).await?;
         // This crawl finds all that a scheduled one would.
         self.scan_queue.cancel_crawl();
         logs::info!("a crawl of all files begins");
@@ -474,7 +504,8 @@ impl Finder {
         self.suspects.clear();
         self.crawl = Some(Crawl {
             after_dentry: adopts.then_some((InodeId(0), Cookie(0))),
-            after_inode: InodeId(0),
+            after_inode: Some(InodeId(0)),
+            recoding,
             shared: SharedBlocks::new(self.shared_from.take(), resources::fit(SHARED_MAX)),
             is_urgent,
             busy: Duration::ZERO,
@@ -489,23 +520,25 @@ impl Finder {
             let (step, next) = self.read(|view| rewrite::adoptions(view, after)).await?;
             self.commit(step).await?;
             crawl.after_dentry = next;
-        } else {
-            let after = crawl.after_inode;
+        } else if let Some(after) = crawl.after_inode {
             let (files, next) = self.read(|view| rewrite::files_after(view, after)).await?;
             for file in files {
                 self.examine(file, Some(&mut crawl)).await?;
             }
-            let Some(next) = next else {
-                self.scan_queue.crawled(crawl.busy + (self.busy - busy), runtime::now());
-                self.shared_from = crawl.shared.rest;
-                // If this crawl had to leave out some shared blocks, another crawl follows for them.
-                if crawl.shared.rest.is_some() {
-                    self.scan_queue.want_crawl(runtime::now());
-                }
-                self.shared.extend(crawl.shared.finish());
-                return Ok(());
-            };
             crawl.after_inode = next;
+        } else if let Some(scan) = &mut crawl.recoding
+            && let Some(uses) = self.read(|view| scan.step(view)).await?
+        {
+            self.shared.extend(uses.into_iter().flat_map(|found| crawl.shared.add(found)));
+        } else {
+            self.scan_queue.crawled(crawl.busy + (self.busy - busy), runtime::now());
+            self.shared_from = crawl.shared.rest;
+            // If this crawl had to leave out some shared blocks, another crawl follows for them.
+            if crawl.shared.rest.is_some() {
+                self.scan_queue.want_crawl(runtime::now());
+            }
+            self.shared.extend(crawl.shared.finish());
+            return Ok(());
         }
         crawl.busy += self.busy - busy;
         self.crawl = Some(crawl);
@@ -522,7 +555,8 @@ impl Finder {
         // Older counts would hide the work that this scan finds.
         self.cut_off.remove(&file);
         let Some(mut scan) = self.begin_scan(file).await? else { return Ok(()) };
-        let (mut amount, busy) = (Amount::default(), self.busy);
+        let mut amount = Amount::default();
+        let busy = self.busy;
         while let Some(window) = self.read(|view| scan.step(view)).await? {
             amount = window.rewrite.iter().map(Amount::of).fold(amount, Amount::plus);
             for found in window.shared {
@@ -532,7 +566,8 @@ impl Finder {
                         self.exposed_count += u64::from(found.is_exposed());
                         let has_room =
                             self.stored.is_some() && self.suspects.len() < resources::fit(QUEUED_MAX);
-                        match found.block_of_neighbours().filter(|_| has_room) {
+                        let neighbours = if has_room { found.block_of_neighbours() } else { None };
+                        match neighbours {
                             Some(block) => self.suspects.extend([(block, file)]),
                             None => self.scan_queue.want_crawl(runtime::now()),
                         }
@@ -588,7 +623,11 @@ impl Finder {
             }
             _ => {}
         }
-        self.note_waste(file, None);
+        if self.wasteful.contains_key(&file)
+            && self.read(|view| FileScan::begin_shrinking(view, file, clock)).await?.is_none()
+        {
+            self.note_waste(file, None);
+        }
         Ok(None)
     }
 
@@ -606,7 +645,8 @@ impl Finder {
         {
             self.files.remove(&file);
             self.turn = file.next();
-            let (earlier, mut plans) = (self.cut_off.remove(&file), Vec::new());
+            let earlier = self.cut_off.remove(&file);
+            let mut plans = Vec::new();
             let Some(mut scan) = self.begin_scan(file).await? else { continue };
             earlier.into_iter().for_each(|earlier| scan.resume(earlier));
             scan.offset = offset;
@@ -636,7 +676,8 @@ impl Finder {
         let began = runtime::now();
         let read = self.reader.read(|view, _| page(view));
         let took = began.elapsed();
-        (self.slice, self.busy) = (self.slice + took, self.busy + took);
+        self.slice += took;
+        self.busy += took;
         read
     }
 }

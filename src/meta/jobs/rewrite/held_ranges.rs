@@ -25,7 +25,8 @@ impl HeldRanges {
     /// other files of the range.
     pub(super) fn defers(&self, delegated: &[InodeId], now: Instant) -> bool {
         let Some(&file) = delegated.first() else { return false };
-        let (mut ranges, new) = (self.0.lock(), (file, now + PATIENCE));
+        let mut ranges = self.0.lock();
+        let new = (file, now + PATIENCE);
         let wait = ranges.entry(Queue::Packs.range_of(file)).or_insert(new);
         if now >= wait.1 && !delegated.contains(&wait.0) {
             *wait = new;
@@ -49,7 +50,8 @@ mod tests {
 
     #[test]
     fn only_a_file_that_stays_delegated_is_recalled() {
-        let (held, start) = (HeldRanges::default(), crate::runtime::now());
+        let held = HeldRanges::default();
+        let start = crate::runtime::now();
         assert!(!held.defers(&[], start));
         for (turn, files, waits) in
             [(0, [2, 3], true), (0, [2, 3], true), (1, [4, 5], true), (2, [3, 4], false)]

@@ -7,13 +7,13 @@
 //! shrunk first (decision 0068). Holds: the rewriter may be dropped at any moment; blocks that it has not
 //! swapped in are reclaimed after its session ends. The `destager` runs on the same server.
 
+mod arrears;
 mod assignment;
 mod coordinator;
 mod copier;
 mod destager;
 mod destinations;
 mod dirty_cursor;
-mod exposed;
 mod finder;
 mod held_ranges;
 mod pacer;
@@ -30,30 +30,31 @@ use futures::future::{join, join_all};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
+pub(crate) use self::arrears::Arrears;
 pub(crate) use self::assignment::Assignment;
 use self::assignment::SILENCE_MAX;
 pub(crate) use self::coordinator::Coordinator;
-pub(crate) use self::copier::{ABSENT_SITE, Tools};
-use self::copier::{Copier, Outcome};
+pub(crate) use self::copier::Tools;
+use self::copier::{ABSENT_SITE, Copier, RewriteOutcome};
 use self::destager::Destager;
 use self::destinations::Destinations;
-pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
 use self::pacer::Pacer;
 use self::packer::Packer;
-pub(crate) use self::space_shortage::Shortage;
-use super::runner::{self, Next, Worker};
-use super::status_board::{Board, Line};
+pub(crate) use self::space_shortage::SpaceShortage;
+use super::runner::{self, NextStep, Worker};
+use super::status_board::{Board, JobLine};
 use crate::client::Client;
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite, Waste};
 use crate::runtime::{self, Instant, StopSignal, Task};
 use crate::types::{
-    ClusterMap, DataNode, Epoch, InodeId, Job, Level, LogIndex, MetaNode, NodeId, Orders, ROOT_INODE,
-    StorageClass, StoragePolicy,
+    DataNode, Epoch, InodeId, Job, Level, LogIndex, MetaNode, NodeId, Orders, ROOT_INODE, StorageClass,
+    StoragePolicy,
 };
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
+use crate::wire::status::states::WorkState;
 use crate::work_division::RewriteRequest;
 
 /// Pause between two rounds without work.
@@ -74,14 +75,20 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// The line of a rewriter that has found no work yet.
 pub(crate) fn idle_line() -> WorkStatus {
-    WorkStatus { name: Job::Rewrite.name().into(), state: "idle".into(), ..WorkStatus::default() }
+    WorkStatus {
+        name: Job::Rewrite.name().into(),
+        state: WorkState::Idle.word().into(),
+        ..WorkStatus::default()
+    }
 }
 
 /// Keeps offering this server to the leader, and runs a rewriter while the server has the job. `delay` is how
 /// long a file must be unchanged before it is rewritten.
 pub(crate) async fn offer(tools: Tools, board: Arc<Board>, own: MetaNode, delay: Duration, stop: StopSignal) {
     let mut line = board.watch(Rewriter::NAME);
-    let (mut running, mut needed, mut until) = (None::<Task<()>>, LogIndex(0), None);
+    let mut running = None::<Task<()>>;
+    let mut needed = LogIndex(0);
+    let mut until = None;
     while !stop.is_stopping() {
         let is_running = running.is_some();
         let offered = runtime::timeout(SILENCE_MAX, async {
@@ -111,7 +118,8 @@ pub(crate) async fn offer(tools: Tools, board: Arc<Board>, own: MetaNode, delay:
         if has_job && !is_running {
             logs::info!("this server now rewrites files");
             *tools.state.changed() = Some(Changed::default());
-            let (rewriter, board) = (Rewriter::new(tools.clone(), own.clone(), delay), board.clone());
+            let rewriter = Rewriter::new(tools.clone(), own.clone(), delay);
+            let board = board.clone();
             let destager = Destager::new(tools.clone(), own.clone());
             running = Some(runtime::spawn("rewriter", async move {
                 join(runner::run(rewriter, &board), runner::run(destager, &board)).await;
@@ -119,7 +127,8 @@ pub(crate) async fn offer(tools: Tools, board: Arc<Board>, own: MetaNode, delay:
         } else if let Some(mut rewriter) = running.take_if(|_| !has_job) {
             rewriter.cancel().await;
             *tools.state.changed() = None;
-            tools.exposed.note(0, true);
+            tools.arrears.note(0, 0, true);
+            tools.arrears.note_staged(0);
             logs::info!("this server no longer rewrites files");
         }
     }
@@ -159,13 +168,15 @@ enum Work {
 struct Progress {
     rate: u64,
     waits_for: String,
+    /// True if `waits_for` is the absent site.
+    waits_for_site: bool,
     packs_wait_for: Option<String>,
     /// The work that has failed or waits. The next crawl finds it again.
     stuck: Amount,
 }
 
 impl Progress {
-    fn show(&self, left: Amount, line: &Line) {
+    fn show(&self, left: Amount, line: &JobLine) {
         let left = left.plus(self.stuck);
         line.show(WorkStatus {
             blocks_left: left.block_count,
@@ -182,7 +193,7 @@ impl Worker for Rewriter {
     const NAME: &'static str = Job::Rewrite.name();
     const PAUSE: Duration = TICK;
 
-    async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+    async fn step(&mut self, line: &JobLine) -> Result<NextStep, RpcError> {
         let began = runtime::now();
         let has_more = match self.round(line).await {
             Ok(has_more) => {
@@ -202,7 +213,7 @@ impl Worker for Rewriter {
                 client.close().await;
             }
         }
-        has_more.map(Next::new)
+        has_more.map(NextStep::new)
     }
 
     fn warn(error: &dyn Display, failures: u64) {
@@ -230,7 +241,7 @@ impl Rewriter {
     }
 
     /// Runs one round. Returns true if the next round may find more work at once.
-    async fn round(&mut self, line: &Line) -> Result<bool, RpcError> {
+    async fn round(&mut self, line: &JobLine) -> Result<bool, RpcError> {
         let shortage = self.tools.coordinator.shortage.clone();
         let is_awaited = std::mem::take(&mut shortage.lock().is_asked);
         if self.tools.reader.level()? < Level::POLICIES {
@@ -250,15 +261,21 @@ impl Rewriter {
             self.backlog.clear();
         }
         let servers = self.tools.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
-        let (server_count, layout) = (servers.len(), self.tools.reader.map()?.layout);
+        let server_count = servers.len();
+        let layout = self.tools.reader.map()?.layout;
         let worthwhile = space_shortage::worthwhile(servers, layout, self.tools.reader.sites()?.as_deref());
         let least = if is_awaited { Some(Waste::Little) } else { worthwhile };
         self.is_space_short = least.is_some();
-        if self.progress.waits_for == ABSENT_SITE
+        if self.progress.waits_for_site
             && self.tools.reader.sites()?.is_none_or(|sites| sites.only().is_none())
         {
             // The site is back, and only a crawl finds the work that has waited for it.
             self.progress.waits_for.clear();
+            self.progress.waits_for_site = false;
+            self.finder.scan_queue.crawl_now(runtime::now());
+        }
+        if self.is_space_short && self.seen.1 != epoch && self.progress.stuck.block_count > 0 {
+            // The map may now show the loss over which a rewrite has failed, and writers must not give up.
             self.finder.scan_queue.crawl_now(runtime::now());
         }
         self.finder.search(changed, least).await?;
@@ -268,6 +285,7 @@ impl Rewriter {
         }
         if seen.0 != self.seen.0 {
             (self.progress.stuck, self.progress.waits_for) = Default::default();
+            self.progress.waits_for_site = false;
         } else if seen != self.seen && self.progress.stuck.block_count > 0 {
             // Allow the next crawl at once: the server that the work waits for may be back.
             self.finder.scan_queue.crawled(Duration::ZERO, runtime::now());
@@ -289,7 +307,8 @@ impl Rewriter {
             self.copy(Work::Shrinks(shrinks), orders.rate_max, line).await?;
         } else {
             let left = self.left().plus(self.progress.stuck);
-            self.tools.exposed.note(left.exposed_count, !self.finder.is_searching());
+            let waiting = if is_paused { left } else { self.progress.stuck };
+            self.tools.arrears.note(left.exposed_count, waiting.dead_count, !self.finder.is_searching());
             self.progress.show(self.left(), line);
         }
         if is_exhausted {
@@ -299,7 +318,7 @@ impl Rewriter {
     }
 
     /// Works on the queues in the namespace, so a failure loses nothing. True if more may be due.
-    async fn follow_queues(&mut self, line: &Line, round_began: Instant) -> Result<bool, RpcError> {
+    async fn follow_queues(&mut self, line: &JobLine, round_began: Instant) -> Result<bool, RpcError> {
         let is_settled = self.backlog.is_empty() && self.progress.stuck.block_count == 0;
         let has_files = is_settled && self.finder.checkpoint().await?;
         if self.packer.ends_rest() {
@@ -332,19 +351,21 @@ impl Rewriter {
     }
 
     /// What a rewrite waits for, if anything.
-    fn obstacle(outcome: Outcome, line: &Line) -> Option<String> {
+    fn obstacle(outcome: RewriteOutcome, line: &JobLine) -> Option<String> {
         match outcome {
-            Outcome::Done | Outcome::Outdated => None,
-            Outcome::Waits(needed) => Some(needed),
-            Outcome::Failed(error) => {
+            RewriteOutcome::Done | RewriteOutcome::Outdated => None,
+            RewriteOutcome::Waits(needed) => Some(needed),
+            RewriteOutcome::WaitsForSite => Some(ABSENT_SITE.into()),
+            RewriteOutcome::Failed(error) => {
                 Self::item_failed(line, &error);
                 Some("another attempt, because a rewrite has failed: see the last error".into())
             }
         }
     }
 
-    async fn copy(&mut self, work: Work, rate_max: u64, line: &Line) -> Result<(), RpcError> {
-        let (writes_packs, is_space_short) = (matches!(work, Work::Packs(_)), self.is_space_short);
+    async fn copy(&mut self, work: Work, rate_max: u64, line: &JobLine) -> Result<(), RpcError> {
+        let writes_packs = matches!(work, Work::Packs(_));
+        let is_space_short = self.is_space_short;
         let (Work::Shrinks(first) | Work::Packs(first)) = work;
         let mut left = first.iter().map(Amount::of).fold(self.left(), Amount::plus);
         let client = match self.client.take() {
@@ -352,11 +373,13 @@ impl Rewriter {
             None => self.tools.connect(&self.own).await?,
         };
         let Self { tools, finder, packer, backlog, pacers, own_pacer, refusing, progress, .. } = self;
-        let (tools, client) = (&*tools, &*self.client.insert(client));
+        let tools = &*tools;
+        let client = &*self.client.insert(client);
         let destinations =
             &Destinations::new(tools.reader.read(|view, _| namespace::map(view))?, tools.reader.sites()?);
-        let composers = composers(client, &destinations.map, pacers, rate_max).await;
-        let (began, in_flight) = (runtime::now(), IN_FLIGHT * composers.len().max(1));
+        let composers = composers(client, destinations, pacers, rate_max).await;
+        let began = runtime::now();
+        let in_flight = IN_FLIGHT * composers.len().max(1);
         let copier = &Copier {
             tools,
             client,
@@ -367,6 +390,7 @@ impl Rewriter {
             writes_packs,
             held: packer.held.clone(),
             refusing,
+            is_loan_refused: false.into(),
         };
         let goes_on = || began.elapsed() < ROUND_MAX && !tools.coordinator.shortage.lock().is_asked;
         let first_count = first.len();
@@ -384,19 +408,25 @@ impl Rewriter {
         let mut done_len = 0;
         progress.show(left, line);
         line.running();
-        tools.exposed.note(left.plus(progress.stuck).exposed_count, false);
+        tools.arrears.note(left.plus(progress.stuck).exposed_count, progress.stuck.dead_count, false);
         while let Some((is_shrink, files, amount, outcome)) = outcomes.next().await {
             left = left.minus(amount);
-            done_len += if matches!(outcome, Ok(Outcome::Done)) { u128::from(amount.len) } else { 0 };
+            done_len += if matches!(outcome, Ok(RewriteOutcome::Done)) { u128::from(amount.len) } else { 0 };
+            let waits_for_site = matches!(outcome, Ok(RewriteOutcome::WaitsForSite));
             let waits_for = Self::obstacle(outcome?, line);
             if writes_packs {
                 waits_for.into_iter().for_each(|needed| packer.wait_for(needed));
             } else if let Some(waits_for) = waits_for {
                 progress.stuck = progress.stuck.plus(amount);
                 progress.waits_for = waits_for;
+                progress.waits_for_site = waits_for_site;
                 finder.scan_queue.want_crawl(runtime::now());
                 // Until that crawl, no writer should wait for these files.
-                files.into_iter().filter(|_| is_shrink).for_each(|file| finder.note_waste(file, None));
+                if is_shrink {
+                    for file in files {
+                        finder.note_waste(file, None);
+                    }
+                }
             } else {
                 files.into_iter().for_each(|file| finder.look_again(file));
             }
@@ -412,12 +442,12 @@ impl Rewriter {
 /// `rate_max`, until it names its own limits.
 async fn composers<'a>(
     client: &Client,
-    map: &'a ClusterMap,
+    destinations: &'a Destinations,
     pacers: &'a mut BTreeMap<NodeId, Pacer>,
     rate_max: u64,
 ) -> Vec<(&'a DataNode, &'a Pacer)> {
     let mut asked = Vec::new();
-    for server in map.data.values().filter(|server| server.state.takes_blocks()) {
+    for server in destinations.map.data.values().filter(|server| destinations.works(server)) {
         pacers.entry(server.node).or_insert_with(|| Pacer::new(1, rate_max));
         asked.push(async move {
             matches!(runtime::timeout(CONNECT_MAX, client.composes(server)).await, Ok(true)).then_some(server)

@@ -31,7 +31,7 @@ struct State {
 }
 
 /// The place of one block, until it is dropped.
-pub(super) struct Ticket<'a> {
+pub(super) struct PacerTicket<'a> {
     pacer: &'a Pacer,
     can_wait: bool,
     turn: Option<MutexGuard<'a, Instant>>,
@@ -47,8 +47,9 @@ impl Pacer {
     /// Takes over the limits that a data server has named.
     pub(super) fn follow(&self, told: Composed) {
         let state = &mut *self.state.lock();
-        (state.parallel_max, state.rate_max, state.is_busy) =
-            (told.parallel_max.max(1), told.rate_max, told.is_busy);
+        state.parallel_max = told.parallel_max.max(1);
+        state.rate_max = told.rate_max;
+        state.is_busy = told.is_busy;
     }
 
     pub(super) fn set_rate(&self, rate_max: u64) {
@@ -62,9 +63,9 @@ impl Pacer {
     }
 
     /// Waits until a block may begin. Later blocks wait until the ticket has begun or is dropped.
-    pub(super) async fn wait(&self, can_wait: bool) -> Ticket<'_> {
+    pub(super) async fn wait(&self, can_wait: bool) -> PacerTicket<'_> {
         self.state.lock().ticket_count += 1;
-        let mut ticket = Ticket { pacer: self, can_wait, turn: None, is_running: false };
+        let mut ticket = PacerTicket { pacer: self, can_wait, turn: None, is_running: false };
         runtime::sleep_until(**ticket.turn.insert(self.next_at.lock().await)).await;
         while !ticket.has_place() {
             self.ended.notified().await;
@@ -73,7 +74,7 @@ impl Pacer {
     }
 }
 
-impl Ticket<'_> {
+impl PacerTicket<'_> {
     fn parts(&self, state: &State) -> u32 {
         if self.can_wait && state.is_busy { BUSY_PARTS } else { 1 }
     }
@@ -87,13 +88,14 @@ impl Ticket<'_> {
     pub(super) fn begin(&mut self, len: u64) {
         let Some(mut next_at) = self.turn.take() else { return };
         let state = &mut *self.pacer.state.lock();
-        (state.running_count, self.is_running) = (state.running_count + 1, true);
+        state.running_count += 1;
+        self.is_running = true;
         *next_at = runtime::now()
             + Duration::from_micros(len * 1_000_000 / state.rate_max.max(1)) * self.parts(state);
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for PacerTicket<'_> {
     fn drop(&mut self) {
         let state = &mut *self.pacer.state.lock();
         state.ticket_count -= 1;
@@ -109,7 +111,8 @@ mod tests {
 
     /// The seconds at which four blocks begin, each of which takes 10 s, and is worth 1 s at the rate.
     async fn beginnings(is_busy: bool, can_wait: bool) -> Vec<u64> {
-        let (pacer, start) = (Pacer::new(1, 1), runtime::now());
+        let pacer = Pacer::new(1, 1);
+        let start = runtime::now();
         pacer.follow(Composed { checksum: Checksum(0), parallel_max: 4, rate_max: 100, is_busy });
         let copy = async || {
             let mut ticket = pacer.wait(can_wait).await;

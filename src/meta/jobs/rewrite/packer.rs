@@ -67,13 +67,14 @@ impl Packer {
         is_space_short: bool,
     ) -> Result<Option<Vec<Rewrite>>, RpcError> {
         let reader = &self.coordinator.reader;
-        let (packing, map) = (reader.read(|view, _| pending::packing(view))?, reader.map()?);
+        let packing = reader.read(|view, _| pending::packing(view))?;
+        let map = reader.map()?;
         if !packing.is_chosen || self.setback.is_some() {
             return Ok(None);
         }
         let is_safe = usize::from(map.layout.replica_count) >= replicas_for_packs(&map);
-        let (after_ms, enqueues) =
-            (packing.after_ms.filter(|_| is_safe), is_safe && packing.unqueued.is_some());
+        let after_ms = if is_safe { packing.after_ms } else { None };
+        let enqueues = is_safe && packing.unqueued.is_some();
         if enqueues {
             self.coordinator.record(PendingStep::Enqueue).await?;
         } else if after_ms != packing.after_ms && packing.unqueued != Some(0) {
@@ -81,8 +82,8 @@ impl Packer {
         }
         let age = packing.after_ms.map_or(Duration::MAX, Duration::from_millis);
         let delay = self.delay.min(if is_space_short { DELAY_MIN } else { age.max(DELAY_MIN) });
-        let (age_ms, limit) =
-            (packing.after_ms.unwrap_or(0), resources::fit(RANGES_MAX).clamp(4, RANGES_MAX));
+        let age_ms = packing.after_ms.unwrap_or(0);
+        let limit = resources::fit(RANGES_MAX).clamp(4, RANGES_MAX);
         let mut ranges = BTreeMap::new();
         for &range in misplaced.keys().take(limit / 2 + 1) {
             let queued = reader.read(|view, _| pending::dirty_ranges(view, Queue::Packs, range, 1))?.pop();
@@ -94,13 +95,17 @@ impl Packer {
         if ranges.is_empty() {
             return Ok(enqueues.then(Vec::new));
         }
-        let (mut plans, mut visits) = (Vec::new(), Vec::new());
+        let mut plans = Vec::new();
+        let mut visits = Vec::new();
         for (&range, dirty) in &ranges {
-            let (began, now) = (runtime::now(), runtime::wall_clock());
+            let began = runtime::now();
+            let now = runtime::wall_clock();
             let mut scan = PackScan::new(range, after_ms, now);
             while reader.read(|view, _| scan.step(view))? {}
-            let (cold_at, found) = (scan.cold_at, scan.finish());
-            let due = cold_at.filter(|_| found.is_empty()).map_or(now, |at| {
+            let cold_at = scan.cold_at;
+            let found = scan.finish();
+            let next_cold_at = if found.is_empty() { cold_at } else { None };
+            let due = next_cold_at.map_or(now, |at| {
                 at.clamp(now.plus_millis(age_ms / VISITS_PER_AGE), now.plus_millis(age_ms))
             });
             let kept = (cold_at.is_some() || !found.is_empty()).into();

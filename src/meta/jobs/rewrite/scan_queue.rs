@@ -64,9 +64,10 @@ impl ScanQueue {
 
     /// Takes over the schedule of another rewriter. The first one replaces the crawl at the start.
     pub(super) fn inherit(&mut self, due: Option<Instant>, rests_until: Instant, now: Instant) {
-        let own = self.crawl_at.filter(|_| self.is_backed);
+        let own = if self.is_backed { self.crawl_at } else { None };
         self.crawl_at = own.into_iter().chain(due.map(|at| at.max(now + self.delay))).min();
-        (self.rests_until, self.is_backed) = (rests_until, true);
+        self.rests_until = rests_until;
+        self.is_backed = true;
     }
 
     pub(super) fn is_changing(&self, file: InodeId) -> bool {

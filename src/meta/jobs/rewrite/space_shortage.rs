@@ -26,18 +26,18 @@ pub(super) fn worthwhile(servers: Vec<DataNode>, layout: Layout, sites: Option<&
 
 /// What waiting writers and the rewriter tell each other.
 #[derive(Debug, Default)]
-pub(crate) struct Shortage {
+pub(crate) struct SpaceShortage {
     /// A writer has asked since the last search began.
     pub(super) is_asked: bool,
     /// When a search for a writer has last found nothing.
     pub(super) exhausted_at: Option<Instant>,
-    /// When a block was last freed.
+    /// When a block was last freed, or was about to be.
     pub(super) freed_at: Option<Instant>,
     /// The first block of the reclaim queue at the last question.
     next_deleted: Option<BlockId>,
 }
 
-impl Shortage {
+impl SpaceShortage {
     /// Notes a writer's question. True if room may come. A reclaim queue that stands still promises none.
     pub(super) fn ask(&mut self, next_deleted: Option<BlockId>, now: Instant) -> bool {
         self.is_asked = true;
@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn a_writer_waits_for_a_search_and_for_deletions_that_advance() {
-        let (mut shortage, start) = (Shortage::default(), crate::runtime::now());
+        let mut shortage = SpaceShortage::default();
+        let start = crate::runtime::now();
         assert!(shortage.ask(None, start));
         let answers =
             [(0, None), (1, Some(1)), (3, Some(1)), (4, Some(1)), (5, Some(2))].map(|(second, index)| {

@@ -75,7 +75,8 @@ impl CheckQuorum {
         let Some(overdue) = waited.checked_sub(self.election_max + term.lag) else { return true };
         // A follower campaigns after the leader's lease and its own timeout, each at most `election_max`.
         // Every second silence also outlasts the longest tolerance.
-        let (election, extra) = ((self.election_max * 2).as_nanos(), EXTRA_MAX.as_nanos());
+        let election = (self.election_max * 2).as_nanos();
+        let extra = EXTRA_MAX.as_nanos();
         let at = overdue.as_nanos() % (election * 4 + extra);
         (election..election * 2).contains(&at) || at >= election * 3 + extra
     }

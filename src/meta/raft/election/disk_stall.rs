@@ -57,7 +57,10 @@ impl Lag {
 
 /// On a leader: the last entry on its disk, and the last committed entry.
 fn progress(metrics: &openraft::RaftMetrics<TypeConfig>) -> Option<(Option<u64>, Option<u64>)> {
-    let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
+    let matched = metrics.replication.as_ref()?;
+    if metrics.state != ServerState::Leader {
+        return None;
+    }
     // A leader that is being removed has no progress of its own.
     let own = matched.get(&metrics.id)?;
     Some((own.map(|id| id.index), metrics.cluster_committed.map(|id| id.index)))

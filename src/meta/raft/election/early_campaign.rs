@@ -17,15 +17,18 @@ use crate::runtime;
 impl Consensus {
     /// Runs as long as this node takes part in consensus.
     pub(crate) async fn campaign_early(self) {
-        let (Ok(raft), timers) = (self.raft(), self.timers()) else { return };
-        let (tolerance, mut has_campaigned, mut has_overslept) =
-            (&self.shared.network.tolerance, false, false);
+        let Ok(raft) = self.raft() else { return };
+        let timers = self.timers();
+        let tolerance = &self.shared.network.tolerance;
+        let mut has_campaigned = false;
+        let mut has_overslept = false;
         // The leader, and the number of the connection to it when it last spoke.
         let mut spoke = None;
         loop {
             let mut pause = timers.election_min;
             if let Some((leader, channel, delay)) = self.followed() {
-                let (silence, now) = (self.leader_silence(), Some((leader, channel.connection_count())));
+                let silence = self.leader_silence();
+                let now = Some((leader, channel.connection_count()));
                 if silence < timers.heartbeat * 2 || spoke.is_none_or(|(then, _)| then != leader) {
                     spoke = now;
                 }
@@ -35,7 +38,8 @@ impl Consensus {
                 if silence < turn {
                     // From the end of the lease on, look at the connection with every heartbeat.
                     let look = timers.election_max.checked_sub(silence).filter(|left| !left.is_zero());
-                    (pause, has_campaigned) = (look.unwrap_or(timers.heartbeat).min(turn - silence), false);
+                    pause = look.unwrap_or(timers.heartbeat).min(turn - silence);
+                    has_campaigned = false;
                 } else if has_overslept {
                     // This node has stood still, so the leader's messages may be waiting in a socket.
                     pause = timers.heartbeat * 2;
@@ -55,7 +59,9 @@ impl Consensus {
 
     /// On a voter that follows: its leader, a channel to it, and how long this node lets others go first.
     fn followed(&self) -> Option<(Leader, Channel, Duration)> {
-        let (leader, voters, timers) = (self.leader()?, self.voters()?, self.timers());
+        let leader = self.leader()?;
+        let voters = self.voters()?;
+        let timers = self.timers();
         let sites = self.sites();
         let mut others: Vec<_> = voters.iter().filter(|node| **node != leader.node).collect();
         others.sort_by_key(|node| lead_rank(sites.as_deref(), **node));

@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use crate::raft::{Consensus, Timers, leader_of};
 use crate::runtime::{self, Instant};
 use crate::types::LogIndex;
+use crate::wire::health::{Finding, HealthCode};
 
 /// After voters with this `election_max` have acknowledged this node, they elect no other node for this long,
 /// by this node's clock. The time is a little shorter, because the voters' clocks may run a little faster.
@@ -123,18 +124,20 @@ impl Consensus {
     /// Facts about consensus on this node that an operator should know.
     #[doc(hidden)]
     #[must_use]
-    pub fn notes(&self) -> Vec<String> {
-        let (own, shortest) =
-            (self.shared.config.timers.election_max, self.shared.network.shortest_election_max());
+    pub fn notes(&self) -> Vec<Finding> {
+        let own = self.shared.config.timers.election_max;
+        let shortest = self.shared.network.shortest_election_max();
         let leads = self.leader().is_some_and(|leader| leader.node == self.node());
-        Vec::from_iter((leads && shortest < own).then(|| {
-            format!(
-                "timers.election_ms_max is {} here, but leases are as short as with {}, because another metadata \
-                 server has that value or an older program: give all of them the same timers",
+        let of_timers = (leads && shortest < own).then(|| {
+            let what = format!(
+                "timers.election_ms_max is {} here, but leases are as short as with {}, because another \
+                 metadata server has that value or an older program",
                 own.as_millis(),
                 shortest.as_millis()
-            )
-        }))
+            );
+            Finding::new(HealthCode::TimersDiffer, what, "give all of them the same timers")
+        });
+        of_timers.into_iter().chain(self.lone_founder_note()).collect()
     }
 
     /// True if no other node can lead before `until`, whatever happens: this node leads, and a majority has
@@ -189,7 +192,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_hands_over_only_after_its_lease_has_ended() {
-        let (leader_lease, began) = (LeaderLease::default(), runtime::now());
+        let leader_lease = LeaderLease::default();
+        let began = runtime::now();
         drop(leader_lease.over().await);
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert!(leader_lease.extend(began + Duration::from_millis(100), 3));

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::StoreError;
-use crate::raft::log::Standing;
+use crate::raft::log::MemberStanding;
 use crate::raft::{Consensus, RaftConfig, Timers};
 use crate::runtime::{self, Instant};
 
@@ -34,7 +34,8 @@ pub(crate) struct RestartDelay {
 impl RestartDelay {
     /// Begins the restart delay. Does blocking I/O.
     pub(crate) fn begin(config: &RaftConfig) -> Result<Self, StoreError> {
-        let (path, own) = (config.dir.join(FILE), config.timers.election_max);
+        let path = config.dir.join(FILE);
+        let own = config.timers.election_max;
         let stored = match config.disk.read(&path) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().ok().map(Duration::from_millis),
             Err(e) if e.kind() == ErrorKind::NotFound => Some(Timers::default().election_max),
@@ -48,7 +49,8 @@ impl RestartDelay {
         if stored < Some(own) {
             store(config)?;
         }
-        let (span, no) = (own.max(stored.unwrap_or_default()), || AtomicBool::new(false));
+        let span = own.max(stored.unwrap_or_default());
+        let no = || AtomicBool::new(false);
         Ok(Self { began: runtime::now(), span, may_campaign: no(), is_barred: no(), holds_back: no() })
     }
 
@@ -59,7 +61,8 @@ impl RestartDelay {
 }
 
 fn store(config: &RaftConfig) -> Result<(), StoreError> {
-    let (path, text) = (config.dir.join(FILE), format!("{}\n", config.timers.election_max.as_millis()));
+    let path = config.dir.join(FILE);
+    let text = format!("{}\n", config.timers.election_max.as_millis());
     let stored = config.disk.replace(&path, &path.with_extension("new"), text.as_bytes());
     stored.map_err(|e| StoreError::of_disk(format!("writing {}", path.display()), &e))
 }
@@ -93,17 +96,18 @@ impl Consensus {
         self.may_elect_as(*self.shared.standing.lock())
     }
 
-    fn may_elect_as(&self, standing: Standing) -> bool {
+    fn may_elect_as(&self, standing: MemberStanding) -> bool {
         let restart_delay = &self.shared.restart_delay;
         let may = restart_delay.may_campaign.load(Ordering::SeqCst)
             && !restart_delay.holds_back.load(Ordering::SeqCst)
             && !restart_delay.is_barred.load(Ordering::SeqCst);
-        may && standing == Standing::Member && !self.is_removed()
+        may && standing == MemberStanding::Member && !self.is_removed()
     }
 
     /// Waits for the end of the restart delay, and lets this node campaign.
     pub(crate) async fn end_restart_delay(self) {
-        let (restart_delay, config) = (&self.shared.restart_delay, self.shared.config.clone());
+        let restart_delay = &self.shared.restart_delay;
+        let config = self.shared.config.clone();
         let Ok(raft) = self.raft() else { return };
         let me = config.node.0;
         let alone =

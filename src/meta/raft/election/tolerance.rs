@@ -46,14 +46,16 @@ impl State {
 
     fn span(&mut self) -> Duration {
         while self.doublings > 0 && self.calm_since.elapsed() >= CALM {
-            (self.doublings, self.calm_since) = (self.doublings - 1, self.calm_since + CALM);
+            self.doublings -= 1;
+            self.calm_since += CALM;
         }
         self.timers.election_max.saturating_mul(1 << self.doublings).min(self.longest())
     }
 
     /// A leader has turned out to be alive after this `silence`.
     fn came_back(&mut self, silence: Duration) {
-        let (late, span) = (silence.saturating_sub(self.timers.heartbeat), self.span());
+        let late = silence.saturating_sub(self.timers.heartbeat);
+        let span = self.span();
         if late > span / 4 {
             self.calm_since = runtime::now();
         }
@@ -71,7 +73,8 @@ impl State {
 
 impl Tolerance {
     pub(crate) fn new(timers: &Timers) -> Self {
-        let (timers, calm_since) = (timers.clone(), runtime::now());
+        let timers = timers.clone();
+        let calm_since = runtime::now();
         let state = State { timers, doublings: 0, calm_since, term: 0, heard: None, is_gone: false };
         Self(Arc::new(Mutex::new(state)))
     }
@@ -84,21 +87,26 @@ impl Tolerance {
 
     /// `leader` speaks to this node now.
     pub(crate) fn heard(&self, leader: Leader) {
-        let (mut state, now) = (self.0.lock(), runtime::now());
+        let mut state = self.0.lock();
+        let now = runtime::now();
         match state.heard {
             _ if state.term > leader.term => return,
             // No tolerance would have bridged a longer silence.
             Some((same, at)) if same == leader && now - at < state.longest() => state.came_back(now - at),
             _ => {}
         }
-        (state.term, state.heard, state.is_gone) = (leader.term, Some((leader, now)), false);
+        state.term = leader.term;
+        state.heard = Some((leader, now));
+        state.is_gone = false;
     }
 
     /// This node has reached `term`, so it no longer waits for earlier leaders.
     pub(crate) fn enter(&self, term: u64) {
         let mut state = self.0.lock();
         if term > state.term {
-            (state.term, state.heard, state.is_gone) = (term, None, false);
+            state.term = term;
+            state.heard = None;
+            state.is_gone = false;
         }
     }
 
@@ -118,7 +126,8 @@ impl Tolerance {
 
     /// True while this node waits for its leader beyond the lease, and `candidate` is another node.
     pub(crate) fn opposes(&self, candidate: NodeId) -> bool {
-        let (span, state) = (self.get(), self.0.lock());
+        let span = self.get();
+        let state = self.0.lock();
         span > state.timers.election_max
             && state.heard.is_some_and(|(leader, at)| leader.node != candidate && at.elapsed() < span)
     }
@@ -130,7 +139,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn late_leaders_double_the_tolerance_up_to_a_bound_and_calm_halves_it() {
-        let (tolerance, ms) = (Tolerance::new(&Timers::default()), Duration::from_millis);
+        let tolerance = Tolerance::new(&Timers::default());
+        let ms = Duration::from_millis;
         let leader = Leader { node: NodeId(1), term: 3 };
         tolerance.replaced(ms(20));
         tolerance.replaced(ms(5000));

@@ -59,7 +59,8 @@ impl Consensus {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
             let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-            let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);
+            let matched =
+                if metrics.state == ServerState::Leader { metrics.replication.as_ref() } else { None };
             matched.and_then(|matched| {
                 let others = matched.iter().filter(|(node, _)| **node != me.0 && voters.contains(*node));
                 let rank = |node: u64| Reverse(lead_rank(sites.as_deref(), NodeId(node)));

@@ -40,7 +40,8 @@ pub fn segment(input: &[u8]) {
         let at = out.len() - from_end;
         if damage == 0 { out.truncate(at) } else { out[at] ^= damage }
     }
-    let (disk, dir) = (MemoryDisk::new(), Path::new("/"));
+    let disk = MemoryDisk::new();
+    let dir = Path::new("/");
     let file = disk.create(&path(dir, FIRST_SEGMENT)).expect("an empty disk takes a file");
     file.write_at(&out, 0).expect("it is not full");
     for boot in BOOTS {
@@ -67,7 +68,8 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
         kind: EntryKind::Normal,
         data: Bytes::from_static(b"some commands"),
     };
-    let (mut one, mut other) = (Vec::new(), Vec::new());
+    let mut one = Vec::new();
+    let mut other = Vec::new();
     record::put_entry(&mut one, &entry, at(0), 0);
     record::put_state(&mut other, &HardState::default(), at(0), 0);
     vec![one, other, record::segment_header(FIRST_SEGMENT, Behind::Room)]

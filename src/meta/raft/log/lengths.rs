@@ -17,7 +17,8 @@ impl Log {
 
     /// The last entry before the newest segments that have `len` bytes together.
     pub(in super::super) fn last_before(&self, len: u64) -> Option<u64> {
-        let (state, mut sum) = (self.shared().state.lock(), 0);
+        let state = self.shared().state.lock();
+        let mut sum = 0;
         let oldest = state.segments.iter().rev().find(|segment| {
             sum += u64::from(segment.len.load(Ordering::Relaxed));
             sum >= len

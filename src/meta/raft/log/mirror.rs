@@ -139,7 +139,8 @@ impl Mirrored {
         call: impl Fn(&dyn DiskFile) -> io::Result<()> + Clone + Send + 'static,
     ) -> io::Result<()> {
         let (done, outcome) = mpsc::sync_channel(1);
-        let (second, same) = (self.files[1].clone(), call.clone());
+        let second = self.files[1].clone();
+        let same = call.clone();
         if !self.has_threads || !self.begin(Box::new(move || drop(done.send(same(&*second))))) {
             return self.files.iter().try_for_each(|file| call(&**file));
         }

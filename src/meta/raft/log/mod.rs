@@ -40,12 +40,12 @@ use crate::runtime::disk::{Disk, DiskLock};
 use crate::runtime::{self, Task};
 use crate::types::LogIndex;
 use record::{Behind, HEADER_LEN};
-use scan::{Segment, Slot, io_error, next};
+use scan::{EntrySlot, Segment, io_error, next};
 use writer::{Before, SegmentFolder};
 
 pub(super) use outline::Outline;
 pub(super) use read::ReadError;
-pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, Standing, StoredEntry, StoredVote};
+pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, MemberStanding, StoredEntry, StoredVote};
 pub(super) use salvage::Remains;
 
 /// Maximum number of bytes of entries that one read returns; a longer first entry is returned alone. This
@@ -129,7 +129,7 @@ struct State {
     hard: HardState,
     /// The log index of the entry in `slots[0]`.
     first: u64,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<EntrySlot>,
     /// The newest entries. Unless the cache is empty, it ends with the last entry of the log.
     cache: VecDeque<StoredEntry>,
     cache_len: usize,
@@ -194,7 +194,7 @@ pub(super) struct Verified {
     boot: u128,
     /// `None` if the directory does not exist.
     lock: Option<Box<dyn DiskLock>>,
-    found: scan::Found,
+    found: scan::ScannedLog,
 }
 
 impl Verified {
@@ -207,7 +207,7 @@ impl Verified {
     fn read_in_boot(disk: Arc<dyn Disk>, dir: &Path, boot: u128) -> Result<Self, StoreError> {
         let (lock, found) = match disk.list(dir) {
             Ok(_) => (Some(lock(&*disk, dir)?), scan::scan(&*disk, dir, boot)?),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => (None, scan::Found::default()),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => (None, scan::ScannedLog::default()),
             Err(e) => return Err(io_error("reading", dir)(e)),
         };
         Ok(Self { disk, dir: dir.to_owned(), boot, lock, found })
@@ -575,7 +575,9 @@ impl State {
     }
 
     fn put(&mut self, put: impl FnOnce(&mut Vec<u8>, record::RecordPosition, u32)) -> (u32, u32) {
-        let (tail, offset, synced) = (self.tail(), self.tail_len, self.synced_len());
+        let tail = self.tail();
+        let offset = self.tail_len;
+        let synced = self.synced_len();
         let place = record::RecordPosition { number: tail.number, behind: tail.behind, offset };
         let chunk = self.chunk();
         let before = chunk.bytes.len();
@@ -596,7 +598,7 @@ impl State {
     fn put_entry(&mut self, entry: StoredEntry) {
         let (offset, len) = self.put(|out, place, synced| record::put_entry(out, &entry, place, synced));
         let segment = self.tail().number;
-        self.slots.push_back(Slot {
+        self.slots.push_back(EntrySlot {
             term: entry.id.term,
             segment,
             offset,

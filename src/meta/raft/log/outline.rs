@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::record::EntryId;
-use super::scan::{Slot, next};
+use super::scan::{EntrySlot, next};
 use super::{Log, State};
 
 /// An outline names at most this many terms, the newest ones. That keeps it below a kilobyte.
@@ -29,10 +29,11 @@ impl Log {
     /// The outline of this log. `applied` is the last entry in the state.
     pub(in super::super) fn outline(&self, applied: Option<EntryId>) -> Outline {
         let state = self.shared().state.lock();
-        let (mut ends, mut count) = (Vec::new(), state.slots.len());
+        let mut ends = Vec::new();
+        let mut count = state.slots.len();
         // Term 0 has no leader: each founder writes its entry from its own configuration.
         while count > 0 && ends.len() < TERMS_MAX && state.slots[count - 1].term > 0 {
-            let Slot { term, crc, .. } = state.slots[count - 1];
+            let EntrySlot { term, crc, .. } = state.slots[count - 1];
             ends.push((EntryId { term, index: state.first + count as u64 - 1 }, crc));
             count = state.slots.partition_point(|slot| slot.term < term);
         }
@@ -77,7 +78,7 @@ impl Log {
 }
 
 impl State {
-    fn slot(&self, index: u64) -> Option<&Slot> {
+    fn slot(&self, index: u64) -> Option<&EntrySlot> {
         self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
@@ -141,7 +142,8 @@ mod tests {
             ("1a! 2b 3c", None, "1a! 2x 2y", true, "equal ids with other contents"),
             ("1a 1b 1c/ 4d!", None, "1a 3x!", true, "a later term before the snapshot"),
         ] {
-            let (one, other) = (log(one), log(other));
+            let one = log(one);
+            let other = log(other);
             let found = one.contradiction(&other.outline(None), None, leads);
             let found = found.or(other.contradiction(&one.outline(None), None, None));
             assert_eq!(found.is_some(), conflicts, "{why}");

@@ -42,7 +42,8 @@ pub(super) struct Findings {
 impl Log {
     /// Looks at the files and the disk again and again.
     pub(in super::super) async fn watch(self) {
-        let (mut synced, failures) = (self.shared().state.lock().synced, Failures::new());
+        let mut synced = self.shared().state.lock().synced;
+        let failures = Failures::new();
         loop {
             runtime::sleep(LOOK).await;
             let before = std::mem::replace(&mut synced, self.shared().state.lock().synced);
@@ -128,7 +129,8 @@ fn lost_copies(shared: &Shared) -> io::Result<Vec<(Arc<Segment>, PathBuf)>> {
     for segment in segments.iter().filter(|segment| segment.number <= synced.0) {
         shared.findings.lock().looking = Some(runtime::now());
         let len = if segment.number == synced.0 { synced.1 } else { segment.len.load(Ordering::Relaxed) };
-        let (is_suspect, before) = (segment.is_suspect.load(Ordering::Relaxed), lost.len());
+        let is_suspect = segment.is_suspect.load(Ordering::Relaxed);
+        let before = lost.len();
         let is_whole = |file: Box<dyn DiskFile>| -> io::Result<bool> {
             Ok(if is_suspect {
                 whole_len(&file.read_uncached_at(0, len as usize)?.into(), segment.number) == len as usize
@@ -195,7 +197,8 @@ fn reopen_directory(shared: &Shared) -> io::Result<()> {
 
 /// Writes a complete segment to `path`, from its open file or from a whole copy.
 fn save(shared: &Shared, segment: &Segment, path: &Path) -> io::Result<()> {
-    let (disk, making) = (&shared.disk, path.with_extension(SUFFIX_NEW));
+    let disk = &shared.disk;
+    let making = path.with_extension(SUFFIX_NEW);
     let len = segment.len.load(Ordering::Relaxed) as usize;
     let read = |file: &dyn DiskFile| -> io::Result<Bytes> {
         let bytes = Bytes::from(file.read_at(0, len)?);

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::record::{self, EntryId, Record, StoredEntry};
-use super::scan::{Segment, Slot};
+use super::record::{self, EntryId, LogRecord, StoredEntry};
+use super::scan::{EntrySlot, Segment};
 use super::{Log, READ_LEN_MAX, State, mirror};
 use crate::raft::types::WAY_OUT;
 use crate::runtime;
@@ -77,7 +77,8 @@ impl State {
     fn plan(&self, from: u64, to: u64, len_max: usize) -> (Vec<StoredEntry>, Vec<Run>) {
         let to = to.min(self.first + self.slots.len() as u64);
         let cached_from = self.first + (self.slots.len() - self.cache.len()) as u64;
-        let (mut entries, mut runs) = (Vec::new(), Vec::<Run>::new());
+        let mut entries = Vec::new();
+        let mut runs = Vec::<Run>::new();
         let mut len = 0;
         for index in from..to {
             let slot = self.slots[position(index, self.first)];
@@ -123,7 +124,7 @@ struct Run {
     segment: Arc<Segment>,
     offset: u32,
     len: u32,
-    wanted: Vec<(EntryId, Slot)>,
+    wanted: Vec<(EntryId, EntrySlot)>,
 }
 
 impl Run {
@@ -165,7 +166,7 @@ fn read_run(file: &dyn DiskFile, run: &Run) -> io::Result<Vec<StoredEntry>> {
     for (id, slot) in &run.wanted {
         let at = (slot.offset - run.offset) as usize;
         match record::record(&bytes.slice(at..), slot.segment, slot.offset) {
-            Ok((Record::Entry(entry), _)) if entry.id == *id => entries.push(entry),
+            Ok((LogRecord::Entry(entry), _)) if entry.id == *id => entries.push(entry),
             Ok(_) => return Err(wrong("it holds another record than was written there")),
             Err(record::Bad::Short) => return Err(wrong("a record is cut short")),
             Err(record::Bad::Damaged(reason)) => return Err(wrong(reason)),

@@ -83,7 +83,7 @@ pub(crate) struct StoredVote {
 
 /// The part that this node plays in its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Standing {
+pub(crate) enum MemberStanding {
     /// Not known yet: the node neither votes nor stores entries.
     #[default]
     Blank,
@@ -97,7 +97,7 @@ pub(crate) enum Standing {
 /// newest such record is the valid one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HardState {
-    pub(crate) standing: Standing,
+    pub(crate) standing: MemberStanding,
     pub(crate) vote: Option<StoredVote>,
     pub(crate) committed: Option<EntryId>,
     /// Entries up to this one are purged; the log begins after it.
@@ -111,7 +111,7 @@ pub(crate) struct HardState {
 
 /// A decoded record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(super) enum LogRecord {
     Entry(StoredEntry),
     State(HardState),
 }
@@ -250,7 +250,7 @@ pub(super) enum Bad {
 }
 
 /// Header fields that have passed their checksum.
-pub(super) struct Header {
+pub(super) struct RecordHeader {
     pub(super) body_len: usize,
     pub(super) synced: u32,
     body_crc: u32,
@@ -268,7 +268,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Decodes the header at the beginning of `bytes`. The bytes begin at `offset` in segment `number`.
-pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<Header, Bad> {
+pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<RecordHeader, Bad> {
     let header = bytes.get(..HEADER_LEN).ok_or(Bad::Short)?;
     if u32_at(header, 0) != MAGIC || u32_at(header, 20) != header_crc(header, number, offset) {
         return Err(Bad::Damaged("a record header fails its checksum"));
@@ -281,7 +281,7 @@ pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<Header, B
     if zeros > body_len {
         return Err(Bad::Damaged("a record ends in more zeros than it has bytes"));
     }
-    Ok(Header {
+    Ok(RecordHeader {
         body_len,
         synced: u32_at(header, 8),
         body_crc: u32_at(header, 12),
@@ -313,7 +313,7 @@ pub(super) fn is_blank(bytes: &[u8]) -> bool {
 
 /// Decodes the record at the beginning of `bytes`, and returns it with its length. The data of an entry is a
 /// slice of `bytes`, not a copy.
-pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(Record, usize), Bad> {
+pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(LogRecord, usize), Bad> {
     let header = header(bytes, number, offset)?;
     let end = HEADER_LEN + header.body_len;
     if bytes.len() < end {
@@ -330,7 +330,7 @@ pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(Record,
             if [state.committed, state.purged, state.last].iter().flatten().any(|id| id.index > INDEX_MAX) {
                 return Err(Bad::Damaged("a state record names an impossibly high index"));
             }
-            return Ok((Record::State(state), end));
+            return Ok((LogRecord::State(state), end));
         }
         KIND_BLANK => EntryKind::Blank,
         KIND_NORMAL => EntryKind::Normal,
@@ -344,7 +344,7 @@ pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(Record,
     if id.index > INDEX_MAX {
         return Err(Bad::Damaged("an entry has an impossibly high index"));
     }
-    Ok((Record::Entry(StoredEntry { id, kind, data: body.slice(ID_LEN..) }), end))
+    Ok((LogRecord::Entry(StoredEntry { id, kind, data: body.slice(ID_LEN..) }), end))
 }
 
 /// True if a valid record header after offset `from` says that the byte at `from` had been synced. In that

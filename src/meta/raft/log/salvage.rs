@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::mirror::Best;
-use super::record::{self, Record, SEGMENT_HEADER_LEN, StoredEntry};
+use super::record::{self, LogRecord, SEGMENT_HEADER_LEN, StoredEntry};
 use super::scan::{next, number_in, path};
 use crate::runtime::disk::Disk;
 
@@ -64,11 +64,11 @@ impl Remains {
         }
     }
 
-    fn take(&mut self, record: Record) {
+    fn take(&mut self, record: LogRecord) {
         // The index at which the log continues with this record, and its term at that point.
         let (index, term) = match &record {
-            Record::State(hard) => (next(hard.last), hard.last.map_or(0, |last| last.term)),
-            Record::Entry(entry) => (entry.id.index, entry.id.term),
+            LogRecord::State(hard) => (next(hard.last), hard.last.map_or(0, |last| last.term)),
+            LogRecord::Entry(entry) => (entry.id.index, entry.id.term),
         };
         let before = usize::try_from(index.saturating_sub(self.from)).unwrap_or(usize::MAX);
         self.entries.truncate(before);
@@ -79,7 +79,7 @@ impl Remains {
             return;
         }
         self.doubt = None;
-        if let Record::Entry(entry) = record
+        if let LogRecord::Entry(entry) = record
             && index >= self.from
         {
             self.entries.push(entry);

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::mirror::{self, Best, Repair, SUFFIX_MIRROR};
-use super::record::{self, Bad, Behind, EntryId, HardState, Record, SEGMENT_HEADER_LEN};
+use super::record::{self, Bad, Behind, EntryId, HardState, LogRecord, SEGMENT_HEADER_LEN};
 use crate::StoreError;
 use crate::raft::types::WAY_OUT;
 use crate::runtime::disk::{Disk, DiskFile};
@@ -42,7 +42,8 @@ pub(super) struct Segment {
 
 impl Segment {
     pub(super) fn new(dir: &Path, number: u64, behind: Behind, is_mirrored: bool) -> Self {
-        let (path, none) = (path(dir, number), || AtomicU32::new(0));
+        let path = path(dir, number);
+        let none = || AtomicU32::new(0);
         Self {
             number,
             path,
@@ -77,7 +78,7 @@ pub(super) const SUFFIX_NEW: &str = "new";
 
 /// Where the record of an entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Slot {
+pub(super) struct EntrySlot {
     pub(super) term: u64,
     pub(super) segment: u64,
     pub(super) offset: u32,
@@ -88,11 +89,11 @@ pub(super) struct Slot {
 
 /// The result of a scan: what the segment files hold.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct ScannedLog {
     pub(super) hard: HardState,
     /// The log index of the entry in `slots[0]`.
     pub(super) first: u64,
-    pub(super) slots: VecDeque<Slot>,
+    pub(super) slots: VecDeque<EntrySlot>,
     /// The segments, oldest first. New records go to the last one.
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// The offset at which the records of the last segment end.
@@ -126,8 +127,10 @@ pub(super) fn next(id: Option<EntryId>) -> u64 {
 
 /// Reads the log in `dir` of `disk`. `boot` is the machine's current boot id. A directory without segments
 /// gives an empty log.
-pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, StoreError> {
-    let (mut found, mut files, mut begun) = (Found::default(), Vec::new(), Vec::new());
+pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<ScannedLog, StoreError> {
+    let mut found = ScannedLog::default();
+    let mut files = Vec::new();
+    let mut begun = Vec::new();
     for item in disk.list(dir).map_err(io_error("reading", dir))? {
         let path = dir.join(&item.name);
         let Some((stem, suffix)) = item.name.to_str().and_then(|n| n.rsplit_once('.')) else { continue };
@@ -169,7 +172,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<Found, Sto
 
 /// Makes the copies of each segment equal and opens them, cuts off an unfinished write, and removes the files
 /// that the log does not need.
-pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &Found) -> Result<(), StoreError> {
+pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &ScannedLog) -> Result<(), StoreError> {
     for repair in &found.repairs {
         let temporary = repair.path.with_extension(SUFFIX_NEW);
         repair.run(disk, &temporary).map_err(io_error("writing", &repair.path))?;
@@ -222,7 +225,11 @@ fn begun_path(dir: &Path, number: u64) -> PathBuf {
 /// The number of the segment whose existence a file of this name proves.
 pub(super) fn number_in(name: &std::ffi::OsStr) -> Option<u64> {
     let (stem, suffix) = name.to_str()?.rsplit_once('.')?;
-    u64::from_str_radix(stem, 16).ok().filter(|_| [SUFFIX, SUFFIX_MIRROR, SUFFIX_BEGUN].contains(&suffix))
+    if [SUFFIX, SUFFIX_MIRROR, SUFFIX_BEGUN].contains(&suffix) {
+        u64::from_str_radix(stem, 16).ok()
+    } else {
+        None
+    }
 }
 
 /// The error for a log that lacks segment `number`.
@@ -236,7 +243,7 @@ fn gone(dir: &Path, number: u64) -> StoreError {
 }
 
 fn scan_segment(
-    found: &mut Found,
+    found: &mut ScannedLog,
     disk: &dyn Disk,
     dir: &Path,
     number: u64,
@@ -285,13 +292,21 @@ fn scan_segment(
                     return Err(damaged(&path, at, reason));
                 }
                 found.is_torn = true;
-                (end, room) = (at, at);
+                end = at;
+                room = at;
                 break;
             }
         };
         let opens = at == SEGMENT_HEADER_LEN;
-        take(found, record, Slot { term: 0, segment: number, offset, len: 0, crc: 0 }, len, opens, is_first)
-            .map_err(|reason| damaged(&path, at, &reason))?;
+        take(
+            found,
+            record,
+            EntrySlot { term: 0, segment: number, offset, len: 0, crc: 0 },
+            len,
+            opens,
+            is_first,
+        )
+        .map_err(|reason| damaged(&path, at, &reason))?;
         at += len;
     }
     if end == SEGMENT_HEADER_LEN {
@@ -308,27 +323,27 @@ fn scan_segment(
 
 /// Applies one record to `found`.
 fn take(
-    found: &mut Found,
-    record: Record,
-    slot: Slot,
+    found: &mut ScannedLog,
+    record: LogRecord,
+    slot: EntrySlot,
     len: usize,
     opens_segment: bool,
     opens_log: bool,
 ) -> Result<(), String> {
     match record {
-        Record::State(state) if opens_segment && opens_log => {
+        LogRecord::State(state) if opens_segment && opens_log => {
             // This record begins the oldest segment. So the entries up to `state.last` are purged, and their
             // files are gone.
             found.first = next(state.last);
             found.hard = state;
         }
-        Record::State(state) if opens_segment => {
+        LogRecord::State(state) if opens_segment => {
             if (state.last, state.vote) != (found.hard.last, found.hard.vote) {
                 return Err("it does not continue where the previous segment ends".into());
             }
             found.hard = state;
         }
-        Record::State(state) => {
+        LogRecord::State(state) => {
             let jumped = state.last == state.purged && state.last > found.hard.last;
             if state.last > found.hard.last && !jumped {
                 return Err("a state record names entries that are not there".into());
@@ -336,15 +351,15 @@ fn take(
             found.hard = state;
             trim(&found.hard, &mut found.first, &mut found.slots);
         }
-        Record::Entry(_) if opens_segment => return Err("it does not begin with a state".into()),
-        Record::Entry(entry) => {
+        LogRecord::Entry(_) if opens_segment => return Err("it does not begin with a state".into()),
+        LogRecord::Entry(entry) => {
             let expected = next(found.hard.last);
             if entry.id.index != expected {
                 return Err(format!("found entry {}, expected entry {expected}", entry.id.index));
             }
             found.hard.last = Some(entry.id);
             let len = u32::try_from(len).map_err(|_| String::from("an entry is too long"))?;
-            found.slots.push_back(Slot {
+            found.slots.push_back(EntrySlot {
                 term: entry.id.term,
                 len,
                 crc: crc32c::crc32c(&entry.data),
@@ -356,7 +371,7 @@ fn take(
 }
 
 /// Drops the slots after the last entry, and those of purged entries.
-pub(super) fn trim(hard: &HardState, first: &mut u64, slots: &mut VecDeque<Slot>) {
+pub(super) fn trim(hard: &HardState, first: &mut u64, slots: &mut VecDeque<EntrySlot>) {
     let end = next(hard.last);
     while !slots.is_empty() && *first + slots.len() as u64 > end {
         slots.pop_back();
@@ -371,7 +386,7 @@ pub(super) fn trim(hard: &HardState, first: &mut u64, slots: &mut VecDeque<Slot>
 }
 
 /// Checks that all entries after the purged ones are there.
-fn check_whole(dir: &Path, found: &Found) -> Result<(), StoreError> {
+fn check_whole(dir: &Path, found: &ScannedLog) -> Result<(), StoreError> {
     let from = next(found.hard.purged);
     let whole = found.slots.is_empty() && found.hard.last == found.hard.purged || found.first == from;
     if whole {

@@ -498,10 +498,10 @@ fn golden_segments() {
         let mut bytes = Vec::new();
         put_entry(&mut bytes, &entry, place, 20);
         let read = record::record(&Bytes::from(bytes.clone()), 0x0102, 28).unwrap();
-        assert_eq!(read, (super::record::Record::Entry(entry), bytes.len()));
+        assert_eq!(read, (super::record::LogRecord::Entry(entry), bytes.len()));
         samples.push((name.to_owned(), bytes));
     }
-    for standing in [Standing::Blank, Standing::Joining, Standing::Member] {
+    for standing in [MemberStanding::Blank, MemberStanding::Joining, MemberStanding::Member] {
         let state = HardState {
             standing,
             vote: Some(StoredVote { term: 4, node: 2, committed: true }),
@@ -513,7 +513,7 @@ fn golden_segments() {
         let mut bytes = Vec::new();
         put_state(&mut bytes, &state, place, 20);
         let read = record::record(&Bytes::from(bytes.clone()), 0x0102, 28).unwrap();
-        assert_eq!(read, (super::record::Record::State(state), bytes.len()));
+        assert_eq!(read, (super::record::LogRecord::State(state), bytes.len()));
         samples.push((format!("state, {standing:?}"), bytes));
     }
     crate::golden::check("log", samples);
@@ -540,7 +540,8 @@ async fn removed_files_are_written_again_with_all_their_entries() {
 
 #[tokio::test]
 async fn a_look_finds_an_emptied_file_and_a_disk_that_takes_no_writes() {
-    let (disk, dir) = (Arc::new(MemoryDisk::new()), Path::new("/log"));
+    let disk = Arc::new(MemoryDisk::new());
+    let dir = Path::new("/log");
     let log = Log::open(disk.clone(), dir, OPTIONS).unwrap();
     append(&log, entries(0..3)).await;
     disk.fail_below(&dir.join("probe"), Some(rustix::io::Errno::ROFS));

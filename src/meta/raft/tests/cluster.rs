@@ -92,7 +92,9 @@ impl Cluster {
     pub(super) async fn start(&self, id: u64) {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let (addresses, dir, configure) = (self.addresses.clone(), self.dir(id), self.configure);
+        let addresses = self.addresses.clone();
+        let dir = self.dir(id);
+        let configure = self.configure;
         let tasks = Tasks::new();
         let (consensus, machine) =
             runtime.spawn(async move { start(id, &addresses, &dir, configure, &tasks).await }).await.unwrap();
@@ -238,7 +240,8 @@ async fn start(
         }
         runtime::sleep(Duration::from_millis(10)).await;
     }
-    let (joining, voters) = (consensus.clone(), addresses.clone());
+    let joining = consensus.clone();
+    let voters = addresses.clone();
     tasks.spawn("bootstrap", async move {
         if let Err(e) = joining.bootstrap(voters, true).await {
             logs::error!(error = %e, "bootstrap");

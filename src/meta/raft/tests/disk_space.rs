@@ -6,6 +6,7 @@ use super::cluster::{Cluster, until};
 use crate::Room;
 use crate::raft::RaftConfig;
 use crate::types::LogIndex;
+use crate::wire::health::HealthCode;
 
 async fn fill(cluster: &Cluster, round: &str) {
     let commands: Vec<_> = (0..200).map(|i| format!("{round} {i} {}", "x".repeat(2000))).collect();
@@ -56,8 +57,10 @@ async fn the_older_snapshot_goes_before_the_reserve_is_reached() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_is_too_long_is_cut() {
     let rarely = |config: &mut RaftConfig| {
-        (config.snapshot_every, config.log_keep) = (1 << 30, 1 << 30);
-        (config.segment_len, config.log_len_max) = (16 << 10, 100 << 10);
+        config.snapshot_every = 1 << 30;
+        config.log_keep = 1 << 30;
+        config.segment_len = 16 << 10;
+        config.log_len_max = 100 << 10;
     };
     let cluster = Cluster::running(rarely).await;
     fill(&cluster, "first").await;
@@ -70,7 +73,7 @@ async fn a_single_voter_reports_its_log_until_there_is_room_for_a_mirror() {
     let cluster = Cluster::single().await;
     let consensus = cluster.consensus(1);
     let room = |free| Room { total: 1 << 40, free, reserve: 2 << 30, ..Room::default() };
-    let is_told = || consensus.troubles().iter().any(|trouble| trouble.what.contains("second copy"));
+    let is_told = || consensus.troubles().iter().any(|trouble| trouble.code() == HealthCode::MetaDiskLow);
     until_room(&cluster, room(1 << 30)).await;
     assert!(!is_told(), "the format level allows no mirror yet");
     consensus.allow_log_mirrors();

@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::cluster::{Cluster, until};
 use crate::raft::RaftState;
 use crate::runtime;
-use crate::types::sites::{Place, Site, SitePlan, SiteState, Sites};
+use crate::types::sites::{ServerPlace, Site, SitePlan, SiteState, Sites};
 use crate::types::{DomainLabel, NodeId};
 
 async fn enter(cluster: &Cluster, state: SiteState) -> Sites {
-    let places = [Place::In(Site::First), Place::In(Site::Second), Place::TieBreaker];
+    let places = [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker];
     let plan = SitePlan {
         names: ["a", "b"].map(|name| DomainLabel(name.into())),
         places: (1..).map(NodeId).zip(places).collect(),

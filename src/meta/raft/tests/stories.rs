@@ -36,7 +36,8 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     let cluster = Arc::new(Cluster::running(plain).await);
     let acknowledged = AtomicU64::new(0);
     let proposals = (0..1000).map(|i| {
-        let (cluster, acknowledged) = (cluster.clone(), &acknowledged);
+        let cluster = cluster.clone();
+        let acknowledged = &acknowledged;
         async move {
             let command = format!("command {i}");
             let acked = cluster.propose(&command).await;
@@ -264,7 +265,9 @@ async fn reads_through_leader_changes(ask: Ask) {
     let is_over = Arc::new(AtomicBool::new(false));
 
     let writer = {
-        let (cluster, acknowledged, is_over) = (cluster.clone(), acknowledged.clone(), is_over.clone());
+        let cluster = cluster.clone();
+        let acknowledged = acknowledged.clone();
+        let is_over = is_over.clone();
         async move {
             let mut next = 1;
             while !is_over.load(Ordering::Relaxed) {
@@ -276,7 +279,9 @@ async fn reads_through_leader_changes(ask: Ask) {
         }
     };
     let reader = {
-        let (cluster, acknowledged, is_over) = (cluster.clone(), acknowledged.clone(), is_over.clone());
+        let cluster = cluster.clone();
+        let acknowledged = acknowledged.clone();
+        let is_over = is_over.clone();
         async move {
             let mut reads = 0;
             while !is_over.load(Ordering::Relaxed) {
@@ -307,7 +312,9 @@ async fn reads_through_leader_changes(ask: Ask) {
         }
     };
     let killer = {
-        let (cluster, acknowledged, is_over) = (cluster.clone(), acknowledged.clone(), is_over.clone());
+        let cluster = cluster.clone();
+        let acknowledged = acknowledged.clone();
+        let is_over = is_over.clone();
         async move {
             for _ in 0..3 {
                 let before = acknowledged.load(Ordering::SeqCst);
@@ -393,7 +400,8 @@ async fn one_voter_leaves_by_a_joint_configuration_too() {
     let cluster = Cluster::running(unhurried).await;
     while !cluster.propose("before").await {}
     let leader = cluster.leader().await;
-    let (consensus, follower) = (cluster.consensus(leader), NodeId(leader % 3 + 1));
+    let consensus = cluster.consensus(leader);
+    let follower = NodeId(leader % 3 + 1);
     let before = consensus.applied();
     consensus.change_members(Change::Remove(follower)).await.unwrap();
     assert_eq!(consensus.applied().0, before.0 + 2);
@@ -428,7 +436,8 @@ async fn a_removed_leader_hands_over_only_when_its_leases_have_ended() {
     let cluster = Cluster::running(plain).await;
     while !cluster.propose("before").await {}
     let leader = cluster.leader().await;
-    let (consensus, mut promised) = (cluster.consensus(leader), runtime::now());
+    let consensus = cluster.consensus(leader);
+    let mut promised = runtime::now();
     let succession = until("another node to lead", || {
         let end = runtime::now() + consensus.lease_max();
         if consensus.leads_until(end) {

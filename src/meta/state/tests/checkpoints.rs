@@ -5,10 +5,10 @@ use std::cell::Cell;
 use super::places::without_threads;
 use super::*;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
-use crate::state::page::Page;
+use crate::state::page::RecordPage;
 use crate::state::section::Sections;
-use crate::state::table::{MIRROR, Pages, Pointer, SUFFIX, Table};
-use crate::state::transfer::Step;
+use crate::state::table::{MIRROR, Pages, Pointer, SUFFIX, SsTable};
+use crate::state::transfer::TransferStep;
 
 fn in_memory() -> (Arc<MemoryDisk>, TestFolder) {
     let disk = Arc::new(MemoryDisk::new());
@@ -16,7 +16,8 @@ fn in_memory() -> (Arc<MemoryDisk>, TestFolder) {
 }
 
 fn grown(count: usize) -> (Model, Rng) {
-    let (mut model, mut rng) = (Model::new(), Rng(1));
+    let mut model = Model::new();
+    let mut rng = Rng(1);
     model.grow(&mut rng, count, 1 << 20);
     (model, rng)
 }
@@ -38,7 +39,8 @@ fn overwrite(model: &mut Model, rng: &mut Rng, count: usize) {
 fn send(leader: &State, follower: &State, count_max: usize) -> Result<usize, StoreError> {
     let snapshot = leader.current_snapshot()?.unwrap();
     let mut difference = leader.difference(&snapshot.id, &snapshot.path)?.unwrap();
-    let (mut answer, mut len) = (Vec::new(), 0);
+    let mut answer = Vec::new();
+    let mut len = 0;
     for _ in 0..count_max {
         let Some(message) = difference.next(&answer)? else {
             let path = follower.received(&snapshot.id)?.unwrap();
@@ -62,8 +64,12 @@ fn assert_is_tidy(place: &TestFolder, state: &State) {
 #[test]
 fn a_state_and_its_follower_have_the_records_of_the_log_whatever_happens() {
     without_threads(|| {
-        let ((disk, place), (_, other)) = (in_memory(), in_memory());
-        let (mut model, mut rng, mut state, follower) = (Model::new(), Rng(2), place.open(), other.open());
+        let (disk, place) = in_memory();
+        let (_, other) = in_memory();
+        let mut model = Model::new();
+        let mut rng = Rng(2);
+        let mut state = place.open();
+        let follower = other.open();
         let mut frozen = (state.freeze().unwrap(), Records::new());
         for _ in 0..200 {
             let some = model.records.keys().skip(rng.below(model.records.len() + 1)).cloned();
@@ -114,7 +120,8 @@ fn a_state_and_its_follower_have_the_records_of_the_log_whatever_happens() {
 
 #[test]
 fn changes_that_are_applied_during_a_checkpoint_stay() {
-    let (dir, (mut model, mut rng)) = (TempDir::new().unwrap(), grown(8000));
+    let dir = TempDir::new().unwrap();
+    let (mut model, mut rng) = grown(8000);
     let state = State::open(StateConfig { overlay_bytes_max: 16 << 10, ..config(dir.path()) }).unwrap();
     model.replay(&state);
     std::thread::scope(|scope| {
@@ -159,7 +166,9 @@ fn story(place: &TestFolder, model: &Model, leader: &State, kept: &mut u64) -> R
 #[test]
 fn a_crash_or_an_error_at_any_call_of_the_disk_loses_no_checkpoint() {
     without_threads(|| {
-        let (mut model, mut rng, leader) = (Model::new(), Rng(3), in_memory().1.open());
+        let mut model = Model::new();
+        let mut rng = Rng(3);
+        let leader = in_memory().1.open();
         for count in [40, 3, 12, 3, 3] {
             let mut change = |_| (format!("k{}", rng.below(40)).into(), Some(vec![7; 900 + count].into()));
             model.change((0..count).map(&mut change).chain([(format!("k{count}").into(), None)]).collect());
@@ -173,7 +182,8 @@ fn a_crash_or_an_error_at_any_call_of_the_disk_loses_no_checkpoint() {
                     .into_iter()
                     .enumerate()
             {
-                let ((disk, place), mut kept) = (in_memory(), 0);
+                let (disk, place) = in_memory();
+                let mut kept = 0;
                 if way == 3 && call < whole.calls() {
                     disk.fail_call(call, rustix::io::Errno::IO)
                 } else {
@@ -198,8 +208,11 @@ fn a_crash_or_an_error_at_any_call_of_the_disk_loses_no_checkpoint() {
 fn ten_times_the_records_do_not_double_what_is_written_sent_or_read_at_a_start() {
     without_threads(|| {
         let [small, large] = [2000, 20_000].map(|count| {
-            let ((disk, place), (mut model, mut rng)) = (in_memory(), grown(count));
-            let (state, follower, mut written) = (place.open(), in_memory().1.open(), 0);
+            let (disk, place) = in_memory();
+            let (mut model, mut rng) = grown(count);
+            let state = place.open();
+            let follower = in_memory().1.open();
+            let mut written = 0;
             let mut newest = checkpoint(&state, &model).ids().max();
             for _ in 0..8 {
                 overwrite(&mut model, &mut rng, 200);
@@ -215,7 +228,8 @@ fn ten_times_the_records_do_not_double_what_is_written_sent_or_read_at_a_start()
             let sent = send(&state, &follower, usize::MAX).unwrap();
             drop(state);
             disk.crash(CrashKeeps::Nothing);
-            let (before, state) = (disk.calls(), place.open());
+            let before = disk.calls();
+            let state = place.open();
             assert_eq!(state.hash(), follower.hash());
             let opened = state.core().base().unwrap().sections.ids().count();
             [written, sent, usize::try_from(disk.calls() - before).unwrap() - opened]
@@ -227,7 +241,8 @@ fn ten_times_the_records_do_not_double_what_is_written_sent_or_read_at_a_start()
 #[test]
 fn the_space_of_overwritten_records_comes_back_in_steps() {
     without_threads(|| {
-        let ((_, place), (mut model, _)) = (in_memory(), grown(20_000));
+        let (_, place) = in_memory();
+        let (mut model, _) = grown(20_000);
         let state = place.open();
         checkpoint(&state, &model);
         model.change(model.records.keys().step_by(4).map(|key| (key.clone(), Some(Bytes::new()))).collect());
@@ -250,7 +265,7 @@ fn the_space_of_overwritten_records_comes_back_in_steps() {
 struct CountedPages(Cell<usize>);
 
 impl Pages for CountedPages {
-    fn page(&self, table: &Arc<Table>, pointer: Pointer) -> Result<Page, StoreError> {
+    fn page(&self, table: &Arc<SsTable>, pointer: Pointer) -> Result<RecordPage, StoreError> {
         self.0.set(self.0.get() + 1);
         table.read_page(pointer)
     }
@@ -261,12 +276,14 @@ fn absent_keys_seldom_need_a_page_as_far_as_the_cache_has_room_for_filters() {
     without_threads(|| {
         let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
         for (cache_bytes, expected) in [(1 << 20, 0..100), (0, 2000..4000)] {
-            let ((_, place), mut model) = (in_memory(), Model::new());
+            let (_, place) = in_memory();
+            let mut model = Model::new();
             let state = State::open(StateConfig { cache_bytes, ..place.config() }).unwrap();
             model.change((0..400).map(|number| (key(number), Some(vec![1; 20].into()))).collect());
             checkpoint(&state, &model);
             model.change((0..45).map(|number| (key(number), None)).collect());
-            let (sections, pages) = (checkpoint(&state, &model), CountedPages(Cell::new(0)));
+            let sections = checkpoint(&state, &model);
+            let pages = CountedPages(Cell::new(0));
             assert_eq!(sections.tables().count(), 2, "the tombstones have a table of their own");
             assert!((1000..2000).all(|number| sections.get(&pages, &key(number)).unwrap().is_none()));
             assert!(expected.contains(&pages.0.get()), "{} pages", pages.0.get());
@@ -284,7 +301,8 @@ fn absent_keys_seldom_need_a_page_as_far_as_the_cache_has_room_for_filters() {
 #[test]
 fn a_key_of_one_or_two_bytes_is_read_once_and_follows_its_changes() {
     without_threads(|| {
-        let ((disk, place), mut model) = (in_memory(), Model::new());
+        let (disk, place) = in_memory();
+        let mut model = Model::new();
         let open = || State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
         let keys = [vec![99_u8], vec![99, 0], vec![99, 255], vec![100, 0]].map(Bytes::from);
         model.change(keys[..3].iter().map(|key| (key.clone(), Some(key.clone()))).collect());
@@ -308,7 +326,8 @@ fn a_key_of_one_or_two_bytes_is_read_once_and_follows_its_changes() {
 #[test]
 fn a_scan_does_not_pass_the_same_deleted_keys_again() {
     without_threads(|| {
-        let ((disk, place), (mut model, _)) = (in_memory(), grown(5000));
+        let (disk, place) = in_memory();
+        let (mut model, _) = grown(5000);
         let state = State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
         checkpoint(&state, &model);
         model.change(model.records.keys().rev().skip(1).map(|key| (key.clone(), None)).collect());
@@ -327,12 +346,14 @@ fn a_scan_does_not_pass_the_same_deleted_keys_again() {
 fn draining_a_queue_from_its_front_takes_linear_reads() {
     without_threads(|| {
         let [short, long] = [1500, 6000].map(|count| {
-            let ((disk, place), (mut model, _)) = (in_memory(), grown(count));
-            let (state, mut reads) =
-                (State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap(), 0);
+            let (disk, place) = in_memory();
+            let (mut model, _) = grown(count);
+            let state = State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
+            let mut reads = 0;
             checkpoint(&state, &model);
             while !model.records.is_empty() {
-                let (before, mut front) = (disk.calls(), Vec::new());
+                let before = disk.calls();
+                let mut front = Vec::new();
                 let mut take = |key: &[u8], _: &Bytes| {
                     front.push(Bytes::copy_from_slice(key));
                     if front.len() < 50 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -353,7 +374,8 @@ fn draining_a_queue_from_its_front_takes_linear_reads() {
 #[test]
 fn a_damaged_table_is_never_served_and_only_its_section_is_fetched() {
     without_threads(|| {
-        let ((model, _), leader) = (grown(3000), in_memory().1.open());
+        let (model, _) = grown(3000);
+        let leader = in_memory().1.open();
         checkpoint(&leader, &model);
         for finder in 0..4 {
             let (disk, place) = in_memory();
@@ -384,7 +406,8 @@ fn a_damaged_table_is_never_served_and_only_its_section_is_fetched() {
 #[test]
 fn a_server_with_mirrors_mends_its_tables_itself() {
     without_threads(|| {
-        let ((disk, place), (model, _)) = (in_memory(), grown(500));
+        let (disk, place) = in_memory();
+        let (model, _) = grown(500);
         let mut state = place.open();
         let sections = checkpoint(&state, &model);
         state.set_mirrored(true);
@@ -413,7 +436,8 @@ fn a_verification_finds_damage_that_the_page_cache_hides() {
         for (has_tables, suffix) in
             [(true, SUFFIX), (true, MIRROR), (true, "snap"), (true, "base"), (false, "snap")]
         {
-            let ((disk, place), (model, _)) = (in_memory(), grown(100));
+            let (disk, place) = in_memory();
+            let (model, _) = grown(100);
             let state = place.open();
             state.set_mirrored(suffix == MIRROR);
             model.replay(&state);
@@ -434,9 +458,11 @@ fn a_verification_finds_damage_that_the_page_cache_hides() {
 #[test]
 fn mirrors_wait_until_the_disk_has_room_for_them() {
     without_threads(|| {
-        let ((disk, place), (model, _)) = (in_memory(), grown(3000));
+        let (disk, place) = in_memory();
+        let (model, _) = grown(3000);
         let state = place.open();
-        let (sections, ample) = (checkpoint(&state, &model), state.room().unwrap());
+        let sections = checkpoint(&state, &model);
+        let ample = state.room().unwrap();
         for (total, copies) in [(ample.total - ample.free + sections.disk_bytes() / 2, 1), (ample.total, 2)] {
             disk.set_total(total);
             state.set_mirrored(true);
@@ -449,7 +475,8 @@ fn mirrors_wait_until_the_disk_has_room_for_them() {
 #[test]
 fn a_view_does_not_open_without_its_checkpoint() {
     without_threads(|| {
-        let ((disk, place), (model, _)) = (in_memory(), grown(100));
+        let (disk, place) = in_memory();
+        let (model, _) = grown(100);
         checkpoint(&place.open(), &model);
         disk.unlink(&recover::view_dir(&place.dir, 1).join("base")).unwrap();
         let state = place.open();
@@ -464,9 +491,10 @@ fn a_transfer_that_is_incomplete_is_refused_and_the_next_one_builds_on_it() {
         let (mut model, mut rng) = grown(3000);
         let [leader, fresh, follower] = [(); 3].map(|()| in_memory().1.open());
         checkpoint(&leader, &model);
-        let (all, some) = (send(&leader, &fresh, usize::MAX).unwrap(), send(&leader, &follower, 60).unwrap());
+        let all = send(&leader, &fresh, usize::MAX).unwrap();
+        let some = send(&leader, &follower, 60).unwrap();
         assert!(follower.received(&leader.current_snapshot().unwrap().unwrap().id).is_err());
-        assert!(follower.receive("other", Step::Compare(Vec::new()).encode().unwrap()).is_err());
+        assert!(follower.receive("other", TransferStep::Compare(Vec::new()).encode().unwrap()).is_err());
         assert!(follower.receive("other", "noise".into()).is_err());
         overwrite(&mut model, &mut rng, 1);
         checkpoint(&leader, &model);
@@ -507,7 +535,8 @@ fn checkpoints_begin_with_their_level_and_prefetched_commands_read_nothing() {
             cred: Cred::root(),
             update: Update::CloseSession,
         };
-        let (next, hash) = (commands(vec![close(1), close(2)]), state.hash());
+        let next = commands(vec![close(1), close(2)]);
+        let hash = state.hash();
         let trial = || prefetch::run(&memory::ApplyView { core: state.core() }, next.iter().collect());
         trial();
         state.core().tables.cache.keep_only(&[].into());
@@ -521,11 +550,12 @@ fn checkpoints_begin_with_their_level_and_prefetched_commands_read_nothing() {
 #[test]
 fn golden_checkpoint() {
     without_threads(|| {
-        let ((disk, place), mut model) = (in_memory(), Model::new());
+        let (disk, place) = in_memory();
+        let mut model = Model::new();
         model.change([("a".into(), Some("one".into())), ("bc".into(), Some("".into()))].into());
         let state = place.open();
-        let (table, snapshot) =
-            (checkpoint(&state, &model).0[0].tables[0].path(), state.current_snapshot().unwrap().unwrap());
+        let table = checkpoint(&state, &model).0[0].tables[0].path();
+        let snapshot = state.current_snapshot().unwrap().unwrap();
         let mut samples = vec![
             ("checkpoint".to_owned(), disk.read(&snapshot.path).unwrap()),
             ("table".to_owned(), disk.read(&table).unwrap()),
@@ -540,9 +570,11 @@ fn golden_checkpoint() {
 
 #[tokio::test]
 async fn a_read_that_misses_all_caches_gets_the_records_and_reports_no_damage() {
-    let (dir, (model, _)) = (TempDir::new().unwrap(), grown(100));
+    let dir = TempDir::new().unwrap();
+    let (model, _) = grown(100);
     let state = State::open(config(dir.path())).unwrap();
-    let (sections, all) = (checkpoint(&state, &model), Vec::from_iter(&model.records));
+    let sections = checkpoint(&state, &model);
+    let all = Vec::from_iter(&model.records);
     for records in [&all[all.len() - 1..], &all[..]] {
         state.core().tables.cache.keep_only(&Default::default());
         for file in sections.tables().map(|table| std::fs::File::open(table.path()).unwrap()) {
@@ -558,7 +590,8 @@ async fn a_read_that_misses_all_caches_gets_the_records_and_reports_no_damage() 
 /// An emptied file stands for a disk that has not answered yet: a read in place would report damage.
 #[tokio::test]
 async fn a_scan_that_misses_a_top_or_a_page_begins_again() {
-    let (dir, (model, _)) = (TempDir::new().unwrap(), grown(100));
+    let dir = TempDir::new().unwrap();
+    let (model, _) = grown(100);
     let state = State::open(config(dir.path())).unwrap();
     state.set_mirrored(false);
     let path = checkpoint(&state, &model).0[0].tables[0].path();

@@ -43,7 +43,8 @@ fn story(place: &TestFolder, model: &mut Model, received: &[u8], kept: &mut u64)
 /// The snapshot that the story installs.
 fn leaders_snapshot() -> Vec<u8> {
     let place = TestFolder::on(Arc::new(MemoryDisk::new()));
-    let (mut model, mut rng) = (Model::new(), Rng(77));
+    let mut model = Model::new();
+    let mut rng = Rng(77);
     (0..8 + 8 + 3 + 3 + 2 + 5).for_each(|_| model.grow(&mut rng, 12, 300));
     let state = place.open();
     model.replay(&state);
@@ -75,7 +76,8 @@ fn whenever_the_machine_stops_the_next_start_has_what_is_in_snapshot_and_log() {
                 let what = format!("{keeps:?}, stopped after {stop} calls");
                 let disk = Arc::new(MemoryDisk::new());
                 let place = TestFolder::on(disk.clone());
-                let (mut model, mut kept) = (Model::new(), 0);
+                let mut model = Model::new();
+                let mut kept = 0;
                 disk.stop_after(stop);
                 let ended = story(&place, &mut model, &received, &mut kept);
                 assert_eq!(ended.is_ok(), stop == calls, "{what}: {ended:?}");
@@ -96,7 +98,8 @@ fn a_view_survives_a_killed_process_but_not_a_reboot() {
     without_threads(|| {
         let disk = Arc::new(MemoryDisk::new());
         let place = TestFolder::on(disk.clone());
-        let (mut model, mut rng) = (Model::new(), Rng(5));
+        let mut model = Model::new();
+        let mut rng = Rng(5);
         model.grow(&mut rng, 50, 300);
         let state = place.open();
         model.replay(&state);
@@ -126,7 +129,8 @@ fn a_journal_that_is_cut_anywhere_is_the_state_of_its_whole_batches() {
     without_threads(|| {
         let disk = Arc::new(MemoryDisk::new());
         let place = TestFolder::on(disk.clone());
-        let (mut model, mut rng) = (Model::new(), Rng(6));
+        let mut model = Model::new();
+        let mut rng = Rng(6);
         let state = place.open();
         for _ in 0..4 {
             model.grow(&mut rng, 5, 300);
@@ -162,7 +166,8 @@ fn a_journal_that_is_cut_anywhere_is_the_state_of_its_whole_batches() {
 #[tokio::test]
 async fn a_writer_that_runs_as_a_task_writes_what_is_due() {
     let place = TestFolder::on(Arc::new(MemoryDisk::new()));
-    let (mut model, mut rng) = (Model::new(), Rng(8));
+    let mut model = Model::new();
+    let mut rng = Rng(8);
     let state = State::open(StateConfig { overlay_bytes_max: 64 << 10, ..place.config() }).unwrap();
     while state.status().overlay_bytes < 40 << 10 {
         model.grow(&mut rng, 5, 300);

@@ -33,7 +33,8 @@ fn a_copy_taken_under_load_is_the_state_at_its_index() {
     for copy in copies {
         let at = usize::try_from(copy.index().0).unwrap();
         assert_eq!(copy.tally(), model.tallies[at], "of index {at}");
-        let (mut tally, mut last) = (Tally::default(), Bytes::new());
+        let mut tally = Tally::default();
+        let mut last = Bytes::new();
         for number in 0..copy.block_count() {
             let packed = copy.packed(number).unwrap().unwrap();
             assert!(packed.len() <= crate::types::DUMP_BLOCK_LEN_MAX);

@@ -6,23 +6,24 @@ use super::position;
 use crate::golden::check;
 use crate::runtime::disk::{Disk, MemoryDisk};
 use crate::state::manifest::{LEGACY_VERSION, Manifest};
-use crate::state::packing::Packing;
-use crate::state::record::{Stamp, Tally, seal, unseal};
+use crate::state::packing::SnapshotPacking;
+use crate::state::record::{StateStamp, Tally, seal, unseal};
 use crate::state::snapshot::{SnapshotReader, SnapshotWriter};
 use crate::state::{legacy, snapshot};
 use crate::types::{Level, codec};
 
 const RECORDS: [(&[u8], &[u8]); 2] = [(b"a", b"one"), (b"bc", b"")];
 
-fn stamp() -> Stamp {
+fn stamp() -> StateStamp {
     let mut tally = Tally::default();
     RECORDS.iter().for_each(|(key, value)| tally.add(key, value));
-    Stamp { position: position(7), tally }
+    StateStamp { position: position(7), tally }
 }
 
 #[test]
 fn golden_snapshot() {
-    let (disk, path) = (MemoryDisk::new(), Path::new("/snapshot"));
+    let disk = MemoryDisk::new();
+    let path = Path::new("/snapshot");
     let sample = |name: &str, packing| {
         let mut writer = SnapshotWriter::create(&disk, path, &stamp(), packing).unwrap();
         RECORDS.iter().for_each(|(key, value)| writer.add(key, value).unwrap());
@@ -32,18 +33,21 @@ fn golden_snapshot() {
         assert_eq!(reader.block().ok().flatten().map(|records| records.len()), Some(2));
         (name.to_owned(), disk.read(path).unwrap())
     };
-    let samples =
-        [("a snapshot of two records", Packing::Plain), ("a snapshot of two records, packed", Packing::Lz4)];
+    let samples = [
+        ("a snapshot of two records", SnapshotPacking::Plain),
+        ("a snapshot of two records, packed", SnapshotPacking::Lz4),
+    ];
     check("snapshot", samples.map(|(name, packing)| sample(name, packing)).to_vec());
 }
 
 #[test]
 fn golden_view() {
     let bytes = codec::encode(&stamp()).unwrap();
-    assert_eq!(codec::decode::<Stamp>(&bytes).unwrap(), stamp());
+    assert_eq!(codec::decode::<StateStamp>(&bytes).unwrap(), stamp());
     let sealed = seal(b"key", b"value");
     assert_eq!(unseal(b"key", &sealed), Some(&b"value"[..]));
-    let (shared, mut found) = (b"\0\x05\0\0\0first\x07\x06\0\0\0eighth".to_vec(), Vec::new());
+    let shared = b"\0\x05\0\0\0first\x07\x06\0\0\0eighth".to_vec();
+    let mut found = Vec::new();
     let mut note = |key: &[u8], value: &[u8]| {
         found.push((key[8], value.len()));
         Ok(())
@@ -78,7 +82,8 @@ fn a_snapshot_of_a_level_that_is_not_known_is_refused() {
     use crate::state::{Machine, State};
     use crate::types::{ClusterId, Layout, LevelRange, Timestamp};
 
-    let (newer, older) = (tempfile::TempDir::new().unwrap(), tempfile::TempDir::new().unwrap());
+    let newer = tempfile::TempDir::new().unwrap();
+    let older = tempfile::TempDir::new().unwrap();
     let entry = |index, op| {
         let commands = vec![Command { at: Timestamp(5), op }];
         crate::Entry { position: position(index), commands: Some(codec::encode(&commands).unwrap().into()) }

@@ -6,9 +6,9 @@ use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 use crate::state::batch::Batch;
 use crate::state::engine::{Engine, Partition, ROOT};
 use crate::state::page::PageWriter;
-use crate::state::record::{Stamp, seal};
+use crate::state::record::{StateStamp, seal};
 use crate::state::sorted_run::PAGES;
-use crate::state::store::{DatabaseError, Store, Visit};
+use crate::state::store::{DatabaseError, RecordVisitor, Store};
 
 /// A store in memory that remembers all writes.
 #[derive(Clone, Default)]
@@ -27,7 +27,7 @@ impl Store for Recording {
         Ok(self.0.lock().entries.get(key).cloned())
     }
 
-    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), DatabaseError> {
+    fn each(&self, prefix: &[u8], visit: RecordVisitor<'_>) -> Result<(), DatabaseError> {
         self.0
             .lock()
             .entries
@@ -38,8 +38,9 @@ impl Store for Recording {
     }
 
     fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), DatabaseError> {
-        let (mut all, key, value) =
-            (self.0.lock(), Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
+        let mut all = self.0.lock();
+        let key = Bytes::copy_from_slice(key);
+        let value = value.map(Bytes::copy_from_slice);
         all.entries.remove(&key);
         all.entries.extend(value.clone().map(|value| (key.clone(), value)));
         all.writes.push((key, value));
@@ -80,8 +81,8 @@ impl Recording {
     }
 }
 
-fn stamp_of(model: &Model, index: usize) -> Stamp {
-    Stamp { position: position(index as u64), tally: model.tallies[index] }
+fn stamp_of(model: &Model, index: usize) -> StateStamp {
+    StateStamp { position: position(index as u64), tally: model.tallies[index] }
 }
 
 /// Writes the change sets that `engine` lacks, each as a batch.
@@ -117,7 +118,9 @@ fn tally_of(engine: &Engine, partitions: &[Partition]) -> Tally {
 
 /// A store with several partitions, of several runs.
 fn filled() -> (Recording, Model) {
-    let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(1));
+    let store = Recording::default();
+    let mut model = Model::new();
+    let mut rng = Rng(1);
     for count in [1500, 200, 300, 200, 30, 5] {
         model.grow(&mut rng, count, 2000);
     }
@@ -129,7 +132,9 @@ fn filled() -> (Recording, Model) {
 fn a_view_follows_random_changes_while_a_pinned_version_stays_as_it_was() {
     let mut deepest = 0;
     for seed in 0..2 {
-        let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(seed));
+        let store = Recording::default();
+        let mut model = Model::new();
+        let mut rng = Rng(seed);
         let mut engine = store.open().unwrap();
         let mut pinned = engine.pin_version().unwrap();
         for step in 0..150 {
@@ -175,7 +180,8 @@ fn a_view_follows_random_changes_while_a_pinned_version_stays_as_it_was() {
 
 #[test]
 fn a_crash_or_a_full_disk_after_any_write_leaves_a_whole_state_and_no_garbage() {
-    let ((whole, mut model), so_far) = (filled(), Recording::default());
+    let (whole, mut model) = filled();
+    let so_far = Recording::default();
     model.change(BTreeMap::new());
     for (count, (key, value)) in whole.0.lock().writes.iter().enumerate() {
         so_far.put(key, value.as_deref()).unwrap();
@@ -223,7 +229,9 @@ fn a_lost_outdated_or_altered_entry_is_never_served() {
 
 #[test]
 fn scattered_changes_do_not_rewrite_their_neighbours() {
-    let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(2));
+    let store = Recording::default();
+    let mut model = Model::new();
+    let mut rng = Rng(2);
     let engine = store.open().unwrap();
     let [all, changed] = [20_000, 400].map(|count| {
         model.grow(&mut rng, count, 1 << 20);
@@ -251,7 +259,8 @@ fn page_keys(store: &dyn Store) -> Vec<Vec<u8>> {
 #[test]
 fn a_lost_page_is_found_by_the_start_of_a_small_state_and_soon_after_that_of_a_large_one() {
     for (count, is_large) in [(500, false), (10_000, true)] {
-        let (dir, mut model) = (TempDir::new().unwrap(), Model::new());
+        let dir = TempDir::new().unwrap();
+        let mut model = Model::new();
         model.grow(&mut Rng(3), count, 1 << 20);
         let state = open(dir.path());
         model.replay(&state);
@@ -260,8 +269,9 @@ fn a_lost_page_is_found_by_the_start_of_a_small_state_and_soon_after_that_of_a_l
         let store = recover::open_store(&config(dir.path()), 0).unwrap();
         lose_pages(&*store, 1);
         store.close().unwrap();
-        if is_large {
-            let state = open(dir.path());
+        // The search in the background may find the damage before the start has ended.
+        let tells_loss = |error: &StoreError| assert!(error.reason.contains("it is missing"), "{error}");
+        if is_large && let Ok(state) = State::open(config(dir.path())).inspect_err(tells_loss) {
             assert_eq!(state.status().rebuilt, None);
             let damage = runtime::Local::new().unwrap().run(state.until_damaged());
             assert!(damage.reason.contains("it is missing"), "{damage}");
@@ -281,7 +291,8 @@ fn a_snapshot_copies_unchanged_partitions_from_the_last_one_unless_that_is_damag
     places::without_threads(|| {
         let place = TestFolder::on(Arc::new(MemoryDisk::new()));
         let state = State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
-        let (mut model, mut rng) = (Model::new(), Rng(4));
+        let mut model = Model::new();
+        let mut rng = Rng(4);
         let mut build = |count, packing| {
             model.grow(&mut rng, count, 5000);
             model.replay(&state);
@@ -289,15 +300,15 @@ fn a_snapshot_copies_unchanged_partitions_from_the_last_one_unless_that_is_damag
             assert!(state.is_whole(&built.path).unwrap() && built.hash == state.hash().1);
             built
         };
-        build(5000, Packing::Plain);
-        let last = build(3, Packing::Lz4);
+        build(5000, SnapshotPacking::Plain);
+        let last = build(3, SnapshotPacking::Lz4);
         place.disk.open_to_write(&last.path).unwrap().write_at(b"damage", last.len / 2).unwrap();
-        place.disk.unlink(&build(0, Packing::Lz4).path).unwrap();
-        build(3, Packing::Lz4);
-        build(3, Packing::Lz4);
+        place.disk.unlink(&build(0, SnapshotPacking::Lz4).path).unwrap();
+        build(3, SnapshotPacking::Lz4);
+        build(3, SnapshotPacking::Lz4);
         // Without pages, only the last snapshot has the records.
         lose_pages(&*state.core().memory.read().engine.as_ref().unwrap().runs.store, usize::MAX);
-        build(0, Packing::Lz4);
+        build(0, SnapshotPacking::Lz4);
         assert!(state.read(|view| collect(view, b"", b"\xff")).is_err() && state.status().failure.is_some());
     });
 }
@@ -306,14 +317,16 @@ fn a_snapshot_copies_unchanged_partitions_from_the_last_one_unless_that_is_damag
 #[test]
 fn damage_in_a_page_that_was_not_verified_yet_is_never_served() {
     places::without_threads(|| {
-        let (place, mut model) = (TestFolder::on(Arc::new(MemoryDisk::new())), Model::new());
+        let place = TestFolder::on(Arc::new(MemoryDisk::new()));
+        let mut model = Model::new();
         model.grow(&mut Rng(3), 6000, 1 << 20);
         let state = place.open();
         model.replay(&state);
         state.shutdown();
         drop(state);
         // The last page becomes an outdated one, which is whole in itself.
-        let (store, mut page) = (recover::open_store(&place.config(), 0).unwrap(), PageWriter::default());
+        let store = recover::open_store(&place.config(), 0).unwrap();
+        let mut page = PageWriter::default();
         let key = model.records.keys().next_back().unwrap();
         page.add((key, Some(b"outdated")));
         store.put(page_keys(&*store).last().unwrap(), Some(&page.finish()[0].pack())).unwrap();
@@ -336,7 +349,8 @@ fn damage_in_a_page_that_was_not_verified_yet_is_never_served() {
 fn write_legacy(config: &StateConfig, model: &Model, lost: usize) {
     let mut entries = BTreeMap::from([(Vec::new(), codec::encode(&stamp_of(model, 1)).unwrap())]);
     for (key, value) in &model.records {
-        let (mut key, mut head) = (key.to_vec(), Vec::new());
+        let mut key = key.to_vec();
+        let mut head = Vec::new();
         if let [2 | 9, .., last] = &mut key[..] {
             head = [&[*last & 15][..], &u32::try_from(value.len()).unwrap().to_le_bytes()].concat();
             *last &= !15;
@@ -384,7 +398,8 @@ fn a_view_of_an_earlier_release_is_converted_if_it_adds_up() {
     let mut model = Model::new();
     model.grow(&mut Rng(5), 2000, 3000);
     for lost in [0, 1] {
-        let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let dir = TempDir::new().unwrap();
+        let copy = TempDir::new().unwrap();
         write_legacy(&config(dir.path()), &model, lost);
         let mut notes = Vec::new();
         let copied = State::open_copy(config(copy.path()), dir.path(), &mut notes).unwrap();
@@ -402,7 +417,7 @@ fn a_view_of_an_earlier_release_is_converted_if_it_adds_up() {
 }
 
 /// The entries of a view with one record.
-pub(super) fn golden_entries(stamp: &Stamp) -> Vec<(String, Vec<u8>)> {
+pub(super) fn golden_entries(stamp: &StateStamp) -> Vec<(String, Vec<u8>)> {
     let store = Recording::default();
     let engine = store.open().unwrap();
     let mut batch = Batch::begin(&engine, &|| false);

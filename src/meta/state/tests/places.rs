@@ -65,7 +65,8 @@ fn a_copy_that_has_no_room_is_refused_with_the_numbers() {
     without_threads(|| {
         let disk = Arc::new(MemoryDisk::new());
         let place = TestFolder::on(disk.clone());
-        let (mut model, mut rng) = (Model::new(), Rng(7));
+        let mut model = Model::new();
+        let mut rng = Rng(7);
         let state = place.open();
         for _ in 0..20 {
             model.grow(&mut rng, 200, 20_000);
@@ -88,13 +89,16 @@ fn a_copy_that_has_no_room_is_refused_with_the_numbers() {
 fn the_reserve_grows_with_the_records_before_a_snapshot_has_them() {
     without_threads(|| {
         let place = TestFolder::on(Arc::new(MemoryDisk::new()));
-        let (mut model, mut rng, state) = (Model::new(), Rng(7), place.open());
+        let mut model = Model::new();
+        let mut rng = Rng(7);
+        let state = place.open();
         for _ in 0..20 {
             model.grow(&mut rng, 200, 20_000);
         }
         model.replay(&state);
         let foreseen = || state.room().unwrap().reserve - state.core().room_for(0).unwrap().reserve;
-        let (before, built) = (foreseen(), state.build_snapshot().unwrap());
+        let before = foreseen();
+        let built = state.build_snapshot().unwrap();
         assert!(before > 2 * built.len, "{before} bytes for a snapshot of {}", built.len);
         assert_eq!(foreseen(), 0);
     });
@@ -105,11 +109,13 @@ fn the_reserve_grows_with_the_records_before_a_snapshot_has_them() {
 fn the_reserve_outlasts_a_restart_and_falls_when_the_records_are_gone() {
     without_threads(|| {
         let place = TestFolder::on(Arc::new(MemoryDisk::new()));
-        let (mut model, mut rng, mut state) = (Model::new(), Rng(7), place.open());
+        let mut model = Model::new();
+        let mut rng = Rng(7);
+        let mut state = place.open();
         let foreseen =
             |state: &State| state.room().unwrap().reserve - state.core().room_for(0).unwrap().reserve;
         let empty = state.room().unwrap().needed;
-        for packing in [Packing::Plain, Packing::Lz4, Packing::Plain] {
+        for packing in [SnapshotPacking::Plain, SnapshotPacking::Lz4, SnapshotPacking::Plain] {
             (0..20).for_each(|_| model.grow(&mut rng, 200, 200_000));
             model.replay(&state);
             let before = foreseen(&state);
@@ -135,8 +141,12 @@ fn a_snapshot_is_quarantined_only_if_it_stays_unreadable() {
 
     let disk = Arc::new(MemoryDisk::new());
     let snapshots = Snapshots::open(disk.clone(), "/snapshots".into()).unwrap();
-    let (stamp, building) = (record::Stamp::default(), snapshots.building_path("1"));
-    snapshot::SnapshotWriter::create(&*disk, &building, &stamp, Packing::Lz4).unwrap().finish().unwrap();
+    let stamp = record::StateStamp::default();
+    let building = snapshots.building_path("1");
+    snapshot::SnapshotWriter::create(&*disk, &building, &stamp, SnapshotPacking::Lz4)
+        .unwrap()
+        .finish()
+        .unwrap();
     let file = snapshots.adopt(&building, &stamp).unwrap();
     disk.fail_call(0, Errno::IO);
     assert!(snapshots.is_whole(&file.path).is_err() && !snapshots.has_lost());
@@ -145,6 +155,6 @@ fn a_snapshot_is_quarantined_only_if_it_stays_unreadable() {
     disk.fail_below(&file.path, None);
     // The first reading has met a bad sector, and so does the second.
     disk.fail_call(0, Errno::IO);
-    snapshots.quarantine(&file.path, snapshot::Fault::Io(Errno::IO.into())).unwrap();
+    snapshots.quarantine(&file.path, snapshot::SnapshotFault::Io(Errno::IO.into())).unwrap();
     assert!(snapshots.has_lost() && snapshots.newest().unwrap().is_none());
 }

@@ -1,24 +1,23 @@
 //! Judges the loss of each disk, machine, failure domain and site, and puts the results into words.
 //!
-//! Holds: each risk is told once, however many parts have it. Only the notes of this file begin with
-//! [`BY_CHOICE`].
+//! Holds: each risk is told once, however many parts have it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::judge::{Cause, Harm, Judge, Nodes};
 use crate::placement::domain_count;
-use crate::status::sites::{LOSS_OF, SiteRisks};
+use crate::status::sites::SiteRisks;
+use crate::survival::{Harm, Judge, Nodes, Obstacle, RiskCause};
 use crate::types::sites::{Site, Sites};
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState, StorageClass};
-use crate::wire::status::{Health, HealthReason};
+use crate::wire::health::{Finding, HealthCode};
 
 /// The first words of each note about a risk that an operator has chosen.
 const BY_CHOICE: &str = "by choice, the loss of";
 /// A sentence names at most this many parts of one kind.
 const NAMED_MAX: usize = 3;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PartKind {
     Domain,
     Machine,
     Server,
@@ -26,16 +25,31 @@ enum Kind {
 }
 
 /// Servers that one failure can take away. A disk of one server does no more harm than the whole server.
-struct Part {
-    kind: Kind,
-    name: String,
+#[derive(Clone)]
+pub(super) struct ClusterPart {
+    pub(super) kind: PartKind,
+    pub(super) name: String,
     nodes: Nodes,
 }
 
-impl Part {
+impl ClusterPart {
     fn has_all_data(&self, map: &ClusterMap) -> bool {
         map.data.values().all(|s| s.state == NodeState::Removed || self.nodes.contains(&s.node))
     }
+}
+
+/// What one failure would break, or has broken.
+pub(super) enum Risk {
+    /// Writes with this class and write rule fail already.
+    WritesFail(StorageClass, u8),
+    /// This part has all data servers.
+    AllData(ClusterPart),
+    /// The loss of any of these parts would do the harm.
+    Loss(Harm, RiskCause, Vec<ClusterPart>),
+    /// Directories keep one replica in a cluster with sites.
+    OneSite,
+    /// A policy acknowledges a write with one replica.
+    WriteRuleOne,
 }
 
 /// The failure domain of a server. With sites, it is the one within its site, whose name the other site may
@@ -47,8 +61,9 @@ fn domain(sites: Option<&Sites>, server: &DataNode) -> String {
 
 /// All domains, and the parts that lie in no larger one, whose loss would do at least as much harm. A part
 /// with all data servers says nothing about those within it, so these are kept.
-fn parts(map: &ClusterMap, sites: Option<&Sites>, shared_disks: Vec<Vec<NodeId>>) -> Vec<Part> {
-    let (mut domains, mut machines) = (BTreeMap::<String, Nodes>::new(), BTreeMap::<String, Nodes>::new());
+fn parts(map: &ClusterMap, sites: Option<&Sites>, shared_disks: Vec<Vec<NodeId>>) -> Vec<ClusterPart> {
+    let mut domains = BTreeMap::<String, Nodes>::new();
+    let mut machines = BTreeMap::<String, Nodes>::new();
     for server in map.data.values().filter(|server| server.state != NodeState::Removed) {
         domains.entry(domain(sites, server)).or_default().insert(server.node);
         machines.entry(server.address.host().to_owned()).or_default().insert(server.node);
@@ -67,16 +82,17 @@ fn parts(map: &ClusterMap, sites: Option<&Sites>, shared_disks: Vec<Vec<NodeId>>
     }
     machines.retain(|_, nodes| domain_of(nodes).is_none() || domains.len() == 1);
     let mut parts = Vec::new();
-    for (kind, all) in [(Kind::Domain, domains), (Kind::Machine, machines)] {
-        parts.extend(all.into_iter().map(|(name, nodes)| Part { kind, name, nodes }));
+    for (kind, all) in [(PartKind::Domain, domains), (PartKind::Machine, machines)] {
+        parts.extend(all.into_iter().map(|(name, nodes)| ClusterPart { kind, name, nodes }));
     }
     let servers = map.data.values().filter(|server| server.state != NodeState::Removed);
-    let disks = shared_disks.into_iter().map(|nodes| (Kind::SharedDisk, with_silent_neighbours(map, &nodes)));
-    for (kind, nodes) in servers.map(|server| (Kind::Server, Nodes::from([server.node]))).chain(disks) {
+    let disks =
+        shared_disks.into_iter().map(|nodes| (PartKind::SharedDisk, with_silent_neighbours(map, &nodes)));
+    for (kind, nodes) in servers.map(|server| (PartKind::Server, Nodes::from([server.node]))).chain(disks) {
         if !parts.iter().any(|part| nodes.is_subset(&part.nodes) && !part.has_all_data(map)) {
             let names = nodes.iter().filter_map(|node| map.data.get(node)).map(|s| s.name.as_str());
             let name = Vec::from_iter(names).join(" and ");
-            parts.push(Part { kind, name, nodes });
+            parts.push(ClusterPart { kind, name, nodes });
         }
     }
     parts
@@ -91,109 +107,173 @@ fn with_silent_neighbours(map: &ClusterMap, sharers: &[NodeId]) -> Nodes {
     silent.map(|server| server.node).chain(sharers.iter().copied()).collect()
 }
 
-/// The risks that lower the health, and notes about the chosen ones.
-pub(super) fn of_any_loss(
-    judge: &Judge<'_>,
-    shared_disks: Vec<Vec<NodeId>>,
-) -> (Vec<HealthReason>, Vec<String>) {
-    let (map, broken) = (judge.map, judge.harms(&Nodes::new()));
-    let mut reasons = Vec::from_iter(broken.keys().filter_map(|harm| of_stopped_writes(map, *harm)));
+/// The risks of the cluster as it is now.
+pub(super) fn of_any_loss(judge: &Judge<'_>, shared_disks: Vec<Vec<NodeId>>) -> Vec<Risk> {
+    let map = judge.map;
+    let broken = judge.harms(&Nodes::new());
+    let mut all = Vec::from_iter(broken.keys().filter_map(|harm| of_stopped_writes(map, *harm)));
     let sites = judge.facts.sites.as_ref();
     let parts = parts(map, sites, shared_disks);
-    let (mut risks, mut sole) = (BTreeMap::<(Harm, Cause), Vec<&Part>>::new(), Vec::new());
+    let mut risks = BTreeMap::<(Harm, RiskCause), Vec<ClusterPart>>::new();
+    let mut sole = Vec::new();
     for part in &parts {
         if part.has_all_data(map) {
             sole.push(part);
             continue;
         }
-        for (harm, cause) in judge.harms(&part.nodes) {
-            // The warning about the voters covers those that are away, or too few.
-            let is_told = harm == Harm::Majority && (cause == Cause::Absence || map.meta.len() < 3);
-            if !is_told && !broken.contains_key(&harm) {
-                risks.entry((harm, cause)).or_default().push(part);
+        for (harm, cause) in judge.further_harms(&part.nodes, &broken) {
+            // Voters that are away, cut off, full or too few have reasons of their own.
+            let is_told = matches!(harm, Harm::Majority | Harm::MetadataSpace)
+                && (cause == RiskCause::Absence || map.meta.len() < 3);
+            if !is_told {
+                risks.entry((harm, cause)).or_default().push(part.clone());
             }
         }
     }
-    let mut notes = Vec::new();
     // The last of these is the smallest.
-    if let Some(part) = sole.pop() {
-        notes.push(format!("{BY_CHOICE} {} would take all data servers with it", named(&[part])));
-    }
+    all.extend(sole.pop().cloned().map(Risk::AllData));
     for ((harm, cause), parts) in risks {
-        let (what, hint) =
-            (format!("{} {}", named(&parts), effect(map, harm, cause)), advice(map, harm, cause, &parts));
-        if sites.is_some() && cause == Cause::Choice && is_exception(harm) {
-            notes.push(format!(
-                "{BY_CHOICE} a site, or of one data server, would leave files unreadable: directories with \
-                 `--one-site` are an exception, and keep one replica"
-            ));
-        } else if cause == Cause::Choice {
-            notes.push(format!("{BY_CHOICE} {what}: {hint}"));
-        } else {
-            reasons.push(HealthReason {
-                health: Health::Degraded,
-                what: format!("{LOSS_OF}{what}"),
-                hint: hint.into(),
-            });
-        }
+        let is_one_site = sites.is_some() && cause == RiskCause::Choice && harm.is_to_single_replicas();
+        all.push(if is_one_site { Risk::OneSite } else { Risk::Loss(harm, cause, parts) });
     }
     let may_write_once = sites.is_none_or(|sites| sites.only().is_some());
     if may_write_once && judge.facts.rules.iter().any(|(class, rule)| *rule == 1 && map.width(*class) > 1) {
-        notes.push(format!(
-            "{BY_CHOICE} one data server may take the newest writes with it, because a policy has the write rule 1"
-        ));
+        all.push(Risk::WriteRuleOne);
     }
-    (reasons, notes)
+    all
 }
 
-/// True for the harm to files that an operator has chosen to keep in one site.
-fn is_exception(harm: Harm) -> bool {
-    matches!(harm, Harm::Blocks(class) if class.width() == Some(1))
+impl Risk {
+    /// The subject of the finding is what the risk endangers.
+    pub(super) fn finding(&self, map: &ClusterMap) -> Finding {
+        match self {
+            Self::WritesFail(class, rule) => Finding::new(
+                HealthCode::PolicyWritesFail,
+                format!("{} fail: too few data servers are up and have room", writes(map, *class, *rule)),
+                "bring back or add data servers, or lower the rule with `pohmelfs policy set DIR \
+                 --write-rule`",
+            ),
+            Self::AllData(part) => Finding::new(
+                HealthCode::ChosenRisk,
+                format!(
+                    "{BY_CHOICE} {} would take all data servers with it",
+                    named(std::slice::from_ref(part))
+                ),
+                "add data servers elsewhere",
+            )
+            .on(part.nodes.iter().copied())
+            .about("all-data"),
+            Self::Loss(harm, cause, parts) => {
+                let (code, loss) = match cause {
+                    RiskCause::Choice => (HealthCode::ChosenRisk, BY_CHOICE),
+                    RiskCause::Placement => (HealthCode::BlocksNotSpread, "the loss of"),
+                    RiskCause::Absence => (HealthCode::RedundancyExhausted, "the loss of"),
+                };
+                let subject = match harm {
+                    Harm::Blocks(_) => "files",
+                    Harm::NewestBlocks(_) => "newest-writes",
+                    Harm::Writes(..) | Harm::MetadataSpace => "writes",
+                    Harm::Majority => "majority",
+                };
+                let what = format!("{loss} {} {}", named(parts), effect(map, *harm, *cause));
+                let nodes = parts.iter().flat_map(|part| part.nodes.iter().copied());
+                Finding::new(code, what, advice(map, *harm, *cause, parts)).on(nodes).about(subject)
+            }
+            Self::OneSite => Finding::new(
+                HealthCode::ChosenRisk,
+                format!("{BY_CHOICE} a site, or of one data server, would leave files unreadable"),
+                "directories with `--one-site` are an exception, and keep one replica",
+            )
+            .about("files"),
+            Self::WriteRuleOne => Finding::new(
+                HealthCode::ChosenRisk,
+                format!(
+                    "{BY_CHOICE} one data server may take the newest writes with it, because a policy \
+                         has the write rule 1"
+                ),
+                "raise it with `pohmelfs policy set --write-rule`",
+            )
+            .about("newest-writes"),
+        }
+    }
 }
 
 /// What the loss of either site would break, if the cluster has sites.
 pub(super) fn of_site_loss(judge: &Judge<'_>) -> Option<SiteRisks> {
-    let (map, sites) = (judge.map, judge.facts.sites.as_ref()?);
+    let map = judge.map;
+    let sites = judge.facts.sites.as_ref()?;
     let mut risks = SiteRisks::default();
     for site in Site::BOTH {
-        let gone: Nodes =
-            sites.places.keys().copied().filter(|node| sites.site_of(*node) == Some(site)).collect();
-        let mut effects = Vec::new();
-        for (harm, cause) in judge.harms(&gone) {
-            if is_exception(harm) {
-                risks.has_one_site_files = true;
-            } else {
-                effects.push(effect(map, harm, cause));
-            }
-        }
-        if !effects.is_empty() {
-            risks.losses.push(format!("the loss of site {} {}", sites.name(site), effects.join(", and ")));
+        let gone = judge.facts.nodes_in(site);
+        let mut harms = judge.harms(&gone);
+        risks.has_one_site_files |= harms.keys().any(|harm| harm.is_to_single_replicas());
+        harms.retain(|harm, _| !harm.is_to_single_replicas());
+        if !harms.is_empty() {
+            risks.losses.push(format!(
+                "the loss of site {} {}",
+                sites.name(site),
+                explain(judge, &gone, &harms)
+            ));
         }
     }
+    let tie_breakers = map.meta.keys().copied().filter(|node| sites.is_tie_breaker(*node)).collect();
+    risks.needs_tie_breaker = judge.harms(&tie_breakers).contains_key(&Harm::Majority);
     Some(risks)
+}
+
+/// What stopping the servers `gone` would do, as ends of sentences.
+pub(super) fn of_stop(judge: &Judge<'_>, gone: &Nodes) -> Vec<String> {
+    judge.all_harms(gone).into_iter().map(|harm| explain(judge, gone, &[harm].into())).collect()
+}
+
+/// The effects of a loss and what stands in the way of the other servers, as the end of a sentence.
+fn explain(judge: &Judge<'_>, gone: &Nodes, harms: &BTreeMap<Harm, RiskCause>) -> String {
+    let effects = Vec::from_iter(harms.iter().map(|(harm, cause)| effect(judge.map, *harm, *cause)));
+    let effects = effects.join(", and ");
+    let avoidable = harms.iter().filter(|(_, cause)| **cause == RiskCause::Absence);
+    let obstacles = BTreeSet::from_iter(avoidable.flat_map(|(harm, _)| judge.obstacles(gone, *harm)));
+    if obstacles.is_empty() {
+        return effects;
+    }
+    let first = obstacles.iter().take(NAMED_MAX);
+    let mut clauses = Vec::from_iter(first.map(|(node, obstacle)| clause(judge.map, *node, *obstacle)));
+    clauses
+        .extend((obstacles.len() > NAMED_MAX).then(|| format!("and {} more", obstacles.len() - NAMED_MAX)));
+    format!("{effects} ({})", clauses.join(", "))
+}
+
+fn clause(map: &ClusterMap, node: NodeId, obstacle: Obstacle) -> String {
+    let name_of = |node: NodeId| {
+        let name = map.data.get(&node).map(|s| &s.name).or(map.meta.get(&node).map(|s| &s.name));
+        name.cloned().unwrap_or_else(|| node.to_string())
+    };
+    let name = name_of(node);
+    match obstacle {
+        Obstacle::Silent => format!("{name} does not answer"),
+        Obstacle::CannotVote => format!("{name} is away or behind"),
+        Obstacle::NoLinkTo(other) => format!("the link between {name} and {} is down", name_of(other)),
+        Obstacle::NoDisk => format!("{name} has no disk that takes blocks"),
+        Obstacle::Full => format!("{name} is full"),
+        Obstacle::Behind => format!("{name} may lack blocks"),
+    }
 }
 
 /// The reason for a policy whose writes fail already. Those of the cluster's policy have a reason of their
 /// own, which makes the health `down`.
-fn of_stopped_writes(map: &ClusterMap, harm: Harm) -> Option<HealthReason> {
+fn of_stopped_writes(map: &ClusterMap, harm: Harm) -> Option<Risk> {
     let Harm::Writes(class, rule) = harm else { return None };
-    (rule > map.layout.durable_min).then(|| HealthReason {
-        health: Health::Degraded,
-        what: format!("{} fail: too few data servers are up and have room", writes(map, class, rule)),
-        hint: "bring back or add data servers, or lower the rule with `pohmelfs policy set DIR --write-rule`"
-            .into(),
-    })
+    (rule > map.layout.durable_min).then_some(Risk::WritesFail(class, rule))
 }
 
-fn named(parts: &[&Part]) -> String {
-    let of_kind = |same: &[&Part]| {
+fn named(parts: &[ClusterPart]) -> String {
+    let of_kind = |same: &[ClusterPart]| {
         let mut names = Vec::from_iter(same.iter().take(NAMED_MAX).map(|part| part.name.clone()));
         names.extend((same.len() > NAMED_MAX).then(|| format!("{} more", same.len() - NAMED_MAX)));
         let kind = match same[0].kind {
-            Kind::Domain => "failure domain",
-            Kind::Machine => "machine",
-            Kind::Server => "data server",
-            Kind::SharedDisk => "disk of",
+            PartKind::Domain => "failure domain",
+            PartKind::Machine => "machine",
+            PartKind::Server => "data server",
+            PartKind::SharedDisk => "disk of",
         };
         format!("the {kind} {}", names.join(" or "))
     };
@@ -213,9 +293,9 @@ fn writes(map: &ClusterMap, class: StorageClass, rule: u8) -> String {
 }
 
 /// What a loss does, as the end of a sentence.
-pub(super) fn effect(map: &ClusterMap, harm: Harm, cause: Cause) -> String {
+fn effect(map: &ClusterMap, harm: Harm, cause: RiskCause) -> String {
     // Nobody knows whether servers lack the same blocks, or how far a move has come.
-    let verb = if cause == Cause::Choice { "would" } else { "could" };
+    let verb = if cause == RiskCause::Choice { "would" } else { "could" };
     match harm {
         Harm::Blocks(class) => format!("{verb} leave files with {} unreadable", copies(map, class)),
         Harm::NewestBlocks(class) => {
@@ -223,27 +303,30 @@ pub(super) fn effect(map: &ClusterMap, harm: Harm, cause: Cause) -> String {
         }
         Harm::Writes(class, rule) => format!("would stop {}", writes(map, class, rule)),
         Harm::Majority => "would leave the metadata servers without a majority".into(),
+        Harm::MetadataSpace => "would leave the metadata servers without room for changes".into(),
     }
 }
 
-fn advice(map: &ClusterMap, harm: Harm, cause: Cause, parts: &[&Part]) -> &'static str {
+fn advice(map: &ClusterMap, harm: Harm, cause: RiskCause, parts: &[ClusterPart]) -> &'static str {
     match (cause, harm) {
-        (Cause::Absence, _) => {
-            "keep these servers running until the others are up, have room, and have caught up. Replace or \
+        (RiskCause::Absence, _) | (_, Harm::MetadataSpace) => {
+            "keep these servers running until the others are up, have room, and have caught up; replace or \
              remove those that are gone for good"
         }
-        (Cause::Placement, _) => {
+        (RiskCause::Placement, _) => {
             "keep these servers running until the rebalance has spread the blocks, for which another domain \
-             must be up and have room: see `pohmelfs workers`. Remove servers that are gone for good"
+             must be up and have room (see `pohmelfs workers`); remove servers that are gone for good"
         }
-        (Cause::Choice, Harm::Majority) => "run them in three places, with fewer than half of them in each",
-        (Cause::Choice, _) if parts.iter().all(|part| domain_count(map, &part.nodes) > 1) => {
+        (RiskCause::Choice, Harm::Majority) => {
+            "run them in three places, with fewer than half of them in each"
+        }
+        (RiskCause::Choice, _) if parts.iter().all(|part| domain_count(map, &part.nodes) > 1) => {
             "give data servers that fail together the same `domain`"
         }
-        (Cause::Choice, Harm::Blocks(_) | Harm::NewestBlocks(_)) => {
+        (RiskCause::Choice, Harm::Blocks(_) | Harm::NewestBlocks(_)) => {
             "choose more redundancy with `pohmelfs policy set`, or add data servers in other domains"
         }
-        (Cause::Choice, Harm::Writes(..)) => {
+        (RiskCause::Choice, Harm::Writes(..)) => {
             "add data servers in other domains, or lower the rule with `pohmelfs policy set --write-rule`"
         }
     }

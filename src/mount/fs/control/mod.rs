@@ -170,7 +170,8 @@ impl Control {
 
     /// Ends the requests that nobody waits for, and all of them at `stop`.
     pub(super) async fn sweep(&self, stop: StopSignal) {
-        let (requests, idle_max) = (&self.requests, IDLE_MAX + self.timeout);
+        let requests = &self.requests;
+        let idle_max = IDLE_MAX + self.timeout;
         while runtime::timeout(SWEEP_PERIOD, stop.stopped()).await.is_err() {
             requests.0.lock().retain(|ticket, open| {
                 open.asked.elapsed() < idle_max

@@ -28,8 +28,10 @@ pub(super) async fn run(mount: Client, timeout: Duration, admitted: Result<Admit
 }
 
 async fn connected(mount: &Client, timeout: Duration, admitted: Admitted) -> Result<Bytes, ClientError> {
-    let (label, cred) = (format!("control request of user {}", admitted.cred.uid), admitted.cred.clone());
-    let options = ClientOptions { label, cred, call_timeout: timeout, ..ClientOptions::default() };
+    let program = format!("control request of user {} to process", admitted.cred.uid);
+    let cred = admitted.cred.clone();
+    let options =
+        ClientOptions { cred, call_timeout: timeout, ..ClientOptions::default() }.of_program(&program);
     let client = Client::connect_with_key(&mount.meta_addresses(), options, mount.key().cloned()).await?;
     let confined = client.beneath(Path::new(&admitted.request.mount_point), admitted.top);
     let result = Box::pin(answer(&confined, admitted)).await;
@@ -77,7 +79,9 @@ async fn snapshots(client: &Client, path: &Path) -> Result<Vec<Snapshot>, Client
         snapshot.path = path.display().to_string();
         snapshot.silent.fill("a mount".to_owned());
         if snapshot.dir != dir {
-            (snapshot.dir, snapshot.kept_bytes, snapshot.kept_records) = (dir, 0, 0);
+            snapshot.dir = dir;
+            snapshot.kept_bytes = 0;
+            snapshot.kept_records = 0;
         }
     }
     Ok(all)

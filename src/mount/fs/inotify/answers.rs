@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use super::state::{REFUSED, Role};
+use super::state::{LookupRole, REFUSED};
 use super::{Interceptor, dummies};
 use crate::fs::TTL;
 use crate::fs::convert::{errno, flag};
@@ -30,7 +30,8 @@ const NO_HANDLE: u64 = u64::MAX;
 
 /// Waits for at most `patience` while a condition holds. False if it did not hold at first.
 pub(super) async fn wait_while(patience: Duration, holds: impl Fn() -> bool) -> bool {
-    let (deadline, mut has_waited) = (runtime::now() + patience, false);
+    let deadline = runtime::now() + patience;
+    let mut has_waited = false;
     while holds() && runtime::now() < deadline {
         runtime::sleep(LOOK_PERIOD).await;
         has_waited = true;
@@ -85,7 +86,8 @@ impl Interceptor<'_> {
         let state = &self.inotify.state;
         self.pass_vacancy(&mut request).await;
         let made = name_made_by(&request);
-        let (node, rename_count) = (request.inode, state.rename_count.load(SeqCst));
+        let node = request.inode;
+        let rename_count = state.rename_count.load(SeqCst);
         let runs = matches!(request.op, Op::Open { flags, .. } if flags & flag::TO_RUN != 0);
         if let Op::Release { handle, .. } = request.op {
             state.programs.lock().remove(&handle);
@@ -114,7 +116,8 @@ impl Interceptor<'_> {
                 let is_late = wait_for(&state.withheld, entry.attr.inode).await;
                 // A rename would carry the time to live to another name.
                 if is_late || state.rename_count.load(SeqCst) != rename_count & !1 {
-                    (entry.entry_ttl, entry.attr_ttl) = (TTL, TTL);
+                    entry.entry_ttl = TTL;
+                    entry.attr_ttl = TTL;
                 }
             }
             _ => {}
@@ -123,7 +126,8 @@ impl Interceptor<'_> {
     }
 
     async fn serve_echo(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let (node, is_dummy) = (request.inode, dummies::is_dummy(request.inode));
+        let node = request.inode;
+        let is_dummy = dummies::is_dummy(request.inode);
         let shift = self.inotify.state.plan.lock().shift.clone();
         if let (Op::Lookup { name }, Some(shift)) = (&request.op, shift) {
             return Box::pin(self.shift(shift, (node, name[..].into()), request, interrupt)).await;
@@ -161,13 +165,15 @@ impl Interceptor<'_> {
     async fn serve_as_reader(&self, mut request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
         let reader =
             self.inotify.reader_of(self.inotify.kernel.inode(request.inode)).await.map_err(|e| errno(&e))?;
-        (request.caller.uid, request.caller.gid) = (reader.cred().uid, reader.cred().gid);
+        request.caller.uid = reader.cred().uid;
+        request.caller.gid = reader.cred().gid;
         Box::pin(self.next.serve(request, interrupt)).await
     }
 
     /// Answers a request for a change without making it.
     fn pretend(&self, request: &Request) -> Result<Answer, Errno> {
-        let (call, plan) = (self.inotify.kernel.begin(request), self.inotify.state.plan.lock());
+        let call = self.inotify.kernel.begin(request);
+        let plan = self.inotify.state.plan.lock();
         let is_granted = !plan.names.is_empty() && plan.granted.len() == plan.names.len();
         match request.op {
             Op::Mknod { .. } | Op::Mkdir { .. } if is_granted => Ok(dummies::entry(plan.dummy)),
@@ -222,7 +228,8 @@ impl Interceptor<'_> {
         if dummies::is_dummy(*dir) {
             return Ok(None);
         }
-        let (dir, name) = (self.inotify.kernel.inode(*dir), crate::fs::name(name)?);
+        let dir = self.inotify.kernel.inode(*dir);
+        let name = crate::fs::name(name)?;
         let found =
             Box::pin(async { self.inotify.reader_of(dir).await?.child_with_ttl(dir, name).await }).await;
         match found.map_err(|e| errno(&e)) {
@@ -247,7 +254,8 @@ impl Interceptor<'_> {
         request: Request,
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
-        let (state, kernel) = (&self.inotify.state, &self.inotify.kernel);
+        let state = &self.inotify.state;
+        let kernel = &self.inotify.kernel;
         let (role, number, dummy, fetches, is_old) = {
             let mut plan = state.plan.lock();
             plan.granted.retain(|other| *other != name);
@@ -263,27 +271,28 @@ impl Interceptor<'_> {
             Some(role) => role,
         };
         let call = kernel.begin(&request);
-        let (held, is_unsure) = (kernel.named(&name), self.may_be_unnoted(&name));
-        let now = if held.is_some() || is_unsure || role == Role::Real {
+        let held = kernel.named(&name);
+        let is_unsure = self.may_be_unnoted(&name);
+        let now = if held.is_some() || is_unsure || role == LookupRole::Real {
             self.true_child(&name).await?
         } else {
             None
         };
         match (role, held, now) {
-            (Role::Real, _, Some((now, _))) if now == number => {
+            (LookupRole::Real, _, Some((now, _))) if now == number => {
                 return self.serve_as_reader(request, interrupt).await;
             }
-            (Role::Real, ..) | (Role::Dummy, Some(_), _) => return Err(REFUSED),
-            (Role::Dummy, None, _) => {
+            (LookupRole::Real, ..) | (LookupRole::Dummy, Some(_), _) => return Err(REFUSED),
+            (LookupRole::Dummy, None, _) => {
                 let is_free = now.is_none_or(|(now, _)| now == number)
                     && !kernel.has(self.inotify.kernel.inode(number));
                 return if is_free { Ok(dummies::entry(dummy)) } else { Err(REFUSED) };
             }
             (_, Some(held), Some((now, _))) if number_of(held) == now => return Err(REFUSED),
-            (Role::Target, None, Some((_, false))) if !is_old && !kernel.has_evicted_lately(&name) => {}
+            (LookupRole::Target, None, Some((_, false))) if !is_old && !kernel.has_evicted_lately(&name) => {}
             // The true answer fails the call, and notes the name for the echoes that follow.
             (_, None, Some(_)) => return self.serve_as_reader(request, interrupt).await,
-            (Role::Mover, Some(held), _)
+            (LookupRole::Mover, Some(held), _)
                 if number_of(held) == number && kernel.is_at(held, &name) == Some(true) =>
             {
                 let (attr, _) = self.true_attr(held, request, interrupt).await?;
@@ -301,14 +310,14 @@ impl Interceptor<'_> {
         }
         call.end(&mut Err(Errno::NOENT));
         state.plan.lock().granted.push(name);
-        if role == Role::Target { Err(Errno::NOENT) } else { Ok(dummies::entry(dummy)) }
+        if role == LookupRole::Target { Err(Errno::NOENT) } else { Ok(dummies::entry(dummy)) }
     }
 
     /// Fails unless a directory has the name to which the echo moves it. The next lookup of a wrong name
     /// would detach the mounts inside.
     async fn check_target(&self, number: u64) -> Result<(), Errno> {
         let state = &self.inotify.state;
-        let target = state.plan.lock().names.iter().find(|(_, role)| *role == Role::Target).cloned();
+        let target = state.plan.lock().names.iter().find(|(_, role)| *role == LookupRole::Target).cloned();
         if self.true_child(&target.ok_or(REFUSED)?.0).await?.is_some_and(|(now, _)| now == number) {
             return Ok(());
         }
@@ -327,7 +336,8 @@ impl Interceptor<'_> {
     /// Fails if a program may depend on a wrong name: a directory or an open file that has only moved would
     /// read as deleted, and mounts inside would be detached.
     async fn check_unneeded(&self, node: u64, name: &Dentry) -> Result<(), Errno> {
-        let (kernel, inode) = (&self.inotify.kernel, self.inotify.kernel.inode(node));
+        let kernel = &self.inotify.kernel;
+        let inode = self.inotify.kernel.inode(node);
         let is_unneeded = if kernel.last_attr(node).is_some_and(|attr| attr.kind != FileKind::Dir) {
             !self.inotify.inodes.is_open(inode) || self.inotify.state.plan.lock().loser == Some(node)
         } else {

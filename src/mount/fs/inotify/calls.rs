@@ -13,8 +13,8 @@ use rustix::fs::{
 };
 
 use super::answers::LOOK_PERIOD;
-use super::echo::{Echo, Place, Step, Touch};
-use super::state::{AnswerPlan, EchoState, REFUSED, Role, Shift, Vacancy};
+use super::echo::{Echo, EchoName, EchoStep, Touch};
+use super::state::{AnswerPlan, EchoState, LookupRole, REFUSED, Shift, Vacancy};
 use super::vacancies::SPARE;
 use super::{Inotify, dummies};
 use crate::fs::kernel::{Dentry, number_of};
@@ -131,16 +131,18 @@ impl Echoer<'_> {
     }
 
     /// Returns the next step.
-    fn take_step(&self, echo: &Echo) -> Step {
+    fn take_step(&self, echo: &Echo) -> EchoStep {
         match &echo.step {
-            Step::Create(at) | Step::Find(at) => self.arrive(echo, at, |spot| self.create(echo, spot)),
-            Step::Remove(at) => self.leave(echo, at, |spot| self.remove(echo, spot)),
-            Step::Rename(from, to) => return self.rename(echo, from.as_ref(), to.as_ref()),
-            Step::Touch(at, touch) => self.touch(echo, at, *touch),
-            Step::Nudge => self.nudge(echo.number),
-            Step::Done => {}
+            EchoStep::Create(at) | EchoStep::Find(at) => {
+                self.arrive(echo, at, |spot| self.create(echo, spot))
+            }
+            EchoStep::Remove(at) => self.leave(echo, at, |spot| self.remove(echo, spot)),
+            EchoStep::Rename(from, to) => return self.rename(echo, from.as_ref(), to.as_ref()),
+            EchoStep::Touch(at, touch) => self.touch(echo, at, *touch),
+            EchoStep::Nudge => self.nudge(echo.number),
+            EchoStep::Done => {}
         }
-        Step::Done
+        EchoStep::Done
     }
 
     /// Makes a system call, unless the cluster is away.
@@ -177,12 +179,12 @@ impl Echoer<'_> {
         done.zip(Some(std::mem::take(&mut *self.state.plan.lock())))
     }
 
-    fn plan(echo: &Echo, names: &[(&Spot, Role)]) -> AnswerPlan {
+    fn plan(echo: &Echo, names: &[(&Spot, LookupRole)]) -> AnswerPlan {
         AnswerPlan {
             number: echo.number,
             loser: echo.loser.map(|loser| loser.0),
             dummy: dummies::new(echo.kind),
-            is_old: matches!(echo.step, Step::Find(_)),
+            is_old: matches!(echo.step, EchoStep::Find(_)),
             names: names.iter().map(|(spot, role)| (spot.name.clone(), *role)).collect(),
             ..AnswerPlan::default()
         }
@@ -194,7 +196,7 @@ impl Echoer<'_> {
         nodes.into_iter().filter_map(|node| self.call(|| self.inside.open(node))).collect()
     }
 
-    fn spots(&self, (dir, name): &Place) -> Vec<Spot> {
+    fn spots(&self, (dir, name): &EchoName) -> Vec<Spot> {
         let spot =
             |node| Some(Spot { dir: self.call(|| self.inside.open(node))?, name: (node, name.clone()) });
         self.inotify.kernel.possible_nodes(*dir).into_iter().filter_map(spot).collect()
@@ -210,8 +212,11 @@ impl Echoer<'_> {
         let dummy = dummies::new(FileKind::Dir);
         let name = format!("{SPARE}{dummy:x}").into_bytes().into();
         let spot = self.spots(&(Request::ROOT, name)).pop()?;
-        let plan =
-            AnswerPlan { dummy, names: vec![(spot.name.clone(), Role::Dummy)], ..AnswerPlan::default() };
+        let plan = AnswerPlan {
+            dummy,
+            names: vec![(spot.name.clone(), LookupRole::Dummy)],
+            ..AnswerPlan::default()
+        };
         Some(Spot { dir: self.open_name(&spot, plan)?, name: (dummy, spot.name.1) })
     }
 
@@ -235,7 +240,7 @@ impl Echoer<'_> {
     }
 
     /// Reports a new name with `exact`, or else as a change of the inode.
-    fn arrive(&self, echo: &Echo, at: &Place, exact: impl Fn(&Spot) -> bool) {
+    fn arrive(&self, echo: &Echo, at: &EchoName, exact: impl Fn(&Spot) -> bool) {
         let is_told = |spot: &Spot| {
             exact(spot)
                 || match echo.kind {
@@ -246,14 +251,14 @@ impl Echoer<'_> {
         if self.spots(at).iter().filter(|spot| !is_told(spot)).count() > 0 {
             self.touch(echo, at, Touch::Attrib);
             // A program that waits for complete files waits for MOVED_TO or CLOSE_WRITE.
-            if echo.kind == FileKind::File && matches!(echo.step, Step::Rename(..)) {
+            if echo.kind == FileKind::File && matches!(echo.step, EchoStep::Rename(..)) {
                 self.touch(echo, at, Touch::Write);
             }
         }
     }
 
     /// Reports the end of a name with `exact`, or else as a change of what the kernel has under that name.
-    fn leave(&self, echo: &Echo, at: &Place, exact: impl Fn(&Spot) -> bool) {
+    fn leave(&self, echo: &Echo, at: &EchoName, exact: impl Fn(&Spot) -> bool) {
         for spot in self.spots(at).iter().filter(|spot| !exact(spot)) {
             let held = self.inotify.kernel.named(&spot.name);
             let is_told = match echo.kind {
@@ -293,7 +298,10 @@ impl Echoer<'_> {
                 && leaves
                 && let Some(owner) = vacancy.and_then(|vacancy| vacancy.owner)
             {
-                self.take_step(&Echo::of(owner, Step::Find((number_of(spot.name.0), spot.name.1.clone()))));
+                self.take_step(&Echo::of(
+                    owner,
+                    EchoStep::Find((number_of(spot.name.0), spot.name.1.clone())),
+                ));
             }
             // If even a fresh name cannot be freed, a later change has overtaken this one.
             if is_told || (is_fresh && was_fresh) || self.state.has_stalled.load(SeqCst) {
@@ -338,7 +346,7 @@ impl Echoer<'_> {
     }
 
     fn create(&self, echo: &Echo, spot: &Spot) -> bool {
-        let made = self.cued(Self::plan(echo, &[(spot, Role::Target)]), || match echo.kind {
+        let made = self.cued(Self::plan(echo, &[(spot, LookupRole::Target)]), || match echo.kind {
             FileKind::Dir => sys::mkdirat(&spot.dir, &*spot.name.1, Mode::empty()),
             _ => sys::mknodat(&spot.dir, &*spot.name.1, FileType::RegularFile, Mode::empty(), 0),
         });
@@ -348,11 +356,11 @@ impl Echoer<'_> {
     /// Removes a dummy. With the real inode, the kernel would end its watches even if it has other names.
     fn remove(&self, echo: &Echo, spot: &Spot) -> bool {
         let flags = if echo.kind == FileKind::Dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        let plan = Self::plan(echo, &[(spot, Role::Source)]);
+        let plan = Self::plan(echo, &[(spot, LookupRole::Source)]);
         self.cued(plan, || sys::unlinkat(&spot.dir, &*spot.name.1, flags)).is_some()
     }
 
-    fn rename(&self, echo: &Echo, from: Option<&Place>, to: Option<&Place>) -> Step {
+    fn rename(&self, echo: &Echo, from: Option<&EchoName>, to: Option<&EchoName>) -> EchoStep {
         *self.state.true_place.lock() = None;
         let is_real = from.zip(to).and_then(|(from, to)| {
             self.rename_whole(echo, from, to).or_else(|| {
@@ -362,10 +370,11 @@ impl Echoer<'_> {
         });
         if is_real.is_none() {
             let outside = LazyCell::new(|| self.outside());
-            let half = |from: &Spot, to: &Spot| self.move_name(echo, (from, Role::Source), to).is_some();
+            let half =
+                |from: &Spot, to: &Spot| self.move_name(echo, (from, LookupRole::Source), to).is_some();
             if let Some(from) = from {
                 self.leave(echo, from, |spot| outside.as_ref().is_some_and(|outside| half(spot, outside)));
-                return Step::Rename(None, to.cloned());
+                return EchoStep::Rename(None, to.cloned());
             }
             if let Some(to) = to {
                 self.arrive(echo, to, |spot| outside.as_ref().is_some_and(|outside| half(outside, spot)));
@@ -375,14 +384,14 @@ impl Echoer<'_> {
         // was found there just now.
         let is_found = || to.is_some_and(|to| self.inotify.kernel.named(to) == Some(echo.number));
         if is_real != Some(true) && echo.kind != FileKind::Dir && !is_found() {
-            Step::Nudge
+            EchoStep::Nudge
         } else {
-            Step::Done
+            EchoStep::Done
         }
     }
 
     /// Raises both events with one call. Returns whether the real inode was moved.
-    fn rename_whole(&self, echo: &Echo, from: &Place, to: &Place) -> Option<bool> {
+    fn rename_whole(&self, echo: &Echo, from: &EchoName, to: &EchoName) -> Option<bool> {
         let [source] = <[Spot; 1]>::try_from(self.spots(from)).ok()?;
         let mut targets = self.spots(to);
         if targets.is_empty() && self.inotify.kernel.named(&source.name).is_some() {
@@ -391,12 +400,12 @@ impl Echoer<'_> {
             targets.push(Spot { dir, name: to.clone() });
         }
         let [target] = <[Spot; 1]>::try_from(targets).ok()?;
-        let attempt = || self.move_name(echo, (&source, Role::Mover), &target);
+        let attempt = || self.move_name(echo, (&source, LookupRole::Mover), &target);
         attempt().or_else(|| self.prune(&target).then(attempt)?)
     }
 
-    fn move_name(&self, echo: &Echo, (from, role): (&Spot, Role), to: &Spot) -> Option<bool> {
-        let plan = Self::plan(echo, &[(from, role), (to, Role::Target)]);
+    fn move_name(&self, echo: &Echo, (from, role): (&Spot, LookupRole), to: &Spot) -> Option<bool> {
+        let plan = Self::plan(echo, &[(from, role), (to, LookupRole::Target)]);
         self.state.rename_count.fetch_add(1, SeqCst);
         let moved = self.cued(plan, || sys::renameat(&from.dir, &*from.name.1, &to.dir, &*to.name.1));
         self.state.rename_count.fetch_add(1, SeqCst);
@@ -411,7 +420,7 @@ impl Echoer<'_> {
     }
 
     /// Touches the real inode if the kernel has it, because it may have watchers of its own.
-    fn touch(&self, echo: &Echo, at: &Place, touch: Touch) {
+    fn touch(&self, echo: &Echo, at: &EchoName, touch: Touch) {
         let mut spots = self.spots(at);
         if self.open_all(echo.number).is_empty() && !spots.is_empty() {
             spots.retain(|spot| !self.touch_dummy(echo, spot, touch));
@@ -423,8 +432,9 @@ impl Echoer<'_> {
             let found = sys::statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO);
             found.is_ok_and(|found| found.stx_ino == echo.number)
         };
-        let named =
-            spots.iter().filter_map(|spot| self.open_name(spot, Self::plan(echo, &[(spot, Role::Real)])));
+        let named = spots
+            .iter()
+            .filter_map(|spot| self.open_name(spot, Self::plan(echo, &[(spot, LookupRole::Real)])));
         let named: Vec<_> = named.filter(is_meant).collect();
         for file in if named.is_empty() { self.open_all(echo.number) } else { named } {
             if !self.touch_real(echo.number, &file, touch) {
@@ -434,7 +444,9 @@ impl Echoer<'_> {
     }
 
     fn touch_dummy(&self, echo: &Echo, spot: &Spot, touch: Touch) -> bool {
-        let Some(file) = self.open_name(spot, Self::plan(echo, &[(spot, Role::Dummy)])) else { return false };
+        let Some(file) = self.open_name(spot, Self::plan(echo, &[(spot, LookupRole::Dummy)])) else {
+            return false;
+        };
         let found = sys::statx(&file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO);
         // A lookup would drop the dummy's name, and watchers with IN_EXCL_UNLINK would then hear nothing.
         self.state.withheld.store(echo.number, SeqCst);
@@ -469,7 +481,8 @@ impl Echoer<'_> {
     }
 
     fn touch_file(&self, file: &OwnedFd, touch: Touch) -> bool {
-        let (path, time) = (path_of(file), |tv_nsec| Timespec { tv_sec: 0, tv_nsec });
+        let path = path_of(file);
+        let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
         let touched = self.call(|| match touch {
             Touch::Attrib => sys::removexattr(path, XATTR),
             Touch::Modify => {

@@ -48,6 +48,7 @@ pub(super) fn attributes(node: u64) -> Answer {
 }
 
 pub(super) fn entry(node: u64) -> Answer {
-    let (entry_ttl, attr_ttl) = (Duration::ZERO, ATTR_TTL);
+    let entry_ttl = Duration::ZERO;
+    let attr_ttl = ATTR_TTL;
     Answer::Entry(Entry { inode: node, generation: 0, attr: attr(node), entry_ttl, attr_ttl })
 }

@@ -15,11 +15,12 @@ use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 
 use super::Inotify;
 use super::calls::Echoer;
-use super::echo::{Echo, Place, Step, Touch};
+use super::echo::{Echo, EchoName, EchoStep, Touch};
 use super::readers::{reader_of, squashes_root};
 use super::rescan::{Rescan, is_out_of_sight};
 use crate::client::{Change, ChangeKind, Client, ClientError, Cursor, Watch, WatchItem};
 use crate::fuse::{Device, Errno};
+use crate::net::Capabilities;
 use crate::runtime::{self, Failures, Instant, Tasks};
 use crate::types::{FileKind, InodeId};
 
@@ -49,7 +50,7 @@ const ONE_USER: &str = "-o notify misses the changes in the private directories 
 
 /// How far the changes of a directory are echoed. The next program continues there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub(crate) struct EchoPosition {
     path: OsString,
     /// `None`: the path has led to no directory.
     reached: Option<(InodeId, Cursor)>,
@@ -57,10 +58,10 @@ pub(crate) struct Position {
 
 /// The files whose MODIFY was put off, and lies before the positions. The next program raises it.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct OwedEchoes(Vec<(u64, Place)>);
+pub(crate) struct OwedEchoes(Vec<(u64, EchoName)>);
 
-impl Position {
-    /// Calls [`Position::is_displaced`] when that is `due`, and sets the next time.
+impl EchoPosition {
+    /// Calls [`EchoPosition::is_displaced`] when that is `due`, and sets the next time.
     async fn look(&self, inotify: &Inotify, due: &mut Instant) -> bool {
         runtime::sleep_until(*due).await;
         let is_displaced = self.is_displaced(inotify).await;
@@ -94,7 +95,7 @@ async fn dir_at(inotify: &Inotify, path: &Path) -> Option<InodeId> {
 
 /// The changes below one directory.
 pub(crate) struct Feed {
-    position: Position,
+    position: EchoPosition,
     watch: Option<Watch>,
     /// When the path is looked up again.
     next_look: Instant,
@@ -104,10 +105,10 @@ pub(crate) struct Feed {
 
 impl Feed {
     pub(crate) fn new(path: &Path) -> Self {
-        Self::at(Position { path: path.into(), reached: None })
+        Self::at(EchoPosition { path: path.into(), reached: None })
     }
 
-    pub(crate) fn at(position: Position) -> Self {
+    pub(crate) fn at(position: EchoPosition) -> Self {
         Self { position, watch: None, rescan: None, next_look: runtime::now() + PATH_PERIOD }
     }
 
@@ -124,11 +125,12 @@ impl Feed {
             None
         };
         let (watch, warning) = match wide {
-            Some(Err(error)) if !error.is_unknown_to_servers() => return Err(error),
+            Some(Err(error)) if !Capabilities::is_lacking(&error) => return Err(error),
             Some(Ok(watch)) => (watch, None),
             wide => (Box::pin(reader.watch_inode(dir, since)).await?, wide.map(|_| ONE_USER)),
         };
-        (self.position.reached, self.watch) = (Some((dir, watch.cursor())), Some(watch));
+        self.position.reached = Some((dir, watch.cursor()));
+        self.watch = Some(watch);
         Ok(warning)
     }
 
@@ -148,7 +150,8 @@ impl Feed {
             }
             return Ok(Vec::new());
         };
-        let (position, next_look) = (&self.position, &mut self.next_look);
+        let position = &self.position;
+        let next_look = &mut self.next_look;
         // In a busy tree, each change would cut a look short.
         let is_displaced = runtime::now() >= *next_look && position.look(inotify, next_look).await;
         let displaced = async {
@@ -162,7 +165,8 @@ impl Feed {
             read = runtime::timeout(CURSOR_PERIOD, Box::pin(watch.next())) => Some(read),
         };
         let Some(read) = read else {
-            (self.watch, self.position.reached) = (None, None);
+            self.watch = None;
+            self.position.reached = None;
             return Ok(Vec::new());
         };
         let item = read.ok().transpose()?;
@@ -182,11 +186,9 @@ impl Feed {
             echoes.drain(..).for_each(|echo| inotify.note_raised(&echo));
         }
         if change.kind == ChangeKind::Changed && change.moved {
-            let (dir, at) = (
-                inotify.kernel.number(change.inode),
-                (inotify.kernel.number(change.at.parent), change.at.name.as_bytes().into()),
-            );
-            echoes.push(Echo::of((dir, FileKind::Dir), Step::Find(at)));
+            let dir = inotify.kernel.number(change.inode);
+            let at = (inotify.kernel.number(change.at.parent), change.at.name.as_bytes().into());
+            echoes.push(Echo::of((dir, FileKind::Dir), EchoStep::Find(at)));
             self.rescan = Some(Rescan::of_opened(inotify, dir));
         }
         echoes
@@ -251,7 +253,7 @@ struct Item {
 
 #[derive(Debug, Default)]
 struct Progress {
-    positions: Vec<Position>,
+    positions: Vec<EchoPosition>,
     batch: VecDeque<Item>,
     /// The files that have raised MODIFY in this period, with the echo that is owed at its end.
     modified: HashMap<u64, Option<Echo>>,
@@ -261,9 +263,9 @@ impl Progress {
     fn push(&mut self, mut item: Item) {
         if let Some(Echo { number, step, .. }) = &item.echo {
             match (step, self.modified.get_mut(number)) {
-                (Step::Touch(_, Touch::Modify), Some(owed)) => *owed = item.echo.take(),
-                (Step::Touch(_, Touch::Modify), None) => drop(self.modified.insert(*number, None)),
-                (Step::Touch(_, Touch::Write), _) => drop(self.modified.remove(number)),
+                (EchoStep::Touch(_, Touch::Modify), Some(owed)) => *owed = item.echo.take(),
+                (EchoStep::Touch(_, Touch::Modify), None) => drop(self.modified.insert(*number, None)),
+                (EchoStep::Touch(_, Touch::Write), _) => drop(self.modified.remove(number)),
                 // The owed echo comes first, because its name may end now.
                 (_, Some(owed)) => {
                     self.batch.push_back(Item { echo: owed.take(), reaches: None, at: item.at })
@@ -283,12 +285,13 @@ impl Progress {
     fn owed(&self) -> OwedEchoes {
         let waiting =
             self.batch.iter().filter_map(|item| Some((item.echo.as_ref()?, item.reaches.is_none())));
-        let (mut owed, mut read_again) = (Vec::new(), HashSet::new());
+        let mut owed = Vec::new();
+        let mut read_again = HashSet::new();
         for (echo, is_put_off) in waiting.chain(self.modified.values().flatten().map(|echo| (echo, true))) {
             // The next program reads a waiting change again, and so all later ones of its file.
             if !is_put_off {
                 read_again.insert(echo.number);
-            } else if let Step::Touch(at, Touch::Modify) = &echo.step
+            } else if let EchoStep::Touch(at, Touch::Modify) = &echo.step
                 && !read_again.contains(&echo.number)
             {
                 owed.push((echo.number, at.clone()));
@@ -299,7 +302,7 @@ impl Progress {
 
     fn inherit(&mut self, owed: OwedEchoes) {
         for (number, at) in owed.0 {
-            let echo = Echo { step: Step::Touch(at, Touch::Modify), ..Echo::nudge(number) };
+            let echo = Echo { step: EchoStep::Touch(at, Touch::Modify), ..Echo::nudge(number) };
             self.push(Item { echo: Some(echo), reaches: None, at: runtime::now() });
         }
     }
@@ -324,7 +327,7 @@ impl Progress {
         while let Some(Item { echo: Some(echo), at, .. }) = self.batch.front_mut()
             && began.elapsed() < BATCH_MAX.1
         {
-            let makes_dir = matches!((echo.kind, &echo.step), (FileKind::Dir, Step::Create(_)));
+            let makes_dir = matches!((echo.kind, &echo.step), (FileKind::Dir, EchoStep::Create(_)));
             if !echoer.raise(echo) {
                 return;
             }
@@ -349,7 +352,7 @@ pub(crate) struct Echoes(Arc<Mutex<Progress>>);
 pub(crate) struct Paused(OwnedMutexGuard<Progress>);
 
 impl Paused {
-    pub(crate) fn positions(&self) -> Vec<Position> {
+    pub(crate) fn positions(&self) -> Vec<EchoPosition> {
         self.0.positions.clone()
     }
 
@@ -385,7 +388,8 @@ impl Echoes {
             .into_iter()
             .enumerate()
             .map(|(index, feed)| Box::pin(feed.read(index, inotify.clone(), sender.clone())));
-        let (reading, stop) = (futures::future::join_all(readers), tasks.stopping());
+        let reading = futures::future::join_all(readers);
+        let stop = tasks.stopping();
         let raising = self.clone().raise(inotify.clone(), device, receiver);
         tasks.spawn("mount-notify", async move {
             // Nobody watches a mount that has stopped.
@@ -399,7 +403,8 @@ impl Echoes {
 
     /// Prepares a new filesystem after [`Echoes::start`]. Fails if echoes cannot work on this machine.
     pub(crate) async fn prepare(&self, inotify: &Arc<Inotify>, device: Device) -> Result<(), Errno> {
-        let (paused, inotify) = (self.pause().await, inotify.clone());
+        let paused = self.pause().await;
+        let inotify = inotify.clone();
         runtime::blocking("mount-echo", move || {
             let _paused = paused;
             Echoer::with(&inotify, &device, |echoer| echoer.prepare())
@@ -413,7 +418,9 @@ impl Echoes {
     }
 
     async fn raise(self, inotify: Arc<Inotify>, device: Device, mut queue: mpsc::Receiver<Item>) {
-        let (failures, mut period_end, mut first) = (Failures::new(), runtime::now(), None);
+        let failures = Failures::new();
+        let mut period_end = runtime::now();
+        let mut first = None;
         loop {
             let Paused(mut progress) = self.pause().await;
             if runtime::now() >= period_end {
@@ -433,7 +440,8 @@ impl Echoes {
                 }
                 continue;
             }
-            let (own, device) = (inotify.clone(), device.clone());
+            let own = inotify.clone();
+            let device = device.clone();
             // The thread keeps the lock, because it goes on if this task is stopped.
             let (raised, has_advanced) = runtime::blocking("mount-echo", move || {
                 let len = progress.batch.len();
@@ -463,9 +471,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_modify_that_was_put_off_passes_to_the_next_program() {
-        let at: Place = (1, [b'f'].into());
-        let echo = Echo { step: Step::Touch(at.clone(), Touch::Modify), ..Echo::nudge(2) };
-        let (mut old, mut new) = (Progress::default(), Progress::default());
+        let at: EchoName = (1, [b'f'].into());
+        let echo = Echo { step: EchoStep::Touch(at.clone(), Touch::Modify), ..Echo::nudge(2) };
+        let mut old = Progress::default();
+        let mut new = Progress::default();
         for _ in 0..2 {
             old.push(Item { echo: Some(echo.clone()), reaches: Some((0, None)), at: runtime::now() });
         }

@@ -22,12 +22,12 @@ const NAME_OVERHEAD: usize = 112;
 const DEPTH_MAX: usize = 256;
 
 /// A name and the `st_ino` of its inode. Programs may know several inodes under one name.
-pub(super) type Link = (Arc<[u8]>, u64);
+pub(super) type KnownLink = (Arc<[u8]>, u64);
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Listing {
+pub(super) struct KnownListing {
     /// Each with its kind, and since when programs may know it. `None` if an echo tells all of them.
-    pub(super) links: HashMap<Link, (FileKind, Option<Instant>)>,
+    pub(super) links: HashMap<KnownLink, (FileKind, Option<Instant>)>,
     /// True if a program has read the directory.
     pub(super) is_read: bool,
     /// True if the names were dropped for lack of room.
@@ -37,18 +37,18 @@ pub(super) struct Listing {
 #[derive(Debug, Default)]
 pub(super) struct KnownNames {
     /// The known names in each directory, by its `st_ino`.
-    pub(super) dirs: HashMap<u64, Listing>,
+    pub(super) dirs: HashMap<u64, KnownListing>,
     /// The directories of `-o notify`, by the index of their feed.
     pub(super) tops: HashMap<usize, u64>,
     len: usize,
 }
 
-fn weight(link: &Link) -> usize {
+fn weight(link: &KnownLink) -> usize {
     NAME_OVERHEAD + link.0.len()
 }
 
 impl KnownNames {
-    fn add(&mut self, dir: u64, link: Link, kind: FileKind) {
+    fn add(&mut self, dir: u64, link: KnownLink, kind: FileKind) {
         if let Some(listing) = self.dirs.get_mut(&dir).filter(|listing| !listing.is_lost) {
             listing.links.entry(link).or_insert_with_key(|link| {
                 self.len += weight(link);
@@ -57,7 +57,7 @@ impl KnownNames {
         }
     }
 
-    pub(super) fn remove(&mut self, dir: u64, link: &Link) {
+    pub(super) fn remove(&mut self, dir: u64, link: &KnownLink) {
         if self.dirs.get_mut(&dir).and_then(|listing| listing.links.remove(link)).is_some() {
             self.len -= weight(link);
         }
@@ -81,15 +81,18 @@ impl KnownNames {
             && let Some((.., dir)) = ranks.pop()
         {
             self.remove_dir(dir);
-            self.dirs.insert(dir, Listing { is_read: true, is_lost: true, ..Listing::default() });
+            self.dirs.insert(dir, KnownListing { is_read: true, is_lost: true, ..KnownListing::default() });
         }
     }
 
     /// `top`, and the directories that are known below it.
     pub(super) fn below(&self, top: u64) -> Vec<u64> {
-        let (mut found, mut left) = (HashSet::new(), vec![top]);
+        let mut found = HashSet::new();
+        let mut left = vec![top];
         while let Some(dir) = left.pop() {
-            if let Some(listing) = self.dirs.get(&dir).filter(|_| found.insert(dir)) {
+            if let Some(listing) = self.dirs.get(&dir)
+                && found.insert(dir)
+            {
                 left.extend(listing.links.keys().map(|link| link.1));
             }
         }
@@ -104,7 +107,7 @@ pub(crate) struct HandedNames(Vec<HandedListing>);
 #[derive(Debug, Serialize, Deserialize)]
 struct HandedListing {
     dir: u64,
-    links: Vec<(Link, FileKind)>,
+    links: Vec<(KnownLink, FileKind)>,
     is_read: bool,
     is_lost: bool,
 }
@@ -119,13 +122,14 @@ impl Inotify {
 
     /// Notes that a program learns of a name.
     pub(in crate::fs) fn note_known(&self, dir: u64, name: &[u8], (number, kind): (u64, FileKind)) {
-        let (state, kernel) = (&self.state, &self.kernel);
+        let state = &self.state;
+        let kernel = &self.kernel;
         if !state.is_on() {
             return;
         }
         let mut known = state.known.lock();
         if !known.dirs.contains_key(&dir) && kernel.has(self.kernel.inode(dir)) {
-            known.dirs.insert(dir, Listing::default());
+            known.dirs.insert(dir, KnownListing::default());
         }
         known.add(dir, (name.into(), number), kind);
         if known.len > KNOWN_LEN_MAX {
@@ -145,7 +149,8 @@ impl Inotify {
         for (place, since) in echo.names().into_iter().zip([Some(runtime::now()), None]) {
             let Some((dir, name)) = place else { continue };
             self.note_known(*dir, name, (echo.number, echo.kind));
-            let (mut known, link) = (self.state.known.lock(), (name.clone(), echo.number));
+            let mut known = self.state.known.lock();
+            let link = (name.clone(), echo.number);
             if let Some(noted) = known.dirs.get_mut(dir).and_then(|listing| listing.links.get_mut(&link)) {
                 noted.1 = since;
             }
@@ -165,7 +170,7 @@ impl Inotify {
     }
 
     pub(crate) fn handed_names(&self) -> HandedNames {
-        let handed = |(dir, listing): (&u64, &Listing)| HandedListing {
+        let handed = |(dir, listing): (&u64, &KnownListing)| HandedListing {
             dir: *dir,
             links: listing.links.iter().map(|(link, (kind, _))| (link.clone(), *kind)).collect(),
             is_read: listing.is_read,
@@ -177,7 +182,7 @@ impl Inotify {
     pub(crate) fn inherit_names(&self, handed: HandedNames) {
         let mut known = self.state.known.lock();
         for HandedListing { dir, links, is_read, is_lost } in handed.0 {
-            known.dirs.insert(dir, Listing { is_read, is_lost, ..Listing::default() });
+            known.dirs.insert(dir, KnownListing { is_read, is_lost, ..KnownListing::default() });
             links.into_iter().for_each(|(link, kind)| known.add(dir, link, kind));
         }
     }
@@ -189,10 +194,12 @@ mod tests {
 
     #[test]
     fn names_outside_the_named_directories_go_first_and_then_the_deepest() {
-        let (top, inner, outside) = (2, 3, 4);
+        let top = 2;
+        let inner = 3;
+        let outside = 4;
         let mut known = KnownNames { tops: [(0, top)].into(), ..KnownNames::default() };
         for dir in [top, inner, outside] {
-            known.dirs.insert(dir, Listing::default());
+            known.dirs.insert(dir, KnownListing::default());
             known.add(dir, ([b'f'].into(), 9), FileKind::File);
         }
         for lost in [[false, false, true], [false, true, true]] {

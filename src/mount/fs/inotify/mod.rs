@@ -30,7 +30,7 @@ mod rescan;
 mod state;
 mod vacancies;
 
-pub(crate) use self::feeds::{Echoes, Feed, OwedEchoes, Paused, Position};
+pub(crate) use self::feeds::{EchoPosition, Echoes, Feed, OwedEchoes, Paused};
 pub(crate) use self::known::HandedNames;
 
 use std::path::PathBuf;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::answers::LOOK_PERIOD;
 use super::{Inotify, Interceptor};
 use crate::fs::caller::SystemCall;
-use crate::fs::kernel::Attempt;
+use crate::fs::kernel::MoveAttempt;
 use crate::fuse::{Answer, Errno, Inside, Interrupt, Op, Request};
 use crate::runtime;
 
@@ -23,7 +23,9 @@ const RENAMES: [libc::c_long; 8] = [libc::SYS_renameat2, 38, 82, 264, 302, 329, 
 impl Inotify {
     /// Makes a system call of an echo, after the moves of other callers.
     pub(super) fn call_between_moves<T>(&self, inside: &Inside<'_>, call: impl FnOnce() -> T) -> T {
-        let (state, kernel, began) = (&self.state, &self.kernel, runtime::now());
+        let state = &self.state;
+        let kernel = &self.kernel;
+        let began = runtime::now();
         // Flag first, then look; a lookup does both in the other order.
         state.is_calling.store(true, SeqCst);
         while began.elapsed() < MOVE_MAX
@@ -42,7 +44,9 @@ impl Inotify {
 impl Interceptor<'_> {
     /// Answers a request of another caller.
     pub(super) async fn serve_moving(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let (kernel, thread, dir) = (&self.inotify.kernel, request.caller.pid, request.inode);
+        let kernel = &self.inotify.kernel;
+        let thread = request.caller.pid;
+        let dir = request.inode;
         let is_lookup = matches!(request.op, Op::Lookup { .. });
         let has_move = |wanted| {
             is_lookup
@@ -52,15 +56,15 @@ impl Interceptor<'_> {
         };
         // A rename holds the locks itself.
         let can_move = |call: SystemCall| !call.is_of_worker && !RENAMES.contains(&call.number);
-        if has_move(Attempt::Crossed)
+        if has_move(MoveAttempt::Crossed)
             && Box::pin(SystemCall::of(thread)).await.is_some_and(can_move)
             && self.echo_returns(MOVE_MAX / 2).await
         {
-            kernel.mark_moves(thread, dir, Attempt::Excused);
+            kernel.mark_moves(thread, dir, MoveAttempt::Excused);
         }
         let answer = self.next.serve(request, interrupt).await;
-        if has_move(Attempt::Free) && !self.echo_returns(CALL_MAX).await {
-            kernel.mark_moves(thread, dir, Attempt::Crossed);
+        if has_move(MoveAttempt::Free) && !self.echo_returns(CALL_MAX).await {
+            kernel.mark_moves(thread, dir, MoveAttempt::Crossed);
         }
         answer
     }

@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use super::Inotify;
-use super::echo::{Echo, Place, Step, Touch};
-use super::known::Link;
+use super::echo::{Echo, EchoName, EchoStep, Touch};
+use super::known::KnownLink;
 use crate::client::ClientError;
 use crate::fs::convert::errno;
 use crate::fuse::Errno;
@@ -35,7 +35,7 @@ pub(super) struct Rescan {
     tasks: Vec<Task>,
     /// Whether each directory lies below the top.
     is_inside: HashMap<u64, bool>,
-    departed: HashSet<Place>,
+    departed: HashSet<EchoName>,
 }
 
 impl Rescan {
@@ -68,7 +68,7 @@ impl Rescan {
             Task::Departures(dir) => self.departures(inotify, dir).await,
             Task::Arrivals(dir, after) => self.arrivals(inotify, dir, after).await,
             Task::Top => inotify.place_of_dir(inotify.kernel.inode(self.top)).await.map(|place| {
-                Vec::from_iter(place.map(|at| Echo::of((self.top, FileKind::Dir), Step::Find(at))))
+                Vec::from_iter(place.map(|at| Echo::of((self.top, FileKind::Dir), EchoStep::Find(at))))
             }),
             Task::Nudges => Ok(inotify.kernel.numbers().into_iter().map(Echo::nudge).collect()),
         };
@@ -110,13 +110,16 @@ impl Rescan {
             self.departed.extend(place.clone());
             return Ok(Vec::from_iter(place.map(|at| Echo::departure((dir, FileKind::Dir), at, true))));
         }
-        let (reader, mut gone) = (inotify.reader_of(inotify.kernel.inode(dir)).await?, listing.links);
+        let reader = inotify.reader_of(inotify.kernel.inode(dir)).await?;
+        let mut gone = listing.links;
         let mut without_file: HashSet<_> = gone.keys().map(|link| link.0.clone()).collect();
         let mut next = Some(Cookie(0));
-        while let Some(after) = next.filter(|_| !gone.is_empty()) {
+        while let Some(after) = next
+            && !gone.is_empty()
+        {
             let (entries, is_end) =
                 reader.readdir_page(inotify.kernel.inode(dir), after, Query::READDIR_MAX, false).await?;
-            next = entries.last().filter(|_| !is_end).map(|last| last.cookie);
+            next = if is_end { None } else { entries.last().map(|last| last.cookie) };
             for entry in entries {
                 gone.remove(&(entry.name.as_bytes().into(), inotify.kernel.number(entry.inode)));
                 if entry.kind != FileKind::Dir {
@@ -154,25 +157,29 @@ impl Rescan {
         let reader = inotify.reader_of(inotify.kernel.inode(dir)).await?;
         let (entries, is_end) =
             reader.page_with_attrs(inotify.kernel.inode(dir), after, Query::READDIR_MAX).await?;
-        self.tasks.extend(entries.last().filter(|_| !is_end).map(|last| Task::Arrivals(dir, last.cookie)));
+        if !is_end {
+            self.tasks.extend(entries.last().map(|last| Task::Arrivals(dir, last.cookie)));
+        }
         let mut echoes = Vec::new();
         for entry in entries {
             let attr = &entry.seen.attr;
-            let (file, at): (_, Place) =
-                ((inotify.kernel.number(attr.inode), attr.kind), (dir, entry.name.as_bytes().into()));
+            let file = (inotify.kernel.number(attr.inode), attr.kind);
+            let at: EchoName = (dir, entry.name.as_bytes().into());
             let is_recent = self.is_recent(attr);
             let is_new = self.departed.contains(&at)
                 || self.is_new(inotify, dir, &(at.1.clone(), file.0)).unwrap_or(is_recent);
-            echoes.extend(is_new.then(|| Echo::of(file, Step::Find(at.clone()))));
+            echoes.extend(is_new.then(|| Echo::of(file, EchoStep::Find(at.clone()))));
             let is_written = attr.kind == FileKind::File && (is_new || is_recent);
-            echoes
-                .push(Echo::of(file, Step::Touch(at, if is_written { Touch::Write } else { Touch::Attrib })));
+            echoes.push(Echo::of(
+                file,
+                EchoStep::Touch(at, if is_written { Touch::Write } else { Touch::Attrib }),
+            ));
         }
         Ok(echoes)
     }
 
     /// Whether a watcher may have missed a name. `None` if no program has listed its directory.
-    fn is_new(&self, inotify: &Inotify, dir: u64, link: &Link) -> Option<bool> {
+    fn is_new(&self, inotify: &Inotify, dir: u64, link: &KnownLink) -> Option<bool> {
         let known = inotify.state.known.lock();
         let listing = known.dirs.get(&dir)?;
         match listing.links.get(link) {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 
 use parking_lot::Mutex;
 
-use super::echo::Place;
+use super::echo::EchoName;
 use super::known::KnownNames;
 use crate::fs::kernel::Dentry;
 use crate::fuse::{Device, Errno};
@@ -30,7 +30,7 @@ pub(super) struct EchoState {
     /// How many requests for names and attributes other callers have begun, and how many have ended.
     pub(super) scan_counts: [AtomicU64; 2],
     /// Where a directory is now, if its rename was refused because it has moved on.
-    pub(super) true_place: Mutex<Option<Place>>,
+    pub(super) true_place: Mutex<Option<EchoName>>,
     /// True during a system call of an echo.
     pub(super) is_calling: AtomicBool,
     /// A sequence counter, as in a seqlock: it is odd while an echo renames.
@@ -88,7 +88,7 @@ pub(super) struct AnswerPlan {
     pub(super) loser: Option<u64>,
     /// The node that stands in for the changed inode.
     pub(super) dummy: u64,
-    pub(super) names: Vec<(Dentry, Role)>,
+    pub(super) names: Vec<(Dentry, LookupRole)>,
     pub(super) shift: Option<Shift>,
     /// True if the name of a target may be older than a few minutes.
     pub(super) is_old: bool,
@@ -108,7 +108,7 @@ pub(super) struct AnswerPlan {
 
 /// What the lookup of a name is to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum LookupRole {
     /// Nothing, so that the name can be made.
     Target,
     /// The dummy, so that the name can be removed.

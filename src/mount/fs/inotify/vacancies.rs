@@ -31,10 +31,12 @@ impl Interceptor<'_> {
         request: Request,
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
-        let (state, kernel) = (&self.inotify.state, &self.inotify.kernel);
+        let state = &self.inotify.state;
+        let kernel = &self.inotify.kernel;
         let (node, attr) = match shift {
             Shift::Aside(name) => {
-                let (now, node) = (self.true_child(&name).await?, kernel.named(&name).ok_or(REFUSED)?);
+                let now = self.true_child(&name).await?;
+                let node = kernel.named(&name).ok_or(REFUSED)?;
                 let (attr, _) = self.true_attr(node, request, interrupt).await?;
                 if attr.kind != FileKind::Dir || kernel.is_at(node, &name) != Some(true) {
                     return Err(REFUSED);
@@ -71,7 +73,8 @@ impl Interceptor<'_> {
 
     /// Prepares the request of another caller. A miss of a spare name would detach the mounts below it.
     pub(super) async fn pass_vacancy(&self, request: &mut Request) {
-        let (state, dir) = (&self.inotify.state, request.inode);
+        let state = &self.inotify.state;
+        let dir = request.inode;
         if matches!(request.op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Opendir { .. }) {
             wait_while(CONTENDED_MAX, || state.contended.load(SeqCst) == dir).await;
         }

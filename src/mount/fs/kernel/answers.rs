@@ -10,8 +10,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::wakeup::Wakeup;
 use crate::client::SLACK;
+use crate::fs::wakeup::Wakeup;
 use crate::runtime::Instant;
 
 /// The kernel counts a time to live in ticks of at most this length.
@@ -104,7 +104,8 @@ impl Answers {
         let mut nodes = Vec::new();
         for answer in self.untaken.values_mut().chain(self.late.iter_mut().map(|(answer, _)| answer)) {
             if !answer.is_outdated && answer.nodes().any(&is_meant) {
-                (answer.is_outdated, self.has_outdated) = (true, true);
+                answer.is_outdated = true;
+                self.has_outdated = true;
                 nodes.extend(answer.nodes());
             }
         }
@@ -174,7 +175,8 @@ mod tests {
 
     #[test]
     fn a_directory_waits_until_an_outdated_name_is_taken_and_has_expired() {
-        let (mut answers, start) = (Answers::default(), crate::runtime::now());
+        let mut answers = Answers::default();
+        let start = crate::runtime::now();
         let lookup = answers.arrive(1, DIR, start);
         assert!(answers.give(lookup, FILE, TICK));
         assert_eq!(answers.give_up(|node| node == FILE), [FILE, DIR]);
@@ -191,7 +193,8 @@ mod tests {
 
     #[test]
     fn an_answer_that_was_taken_in_time_is_forgotten() {
-        let (mut answers, start) = (Answers::default(), crate::runtime::now());
+        let mut answers = Answers::default();
+        let start = crate::runtime::now();
         let lookup = answers.arrive(1, DIR, start);
         assert!(answers.give(lookup, FILE, TICK));
         let next = answers.arrive(1, FILE, start + TICK / 4);

@@ -7,10 +7,10 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use super::wakeup::STARVED_MAX;
 use crate::client::Client;
 use crate::fs::caller;
 use crate::fs::convert::errno;
+use crate::fs::wakeup::STARVED_MAX;
 use crate::fuse::{Caller, Errno};
 use crate::runtime::{self, Instant};
 use crate::types::{Attr, Cred, FileKind, InodeId};

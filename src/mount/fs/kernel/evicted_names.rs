@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn doubt_covers_only_forgotten_names_until_they_are_too_many() {
-        let (mut names, now) = (EvictedNames::default(), crate::runtime::now());
+        let mut names = EvictedNames::default();
+        let now = crate::runtime::now();
         names.add(vec![hash("old")], now);
         assert!(names.may_have("old", now) && !names.may_have("new", now));
         (0..EVICTIONS_MAX).for_each(|_| names.add(Vec::new(), now));

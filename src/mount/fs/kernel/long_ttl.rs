@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn only_the_directory_that_has_a_changed_file_waits_and_only_for_that_file() {
-        let (mut long_ttls, start) = (LongTtls::default(), crate::runtime::now());
+        let mut long_ttls = LongTtls::default();
+        let start = crate::runtime::now();
         let now = start + LIFE / 2;
         assert!(long_ttls.give(2, 7, start) && long_ttls.give(3, 8, now) && long_ttls.give(2, 9, now));
         assert!(!long_ttls.moved(7, [2, 3], now));
@@ -101,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_full_table_gives_the_long_life_again_when_names_have_expired() {
-        let (mut long_ttls, now) = (LongTtls::default(), crate::runtime::now());
+        let mut long_ttls = LongTtls::default();
+        let now = crate::runtime::now();
         assert_eq!((3..).take_while(|file| long_ttls.give(2, *file, now)).count(), FILES_MAX);
         assert!(long_ttls.give(2, 3, now + KEPT) && long_ttls.files.len() == 1);
     }

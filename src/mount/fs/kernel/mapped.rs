@@ -16,10 +16,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::KernelCache;
-use super::inode::{KernelInode, Write};
 use crate::client::{Client, File};
 use crate::fs::Common;
 use crate::fs::convert::errno;
+use crate::fs::kernel_inode::{KernelInode, Write};
 use crate::fs::open_files::writer::Writer;
 use crate::fs::open_files::{OpenFile, OpenInodes};
 use crate::fuse::{Answer, Errno, Notifier};
@@ -62,6 +62,7 @@ impl Mappings {
         // During a truncate the kernel cannot drop pages.
         let dropped = if truncates { Ok(()) } else { self.unmask(attr.inode).await };
         kernel.sizes.set(attr.size);
+        kernel.refused.lock().cut(attr.size);
         kernel.truncate_guard.synced(attr.version);
         dropped
     }
@@ -138,7 +139,9 @@ impl Mappings {
 
     /// Stores bytes that bypass the kernel's pages.
     pub(super) async fn write_direct(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
-        let (kernel, inode, len) = (&open.kernel, open.file.inode(), write.data.len() as u64);
+        let kernel = &open.kernel;
+        let inode = open.file.inode();
+        let len = write.data.len() as u64;
         let writing = kernel.mapped_writes.begin(write.range());
         if kernel.has_pages() {
             // Written-back pages that are being stored right now do not skip this range yet.

@@ -3,11 +3,11 @@
 //! A FUSE server cannot look into these caches, so the mount keeps a shadow copy of what it has told the
 //! kernel. When the client gives up a lease, this copy shows which answers the kernel may still use. The
 //! mount invalidates those, and delays the requests that could rely on them until they have expired. Most
-//! files of this folder work around one behaviour of the kernel; docs/kernel-workarounds.md lists them.
+//! files of this folder work around one behaviour of the kernel; `README.md` lists them.
 //!
 //! Live requests pass `serve`. [`KernelCache`] follows inodes, names and answers with a time to live; the
 //! client calls it when it gives up a lease or a delegation, and when the cluster asks who holds an orphan.
-//! [`KernelInode`] follows the size and the pages of an open file.
+//! `kernel_inode` follows the size and the pages of an open file.
 //!
 //! Holds: a caller that wakes late keeps no answer beyond a change (`answers`). An orphan lives while the
 //! kernel has it (`nodes`); the mount drops the orphan's names, so that only programs keep it.
@@ -18,27 +18,20 @@ mod busy_dirs;
 mod by_handle;
 mod create_race;
 mod evicted_names;
-mod growth;
-mod inode;
 mod long_ttl;
 mod lost_pages;
 mod mapped;
-mod mapped_writes;
 mod nodes;
 mod owner_cache;
-mod page_basis;
 mod page_cache;
+pub(super) mod page_faults;
 mod pinned_reads;
 mod protected_links;
 mod refused_lookups;
 mod search_rights;
 mod serve;
-mod size_limit;
-mod sizes;
 #[cfg(test)]
 mod tests;
-mod truncate_guard;
-mod wakeup;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -50,9 +43,10 @@ use parking_lot::Mutex;
 use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
-use self::wakeup::STARVED_MAX;
 use super::caller;
 use super::convert::{ACCESS_LIST, DEFAULT_LIST};
+use super::kernel_inode::{KernelInode, Owner};
+use super::wakeup::STARVED_MAX;
 use crate::client::Kernel;
 use crate::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
 use crate::runtime::{self, Instant};
@@ -62,19 +56,17 @@ pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
 use self::busy_dirs::{BusyDirs, Running};
 pub(super) use self::create_race::CreateRaces;
-pub(super) use self::inode::{HandedKernelInode, KernelInode, Write};
 use self::long_ttl::{LIFE, LongTtls};
 pub(super) use self::lost_pages::LostPages;
 pub(super) use self::mapped::Mappings;
 use self::nodes::Nodes;
-pub(super) use self::nodes::{Attempt, Dentry, HandedNodes, number_of};
-pub(super) use self::owner_cache::{Owner, OwnerCache};
+pub(super) use self::nodes::{Dentry, HandedNodes, MoveAttempt, number_of};
+pub(super) use self::owner_cache::OwnerCache;
 pub(super) use self::page_cache::PageCache;
-pub(super) use self::pinned_reads::{Piece, PinnedReads};
+pub(super) use self::pinned_reads::{PinnedReads, ReadRequest};
 pub(super) use self::protected_links::check_link_source;
 pub(super) use self::search_rights::SearchRights;
 pub(super) use self::serve::Workarounds;
-pub(super) use self::size_limit::SizeLimits;
 
 /// A directory is quiet after this time without a request.
 const QUIET: Duration = Duration::from_millis(20);
@@ -171,7 +163,8 @@ impl KernelCache {
             && state.answers.is_undisturbed(arrival)
             && state.long_ttls.give(arrival.node, entry.inode, runtime::now())
         {
-            (entry.entry_ttl, entry.attr_ttl) = (LIFE, LIFE);
+            entry.entry_ttl = LIFE;
+            entry.attr_ttl = LIFE;
         }
     }
 
@@ -319,7 +312,9 @@ impl KernelCache {
     }
 
     fn rename(&self, thread: u32, names: [Dentry; 2], exchanges: bool) {
-        let (mut state, now, mut outdated) = (self.state.lock(), runtime::now(), Vec::new());
+        let mut state = self.state.lock();
+        let now = runtime::now();
+        let mut outdated = Vec::new();
         let [source, target] = &names;
         for (from, to) in [(source, target)].into_iter().chain(exchanges.then_some((target, source))) {
             if state.nodes.named(from).is_some_and(|node| state.long_ttls.moved(node, [from.0, to.0], now)) {
@@ -357,12 +352,12 @@ impl KernelCache {
     }
 
     /// True if one of the [open moves](Nodes::open_moves) is wanted.
-    pub(super) fn is_moving(&self, is_wanted: impl Fn(Arrival, Attempt) -> bool) -> bool {
+    pub(super) fn is_moving(&self, is_wanted: impl Fn(Arrival, MoveAttempt) -> bool) -> bool {
         self.state.lock().nodes.open_moves().any(|(lookup, attempt)| is_wanted(lookup, *attempt))
     }
 
     /// Marks the open moves of `thread` into `dir`.
-    pub(super) fn mark_moves(&self, thread: u32, dir: u64, mark: Attempt) {
+    pub(super) fn mark_moves(&self, thread: u32, dir: u64, mark: MoveAttempt) {
         let mut state = self.state.lock();
         let own =
             state.nodes.open_moves().filter(|(lookup, _)| (lookup.thread, lookup.node) == (thread, dir));

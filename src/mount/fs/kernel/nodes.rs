@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::answers::Arrival;
 use super::evicted_names::{self, EvictedNames};
-use super::wakeup::STARVED_MAX;
+use crate::fs::wakeup::STARVED_MAX;
 use crate::fuse::{Attr, Request};
 use crate::runtime::Instant;
 use crate::types::{FileKind, Timestamp};
@@ -81,7 +81,7 @@ struct More {
 
 /// What an echo has to do with a move. The kernel cannot move a directory while an echo holds its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::fs) enum Attempt {
+pub(in crate::fs) enum MoveAttempt {
     Free,
     /// An echo was in the way.
     Crossed,
@@ -95,7 +95,7 @@ struct Move {
     lookup: Arrival,
     node: u64,
     has_failed: bool,
-    attempt: Attempt,
+    attempt: MoveAttempt,
 }
 
 #[derive(Debug, Default)]
@@ -170,8 +170,9 @@ impl Nodes {
             earlier.lookup.thread == lookup.thread && (is_same || earlier.has_failed)
         };
         if let Some(earlier) = self.moves.iter_mut().find(|earlier| repeats(earlier)) {
-            if earlier.attempt == Attempt::Excused && !earlier.has_failed {
-                (earlier.lookup, earlier.attempt) = (lookup, Attempt::Free);
+            if earlier.attempt == MoveAttempt::Excused && !earlier.has_failed {
+                earlier.lookup = lookup;
+                earlier.attempt = MoveAttempt::Free;
                 return node;
             }
             earlier.has_failed = true;
@@ -180,12 +181,12 @@ impl Nodes {
         if self.moves.len() >= MOVES_MAX {
             self.moves.remove(0);
         }
-        self.moves.push(Move { lookup, node, has_failed: false, attempt: Attempt::Free });
+        self.moves.push(Move { lookup, node, has_failed: false, attempt: MoveAttempt::Free });
         node
     }
 
     /// The lookups whose directories the kernel may still have to move.
-    pub(super) fn open_moves(&mut self) -> impl Iterator<Item = (Arrival, &mut Attempt)> {
+    pub(super) fn open_moves(&mut self) -> impl Iterator<Item = (Arrival, &mut MoveAttempt)> {
         let nodes = &self.nodes;
         self.moves.iter_mut().filter_map(move |Move { lookup, node, has_failed, attempt }| {
             let is_open = !*has_failed && nodes.get(&key(*node))?.parent != Some(lookup.node);
@@ -289,8 +290,14 @@ impl Nodes {
     pub(super) fn last_attr(&self, id: u64) -> Option<Attr> {
         let Node { rights: [mode, uid, gid], more, .. } = *self.nodes.get(&key(id))?;
         let (kind, size, ctime) = more.last?;
-        let (inode, atime, mtime, btime) = (number_of(id), ctime, ctime, ctime);
-        let (nlink, rdev, blocks, block_size) = (1, 0, 0, 0);
+        let inode = number_of(id);
+        let atime = ctime;
+        let mtime = ctime;
+        let btime = ctime;
+        let nlink = 1;
+        let rdev = 0;
+        let blocks = 0;
+        let block_size = 0;
         Some(Attr {
             inode,
             kind,
@@ -453,7 +460,8 @@ impl Nodes {
     pub(super) fn rename(&mut self, thread: u32, [from, to]: [Dentry; 2], exchanges: bool, now: Instant) {
         self.moves.retain(|earlier| earlier.lookup.thread != thread || !earlier.has_failed);
         let [source, target] = [&from, &to].map(|name| self.name(name.clone(), None, now));
-        for (name, id) in [(to, source), (from, target.filter(|_| exchanges))] {
+        let exchanged = if exchanges { target } else { None };
+        for (name, id) in [(to, source), (from, exchanged)] {
             if let Some(node) = id.and_then(|id| self.nodes.get_mut(&key(id))) {
                 node.parent = Some(name.0);
             }
@@ -526,7 +534,8 @@ impl Nodes {
                 names: node.names.clone(),
             }
         });
-        let (evicted_max, has_lost_lists) = (self.evicted_max, Some(self.has_lost_lists));
+        let evicted_max = self.evicted_max;
+        let has_lost_lists = Some(self.has_lost_lists);
         HandedNodes { nodes: nodes.collect(), misses: self.misses.clone(), evicted_max, has_lost_lists }
     }
 

@@ -10,55 +10,16 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use super::KernelCache;
 use crate::fs::Common;
+use crate::fs::kernel_inode::Owner;
 use crate::fs::open_files::OpenInodes;
-use crate::types::{Attr, Cred, InodeId, Version};
+use crate::types::{Attr, Cred, InodeId};
 
 /// The number of slots. One system call may look an inode up and then change it. There are enough slots that
 /// the inode's owner stays in its slot between these two requests.
 const SLOTS: usize = 4096;
-
-/// The owner and the group that an inode had in one of its versions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::fs) struct Owner {
-    inode: InodeId,
-    version: Version,
-    uid: u32,
-    gid: u32,
-}
-
-impl Owner {
-    /// Marks an empty slot: inode 0 does not exist.
-    const NONE: Self = Self { inode: InodeId(0), version: Version(0), uid: 0, gid: 0 };
-
-    pub(in crate::fs) fn of(attr: &Attr) -> Self {
-        Self { inode: attr.inode, version: attr.version, uid: attr.uid, gid: attr.gid }
-    }
-
-    /// An owner from an unknown version, which every later answer replaces.
-    pub(super) fn noted(inode: InodeId, uid: u32, gid: u32) -> Self {
-        Self { inode, version: Version(0), uid, gid }
-    }
-
-    pub(in crate::fs) fn inode(&self) -> InodeId {
-        self.inode
-    }
-
-    /// Records an owner that is reported to the kernel. Answers may overtake each other, so this function
-    /// keeps the owner from the newest version, as the kernel does.
-    pub(in crate::fs) fn tell(&mut self, told: Self) {
-        if told.inode != self.inode || told.version >= self.version {
-            *self = told;
-        }
-    }
-
-    pub(in crate::fs) fn cred(self) -> Cred {
-        Cred { uid: self.uid, gid: self.gid, groups: Vec::new() }
-    }
-}
 
 /// The table of owners. Several inodes may share a slot.
 #[derive(Debug)]
@@ -115,6 +76,7 @@ impl OwnerCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Version;
 
     #[test]
     fn the_owner_is_the_one_that_the_kernel_learned_last() {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::{Arrival, KernelCache};
 use crate::client::Client;
 use crate::fs::convert::flag;
-use crate::fs::locks::fence::Fence;
+use crate::fs::fence::Fence;
 use crate::fs::open_files::{OpenFile, OpenInodes};
 use crate::fs::{Common, TTL};
 use crate::fuse::{Answer, Entry, Notifier};
@@ -107,7 +107,8 @@ impl PageCache {
     /// Call this before an answer is noted. If it has the attributes of a directory, returns when the kernel
     /// has no wrong name with the long TTL there.
     pub(super) async fn await_long_ttls(&self, node: u64, answer: &mut Answer) {
-        let (kernel, client) = (&self.kernel, &self.client);
+        let kernel = &self.kernel;
+        let client = &self.client;
         let Some(last) = kernel.long_ttl_until() else { return };
         match answer {
             Answer::Attr { attr, ttl } if attr.kind == FileKind::Dir => {
@@ -147,7 +148,8 @@ impl PageCache {
 
     /// Notes an open that reads through the pages. True if the pages of earlier opens are still right.
     pub(in crate::fs) fn keeps_pages(&self, attr: &Attr, handle: u64) -> bool {
-        let (state, mut files) = ((attr.version, attr.ctime), self.last_drops.lock());
+        let state = (attr.version, attr.ctime);
+        let mut files = self.last_drops.lock();
         let used = runtime::now();
         match files.get_mut(&attr.inode) {
             Some(last) if last.state == state && last.unproven.is_none() => last.used = used,

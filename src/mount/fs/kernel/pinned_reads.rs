@@ -22,11 +22,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::KernelCache;
-use super::inode::{KernelInode, Write};
 use super::mapped::Mappings;
 use crate::fs::Common;
 use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use crate::fs::convert::errno;
+use crate::fs::kernel_inode::{KernelInode, Write};
 use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
 use crate::fuse::read_buffers::{self, Mapping, Read};
 use crate::fuse::{Caller, Errno, Notifier};
@@ -80,7 +80,7 @@ struct Signs {
 
 /// A read request.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::fs) struct Piece {
+pub(in crate::fs) struct ReadRequest {
     pub(in crate::fs) thread: u32,
     /// The `st_ino` of the file that is read.
     pub(in crate::fs) source: u64,
@@ -120,7 +120,8 @@ impl Tracker {
 
     /// Notes that the kernel writes pages of a file back.
     fn written_back(&self, inode: InodeId) {
-        let (mut state, now) = (self.state.lock(), Some(runtime::now()));
+        let mut state = self.state.lock();
+        let now = Some(runtime::now());
         state.written_back = now;
         state.files.entry(inode).and_modify(|file| file.1 = now);
     }
@@ -135,10 +136,12 @@ impl Tracker {
         if thread == 0 || !self.has_files.load(Ordering::SeqCst) {
             return None;
         }
-        let (mut state, now) = (self.state.lock(), runtime::now());
+        let mut state = self.state.lock();
+        let now = runtime::now();
         let written_back = state.written_back;
         let thread = state.thread(thread);
-        let (paged, earlier) = (thread.paged.take(), thread.read.replace(now));
+        let paged = thread.paged.take();
+        let earlier = thread.read.replace(now);
         let first = paged.unwrap_or(arrived).min(arrived);
         let since = first.checked_sub(PINNING_MAX).max(earlier.filter(|at| *at <= arrived)).unwrap_or(first);
         let has_reason = paged.is_some()
@@ -197,10 +200,14 @@ impl PinnedReads {
     }
 
     /// Call this before a direct read is answered with `parts`. Fails if they might not arrive.
-    pub(in crate::fs) async fn secure(&self, piece: Piece, parts: &[Bytes]) -> Result<(), Errno> {
-        let (tracker, thread) = (&self.tracker, piece.thread);
+    pub(in crate::fs) async fn secure(&self, piece: ReadRequest, parts: &[Bytes]) -> Result<(), Errno> {
+        let tracker = &self.tracker;
+        let thread = piece.thread;
         let has_bytes = parts.iter().any(|part| !part.is_empty());
-        let Some(signs) = tracker.signs(thread, piece.arrived).filter(|_| has_bytes) else { return Ok(()) };
+        let Some(signs) = tracker.signs(thread, piece.arrived) else { return Ok(()) };
+        if !has_bytes {
+            return Ok(());
+        }
         let began = runtime::now();
         let lines =
             move || Some(caller::proc_file(thread, "maps")?.lines().filter_map(Mapping::parse).collect());
@@ -222,11 +229,12 @@ impl PinnedReads {
         &self,
         files: &[Mapping],
         rings: Vec<Mapping>,
-        piece: Piece,
+        piece: ReadRequest,
         signs: Signs,
         parts: &[Bytes],
     ) -> Result<(), Errno> {
-        let (tracker, Piece { thread, offset, .. }) = (&self.tracker, piece);
+        let tracker = &self.tracker;
+        let ReadRequest { thread, offset, .. } = piece;
         let Some(call) = SystemCall::of(thread).await else { return Ok(()) };
         let rings: Arc<[Mapping]> = rings.into();
         let entered = rings.clone();
@@ -275,17 +283,24 @@ impl PinnedReads {
         &self,
         files: &[Mapping],
         reads: &[Read],
-        piece: Piece,
+        piece: ReadRequest,
         bytes: Bytes,
     ) -> Result<bool, Errno> {
-        let (device, mut is_found) = ((0, self.kernel.minor()), false);
+        let device = (0, self.kernel.minor());
+        let mut is_found = false;
         for read in reads {
             let first = match read.fd {
                 Some(fd) => Descriptor::of(piece.thread, fd, piece.source)
                     .await
                     .filter(|descriptor| descriptor.device == device)
                     .and_then(|descriptor| read.offset.or((reads.len() == 1).then_some(descriptor.position))),
-                None => read.offset.filter(|_| reads.len() == 1),
+                None => {
+                    if reads.len() == 1 {
+                        read.offset
+                    } else {
+                        None
+                    }
+                }
             };
             let Some(done) = first.and_then(|first| piece.offset.checked_sub(first)) else { continue };
             is_found = true;
@@ -336,7 +351,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_thread_is_spared_only_for_a_while_and_without_a_reason() {
-        let (tracker, kernel) = (Tracker::default(), Arc::<KernelInode>::default());
+        let tracker = Tracker::default();
+        let kernel = Arc::<KernelInode>::default();
         // Only the process of thread 7 has mappings.
         let looks = async |thread| {
             let began = runtime::now();

@@ -71,7 +71,8 @@ impl RefusedLookups {
 
     /// The answer to a lookup that its caller may not make.
     pub(super) async fn answer(&self, lookup: Arrival, name: &[u8]) -> Result<Answer, Errno> {
-        let (thread, name): (_, Dentry) = (lookup.thread, (lookup.node, name.into()));
+        let thread = lookup.thread;
+        let name: Dentry = (lookup.node, name.into());
         // An echo of `-o notify` has its own way to fail.
         if Path::new(&format!("/proc/self/task/{thread}")).exists() {
             return Err(Errno::ACCESS);

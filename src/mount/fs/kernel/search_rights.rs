@@ -53,7 +53,8 @@ impl SearchRights {
     /// The time to live for a name to which the client has given `ttl`.
     pub(in crate::fs) fn name_ttl(&self, ttl: Duration) -> Duration {
         if self.maps_users && !ttl.is_zero() {
-            let (mut names, now) = (self.names.lock(), runtime::now());
+            let mut names = self.names.lock();
+            let now = runtime::now();
             if names.paused_until > Some(now) {
                 return TTL;
             }

@@ -6,16 +6,16 @@ use std::sync::atomic::Ordering;
 
 use super::attr_requests::AttrRequests;
 use super::by_handle::FileServers;
-use super::inode::{KernelInode, Write};
 use super::mapped::Mappings;
 use super::owner_cache::OwnerCache;
 use super::page_cache::PageCache;
-use super::pinned_reads::{Piece, PinnedReads};
+use super::pinned_reads::{PinnedReads, ReadRequest};
 use super::refused_lookups::RefusedLookups;
 use super::search_rights::SearchRights;
-use super::{Arrival, KernelCache, by_handle};
+use super::{Arrival, KernelCache, by_handle, lost_pages};
 use crate::client::{Client, File};
 use crate::fs::Common;
+use crate::fs::kernel_inode::{KernelInode, Write};
 use crate::fs::open_files::writer::Writer;
 use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
 use crate::fuse::{Answer, Entry, Errno, Notifier, Op, Request};
@@ -79,24 +79,25 @@ impl Workarounds {
         request: Request,
         operation: impl FnOnce(Request, Arrival) -> F,
     ) -> Result<Answer, Errno> {
-        let (dirs, thread) = (changed_dirs(&request), request.caller.pid);
+        let dirs = changed_dirs(&request);
+        let thread = request.caller.pid;
         let _asking = may_be_cached(&request.op).then(|| self.attr_requests.begin(thread));
         if let Op::Fsync { handle, .. } | Op::Flush { handle, .. } = request.op
             && let Some(open) = self.files.get(handle)
         {
             open.kernel.growth.returned(thread);
-            if matches!(request.op, Op::Flush { .. }) && open.locked.lock().is_some() {
-                open.closes.expect();
-            }
         }
         let write = match &request.op {
-            Op::Write { handle, data, from_cache, .. } => Some((*handle, data.len(), *from_cache)),
+            Op::Write { handle, offset, data, from_cache, .. } => {
+                Some((*handle, *offset, data.len(), *from_cache))
+            }
             _ => None,
         };
         let closing = self.search_rights.closing_dirs(&request);
         let call = self.kernel.begin(&request);
         call.pass_outdated().await;
-        let (arrival, node) = (call.arrival, request.inode);
+        let arrival = call.arrival;
+        let node = request.inode;
         let looked_up = match (&self.refused_lookups, &request.op) {
             (Some(refused), Op::Lookup { name }) => Some((refused, name.clone())),
             _ => None,
@@ -154,7 +155,8 @@ impl Workarounds {
 
     /// Notes a new opener of `file`.
     pub(in crate::fs) fn note_open(&self, file: &File, readable: bool, writable: bool) -> Arc<KernelInode> {
-        let (inodes, inode) = (&self.inodes, file.inode());
+        let inodes = &self.inodes;
+        let inode = file.inode();
         // The mount told the kernel the file's owner before this open. Keep that owner with the open file.
         self.owner_cache.known_owner(inode).into_iter().for_each(|owner| inodes.tell_owner(owner));
         let kernel = inodes.kernel(inode).unwrap_or_default();
@@ -171,9 +173,23 @@ impl Workarounds {
         kernel.has_reader.fetch_or(readable, Ordering::Relaxed);
     }
 
-    /// Notes a read request that fills `len` bytes of the kernel's pages.
-    pub(in crate::fs) fn fill_begun(&self, open: &OpenFile, piece: Piece, len: u32) {
+    /// Notes a read request that fills `len` bytes of the kernel's pages. Fails if their bytes are lost.
+    pub(in crate::fs) fn fill_begun(
+        &self,
+        open: &OpenFile,
+        piece: ReadRequest,
+        len: u32,
+    ) -> Result<(), Errno> {
+        self.check_fill(open, piece.offset, len)?;
         self.note_filled(open, Some(piece.thread), piece.offset..piece.offset.saturating_add(len.into()));
+        Ok(())
+    }
+
+    /// Fails if pages of this range are lost, and an opener does not know that yet.
+    pub(in crate::fs) fn check_fill(&self, open: &OpenFile, offset: u64, len: u32) -> Result<(), Errno> {
+        lost_pages::note_discarded(&self.files, open);
+        let is_refused = open.kernel.refused.lock().overlap(offset..offset.saturating_add(len.into()));
+        if is_refused { Err(Errno::IO) } else { Ok(()) }
     }
 
     fn note_filled(&self, open: &OpenFile, reader: Option<u32>, range: Range<u64>) {
@@ -212,13 +228,17 @@ impl Workarounds {
         self.pinned_reads.written_back(open.file.inode());
         let _storing = open.kernel.mapped_writes.storing.lock().await;
         let index = |at: u64| usize::try_from(at - write.offset).expect("within the request");
+        let mut answer = Ok(Answer::Written(len));
         for part in open.kernel.mapped_writes.to_store(write.range()) {
             let bytes = write.data.slice(index(part.start)..index(part.end));
-            self.writer
-                .write(write.caller.clone(), write.handle, part.start, bytes, write.flags, true)
-                .await?;
+            let caller = write.caller.clone();
+            if let Err(error) =
+                self.writer.write(caller, write.handle, part.start, bytes, write.flags, true).await
+            {
+                answer = Err(error);
+            }
         }
-        Ok(Answer::Written(len))
+        answer
     }
 
     /// The answer to a write request of `len` bytes that has failed. Pages that the kernel writes back count
@@ -226,7 +246,7 @@ impl Workarounds {
     fn write_failed(
         &self,
         thread: u32,
-        (handle, len, from_cache): (u64, usize, bool),
+        (handle, offset, len, from_cache): (u64, u64, usize, bool),
         error: Errno,
     ) -> Result<Answer, Errno> {
         let open = self.files.get(handle).ok_or(error)?;
@@ -235,6 +255,7 @@ impl Workarounds {
             return Err(error);
         }
         let len = u32::try_from(len).map_err(|_| error)?;
+        lost_pages::note_refused(&self.files, &open, offset..offset.saturating_add(len.into()));
         open.file.note_refused(len, error.raw_os_error());
         Ok(Answer::Written(len))
     }

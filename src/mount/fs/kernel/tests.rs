@@ -11,7 +11,14 @@ fn request(thread: u32, inode: u64, op: Op) -> Request {
 
 fn entry(inode: u64, kind: FileKind) -> Answer {
     let [atime, mtime, ctime, btime] = [Timestamp(1); 4];
-    let (mode, nlink, uid, gid, rdev, size, blocks, block_size) = (0o755, 1, 33, 34, 0, 0, 0, 4096);
+    let mode = 0o755;
+    let nlink = 1;
+    let uid = 33;
+    let gid = 34;
+    let rdev = 0;
+    let size = 0;
+    let blocks = 0;
+    let block_size = 4096;
     let attr = Attr {
         inode,
         kind,

@@ -1,19 +1,25 @@
 //! Leads the requests that read or change files past the fence.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use super::fence::Fence;
-use super::holders::tracer::Tracer;
+use super::tracer::Tracer;
 use crate::client::Client;
 use crate::client::fencing::{Judge, LockSet};
 use crate::fs::Common;
 use crate::fs::convert::{errno, flag};
+use crate::fs::fence::{Changer, Fence};
 use crate::fs::kernel::{KernelCache, LostPages};
 use crate::fs::open_files::{Handles, OpenFile};
 use crate::fuse::{Answer, Errno, LockKind as KernelKind, Op, Request};
+use crate::runtime;
 use crate::types::InodeId;
+
+/// How long a close waits for the verdicts on pages. A process that closes files during an exec cannot be
+/// inspected before the answer.
+const VERDICT_PATIENCE: Duration = Duration::from_secs(1);
 
 type Running<'a> = BoxFuture<'a, Result<Answer, Errno>>;
 
@@ -24,8 +30,10 @@ pub(in crate::fs) struct Reliance {
     read: LockSet,
     /// The locks on which the request's change relies.
     change: LockSet,
-    /// The caller and the written file, if more locks may count, depending on who holds them.
-    changer: Option<((u32, u32), Option<InodeId>)>,
+    /// Set if the locks of other files may count too.
+    changer: Option<Changer>,
+    /// The open file through which the kernel writes pages back.
+    pages: Option<Arc<OpenFile>>,
     /// The handle and the thread of a close.
     close: Option<(u64, u32)>,
     /// True for an unlock, after which other processes may still have the open file.
@@ -63,8 +71,13 @@ impl FencedCalls {
     }
 
     pub(in crate::fs) fn reliance(&self, request: &Request) -> Reliance {
-        let (fence, inode) = (&self.fence, self.kernel.inode(request.inode));
-        let (caller, mut read) = ((request.caller.pid, request.caller.uid), LockSet::default());
+        let fence = &self.fence;
+        let inode = self.kernel.inode(request.inode);
+        let caller = (request.caller.pid, request.caller.uid);
+        if let Op::Read { handle, lock_owner: None, .. } = request.op {
+            self.tracer.note_page_read(handle, caller.0);
+        }
+        let mut read = LockSet::default();
         let written = match &request.op {
             Op::Read { .. } => return Reliance { read: fence.of_file(inode), ..Reliance::default() },
             // A read of cached pages sends no other request.
@@ -92,9 +105,9 @@ impl FencedCalls {
             // The kernel does not know which process has changed a mapped page.
             Op::Write { handle, from_cache: true, .. } => {
                 let Some(open) = self.files.get(*handle) else { return Reliance::default() };
-                let mut reliance = self.of_change((open.opener, open.cred.uid), Some(inode));
+                let mut reliance = self.of_change(Changer::Pages(inode), Some(inode));
                 reliance.change.add(open.kernel.page_locks());
-                return reliance;
+                return Reliance { pages: Some(open), ..reliance };
             }
             Op::Write { .. } | Op::Fallocate { .. } => Some(inode),
             Op::Open { flags, .. } if flags & flag::TRUNCATE != 0 => Some(inode),
@@ -116,37 +129,62 @@ impl FencedCalls {
             | Op::RemoveXattr { .. } => None,
             _ => return Reliance::default(),
         };
-        Reliance { read, ..self.of_change(caller, written) }
+        Reliance { read, ..self.of_change(Changer::Thread(caller.0, caller.1), written) }
     }
 
-    fn of_change(&self, caller: (u32, u32), written: Option<InodeId>) -> Reliance {
-        if self.fence.follows_holders() {
-            let change = written.map(|file| self.fence.of_file(file)).unwrap_or_default();
-            return Reliance { change, changer: Some((caller, written)), ..Reliance::default() };
+    fn of_change(&self, changer: Changer, written: Option<InodeId>) -> Reliance {
+        Reliance {
+            change: written.map(|file| self.fence.of_file(file)).unwrap_or_default(),
+            changer: self.fence.reaches_other_files().then_some(changer),
+            ..Reliance::default()
         }
-        Reliance { change: self.fence.of_change(caller, written), ..Reliance::default() }
     }
 
-    /// In this order: a loss is marked before the next session is confirmed.
-    fn is_alert(&self) -> bool {
-        !self.client.are_locks_confirmed() || self.fence.stands()
-    }
-
-    async fn locks_of(&self, caller: (u32, u32), written: Option<InodeId>) -> LockSet {
-        self.tracer.meet(caller.0, self.is_alert()).await;
-        // The verdicts are open before the check. So if the session ends after it, the client has them given.
-        let locks = self.fence.of_change(caller, written);
-        if self.is_alert() && !locks.has_lost() {
-            let is_final = self.client.session_id().is_none() || self.fence.stands();
-            Box::pin(self.tracer.judge_caller(caller.0, is_final)).await;
+    /// The exclusive locks on which a change relies.
+    async fn locks_of(&self, changer: Changer) -> LockSet {
+        let Self { client, fence, tracer, .. } = self;
+        let thread = match changer {
+            Changer::Thread(thread, _) if fence.follows_holders() => Some(thread),
+            _ => None,
+        };
+        if let Some(thread) = thread {
+            tracer.meet(thread, fence.is_alert(client)).await;
+        }
+        // The change has its number before the check. So if the session ends after it, the change is judged.
+        let numbered = fence.number_change(changer);
+        if !fence.is_alert(client) {
+            return numbered;
+        }
+        drop(numbered);
+        let locks = fence.of_changer(changer);
+        if let Some(thread) = thread
+            && !locks.has_lost()
+        {
+            let is_final = client.session_id().is_none() || fence.stands(client);
+            Box::pin(tracer.judge_caller(thread, is_final)).await;
         }
         locks
+    }
+
+    /// Runs the write-back of pages unless they rely on a lost lock.
+    async fn write_back(
+        &self,
+        open: &OpenFile,
+        locks: LockSet,
+        running: Running<'_>,
+    ) -> Result<Answer, Errno> {
+        self.tracer.judge_awaited_pages().await;
+        let answer = if locks.has_lost() { Err(Errno::IO) } else { locks.clone().over(running).await };
+        if answer.is_err() && locks.has_lost() {
+            self.lost_pages.note_fenced(open, locks);
+        }
+        answer
     }
 
     /// Runs a request unless it relies on a lost lock. A read counts only if its locks have lasted until its
     /// end.
     pub(in crate::fs) fn fenced<'a>(&'a self, reliance: Reliance, mut running: Running<'a>) -> Running<'a> {
-        let Reliance { read, mut change, changer, close, is_unlock, may_lift } = reliance;
+        let Reliance { read, mut change, changer, pages, close, is_unlock, may_lift } = reliance;
         if may_lift {
             self.lost_pages.tie_pages_to_locks();
         }
@@ -173,11 +211,22 @@ impl FencedCalls {
                     self.tracer.give_verdicts().await;
                 }
                 let answer = running.await;
+                // The next grant, write-back or survey gives the verdicts that take longer.
+                runtime::timeout(VERDICT_PATIENCE, self.tracer.judge_awaited_pages())
+                    .await
+                    .unwrap_or_default();
                 self.lost_pages.try_drop_lost_pages().await;
                 return answer;
             }
-            if let Some((caller, written)) = changer {
-                change.add(self.locks_of(caller, written).await);
+            if let Some(changer) = changer
+                && !change.has_lost()
+            {
+                change.add(self.locks_of(changer).await);
+            }
+            if let Some(open) = pages {
+                // A lock may have left the fence since the request arrived.
+                change.add(open.kernel.page_locks());
+                return self.write_back(&open, change, running).await;
             }
             if read.has_lost() || change.has_lost() {
                 return Err(Errno::IO);

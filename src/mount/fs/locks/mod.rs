@@ -16,33 +16,31 @@
 //! also through a mapping, are published before the lock is given back. After a lock is granted, mappings of
 //! the file show everything that other mounts have published (`mapped`).
 
-mod closes;
-pub(super) mod fence;
 mod fenced_calls;
-pub(super) mod held;
-mod holders;
-pub(super) mod late_unlocks;
+mod late_unlocks;
+mod matching;
 pub(super) mod owners;
 mod reporting;
+mod tracer;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use self::closes::CloseGuard;
-pub(super) use self::closes::PendingCloses;
-use self::fence::{Fence, HandedFence, Holding};
 pub(super) use self::fenced_calls::FencedCalls;
-use self::held::HeldLocks;
-pub(super) use self::holders::evidence::Evidence;
-use self::holders::evidence::Origin;
-pub(super) use self::holders::tracer::Tracer;
 use self::late_unlocks::LateUnlocker;
 use self::owners::{HandedOwners, Owners};
 pub(super) use self::reporting::FenceReports;
+pub(super) use self::tracer::Tracer;
 use super::caller::SystemCall;
 use super::convert::errno;
+use super::fence::evidence::{Evidence, LockOrigin};
+use super::fence::held::HeldLocks;
+use super::fence::proc::Moment;
+use super::fence::{Fence, HandedFence, Holding};
 use super::kernel::{LostPages, Mappings};
+use super::open_files::closes::CloseGuard;
 use super::open_files::{Handles, OpenFile};
 use super::{Common, caller};
 use crate::client::fencing::{FileLocks, Judge};
@@ -142,8 +140,10 @@ impl Locks {
         }
     }
 
-    /// Publishes the writes to the file, including those that `owner` made through mappings under its lock.
-    async fn publish(&self, open: &OpenFile, owner: LockOwner) -> Result<(), Errno> {
+    /// Lets an owner give up or weaken the locks that `unlock` names. Publishes the writes to the file, with
+    /// those that the owner made through mappings. If they lack room, retains the locks instead.
+    async fn publish(&self, open: &Arc<OpenFile>, unlock: Unlock) -> Result<(), Errno> {
+        let owner = unlock.owner;
         if open.kernel.may_be_written_by(owner) {
             // In this order: a grant enters the fence before it is counted.
             let count = open.kernel.write_lock_count();
@@ -154,10 +154,15 @@ impl Locks {
                 open.kernel.writes_fetched(owner, count);
             }
         }
+        // Each attempt may wait for room, so the late unlock makes the further ones.
+        if self.unlocker.retain_if_full(open, unlock).await {
+            return Ok(());
+        }
         match open.file.flush_promptly().await {
             // An expired session is no error here. The session's locks are lost, and writes that were made
             // under a lost lock must not be stored.
             Ok(()) | Err(ClientError::SessionExpired { .. }) => Ok(()),
+            Err(_) if self.unlocker.retain_if_full(open, unlock).await => Ok(()),
             Err(error) => Err(errno(&error)),
         }
     }
@@ -197,6 +202,7 @@ impl Locks {
             self.lost_pages.tie_pages_to_locks();
             self.tracer.give_verdicts().await;
         }
+        self.tracer.judge_awaited_pages().await;
         self.lost_pages.drop_lost_pages().await?;
         self.mappings.refresh_pages(&open.file, &open.kernel).await?;
         granted.unlock = None;
@@ -206,7 +212,9 @@ impl Locks {
     /// Gives back a lock that was granted but is not reported to its caller. The work runs in a task that
     /// outlives the request.
     fn give_back(self: &Arc<Self>, open: &Arc<OpenFile>, unlock: Unlock) {
-        let (locks, open, close_guard) = (self.clone(), open.clone(), open.closes.begin());
+        let locks = self.clone();
+        let close_guard = open.closes.begin();
+        let open = open.clone();
         let _home = self.home.enter();
         runtime::spawn("mount-unlock", async move {
             locks.end_locks(&open, vec![unlock]).await;
@@ -245,7 +253,7 @@ impl Locks {
     fn note_granted(&self, open: &OpenFile, call: &LockCall, lock: Lock, locks: FileLocks) {
         let handle = (call.flock || !self.owners.is_process(call.owner)).then_some(call.handle);
         let earlier = Vec::from_iter(handle.map(|_| open.opener));
-        self.fence.hold(lock, locks, &Origin { pid: lock.pid, uid: open.cred.uid, handle, earlier });
+        self.fence.hold(lock, locks, &LockOrigin { pid: lock.pid, uid: open.cred.uid, handle, earlier });
         if lock.write {
             open.kernel.locked_by(lock.owner, |other| self.client.has_locked(lock.inode, other));
         }
@@ -257,7 +265,8 @@ impl Locks {
     pub(super) async fn getlk(&self, call: LockCall) -> Result<Answer, Errno> {
         let open = self.files.get(call.handle).ok_or(Errno::BADF)?;
         let owner = if call.flock { flock_owner(call.handle) } else { self.owners.asking(call.owner) };
-        let (wanted, since) = (wanted(&open, owner, &call, false), open.closes.count());
+        let wanted = wanted(&open, owner, &call, false);
+        let since = open.closes.count();
         let found = match self.client.test_lock(wanted).await {
             // The holder may have closed the file already.
             Ok(Some(_)) if open.closes.any_since(since).await => self.client.test_lock(wanted).await,
@@ -281,6 +290,33 @@ impl Locks {
         if call.lock.kind == KernelKind::Unlock {
             return self.unlock(open, &call).await;
         }
+        let answer = self.try_lock(open.clone(), call, thread).await;
+        if !matches!(answer, Err(Errno::AGAIN)) || !self.upgrades_flock(&open, &call) {
+            return answer;
+        }
+        // On Linux, a refused upgrade of a `flock` costs the shared lock, so the last of several upgraders
+        // succeeds. Here all may have been refused at the same time, so each tries once more.
+        if self.fence.may_be_fenced(&self.client, open.file.inode()) {
+            self.lost_pages.tie_pages_to_locks();
+        }
+        Box::pin(self.unlock(open.clone(), &call)).await?;
+        self.try_lock(open, call, thread).await
+    }
+
+    /// True if a call asks for an exclusive `flock` in place of a shared one.
+    fn upgrades_flock(&self, open: &OpenFile, call: &LockCall) -> bool {
+        call.flock
+            && call.lock.kind == KernelKind::Exclusive
+            && self.fence.has_only_shared(open.file.inode(), flock_owner(call.handle))
+    }
+
+    /// Takes a lock unless another one is in its way.
+    async fn try_lock(
+        self: &Arc<Self>,
+        open: Arc<OpenFile>,
+        call: LockCall,
+        thread: u32,
+    ) -> Result<Answer, Errno> {
         self.publish_for_readers(&open, &call).await?;
         if adds_to_lost_locks(&open, &call) {
             return Err(Errno::IO);
@@ -292,14 +328,18 @@ impl Locks {
             self.fence.admit(wanted)?;
             let late_count = open.late_unlocks.late_count().await;
             let since = open.closes.count();
-            let locked = match client.lock(wanted).await {
-                // The lock is busy, but its holder may have closed the file already. Wait for the closes that
-                // are giving locks back, and try again if any has ended.
-                Err(e) if e.fs() == Some(FsError::WouldBlock) && open.closes.any_since(since).await => {
-                    client.lock(wanted).await
+            let mut leavers = open.late_unlocks.of_leavers(wanted.owner).await;
+            let mut locked = client.lock(wanted).await;
+            // The holder of a busy lock may have closed the file already. A database would conclude that it
+            // still runs, and skip its recovery.
+            if locked.as_ref().is_err_and(|error| error.fs() == Some(FsError::WouldBlock)) {
+                let has_closed = open.closes.any_since(since).await;
+                leavers.extend(open.late_unlocks.of_leavers(wanted.owner).await);
+                let has_left = open.late_unlocks.outwait(&leavers).await;
+                if has_closed || has_left {
+                    locked = client.lock(wanted).await;
                 }
-                other => other,
-            };
+            }
             locked.map_err(|e| errno(&e))?;
             if let Some(locks) = self.confirm_lock(&open, &call, wanted, late_count).await? {
                 self.refresh_for_holder(&open, (&call, thread), wanted, had_before).await?;
@@ -312,13 +352,15 @@ impl Locks {
 
     /// Before a change from an exclusive to a shared lock, publishes what was written under the exclusive
     /// lock, because the change lets others read.
-    async fn publish_for_readers(&self, open: &OpenFile, call: &LockCall) -> Result<(), Errno> {
+    async fn publish_for_readers(&self, open: &Arc<OpenFile>, call: &LockCall) -> Result<(), Errno> {
         let is_clean = || open.file.overlay().is_empty() && !open.kernel.may_be_dirty();
         if call.lock.kind != KernelKind::Shared || is_clean() {
             return Ok(());
         }
         match self.owner_with_locks(open, call) {
-            Some(owner) => self.publish(open, owner).await,
+            Some(owner) => {
+                self.publish(open, Unlock { inode: open.file.inode(), owner, range: range(call) }).await
+            }
             None => Ok(()),
         }
     }
@@ -359,7 +401,7 @@ impl Locks {
                 return if error == Errno::AGAIN { Ok(None) } else { Err(error) };
             }
             open.note_locked(range);
-            return Ok(self.client.file_locks(inode, owner).filter(|_| is_sure));
+            return Ok(if is_sure { self.client.file_locks(inode, owner) } else { None });
         }
         let is_open = open.lockers.lock().contains(&call.owner);
         // The owner has closed the file meanwhile. If the owner has locks on other files, it still has the
@@ -382,7 +424,8 @@ impl Locks {
     }
 
     async fn unlock(&self, open: Arc<OpenFile>, call: &LockCall) -> Result<Answer, Errno> {
-        let (inode, range) = (open.file.inode(), range(call));
+        let inode = open.file.inode();
+        let range = range(call);
         // If the owner has locked nothing on this file, there is nothing to unlock.
         let Some(owner) = self.owner_of(&open, call) else { return Ok(Answer::Done) };
         let unlock = Unlock { inode, owner, range };
@@ -393,7 +436,7 @@ impl Locks {
             self.unlocker.unlock_later(open.clone(), unlock, None).await;
         }
         // The next lock holder must see what was written under the lock.
-        if let Err(error) = self.publish(&open, owner).await {
+        if let Err(error) = self.publish(&open, unlock).await {
             if !is_owed {
                 self.unlocker.unlock_later(open, unlock, None).await;
             }
@@ -420,6 +463,30 @@ impl Locks {
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
         let open = self.files.get(call.handle).ok_or(Errno::BADF)?;
+        let answer = self.await_lock(open.clone(), call, pid, interrupt).await;
+        let inode = open.file.inode();
+        let owner = flock_owner(call.handle);
+        // An upgrade has given its shared lock up when it began to wait. No fence may stand for that lock.
+        if answer.is_err()
+            && self.upgrades_flock(&open, &call)
+            && !self.client.has_locked(inode, owner)
+            && !self.fence.may_be_fenced(&self.client, inode)
+        {
+            self.fence.release(Unlock { inode, owner, range: LockRange::WHOLE });
+            if self.is_unlocked(&open, call.handle) {
+                open.note_unlocked();
+            }
+        }
+        answer
+    }
+
+    async fn await_lock(
+        self: &Arc<Self>,
+        open: Arc<OpenFile>,
+        call: LockCall,
+        pid: u32,
+        interrupt: Interrupt,
+    ) -> Result<Answer, Errno> {
         tokio::select! {
             biased;
             published = self.publish_for_readers(&open, &call) => published?,
@@ -504,14 +571,43 @@ impl Locks {
         let inode = open.file.inode();
         let flushed = open.file.flush().await;
         for unlock in unlocks {
-            match &flushed {
-                Ok(()) | Err(ClientError::SessionExpired { .. }) => {
-                    if let Err(error) = self.client.unlock(unlock).await {
-                        logs::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
-                    }
-                }
-                Err(_) => self.unlocker.unlock_later(open.clone(), unlock, None).await,
+            if let Err(error) = self.unlock_now_or_later(open, unlock, None, &flushed).await
+                && !error.is_outage()
+            {
+                logs::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
             }
+        }
+    }
+
+    /// Releases the locks of a closed file. If its bytes or an outage are in the way, that happens late.
+    async fn unlock_now_or_later(
+        &self,
+        open: &Arc<OpenFile>,
+        unlock: Unlock,
+        closed_by: Option<u64>,
+        flushed: &Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        let may_unlock = self.may_unlock(open, unlock, flushed).await;
+        let unlocked = if may_unlock { self.client.unlock(unlock).await } else { Ok(()) };
+        if !may_unlock || unlocked.as_ref().is_err_and(ClientError::is_outage) {
+            self.unlocker.unlock_later(open.clone(), unlock, closed_by).await;
+        }
+        unlocked
+    }
+
+    /// True if the next holder of a lock misses no write after a flush with this result.
+    async fn may_unlock(
+        &self,
+        open: &Arc<OpenFile>,
+        unlock: Unlock,
+        flushed: &Result<(), ClientError>,
+    ) -> bool {
+        match flushed {
+            // With an expired session, the lock is lost anyway.
+            Ok(()) | Err(ClientError::SessionExpired { .. }) => true,
+            // Pages of a mapping were refused, and nothing is left to store.
+            Err(ClientError::Io(_)) if open.file.overlay().is_empty() => true,
+            Err(_) => self.unlocker.retain_if_full(open, unlock).await,
         }
     }
 
@@ -537,6 +633,17 @@ impl Locks {
         owner.map(|owner| (owner, close_guard))
     }
 
+    /// Notes that a `close(2)` returns. If it may be the last one of an open file with locks, requests for
+    /// these locks wait for the kernel's report of that.
+    pub(super) fn close_answered(&self, handle: u64) {
+        if let Some(open) = self.files.get(handle)
+            && !open.is_with_opener.load(Ordering::SeqCst)
+            && !self.is_unlocked(&open, handle)
+        {
+            open.closes.expect_release(handle);
+        }
+    }
+
     /// Releases the record locks of an owner that has closed the file: now, or once its bytes are stored.
     pub(super) async fn unlock_after_flush(
         &self,
@@ -546,19 +653,7 @@ impl Locks {
         flushed: &Result<(), ClientError>,
     ) -> Result<(), Errno> {
         let unlock = Unlock { inode: open.file.inode(), owner, range: LockRange::WHOLE };
-        match flushed {
-            // Unlock after the flush, so that the next lock holder sees the writes. If the flush failed
-            // because the session has expired, the lock is lost anyway, so the unlock need not wait.
-            Ok(()) | Err(ClientError::SessionExpired { .. }) => {
-                self.client.unlock(unlock).await.map_err(|e| errno(&e))?;
-            }
-            // Pages of a mapping were refused, and nothing is left to store.
-            Err(ClientError::Io(_)) if open.file.overlay().is_empty() => {
-                self.client.unlock(unlock).await.map_err(|e| errno(&e))?;
-            }
-            Err(_) => self.unlocker.unlock_later(open.clone(), unlock, Some(number)).await,
-        }
-        Ok(())
+        self.unlock_now_or_later(open, unlock, Some(number), flushed).await.map_err(|e| errno(&e))
     }
 
     /// Notes that an open file is gone. Returns its locks, which the caller passes to [`Self::end_locks`].
@@ -603,11 +698,17 @@ impl Locks {
             }
             origins.insert(
                 (inode, owner),
-                Origin { uid: open.cred.uid, handle: Some(handle), ..Origin::default() },
+                LockOrigin { uid: open.cred.uid, handle: Some(handle), ..LockOrigin::default() },
             );
         }
         let origin_of = |inode, owner| origins.get(&(inode, owner)).cloned().unwrap_or_default();
-        self.fence.inherit(&self.client, (fence, evidence.unwrap_or_default()), origin_of);
+        let mut evidence = evidence.unwrap_or_default();
+        for (_, open) in
+            self.files.select(|open| open.allows_stores() && !evidence.knows_mappers(open.file.inode()))
+        {
+            evidence.note_opener(open.file.inode(), (open.opener, open.cred.uid), Moment::default());
+        }
+        self.fence.inherit(&self.client, (fence, evidence), origin_of);
     }
 
     #[cfg(test)]

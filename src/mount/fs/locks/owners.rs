@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::fence::{HandedFence, Holding};
-use super::held::{HeldLocks, around};
 use crate::fs::caller::SystemCall;
+use crate::fs::fence::held::{HeldLocks, around};
+use crate::fs::fence::{HandedFence, Holding};
 use crate::types::{InodeId, LockKind, LockOwner, LockRange, Unlock};
 
 /// A lock owner to which the kernel has given a number.

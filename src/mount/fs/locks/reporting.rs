@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::fence::{Fence, FenceScope};
-use super::holders::tracer::{Named, Tracer};
+use super::tracer::Tracer;
 use crate::client::Client;
+use crate::fs::fence::{Fence, FenceScope, LockHolders};
 use crate::fs::open_files::OpenInodes;
 use crate::fs::{Common, caller};
+use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::sessions::FencedLock;
 
@@ -33,7 +34,8 @@ pub(in crate::fs) struct FenceReports {
 
 impl FenceReports {
     pub(in crate::fs) fn new(common: &Common, fence: &Arc<Fence>, tracer: &Arc<Tracer>) -> Self {
-        let (client, inodes) = (common.client.clone(), common.inodes.clone());
+        let client = common.client.clone();
+        let inodes = common.inodes.clone();
         Self { client, inodes, fence: fence.clone(), tracer: tracer.clone(), standing: Mutex::default() }
     }
 
@@ -58,8 +60,9 @@ impl FenceReports {
         let mut last = None;
         loop {
             let began = runtime::now();
-            let is_needed = self.fence.stands() || !self.client.are_locks_confirmed();
-            let named = if is_needed { self.tracer.survey(last).await } else { Named::new() };
+            self.tracer.judge_awaited_pages().await;
+            let is_needed = self.fence.is_alert(&self.client);
+            let named = if is_needed { self.tracer.survey(last).await } else { LockHolders::new() };
             last = is_needed.then_some(began);
             let mut standing = Vec::new();
             for (lock, news) in self.fence.standing(&named) {
@@ -83,7 +86,8 @@ impl FenceReports {
             FenceScope::Mount if lock.exclusive => ", and no file can be changed",
             _ => "",
         };
-        let (path, holders) = (self.inodes.get(lock.inode).map(|file| file.shown_path()), lock.holders());
+        let path = self.inodes.get(lock.inode).map(|file| file.shown_path());
+        let holders = lock.holders();
         logs::error!(
             path,
             pid,
@@ -96,7 +100,8 @@ impl FenceReports {
 
     async fn tell_cluster(&self) {
         // The session in which the cluster may show fences, and these fences if they are known.
-        let mut shown = self.client.session_id().filter(|_| self.fence.is_inherited()).map(|id| (id, None));
+        let mut shown =
+            if self.fence.is_inherited() { self.client.session_id().map(|id| (id, None)) } else { None };
         loop {
             runtime::sleep(PERIOD).await;
             let Some(session) = self.client.session_id() else { continue };
@@ -113,7 +118,7 @@ impl FenceReports {
                 }
                 let is_done = match told {
                     Ok(()) => true,
-                    Err(error) => error.is_unknown_to_servers() && standing.is_empty(),
+                    Err(error) => Capabilities::is_lacking(&error) && standing.is_empty(),
                 };
                 // The report may have gone into the next session.
                 let now = self.client.session_id().unwrap_or(session);

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::size_limit::SizeLimits;
 use super::{Handles, OpenFile, OpenInodes};
 use crate::fs::Common;
 use crate::fs::convert::{errno, flag};
-use crate::fs::kernel::SizeLimits;
 use crate::fuse::{Answer, Caller, Errno};
 
 /// Writes through the open files of a mount.

@@ -20,15 +20,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::numbers::{Node, Numbers, Tree, is_tagged};
+use self::numbers::{Numbers, SnapshotNode, SnapshotTree, is_tagged};
 pub(super) use self::opens::Opens;
 use super::convert::flag;
 use super::convert::{IO_LEN, errno};
 use super::data::HOLE_UNIT;
-use super::dir_cookies::Next;
+use super::dir_cookies::NextName;
 use super::dirs::goes_on_elsewhere;
 use super::entries::Entries;
-use super::kernel::{KernelCache, Piece, PinnedReads};
+use super::kernel::{KernelCache, PinnedReads, ReadRequest};
 use super::space::Space;
 use super::timeouts::Timeouts;
 use super::{Common, caller, name};
@@ -38,6 +38,7 @@ use crate::fuse::{
     Answer, Attr as KernelAttr, Caller, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op,
     OpenFlags, Opened, Request, Seek,
 };
+use crate::net::Capabilities;
 use crate::types::snapshots::Which;
 use crate::types::{Attr, Cookie, FileKind, Found, FsError, InodeId};
 
@@ -155,13 +156,14 @@ impl Snapshots {
         Ok(Answer::Done)
     }
 
-    fn shown(&self, node: Node) -> Result<u64, Errno> {
+    fn shown(&self, node: SnapshotNode) -> Result<u64, Errno> {
         self.numbers.lock().shown(node)
     }
 
-    fn attr(&self, tree: Option<Tree>, attr: &Attr) -> Result<KernelAttr, Errno> {
+    fn attr(&self, tree: Option<SnapshotTree>, attr: &Attr) -> Result<KernelAttr, Errno> {
         let Attr { kind, mode, nlink, uid, gid, rdev, size, atime, mtime, ctime, btime, .. } = *attr;
-        let (inode, blocks) = (self.shown((tree, attr.inode))?, attr.used.div_ceil(512));
+        let inode = self.shown((tree, attr.inode))?;
+        let blocks = attr.used.div_ceil(512);
         let block_size = if kind == FileKind::File { IO_LEN } else { 4096 };
         // One link tells `find` that the number of subdirectories is unknown.
         let (mode, nlink, size) = if tree.is_some() { (mode, nlink, size) } else { (0o555, 1, 0) };
@@ -183,17 +185,18 @@ impl Snapshots {
         })
     }
 
-    fn entry(&self, tree: Option<Tree>, attr: &Attr) -> Result<Entry, Errno> {
+    fn entry(&self, tree: Option<SnapshotTree>, attr: &Attr) -> Result<Entry, Errno> {
         let inode = self.numbers.lock().give((tree, attr.inode))?;
         // Snapshots come and go without a recall, so their names are not kept.
         let entry_ttl = if tree.is_some_and(|tree| tree.top != attr.inode) { TTL } else { Duration::ZERO };
-        let generation = tree.filter(|_| is_tagged(inode)).map_or(0, |tree| tree.snapshot.into());
+        let tagged = if is_tagged(inode) { tree } else { None };
+        let generation = tagged.map_or(0, |tree| tree.snapshot.into());
         Ok(Entry { inode, generation, attr: self.attr(tree, attr)?, entry_ttl, attr_ttl: TTL })
     }
 
     /// Makes the whole filesystem show its root directory as a snapshot has it.
     pub(crate) fn show_snapshot(&self, snapshot: u32) {
-        self.numbers.lock().mounted = Some(Tree { snapshot, top: self.kernel.root() });
+        self.numbers.lock().mounted = Some(SnapshotTree { snapshot, top: self.kernel.root() });
         self.is_everything.store(true, Ordering::Relaxed);
     }
 
@@ -239,7 +242,7 @@ impl Snapshots {
                 }
                 match self.client_for(acting).is_in_a_snapshot(dir).await {
                     Ok(true) => self.look_up((None, dir)).await?,
-                    Err(error) if !error.is_unknown_to_servers() => return Err(errno(&error)),
+                    Err(error) if !Capabilities::is_lacking(&error) => return Err(errno(&error)),
                     Ok(false) | Err(_) => return Err(Errno::NOENT),
                 }
             }
@@ -317,8 +320,8 @@ impl Snapshots {
                     dots(&mut page, offset, [self.shown((None, dir))?, self.kernel.number(dir)]);
                 let [open, _] = self.snapshots_in(acting, dir, None, caller).await?;
                 for (tree, name) in open {
-                    let (number, position) =
-                        (self.shown((Some(tree), dir))?, DOTS + 1 + u64::from(tree.snapshot));
+                    let number = self.shown((Some(tree), dir))?;
+                    let position = DOTS + 1 + u64::from(tree.snapshot);
                     has_room = has_room
                         && (position <= offset
                             || page.push(number, position, FileKind::Dir, name.as_bytes()));
@@ -334,7 +337,7 @@ impl Snapshots {
     async fn in_tree(
         &self,
         acting: Option<&Client>,
-        tree: Tree,
+        tree: SnapshotTree,
         inode: InodeId,
         request: &Request,
     ) -> Result<Answer, Errno> {
@@ -349,13 +352,14 @@ impl Snapshots {
             Op::Getattr { .. } => self.stat((Some(tree), inode)).await,
             Op::Readlink => or_errno(view.read_link(inode).await).map(Answer::data),
             &Op::Read { handle, offset, len, lock_owner, .. } => {
-                let (thread, arrived) = (request.caller.pid, crate::runtime::now());
+                let thread = request.caller.pid;
+                let arrived = crate::runtime::now();
                 let new = || Arc::new(SnapshotReader::new(view, inode));
                 let reader = self.readers.lock().entry(handle).or_insert_with(new).clone();
                 let parts = or_errno(reader.read(offset, len).await)?;
                 if lock_owner.is_some() {
                     self.pinned_reads
-                        .secure(Piece { thread, source: request.inode, offset, arrived }, &parts)
+                        .secure(ReadRequest { thread, source: request.inode, offset, arrived }, &parts)
                         .await?;
                 }
                 Ok(Answer::Data(parts))
@@ -389,11 +393,11 @@ impl Snapshots {
                 let after = self.opens.lock().cookie(handle, offset).ok_or(Errno::INVAL)?;
                 let (entries, end) = or_errno(view.entries(inode, Cookie(after.max(DOTS)), limit).await)?;
                 for (index, entry) in entries.iter().enumerate() {
-                    let behind = if end { Next::End } else { Next::Unknown };
-                    let next = entries.get(index + 1).map_or(behind, |next| Next::Cookie(next.cookie.0));
+                    let behind = if end { NextName::End } else { NextName::Unknown };
+                    let next = entries.get(index + 1).map_or(behind, |next| NextName::Cookie(next.cookie.0));
                     let position = self.opens.lock().position(handle, entry.cookie.0, next);
                     let name = entry.name.as_bytes();
-                    let has_room = if let Some(Found { attr, .. }) = entry.found.as_ref().filter(|_| plus) {
+                    let has_room = if plus && let Some(Found { attr, .. }) = entry.found.as_ref() {
                         page.fits(name) && page.push_plus(&self.entry(Some(tree), attr)?, position, name)
                     } else {
                         page.push(self.shown((Some(tree), entry.inode))?, position, entry.kind, name)
@@ -417,20 +421,21 @@ impl Snapshots {
         dir: InodeId,
         name: Option<&str>,
         caller: &Caller,
-    ) -> Result<[Vec<(Tree, String)>; 2], Errno> {
+    ) -> Result<[Vec<(SnapshotTree, String)>; 2], Errno> {
         let mut all = match self.client_for(acting).list_snapshots(Which::Showing(dir), name).await {
-            Err(error) if error.is_unknown_to_servers() => Vec::new(),
+            Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
             listed => or_errno(listed)?,
         };
         all.sort_by_key(|snapshot| (snapshot.dir != dir, snapshot.number));
-        let (mut taken, mut named) = (BTreeSet::new(), Vec::new());
+        let mut taken = BTreeSet::new();
+        let mut named = Vec::new();
         for one in &all {
             let name = if taken.insert(&one.name) {
                 one.name.clone()
             } else {
                 format!("{}@{}", one.name, one.number)
             };
-            named.push((Tree { snapshot: one.number, top: dir }, name));
+            named.push((SnapshotTree { snapshot: one.number, top: dir }, name));
         }
         let mut hidden = Vec::new();
         if acting.is_none() && caller.uid != 0 {
@@ -443,25 +448,30 @@ impl Snapshots {
         Ok([named, hidden])
     }
 
-    async fn above(&self, acting: Option<&Client>, tree: Tree, dir: InodeId) -> Result<Node, Errno> {
+    async fn above(
+        &self,
+        acting: Option<&Client>,
+        tree: SnapshotTree,
+        dir: InodeId,
+    ) -> Result<SnapshotNode, Errno> {
         if dir == tree.top {
             return Ok((self.shown_snapshot().and(Some(tree)), dir));
         }
         Ok((Some(tree), or_errno(self.client_for(acting).view_of(tree.snapshot).parent(dir).await)?))
     }
 
-    async fn fetch_attr(&self, (tree, inode): Node) -> Result<Attr, Errno> {
+    async fn fetch_attr(&self, (tree, inode): SnapshotNode) -> Result<Attr, Errno> {
         or_errno(match tree {
             Some(tree) => self.client.view_of(tree.snapshot).seen(inode).await.map(|seen| seen.attr),
             None => self.client.getattr(inode).await,
         })
     }
 
-    async fn stat(&self, node: Node) -> Result<Answer, Errno> {
+    async fn stat(&self, node: SnapshotNode) -> Result<Answer, Errno> {
         Ok(Answer::Attr { attr: self.attr(node.0, &self.fetch_attr(node).await?)?, ttl: TTL })
     }
 
-    async fn look_up(&self, node: Node) -> Result<Answer, Errno> {
+    async fn look_up(&self, node: SnapshotNode) -> Result<Answer, Errno> {
         self.entry(node.0, &self.fetch_attr(node).await?).map(Answer::Entry)
     }
 

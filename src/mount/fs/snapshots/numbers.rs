@@ -24,21 +24,21 @@ const CHOICES: u8 = 4;
 
 /// A directory, as one snapshot shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Tree {
+pub(super) struct SnapshotTree {
     pub(super) snapshot: u32,
     pub(super) top: InodeId,
 }
 
 /// An inode of a tree. Without a tree: the `.snapshot` of that live directory.
-pub(super) type Node = (Option<Tree>, InodeId);
+pub(super) type SnapshotNode = (Option<SnapshotTree>, InodeId);
 
 /// The tags in use.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Numbers {
     /// The tree of `mount --snapshot`. Its inodes keep their own numbers.
-    pub(super) mounted: Option<Tree>,
+    pub(super) mounted: Option<SnapshotTree>,
     /// By the first number of each tag: its first node, and how many references the kernel has to its nodes.
-    tags: BTreeMap<u64, (Node, u64)>,
+    tags: BTreeMap<u64, (SnapshotNode, u64)>,
 }
 
 pub(super) const fn is_tagged(number: u64) -> bool {
@@ -46,7 +46,7 @@ pub(super) const fn is_tagged(number: u64) -> bool {
 }
 
 impl Numbers {
-    pub(super) fn node(&self, number: u64) -> Result<Node, Errno> {
+    pub(super) fn node(&self, number: u64) -> Result<SnapshotNode, Errno> {
         if let Some(tree) = self.mounted {
             return Ok((Some(tree), if number == Request::ROOT { tree.top } else { InodeId(number) }));
         }
@@ -55,7 +55,7 @@ impl Numbers {
     }
 
     /// The `st_ino` of a node.
-    pub(super) fn shown(&self, (tree, inode): Node) -> Result<u64, Errno> {
+    pub(super) fn shown(&self, (tree, inode): SnapshotNode) -> Result<u64, Errno> {
         if self.mounted.is_some() {
             return Ok(inode.0);
         }
@@ -68,7 +68,7 @@ impl Numbers {
     }
 
     /// The number of a node to which the kernel gets one more reference.
-    pub(super) fn give(&mut self, (tree, inode): Node) -> Result<u64, Errno> {
+    pub(super) fn give(&mut self, (tree, inode): SnapshotNode) -> Result<u64, Errno> {
         let number = self.shown((tree, inode))?;
         match self.mounted {
             Some(tree) if tree.top == inode => return Ok(Request::ROOT),
@@ -79,7 +79,7 @@ impl Numbers {
     }
 
     /// True if the kernel has a node with the tag of this one.
-    pub(super) fn is_given(&self, node: Node) -> bool {
+    pub(super) fn is_given(&self, node: SnapshotNode) -> bool {
         self.shown(node).is_ok_and(|number| self.tags.contains_key(&(number & !LOWER)))
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::uses::Uses;
-use crate::fs::dir_cookies::{DirCookies, Next};
+use crate::fs::dir_cookies::{DirCookies, NextName};
 use crate::fuse::{Lock, LockCall, LockKind};
 use crate::types::LockRange;
 
@@ -67,13 +67,14 @@ impl Opens {
     }
 
     /// See [`DirCookies::number`].
-    pub(super) fn position(&mut self, handle: u64, cookie: u64, next: Next) -> u64 {
+    pub(super) fn position(&mut self, handle: u64, cookie: u64, next: NextName) -> u64 {
         self.cookies.get_mut(&handle).map_or(cookie, |cookies| cookies.number(cookie, next))
     }
 
     /// A lock on `node` that conflicts with the call.
     pub(super) fn conflict(&self, node: u64, call: &LockCall) -> Option<Lock> {
-        let (wanted, is_exclusive) = (range(call), call.lock.kind == LockKind::Exclusive);
+        let wanted = range(call);
+        let is_exclusive = call.lock.kind == LockKind::Exclusive;
         let LocalLock { range, is_exclusive, pid, .. } = *self.locks.get(&node)?.iter().find(|lock| {
             let is_other = lock.is_flock == call.flock && lock.owner != call.owner;
             is_other && lock.range.overlaps(wanted) && (is_exclusive || lock.is_exclusive)

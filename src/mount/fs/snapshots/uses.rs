@@ -80,9 +80,12 @@ impl Snapshots {
     /// The handle of a new opener of `node`. `has_short_cookies` is for a directory.
     pub(super) async fn open(&self, node: u64, has_short_cookies: bool) -> Result<u64, Errno> {
         let (tree, _) = self.numbers.lock().node(node)?;
-        let Some(tree) = tree.filter(|_| self.shown_snapshot().is_none()) else {
+        let Some(tree) = tree else {
             return Ok(self.opens.lock().open(has_short_cookies));
         };
+        if self.shown_snapshot().is_some() {
+            return Ok(self.opens.lock().open(has_short_cookies));
+        }
         let hold = self.opens.lock().uses.of(tree.snapshot).hold.clone();
         self.take_hold(tree.snapshot, &hold).await.map_err(|e| errno(&e))?;
         let mut opens = self.opens.lock();

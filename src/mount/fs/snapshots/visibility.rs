@@ -89,7 +89,9 @@ async fn is_led_past(
     closed: InodeId,
     below: &BTreeSet<InodeId>,
 ) -> Result<bool, ClientError> {
-    let (pid, uid, top) = (caller.pid, caller.uid, kernel.root());
+    let pid = caller.pid;
+    let uid = caller.uid;
+    let top = kernel.root();
     // No table shows the mounts of an NFS client, or of a process outside this PID namespace.
     if below.contains(&top) || caller::may_be_kernel(pid) {
         return Ok(true);
@@ -106,7 +108,8 @@ async fn is_led_past(
     if is_native && caller::searches_all(pid) {
         return Ok(true);
     }
-    let (device, tree) = (format!("0:{}", kernel.minor()), mount.beneath(Path::new("/"), top));
+    let device = format!("0:{}", kernel.minor());
+    let tree = mount.beneath(Path::new("/"), top);
     let paths: BTreeSet<_> =
         mountinfo::parse(&table).into_iter().filter(|one| one.device == device).map(|one| one.root).collect();
     let mut roots = BTreeSet::new();

@@ -39,7 +39,7 @@ async fn an_audit_names_each_caller_of_a_mount_and_of_a_gateway() {
     on_behalf(Via::Lifecycle, other.unlink_at(ROOT_INODE, name)).await.unwrap();
     let mut users = Vec::new();
     let via = 'pages: loop {
-        for entry in audit.next_audited().await.unwrap().unwrap() {
+        for (entry, _) in audit.next_audited().await.unwrap().entries {
             let (Fact::Change(change), (_, actor)) = (entry.fact, entry.stamp) else { continue };
             match change.kind {
                 ChangeKind::Written => {}

@@ -19,7 +19,7 @@ use crate::fuse::abi::InHeader;
 use crate::fuse::connection::Connection;
 use crate::fuse::device::{Device, DeviceSink};
 use crate::fuse::filesystem::Filesystem;
-use crate::fuse::handover_gate::{HandoverGate, HeldCall, Origin, Received, Stage};
+use crate::fuse::handover_gate::{HandoverGate, HeldCall, Received, ReplyChannel, Stage};
 use crate::fuse::interrupt::Interrupts;
 use crate::fuse::mountpoint::Mountpoint;
 use crate::fuse::notify::Notifier;
@@ -52,7 +52,8 @@ impl fmt::Debug for Intake {
 
 impl Intake {
     pub(super) fn new<F: Filesystem>(server: &Arc<Server<F>>, devices: Vec<Device>, queues: Queues) -> Self {
-        let (gate, interrupts) = (server.shared.gate.clone(), server.shared.interrupts.clone());
+        let gate = server.shared.gate.clone();
+        let interrupts = server.shared.interrupts.clone();
         // A strong reference would keep the mount from ending.
         let server = Arc::downgrade(server);
         let serve = Box::new(move |request: Received, sink: DeviceSink| {
@@ -117,7 +118,8 @@ impl Inherited {
         filesystem: Arc<F>,
         notifier: Notifier,
     ) -> io::Result<(Mount, Regions)> {
-        let (Self { agreed, regions }, handle) = (self, Handle::current());
+        let Self { agreed, regions } = self;
+        let handle = Handle::current();
         let running =
             runtime::blocking("mount", move || run(&filesystem, &notifier, agreed, Stage::Sealed, &handle));
         Ok((running.await.map_err(io::Error::other)?, regions))
@@ -203,10 +205,10 @@ impl Mount {
             lent: bytes::Bytes::new(),
         };
         match call.origin {
-            Origin::Device(index) => {
+            ReplyChannel::Device(index) => {
                 serve(request, DeviceSink { device: devices.get(index)?.clone(), index })
             }
-            Origin::Ring { queue, region, index } => {
+            ReplyChannel::Ring { queue, region, index } => {
                 let region = regions.0.iter().find(|mapped| mapped.layout().address == region)?;
                 queues.adopt(queue, region, index, request)?;
             }

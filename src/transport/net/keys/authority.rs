@@ -122,7 +122,8 @@ impl Authority {
     #[must_use]
     pub fn to_text(&self) -> String {
         let (bridge, former) = self.former.clone().unwrap_or_default();
-        let (own, private) = (&self.own, self.issuer.key().serialize_pem());
+        let own = &self.own;
+        let private = self.issuer.key().serialize_pem();
         format!("# The authority of a POHMELFS cluster. Keep it secret.\n{own}{bridge}{former}{private}")
     }
 
@@ -161,10 +162,12 @@ impl Authority {
         }
         let KeyInfo { name, role, serial, .. } = info;
         let pair = KeyPair::generate_for(self.issuer.key().algorithm())?;
-        let (holder, private) = (self.certify(info, hosts, &pair)?, pair.serialize_pem());
+        let holder = self.certify(info, hosts, &pair)?;
+        let private = pair.serialize_pem();
         let short = page::periods(info, wall_clock()).map(|period| self.certify(&period, hosts, &pair));
         let short = page::labelled(&short.collect::<Result<String, _>>()?);
-        let (bridge, trusted) = (self.former.as_ref().map_or("", |(bridge, _)| bridge), self.certificates());
+        let bridge = self.former.as_ref().map_or("", |(bridge, _)| bridge);
+        let trusted = self.certificates();
         let head = format!("# POHMELFS {role} key {name}, serial {serial}. Keep it secret.");
         Ok(format!("{head}\n{holder}{bridge}{trusted}{short}{private}"))
     }
@@ -199,7 +202,8 @@ fn params(name: &str, begins: Timestamp, expires: Timestamp) -> CertificateParam
     };
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (date(begins), date(expires));
+    params.not_before = date(begins);
+    params.not_after = date(expires);
     // Setting the highest bit gives all serial numbers the same length.
     params.serial_number = Some(SerialNumber::from_slice(&(random_u128() | (1 << 127)).to_be_bytes()));
     params.use_authority_key_identifier_extension = true;

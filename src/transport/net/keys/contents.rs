@@ -1,4 +1,4 @@
-//! [`Contents`]: a key file, ready for TLS.
+//! [`KeyContents`]: a key file, ready for TLS.
 //!
 //! ```text
 //!   CERTIFICATE    of the holder
@@ -39,7 +39,7 @@ pub(in crate::net) fn server_name() -> ServerName<'static> {
 }
 
 /// What a key file contains.
-pub(in crate::net) struct Contents {
+pub(in crate::net) struct KeyContents {
     pub(in crate::net) info: Arc<KeyInfo>,
     pub(in crate::net) calling: Arc<ClientConfig>,
     pub(in crate::net) serving: Arc<ServerConfig>,
@@ -50,7 +50,7 @@ pub(in crate::net) struct Contents {
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl Contents {
+impl KeyContents {
     /// Reads a key file, and checks that its parts belong together. The key may have expired.
     pub(super) fn parse(text: &[u8]) -> Result<Self, KeyError> {
         // Some editors begin a file with a byte order mark.
@@ -140,8 +140,8 @@ pub(super) fn serving(
 /// The ciphers, with the fastest one for this processor first.
 #[allow(deprecated, reason = "only because ring has no post-quantum key exchange")]
 fn provider() -> Arc<CryptoProvider> {
-    let (aes, chacha) =
-        (cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
+    let aes = cipher_suite::TLS13_AES_128_GCM_SHA256;
+    let chacha = cipher_suite::TLS13_CHACHA20_POLY1305_SHA256;
     let cipher_suites = if has_aes() { vec![aes, chacha] } else { vec![chacha, aes] };
     Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() })
 }

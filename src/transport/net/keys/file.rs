@@ -50,7 +50,8 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
         return Err(std::io::Error::other("it is not a file that `pohmelfs keys` has made"));
     }
     if found.mode() & 0o037 != 0 {
-        let (mode, path) = (found.mode() & 0o777, path.display());
+        let mode = found.mode() & 0o777;
+        let path = path.display();
         let reason = format!("its mode {mode:o} opens it to other users: run `chmod 600 {path}`");
         return Err(std::io::Error::other(reason));
     }

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::runtime::{Failures, Instant, blocking, now, sleep, timeout, wall_clock};
 use crate::types::{KeyInfo, KeyRole, KeySerial};
 
-use super::contents::{Contents, explain};
+use super::contents::{KeyContents, explain};
 use super::file::{KeyError, read_secret};
 
 /// Time between two checks of the key file and of each peer's key.
@@ -35,7 +35,7 @@ pub struct Key {
 struct Shared {
     path: Option<PathBuf>,
     /// The parsed file, and the hash of its text.
-    contents: RwLock<(Arc<Contents>, u128)>,
+    contents: RwLock<(Arc<KeyContents>, u128)>,
     revoked: RwLock<BTreeSet<KeySerial>>,
     /// When the file was last read. The lock is held during a read.
     read_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
@@ -91,10 +91,10 @@ impl Key {
     /// # Errors
     /// If the text is not a complete key file.
     pub fn from_text(text: impl AsRef<[u8]>) -> Result<Self, KeyError> {
-        Ok(Self::new(Contents::parse(text.as_ref())?, text.as_ref(), None))
+        Ok(Self::new(KeyContents::parse(text.as_ref())?, text.as_ref(), None))
     }
 
-    fn new(contents: Contents, text: &[u8], path: Option<PathBuf>) -> Self {
+    fn new(contents: KeyContents, text: &[u8], path: Option<PathBuf>) -> Self {
         let shared = Shared {
             path,
             contents: RwLock::new((Arc::new(contents), xxh3_128(text))),
@@ -141,18 +141,19 @@ impl Key {
         *self.shared.revoked.write() = serials;
     }
 
-    pub(in crate::net) fn contents(&self) -> Arc<Contents> {
+    pub(in crate::net) fn contents(&self) -> Arc<KeyContents> {
         self.shared.contents.read().0.clone()
     }
 
     /// The current contents. Reads the file again, at most once in each [`LOOK_PERIOD`].
-    pub(in crate::net) async fn fresh(&self) -> Arc<Contents> {
+    pub(in crate::net) async fn fresh(&self) -> Arc<KeyContents> {
         if let Some(path) = &self.shared.path
             && let Ok(mut read_at) = self.shared.read_at.clone().try_lock_owned()
             && read_at.is_none_or(|at| at.elapsed() >= LOOK_PERIOD)
         {
             *read_at = Some(now());
-            let (key, path) = (self.clone(), path.clone());
+            let key = self.clone();
+            let path = path.clone();
             let read = move || {
                 if let Err(error) = key.read_again(&path)
                     && let Some(failures) = key.shared.failures.failed(&error)
@@ -206,7 +207,7 @@ impl Key {
     /// Waits until a connection to `peer` must end, and returns the reason. `since` is the contents of our
     /// key file when the connection began. A change of that file ends all connections, so that both ends
     /// check the new key when they reconnect.
-    pub(in crate::net) async fn outlived(&self, since: &Arc<Contents>, peer: &KeyInfo) -> String {
+    pub(in crate::net) async fn outlived(&self, since: &Arc<KeyContents>, peer: &KeyInfo) -> String {
         loop {
             sleep(LOOK_PERIOD).await;
             if !Arc::ptr_eq(since, &self.fresh().await) {
@@ -219,8 +220,8 @@ impl Key {
     }
 }
 
-fn valid_now(text: &[u8]) -> Result<Contents, KeyError> {
-    let contents = Contents::parse(text)?;
+fn valid_now(text: &[u8]) -> Result<KeyContents, KeyError> {
+    let contents = KeyContents::parse(text)?;
     match contents.verify(&contents.own.cert, wall_clock()) {
         Ok(_) => Ok(contents),
         Err(error) => Err(KeyError::new(format!("it {}", explain(&error)))),

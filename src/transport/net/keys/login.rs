@@ -117,7 +117,8 @@ mod tests {
         let authority = Authority::new().unwrap();
         let server = authority.key(&KeyInfo::new(KeySerial(1), "host", KeyRole::Server)).unwrap();
         let client = KeyInfo::new(KeySerial(2), "laptop", KeyRole::Client);
-        let (key, soon) = (authority.key(&client).unwrap(), wall_clock().plus_millis(3_600_000));
+        let key = authority.key(&client).unwrap();
+        let soon = wall_clock().plus_millis(3_600_000);
         let said = |token: &str| format!("{:?}", server.check_login(token.as_bytes()));
         assert_eq!(said(&key.login(soon).unwrap().to_uppercase()), "Ok(())");
 

@@ -18,6 +18,6 @@ mod page;
 
 #[cfg(feature = "server")]
 pub use authority::Authority;
-pub(super) use contents::{Contents, explain, server_name};
+pub(super) use contents::{KeyContents, explain, server_name};
 pub use file::{KeyError, read_secret};
 pub use key::Key;

@@ -25,7 +25,7 @@ pub(super) enum Stage {
 
 /// One connection. In `ends`, the caller's end comes first.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct SimulatedConnection {
     pub(super) stage: Stage,
     pub(super) ends: [End; 2],
 }
@@ -87,7 +87,7 @@ pub(super) enum What {
     Reset,
 }
 
-impl Connection {
+impl SimulatedConnection {
     /// True if a step at `now` would change nothing. That holds for most connections at most ticks.
     pub(super) fn is_at_rest(&self, now: u64) -> bool {
         let rests = |end: &End| {

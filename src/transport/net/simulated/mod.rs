@@ -84,7 +84,8 @@ impl Network {
     /// Puts a host behind a slow line, or with `None` takes the line away.
     pub fn set_line(&self, host: HostId, line: Option<Line>) {
         let mut world = self.world.lock();
-        (world.hosts[host].line, world.hosts[host].free_at) = (line, [0; 2]);
+        world.hosts[host].line = line;
+        world.hosts[host].free_at = [0; 2];
     }
 
     /// Makes segments of more than `len` bytes vanish on their way from one host to another, as on a path

@@ -51,7 +51,8 @@ impl Endpoint {
         let hosts =
             world.connections.get(&self.id).map(|c| (c.ends[self.this].host, c.ends[1 - self.this].host));
         let Some((here, there)) = hosts else { return };
-        let (now, arrives) = (world.now, world.arrival(here, there));
+        let now = world.now;
+        let arrives = world.arrival(here, there);
         if let Some(connection) = world.connections.get_mut(&self.id) {
             connection.ends[self.this].send(what, now, arrives);
         }
@@ -63,7 +64,8 @@ impl Endpoint {
             return;
         }
         end.halves -= 1;
-        let (ends, unread) = (end.halves == 0, !end.inbox.is_empty());
+        let ends = end.halves == 0;
+        let unread = !end.inbox.is_empty();
         let closes = writes && !end.is_shut && end.broken.is_none();
         end.is_shut |= writes;
         if ends {
@@ -194,7 +196,8 @@ impl WriteHalf {
             let left = len - piece.len();
             piece.extend_from_slice(&part[..part.len().min(left)]);
         }
-        let (now, arrives) = (world.now, world.arrival(here, there));
+        let now = world.now;
+        let arrives = world.arrival(here, there);
         if let Some(connection) = world.connections.get_mut(&self.0.id) {
             connection.ends[self.0.this].send(What::Data(piece.freeze()), now, arrives);
         }

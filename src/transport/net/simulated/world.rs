@@ -10,7 +10,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::HostId;
-use super::connection::{Connection, End, Segment, Stage, WINDOW, What};
+use super::connection::{End, Segment, SimulatedConnection, Stage, WINDOW, What};
 use crate::runtime::random_below;
 use crate::types::NodeAddress;
 
@@ -95,7 +95,7 @@ pub(super) struct World {
     pub(super) current: HostId,
     pub(super) quality: LinkQuality,
     pub(super) hosts: Vec<Host>,
-    pub(super) connections: BTreeMap<u64, Connection>,
+    pub(super) connections: BTreeMap<u64, SimulatedConnection>,
     pub(super) counts: NetworkCounts,
     cuts: BTreeSet<(HostId, HostId)>,
     pub(super) packet_max: BTreeMap<(HostId, HostId), usize>,
@@ -153,7 +153,8 @@ impl World {
         if from == to {
             return self.now;
         }
-        let (least, most) = (nanos(self.quality.latency_min), nanos(self.quality.latency_max));
+        let least = nanos(self.quality.latency_min);
+        let most = nanos(self.quality.latency_max);
         let latency = least + random_below(most.saturating_sub(least) + 1);
         let is_lost = u64::from(self.quality.lost_of_1000) > random_below(1000);
         self.counts.lost += u64::from(is_lost);
@@ -169,7 +170,8 @@ impl World {
     }
 
     fn lines(&self, from: HostId, to: HostId) -> impl Iterator<Item = Line> {
-        [self.hosts[from].line, self.hosts[to].line].into_iter().flatten().filter(move |_| from != to)
+        let lines = if from == to { [None, None] } else { [self.hosts[from].line, self.hosts[to].line] };
+        lines.into_iter().flatten()
     }
 
     /// The longest segment that the lines between two hosts carry in one turn.
@@ -182,7 +184,10 @@ impl World {
         let mut done = self.now;
         for (host, direction) in [(from, 0), (to, 1)] {
             let host = &mut self.hosts[host];
-            let Some(line) = host.line.filter(|_| from != to) else { continue };
+            let Some(line) = host.line else { continue };
+            if from == to {
+                continue;
+            }
             let free_at = &mut host.free_at[direction];
             *free_at = self.now.max(*free_at) + len as u64 * 8_000_000_000 / line.bits_per_second.max(1);
             done = done.max(*free_at);
@@ -245,7 +250,7 @@ impl World {
         let stage = Stage::Asking(self.arrival(from, to));
         self.next += 1;
         self.counts.connections += 1;
-        self.connections.insert(self.next, Connection { stage, ends });
+        self.connections.insert(self.next, SimulatedConnection { stage, ends });
         Ok(self.next)
     }
 
@@ -266,8 +271,9 @@ impl World {
         woken
     }
 
-    fn step(&mut self, id: u64, connection: &mut Connection, woken: &mut Vec<Waker>) {
-        let (caller, called) = (connection.ends[0].host, connection.ends[1].host);
+    fn step(&mut self, id: u64, connection: &mut SimulatedConnection, woken: &mut Vec<Waker>) {
+        let caller = connection.ends[0].host;
+        let called = connection.ends[1].host;
         match connection.stage {
             Stage::Asking(at) => {
                 if connection.ends[0].is_gone {
@@ -315,9 +321,10 @@ impl World {
     }
 
     /// Delivers the segments of end `from` that have arrived by now.
-    fn deliver(&mut self, connection: &mut Connection, from: usize, woken: &mut Vec<Waker>) {
+    fn deliver(&mut self, connection: &mut SimulatedConnection, from: usize, woken: &mut Vec<Waker>) {
         let to = 1 - from;
-        let (here, there) = (connection.ends[from].host, connection.ends[to].host);
+        let here = connection.ends[from].host;
+        let there = connection.ends[to].host;
         loop {
             let [first, second] = &mut connection.ends;
             let (sender, receiver) = if from == 0 { (first, second) } else { (second, first) };
@@ -348,7 +355,8 @@ impl World {
             *self.hosts[here].sent_lens.entry(there).or_default() += segment.len() as u64;
             woken.extend(sender.writer.take());
             if self.is_open(there, here) {
-                (sender.heard, sender.acknowledged) = (self.now, self.now);
+                sender.heard = self.now;
+                sender.acknowledged = self.now;
             } else {
                 sender.unacknowledged.get_or_insert(segment.sent);
             }
@@ -379,12 +387,13 @@ impl World {
     }
 
     /// Simulates the keepalive probes and timeouts of the kernel at one end while the other end is silent.
-    fn give_up(&mut self, connection: &mut Connection, this: usize, woken: &mut Vec<Waker>) {
+    fn give_up(&mut self, connection: &mut SimulatedConnection, this: usize, woken: &mut Vec<Waker>) {
         if connection.stage != Stage::Open {
             return;
         }
         let other_is_gone = connection.ends[1 - this].is_gone;
-        let (here, there) = (connection.ends[this].host, connection.ends[1 - this].host);
+        let here = connection.ends[this].host;
+        let there = connection.ends[1 - this].host;
         let both_ways = self.is_open(here, there) && self.is_open(there, here);
         let end = &mut connection.ends[this];
         if end.is_gone || end.broken.is_some() {
@@ -392,7 +401,8 @@ impl World {
         }
         // The timers of a suspended kernel do not run out.
         if !self.hosts[here].is_up {
-            (end.heard, end.acknowledged) = (self.now, self.now);
+            end.heard = self.now;
+            end.acknowledged = self.now;
             return;
         }
         if both_ways {

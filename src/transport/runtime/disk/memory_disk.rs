@@ -34,7 +34,7 @@ pub enum CrashKeeps {
 /// The disk. Clones of its `Arc` share it.
 #[derive(Debug)]
 pub struct MemoryDisk {
-    pub(super) state: Arc<Mutex<State>>,
+    pub(super) state: Arc<Mutex<DiskState>>,
     pub(super) changed: Arc<Condvar>,
 }
 
@@ -42,11 +42,11 @@ pub struct MemoryDisk {
 const SECTOR_LEN: usize = 512;
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct DiskState {
     pub(super) dirs: BTreeMap<PathBuf, Dir>,
     /// Removed directories. A crash may bring them back.
     pub(super) removed: BTreeMap<PathBuf, Dir>,
-    pub(super) files: BTreeMap<u64, File>,
+    pub(super) files: BTreeMap<u64, FileNode>,
     pub(super) next_file: u64,
     pub(super) total: u64,
     pub(super) locks: BTreeMap<PathBuf, Weak<()>>,
@@ -78,29 +78,29 @@ pub(super) struct State {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dir {
-    pub(super) live: BTreeMap<OsString, Node>,
-    pub(super) durable: BTreeMap<OsString, Node>,
-    pub(super) pending: Vec<Change>,
+    pub(super) live: BTreeMap<OsString, DiskNode>,
+    pub(super) durable: BTreeMap<OsString, DiskNode>,
+    pub(super) pending: Vec<DiskChange>,
     /// Number of changes that were pending and are durable now.
     pub(super) synced: usize,
     pub(super) stamp: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Node {
+pub(super) enum DiskNode {
     File(u64),
     Dir,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Change {
-    Add(OsString, Node),
+pub(super) enum DiskChange {
+    Add(OsString, DiskNode),
     Remove(OsString),
     Rename(OsString, OsString),
 }
 
 #[derive(Debug, Default)]
-pub(super) struct File {
+pub(super) struct FileNode {
     pub(super) live: Vec<u8>,
     pub(super) durable: Vec<u8>,
     /// The changes that lead from `durable` to `live`.
@@ -163,7 +163,7 @@ impl Write {
     }
 }
 
-impl File {
+impl FileNode {
     /// Applies a write to the live contents, without making it durable.
     pub(super) fn change(&mut self, write: Write) {
         write.apply(&mut self.live);
@@ -192,15 +192,15 @@ pub(super) fn errno(e: Errno) -> io::Error {
     io::Error::from_raw_os_error(e.raw_os_error())
 }
 
-fn apply(names: &mut BTreeMap<OsString, Node>, change: &Change) {
+fn apply(names: &mut BTreeMap<OsString, DiskNode>, change: &DiskChange) {
     match change {
-        Change::Add(name, node) => {
+        DiskChange::Add(name, node) => {
             names.insert(name.clone(), *node);
         }
-        Change::Remove(name) => {
+        DiskChange::Remove(name) => {
             names.remove(name);
         }
-        Change::Rename(from, to) => {
+        DiskChange::Rename(from, to) => {
             if let Some(node) = names.remove(from) {
                 names.insert(to.clone(), node);
             }
@@ -232,7 +232,7 @@ impl MemoryDisk {
     /// An empty disk of 1 TiB with the root directory.
     #[must_use]
     pub fn new() -> Self {
-        let mut state = State { total: 1 << 40, boots: 1, ..State::default() };
+        let mut state = DiskState { total: 1 << 40, boots: 1, ..DiskState::default() };
         state.dirs.insert(PathBuf::from("/"), Dir::default());
         Self { state: Arc::new(Mutex::new(state)), changed: Arc::default() }
     }
@@ -429,14 +429,21 @@ impl MemoryDisk {
         let state = self.state.lock();
         let inside = state.dirs.iter().filter(|(path, _)| path.starts_with(dir));
         let files = inside.flat_map(|(path, dir)| {
-            dir.live.iter().filter(|(_, node)| matches!(node, Node::File(_))).map(|(name, _)| path.join(name))
+            dir.live
+                .iter()
+                .filter(|(_, node)| matches!(node, DiskNode::File(_)))
+                .map(|(name, _)| path.join(name))
         });
         files.collect()
     }
 }
 
 /// Locks the state for a call on `path`. Blocks while calls on that path are set to hang.
-pub(super) fn enter<'s>(state: &'s Mutex<State>, changed: &Condvar, path: &Path) -> MutexGuard<'s, State> {
+pub(super) fn enter<'s>(
+    state: &'s Mutex<DiskState>,
+    changed: &Condvar,
+    path: &Path,
+) -> MutexGuard<'s, DiskState> {
     let mut state = state.lock();
     while state.hang_below.iter().any(|below| path.starts_with(below)) {
         changed.wait(&mut state);
@@ -444,7 +451,7 @@ pub(super) fn enter<'s>(state: &'s Mutex<State>, changed: &Condvar, path: &Path)
     state
 }
 
-impl State {
+impl DiskState {
     /// Loses the unsynced changes that `keeps` does not keep.
     fn forget(&mut self, keeps: CrashKeeps) {
         let seed = if let CrashKeeps::Some(seed) = keeps { Some(seed) } else { None };
@@ -505,7 +512,7 @@ impl State {
         Ok((self.dir(parent)?, name))
     }
 
-    pub(super) fn change(&mut self, path: &Path, change: Change) -> io::Result<()> {
+    pub(super) fn change(&mut self, path: &Path, change: DiskChange) -> io::Result<()> {
         self.stamp += 1;
         let stamp = self.stamp;
         let (dir, _) = self.parent(path)?;
@@ -521,8 +528,8 @@ impl State {
             .zip(path.file_name())
             .and_then(|(parent, name)| self.dirs.get(parent)?.live.get(name));
         match found {
-            Some(Node::File(id)) => Ok(*id),
-            Some(Node::Dir) => Err(errno(Errno::ISDIR)),
+            Some(DiskNode::File(id)) => Ok(*id),
+            Some(DiskNode::Dir) => Err(errno(Errno::ISDIR)),
             None => Err(errno(Errno::NOENT)),
         }
     }
@@ -533,13 +540,15 @@ impl State {
 
     /// Drops files that are not open and that no directory names, now or after a crash.
     pub(super) fn drop_unnamed(&mut self) {
-        let named = |node: &Node| if let Node::File(id) = node { Some(*id) } else { None };
+        let named = |node: &DiskNode| if let DiskNode::File(id) = node { Some(*id) } else { None };
         let mut keep: Vec<u64> = Vec::new();
         for dir in self.dirs.values().chain(self.removed.values()) {
             keep.extend(dir.live.values().filter_map(named));
             keep.extend(dir.durable.values().filter_map(named));
             keep.extend(
-                dir.pending.iter().filter_map(|c| if let Change::Add(_, n) = c { named(n) } else { None }),
+                dir.pending
+                    .iter()
+                    .filter_map(|c| if let DiskChange::Add(_, n) = c { named(n) } else { None }),
             );
         }
         keep.sort_unstable();

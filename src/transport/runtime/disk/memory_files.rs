@@ -1,7 +1,7 @@
 //! The calls of [`MemoryDisk`] as a [`Disk`]: files, names, locks.
 //!
-//! Each call first goes through [`State::call`], which counts the call and returns the error that was planned
-//! for it.
+//! Each call first goes through [`DiskState::call`], which counts the call and returns the error that was
+//! planned for it.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,16 +12,18 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::io::Errno;
 
-use super::memory_disk::{Change, Dir, File, MemoryDisk, Node, State, Write, draw, enter, errno};
+use super::memory_disk::{
+    Dir, DiskChange, DiskNode, DiskState, FileNode, MemoryDisk, Write, draw, enter, errno,
+};
 use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way};
 
 #[derive(Debug)]
 struct MemoryFile {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
     changed: Arc<Condvar>,
     path: PathBuf,
     id: u64,
-    /// The number of the process that opened the file: `State::lives` at that time.
+    /// The number of the process that opened the file: `DiskState::lives` at that time.
     life: u64,
     /// Where the next [`DiskFile::write`] begins.
     written: usize,
@@ -29,7 +31,7 @@ struct MemoryFile {
 }
 
 impl MemoryFile {
-    fn of(disk: &MemoryDisk, state: &State, path: &Path, id: u64) -> io::Result<Box<dyn DiskFile>> {
+    fn of(disk: &MemoryDisk, state: &DiskState, path: &Path, id: u64) -> io::Result<Box<dyn DiskFile>> {
         let open = state.files.get(&id).ok_or_else(|| errno(Errno::IO))?.open.clone();
         Ok(Box::new(Self {
             state: disk.state.clone(),
@@ -44,7 +46,7 @@ impl MemoryFile {
 
     /// Counts a call on this file. Fails if an error was planned for this call, or if the process that opened
     /// the file is gone.
-    fn call(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn call(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let mut state = enter(&self.state, &self.changed, &self.path);
         if state.lives != self.life {
             return Err(errno(Errno::STALE));
@@ -96,7 +98,7 @@ impl DiskFile for MemoryFile {
     fn sync_filesystem(&self) -> io::Result<()> {
         let mut state = self.call()?;
         state.file_syncs += 1;
-        state.files.values_mut().for_each(File::sync);
+        state.files.values_mut().for_each(FileNode::sync);
         for dir in state.dirs.values_mut() {
             dir.synced += std::mem::take(&mut dir.pending).len();
             dir.durable.clone_from(&dir.live);
@@ -150,9 +152,9 @@ impl Disk for MemoryDisk {
                 state.next_file += 1;
                 let id = state.next_file;
                 state.parent(path)?;
-                state.files.insert(id, File::default());
+                state.files.insert(id, FileNode::default());
                 let name = path.file_name().map(OsString::from).unwrap_or_default();
-                state.change(path, Change::Add(name, Node::File(id)))?;
+                state.change(path, DiskChange::Add(name, DiskNode::File(id)))?;
                 id
             }
             Err(e) => return Err(e),
@@ -180,10 +182,10 @@ impl Disk for MemoryDisk {
         let file = state.file(from)?;
         let name = |path: &Path| path.file_name().map(OsString::from).unwrap_or_default();
         if from.parent() == to.parent() {
-            state.change(from, Change::Rename(name(from), name(to)))?;
+            state.change(from, DiskChange::Rename(name(from), name(to)))?;
         } else {
-            state.change(to, Change::Add(name(to), Node::File(file)))?;
-            state.change(from, Change::Remove(name(from)))?;
+            state.change(to, DiskChange::Add(name(to), DiskNode::File(file)))?;
+            state.change(from, DiskChange::Remove(name(from)))?;
         }
         state.renames += 1;
         self.changed.notify_all();
@@ -195,7 +197,7 @@ impl Disk for MemoryDisk {
         state.call(path)?;
         state.file(path)?;
         let name = path.file_name().map(OsString::from).unwrap_or_default();
-        state.change(path, Change::Remove(name))
+        state.change(path, DiskChange::Remove(name))
     }
 
     fn make_dir(&self, path: &Path) -> io::Result<()> {
@@ -208,7 +210,7 @@ impl Disk for MemoryDisk {
         if parent.live.contains_key(&name) {
             return Err(errno(Errno::EXIST));
         }
-        state.change(path, Change::Add(name, Node::Dir))?;
+        state.change(path, DiskChange::Add(name, DiskNode::Dir))?;
         state.removed.remove(path);
         state.dirs.insert(path.to_owned(), Dir::default());
         Ok(())
@@ -222,7 +224,7 @@ impl Disk for MemoryDisk {
         let mut state = enter(&self.state, &self.changed, path);
         state.call(path)?;
         let (_, name) = state.parent(path)?;
-        state.change(path, Change::Remove(name))?;
+        state.change(path, DiskChange::Remove(name))?;
         if let Some(dir) = state.dirs.remove(path) {
             state.removed.insert(path.to_owned(), dir);
         }
@@ -237,7 +239,8 @@ impl Disk for MemoryDisk {
         // The sync makes only those renames durable that were done before it began, even if it hangs while
         // more renames are done.
         let dir = state.dir(path)?;
-        let (durable, covered) = (dir.live.clone(), dir.synced + dir.pending.len());
+        let durable = dir.live.clone();
+        let covered = dir.synced + dir.pending.len();
         while state.hold_dir_syncs {
             self.changed.wait(&mut state);
         }
@@ -280,14 +283,15 @@ impl Disk for MemoryDisk {
         Ok(dir
             .live
             .iter()
-            .map(|(name, node)| DiskEntry { name: name.clone(), is_dir: *node == Node::Dir })
+            .map(|(name, node)| DiskEntry { name: name.clone(), is_dir: *node == DiskNode::Dir })
             .collect())
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let mut state = enter(&self.state, &self.changed, path);
         state.call(path)?;
-        let (total, used) = (state.total, state.used());
+        let total = state.total;
+        let used = state.used();
         Ok(DiskSpace { total, free: total.saturating_sub(used), device: 0 })
     }
 

@@ -108,7 +108,8 @@ impl DiskFile for RealFile {
     }
 
     fn try_read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let (mut bytes, flags) = (vec![0; len], rustix::io::ReadWriteFlags::NOWAIT);
+        let mut bytes = vec![0; len];
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
         match rustix::io::preadv2(&self.file, &mut [io::IoSliceMut::new(&mut bytes)], offset, flags) {
             Ok(read) if read == len => Ok(bytes),
             Ok(_) | Err(rustix::io::Errno::AGAIN) => Err(io::ErrorKind::WouldBlock.into()),
@@ -200,8 +201,10 @@ impl Disk for RealDisk {
     }
 
     fn foreign_owner(&self, file: &Path) -> Option<String> {
-        let (dir, own) = (file.parent()?, rustix::process::geteuid().as_raw());
-        let (of_file, of_dir) = (fs::metadata(file).ok()?, fs::metadata(dir).ok()?);
+        let dir = file.parent()?;
+        let own = rustix::process::geteuid().as_raw();
+        let of_file = fs::metadata(file).ok()?;
+        let of_dir = fs::metadata(dir).ok()?;
         // Kubernetes hands a volume to a new user by making its files writable for a group.
         let is_shared = own != 0 && self.may_write(file).is_ok();
         let is_foreign = ![of_file.uid(), of_dir.uid()].contains(&own) && !is_shared;

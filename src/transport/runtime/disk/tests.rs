@@ -60,7 +60,10 @@ fn the_disk_in_memory_behaves_like_a_real_one() {
 
 #[test]
 fn a_crash_keeps_each_unsynced_write_whole_or_torn_or_not_at_all() {
-    let (mut old, mut whole, mut torn, mut later_only) = (0, 0, 0, 0);
+    let mut old = 0;
+    let mut whole = 0;
+    let mut torn = 0;
+    let mut later_only = 0;
     for seed in 0..400 {
         let (disk, file) = disk();
         file.write_at(&[b'b'; 1024], 0).unwrap();

@@ -36,10 +36,10 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// If the process writes no line for this long, the directory counts as silent. That is the time of six
 /// checks, because a busy machine may delay some of them.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
-/// The pause between two attempts to take the lock, and the number of attempts. The process retries because
-/// the previous holder may be about to end.
+/// The pause between two attempts to take the lock, and the time for all attempts. The process retries
+/// because the previous holder may be about to end. On a network filesystem, each attempt takes time too.
 const LOCK_PERIOD: Duration = Duration::from_millis(50);
-const LOCK_TRIES: u32 = 60;
+const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 /// Pause between two reads of the process's output, while the server waits for the first check or for the
 /// answer to `lock`.
 const HEAR_PERIOD: Duration = Duration::from_millis(2);
@@ -220,7 +220,7 @@ impl Watchdog {
             input.write_all(b"lock\n")?;
         }
         drop(process);
-        let patience = SILENT_AFTER + LOCK_PERIOD * LOCK_TRIES;
+        let patience = SILENT_AFTER + LOCK_PATIENCE;
         match self.wait(now() + patience, |process| process.lock) {
             Some(result) => result.map_err(Into::into),
             None => Err(io::ErrorKind::TimedOut.into()),
@@ -293,25 +293,26 @@ pub fn watch(dir: &Path, lock: &Path) -> io::Result<()> {
         writeln!(out, "{said}").and_then(|()| out.flush())
     };
     let errno = |error: &io::Error| Errno::from_io_error(error).unwrap_or(Errno::IO);
-    let (mut held, mut tries) = (None, 0);
+    let mut held = None;
+    let mut trying_until: Option<Instant> = None;
     loop {
         say(Said::Looked(look(dir, held.is_some().then_some(lock)).map_err(|error| errno(&error))))?;
-        if tries > 0 {
-            tries -= 1;
+        if let Some(deadline) = trying_until.take() {
             match RealDisk.lock(lock) {
                 Ok(lock) => {
-                    (held, tries) = (Some(lock), 0);
+                    held = Some(lock);
                     say(Said::Locked(Ok(())))?;
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && tries > 0 => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && now() < deadline => {
+                    trying_until = Some(deadline)
+                }
                 Err(error) => {
-                    tries = 0;
                     say(Said::Locked(Err(errno(&error))))?;
                 }
             }
         }
-        match asks.recv_timeout(if tries > 0 { LOCK_PERIOD } else { PERIOD }) {
-            Ok(()) if held.is_none() => tries = LOCK_TRIES,
+        match asks.recv_timeout(if trying_until.is_some() { LOCK_PERIOD } else { PERIOD }) {
+            Ok(()) if held.is_none() => trying_until = Some(now() + LOCK_PATIENCE),
             Ok(()) => say(Said::Locked(Ok(())))?,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),

@@ -38,7 +38,9 @@ impl Removed {
             Some(node) => self.again.insert(server.to_owned(), node),
             None => self.again.remove(server),
         };
-        if let Some(node) = again.filter(|_| before == again) {
+        if let Some(node) = again
+            && before == again
+        {
             return Some(format!("{server} has {node} as a member, which was removed before"));
         }
         let forgotten =

@@ -14,8 +14,10 @@ use futures::future::{join, join_all};
 use pohmelfs_base::types::{
     BlockId, BlockRef, Cred, KeyRole, NodeAddress, NodeId, NodeState, RequestId, SessionId, Update, codec,
 };
+use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_base::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, UpdateRequest, kind};
-use pohmelfs_base::wire::status::{ClusterStatus, Health};
+use pohmelfs_base::wire::status::Health;
+use pohmelfs_base::wire::status::sites::ClusterReport;
 use pohmelfs_base::wire::{Class, Hello, Role};
 use pohmelfs_client::Client;
 use pohmelfs_transport::net::{Channel, ChannelOptions};
@@ -23,7 +25,7 @@ use pohmelfs_transport::runtime::{self, Instant};
 
 use super::super::{keys, workload};
 
-/// The delays that `docs/monitoring.md` states.
+/// The delays that `docs/reference/monitoring.md` states.
 const DEGRADED_WITHIN: Duration = Duration::from_secs(10);
 const DOWN_WITHIN: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(1);
@@ -36,9 +38,11 @@ const PAGE: u32 = 1024;
 pub async fn watch(addresses: &[NodeAddress], is_over: impl Fn() -> bool) -> Vec<String> {
     let client = workload::connect("judge of health", addresses).await;
     let servers: Vec<Channel> = addresses.iter().map(channel).collect();
-    let (mut deadlines, has_updated) = (BTreeMap::<String, Instant>::new(), Arc::default());
+    let mut deadlines = BTreeMap::<String, Instant>::new();
+    let has_updated = Arc::default();
     loop {
-        let (began, is_last) = (runtime::now(), is_over());
+        let began = runtime::now();
+        let is_last = is_over();
         let before = std::mem::take(&mut deadlines);
         for (untruth, delay) in untruths(&client, &servers, &has_updated).await {
             let deadline = before.get(&untruth).copied().unwrap_or(runtime::now() + delay);
@@ -64,7 +68,8 @@ async fn update(client: &Client, has_updated: &Arc<AtomicBool>) {
         cred: Cred::root(),
         update: Update::CloseSession,
     });
-    let (client, has_updated) = (client.clone(), has_updated.clone());
+    let client = client.clone();
+    let has_updated = has_updated.clone();
     let mut task = runtime::spawn("update of the judge", async move {
         has_updated.fetch_or(client.request(&probe, UPDATE_PATIENCE).await.is_ok(), Ordering::Relaxed);
     });
@@ -81,23 +86,22 @@ async fn untruths(
 ) -> Vec<(String, Duration)> {
     let ((), told) = join(update(client, has_updated), join_all(servers.iter().map(status))).await;
     // The metadata as a whole never goes back while this judge runs.
-    let mut reasons = told.iter().flatten().flat_map(|status| &status.reasons);
-    if let Some(alarm) =
-        reasons.find(|reason| reason.what.contains("went back") || reason.what.contains(" different "))
-    {
-        return vec![(format!("the status says: {}", alarm.what), Duration::ZERO)];
+    let alarms = [HealthCode::MetadataWentBack, HealthCode::StatesDiffer, HealthCode::HistoriesDiffer];
+    let mut findings = told.iter().flatten().flat_map(|report| &report.findings);
+    if let Some(alarm) = findings.find(|finding| alarms.contains(&finding.code())) {
+        return vec![(format!("the status says {} of {:?}", alarm.code_word(), alarm.nodes), Duration::ZERO)];
     }
     let told = told.into_iter().flatten();
     if !has_updated.swap(false, Ordering::Relaxed) {
-        let up = told.filter(|status| status.health != Health::Down);
+        let up = told.map(|report| report.status).filter(|status| status.health != Health::Down);
         return up
             .map(|up| {
                 (format!("no update succeeds, but {} does not say `down`", up.answered_by), DOWN_WITHIN)
             })
             .collect();
     }
-    let has_risk = |status: ClusterStatus| status.notes.iter().any(|note| note.starts_with("by choice"));
-    let Some(has_risk) = told.filter(|status| status.health == Health::Ok).map(has_risk).min() else {
+    let has_risk = |report: ClusterReport| report.finding(HealthCode::ChosenRisk).is_some();
+    let Some(has_risk) = told.filter(|report| report.status.health == Health::Ok).map(has_risk).min() else {
         return Vec::new();
     };
     let short = runtime::timeout(PATIENCE * 2, short_blocks(client, has_risk))
@@ -116,7 +120,8 @@ async fn untruths(
 /// The blocks that too few data servers list, or too few domains unless the operator `has_risk` by choice.
 /// `None` if the metadata servers do not answer.
 async fn short_blocks(client: &Client, has_risk: bool) -> Option<Vec<BlockId>> {
-    let (mut all, mut after) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut after = None;
     loop {
         let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
         let Ok(MetaReply::Blocks { blocks, next }) = client.request(&request, PATIENCE).await else {
@@ -133,8 +138,8 @@ async fn short_blocks(client: &Client, has_risk: bool) -> Option<Vec<BlockId>> {
     let lists = join_all(servers.iter().map(|server| stored(client, server.node))).await;
     let is_short = |block: &&BlockRef| {
         let holders = servers.iter().zip(&lists).filter(|(_, list)| list.contains(&block.id));
-        let (domains, class) =
-            (Vec::from_iter(holders.map(|(server, _)| &server.domain)), block.group.class());
+        let domains = Vec::from_iter(holders.map(|(server, _)| &server.domain));
+        let class = block.group.class();
         let fewest_left =
             domains.iter().map(|lost| domains.iter().filter(|other| *other != lost).count()).min();
         domains.len() < map.width(class) || (!has_risk && fewest_left < Some(class.needed()))
@@ -144,7 +149,8 @@ async fn short_blocks(client: &Client, has_risk: bool) -> Option<Vec<BlockId>> {
 
 /// The blocks of which a data server has a replica or a shard, as far as it answers.
 async fn stored(client: &Client, node: NodeId) -> BTreeSet<BlockId> {
-    let (mut all, mut after) = (BTreeSet::new(), None);
+    let mut all = BTreeSet::new();
+    let mut after = None;
     loop {
         let request = DataRequest::List { after, limit: PAGE };
         match client.ask_data(node, &request, PATIENCE).await {
@@ -171,7 +177,7 @@ pub async fn ask(server: &Channel, request: &MetaRequest) -> Option<MetaReply> {
 }
 
 /// The cluster as one server sees it.
-pub async fn status(server: &Channel) -> Option<ClusterStatus> {
+pub async fn status(server: &Channel) -> Option<ClusterReport> {
     match ask(server, &MetaRequest::Status).await? {
         MetaReply::Status(json) => Some(serde_json::from_str(&json).unwrap()),
         other => panic!("{other:?} is no status"),

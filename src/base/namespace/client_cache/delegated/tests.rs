@@ -54,7 +54,8 @@ fn block(index: u64) -> BlockRef {
 fn any_update(bench: &Bench, inodes: &[InodeId], block: BlockRef, dice: &mut StdRng) -> Update {
     let [parent, inode, to_parent] = [(); 3].map(|()| inodes[dice.random_range(0..inodes.len())]);
     let [first, to_name] = [(); 2].map(|()| name(["a", "b", "c"][dice.random_range(0..3)]));
-    let (number, xattr) = (dice.random_range(0..9), Bytes::from_static(b"user.a"));
+    let number = dice.random_range(0..9);
+    let xattr = Bytes::from_static(b"user.a");
     let make =
         MakeNode { parent, name: first.clone(), mode: 0o777, exclusive: dice.random(), ..bench.file("a") };
     let set = |set| Update::SetAttrs(SetAttrs { inode, set, by_handle: false });
@@ -99,8 +100,8 @@ fn a_holder_computes_what_the_cluster_computes() {
                 let inodes: Vec<InodeId> =
                     delegated.inodes.iter().copied().chain([dir, ROOT_INODE]).collect();
                 let update = any_update(&bench, &inodes, block(round), &mut dice);
-                let (at, cred) =
-                    (Timestamp(time), Cred { uid: dice.random_range(0..2) * 7, gid: 7, groups: vec![] });
+                let at = Timestamp(time);
+                let cred = Cred { uid: dice.random_range(0..2) * 7, gid: 7, groups: vec![] };
                 let result = delegated.change(at, &cred, &update);
                 let change = Logged::Change { at, cred, update: codec::encode(&update).unwrap().into() };
                 match result {
@@ -149,7 +150,8 @@ fn other_updates_wait_until_the_inode_is_released_or_the_delegation_ends() {
     for end in ends {
         let (mut bench, _, dir) = holder(9);
         bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() })).unwrap();
-        let (session, request) = (SessionId(2), RequestId(1));
+        let session = SessionId(2);
+        let request = RequestId(1);
         let other =
             |update| Op::Client { session, request, lowest_unanswered: request, cred: Cred::root(), update };
         let make = Update::Make(MakeNode { parent: dir, ..bench.file("f") });
@@ -201,7 +203,8 @@ fn the_holder_of_a_long_log_appends_to_its_tail_and_knows_nothing_before_it() {
     delegated.learn(records, |_| true);
     assert!(delegated.has(next) && (delegated.memory() as u64) < 2 * TAIL_LEN);
 
-    let (root, end) = (Cred::root(), count as u64 * 4000);
+    let root = Cred::root();
+    let end = count as u64 * 4000;
     let cut = |size| {
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         Update::SetAttrs(SetAttrs { inode, set, by_handle: false })
@@ -234,7 +237,8 @@ fn a_reserved_id_is_found_across_an_upgrade_without_reading_other_delegations() 
     assert_eq!(reserved(&bench), [1, 2]);
     bench.command(Op::RaiseLevel(Level::NEWEST)).unwrap();
     let mut damaged = bench.view.clone();
-    let (key, new) = (keys::delegation(SessionId(0)).into(), Some(Bytes::new()));
+    let key = keys::delegation(SessionId(0)).into();
+    let new = Some(Bytes::new());
     damaged.store(&[crate::namespace::Change { key, old: None, new }]);
     assert!(delegation_on(&damaged, dir.next()).unwrap().is_some());
     for (text, left) in [("a", &[2_u64][..]), ("b", &[])] {
@@ -251,7 +255,8 @@ fn a_reserved_id_is_found_across_an_upgrade_without_reading_other_delegations() 
 
 #[test]
 fn a_holder_with_evicted_names_makes_new_ones_and_leaves_the_old_to_the_cluster() {
-    let ((mut bench, mut delegated, dir), root) = (holder(9), Cred::root());
+    let (mut bench, mut delegated, dir) = holder(9);
+    let root = Cred::root();
     let empty = delegated.memory();
     let [old, held, new] =
         ["old", "held", "new"].map(|text| Update::Make(MakeNode { parent: dir, ..bench.file(text) }));

@@ -24,12 +24,15 @@ impl Partial {
         if memory(self) <= len_max {
             return 0;
         }
-        let (goal, before) = (len_max - EVICTED_LEN_MAX.min(len_max / 16), self.records.len());
-        let (mut age_min, mut has_wrapped) = (len_max as u64 / 2, false);
+        let goal = len_max - EVICTED_LEN_MAX.min(len_max / 16);
+        let before = self.records.len();
+        let mut age_min = len_max as u64 / 2;
+        let mut has_wrapped = false;
         while memory(self) > goal {
             let mut rest = self.records.range((self.hand.take().map_or(Unbounded, Excluded), Unbounded));
             let cold = rest.find(|(key, known)| {
-                let slot = keys::second(key).filter(|_| key[0] == keys::DENTRY).map(Cookie);
+                let slot =
+                    if key.starts_with(&[keys::DENTRY]) { keys::second(key).map(Cookie) } else { None };
                 let last = subject(key).map_or(0, |inode| used(inode, slot)).max(known.learnt);
                 self.learnt_len.saturating_sub(last) >= age_min
             });

@@ -36,9 +36,11 @@ fn keys_of(inode: InodeId, bytes: &Range<u64>) -> (Key, Key) {
 fn around(range: &RecordRange, bytes: &Range<u64>) -> RecordRange {
     let all = &range.records;
     let ended_by = |offset: u64| all.partition_point(|(key, _)| keys::second(key) <= Some(offset));
-    let (first, after) = (ended_by(bytes.start).saturating_sub(1), all.len().min(ended_by(bytes.end) + 2));
+    let first = ended_by(bytes.start).saturating_sub(1);
+    let after = all.len().min(ended_by(bytes.end) + 2);
+    let first_record = if first > 0 { all.get(first) } else { None };
     RecordRange {
-        from: all.get(first).filter(|_| first > 0).map_or(&range.from, |(key, _)| key).clone(),
+        from: first_record.map_or(&range.from, |(key, _)| key).clone(),
         to: all.get(after).map_or(&range.to, |(key, _)| key).clone(),
         records: all.iter().take(after).skip(first).cloned().collect(),
     }
@@ -169,19 +171,22 @@ impl Partial {
     #[must_use]
     pub fn page_around(&self, query: &Query, room: usize) -> Option<Query> {
         let &Query::Extents { inode, offset, len, limit } = query else { return None };
-        let (used, whole) = (self.placed(None, inode)?.0.used, self.whole.get(&inode)?);
+        let used = self.placed(None, inode)?.0.used;
+        let whole = self.whole.get(&inode)?;
         let end = offset.saturating_add(len);
         let (from, to) = keys_of(inode, &(offset..end));
         let before = self.records.range(key(inode, 0)..from.clone()).rev().take(SAMPLES_MAX / 2);
         let near = before.chain(self.records.range(from.clone()..=key(inode, u64::MAX)));
-        let (mut lens, mut all_weight) = (Vec::new(), 0);
+        let mut lens = Vec::new();
+        let mut all_weight = 0;
         for (key, known) in near.take(SAMPLES_MAX) {
             lens.push(from_record(key, known.value.as_ref()?).ok()?.len);
             all_weight += weight(key, known.value.as_ref()) as u64;
         }
         // The median, because one long extent says nothing about the short ones around it.
         lens.sort_unstable();
-        let (each_len, sample_count) = (*lens.get(lens.len().checked_sub(1)? / 2)?, lens.len() as u64);
+        let each_len = *lens.get(lens.len().checked_sub(1)? / 2)?;
+        let sample_count = lens.len() as u64;
         let each_weight = all_weight / sample_count;
         let mean_len = lens.iter().sum::<u64>() / sample_count;
         if (used / mean_len).saturating_mul(each_weight) > room as u64 {
@@ -190,7 +195,9 @@ impl Partial {
         let count = (PAGE_WEIGHT / each_weight).clamp(1, GROWTH * sample_count);
         let span = 1_u64 << count.saturating_mul(each_len).ilog2();
 
-        let offset_of = |key: &Key| key.get(..17).filter(|_| key[0] == keys::EXTENT).and_then(keys::second);
+        let offset_of = |key: &Key| {
+            if key.starts_with(&[keys::EXTENT]) { key.get(..17).and_then(keys::second) } else { None }
+        };
         let known_before = whole[..whole.partition_point(|(start, _)| *start <= from)].last();
         let known_after = whole.get(whole.partition_point(|(start, _)| *start < to));
         // The page overlaps its known neighbours by one byte, so that their ranges are joined.

@@ -41,7 +41,8 @@ fn an_inode(dice: &mut Dice) -> InodeId {
 }
 
 fn a_question(dice: &mut Dice) -> Query {
-    let (inode, first) = (an_inode(dice), name(dice.name()));
+    let inode = an_inode(dice);
+    let first = name(dice.name());
     match dice.below(10) {
         0 => Query::GetAttr { inode },
         1 => Query::Lookup { parent: inode, name: first },
@@ -57,7 +58,9 @@ fn a_question(dice: &mut Dice) -> Query {
 }
 
 fn an_update(bench: &Bench, dice: &mut Dice) -> Update {
-    let (parent, inode, first) = (an_inode(dice), an_inode(dice), name(dice.name()));
+    let parent = an_inode(dice);
+    let inode = an_inode(dice);
+    let first = name(dice.name());
     let kind = *dice.pick(&[FileKind::File, FileKind::Dir, FileKind::Dir]);
     match dice.below(10) {
         0..3 => Update::Make(MakeNode { parent, kind, mode: 0o755, ..bench.file(dice.name()) }),
@@ -75,7 +78,8 @@ fn an_update(bench: &Bench, dice: &mut Dice) -> Update {
             Update::SetAttrs(SetAttrs { inode, set, by_handle: false })
         }
         7 => {
-            let (name, value) = (Bytes::from_static(b"user.a"), Bytes::from_static(b"v"));
+            let name = Bytes::from_static(b"user.a");
+            let value = Bytes::from_static(b"v");
             Update::SetXattr(SetXattr { inode, name, value, mode: XattrMode::Any })
         }
         8 => {
@@ -100,7 +104,8 @@ fn change(bench: &mut Bench, update: &Update) -> (Touched, Vec<InodeId>, bool) {
 #[test]
 fn a_partial_view_answers_like_the_whole_namespace_or_not_at_all() {
     let stranger = Cred { uid: 7, gid: 7, groups: vec![] };
-    let (mut answered, mut asked) = (0, 0);
+    let mut answered = 0;
+    let mut asked = 0;
     for seed in 0..60 {
         let mut dice = Dice(StdRng::seed_from_u64(seed));
         let mut bench = Bench::new();
@@ -153,12 +158,15 @@ fn a_partial_view_answers_like_the_whole_namespace_or_not_at_all() {
 #[test]
 fn a_full_part_keeps_the_records_that_are_in_use() {
     const LEN_MAX: usize = 20_000;
-    let (mut bench, mut part, root) = (Bench::new(), Partial::default(), Cred::root());
+    let mut bench = Bench::new();
+    let mut part = Partial::default();
+    let root = Cred::root();
     let lookup = |number: u64| Query::Lookup { parent: ROOT_INODE, name: name(&number.to_string()) };
     for number in 0..500 {
         bench.make_file(&number.to_string());
         part.learn(read(&bench, &root, &lookup(number)), LogIndex(number), |_| Cacheable::All);
-        let (hot, now) = (part.answer(&root, &lookup(0)).unwrap().1, part.learnt_len());
+        let hot = part.answer(&root, &lookup(0)).unwrap().1;
+        let now = part.learnt_len();
         part.evict(LEN_MAX, |inode, slot| {
             now * u64::from(
                 slot.map_or(hot.inodes.contains(&inode), |slot| hot.slots.contains(&(inode, slot))),
@@ -203,14 +211,19 @@ fn bytes_in(reply: FsResult<QueryReply>, range: std::ops::Range<u64>) -> Vec<u8>
 /// The server joins short extents, and the cache does not.
 #[test]
 fn own_writes_and_fetched_pages_of_extents_show_the_stored_bytes() {
-    let (root, mut answered) = (Cred::root(), 0);
+    let root = Cred::root();
+    let mut answered = 0;
     for seed in 0..40 {
         let mut dice = Dice(StdRng::seed_from_u64(seed));
-        let (mut bench, mut part) = (Bench::new(), Partial::default());
+        let mut bench = Bench::new();
+        let mut part = Partial::default();
         let inode = bench.make_file("a");
         for step in 1..=u8::MAX {
-            let (offset, len, at) = (dice.below(300), 1 + dice.below(9), LogIndex(step.into()));
-            let (range, question) = (offset..offset + len, Query::Extents { inode, offset, len, limit: 99 });
+            let offset = dice.below(300);
+            let len = 1 + dice.below(9);
+            let at = LogIndex(step.into());
+            let range = offset..offset + len;
+            let question = Query::Extents { inode, offset, len, limit: 99 };
             if dice.below(3) == 0 {
                 let source = ExtentSource::Inline(range.clone().map(|_| step).collect());
                 let extents = vec![Extent { offset, len, source }];
@@ -229,7 +242,7 @@ fn own_writes_and_fetched_pages_of_extents_show_the_stored_bytes() {
                 );
                 answered += 1;
             } else {
-                let page = part.page_around(&question, usize::MAX).filter(|_| seed % 2 == 0);
+                let page = if seed % 2 == 0 { part.page_around(&question, usize::MAX) } else { None };
                 let records = read(&bench, &root, page.as_ref().unwrap_or(&question));
                 let answer = |alone: Partial| alone.answer(&root, &question).ok().map(|(reply, _)| reply);
                 let whole = answer(Partial::for_one_answer(records.clone(), &part));

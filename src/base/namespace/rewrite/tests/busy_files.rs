@@ -1,9 +1,10 @@
 //! Inline writes, their destaging, and the compaction of files that are being written.
 
 use super::{World, noise};
-use crate::namespace::ops::fixture::node_spec;
-use crate::namespace::rewrite::{FileScan, Looked, Rewrite, StagedScan};
+use crate::namespace::ops::fixture::{name, node_spec};
+use crate::namespace::rewrite::{Backfill, FileScan, Looked, Rewrite, StagedScan, has_pending_removals};
 use crate::namespace::{Op, check, staged};
+use crate::types::space::SpaceUpdate;
 use crate::types::*;
 
 const PAGE: u64 = 4096;
@@ -41,6 +42,20 @@ impl World {
         let plans = self.destaging(0);
         self.carry_out(&plans);
         lengths(&plans)
+    }
+
+    /// Returns the number of pages that were read.
+    fn backfill(&mut self) -> usize {
+        let mut pass = Backfill::resume(&self.bench.view).unwrap();
+        let mut count = 0;
+        while let Some(steps) = pass.step(&self.bench.view).unwrap() {
+            if let Some(step) = steps.of_snapshots {
+                self.bench.command(Op::Snapshots(step)).unwrap();
+            }
+            steps.others.into_iter().for_each(|step| self.record(step));
+            count += 1;
+        }
+        count
     }
 
     fn begin_scan(&self, file: InodeId) -> FileScan {
@@ -107,7 +122,8 @@ fn short_files_share_a_block_and_keep_their_snapshots_and_later_writes() {
     let mut world = World::new();
     let files = ["0", "1", "2"].map(|name| world.file(ROOT_INODE, name, PAGE));
     files.into_iter().for_each(|file| world.write(file, PAGE, PAGE));
-    let (snapshot, old) = (world.snapshot(), world.read(None, files[0]).1);
+    let snapshot = world.snapshot();
+    let old = world.read(None, files[0]).1;
     assert_eq!(world.destaging(2 * PAGE), []);
     let plans = world.destaging(0);
     assert_eq!(lengths(&plans), [6 * 4096]);
@@ -116,11 +132,46 @@ fn short_files_share_a_block_and_keep_their_snapshots_and_later_writes() {
     world.carry_out(&plans);
     assert!(files.map(|file| world.read(None, file)) == before);
     assert!(world.read(Some(snapshot), files[0]).1 == old);
+    world.remove_snapshot(snapshot);
     assert_eq!(world.staged(), PAGE + 128, "the overwritten page waits for the next pass");
     world.share(files[0], files[1], 0);
     assert_eq!(world.staged(), 2 * (PAGE + 128));
     world.remove(0..2);
     assert_eq!(world.staged(), 0);
+}
+
+#[test]
+fn the_inline_writes_of_a_file_in_the_trash_are_counted_and_destaged() {
+    let mut world = World::new();
+    let keep = SpaceUpdate::SetTrash { dir: ROOT_INODE, keep_ms: Some(1 << 30) };
+    world.bench.update(Update::Space(keep)).unwrap();
+    let file = world.file(ROOT_INODE, "0", PAGE);
+    world.write(file, PAGE, PAGE);
+    let written = world.read(None, file).1;
+    world.remove(0..1);
+    assert_eq!(world.staged(), PAGE + 128);
+    assert_eq!((world.destage(), world.staged()), (vec![2 * 4096], 0));
+    let mut kept = Vec::new();
+    for extent in world.extents(file) {
+        assert!(matches!(extent.source, ExtentSource::Block { .. }));
+        world.copy(&extent, extent.offset, &mut kept);
+    }
+    assert!(kept == written);
+}
+
+#[test]
+fn the_inline_writes_of_clones_are_counted_and_destaged_also_without_their_original() {
+    let mut world = World::new();
+    let original = world.file(ROOT_INODE, "0", PAGE);
+    world.write(original, PAGE, PAGE);
+    let written = world.read(None, original).1;
+    let clones = ["1", "2"].map(|name| world.file(ROOT_INODE, name, PAGE));
+    clones.into_iter().for_each(|clone| world.share(original, clone, 0));
+    assert_eq!(world.staged(), 3 * (PAGE + 128));
+    world.remove(0..1);
+    assert_eq!(world.staged(), 2 * (PAGE + 128));
+    assert_eq!((world.destage(), world.staged()), (vec![4 * 4096], 0));
+    assert!(clones.into_iter().all(|clone| world.read(None, clone).1 == written));
 }
 
 #[test]
@@ -156,4 +207,55 @@ fn a_write_during_the_copy_keeps_no_old_block() {
     assert!(world.read(None, file) == before);
     let stored = crate::namespace::blocks(&world.bench.view, None, 9).unwrap();
     assert_eq!((stored.len(), world.extents(file).len(), world.staged()), (1, 3, 9 + 128));
+}
+
+#[test]
+fn the_inline_writes_of_snapshots_are_counted_and_destaged_also_after_an_upgrade() {
+    const WEIGHT: u64 = 130 * (10 + 128);
+    for (level, counted) in [(Level::NEWEST, 3), (Level(7), 1), (Level(6), 0)] {
+        let mut world = World::at(level);
+        let file = world.bench.make_file("0");
+        let snapshots = [(); 3].map(|()| {
+            (1..=130).for_each(|page: u64| world.write(file, PAGE + page * 20, 10));
+            world.snapshot()
+        });
+        let before = snapshots.map(|number| world.read(Some(number), file).1);
+        assert_eq!(world.staged(), counted * WEIGHT);
+        world.bench.command(Op::RaiseLevel(Level::NEWEST)).unwrap();
+        assert_eq!([world.backfill(), world.backfill()], [3, 0]);
+        assert_eq!(world.staged(), 3 * WEIGHT);
+
+        let mut restored = World { bench: world.bench.restored(), ..World::new() };
+        restored.backfill();
+        assert_eq!(restored.staged(), 3 * WEIGHT);
+
+        // The removal overtakes the first plans.
+        let plans = world.destaging(0);
+        world.remove(0..1);
+        world.carry_out(&plans);
+        assert_eq!((world.destage(), world.staged()), (vec![1300], 0));
+        assert!(snapshots.map(|number| world.read(Some(number), file).1) == before);
+        snapshots.into_iter().for_each(|number| world.remove_snapshot(number));
+        assert_eq!(crate::namespace::blocks(&world.bench.view, None, 9).unwrap().len(), 0);
+    }
+}
+
+#[test]
+fn a_removed_file_promises_room_for_a_while_and_is_shrunk_while_it_stays_open() {
+    let mut world = World::new();
+    let file = world.bench.make_file("scratch");
+    (1..5).for_each(|page| world.write(file, page * PAGE, PAGE));
+    world.destage();
+    assert!(!has_pending_removals(&world.bench.view, world.bench.now).unwrap());
+    world
+        .bench
+        .update(Update::Unlink(Unlink { parent: ROOT_INODE, name: name("scratch"), dir: false }))
+        .unwrap();
+    (1..4).for_each(|page| world.write(file, page * PAGE, PAGE));
+    let view = &world.bench.view;
+    let now = world.bench.now;
+    assert_eq!([0, 60_000].map(|ms| has_pending_removals(view, now.plus_millis(ms)).unwrap()), [true, false]);
+    let mut scan = FileScan::begin_shrinking(view, file, now).unwrap().unwrap();
+    let (_, plan) = scan.shrink_step(view).unwrap().unwrap().remove(0);
+    assert_eq!((plan.len, plan.freed(view, now).unwrap().len()), (4096, 1));
 }

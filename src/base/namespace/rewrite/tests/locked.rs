@@ -1,7 +1,7 @@
 //! The bytes of locked versions never move to a less safe class.
 
 use super::World;
-use crate::namespace::rewrite::{FileScan, Looked, Rewrite, SharedBlocks, Window};
+use crate::namespace::rewrite::{ClassHolders, FileScan, HolderScan, Looked, Rewrite, SharedBlocks, Window};
 use crate::namespace::store::records::Record;
 use crate::namespace::store::version_records::{StoredLock, VERSIONED, Versioned, key};
 use crate::namespace::{Op, blocks};
@@ -96,4 +96,29 @@ fn a_weaker_policy_passes_a_locked_version_by() {
     let safer = FilesOrder::Policy { dir, old: replicas(1), new: replicas(4) };
     world.bench.command(Op::Rewrite(RewriteStep::Order(safer))).unwrap();
     assert_eq!(plans(&world, inode).len(), 1);
+}
+
+#[test]
+fn each_kind_of_holder_of_a_class_is_found() {
+    let holders = |change: fn(&mut World, InodeId, BlockRef)| {
+        let mut world = World::new();
+        let file = world.bench.make_file("0");
+        let block = fill(&mut world, file);
+        change(&mut world, file, block);
+        let mut scan = HolderScan::new([StorageClass::DEFAULT].into_iter());
+        while scan.step(&world.bench.view).unwrap() {}
+        scan.found.remove(&StorageClass::DEFAULT).unwrap()
+    };
+    assert_eq!(holders(|_, _, _| ()), ClassHolders { has_files: true, ..ClassHolders::default() });
+    assert_eq!(holders(|world, file, _| lock(world, ROOT_INODE, file)).locked_key.as_deref(), Some("a"));
+    let of_snapshot = holders(|world, _, _| {
+        world.snapshot();
+        world.remove(0..1);
+    });
+    assert_eq!(of_snapshot, ClassHolders { snapshots: ["/@1".into()].into(), ..ClassHolders::default() });
+    let of_dump = holders(|world, _, block| {
+        let key = crate::namespace::store::keys::retained(world.bench.now, block.id);
+        world.bench.view.records.insert(key, block.encode());
+    });
+    assert!(of_dump.has_dumps);
 }

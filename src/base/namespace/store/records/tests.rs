@@ -62,8 +62,8 @@ fn record_bytes_are_frozen() {
     );
     assert_eq!(Inode::decode(&inode.encode()).unwrap(), inode);
     let name = Name::new("ab").unwrap();
-    let entry = Some(Entry { inode: InodeId(300), kind: FileKind::Symlink, name });
-    frozen(&Slot { chain: 1, entry }, "010101fb2c0102026162");
+    let entry = Some(DentryRecord { inode: InodeId(300), kind: FileKind::Symlink, name });
+    frozen(&DirSlot { chain: 1, entry }, "010101fb2c0102026162");
     let block = BlockRef {
         id: BlockId { session: SessionId(1), index: 2 },
         group: GroupId(3),
@@ -121,7 +121,8 @@ fn counts_do_not_pass_their_ends() {
     assert_eq!((dir.size, dir.nlink), (1, 3));
     assert!(dir.count_dentries(-2, 0).is_err() && dir.count_dentries(-1, -4).is_err());
     assert_eq!((dir.size, dir.nlink), (1, 3));
-    (dir.size, dir.nlink) = (u64::MAX, u32::MAX);
+    dir.size = u64::MAX;
+    dir.nlink = u32::MAX;
     assert!(dir.count_dentries(1, 0).is_err() && dir.count_dentries(0, 1).is_err());
     let superblock = |next_inode| Superblock {
         cluster: ClusterId(1),
@@ -136,9 +137,9 @@ fn counts_do_not_pass_their_ends() {
         used: 0,
         restoring: None,
     };
-    let slot = |chain| Slot { chain, entry: None };
-    assert!(Slot::decode(&slot(Slot::CHAIN_MAX).encode()).is_ok());
-    assert!(Slot::decode(&slot(Slot::CHAIN_MAX + 1).encode()).is_err());
+    let slot = |chain| DirSlot { chain, entry: None };
+    assert!(DirSlot::decode(&slot(DirSlot::CHAIN_MAX).encode()).is_ok());
+    assert!(DirSlot::decode(&slot(DirSlot::CHAIN_MAX + 1).encode()).is_err());
     assert!(Superblock::decode(&superblock(u64::MAX >> 1).encode()).is_ok());
     assert!(Superblock::decode(&superblock(u64::MAX).encode()).is_err());
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::overlap::Rebased;
-use crate::coherence::delegations::log::Entry;
+use crate::coherence::delegations::log::LogEntry;
 use crate::coherence::delegations::packed_files;
 use crate::fencing::LockSet;
 use crate::namespace::Basis;
@@ -12,13 +12,13 @@ use crate::types::{
 };
 
 /// A name and its directory.
-pub(super) type Place = (InodeId, Name);
+pub(super) type NameInDir = (InodeId, Name);
 
 /// No inode has this version, so a change that expects it conflicts.
 const NO_VERSION: Version = Version(0);
 
 #[derive(Debug)]
-pub(super) struct Change {
+pub(super) struct LoggedChange {
     /// The position of the step in the log.
     pub(super) position: u64,
     pub(super) at: Timestamp,
@@ -38,9 +38,9 @@ pub(super) struct Change {
     pub(super) redirects: u8,
 }
 
-impl Change {
+impl LoggedChange {
     /// `None` if the step changes no file. Claims and releases have ended with the session.
-    pub(super) fn of(position: u64, entry: &Entry) -> Result<Option<Self>, codec::CodecError> {
+    pub(super) fn of(position: u64, entry: &LogEntry) -> Result<Option<Self>, codec::CodecError> {
         let Logged::Change { at, cred, update } = &entry.step else { return Ok(None) };
         let Expected { made, targets, .. } = &entry.basis.expected;
         let update = match codec::decode(update)? {
@@ -82,7 +82,7 @@ pub(super) struct Redirects {
     /// New inodes that could not keep their ids.
     pub(super) ids: BTreeMap<InodeId, InodeId>,
     /// Names that were taken, and the names that stand for them.
-    pub(super) places: BTreeMap<Place, Place>,
+    pub(super) places: BTreeMap<NameInDir, NameInDir>,
     /// Files whose writes go to a conflict copy.
     pub(super) copies: BTreeMap<InodeId, InodeId>,
     /// Inodes that lack a change of the log. Their versions prove nothing: another client's change may have
@@ -100,14 +100,15 @@ impl Redirects {
     }
 
     /// The time of a change as it is sent. The ctime of a file must not go back.
-    pub(super) fn time(&self, change: &Change) -> Timestamp {
+    pub(super) fn time(&self, change: &LoggedChange) -> Timestamp {
         let later = change.basis.versions().filter_map(|(inode, _)| self.rebased.get(&inode));
         later.fold(change.at, |at, rebased| at.max(rebased.ctime))
     }
 
     /// True if a change concerns only conflict copies, so that even a fenced one can do no harm.
-    pub(super) fn is_contained(&self, change: &Change) -> bool {
-        let (Basis { dirs, expected, .. }, is_diverted) = (&change.basis, |id| self.diverted.contains(id));
+    pub(super) fn is_contained(&self, change: &LoggedChange) -> bool {
+        let Basis { dirs, expected, .. } = &change.basis;
+        let is_diverted = |id| self.diverted.contains(id);
         match &change.update {
             Update::Make(_) | Update::Link(_) | Update::Rename(_) => {
                 dirs.iter().chain(&expected.subject).all(|(inode, _)| is_diverted(inode))
@@ -123,8 +124,9 @@ impl Redirects {
     }
 
     /// The update and its conditions, as they are sent.
-    pub(super) fn lead(&self, change: &Change) -> (Update, Expected) {
-        let (mut update, mut expected) = (change.update.clone(), change.basis.expected.clone());
+    pub(super) fn lead(&self, change: &LoggedChange) -> (Update, Expected) {
+        let mut update = change.update.clone();
+        let mut expected = change.basis.expected.clone();
         for (inode, version) in expected.subject.iter_mut().chain(expected.targets.iter_mut().flatten()) {
             let rebased = self.rebased.get(inode);
             version.0 += rebased.map_or(0, |rebased| rebased.ahead);

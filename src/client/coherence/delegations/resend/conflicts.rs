@@ -11,7 +11,7 @@
 //! Holds: the work of the other client stays as it is.
 
 use super::Resender;
-use super::change::Place;
+use super::change::NameInDir;
 use crate::ClientError;
 use crate::coherence::delegations::unstored::{DEPTH_MAX, path_from};
 use crate::losses::Loss;
@@ -107,7 +107,8 @@ impl Resender<'_> {
     /// Records the loss of the first change, which lies below `dirs`.
     fn report(&self, dirs: &[InodeId]) {
         self.delegations.state.write().counts.lost += 1;
-        let (losses, change) = (&mut *self.delegations.losses.write(), &self.changes[0]);
+        let losses = &mut *self.delegations.losses.write();
+        let change = &self.changes[0];
         change.basis.inodes().for_each(|inode| losses.add(self.redirects.id(inode), Loss::default()));
         if let Some((inode, _)) = change.basis.expected.subject {
             let leaves_gap = matches!(&change.update, Update::Publish(publish) if !publish.append);
@@ -120,8 +121,8 @@ impl Resender<'_> {
     /// `logged` is the name that the change gives; a change without one writes, and gets a new file.
     async fn redirect(
         &mut self,
-        place: &Place,
-        logged: Option<Place>,
+        place: &NameInDir,
+        logged: Option<NameInDir>,
     ) -> Result<Option<String>, ClientError> {
         loop {
             let change = &self.changes[0];
@@ -151,7 +152,8 @@ impl Resender<'_> {
                 }
             }
             let change = &mut self.changes[0];
-            (change.redirects, change.is_doubtful) = (change.redirects + 1, false);
+            change.redirects += 1;
+            change.is_doubtful = false;
             if found.is_some() {
                 return Ok(found);
             }
@@ -159,7 +161,7 @@ impl Resender<'_> {
     }
 
     /// A full quota at the first place leads on to `/lost+found`. There the change waits for room.
-    async fn make_copy(&self, writer: &Cred, (dir, name): Place) -> Result<Option<Attr>, ClientError> {
+    async fn make_copy(&self, writer: &Cred, (dir, name): NameInDir) -> Result<Option<Attr>, ClientError> {
         match self.update(writer, make(dir, name, FileKind::File, 0o600)).await {
             Ok(Some(UpdateReply::Made { attr, .. })) => Ok(Some(attr)),
             Err(ClientError::Fs(FsError::Quota)) if self.changes[0].redirects == 0 => Ok(None),
@@ -168,7 +170,7 @@ impl Resender<'_> {
     }
 
     /// The name of the inode that the first change names by its id, or else a name made from that id.
-    async fn place_of_subject(&self) -> Result<Place, ClientError> {
+    async fn place_of_subject(&self) -> Result<NameInDir, ClientError> {
         let change = &self.changes[0];
         let inode = change.update.subject().expect("a change without a name has a subject");
         if let Some((dir, name)) = self.names.get(&inode) {
@@ -191,15 +193,17 @@ impl Resender<'_> {
     }
 
     /// The path of a place, and the directories on that path.
-    async fn path(&self, place: &Place) -> Result<(String, Vec<InodeId>), ClientError> {
+    async fn path(&self, place: &NameInDir) -> Result<(String, Vec<InodeId>), ClientError> {
         let mut dirs = vec![place.0];
-        let (mut dir, mut below) = (place.0, format!("/{}", place.1));
+        let mut dir = place.0;
+        let mut below = format!("/{}", place.1);
         for _ in 0..DEPTH_MAX {
             let parent = self.attr(Query::Parent { inode: dir }).await?.map(|parent| parent.inode);
             let Some(parent) = parent.filter(|parent| *parent != dir) else { break };
             dirs.push(parent);
             let Some(name) = self.name_in(parent, dir).await? else { break };
-            (dir, below) = (parent, format!("/{name}{below}"));
+            dir = parent;
+            below = format!("/{name}{below}");
         }
         Ok((path_from(dir, &below), dirs))
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt, stream};
 
 use super::Resender;
-use super::change::Change;
+use super::change::LoggedChange;
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
@@ -22,20 +22,21 @@ const AT_A_TIME: usize = 4;
 
 /// What was stored in one session.
 #[derive(Default)]
-pub(super) struct Contents {
+pub(super) struct StoredContents {
     /// The extents of packed publishes, by their position in the log.
     packed: BTreeMap<u64, Vec<Extent>>,
     /// True after a failed upload: the bytes of small files then go to the metadata servers.
     is_inline: bool,
 }
 
-impl Contents {
+impl StoredContents {
     /// The extents to publish for a change.
-    pub(super) fn extents(&self, change: &Change) -> Vec<Extent> {
+    pub(super) fn extents(&self, change: &LoggedChange) -> Vec<Extent> {
         if let Some(extents) = self.packed.get(&change.position) {
             return extents.clone();
         }
-        let (mut extents, mut packed_files) = (change.extents().to_vec(), PackedFiles::default());
+        let mut extents = change.extents().to_vec();
+        let mut packed_files = PackedFiles::default();
         // This cuts long inline extents to the length that the namespace accepts.
         packed_files.add(&mut extents);
         packed_files.resolve(&mut extents);
@@ -46,7 +47,9 @@ impl Contents {
 impl Resender<'_> {
     /// Stores the contents of all changes that the next request may carry.
     pub(super) async fn store_contents(&mut self) -> Result<(), ClientError> {
-        let (transfers, session, contents) = (self.transfers, &*self.session, &mut self.contents);
+        let transfers = self.transfers;
+        let session = &*self.session;
+        let contents = &mut self.contents;
         let mut uploads = Vec::new();
         for change in self.changes.iter().take(Resend::CHANGES_MAX) {
             if change.is_packed && !contents.is_inline && !contents.packed.contains_key(&change.position) {
@@ -88,7 +91,8 @@ async fn pack(
     position: u64,
     mut extents: Vec<Extent>,
 ) -> Result<(u64, Vec<Extent>), ClientError> {
-    let (mut packed_files, ids) = (PackedFiles::default(), BlockIds::default());
+    let mut packed_files = PackedFiles::default();
+    let ids = BlockIds::default();
     packed_files.add(&mut extents);
     let all = Vec::from_iter(0..packed_files.count());
     let upload = transfers.upload(

@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::change::{Change, Place, Redirects};
-use self::contents::Contents;
+use self::change::{LoggedChange, NameInDir, Redirects};
+use self::contents::StoredContents;
 use super::Delegations;
 use super::log::BATCH_LEN_MAX;
 use crate::ClientError;
@@ -29,9 +29,10 @@ use crate::coherence::claims::delegation_recalls::DelegationRecalls;
 use crate::coherence::claims::exchange;
 use crate::coherence::updates::Updates;
 use crate::connection::Connection;
-use crate::connection::metadata::majority_read::Answer;
+use crate::connection::metadata::majority_read::FreshAnswer;
 use crate::connection::metadata::session::Session;
 use crate::namespace::Touched;
+use crate::net::Capabilities;
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{
     Attr, Cred, Expected, FsError, InodeId, OwnerUpdate, Query, QueryReply, Resend, Resent, Update,
@@ -59,14 +60,14 @@ struct Resender<'c> {
     ended: (Arc<Session>, u64),
     /// The session in which the changes are sent.
     session: Arc<Session>,
-    changes: VecDeque<Change>,
+    changes: VecDeque<LoggedChange>,
     /// The inodes that the log makes.
     made: BTreeSet<InodeId>,
-    names: BTreeMap<InodeId, Place>,
+    names: BTreeMap<InodeId, NameInDir>,
     in_doubt: Option<InDoubt>,
     /// True if the cluster has kept the delegation. Otherwise the changes are sent as ordinary updates.
     is_kept: bool,
-    contents: Contents,
+    contents: StoredContents,
     redirects: Redirects,
 }
 
@@ -92,7 +93,8 @@ pub(super) async fn resend_log(
     let Some(mut resender) = Resender::begin(delegations, updates, transfers, unanswered)? else {
         return Ok(());
     };
-    let (changes, failures) = (resender.changes.len(), Failures::default());
+    let changes = resender.changes.len();
+    let failures = Failures::default();
     logs::warn!(changes, "the session has ended before all changes were stored: they are sent again");
     while !resender.changes.is_empty() {
         match resender.round().await {
@@ -123,11 +125,13 @@ impl<'c> Resender<'c> {
         // An upload that failed during the outage says nothing about the data servers.
         state.heuristics.resume_packing();
         let first = state.log.position();
-        let changes =
-            (first..).zip(state.log.entries()).filter_map(|(at, entry)| Change::of(at, entry).transpose());
+        let changes = (first..)
+            .zip(state.log.entries())
+            .filter_map(|(at, entry)| LoggedChange::of(at, entry).transpose());
         let changes: VecDeque<_> = changes.collect::<Result<_, _>>().map_err(|e| unfit(&e))?;
         let count = changes.partition_point(|change| change.position < first + unanswered as u64);
-        Ok(state.delegation.as_ref().filter(|_| !changes.is_empty()).map(|delegation| Self {
+        let delegation = if changes.is_empty() { None } else { state.delegation.as_ref() };
+        Ok(delegation.map(|delegation| Self {
             delegations,
             updates,
             transfers,
@@ -139,7 +143,7 @@ impl<'c> Resender<'c> {
             names: delegation.names.clone(),
             in_doubt: Some(InDoubt { count, is_whole: true }),
             is_kept: true,
-            contents: Contents::default(),
+            contents: StoredContents::default(),
             redirects: Redirects::default(),
         }))
     }
@@ -148,13 +152,14 @@ impl<'c> Resender<'c> {
     async fn round(&mut self) -> Result<(), ClientError> {
         if self.session.is_gone() {
             self.session = self.connection.session(self.connection.deadline()).await?;
-            self.contents = Contents::default();
+            self.contents = StoredContents::default();
         }
         if let Some(in_doubt) = self.in_doubt {
             return self.settle(in_doubt).await;
         }
         self.store_contents().await?;
-        let (mut next, mut len) = (Vec::new(), 0);
+        let mut next = Vec::new();
+        let mut len = 0;
         for change in self.changes.iter().take(if self.is_kept { Resend::CHANGES_MAX } else { 1 }) {
             let Some(resent) = self.resent(change)? else { break };
             len += resent.weight();
@@ -185,7 +190,7 @@ impl<'c> Resender<'c> {
 
     /// True if a change must not reach its place, whether or not the cluster shows a conflict: other clients
     /// may have relied on its absence.
-    fn is_fenced(&self, change: &Change) -> bool {
+    fn is_fenced(&self, change: &LoggedChange) -> bool {
         let ended = &self.ended.0;
         ended.is_evicted()
             || change.locks.has_lost()
@@ -193,7 +198,7 @@ impl<'c> Resender<'c> {
     }
 
     /// The change as it is sent. `None` if it must not be sent as it is.
-    fn resent(&self, change: &Change) -> Result<Option<Resent>, ClientError> {
+    fn resent(&self, change: &LoggedChange) -> Result<Option<Resent>, ClientError> {
         if change.is_doubtful
             || (self.is_fenced(change) && change.redirects == 0 && !self.redirects.is_contained(change))
         {
@@ -214,7 +219,7 @@ impl<'c> Resender<'c> {
         match self.updates.send_for_sure(&self.session, &Cred::root(), Update::Resend(resend)).await {
             Ok(UpdateReply::Resent { done, unused }) => Ok(Some((done.into(), unused))),
             Ok(other) => Err(ClientError::Protocol(format!("{other:?} to changes that are sent again"))),
-            Err(error) if error.is_unknown_to_servers() || error.fs() == Some(FsError::Stale) => {
+            Err(error) if Capabilities::is_refusal(&error) || error.fs() == Some(FsError::Stale) => {
                 self.is_kept = false;
                 Ok(None)
             }
@@ -236,7 +241,7 @@ impl<'c> Resender<'c> {
         Ok(reply.is_some())
     }
 
-    async fn is_as_expected(&self, expected: &Expected, places: &[Place]) -> Result<bool, ClientError> {
+    async fn is_as_expected(&self, expected: &Expected, places: &[NameInDir]) -> Result<bool, ClientError> {
         if let Some((inode, _)) = expected.subject
             && !self.attr(Query::GetAttr { inode }).await?.is_some_and(|now| expected.allows_subject(&now))
         {
@@ -297,7 +302,11 @@ impl<'c> Resender<'c> {
     }
 
     /// No cache is used while the log is unprotected, and the new session holds nothing yet.
-    async fn ask_past_delegations(&self, query: &Query, deadline: Instant) -> Result<Answer, ClientError> {
+    async fn ask_past_delegations(
+        &self,
+        query: &Query,
+        deadline: Instant,
+    ) -> Result<FreshAnswer, ClientError> {
         let mut recalls = DelegationRecalls::new(self.connection, query, false);
         loop {
             let mut answer = self.connection.query(&self.own_cred(), query, None, deadline).await?;
@@ -313,7 +322,7 @@ impl<'c> Resender<'c> {
         Ok(self.ask(query).await?.and_then(|reply| reply.attrs().pop().cloned()))
     }
 
-    async fn lookup(&self, (dir, name): &Place) -> Result<Option<Attr>, ClientError> {
+    async fn lookup(&self, (dir, name): &NameInDir) -> Result<Option<Attr>, ClientError> {
         self.attr(Query::Lookup { parent: *dir, name: name.clone() }).await
     }
 }

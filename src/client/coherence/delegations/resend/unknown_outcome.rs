@@ -7,14 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use super::change::Change;
+use super::change::LoggedChange;
 use super::{InDoubt, Resender};
 use crate::ClientError;
 use crate::types::{Attr, InodeId, Query};
 
 /// Whether the change has taken effect; `None` if other clients have covered its traces.
 fn has_arrived(
-    change: &Change,
+    change: &LoggedChange,
     unused: Option<InodeId>,
     now: &BTreeMap<InodeId, Option<Attr>>,
 ) -> Option<bool> {

@@ -40,7 +40,8 @@ impl Scene {
         let view = self.fake.world.view();
         let recorder = Recorder::new(&view);
         namespace::query(&recorder, &Cred::root(), query).unwrap().unwrap();
-        let (records, as_of) = (recorder.finish(), LogIndex(self.index));
+        let records = recorder.finish();
+        let as_of = LogIndex(self.index);
         RecordsReply { terms: terms(Vec::new()), records, refused: Vec::new(), as_of, epoch: Epoch(1) }
     }
 
@@ -59,7 +60,8 @@ impl Scene {
 
     async fn commit(&mut self, offset: u64, text: &'static str) -> Update {
         let source = ExtentSource::Inline(text.into());
-        let (inode, extents) = (self.inode, vec![Extent { offset, len: text.len() as u64, source }]);
+        let inode = self.inode;
+        let extents = vec![Extent { offset, len: text.len() as u64, source }];
         let update = Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None });
         self.client.core.update(&Cred::root(), update.clone()).await.unwrap();
         self.index += 1;
@@ -89,7 +91,8 @@ impl Scene {
 async fn late_replies_undo_no_publish_and_show_no_half_of_one() {
     let mut scene = Scene::new().await;
     let old = scene.fetch();
-    let (first, second) = (scene.publish(1, "a").await, scene.publish(3, "bb").await);
+    let first = scene.publish(1, "a").await;
+    let second = scene.publish(3, "bb").await;
     assert_eq!(scene.cached().as_deref(), Some("...."));
     second.0.done(second.1);
     assert_eq!(scene.cached(), None);

@@ -142,7 +142,8 @@ fn a_file_opened_in_an_older_session_stays_held() {
         Arc::new(Session::new(SessionId(id), Duration::from_secs(15), last))
     };
     let first = new(7, None);
-    let (running, closed) = (first.hold(InodeId(3)), first.hold(InodeId(4)));
+    let running = first.hold(InodeId(3));
+    let closed = first.hold(InodeId(4));
     let second = new(8, Some(&first));
     drop((first, closed));
     let third = new(9, Some(&second));

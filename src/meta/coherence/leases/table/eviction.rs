@@ -5,10 +5,10 @@
 //! and updates wait until the client has confirmed it. A silent client loses all its leases at once.
 //! Not here: the size of the table and of a share (`grants`).
 
-use super::{CROWDED_SILENCE_MAX, EVICTIONS_MAX, RECALLS_MAX, SILENCE_MAX, Table};
+use super::{CROWDED_SILENCE_MAX, EVICTIONS_MAX, LeaseTable, RECALLS_MAX, SILENCE_MAX};
 use crate::runtime::Instant;
 
-impl Table {
+impl LeaseTable {
     /// Recalls the oldest leases of a client that exceeds its share. Call this before the client gets an
     /// answer: the recalls then cost no message, and none piles up for an idle client.
     pub(in crate::coherence::leases) fn evict(&mut self, client: u64, now: Instant) {

@@ -6,12 +6,12 @@
 //!
 //! A lease on the permissions of a directory is given even while names in that directory change.
 
-use super::{EVICTIONS_MAX, Table};
+use super::{EVICTIONS_MAX, LeaseTable};
 use crate::runtime::Instant;
 use crate::types::InodeId;
 use crate::work_division::Range;
 
-impl Table {
+impl LeaseTable {
     /// Gives a client leases on the records of `inodes`. Returns the inodes for which the lease is refused.
     pub(in crate::coherence::leases) fn grant(
         &mut self,
@@ -38,7 +38,7 @@ impl Table {
         refused
     }
 
-    /// As [`Table::grant`], for leases on permissions alone.
+    /// As [`LeaseTable::grant`], for leases on permissions alone.
     pub(in crate::coherence::leases) fn grant_permissions(
         &mut self,
         client: u64,

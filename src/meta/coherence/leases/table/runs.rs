@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Marks, Table};
+use super::{LeaseTable, Marks};
 use crate::namespace::Touched;
 use crate::runtime::Instant;
 use crate::types::{InodeId, Name};
@@ -17,8 +17,8 @@ const BATCH_MAX: usize = 64;
 /// A run is remembered for at least this long.
 const RUN_LIFE: Duration = Duration::from_secs(5);
 
-impl Table {
-    /// Call this after [`Table::recall`]. Returns the names whose files are worth a recall now, if any.
+impl LeaseTable {
+    /// Call this after [`LeaseTable::recall`]. Returns the names whose files are worth a recall now, if any.
     pub(in crate::coherence::leases) fn names_ahead(
         &mut self,
         touched: &Touched,

@@ -27,8 +27,8 @@ fn after(now: Instant, ms: u64) -> Instant {
 }
 
 /// A table in which both clients rely on one file until 300 ms from now.
-fn shared(now: Instant) -> Table {
-    let mut table = Table::default();
+fn shared(now: Instant) -> LeaseTable {
+    let mut table = LeaseTable::default();
     for client in [A, B] {
         table.heard(&told(client, 0, 0), client + 1, LEASE_EPOCH, now);
         assert_eq!(table.grant(client, [FILE], now), []);
@@ -46,7 +46,7 @@ fn an_update_waits_until_every_other_client_has_forgotten_or_its_leases_are_over
     let waits = table.recall(&marks, own, now);
     assert_eq!(
         waits,
-        [Wait { client: B, number: 1, until: after(now, 300) }],
+        [AwaitedRecall { client: B, number: 1, until: after(now, 300) }],
         "the client that makes it is spared"
     );
     assert!(!table.is_over(&waits[0], after(now, 299)) && table.is_over(&waits[0], after(now, 300)));
@@ -80,12 +80,14 @@ fn a_writer_whose_updates_overlap_gets_its_lease_back_after_a_rewrite() {
 #[test]
 fn a_run_of_removals_waits_once_for_each_batch_of_recalls() {
     let now = crate::runtime::now();
-    let (mut table, mut waited) = (shared(now), Vec::new());
+    let mut table = shared(now);
+    let mut waited = Vec::new();
     for client in [A, B] {
         assert_eq!(table.grant(client, (100..300).map(InodeId), now), []);
     }
     for number in 100..190 {
-        let (touched, cares) = (unlink(&format!("f{number}")), [FILE, InodeId(number)]);
+        let touched = unlink(&format!("f{number}"));
+        let cares = [FILE, InodeId(number)];
         let own = Some((A, &cares[..]));
         let mut marks = table.mark(&touched, own).unwrap();
         table.mark_more(&mut marks, [InodeId(number)], own);
@@ -159,7 +161,7 @@ fn a_client_keeps_its_lease_on_an_inode_that_it_changes_itself() {
 }
 
 /// Runs an update of `client` from its marks to its end. Returns how many recalls it waits for.
-fn change(table: &mut Table, client: u64, touched: &Touched, now: Instant) -> usize {
+fn change(table: &mut LeaseTable, client: u64, touched: &Touched, now: Instant) -> usize {
     let own = Some((client, &[FILE][..]));
     let mut marks = table.mark(touched, own).unwrap();
     let waits = table.recall(&marks, own, now);
@@ -207,7 +209,7 @@ fn in_a_new_lease_epoch_a_confirmation_counts_only_after_the_old_leases() {
 
 #[test]
 fn updates_of_one_name_take_turns() {
-    let mut table = Table::default();
+    let mut table = LeaseTable::default();
     let mut marks = table.mark(&unlink("a"), None).unwrap();
     assert!(table.mark(&unlink("a"), None).is_none());
     let mut other = table.mark(&unlink("b"), None).unwrap();
@@ -221,8 +223,8 @@ fn tree(ranges: std::ops::Range<u64>) -> impl Iterator<Item = InodeId> {
 }
 
 /// A table that `A` has filled.
-fn full(now: Instant) -> Table {
-    let mut table = Table { grants: Grants::within(40), ..shared(now) };
+fn full(now: Instant) -> LeaseTable {
+    let mut table = LeaseTable { grants: Grants::within(40), ..shared(now) };
     assert_eq!(table.grant(A, tree(0..40), now), []);
     table
 }
@@ -252,7 +254,10 @@ fn an_update_waits_for_the_recall_of_an_evicted_lease() {
     assert!(table.prolong(A, None).iter().map(|recall| recall.inode).eq(tree(0..1)));
     table.tidy(now);
     let marks = table.mark(&chmod(FILE), None).unwrap();
-    assert_eq!(table.recall(&marks, None, now), [Wait { client: A, number: 128, until: after(now, 300) }]);
+    assert_eq!(
+        table.recall(&marks, None, now),
+        [AwaitedRecall { client: A, number: 128, until: after(now, 300) }]
+    );
 }
 
 #[test]
@@ -285,7 +290,7 @@ fn a_silent_client_is_forgotten_and_begins_anew() {
 #[test]
 fn a_lease_on_permissions_outlives_changes_of_names_and_no_other_change() {
     let now = crate::runtime::now();
-    let mut table = Table { grants: Grants::default(), ..shared(now) };
+    let mut table = LeaseTable { grants: Grants::default(), ..shared(now) };
     let of_name = table.mark(&unlink("a"), None).unwrap();
     assert!([A, B].iter().all(|client| table.grant_permissions(*client, [FILE]).is_empty()));
     assert_eq!(table.recall(&of_name, None, now), []);

@@ -116,7 +116,8 @@ async fn what_was_acknowledged_survives_a_machine_that_stops_at_any_call() {
     assert!(calls > 40, "{calls} calls");
     for keeps in crashes() {
         for stop in 0..=calls {
-            let (disk, mut owed) = (disk(), Owed::default());
+            let disk = disk();
+            let mut owed = Owed::default();
             disk.stop_after(stop);
             let ended = story(&disk, &mut owed).await;
             assert_eq!(ended.is_ok(), stop == calls, "{stop}: {ended:?}");
@@ -133,7 +134,8 @@ async fn what_was_acknowledged_survives_any_call_that_fails() {
     for keeps in [CrashKeeps::Nothing, CrashKeeps::All, CrashKeeps::Some(1)] {
         for error in [Errno::NOSPC, Errno::IO] {
             for at in 0..healthy.calls() {
-                let (disk, mut owed) = (disk(), Owed::default());
+                let disk = disk();
+                let mut owed = Owed::default();
                 disk.fail_call(at, error);
                 // `story` may succeed despite the failed call: the log does not fail if it cannot remove a
                 // purged file.

@@ -67,7 +67,8 @@ async fn after_a_crash_at_any_call_either_copy_has_all_later_entries() {
             (CrashKeeps::Some(call), "raftlog"),
             (CrashKeeps::Some(call), "mirror"),
         ] {
-            let ((disk, log), mut acknowledged) = (mirrored().await, 20);
+            let (disk, log) = mirrored().await;
+            let mut acknowledged = 20;
             disk.stop_after(call);
             while log.append(entries(acknowledged..acknowledged + 3), Box::new(|_| ())).is_ok()
                 && log.update_durably(|_| {}).await.is_ok()
@@ -100,7 +101,8 @@ async fn a_failed_write_of_either_copy_is_repeated_on_a_full_disk_and_else_repor
     for (call, error) in
         [(0, Errno::NOSPC), (2, Errno::NOSPC), (0, Errno::IO), (2, Errno::IO), (3, Errno::IO)]
     {
-        let ((disk, log), (tx, rx)) = (mirrored().await, tokio::sync::oneshot::channel());
+        let (disk, log) = mirrored().await;
+        let (tx, rx) = tokio::sync::oneshot::channel();
         disk.fail_call(call, error);
         log.append(entries(20..21), Box::new(|result| tx.send(result).unwrap())).unwrap();
         let is_acknowledged = rx.await.unwrap().is_ok();
@@ -116,7 +118,8 @@ async fn a_failed_write_of_either_copy_is_repeated_on_a_full_disk_and_else_repor
 
 #[test]
 fn each_copy_is_synced_while_the_other_hangs_and_the_caller_waits_for_both() {
-    let (disk, path) = (MemoryDisk::new(), Path::new("/1.raftlog"));
+    let disk = MemoryDisk::new();
+    let path = Path::new("/1.raftlog");
     let file = mirror::open(&disk, path, true, |path| disk.create(path)).unwrap();
     for copy in mirror::copies(path) {
         let before = disk.syncs();

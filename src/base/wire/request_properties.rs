@@ -1,0 +1,434 @@
+//! The one table that describes each request: all that a server decides before it runs the request.
+//!
+//! The checks of format levels, keys and sessions, the forwarding to the leader, the refusals of the
+//! tie-breaker and the audit log follow from this table.
+//! Holds: no `match` here has a wildcard arm and no column has a default, so a new request does not compile
+//! without its row. The texts of orders are an interface (`docs/reference/audit.md`).
+//! Not here: the rows of updates (`types/update_properties`), and what a confined key may name (`needs`).
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+use self::Answerer::{Any, Leader};
+use self::Sessions::{Nobody, OfBlocks, OfClaims, One};
+use self::TieBreaker::{Refuses, RefusesData, Serves};
+use super::background::BackgroundRequest;
+use super::claims::{ClaimsRequest, Peek};
+use super::dump::{BackupRequest, DumpRequest};
+use super::history::HistoryRequest;
+use super::members::MembersRequest;
+use super::message::{ChangeRequest, DataRequest, MetaRequest, Reading, Topic, UpdateRequest};
+use super::order_text::{self, OrderText};
+use super::owners::OwnerRequest;
+use super::recovery::Order;
+use super::rights::RightsRequest;
+use super::sites::SitesRequest;
+use super::{PageTopic, Role};
+use crate::types::Need::{self, Admin, Read, Server, WholeRead, WholeWrite, Write};
+use crate::types::machines::MachineRequest;
+use crate::types::object_versions::VersionsQuery;
+use crate::types::order_text::{self as update_text, list, quoted};
+use crate::types::sites::SiteOrder;
+use crate::types::{Access, Claim, FilesOrder, Level, Query, RestoreStep, SessionId, Unreferenced, Update};
+
+/// One row of the table.
+#[derive(Clone, Debug)]
+pub struct RequestRow<'r> {
+    /// The format level below which a server neither runs nor forwards the request. A request of level 1 may
+    /// still be unknown to an older program, and its handler may demand more.
+    pub level: Level,
+    /// The right that the caller's key must have.
+    pub need: Need,
+    pub answerer: Answerer,
+    pub tie_breaker: TieBreaker,
+    pub(super) sessions: Sessions<'r>,
+    /// The line of an operator's order in the audit log. Questions and the later steps of an order have none.
+    pub audit: Option<OrderText>,
+}
+
+/// The metadata server that answers a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answerer {
+    /// The server that was asked.
+    Any,
+    /// The leader, to which the other servers forward the request.
+    Leader,
+}
+
+/// What the tie-breaker between two sites does with a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TieBreaker {
+    Serves,
+    /// It serves every caller except data servers.
+    RefusesData,
+    Refuses,
+}
+
+/// The sessions in whose name a request acts.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Sessions<'r> {
+    Nobody,
+    One(SessionId),
+    OfBlocks(&'r [Unreferenced]),
+    OfClaims(&'r [Claim]),
+}
+
+impl TieBreaker {
+    /// True if a caller in this role has to ask a server of a site.
+    #[must_use]
+    pub fn refuses(self, caller: Role) -> bool {
+        match self {
+            Serves => false,
+            RefusesData => caller == Role::Data,
+            Refuses => true,
+        }
+    }
+}
+
+/// The row of a request that is no order, and so has no line in the audit log.
+const fn plain(
+    level: u16,
+    need: Need,
+    answerer: Answerer,
+    tie_breaker: TieBreaker,
+    sessions: Sessions<'_>,
+) -> RequestRow<'_> {
+    RequestRow { level: Level(level), need, answerer, tie_breaker, sessions, audit: None }
+}
+
+/// The row of an operator's order. It needs an admin's key and no session, and the tie-breaker takes it.
+fn order(level: u16, answerer: Answerer, text: impl Into<OrderText>) -> RequestRow<'static> {
+    RequestRow { audit: Some(text.into()), ..plain(level, Admin, answerer, RefusesData, Nobody) }
+}
+
+impl MetaRequest {
+    /// The row of this request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe(&self) -> RequestRow<'_> {
+        match self {
+            // The requests of clients.
+            Self::Update(sent) => of_update(sent),
+            Self::Change(change) => of_change(change),
+            Self::Attributed(..) => plain(1, Admin, Leader, RefusesData, Nobody),
+            Self::Query { query, reading, .. } => of_query(query, reading),
+            Self::KeepAlive(alive) => plain(1, Read, Leader, Refuses, One(alive.session)),
+            Self::Renew(renewal) => plain(6, Read, Leader, Refuses, One(renewal.keep_alive.session)),
+            Self::Lease(lease) if lease.session == SessionId(0) => {
+                plain(1, WholeRead, Leader, Refuses, Nobody)
+            }
+            Self::Lease(lease) => plain(1, WholeRead, Leader, Refuses, One(lease.session)),
+            Self::Records(_) | Self::Watch { .. } => plain(1, WholeRead, Leader, Refuses, Nobody),
+            Self::Claims(request) => of_claims(request),
+            Self::Peek(Peek::Ask(_) | Peek::Yielded(_)) => plain(1, Read, Leader, Refuses, Nobody),
+            Self::Peek(Peek::Tell(claim, _)) => plain(1, Read, Leader, Refuses, One(claim.session)),
+            Self::Owner(request) => of_owner(request),
+            Self::Accepted | Self::FilesFree => plain(1, Read, Any, RefusesData, Nobody),
+            Self::Policy(_) | Self::TieredPolicy(_) => plain(1, Read, Any, RefusesData, Nobody),
+            Self::Space { query, .. } if query.uses().is_some() => plain(1, Read, Any, RefusesData, Nobody),
+            Self::Space { .. } => plain(1, WholeRead, Any, RefusesData, Nobody),
+            Self::Past { .. } => plain(4, Read, Any, Refuses, Nobody),
+            Self::Flush(_) | Self::FlushBelow(..) => plain(4, Write, Leader, RefusesData, Nobody),
+            Self::Feed(_) => plain(5, Read, Any, Refuses, Nobody),
+            Self::FeedOfUsers(_) => plain(6, Read, Any, Refuses, Nobody),
+            Self::Abandon(blocks) => plain(1, Write, Leader, RefusesData, OfBlocks(blocks)),
+            Self::MakeRoom => plain(1, Write, Leader, RefusesData, Nobody),
+
+            // The requests of operators.
+            Self::Status => plain(1, Read, Any, Serves, Nobody),
+            Self::Show(topic) => of_topic(topic),
+            Self::Page(topic) => of_page(topic),
+            Self::Audit(_) => plain(7, Admin, Any, Refuses, Nobody),
+            Self::Check | Self::Progress | Self::Probe(_) => plain(1, Admin, Any, RefusesData, Nobody),
+            Self::Blocks { .. } | Self::Fates { .. } => plain(1, Admin, Any, RefusesData, Nobody),
+            Self::Dump(request) => of_dump(request),
+            Self::Backup(request) => of_backup(request),
+            Self::Restore(step) => of_restore(step),
+            Self::ExpectRestore => plain(1, Admin, Any, RefusesData, Nobody),
+            Self::Members(request) => of_members(request),
+            Self::Machines(request) => of_machines(request),
+            Self::Order(given) => of_storage(*given),
+            Self::SetTier(tier) => order(6, Leader, order_text::of_tier(tier)),
+
+            // The requests of servers.
+            Self::Register { .. }
+            | Self::Heartbeat(_)
+            | Self::Reclaimed { .. }
+            | Self::Grace { .. }
+            | Self::Troubles { .. }
+            | Self::Findings { .. }
+            | Self::Report(_)
+            | Self::History(HistoryRequest::Sign { .. }) => plain(1, Server, Leader, RefusesData, Nobody),
+            Self::History(HistoryRequest::Look(_) | HistoryRequest::Published { .. })
+            | Self::ReclaimList { .. }
+            | Self::Replaced { .. }
+            | Self::Homes { .. } => plain(1, Server, Any, RefusesData, Nobody),
+            Self::RegisterFast { .. } | Self::Configured { .. } => {
+                plain(6, Server, Leader, RefusesData, Nobody)
+            }
+            Self::NoteOrder(..) => plain(7, Server, Leader, RefusesData, Nobody),
+            Self::NoteOutcome(..) => plain(8, Server, Leader, RefusesData, Nobody),
+            Self::Level => plain(1, Server, Any, Serves, Nobody),
+
+            // These subjects have requests of several kinds of callers.
+            Self::Rights(request) => of_rights(request),
+            Self::Background(request) => of_background(request),
+            Self::Sites(request) => of_sites(request),
+        }
+    }
+
+    /// See [`RequestRow::level`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.describe().level
+    }
+}
+
+fn of_update(sent: &UpdateRequest) -> RequestRow<'_> {
+    let update = &sent.update;
+    let need = update.describe().need;
+    let sessions = if matches!(update, Update::OpenSession(_)) { Nobody } else { One(sent.session) };
+    // An audit renews its mark all the time, which is no order.
+    let is_order = matches!(need, Admin | Server) && !matches!(update, Update::Feed(_));
+    let audit = is_order.then(|| update_text::of_update(update).into());
+    RequestRow { audit, ..plain(update.level().0, need, Leader, Refuses, sessions) }
+}
+
+/// The reply has records, which may show files that a confined key must not see.
+fn of_change(change: &ChangeRequest) -> RequestRow<'_> {
+    let row = of_update(&change.update);
+    let need = match row.need {
+        Read => WholeRead,
+        Write => WholeWrite,
+        WholeRead | WholeWrite | Admin | Server => row.need,
+    };
+    RequestRow { need, ..row }
+}
+
+fn of_query(query: &Query, reading: &Reading) -> RequestRow<'static> {
+    // The map leads a caller from the tie-breaker to the other servers.
+    let is_served = matches!(query, Query::Map { .. }) || *reading == Reading::Stale;
+    plain(1, Need::of_query(query), Any, if is_served { Serves } else { Refuses }, Nobody)
+}
+
+fn of_claims(request: &ClaimsRequest) -> RequestRow<'_> {
+    match request {
+        ClaimsRequest::Watch(session) => plain(1, Read, Leader, Refuses, One(*session)),
+        ClaimsRequest::Recall(_) => plain(1, Read, Leader, Refuses, Nobody),
+        ClaimsRequest::End(claims) => plain(1, Write, Leader, Refuses, OfClaims(claims)),
+    }
+}
+
+const fn of_owner(request: &OwnerRequest) -> RequestRow<'_> {
+    match request {
+        OwnerRequest::WritesBack => plain(1, WholeRead, Leader, Refuses, Nobody),
+        OwnerRequest::Records { session, .. } => plain(1, WholeWrite, Leader, Refuses, One(*session)),
+    }
+}
+
+const fn of_topic(topic: &Topic) -> RequestRow<'_> {
+    match topic {
+        Topic::Activity | Topic::History | Topic::Files { .. } | Topic::Usage { .. } => {
+            plain(1, WholeRead, Any, Serves, Nobody)
+        }
+    }
+}
+
+const fn of_page(topic: &PageTopic) -> RequestRow<'_> {
+    match topic {
+        PageTopic::Holdings
+        | PageTopic::Trash { .. }
+        | PageTopic::Snapshot { .. }
+        | PageTopic::Clients
+        | PageTopic::Locks { .. }
+        | PageTopic::Stop { .. }
+        | PageTopic::Lineage => plain(1, WholeRead, Any, Serves, Nobody),
+    }
+}
+
+fn of_dump(request: &DumpRequest) -> RequestRow<'_> {
+    match request {
+        DumpRequest::Begin => order(1, Any, "dump as_it_is=false"),
+        DumpRequest::BeginAsIs => order(1, Any, "dump as_it_is=true"),
+        DumpRequest::Block { .. } | DumpRequest::End { .. } => plain(1, Admin, Any, RefusesData, Nobody),
+    }
+}
+
+const fn of_backup(request: &BackupRequest) -> RequestRow<'_> {
+    match request {
+        // A caller's `Ended` is not forwarded, because only the server that made a dump may report its end.
+        BackupRequest::Written { .. } | BackupRequest::Ended { .. } => {
+            plain(1, Admin, Any, RefusesData, Nobody)
+        }
+    }
+}
+
+fn of_restore(step: &RestoreStep) -> RequestRow<'_> {
+    match step {
+        RestoreStep::Begin { dump, .. } => {
+            order(1, Leader, format!("restore_begin cluster={}", dump.cluster))
+        }
+        RestoreStep::Part { .. } => plain(1, Admin, Leader, RefusesData, Nobody),
+        RestoreStep::End { .. } => order(1, Leader, "restore_end"),
+    }
+}
+
+fn of_members(request: &MembersRequest) -> RequestRow<'_> {
+    match request {
+        MembersRequest::Add { node, address } => {
+            order(1, Leader, format!("meta_add node={node} address={}", quoted(address)))
+        }
+        MembersRequest::Promote { node } => order(1, Leader, format!("meta_promote node={node}")),
+        MembersRequest::Remove { node } => order(1, Leader, format!("meta_remove node={node}")),
+        MembersRequest::Replace { old, new } => {
+            order(1, Leader, format!("meta_replace node={old} successor={new}"))
+        }
+        MembersRequest::TransferLeader { from, to } => {
+            order(1, Leader, format!("leader_transfer from={from} to={}", list(*to)))
+        }
+        MembersRequest::RaiseLevel => order(1, Leader, "upgrade"),
+    }
+}
+
+fn of_machines(request: &MachineRequest) -> RequestRow<'_> {
+    match request {
+        MachineRequest::Reserve { address, .. } => {
+            order(6, Leader, format!("node_reserve address={}", quoted(address)))
+        }
+        MachineRequest::Maintain { nodes, for_ms } => {
+            order(6, Leader, format!("maintenance nodes={} for_ms={}", list(nodes), list(*for_ms)))
+        }
+        MachineRequest::Retire(drains) => order(6, Leader, order_text::of_drains(drains)),
+    }
+}
+
+fn of_storage(given: Order) -> RequestRow<'static> {
+    match given {
+        Order::Drain(node, drain) => order(3, Leader, order_text::of_drains(&[(node, drain)])),
+        Order::Keep(node) => order(3, Leader, format!("drain_cancel node={node}")),
+        Order::Policy { replica_count, durable_min } => {
+            order(3, Leader, format!("replicas_set {}", order_text::copies(replica_count, durable_min)))
+        }
+        Order::Pause(job) => order(3, Leader, format!("workers_pause job={}", job.name())),
+        Order::Resume(job) => order(3, Leader, format!("workers_resume job={}", job.name())),
+        Order::Limit(rate) => order(3, Leader, format!("workers_limit rate={rate}")),
+        Order::Class(class) => order(3, Leader, format!("class_add class={}", quoted(class))),
+        Order::Files(files @ FilesOrder::Policy { new, .. }) if new.code_on_write().is_some() => {
+            order(5, Leader, order_text::of_files(files))
+        }
+        Order::Files(files @ (FilesOrder::Policy { .. } | FilesOrder::Dumping)) => {
+            order(3, Leader, order_text::of_files(files))
+        }
+    }
+}
+
+fn of_rights(request: &RightsRequest) -> RequestRow<'_> {
+    match request {
+        RightsRequest::Tokens(session) => plain(1, Read, Any, RefusesData, One(*session)),
+        RightsRequest::Revoked => plain(1, Read, Any, RefusesData, Nobody),
+        RightsRequest::Signing => plain(1, Server, Any, RefusesData, Nobody),
+        RightsRequest::Revoke(serial) => order(3, Leader, format!("key_revoke serial={serial}")),
+        RightsRequest::Replace(_) => order(3, Leader, "signing_key_replace"),
+    }
+}
+
+fn of_background(request: &BackgroundRequest) -> RequestRow<'_> {
+    match request {
+        BackgroundRequest::Summaries { .. } | BackgroundRequest::IsRateAuto => {
+            plain(1, Server, Any, RefusesData, Nobody)
+        }
+        BackgroundRequest::SetRateAuto => order(6, Leader, "workers_limit rate=auto"),
+        BackgroundRequest::Packing => plain(1, Read, Any, RefusesData, Nobody),
+        BackgroundRequest::SetPacking(ms) => order(6, Leader, format!("packing_set after_ms={}", list(*ms))),
+    }
+}
+
+fn of_sites(request: &SitesRequest) -> RequestRow<'_> {
+    match request {
+        SitesRequest::Map { .. } => plain(1, Read, Any, Serves, Nobody),
+        SitesRequest::View => plain(1, Read, Leader, RefusesData, Nobody),
+        SitesRequest::Waive(waiver) => plain(7, Write, Leader, Refuses, One(waiver.session)),
+        // A conversion gives a waiver to the sessions of read-only keys too.
+        SitesRequest::Return(waiver) => plain(1, Read, Leader, RefusesData, One(waiver.session)),
+        SitesRequest::Order(given) => of_site_order(given),
+        SitesRequest::SetWithExceptions(plan) => order(7, Leader, order_text::of_plan(plan).in_one_site()),
+        SitesRequest::Exception(files) => order(7, Leader, order_text::of_files(*files).in_one_site()),
+    }
+}
+
+fn of_site_order(given: &SiteOrder) -> RequestRow<'_> {
+    use order_text::{place_word, site_word};
+
+    match given {
+        SiteOrder::Set(plan) => order(7, Leader, order_text::of_plan(plan)),
+        SiteOrder::Place { nodes, place } => {
+            order(7, Leader, format!("sites_place site={} nodes={}", place_word(*place), list(nodes)))
+        }
+        SiteOrder::Prefer(site) => {
+            order(7, Leader, format!("sites_prefer site={}", list(site.map(site_word))))
+        }
+        SiteOrder::Off => order(7, Leader, "sites_off"),
+        SiteOrder::TakeOver(site) => order(7, Leader, format!("sites_take_over site={}", site_word(*site))),
+        SiteOrder::GiveUp(site) => order(7, Leader, format!("sites_give_up site={}", site_word(*site))),
+    }
+}
+
+impl Need {
+    /// What a query needs.
+    #[must_use]
+    pub const fn of_query(query: &Query) -> Self {
+        match query {
+            Query::Access { access, .. } if access.0 & Access::WRITE.0 != 0 => Self::Write,
+            Query::Ahead { .. } => Self::WholeRead,
+            Query::Versions(_, query) if matches!(**query, VersionsQuery::Buckets(_)) => Self::Read,
+            Query::Object(..) | Query::Versions(..) => Self::WholeRead,
+            // The secrets would still open the files after the caller's key is revoked.
+            Query::AccessKeys => Self::Admin,
+            Query::Lookup { .. }
+            | Query::Walk { .. }
+            | Query::GetAttr { .. }
+            | Query::Access { .. }
+            | Query::ReadLink { .. }
+            | Query::ReadDir { .. }
+            | Query::GetXattr { .. }
+            | Query::ListXattr { .. }
+            | Query::Extents { .. }
+            | Query::StatFs
+            | Query::Map { .. }
+            | Query::Parent { .. }
+            | Query::TestLock { .. }
+            | Query::LockWaits { .. }
+            | Query::Steps { .. }
+            | Query::List { .. }
+            | Query::Cuts { .. }
+            | Query::Seal { .. }
+            | Query::Permissions { .. }
+            | Query::Here { .. } => Self::Read,
+        }
+    }
+
+    /// What a request to a data server needs. Its row has no other column, because a data server
+    /// forwards nothing to a leader, and writes no audit log.
+    #[must_use]
+    pub const fn of_data(request: &DataRequest) -> Self {
+        match request {
+            DataRequest::Get { .. } | DataRequest::Status | DataRequest::Ping => Self::Read,
+            DataRequest::Put { .. }
+            | DataRequest::PutChunk { .. }
+            | DataRequest::Assemble { .. }
+            | DataRequest::Relay(_) => Self::Write,
+            DataRequest::GetChunk { .. }
+            | DataRequest::Compose(_)
+            | DataRequest::PutComposed { .. }
+            | DataRequest::Import { .. }
+            | DataRequest::RebuildShard { .. } => Self::Server,
+            DataRequest::Stat { .. }
+            | DataRequest::Verify { .. }
+            | DataRequest::List { .. }
+            | DataRequest::AcceptState
+            | DataRequest::Probe(_)
+            | DataRequest::Disk { .. }
+            | DataRequest::Directory { .. } => Self::Admin,
+        }
+    }
+}

@@ -1,0 +1,1 @@
+"""Runs the examples of the guide. `run.sh --help` says how to start it."""
