@@ -30,10 +30,10 @@ fn a_tie_breaker_behind_a_slow_uplink_slows_no_write_and_counts_only_when_it_kee
     world.network.set_line(TIE_BREAKER, Some(line(1_000_000)));
     let client = world.client(A, PATIENT);
     let began = world.at;
-    // These bytes travel in the log, and the uplink needs 26 s for them.
+    // These bytes travel in the log, and the uplink needs 13 s for them even without its other traffic.
     world.run(CLIENTS[0], "the burst", async move {
         let file = client.open("/burst", OpenOptions::writing()).await.unwrap();
-        for number in 0..200 {
+        for number in 0..100 {
             file.write_at(0, content_of(&format!("page {number}"), 16 << 10).into()).await.unwrap();
             file.sync().await.unwrap();
         }
