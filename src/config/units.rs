@@ -24,12 +24,14 @@ pub fn bytes(text: &str) -> Option<u64> {
 }
 
 /// Reads a rate above zero, in bytes a second: a size with or without `/s`, or bits such as `100Mbit`. For
-/// bits, k, M and G are powers of 1000, as on a link.
+/// bits, k, M and G are powers of 1000, as on a link. `Mb` and `Mbps` are refused, because people write them
+/// for bits as well as for bytes.
 ///
 /// # Errors
 /// What to write instead.
 #[doc(hidden)]
 pub fn rate(text: &str) -> Result<u64, &'static str> {
+    let last_letter = text.split('/').next().and_then(|amount| amount.trim_end().chars().next_back());
     let text = text.trim().to_ascii_lowercase();
     if text.ends_with("bps") {
         return Err("bps may mean bits or bytes: write 100Mbit for bits, or 10MiB for bytes per second");
@@ -42,6 +44,9 @@ pub fn rate(text: &str) -> Result<u64, &'static str> {
     };
     match rate {
         None => Err("give bytes per second, such as 10M or 1.5GiB/s, or bits, such as 100Mbit"),
+        Some(_) if last_letter == Some('b') => {
+            Err("a small b may mean bits or bytes: write 100Mbit for bits, or 10MiB for bytes per second")
+        }
         Some(rate) if rate > 0 && magnitude == amount => Ok(rate),
         Some(_) => Err("a rate must be above zero: give at least one byte per second"),
     }
@@ -149,7 +154,7 @@ mod tests {
 
     #[test]
     fn rates_are_sizes_or_bits_per_second() {
-        for text in ["10M", "10m", "10MiB/s", "10 MB/s", "10mb/S", " 10 MiB /sec ", "10485760"] {
+        for text in ["10M", "10m", "10MiB/s", "10 MB/s", "10mB/S", " 10 MiB /sec ", "10485760"] {
             assert_eq!(rate(text), Ok(10 << 20), "{text}");
         }
         for text in ["100Mbit", "100 mbit/s", "100MBITS", "0.1Gbit/s", "100000kbit"] {
@@ -161,7 +166,7 @@ mod tests {
     fn the_wording_of_a_refused_rate_names_the_cause() {
         for (cause, texts) in [
             ("above zero", &["0", "0M/s", "-1", "-10M", "7bit"][..]),
-            ("bits or bytes", &["100Mbps", "10 MBps"][..]),
+            ("bits or bytes", &["100Mbps", "10 MBps", "10Mb/s", "10 mb /s", "1Gb", "8Kib/sec", "800b"][..]),
             ("such as 10M", &["", "/s", "fast", "bit", "10M/h", "1,5M", "--1", "99999999999G"][..]),
         ] {
             for text in texts {

@@ -36,7 +36,7 @@ async fn all_files_of_a_command_share_its_limit() {
 #[test]
 fn a_limit_that_is_no_rate_is_a_wrong_argument() {
     for command in ["fs put a /a", "fs get /a a", "send /a@one", "backup /a --to ./a"] {
-        for rate in ["0", "-5M", "fast", "100Mbps"] {
+        for rate in ["0", "-5M", "fast", "100Mbps", "10Mb/s"] {
             let mut program = pohmelfs_kit::node::program();
             let output = program.args(command.split(' ')).args(["--limit", rate]).output().unwrap();
             let said = String::from_utf8_lossy(&output.stderr);
