@@ -249,7 +249,7 @@ impl DataCore {
         let at = runtime::now();
         Self {
             node: store.node(),
-            guard: TokenGuard::new(server.key().cloned()),
+            guard: TokenGuard::new(server.key().cloned(), server.allowances().clone()),
             published: PublishedGuard::default(),
             chunks: Chunks::new(requests / 2, address.clone()),
             config_file: std::sync::OnceLock::new(),

@@ -242,6 +242,7 @@ fn spawn_tasks(core: &Arc<DataCore>, tasks: &Tasks) {
     tasks.spawn("membership", membership::run(core.clone(), stop()));
     let guarded = core.clone();
     tasks.spawn_until_stop("guard", async move { guarded.guard.follow(&guarded.meta).await });
+    tasks.spawn_until_stop("limits", core.server.allowances().refill(core.clone()));
     let holder = core.clone();
     let stopping = stop();
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });

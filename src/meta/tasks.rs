@@ -16,7 +16,7 @@ use super::peers::Peers;
 use super::raft::Consensus;
 use super::reads::reader::StateReader;
 use super::rights::revocation::{Revocations, Signer};
-use super::service::Service;
+use super::service::{Entrance, Service};
 use super::{operator_notes, peer_health};
 use crate::net::Server;
 use crate::runtime::{self, Failures, StopSignal, Tasks};
@@ -38,6 +38,7 @@ pub(super) fn start_tasks(
     tasks: &Tasks,
 ) {
     let layout = config.founds.then_some(config.layout);
+    let allowances = server.allowances().clone();
     let parts = Parts {
         server,
         reader: service.reader.clone(),
@@ -53,7 +54,8 @@ pub(super) fn start_tasks(
     if let Some(key) = service.peers.key() {
         let trustee = service.trustee.clone();
         let consensus = service.consensus.clone();
-        start_job(Revocations::new(trustee.clone(), key.clone()), &service, tasks);
+        tasks.spawn_until_stop("limits", allowances.refill(Arc::new(Entrance(service.clone()))));
+        start_job(Revocations::new(trustee.clone(), key.clone(), allowances), &service, tasks);
         start_job(Signer::new(trustee, consensus), &service, tasks);
     }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));

@@ -186,6 +186,7 @@ fn golden_meta_messages() {
             super::sites::requests(),
             vec![MetaRequest::Findings { node, json: "[]".into() }],
             vec![MetaRequest::ExpectRestore],
+            super::limits::requests(),
         ]
         .concat(),
     );
@@ -258,6 +259,7 @@ fn golden_meta_messages() {
             super::sites::replies(),
             vec![MetaReply::TrustUnderLocks(Box::default())],
             probed().map(MetaReply::Probed).to_vec(),
+            super::limits::replies(),
         ]
         .concat(),
     );

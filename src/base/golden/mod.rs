@@ -19,6 +19,8 @@ mod delegations;
 #[cfg(test)]
 mod feed;
 #[cfg(test)]
+pub(crate) mod limits;
+#[cfg(test)]
 pub(crate) mod machines;
 #[cfg(test)]
 mod messages;

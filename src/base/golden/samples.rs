@@ -391,6 +391,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(super::sites::steps().map(Op::Sites));
     all.extend(super::feed::steps().map(Op::Audit));
     all.push(Op::Clock { now: Timestamp(5), command_count: 3 });
+    all.extend(super::limits::limits().map(Op::LimitKey));
     all
 }
 

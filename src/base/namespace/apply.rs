@@ -114,6 +114,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Clock { .. } => Ok(UpdateReply::Done),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
+        Op::LimitKey(limit) => super::key_limits::set(txn, limit),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
         Op::Backup(step) => ops::backup::backup(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),

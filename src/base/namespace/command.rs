@@ -137,6 +137,9 @@ pub enum Op {
         /// The number of commands that follow in the entry.
         command_count: u64,
     },
+    /// Replaces or lifts the limit of a key or of an access key.
+    #[doc(hidden)]
+    LimitKey(crate::types::limits::KeyLimit),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -203,6 +206,7 @@ impl Op {
             Self::LimitRate(_) => (Level::AUTO_RATE, 0),
             Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),
             Self::Rights(_) => (Level::RIGHTS, 0),
+            Self::LimitKey(_) => (Level::KEY_LIMITS, 0),
             Self::Machines(step) => (step.level(), 0),
             Self::Rewrite(RewriteStep::Swap { pieces, .. }) => (Level::POLICIES, 48 * pieces.len()),
             Self::Rewrite(RewriteStep::Order(_) | RewriteStep::Adopt(_) | RewriteStep::Release(_)) => {

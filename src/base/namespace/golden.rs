@@ -105,6 +105,7 @@ fn samples() -> Vec<Sample> {
     };
     let recovery = vec![
         of("", &golden::rights::signing()),
+        of("", &golden::limits::limits()[0]),
         of("", &super::ops::rights::Revoked { at: Timestamp(300) }),
         of("parts", &BlockRoute::Parts(vec![GroupId(2), GroupId(300)])),
         of("group", &BlockRoute::Group(GroupId(1))),
@@ -445,6 +446,7 @@ const TABLES: &[(u8, &str)] = &[
     (keys::MACHINES, "shared settings"),
     (keys::SORTED, "sorted name"),
     (keys::ACCESS_KEY, "access key"),
+    (keys::KEY_LIMIT, "limit of a key"),
     (keys::VERSIONS, "sealed bucket"),
     (keys::FEED, "mark"),
     (keys::CLIENTS, "lapsed session"),
@@ -545,6 +547,7 @@ fn golden_keys() {
         ("shared settings", machines::SETTINGS.to_vec()),
         ("sorted name", keys::sorted(InodeId(2), b"a/")),
         ("access key", keys::access_key("n")),
+        ("limit of a key", keys::key_limit(&golden::limits::limits()[0].key)),
         ("sealed bucket", version_records::key(version_records::BUCKET, InodeId(2)).to_vec()),
         ("lineage", keys::LINEAGE.to_vec()),
         ("policy", keys::policy(InodeId(20)).to_vec()),
@@ -602,6 +605,7 @@ fn further_keys(id: BlockId) -> Vec<(&'static str, Vec<u8>)> {
         ("count of retentions", object_locks::retention_key(300)),
         ("count of legal holds", object_locks::HOLDS.to_vec()),
         ("bypass of governance", object_locks::bypass_key("i")),
+        ("limit of an access key", keys::key_limit(&golden::limits::limits()[1].key)),
         ("keeper of locks", object_locks::keeper_key("i")),
         ("seals", seal_records::SEALS.to_vec()),
         ("walk of a sealing", seal_records::WALK.to_vec()),

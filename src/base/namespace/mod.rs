@@ -9,7 +9,7 @@
 //! | keys, records and transactions | `store`, `txn` |
 //! | the filesystem | `dentry`, `inodes`, `contents`, `edits`, `locks`; `ops` changes them |
 //! | sessions and cache coherence | `clients`, `touched`, `holders`, `delegations`, `client_cache` |
-//! | what a confined key may do | `confined_keys`, `tenancy` |
+//! | what a key may do | `confined_keys`, `tenancy`, `key_limits` |
 //! | features | `snapshots`, `space` (quotas and trash), `feed`, `inline_writes` |
 //! | S3 | `objects`, `versions` |
 //! | administration | `servers`, `site_steps`, `background`, `rewrite`, `restore`, `check`, `bounded_check` |
@@ -37,6 +37,8 @@ mod golden;
 mod holders;
 mod inline_writes;
 mod inodes;
+#[doc(hidden)]
+pub mod key_limits;
 mod locks;
 mod objects;
 mod ops;

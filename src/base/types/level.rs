@@ -177,6 +177,9 @@ impl Level {
     /// From this level on, all staged extents are counted, and the extents of snapshots can be rewritten.
     #[doc(hidden)]
     pub const OLD_EXTENTS: Self = Self(8);
+    /// From this level on, keys and access keys may have limits. A client that knows it keeps to them itself.
+    #[doc(hidden)]
+    pub const KEY_LIMITS: Self = Self(8);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(8);
 }

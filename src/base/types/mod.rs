@@ -30,6 +30,8 @@ pub mod feed;
 mod ids;
 mod key;
 mod level;
+#[doc(hidden)]
+pub mod limits;
 mod lock;
 #[doc(hidden)]
 pub mod machines;

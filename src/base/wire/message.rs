@@ -264,6 +264,9 @@ pub enum MetaRequest {
     /// A dump is about to be restored: an empty server may found a cluster without its former voters.
     #[doc(hidden)]
     ExpectRestore,
+    /// The limits of keys and access keys.
+    #[doc(hidden)]
+    Limits(super::limits::LimitsRequest),
 }
 
 impl MetaRequest {
@@ -627,6 +630,29 @@ pub enum MetaReply {
     /// To `Probe`.
     #[doc(hidden)]
     Probed(super::probe::Probed),
+    /// To `Limits`: all limits.
+    #[doc(hidden)]
+    Limits(Vec<crate::types::limits::KeyLimit>),
+    /// To `Limits`: credit.
+    #[doc(hidden)]
+    Drawn(super::limits::Drawn),
+    /// An encoded reply, with the limits that its receiver has to enforce.
+    #[doc(hidden)]
+    Limited { limits: Vec<crate::types::limits::KeyLimit>, reply: bytes::Bytes },
+}
+
+impl MetaReply {
+    /// Takes a reply out of its [`MetaReply::Limited`], if it is in one. A wrapper that cannot be opened
+    /// stays, and the caller reports it as unexpected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn split_limits(self) -> (Self, Vec<crate::types::limits::KeyLimit>) {
+        let Self::Limited { limits, reply } = self else { return (self, Vec::new()) };
+        match crate::types::codec::decode(&reply) {
+            Ok(inner) => (inner, limits),
+            Err(_) => (Self::Limited { limits, reply }, Vec::new()),
+        }
+    }
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

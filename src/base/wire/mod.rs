@@ -20,6 +20,8 @@ pub mod health;
 mod hello;
 #[doc(hidden)]
 pub mod history;
+#[doc(hidden)]
+pub mod limits;
 pub mod members;
 pub mod message;
 pub mod metric;

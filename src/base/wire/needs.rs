@@ -7,6 +7,7 @@
 
 use super::background::BackgroundRequest;
 use super::claims::{ClaimsRequest, Peek};
+use super::limits::LimitsRequest;
 use super::message::{ChangeRequest, MetaRequest};
 use super::owners::OwnerRequest;
 use super::request_properties::Sessions;
@@ -144,6 +145,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         | MetaRequest::Abandon(_)
         | MetaRequest::Peek(Peek::Tell(..))
         | MetaRequest::Sites(_)
+        | MetaRequest::Limits(LimitsRequest::Draw(_))
         | MetaRequest::Rights(_) => Some(Vec::new()),
         _ => None,
     }

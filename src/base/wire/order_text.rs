@@ -101,6 +101,7 @@ mod tests {
     use crate::types::order_text::of_update;
     use crate::types::{KeySerial, Name, Policy, Update};
     use crate::wire::dump::DumpRequest;
+    use crate::wire::limits::LimitsRequest;
     use crate::wire::message::MetaRequest;
     use crate::wire::recovery::Order;
     use crate::wire::rights::RightsRequest;
@@ -113,8 +114,17 @@ mod tests {
     fn orders_have_their_documented_text_and_questions_have_none() {
         let new = Policy { replica_count: Some(2), ..Policy::default() };
         let policy = FilesOrder::Policy { dir: InodeId(5), old: Policy::default(), new };
+        let [of_key, of_access_key] = crate::golden::limits::limits();
         for (order, text) in [
             (MetaRequest::Rights(RightsRequest::Revoke(KeySerial(7))), "key_revoke serial=0000000000000007"),
+            (
+                MetaRequest::Limits(LimitsRequest::Set(of_key)),
+                "key_limit serial=000000000000012c bytes=1048576 requests=none",
+            ),
+            (
+                MetaRequest::Limits(LimitsRequest::Set(of_access_key)),
+                r#"access_key_limit id="i" bytes=none requests=300"#,
+            ),
             (MetaRequest::Dump(DumpRequest::Begin), "dump as_it_is=false"),
             (
                 MetaRequest::Order(Order::Drain(NodeId(101), Drain::default())),

@@ -15,6 +15,7 @@ use super::background::BackgroundRequest;
 use super::claims::{ClaimsRequest, Peek};
 use super::dump::{BackupRequest, DumpRequest};
 use super::history::HistoryRequest;
+use super::limits::LimitsRequest;
 use super::members::MembersRequest;
 use super::message::{ChangeRequest, DataRequest, MetaRequest, Reading, Topic, UpdateRequest};
 use super::order_text::{self, OrderText};
@@ -24,6 +25,7 @@ use super::rights::RightsRequest;
 use super::sites::SitesRequest;
 use super::{PageTopic, Role};
 use crate::types::Need::{self, Admin, Read, Server, WholeRead, WholeWrite, Write};
+use crate::types::limits::LimitedKey;
 use crate::types::machines::MachineRequest;
 use crate::types::object_versions::VersionsQuery;
 use crate::types::order_text::{self as update_text, list, quoted};
@@ -171,6 +173,7 @@ impl MetaRequest {
 
             // These subjects have requests of several kinds of callers.
             Self::Rights(request) => of_rights(request),
+            Self::Limits(request) => of_limits(request),
             Self::Background(request) => of_background(request),
             Self::Sites(request) => of_sites(request),
         }
@@ -329,6 +332,20 @@ fn of_rights(request: &RightsRequest) -> RequestRow<'_> {
         RightsRequest::Signing => plain(1, Server, Any, RefusesData, Nobody),
         RightsRequest::Revoke(serial) => order(3, Leader, format!("key_revoke serial={serial}")),
         RightsRequest::Replace(_) => order(3, Leader, "signing_key_replace"),
+    }
+}
+
+fn of_limits(request: &LimitsRequest) -> RequestRow<'_> {
+    match request {
+        LimitsRequest::Set(limit) => {
+            let name = match &limit.key {
+                LimitedKey::Key(serial) => format!("key_limit serial={serial}"),
+                LimitedKey::AccessKey(id) => format!("access_key_limit id={}", quoted(id)),
+            };
+            order(8, Leader, format!("{name} bytes={} requests={}", list(limit.bytes), list(limit.requests)))
+        }
+        LimitsRequest::List => plain(8, Admin, Any, RefusesData, Nobody),
+        LimitsRequest::Draw(_) => plain(8, Read, Leader, Refuses, Nobody),
     }
 }
 

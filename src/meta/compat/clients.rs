@@ -5,14 +5,37 @@ use std::time::Duration;
 
 use crate::coherence::Coherence;
 use crate::namespace;
-use crate::net::{PeerInfo, Proof};
+use crate::net::{PeerInfo, Proof, Request};
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
-use crate::types::{FsError, Level, QueryReply, UpdateReply};
+use crate::types::limits::Cost;
+use crate::types::{FsError, Level, Query, QueryReply, UpdateReply};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
-use crate::wire::message::{LeaseRequest, MetaReply};
+use crate::wire::message::{ChangeRequest, LeaseRequest, MetaReply, MetaRequest, kind};
+use crate::wire::rights::detach;
 use crate::{placement, runtime};
+
+/// What a request counts against the limit of its key, if the client is too old to keep to that itself.
+pub(crate) fn cost(request: &Request) -> Option<Cost> {
+    if !matches!(request.kind, kind::META | kind::LEASED) {
+        return None;
+    }
+    let (asked, _) = detach::<MetaRequest>(&request.meta).ok()?;
+    match asked {
+        MetaRequest::Update(sent) | MetaRequest::Change(ChangeRequest { update: sent, .. }) => {
+            Cost::of_update(&sent.update)
+        }
+        // A client probes its servers with a query for the map.
+        MetaRequest::Query { query: Query::Map { .. } | Query::LockWaits { .. }, .. } => None,
+        MetaRequest::Query { .. }
+        | MetaRequest::Records(_)
+        | MetaRequest::Lease(_)
+        | MetaRequest::Past { .. }
+        | MetaRequest::Attributed(..) => Some(Cost::REQUEST),
+        _ => None,
+    }
+}
 
 /// Replaces the parts of a reply that the caller's program does not know.
 pub(crate) fn as_known_to(caller: &PeerInfo, mut reply: MetaReply) -> MetaReply {

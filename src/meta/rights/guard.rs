@@ -17,6 +17,7 @@ use crate::net::Proof;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::Instant;
+use crate::types::limits::LimitedKey;
 use crate::types::past::PastAnswer;
 use crate::types::space::SpaceQuery;
 use crate::types::{
@@ -25,6 +26,7 @@ use crate::types::{
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
+use crate::wire::limits::LimitsRequest;
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, RecordsReply, UpdateRequest};
 use crate::wire::needs::{Need, sessions_of, uses_of};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
@@ -140,6 +142,11 @@ impl RightsGuard {
         }
         if key.role != KeyRole::Client {
             return Ok(mark_opener(request, key.serial));
+        }
+        // A client must not use up the credit of another key.
+        if let MetaRequest::Limits(LimitsRequest::Draw(draw)) = request {
+            draw.key = LimitedKey::Key(key.serial);
+            return Ok(Admitted::Changed);
         }
         let sessions = sessions_of(request);
         if !self.are_own(key, &sessions)? {

@@ -1,5 +1,7 @@
-//! Keys: `guard` and `locks` decide what a caller may do, and `revocation` changes who is trusted.
+//! Keys: `guard` and `locks` decide what a caller may do, `limits` how much, and `revocation` changes who is
+//! trusted.
 
 pub(crate) mod guard;
+pub(crate) mod limits;
 mod locks;
 pub(crate) mod revocation;

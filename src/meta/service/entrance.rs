@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use super::{FORGETFUL, Service, encode, json};
+use crate::compat;
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::types::codec;
+use crate::types::limits::Cost;
 use crate::wire::message::{Introduction, MetaReply, PeerRequest, kind};
 use crate::wire::needs::Need;
 use crate::wire::{Role, RpcError};
@@ -20,6 +22,10 @@ impl Handler for Entrance {
         // The first byte of a request is the position of its variant in `MetaRequest`
         // (`docs/internals/protocol.md`).
         request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10 | 50))
+    }
+
+    fn cost(&self, request: &Request) -> Option<Cost> {
+        compat::clients::cost(request)
     }
 
     async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {

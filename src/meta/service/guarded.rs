@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::limits::LimitNews;
 use super::{Service, audit, encode, feed};
 use crate::admission;
 use crate::coherence::tenants::Bound;
@@ -50,6 +51,7 @@ impl Service {
             Some(order) => Box::pin(self.log_order(caller, order, &request, &bytes, deadline)).await,
             None => None,
         };
+        let news = LimitNews::of(caller, &request);
         let bytes = self.attribute((caller, via), &mut request, bytes)?;
         let answer = match answerer {
             Answerer::Any => self.answer(caller, request, deadline).await,
@@ -64,6 +66,9 @@ impl Service {
             && caller.program.levels.has(Level::FEED)
         {
             frame.meta = encode(&MetaReply::Unclosed { files, reply: frame.meta })?.into();
+        }
+        if let Some(news) = news {
+            self.tell_limits(news, &mut frame)?;
         }
         Ok(frame)
     }

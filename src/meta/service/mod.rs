@@ -15,6 +15,7 @@ mod dumps;
 mod entrance;
 mod feed;
 mod guarded;
+mod limits;
 mod machines;
 mod queries;
 mod sessions;
@@ -56,6 +57,7 @@ use super::raft::Consensus;
 use super::reads::linearizer::Linearizer;
 use super::reads::reader::StateReader;
 use super::rights::guard::RightsGuard;
+use super::rights::limits::Limiter;
 use super::rights::revocation::Trustee;
 use super::state::State;
 use super::status::{Counts, MetaStatusSource, Observed};
@@ -71,6 +73,7 @@ use crate::types::{
 use crate::wire::background::BackgroundRequest::{SetPacking, SetRateAuto};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
+use crate::wire::limits::LimitsRequest;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::rights::RightsRequest;
 use crate::wire::sites::SitesRequest::Map;
@@ -111,6 +114,7 @@ pub struct Service {
     pub(super) retention: Retention,
     pub(super) keeper: SpaceKeeper,
     guard: RightsGuard,
+    limiter: Limiter,
     pub(super) trustee: Trustee,
     pub(super) coherence: Arc<Coherence>,
     pub(super) peer_health: Arc<PeerHealth>,
@@ -182,6 +186,7 @@ impl Service {
             restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
             retention: Retention::new(reader.clone(), proposer.clone(), grace_ms),
             guard: RightsGuard::new(reader.clone(), linearizer.clone(), membership.clone()),
+            limiter: Limiter::new(reader.clone(), proposer.clone()),
             trustee: Trustee::new(reader.clone(), linearizer.clone(), proposer.clone()),
             own,
             program,
@@ -296,6 +301,7 @@ impl Service {
             MetaRequest::Replaced { node, address } => Ok(self.replaced(node, address)),
             MetaRequest::FilesFree => Ok(self.files_free()),
             MetaRequest::Rights(ask) => self.trust(caller, &ask, deadline).await,
+            MetaRequest::Limits(LimitsRequest::List) => Box::pin(self.list_limits(deadline)).await,
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
             MetaRequest::Sites(Map { newer_than }) => self.sites_map(newer_than, deadline).await,
@@ -522,9 +528,7 @@ impl Service {
     ) -> Result<MetaReply, RpcError> {
         match request {
             MetaRequest::Peek(peek) => self.coherence.claims.peek(peek).await,
-            MetaRequest::Claims(request) => {
-                Ok(MetaReply::Claims(self.coherence.claims.answer(request).await?))
-            }
+            MetaRequest::Claims(request) => self.lead_claims(request).await,
             MetaRequest::Flush(flush) => self.coherence.claims.answer_flush(flush, None).await,
             MetaRequest::FlushBelow(dir, flush) => self.coherence.claims.answer_flush(flush, Some(dir)).await,
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
@@ -560,6 +564,7 @@ impl Service {
             MetaRequest::Machines(request) => Box::pin(self.machines(request)).await,
             MetaRequest::Configured { node, settings } => self.configured(node, settings).await,
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
+            MetaRequest::Limits(request) => Box::pin(self.lead_limits(request)).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(leader, node, kept),
             MetaRequest::Lease(request) => {
                 let wait_max = self.bounds.request_max;

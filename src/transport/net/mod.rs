@@ -6,6 +6,7 @@
 //! has a limit; what a peer sends can end its own connection and nothing else.
 
 mod accept;
+mod allowances;
 mod attempt;
 mod callers;
 mod calls;
@@ -15,6 +16,7 @@ mod channel_options;
 mod channel_pool;
 mod connection;
 mod connector;
+mod credit;
 mod exposition;
 mod handshake;
 #[cfg(feature = "fuzz")]
@@ -24,6 +26,7 @@ mod keys;
 mod link;
 mod local;
 mod meter;
+mod older_clients;
 mod one_cluster;
 mod outbox;
 mod pipe;
@@ -41,6 +44,8 @@ mod unix;
 
 #[doc(hidden)]
 pub use accept::next_connection;
+#[doc(hidden)]
+pub use allowances::{Allowance, Allowances, Bill, LeaderLink};
 pub use callers::{PeerInfo, Proof};
 #[doc(hidden)]
 pub use capabilities::{Capabilities, ExchangeError, Feature, Lack};
@@ -48,6 +53,8 @@ pub use channel::Channel;
 pub use channel_options::ChannelOptions;
 #[doc(hidden)]
 pub use channel_pool::{ChannelPool, PooledChannel};
+#[doc(hidden)]
+pub use credit::Lane;
 #[doc(hidden)]
 pub use exposition::Exposition;
 pub use handshake::TLS_FIRST_BYTE;

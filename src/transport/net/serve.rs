@@ -3,7 +3,8 @@
 //!
 //! Holds: requests in flight are limited for this connection and for the whole server, and those beyond are
 //! answered with Busy; a handler that panics fails only its own request; a bad frame ends only its own
-//! connection, and the peer is told why if possible; no handler outlives the connection.
+//! connection, and the peer is told why if possible; no handler outlives the connection. A request that a
+//! rate limit delays holds no permit meanwhile, and at most a few KiB.
 //!
 //! A handler is first polled in the task that has read its frame, because most requests are answered from
 //! memory. If the handler has to wait, it stays in that task, the task of the connection. So when one event
@@ -27,7 +28,7 @@ use futures::future::{AbortHandle, Abortable, Aborted};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::runtime::{HEAD_ROOM, Instant, StopSignal, Task, now, sleep, spawn, timeout};
+use crate::runtime::{HEAD_ROOM, Instant, StopSignal, Task, now, sleep_until, spawn, timeout};
 use crate::types::{NodeAddress, codec};
 use crate::wire::frame::{Decoder, Flags, Frame, FrameError, Header, KIND_HELLO, WAITS_MAX};
 use crate::wire::traffic::RequestKind;
@@ -41,6 +42,7 @@ use super::handshake_limit::HandshakeSlot;
 use super::keys::Key;
 use super::link::{Broken, BufferedLink, Side};
 use super::meter::{Account, Stopwatch};
+use super::older_clients::{Hold, OlderClient};
 use super::outbox::Outbox;
 use super::pipe::Pipe;
 use super::request_limits::{RequestPermit, Seat};
@@ -53,6 +55,8 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The connection reads no further request while its unsent replies exceed this many bytes. That is four full
 /// blocks, enough to keep the link busy.
 const BACKLOG_MAX: usize = 16 << 20;
+/// A longer request never waits in memory for a rate limit. It is handled at once, and its answer waits.
+const DELAYED_LEN_MAX: usize = 4 << 10;
 
 /// Tells a client that the server has too many connections. Returns `None` if too many refusals are already
 /// under way; this client then only sees its connection end.
@@ -173,6 +177,7 @@ pub(super) async fn connection<H: Handler>(
     let mut side = Callee {
         handler,
         account: account(&shared, &peer),
+        older: OlderClient::of(&peer, &shared.allowances),
         peer: shared.callers.enter(peer),
         outbox: outbox.clone(),
         running: Arc::default(),
@@ -322,6 +327,27 @@ fn push_answer(outbox: &Outbox, version: u16, kind: u16, id: u64, answer: Result
 enum Admitted {
     Works(RequestPermit),
     Waits(#[expect(dead_code, reason = "counts while it lives")] CountGuard),
+    /// It takes a permit only for the time in which its handler runs.
+    Delayed,
+}
+
+/// What the rate limits demand of a request.
+struct Delay {
+    /// When the rate of the caller's address lets it pass.
+    turn: Instant,
+    /// The wait for the limit of the caller's key.
+    hold: Option<Hold>,
+}
+
+impl Delay {
+    async fn pass(self) {
+        if now() < self.turn {
+            sleep_until(self.turn).await;
+        }
+        if let Some(hold) = self.hold {
+            hold.pass().await;
+        }
+    }
 }
 
 /// A payload that holds the [`RequestPermit`] of its request until the payload is sent. So a client that
@@ -365,6 +391,9 @@ impl Running {
 /// The result of a handler; `Err` if it panicked.
 type Outcome = Result<Result<Reply, RpcError>, Box<dyn std::any::Any + Send>>;
 
+/// A handler at work.
+type Answering = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
 /// A handler that runs in the task of its connection. Returns the request with the handler's outcome, or with
 /// `Aborted` if the request was cancelled.
 type Waiting = Pin<Box<dyn Future<Output = (Answered, Result<Outcome, Aborted>)> + Send>>;
@@ -385,6 +414,7 @@ struct Callee<H> {
     handler: Arc<H>,
     peer: Arc<PeerInfo>,
     account: Option<Arc<Account>>,
+    older: Option<Arc<OlderClient>>,
     outbox: Arc<Outbox>,
     /// Handlers in tasks of their own.
     running: Arc<Running>,
@@ -477,41 +507,96 @@ impl<H: Handler> Callee<H> {
         self.waiting.len() + self.running.tasks.lock().len()
     }
 
-    /// Counts a request against the limits, or refuses it. Also returns how long the request has to wait for
-    /// its turn.
-    fn admit(&self, request: &Request, waits: bool) -> Result<(Admitted, Duration), RpcError> {
+    /// Counts a request against the limits, or refuses it. Also returns its delay, if it has to wait for its
+    /// turn.
+    fn admit(&self, request: &Request, waits: bool) -> Result<(Admitted, Option<Delay>), RpcError> {
         let limits = &self.shared.limits;
-        let role = self.peer.role;
         let busy = || RpcError::Busy { peer: self.shared.address.clone() };
         if waits {
             let is_below = self.waits < WAITS_MAX as usize;
             let place =
                 is_below.then(|| CountGuard::below(limits.waits_max, &self.shared, |s| &s.waits)).flatten();
-            return place.map(|place| (Admitted::Waits(place), Duration::ZERO)).ok_or_else(busy);
+            return place.map(|place| (Admitted::Waits(place), None)).ok_or_else(busy);
         }
-        let is_below = self.held.load(Ordering::Relaxed) < self.credits;
-        let is_consensus = self.peer.class == Class::Consensus;
-        let place = is_below
-            .then(|| RequestPermit::take(&self.shared, &self.held, request.meta.len(), is_consensus))
-            .flatten()
-            .ok_or_else(busy)?;
-        let is_bounded = limits.rate_max > 0 && matches!(role, Role::Client | Role::Tool);
+        if self.held.load(Ordering::Relaxed) >= self.credits {
+            return Err(busy());
+        }
+        let wait = self.wait_of_address(request)?;
+        let is_put = !request.payload.is_empty();
+        let cost = || self.handler.cost(request);
+        let hold = self.older.as_ref().and_then(|older| older.hold(cost, is_put, request.deadline));
+        if wait.is_zero() && hold.is_none() {
+            let is_consensus = self.peer.class == Class::Consensus;
+            let place = RequestPermit::take(&self.shared, &self.held, request.meta.len(), is_consensus);
+            return place.map(|place| (Admitted::Works(place), None)).ok_or_else(busy);
+        }
+        if self.in_flight() >= self.credits + self.waits {
+            return Err(busy());
+        }
+        Ok((Admitted::Delayed, Some(Delay { turn: now() + wait, hold })))
+    }
+
+    /// Counts a request against the rate of its caller's address, and returns how long it has to wait.
+    fn wait_of_address(&self, request: &Request) -> Result<Duration, RpcError> {
+        let rate_max = self.shared.limits.rate_max;
+        let is_bounded = rate_max > 0 && matches!(self.peer.role, Role::Client | Role::Tool);
         if !is_bounded || self.handler.is_urgent(request) {
-            return Ok((Admitted::Works(place), Duration::ZERO));
+            return Ok(Duration::ZERO);
         }
+        let address = self.peer.remote.ip();
         let at = now();
         let patience = request.deadline.saturating_duration_since(at);
-        match self.shared.origins.wait(self.peer.remote.ip(), limits.rate_max, at, patience) {
-            Some(wait) => Ok((Admitted::Works(place), wait)),
-            None => Err(RpcError::TooMany {
-                peer: self.shared.address.clone(),
-                reason: format!(
-                    "the clients of {} ask for more than {} requests a second",
-                    self.peer.remote.ip(),
-                    limits.rate_max
-                ),
-            }),
+        self.shared.origins.wait(address, rate_max, at, patience).ok_or_else(|| RpcError::TooMany {
+            peer: self.shared.address.clone(),
+            reason: format!("the clients of {address} ask for more than {rate_max} requests a second"),
+        })
+    }
+
+    /// Answers a request that has its place.
+    fn answer_now(&self, request: Request, waits: bool) -> Answering {
+        let stopwatch = self.stopwatch(&request, waits);
+        let handler = self.handler.clone();
+        let peer = self.peer.clone();
+        answering(async move {
+            let received = handler.brought_len(&request);
+            let answer = handler.handle(&peer, request).await;
+            stop(stopwatch, answer.as_ref().ok().map(|reply| received + reply.payload.len()));
+            answer
+        })
+    }
+
+    /// Answers a request after its delay. The stopwatch leaves the delay out, because that says nothing about
+    /// the server.
+    fn answer_later(&self, mut request: Request, delay: Delay) -> Answering {
+        let is_long = request.meta.len() + request.payload.len() > DELAYED_LEN_MAX;
+        if !is_long {
+            // Without a copy, the request would keep the whole buffer into which it was read.
+            request.meta = Bytes::copy_from_slice(&request.meta);
+            request.payload = Bytes::copy_from_slice(&request.payload);
         }
+        let handler = self.handler.clone();
+        let peer = self.peer.clone();
+        let account = self.account.clone();
+        let shared = self.shared.clone();
+        let held = self.held.clone();
+        answering(async move {
+            let mut delay = Some(delay);
+            if !is_long && let Some(delay) = delay.take() {
+                delay.pass().await;
+            }
+            let Some(place) = RequestPermit::take(&shared, &held, request.meta.len(), false) else {
+                return Err(RpcError::Busy { peer: shared.address.clone() });
+            };
+            let kind = RequestKind::of(request.kind, &request.meta);
+            let stopwatch = account.zip(kind).map(|(account, kind)| account.time(kind, now()));
+            let received = handler.brought_len(&request);
+            let answer = handler.handle(&peer, request).await;
+            stop(stopwatch, answer.as_ref().ok().map(|reply| received + reply.payload.len()));
+            let Some(delay) = delay else { return hold(answer, Admitted::Works(place)) };
+            drop(place);
+            delay.pass().await;
+            answer
+        })
     }
 
     /// The stopwatch of a request; `None` if the request is not counted. Requests that wait for a lock or a
@@ -536,33 +621,20 @@ impl<H: Handler> Callee<H> {
         if waits && (version < WAITS_SINCE || self.peer.class == Class::Bulk) {
             return Err(FrameError::Flags(header.flags.0));
         }
-        let stopwatch = self.stopwatch(&request, waits);
-        let (place, held_back) = match self.admit(&request, waits) {
+        let (place, delay) = match self.admit(&request, waits) {
             Ok(admitted) => admitted,
             Err(error) => {
-                stop(stopwatch, None);
+                stop(self.stopwatch(&request, waits), None);
                 if answered {
                     push_error(&self.outbox, version, kind, id, &error);
                 }
                 return Ok(());
             }
         };
-        let handler = self.handler.clone();
-        let peer = self.peer.clone();
-        // `AssertUnwindSafe` is justified because handlers keep shared state behind their own locks. If a
-        // handler panics, `survive` logs the panic.
-        let mut answer: Pin<Box<dyn Future<Output = Outcome> + Send>> = Box::pin(
-            AssertUnwindSafe(async move {
-                if !held_back.is_zero() {
-                    sleep(held_back).await;
-                }
-                let received = handler.brought_len(&request);
-                let answer = handler.handle(&peer, request).await;
-                stop(stopwatch, answer.as_ref().ok().map(|reply| received + reply.payload.len()));
-                answer
-            })
-            .catch_unwind(),
-        );
+        let mut answer = match delay {
+            None => self.answer_now(request, waits),
+            Some(delay) => self.answer_later(request, delay),
+        };
         // A no-op waker is enough here: a handler that has to wait is polled again soon, with a real waker.
         if let Poll::Ready(outcome) = answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             if answered {
@@ -598,6 +670,12 @@ impl<H: Handler> Callee<H> {
         tasks.insert(id, task);
         Ok(())
     }
+}
+
+/// `AssertUnwindSafe` is justified because handlers keep shared state behind their own locks. If a handler
+/// panics, `survive` logs the panic.
+fn answering(answer: impl Future<Output = Result<Reply, RpcError>> + Send + 'static) -> Answering {
+    Box::pin(AssertUnwindSafe(answer).catch_unwind())
 }
 
 fn stop(stopwatch: Option<Stopwatch>, moved: Option<usize>) {

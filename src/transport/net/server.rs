@@ -15,6 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::runtime::{Failures, Instant, Tasks};
+use crate::types::limits::Cost;
 use crate::types::{ClusterId, NodeAddress};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
 use crate::wire::health::Finding;
@@ -22,6 +23,7 @@ use crate::wire::traffic::Traffic;
 use crate::wire::{Hello, RpcError};
 
 use super::accept::next_connection;
+use super::allowances::Allowances;
 use super::callers::{Callers, PeerInfo};
 use super::handshake_limit::HandshakeLimit;
 use super::keys::Key;
@@ -73,6 +75,12 @@ pub trait Handler: Send + Sync + 'static {
     /// work that was counted already.
     fn is_urgent(&self, _request: &Request) -> bool {
         false
+    }
+
+    /// What the request of an older client counts against the limit of its key. `None` if it must not wait.
+    #[doc(hidden)]
+    fn cost(&self, _request: &Request) -> Option<Cost> {
+        None
     }
 
     /// The bytes that a request brings, for the figures of traffic.
@@ -168,6 +176,7 @@ pub(super) struct ServerShared {
     /// Decides which failed accepts and refused connections are logged.
     pub(super) failures: Failures,
     pub(super) origins: CallerAddresses,
+    pub(super) allowances: Arc<Allowances>,
     pub(super) callers: Callers,
     pub(super) meter: Arc<Meter>,
 }
@@ -226,6 +235,7 @@ impl Server {
             refused: AtomicUsize::new(0),
             failures: Failures::new(),
             origins: CallerAddresses::default(),
+            allowances: Arc::new(Allowances::for_older_clients()),
             callers: Callers::default(),
             meter: Arc::new(Meter::new()),
         });
@@ -253,6 +263,14 @@ impl Server {
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         self.shared.limits.key.as_ref()
+    }
+
+    /// The limits that this server enforces on clients of older releases. Whoever sets them must also refill
+    /// them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allowances(&self) -> &Arc<Allowances> {
+        &self.shared.allowances
     }
 
     /// Notes for an operator about the key of this server and the keys of its callers.

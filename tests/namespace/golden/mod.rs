@@ -22,12 +22,14 @@
 //! > lock PATH OWNER RANGE r|w [wait]  > unlock PATH OWNER RANGE        > test PATH OWNER RANGE r|w
 //! > cancel PATH  > waits PATH  > locks PATH p|f
 //! > orphans  > free  > reclaim  > queue  > sessions  > map  > node ID STATE  > level LEVEL
+//! > limit KEY BYTES REQUESTS (-: none)  > limits  > revoke KEY  > s3key ID (a KEY is a serial or an ID)
 //! ```
 //!
 //! A path may begin with `@name`, which stands for an inode, as an open handle would. The commands
 //! `> hold NAME PATH` and `> tmpfile NAME` define such names. Each command takes one second; times are in
 //! seconds since the founding.
 
+mod limits;
 mod lists;
 mod locking;
 
@@ -294,10 +296,11 @@ impl Script {
                 let to_offset = number(to_offset);
                 self.update(Update::Clone(CloneRange { from, from_offset, to, to_offset, len: number(len) }))
             }
-            _ => match self.lock_command(&words).or_else(|| self.list_command(&words)) {
-                Some(told) => told,
-                None => self.look(&words),
-            },
+            _ => self
+                .lock_command(&words)
+                .or_else(|| self.list_command(&words))
+                .or_else(|| self.limit_command(&words))
+                .unwrap_or_else(|| self.look(&words)),
         }
     }
 

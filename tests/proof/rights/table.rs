@@ -64,6 +64,7 @@ impl Attempts {
                 MetaRequest::Background(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Sites(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Rights(inner) => name = format!("{name}::{}", variant(inner)),
+                MetaRequest::Limits(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Register { spec, .. } | MetaRequest::RegisterFast { spec, .. } => {
                     (spec.address, spec.http) = (own.clone(), own.clone())
                 }
@@ -184,6 +185,7 @@ fn every_kind_of_request_is_documented_and_tried() {
         ("metadata", "wire/background", "BackgroundRequest", "Background::"),
         ("metadata", "wire/rights", "RightsRequest", "Rights::"),
         ("metadata", "wire/sites", "SitesRequest", "Sites::"),
+        ("metadata", "wire/limits", "LimitsRequest", "Limits::"),
         ("peer", "wire/message", "PeerRequest", ""),
         ("data", "wire/data", "DataRequest", ""),
         ("update", "types/update", "Update", ""),
@@ -194,7 +196,8 @@ fn every_kind_of_request_is_documented_and_tried() {
             source.split_once(&format!("\npub enum {name} {{")).unwrap().1.split_once("\n}").unwrap().0;
         let variants = body.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
         for variant in variants.filter(|v| {
-            !["", "Update", "Query", "Background", "Claims", "Rights", "Sites"].contains(&v.as_str())
+            !["", "Update", "Query", "Background", "Claims", "Rights", "Sites", "Limits"]
+                .contains(&v.as_str())
         }) {
             assert!(
                 tried.contains(&(family.into(), format!("{prefix}{variant}"))),

@@ -10,7 +10,8 @@ use crate::namespace::store::records::{Record, records};
 use crate::namespace::store::view::{corrupt, scan};
 use crate::namespace::store::{keys, object_locks};
 use crate::namespace::txn::Step;
-use crate::namespace::{Txn, View, ViewError, dentry};
+use crate::namespace::{Txn, View, ViewError, dentry, key_limits};
+use crate::types::limits::LimitedKey;
 use crate::types::objects::{AccessKey, AccessKeyUpdate};
 use crate::types::{FsError, InodeId, Name, QueryReply, ROOT_INODE, UpdateReply, codec};
 
@@ -79,6 +80,7 @@ pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<Update
             txn.records.delete(&keys::access_key(&key.name))?;
             txn.records.delete(&object_locks::bypass_key(&key.id))?;
             txn.records.delete(&object_locks::keeper_key(&key.id))?;
+            key_limits::lift(txn, &LimitedKey::AccessKey(key.id.clone()))?;
         }
     }
     Ok(UpdateReply::Done)

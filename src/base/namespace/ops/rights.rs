@@ -11,7 +11,8 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::{Record, Session, read, records};
 use crate::namespace::store::view::{corrupt, scan};
 use crate::namespace::txn::Step;
-use crate::namespace::{Txn, View, ViewError};
+use crate::namespace::{Txn, View, ViewError, key_limits};
+use crate::types::limits::LimitedKey;
 use crate::types::{FsError, KeySerial, RightsStep, SessionId, Signing, Timestamp, UpdateReply, compat};
 
 /// A revoked key.
@@ -30,7 +31,10 @@ pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &RightsStep) -> Step<
         RightsStep::Revoke(_) if revoked_keys(&txn.records)?.len() >= RightsStep::REVOKED_MAX => {
             return Err(FsError::Quota.into());
         }
-        RightsStep::Revoke(serial) => txn.records.put(&keys::revoked(serial.0), &Revoked { at })?,
+        RightsStep::Revoke(serial) => {
+            txn.records.put(&keys::revoked(serial.0), &Revoked { at })?;
+            key_limits::lift(txn, &LimitedKey::Key(*serial))?;
+        }
         RightsStep::Replace { after, key } => {
             let old = signing(&txn.records)?;
             if old.as_ref().map_or(0, |old| old.generation) == *after {

@@ -7,7 +7,8 @@
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
 //!               reclaim queue, revoked keys, policies, retained blocks, backrefs, snapshots,
-//!               sorted names, access keys, packs and their policy, versions and locks of objects
+//!               sorted names, access keys, limits of keys, packs and their policy,
+//!               versions and locks of objects
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage,
 //!               the two sites (`sites`)
 //! not replaced  this cluster's own metadata servers and format level
@@ -38,6 +39,7 @@ use super::store::records::{
 use super::store::view::corrupt;
 use super::store::{keys, level_record};
 use super::{View, ViewError, snapshots};
+use crate::types::limits::KeyLimit;
 use crate::types::objects::AccessKey;
 use crate::types::{
     BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
@@ -283,6 +285,7 @@ impl Fate {
             Some(keys::EDITS) => super::edits::records::validate(key, value).map(|()| Self::Kept),
             Some(keys::VERSIONS) => super::store::version_records::validate(key, value).map(|()| Self::Kept),
             Some(keys::ACCESS_KEY) => AccessKey::decode(value).map(|_| Self::Kept),
+            Some(keys::KEY_LIMIT) => KeyLimit::decode(value).map(|_| Self::Kept),
             Some(keys::REVOKED) => one().and_then(|_| Revoked::decode(value)).map(|_| Self::Kept),
             _ if key == keys::HEALTHY || key == keys::SIGNING || key == keys::BACKUPS => Ok(Self::Dropped),
             _ if key == keys::LEVEL => match level_record::decode(value)?.0 {

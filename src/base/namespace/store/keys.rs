@@ -44,6 +44,7 @@
 //! 30 to 37                          sums, quotas and the trash (`space/records`)
 //! 38 dir:8 name                     name in a large directory, in the order of S3
 //! 39 name                           access key of S3
+//! 3a 00 serial:8, 3a 01 id          limit of a key, or of an access key
 //! 3c                                marks and unclosed files (`feed`)
 //! 3d                                clients, lapsed sessions and their locks, evictions (`clients`)
 //! 46                                shared settings, maintenance, reserved ids (`machines`); `site_records`
@@ -61,6 +62,7 @@
 //! Extents are keyed by their end because a view scans only forward: the first key above an offset belongs to
 //! the first extent that reaches beyond this offset, however long the extent is.
 
+use crate::types::limits::LimitedKey;
 use crate::types::{BlockId, Cookie, GroupId, InodeId, NodeId, RequestId, SessionId, Timestamp};
 
 pub(in crate::namespace) const SUPERBLOCK: &[u8] = &[1];
@@ -407,6 +409,7 @@ pub(in crate::namespace) fn of_inode(id: InodeId) -> [Range; 4] {
 
 pub(in crate::namespace) const SORTED: u8 = 56;
 pub(in crate::namespace) const ACCESS_KEY: u8 = 57;
+pub(in crate::namespace) const KEY_LIMIT: u8 = 58;
 pub(in crate::namespace) const FEED: u8 = 60;
 pub(in crate::namespace) const CLIENTS: u8 = 61;
 pub(in crate::namespace) const MACHINES: u8 = 70;
@@ -448,6 +451,17 @@ pub(in crate::namespace) fn access_key(name: &str) -> Vec<u8> {
 
 pub(in crate::namespace) fn all_access_keys() -> Range {
     Range::prefix(&[ACCESS_KEY])
+}
+
+pub(in crate::namespace) fn key_limit(key: &LimitedKey) -> Vec<u8> {
+    match key {
+        LimitedKey::Key(serial) => [&[KEY_LIMIT, 0][..], &serial.0.to_be_bytes()[..]].concat(),
+        LimitedKey::AccessKey(id) => [&[KEY_LIMIT, 1][..], id.as_bytes()].concat(),
+    }
+}
+
+pub(in crate::namespace) fn all_key_limits() -> Range {
+    Range::prefix(&[KEY_LIMIT])
 }
 
 pub(in crate::namespace) fn all_locks() -> Range {
