@@ -68,6 +68,9 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<PendingU
     if connection.tokens.is_confined() {
         tasks.spawn("client-tokens", rights::renew(connection.clone(), tasks.stopping()));
     }
+    if connection.servers.key.is_some() {
+        tasks.spawn_until_stop("client-limits", connection.allowances.refill(connection.clone()));
+    }
     tasks.spawn_until_stop("client-abandoned", abandoned::report(core.transfers.clone()));
     tasks.spawn("client-map", follow_map(connection.clone(), tasks.stopping()));
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));

@@ -6,7 +6,7 @@
 //! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `amendments`,
 //! `settings` (what is stored with a bucket), `object_age`, `credentials`, `bucket` (keys as paths),
 //! `deletions`, `empty_prefixes` (directories without keys), `calls` (the operations), `preflights`,
-//! `service` (one request), `server` (connections).
+//! `limits`, `service` (one request), `server` (connections).
 
 use pohmelfs_base::types;
 use pohmelfs_client as client;
@@ -22,6 +22,7 @@ mod empty_prefixes;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod head;
+mod limits;
 mod metrics;
 mod object_age;
 mod options;

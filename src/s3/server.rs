@@ -100,6 +100,7 @@ impl Gateway {
                 () = own.accept(listener) => {}
                 () = Box::pin(own.do_chores()) => {}
                 () = Box::pin(own.expire()) => {}
+                () = Box::pin(own.service.limits.follow()) => {}
                 () = stop.stopped() => {}
             }
         });

@@ -18,6 +18,7 @@ use crate::calls::call::Call;
 use crate::calls::{self, cors, encryption, forms, parts, public};
 use crate::client::{Client, on_behalf};
 use crate::credentials::Credentials;
+use crate::limits::{AccessLimits, LimitedBody};
 use crate::metrics::{CountedBody, Metrics};
 use crate::object_age::nanos;
 use crate::options::Options;
@@ -48,6 +49,7 @@ pub(crate) struct S3Service {
     /// The rights of requests without a signature, if the operator allows any.
     anonymous: Option<Credential>,
     credentials: Credentials,
+    pub(crate) limits: AccessLimits,
     preflights: Preflights,
     documents: Semaphore,
     sharing: Arc<Semaphore>,
@@ -61,6 +63,7 @@ impl S3Service {
         let documents = Semaphore::new(DOCUMENTS_LEN_MAX);
         options.domain.make_ascii_lowercase();
         Self {
+            limits: AccessLimits::new(client.clone()),
             preflights: Preflights::new(client.clone()),
             client,
             scheme,
@@ -82,7 +85,7 @@ impl S3Service {
         request: hyper::Request<Incoming>,
         peer: IpAddr,
         signed: &Notify,
-    ) -> hyper::Response<CountedBody> {
+    ) -> hyper::Response<LimitedBody> {
         let (parts, incoming) = request.into_parts();
         let began = runtime::now();
         let method = parts.method.clone();
@@ -101,11 +104,14 @@ impl S3Service {
         });
         logs::debug!(request = %id, %method, path = uri.path(), status = response.status, "request answered");
         response.headers.extend(cors);
+        let allowance = inflow.take_allowance();
         let closes = (!inflow.drain().await).then_some("close");
         self.metrics.count(method.as_str(), response.status, began.elapsed(), inflow.len);
         let response =
             response.with("x-amz-request-id", id).with("vary", "Origin").with_some("connection", closes);
-        response.finish().map(|payload| CountedBody(payload, self.metrics.clone()))
+        response
+            .finish()
+            .map(|payload| LimitedBody::new(CountedBody(payload, self.metrics.clone()), allowance))
     }
 
     async fn run(
@@ -152,6 +158,7 @@ impl S3Service {
         }
         let (access, chain) = self.verify(&mut request).await?;
         signed.notify_one();
+        self.limits.admit(&access.key, inflow).await;
         request.restore_headers()?;
         let call = self.call(&request, &access);
         *cors = cors::of_call(&call).await?;
@@ -191,6 +198,7 @@ impl S3Service {
         *cors = cors::of_call(&self.call(&request, &access)).await?;
         let lengths = forms::adopt(&mut request, &fields)?;
         signed.notify_one();
+        self.limits.admit(&access.key, inflow).await;
         let mut body = RequestBody::of_form(&request, inflow, form, lengths)?;
         let call = self.call(&request, &access);
         let response =

@@ -8,9 +8,10 @@ use pohmelfs::config::DataConfig;
 use pohmelfs::data::DataServer;
 use pohmelfs::net::simulated::Line;
 use pohmelfs::runtime;
-use pohmelfs::types::{ExtentSource, FilesOrder, Policy, ROOT_INODE};
+use pohmelfs::types::{ExtentSource, FilesOrder, KeyRole, Policy, ROOT_INODE};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
+use pohmelfs_kit::judges::keys;
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::delegation_stories::{mkdir, name};
@@ -68,7 +69,7 @@ impl Stage {
         edit(&mut config);
         let name = config.name.clone();
         let program: Program = Box::new(move |disk| {
-            let starting = DataServer::start_with_key(disk, config.clone(), None);
+            let starting = DataServer::start_with_key(disk, config.clone(), keys::of(KeyRole::Server));
             Box::pin(async move {
                 let _server = starting.await.unwrap();
                 std::future::pending::<()>().await;

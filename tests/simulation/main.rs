@@ -32,6 +32,7 @@ mod holding_stories;
 mod host;
 mod large_files;
 mod lease_stories;
+mod limit_stories;
 mod link_stories;
 mod lock_stories;
 mod lockers;

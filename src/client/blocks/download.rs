@@ -19,7 +19,9 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
+use crate::net::Lane;
 use crate::runtime::{self, Buffer, Instant};
+use crate::types::limits::Cost;
 use crate::types::{BlockRef, Checksum, ClusterMap, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
@@ -183,8 +185,15 @@ impl Transfers {
         urgency: Urgency,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
+        let lane = if urgency == Urgency::Ahead { Lane::Ahead } else { Lane::Now };
+        let given = deadline;
+        let deadline = self.connection.pay(Cost::of_read(len), lane, given).await;
         match self.connection.inbound.piece_len() {
-            None => self.read_range(block, offset, len, urgency, deadline).await,
+            None => {
+                let read = self.read_range(block, offset, len, urgency, deadline).await;
+                // The limit of the key may have used up the caller's time.
+                read.map_err(|unread| Unread { is_slow: unread.is_slow || deadline > given, ..unread })
+            }
             Some(part_len) => {
                 let patience = deadline.saturating_duration_since(runtime::now());
                 let read = self.read_throttled(block, offset..offset + len, part_len, urgency, patience);

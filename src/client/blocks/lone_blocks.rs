@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 
 use super::attempt::{Shipment, UploadTarget, store};
 use super::transfers::Transfers;
+use crate::connection::limits::exempt;
 use crate::connection::metadata::session::Session;
 use crate::error::ClientError;
 use crate::placement::{Quorum, has_spread_groups, spans_domains};
@@ -190,7 +191,7 @@ impl Transfers {
             });
         let Some(server) = best else { return Ok(()) };
         self.connection.may_store(session, deadline).await?;
-        let read = self.read_block(&block, 0, block.len, deadline).await;
+        let read = exempt(self.read_block(&block, 0, block.len, deadline)).await;
         let bytes = read.map_err(|unread| ClientError::BlockLost { block: block.id, tried: unread.tried })?;
         let target = UploadTarget {
             map,

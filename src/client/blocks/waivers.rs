@@ -14,6 +14,7 @@ use futures::future::try_join_all;
 
 use super::attempt::{Shipment, UploadTarget};
 use super::transfers::Transfers;
+use crate::connection::limits::exempt;
 use crate::connection::metadata::session::Session;
 use crate::connection::unexpected;
 use crate::error::ClientError;
@@ -209,7 +210,7 @@ impl Transfers {
             format!("a site lacks block {}, and too few of its data servers are up and have room", block.id);
         if target.servers.len() >= target.quorum.server_count {
             self.connection.may_store(session, deadline).await?;
-            let read = self.read_block(&block, 0, block.len, deadline).await;
+            let read = exempt(self.read_block(&block, 0, block.len, deadline)).await;
             let bytes =
                 read.map_err(|unread| ClientError::BlockLost { block: block.id, tried: unread.tried })?;
             let shipment = Shipment::new(&target, block, bytes, &self.flows).await?;

@@ -2,6 +2,7 @@
 
 mod eviction;
 mod fences;
+mod limits;
 pub(crate) mod quotas;
 pub(crate) mod rights;
 mod seals;

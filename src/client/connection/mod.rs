@@ -5,6 +5,7 @@
 //! one session to the next.
 //! Not here: updates (`updates`), the background workers (`workers`), what the calls mean (`names`).
 
+pub(crate) mod limits;
 pub(crate) mod link_speed;
 pub(crate) mod metadata;
 mod sessions;
@@ -19,8 +20,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use crate::net::{Capabilities, require_one_cluster};
+use crate::net::{Allowance, Allowances, Capabilities, require_one_cluster};
 use crate::runtime::{self, Boxed, Handle, Instant, Tasks};
+use crate::types::limits::LimitedKey;
 use crate::types::sessions::SessionKind;
 use crate::types::sites::{Site, Sites};
 use crate::types::{BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, Query, SessionId, Token, codec};
@@ -62,6 +64,10 @@ pub(super) struct Connection {
     /// See `Client::limit_rate`.
     pub(super) inbound: Throttle,
     pub(super) outbound: Throttle,
+    /// The limit of the client's key, as the cluster has last told it.
+    pub(super) allowances: Arc<Allowances>,
+    /// The way to pay from it; `None` without a key.
+    allowance: Option<Allowance>,
     majority_reads: MajorityReads,
     pub(super) tokens: Arc<Tokens>,
     pub(super) closes: Arc<metadata::closes::Closes>,
@@ -122,6 +128,8 @@ impl Connection {
         options: ClientOptions,
         observers: Vec<Arc<dyn Observer>>,
     ) -> Self {
+        let allowances = Arc::new(Allowances::default());
+        let allowance = servers.key.as_ref().map(|key| allowances.of(LimitedKey::Key(key.info().serial)));
         Self {
             options,
             kind,
@@ -133,6 +141,8 @@ impl Connection {
             uplink: link_speed::Uplink::default(),
             inbound: Throttle::default(),
             outbound: Throttle::default(),
+            allowances,
+            allowance,
             majority_reads: MajorityReads::default(),
             observers,
             tasks: Tasks::new(),
@@ -228,6 +238,11 @@ impl Connection {
         let reply =
             Box::pin(exchange(&self.servers, deadline, limit, || self.probe_wanted.notify_one(), watch))
                 .await?;
+        // Only some replies name the limit. The client learns that it is lifted when it draws credit.
+        let (reply, limits) = reply.split_limits();
+        if !limits.is_empty() {
+            self.allowances.follow(&limits);
+        }
         // A wrapper that cannot be opened stays, and the caller reports it as unexpected.
         if let MetaReply::Unclosed { files, reply } = &reply
             && let Ok(reply) = codec::decode(reply)

@@ -12,7 +12,9 @@ use crate::coherence::claims::delegation_recalls::DelegationRecalls;
 use crate::coherence::claims::exchange;
 use crate::coherence::leases::{Asked, Local};
 use crate::connection::metadata::majority_read::FreshAnswer;
+use crate::net::Lane;
 use crate::runtime::Instant;
+use crate::types::limits::Cost;
 use crate::types::{Cred, FsResult, InodeId, LogIndex, Query, QueryReply};
 
 /// If a query finds claims of other clients, this client recalls the claims and repeats the query, at most
@@ -161,6 +163,7 @@ impl Core {
                 claims: Vec::new(),
             });
         }
+        let deadline = self.connection.pay(Cost::REQUEST, Lane::Now, deadline).await;
         self.connection.query(cred, query, since, deadline).await
     }
 
@@ -265,7 +268,10 @@ impl Core {
             self.delegations.release(std::iter::once(*inode));
         }
         let cred = &*self.connection.tokens.mapped(cred);
-        if self.records.await_renewal(&asked, cred, query).await {
+        let bill = self.connection.bill(Cost::REQUEST, Lane::Now);
+        let has_waited = !bill.is_paid();
+        bill.await;
+        if has_waited || self.records.await_renewal(&asked, cred, query).await {
             match self.answer_here(cred, query, false) {
                 Local::Answer(reply, _) => return Some(reply),
                 Local::Other => return None,

@@ -12,6 +12,7 @@ use futures::{StreamExt, future};
 use super::Core;
 use crate::coherence::claims::exchange;
 use crate::coherence::delegations::sender;
+use crate::connection::limits::exempt;
 use crate::types::{Claim, ClaimKind};
 use crate::wire::claims::Peek;
 
@@ -32,7 +33,7 @@ async fn answer_recalls(core: &Core) {
         tokio::select! {
             Some(claims) = recalls.next() => {
                 let new = claims.into_iter().filter(|claim| busy.insert(*claim));
-                running.extend(new.map(|claim| give_back(core, claim)));
+                running.extend(new.map(|claim| exempt(give_back(core, claim))));
             }
             Some(claim) = running.next() => {
                 busy.remove(&claim);

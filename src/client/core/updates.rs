@@ -11,6 +11,7 @@ use crate::coherence::delegations::PublishPacking;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime::{self, Instant};
+use crate::types::limits::Cost;
 use crate::types::{Cred, InodeId, Name, Query, Update, UpdateReply};
 use crate::wire::Applied;
 
@@ -22,6 +23,7 @@ impl Core {
     /// the call's deadline has passed.
     #[macros::boxed]
     pub(crate) async fn update(&self, cred: &Cred, update: Update) -> Result<UpdateReply, ClientError> {
+        self.connection.bill_update(&update).await;
         let deadline = self.deadline();
         loop {
             let session = self.connection.session(deadline).await?;
@@ -122,6 +124,8 @@ impl Core {
         cred: &Cred,
         update: Update,
     ) -> Result<UpdateReply, ClientError> {
+        // A recall or an unlock may be waiting for this update.
+        self.connection.charge(Cost::REQUEST);
         let lone = self.transfers.lone_blocks_in(update.describe().payload.extents());
         if !lone.is_empty() {
             self.transfers.spread_lone_blocks(session, &lone, None).await?;

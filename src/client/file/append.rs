@@ -32,6 +32,7 @@ impl File {
     /// Those of [`File::append`].
     #[macros::boxed]
     pub async fn append_as(&self, cred: &Cred, data: Bytes) -> Result<u64, ClientError> {
+        self.core().connection.bill_write(data.len()).await;
         let mut state = self.0.state.lock().await;
         self.writable(&mut state).await?;
         self.flush_locked(&mut state).await?;

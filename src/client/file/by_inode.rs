@@ -190,6 +190,7 @@ impl Client {
     /// the cluster cannot free the inode before the handle exists. The returned flag is false if the inode
     /// existed already.
     pub(super) async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
+        self.core.connection.bill_update(&make).await;
         let closes = &self.core.connection.closes;
         let _creating = closes.creating();
         let deadline = self.core.deadline();

@@ -89,6 +89,7 @@ impl File {
     /// Those of [`File::write_at`] and [`File::flush`].
     #[macros::boxed]
     pub async fn write_coherently(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        self.core().connection.bill_write(data.len()).await;
         self.wait_while_session_is_in_doubt().await;
         let mut state = self.0.state.lock().await;
         let is_small =

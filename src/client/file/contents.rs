@@ -154,6 +154,7 @@ impl Client {
                 Err(error) => result = Err(error.into()),
                 Ok((_, 0)) => is_over = true,
                 Ok((block, filled)) => {
+                    core.connection.bill_write(filled).await;
                     is_over = filled < block_len;
                     let offset = contents.size;
                     let len = filled as u64;

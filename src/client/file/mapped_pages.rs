@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::File;
 use super::overlay::Obstacle;
 use super::unpublished::FileState;
+use crate::types::limits::Cost;
 use crate::types::{Cred, FsError, RangeClaim};
 use crate::{ClientError, fencing, runtime};
 
@@ -47,6 +48,8 @@ impl File {
         mut data: Bytes,
         patience: Duration,
     ) -> Result<(), ClientError> {
+        // The kernel also writes pages back for a recall or an unlock, so they must not wait.
+        self.core().connection.charge(Cost::of_bytes(data.len()));
         let mut state = self.0.state.lock().await;
         self.end_range_claim_outside(&mut state, &RangeClaim::WHOLE).await;
         let admission = Box::pin(self.admit_pages(&mut state, offset, data.len(), patience)).await?;

@@ -431,6 +431,7 @@ impl File {
     /// Those of [`File::write_at`].
     #[macros::boxed]
     pub async fn write_at_as(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
+        self.core().connection.bill_write(data.len()).await;
         let mut state = self.0.state.lock().await;
         state.may_grow_to(offset.saturating_add(data.len() as u64));
         self.end_range_claim_outside(&mut state, &(offset..offset.saturating_add(data.len() as u64))).await;

@@ -19,7 +19,9 @@ use super::error::{Code, Error, Result};
 use super::form::{FIELDS_LEN_MAX, Form};
 use super::request::S3Request;
 use super::signature::{Chain, UNSIGNED, content_hash};
+use crate::net::{Allowance, Bill, Lane};
 use crate::runtime::{self, Instant};
+use crate::types::limits::Cost;
 
 /// Longest object in one request, and longest part, as in S3.
 pub(crate) const LEN_MAX: u64 = 5 << 30;
@@ -41,14 +43,27 @@ pub(crate) struct Inflow {
     is_withheld: bool,
     /// Bytes so far.
     pub(crate) len: u64,
+    /// That of the sender's access key, once it is known.
+    pub(crate) allowance: Option<Allowance>,
+    /// The next bytes, or the end, come when the last ones are paid for.
+    bill: Bill,
 }
 
 impl Inflow {
-    pub(crate) const fn new(incoming: Incoming, is_withheld: bool) -> Self {
-        Self { incoming, patience: PATIENCE, waiting_since: None, is_withheld, len: 0 }
+    pub(crate) fn new(incoming: Incoming, is_withheld: bool) -> Self {
+        let bill = Bill::default();
+        Self { incoming, patience: PATIENCE, waiting_since: None, is_withheld, len: 0, allowance: None, bill }
+    }
+
+    /// Takes the allowance. The rest of the body is only dropped, which need not wait for it.
+    pub(crate) fn take_allowance(&mut self) -> Option<Allowance> {
+        self.bill = Bill::default();
+        self.allowance.take()
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>> {
+        // This wait is not the sender's fault, so it costs no patience.
+        (&mut self.bill).await;
         // hyper says `100 Continue` only for a body that has bytes.
         self.is_withheld &= self.incoming.is_end_stream();
         let began = *self.waiting_since.get_or_insert_with(runtime::now);
@@ -62,6 +77,9 @@ impl Inflow {
         let frame = frame.map_err(|_| Code::IncompleteBody.because("the body is shorter than announced"))?;
         let bytes = frame.into_data().unwrap_or_default();
         self.len += bytes.len() as u64;
+        if let Some(allowance) = &self.allowance {
+            self.bill = allowance.bill(Cost::of_bytes(bytes.len()), Lane::Now);
+        }
         let earned = BYTE_TIME * u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         self.patience = (self.patience.saturating_sub(began.elapsed()) + earned).min(PATIENCE);
         Ok(Some(bytes))

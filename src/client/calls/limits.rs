@@ -1,0 +1,58 @@
+//! The calls with which an admin sets and lists the limits of keys, and a gateway enforces them.
+
+use std::sync::Arc;
+
+use crate::connection::unexpected;
+use crate::net::{Allowances, Capabilities};
+use crate::types::Level;
+use crate::types::limits::KeyLimit;
+use crate::wire::limits::LimitsRequest;
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::recovery::Ordered;
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Replaces or lifts the limit of a key or of an access key. No limit delays this call.
+    ///
+    /// # Errors
+    /// If this client's key is not an admin's, or the cluster works below format level 8.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn set_key_limit(&self, limit: KeyLimit) -> Result<Ordered, ClientError> {
+        let request = MetaRequest::Limits(LimitsRequest::Set(limit));
+        match self.core.connection.request(&request, self.core.deadline()).await? {
+            MetaReply::Ordered(ordered) => Ok(ordered),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// The limits of all keys and access keys. Older clusters have none.
+    ///
+    /// # Errors
+    /// If this client's key is not an admin's, or no server answers.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn key_limits(&self) -> Result<Vec<KeyLimit>, ClientError> {
+        if self.capabilities().any_connected_lacks(Level::KEY_LIMITS) {
+            return Ok(Vec::new());
+        }
+        let request = MetaRequest::Limits(LimitsRequest::List);
+        match self.core.connection.request(&request, self.core.deadline()).await {
+            Ok(MetaReply::Limits(limits)) => Ok(limits),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// New allowances for the users of a gateway. This client refills them until it is closed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allowances_of_users(&self) -> Arc<Allowances> {
+        let connection = &self.core.connection;
+        let allowances = Arc::new(Allowances::default());
+        let _home = connection.home.enter();
+        connection.tasks.spawn_until_stop("client-user-limits", allowances.refill(connection.clone()));
+        allowances
+    }
+}

@@ -1,0 +1,73 @@
+//! Keeps a client to the limit that an admin has set on its key (decision 0107).
+//!
+//! A call pays before it takes a file's lock or begins its deadline. So what the client has accepted is
+//! stored at full speed, and a recall finds no backlog that waits for the limit.
+//! Not here: the limit that a command sets on itself (`throttle`).
+
+use futures::future::BoxFuture;
+
+use super::Connection;
+use crate::net::{Bill, Lane, LeaderLink};
+use crate::runtime::{self, Instant};
+use crate::types::Update;
+use crate::types::limits::Cost;
+use crate::wire::message::{MetaReply, MetaRequest};
+
+runtime::task_local! {
+    static IS_EXEMPT: ();
+}
+
+/// Runs `work`, which others may be waiting for. Its cost counts, but it waits for no limit.
+pub(crate) fn exempt<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    IS_EXEMPT.scope((), work)
+}
+
+impl Connection {
+    /// Announces new work, which may begin when the bill is ready.
+    pub(crate) fn bill(&self, cost: Cost, lane: Lane) -> Bill {
+        let Some(allowance) = self.allowance.as_ref().filter(|allowance| allowance.is_limited()) else {
+            return Bill::default();
+        };
+        if IS_EXEMPT.try_with(|_| ()).is_ok() {
+            allowance.charge(cost);
+            return Bill::default();
+        }
+        allowance.bill(cost, lane)
+    }
+
+    /// The bill of a write of `len` bytes. It also waits for the requests of earlier flushes.
+    pub(crate) fn bill_write(&self, len: usize) -> Bill {
+        self.bill(Cost::of_bytes(len), Lane::Now)
+    }
+
+    pub(crate) fn bill_update(&self, update: &Update) -> Bill {
+        Cost::of_update(update).map(|cost| self.bill(cost, Lane::Now)).unwrap_or_default()
+    }
+
+    /// Waits for the bill of work whose deadline has begun. After a wait, the work gets its time anew.
+    pub(crate) async fn pay(&self, cost: Cost, lane: Lane, deadline: Instant) -> Instant {
+        let bill = self.bill(cost, lane);
+        if bill.is_paid() {
+            return deadline;
+        }
+        bill.await;
+        deadline.max(self.deadline())
+    }
+
+    /// Counts work that must not wait.
+    pub(crate) fn charge(&self, cost: Cost) {
+        if let Some(allowance) = &self.allowance {
+            allowance.charge(cost);
+        }
+    }
+}
+
+impl LeaderLink for Connection {
+    fn ask_leader(
+        &self,
+        request: MetaRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<MetaReply, String>> {
+        Box::pin(async move { self.request(&request, deadline).await.map_err(|error| error.to_string()) })
+    }
+}
