@@ -186,6 +186,15 @@ class Objects(Case):
         ]:
             self.assertIn(f"pohmelfs_s3_{line}", lines)
 
+    def test_a_limited_access_key_gets_its_objects_whole(self) -> None:
+        key = self.access_key()
+        run("keys", "s3", "limit", key["name"], "--bytes", "4M", "--requests", "20")
+        _, url = gateway()
+        s3 = client(url, key)
+        for body in [b"", os.urandom(2 * MIB + 9)]:
+            s3.put_object(**self.at("a"), Body=body)
+            self.assertTrue(s3.get_object(**self.at("a"))["Body"].read() == body)
+
     def test_only_an_admin_learns_secrets_that_outlive_a_revocation(self) -> None:
         run("keys", "client", "laptop")
         run("keys", "client", "boss", "--admin")

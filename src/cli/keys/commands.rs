@@ -1,6 +1,6 @@
 //! `pohmelfs keys`.
 //!
-//! Holds: only `revoke` and `s3` need the cluster; no command prints a private key.
+//! Holds: only `limit`, `revoke` and `s3` need the cluster; no command prints a private key.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,15 @@ use comfy_table::Cell;
 use serde_json::json;
 
 use super::folder::{ADMIN, DAYS, FOLDER, KeyEntry, KeyFolder};
+use super::limits::{Limits, Rates};
 use crate::cli::connect::connect;
-use crate::cli::{Failure, Global, status, text};
+use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::Host;
 use crate::config::sites::SiteFlags;
 use crate::net::Capabilities;
 use crate::runtime::wall_clock;
+use crate::types::limits::LimitedKey;
 use crate::types::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 
 #[derive(Clone, Debug, Args)]
@@ -25,6 +27,7 @@ use crate::types::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 Examples:
   pohmelfs keys init --hosts host1,host2,host3
   pohmelfs keys client laptop --path /photos --read-only
+  pohmelfs keys limit laptop --bytes 20M
   pohmelfs keys revoke laptop
 
 Each key is one file, to be copied to its machine. To move a running cluster
@@ -79,11 +82,30 @@ Examples:
   pohmelfs keys client alice --admin --days 90")]
     Client(ClientArgs),
     /// List the keys, what they allow, and when they expire
-    #[command(after_help = "Examples:\n  pohmelfs keys list --json")]
+    #[command(after_help = "\
+Examples:
+  pohmelfs keys list --json
+
+The limits are shown only if the cluster is named and answers.")]
     List {
         /// Print JSON
         #[arg(long)]
         json: bool,
+    },
+    /// Set or lift the rates of a key; a rate that is not given stays unchanged
+    #[command(after_help = "\
+Examples:
+  pohmelfs keys limit laptop --bytes 20M --requests 500
+  pohmelfs keys limit laptop --requests none
+  pohmelfs keys limit laptop --lift
+
+All machines and programs with the key share its rates. Work above them waits,
+and does not fail. `pohmelfs keys list` shows the limits.")]
+    Limit {
+        /// The name or the serial of the key
+        name: String,
+        #[command(flatten)]
+        rates: Rates,
     },
     /// Write new files for keys, or change the authority
     #[command(after_help = "\
@@ -100,7 +122,7 @@ Copy each file over the old one. Running programs use it within seconds.")]
         /// The name or the serial of the key
         name: String,
     },
-    /// Make, list and revoke the access keys of S3
+    /// Make, list, limit and revoke the access keys of S3
     #[command(
         subcommand,
         after_help = "Examples:\n  pohmelfs keys s3 add backup --keep-locks\n  pohmelfs keys s3 list"
@@ -195,7 +217,13 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
                 file.display()
             )
         }
-        Command::List { json } => list(&KeyFolder::open(dir)?.entries, *json),
+        Command::List { json } => {
+            let entries = KeyFolder::open(dir)?.entries;
+            list(&entries, &Box::pin(Limits::ask(&as_admin(global, dir))).await, *json)
+        }
+        Command::Limit { name, rates } => {
+            Box::pin(rates.set_for_key(&as_admin(global, dir), dir, name)).await?
+        }
         Command::Renew(args) => renew(KeyFolder::open(dir)?, args)?,
         Command::Revoke { name } => revoke(&as_admin(global, dir), dir, name).await?,
         Command::S3(command) => Box::pin(super::s3::run(&as_admin(global, dir), command)).await?,
@@ -258,7 +286,7 @@ impl ClientArgs {
     }
 }
 
-fn list(entries: &[KeyEntry], json: bool) -> String {
+fn list(entries: &[KeyEntry], limits: &Limits, json: bool) -> String {
     let state = |entry: &KeyEntry| match () {
         () if entry.revoked => "revoked",
         () if entry.key.expires < wall_clock() => "expired",
@@ -273,11 +301,12 @@ fn list(entries: &[KeyEntry], json: bool) -> String {
     let path = |key: &KeyInfo| key.path.clone().unwrap_or_else(|| "/".to_owned());
     if json {
         let each = entries.iter().map(|entry @ KeyEntry { key, .. }| {
-            json!({
+            let object = json!({
                 "name": key.name, "serial": key.serial.to_string(), "role": key.role.to_string(),
                 "path": path(key), "read_only": key.read_only, "users": users(key),
                 "expires": key.expires.secs(), "state": state(entry),
-            })
+            });
+            limits.added_to(object, LimitedKey::Key(key.serial))
         });
         return format!("{:#}\n", each.collect::<serde_json::Value>());
     }
@@ -286,11 +315,11 @@ fn list(entries: &[KeyEntry], json: bool) -> String {
         let expires = text::local(key.expires).format("%Y-%m-%d").to_string();
         let role = key.role.to_string();
         let serial = key.serial.to_string();
-        [key.name.as_str(), &role, &files, &users(key), &expires, state(entry), &serial]
-            .map(Cell::new)
-            .to_vec()
+        let cells =
+            [key.name.as_str(), &role, &files, &users(key), &expires, state(entry), &serial].map(Cell::new);
+        (LimitedKey::Key(key.serial), cells.to_vec())
     });
-    status::table(&["name", "role", "files", "users", "expires", "state", "serial"], rows, &[], None)
+    limits.table(&["name", "role", "files", "users", "expires", "state", "serial"], rows)
 }
 
 fn renew(folder: KeyFolder, args: &RenewArgs) -> Result<String, Failure> {

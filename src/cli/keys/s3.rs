@@ -6,11 +6,13 @@ use clap::{Args, Subcommand};
 use comfy_table::Cell;
 use serde_json::{Value, json};
 
+use super::limits::{Limits, Rates, no_access_key};
 use crate::cli::connect::connect;
-use crate::cli::{Failure, Global, status};
+use crate::cli::{Failure, Global};
 use crate::client::{Client, ClientOptions};
 use crate::net::Capabilities;
 use crate::s3::new_access_key;
+use crate::types::limits::LimitedKey;
 use crate::types::object_versions::VersionsUpdate;
 use crate::types::objects::{AccessKey, AccessKeyUpdate, Credential};
 use crate::types::{Cred, FileKind, FsError, Name, ROOT_INODE};
@@ -30,6 +32,21 @@ Examples:
         /// Print JSON
         #[arg(long)]
         json: bool,
+    },
+    /// Set or lift the rates of an access key; a rate that is not given stays unchanged
+    #[command(after_help = "\
+Examples:
+  pohmelfs keys s3 limit backup --bytes 20M --requests 500
+  pohmelfs keys s3 limit backup --lift
+
+The rates hold for all gateways together. Requests above them wait, and do not
+fail. `pohmelfs keys s3 list` shows the limits.")]
+    Limit {
+        /// The name or the id of the key
+        #[arg(value_parser = name)]
+        name: String,
+        #[command(flatten)]
+        rates: Rates,
     },
     /// Revoke an access key on all gateways
     #[command(after_help = "Examples:\n  pohmelfs keys s3 revoke backup")]
@@ -86,14 +103,13 @@ pub(super) async fn run(global: &Global, command: &Command) -> Result<String, Fa
     let report = match command {
         Command::Add(args) => add(&client, args).await,
         Command::List { json } => list(&client, *json).await,
+        Command::Limit { name, rates } => rates.set_for_access_key(&client, name).await,
         Command::Revoke { name } => match client
             .change_access_keys(AccessKeyUpdate::Revoke(name.clone()))
             .await
         {
             Ok(()) => Ok(format!("The access key {name} is revoked. Gateways refuse it within a second.\n")),
-            Err(error) if error.is_not_found() => {
-                Err(Failure::new(format!("there is no access key {name}: `pohmelfs keys s3 list` shows all")))
-            }
+            Err(error) if error.is_not_found() => Err(no_access_key(name)),
             Err(error) => Err(error.into()),
         },
     };
@@ -177,8 +193,12 @@ async fn list(client: &Client, json: bool) -> Result<String, Failure> {
         Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
         rules => rules?.bypassers,
     };
+    let limits = Limits::of(client).await?;
     if json {
-        let all = keys.iter().map(|one| described(one, bypassers.contains(&one.key.id)));
+        let all = keys.iter().map(|one| {
+            let object = described(one, bypassers.contains(&one.key.id));
+            limits.added_to(object, LimitedKey::AccessKey(one.key.id.clone()))
+        });
         return Ok(format!("{:#}\n", Value::from_iter(all)));
     }
     let rows = keys.iter().map(|Credential { key, keeps_locks }| {
@@ -191,9 +211,9 @@ async fn list(client: &Client, json: bool) -> Result<String, Failure> {
             (false, false) => "read, write",
             (false, true) => "read, write, bypass governance",
         };
-        [key.name.as_str(), &key.id, &format!("{}:{}", key.uid, key.gid), &buckets, may]
-            .map(Cell::new)
-            .to_vec()
+        let user = format!("{}:{}", key.uid, key.gid);
+        let cells = [key.name.as_str(), &key.id, &user, &buckets, may].map(Cell::new);
+        (LimitedKey::AccessKey(key.id.clone()), cells.to_vec())
     });
-    Ok(status::table(&["name", "id", "user", "buckets", "may"], rows, &[], None))
+    Ok(limits.table(&["name", "id", "user", "buckets", "may"], rows))
 }

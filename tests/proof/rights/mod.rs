@@ -2,6 +2,7 @@
 
 mod bounds;
 mod caller;
+mod limits;
 mod model;
 mod published;
 mod table;
