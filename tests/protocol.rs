@@ -13,7 +13,9 @@ use pohmelfs::types::{
     BLOCK_LEN_MAX, BlockId, ClusterId, Cred, FsError, Level, NodeAddress, NodeId, Query, RetryClass,
     SessionId, codec,
 };
-use pohmelfs::wire::frame::{Flags, HEADER_LEN, KIND_HELLO, MAGIC, META_LEN_MAX, PAYLOAD_LEN_MAX, WAITS_MAX};
+use pohmelfs::wire::frame::{
+    Flags, HEADER_LEN, KIND_HELLO, KIND_PROGRESS, MAGIC, META_LEN_MAX, PAYLOAD_LEN_MAX, WAITS_MAX,
+};
 use pohmelfs::wire::message::{self, kind};
 use pohmelfs::wire::{
     Applied, Greeting, HELLO_NAME_LEN_MAX, PROGRAM_VERSION_LEN_MAX, PROTOCOL_VERSION, RpcError, VersionRange,
@@ -202,6 +204,7 @@ fn constants_are_those_of_the_code() {
     says(&document, &format!("version, UTF-8, at most {PROGRAM_VERSION_LEN_MAX} bytes"));
     says(&document, &format!("The version of the protocol is {PROTOCOL_VERSION}."));
     says(&document, &format!("| {KIND_HELLO:#05x} | anybody | hello"));
+    says(&document, &format!("| {KIND_PROGRESS:#05x} | a data server tells"));
     says(&document, &format!("| {:#05x} | anybody a metadata server", kind::META));
     says(&document, &format!("| {:#05x} to {:#05x} | a metadata server", kind::RAFT_FIRST, kind::RAFT_LAST));
     says(&document, &format!("| {:#05x} | a metadata server another | `PeerRequest`", kind::PEER));

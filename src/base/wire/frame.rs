@@ -37,6 +37,10 @@ pub const PAYLOAD_LEN_MAX: u32 = crate::types::BLOCK_LEN_MAX + (64 << 10);
 pub const WAITS_MAX: u32 = 4096;
 /// Kind of the first frame in each direction. Kinds of messages start at 0x100.
 pub const KIND_HELLO: u16 = 1;
+/// Kind of an empty reply with request id 0. It says that requests of the connection wait in a queue that
+/// moves.
+#[doc(hidden)]
+pub const KIND_PROGRESS: u16 = 2;
 
 /// The flags of a frame. Together with its kind they say what it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

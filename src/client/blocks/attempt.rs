@@ -13,7 +13,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
-use super::data_servers::{DataAnswer, DataServer, Leaving, MOVING_MAX, Work};
+use super::data_servers::{DataAnswer, DataServer, Leaving, MOVING_MAX, SHORT_LEN, Work};
 use super::flow_control::Flows;
 use super::relayed_upload::RelayedUpload;
 use crate::connection::link_speed::Uplink;
@@ -173,7 +173,12 @@ impl<'a> Shipment<'a> {
     fn is_coming(&self, to: &mut Leaving, pause: Duration) -> bool {
         let of_chunks = self.chunked.as_ref().and_then(|chunked| chunked.is_coming(to.server.node, pause));
         let of_relay = self.relay_to(to.server.node).and_then(|relay| relay.is_coming(to.server.node, pause));
-        of_chunks.or(of_relay).unwrap_or_else(|| to.is_coming(pause))
+        of_chunks.or(of_relay).unwrap_or_else(|| to.is_coming(pause)) || self.is_queued(to)
+    }
+
+    /// True if the block waits for a busy disk. A short block would have passed that queue.
+    fn is_queued(&self, to: &Leaving) -> bool {
+        u64::from(self.block.stored_len()) > SHORT_LEN && to.server.is_queued()
     }
 
     fn is_collecting(&self, to: &Leaving) -> bool {
@@ -197,7 +202,7 @@ impl<'a> Shipment<'a> {
 
 /// Sends the block to the servers of the target, and also to its spare servers if the first ones fail or take
 /// long. Returns when all servers have answered, or when the wait for the silent ones has timed out. Waits
-/// beyond `deadline` only while bytes move.
+/// beyond `deadline` only while bytes move, on a link or at a busy disk.
 pub(super) async fn store(
     target: &UploadTarget,
     shipment: &Shipment<'_>,
@@ -247,7 +252,9 @@ pub(super) async fn store(
                 if !target.is_met(&attempt, &coming) {
                     return attempt.without(&silent, shipment);
                 }
-                attempt.is_slow |= silent.iter().any(|to| to.is_here() || shipment.is_collecting(to));
+                attempt.is_slow |= silent
+                    .iter()
+                    .any(|to| to.is_here() || shipment.is_collecting(to) || shipment.is_queued(to));
                 // Bytes that have left this machine may still wait in network buffers on the way. That wait
                 // is longer on a slower link, so the pause grows with the time spent so far.
                 pause = pause.max(began.elapsed()).min(STOPPED_TIMEOUT);
@@ -275,6 +282,9 @@ pub(super) async fn store(
 /// True if a member is worth another wait although the write rule is met. The members of a chunked block end
 /// at different times: one has more blocks before it, and another needs the whole block from the client.
 fn keeps_up(shipment: &Shipment<'_>, to: &mut Leaving, pause: Duration, is_early: bool) -> bool {
+    if shipment.is_queued(to) && !shipment.is_slow(to) {
+        return true;
+    }
     let Some(chunked) = &shipment.chunked else { return false };
     let of_chunks = chunked.is_coming(to.server.node, pause);
     !shipment.is_slow(to) && of_chunks.unwrap_or_else(|| is_early && to.is_coming(pause))

@@ -43,7 +43,7 @@ const HEARD_MAX: Duration = Duration::from_secs(10);
 
 /// A request that moves up to this many bytes is short: a fault in a mapping, or a small file. It takes a
 /// second connection while blocks occupy the first. On a slow link it would otherwise wait for minutes.
-const SHORT_LEN: u64 = 128 << 10;
+pub(super) const SHORT_LEN: u64 = 128 << 10;
 /// Requests up to this length pass blocks too, if they leave the second connection far emptier than the
 /// first: the first read after a seek, or a batch of the write-back log.
 const PASSING_LEN: usize = 1 << 20;
@@ -275,6 +275,12 @@ impl DataServer {
         self.bulk.any(delivers) || delivers(&self.passing) || self.chunks.any(delivers)
     }
 
+    /// True if the server has just said that blocks of this client wait for a disk that is busy, not hung.
+    pub(super) fn is_queued(&self) -> bool {
+        let is_queued = |channel: &Channel| channel.is_queued(self.gap());
+        self.bulk.any(is_queued) || is_queued(&self.passing)
+    }
+
     fn received_len(&self) -> u64 {
         self.bulk.received_len() + self.passing.received_len()
     }
@@ -393,6 +399,11 @@ impl Awaited {
         let left = ends_at.checked_sub(self.server.received_len()).unwrap_or(read_rate.owed());
         let rate = read_rate.rate()?;
         Some((rate, read_rate::time_for(left, rate)))
+    }
+
+    /// True if a long read waits for a busy disk.
+    pub(super) fn is_queued(&self) -> bool {
+        self.ends_at.is_some() && self.server.is_queued()
     }
 
     /// True if the awaited bytes are late because of a slow network, and not because of a slow server. On a
@@ -550,12 +561,12 @@ impl DataServers {
         server
     }
 
-    /// True while blocks are being transferred over a slow network, from or to any server.
+    /// True while blocks are being transferred over a slow network or wait for a busy disk, at any server.
     pub(crate) fn is_moving(&self) -> bool {
         // A socket takes outgoing bytes in large portions, but delivers incoming bytes in small portions. So
         // on a slow network the pauses are longer while sending than while receiving.
         let sends = |s: &DataServer| s.bulk.any(|c| c.is_sending(MOVING_GAP * 3));
-        self.open.lock().values().any(|s| sends(s) || s.is_delivering() || s.is_receiving())
+        self.open.lock().values().any(|s| sends(s) || s.is_delivering() || s.is_receiving() || s.is_queued())
     }
 
     /// Servers that get no new blocks for now, as long as others can take them.

@@ -346,7 +346,7 @@ impl Transfers {
                 patience = patience.saturating_sub(pause);
                 waited += pause;
                 let is_coming = silent.iter_mut().any(Awaited::is_coming);
-                if is_coming {
+                if is_coming || silent.iter().any(Awaited::is_queued) {
                     unread.is_slow = true;
                     patience = ATTEMPT_TIMEOUT;
                     // Look again soon, to notice when the bytes stop arriving.
@@ -401,7 +401,9 @@ impl Transfers {
                     } else {
                         server.gave(len, time)
                     }
-                    for Awaited { server: slow, .. } in &silent[..earlier_count] {
+                    for Awaited { server: slow, .. } in
+                        silent[..earlier_count].iter().filter(|to| !to.is_queued())
+                    {
                         logs::debug!(block = %block.id, replica = slow.node.0, step = "get", "silent replica is avoided");
                         slow.avoid();
                     }

@@ -184,6 +184,16 @@ impl Calls {
         }
     }
 
+    /// Notes that the peer makes progress with the requests of this connection.
+    pub(super) fn prolong(&self, now: Instant) {
+        let mut table = self.table.lock();
+        for slot in table.slots.iter_mut().filter(|slot| matches!(slot.state, State::Waiting)) {
+            if let Some(patience) = slot.patience {
+                slot.deadline = now + patience;
+            }
+        }
+    }
+
     /// Answers many calls under one lock, then wakes their callers. Returns the time at which the last of
     /// these calls began. An answer is dropped if its caller has gone away.
     pub(super) fn answer(
@@ -316,5 +326,10 @@ mod tests {
         assert!(expired(4).is_empty());
         calls.moved(&Moved { sent: None, streamed: 1 }, started + second * 4);
         assert_eq!(expired(5), [last], "so many replies have passed that its own is not in the queue");
+
+        let queued = begin(Some(second * 2), 400);
+        let hard = begin(None, 500);
+        calls.prolong(started + second);
+        assert_eq!([expired(2), expired(3)], [[hard], [queued]]);
     }
 }

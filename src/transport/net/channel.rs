@@ -128,8 +128,9 @@ impl Channel {
     }
 
     /// Like [`Channel::call_knowing`], but the call times out only after `patience` without progress: while
-    /// neither its request nor those before it move towards the peer, and no long reply arrives. The peer
-    /// gets `patience` for its answer. So a slow link delays the call, and does not fail it.
+    /// neither its request nor those before it move towards the peer, and no long reply or notice of
+    /// progress arrives. The peer gets `patience` for its answer. So a slow link or a busy disk delays the
+    /// call, and does not fail it.
     ///
     /// # Errors
     /// Those of [`Channel::call`].
@@ -363,6 +364,17 @@ impl Channel {
     pub fn is_delivering(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
             ChannelState::Up(connection) => connection.is_delivering(moment),
+            _ => false,
+        }
+    }
+
+    /// True if the peer has said within the last `moment` that requests of this channel wait in a queue that
+    /// moves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_queued(&self, moment: Duration) -> bool {
+        match &*self.inner.shared.standing.borrow() {
+            ChannelState::Up(connection) => connection.noticed.lock().is_some_and(|at| at.elapsed() < moment),
             _ => false,
         }
     }

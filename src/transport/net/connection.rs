@@ -77,6 +77,8 @@ pub(super) struct ChannelConnection {
     pub(super) is_amid: AtomicBool,
     /// When the peer last acknowledged bytes; `None` while it has all of them.
     pub(super) delivering: Mutex<Option<Instant>>,
+    /// When the last notice of progress arrived.
+    pub(super) noticed: Mutex<Option<Instant>>,
 }
 
 impl ChannelConnection {
@@ -92,6 +94,7 @@ impl ChannelConnection {
             heard: Mutex::new(now()),
             is_amid: AtomicBool::new(false),
             delivering: Mutex::default(),
+            noticed: Mutex::default(),
         }
     }
 

@@ -23,7 +23,7 @@ use futures::{FutureExt, StreamExt};
 
 use crate::runtime::{Backoff, now, sleep, sleep_until, timeout};
 use crate::types::codec;
-use crate::wire::frame::{Flags, Frame, FrameError};
+use crate::wire::frame::{Flags, Frame, FrameError, KIND_PROGRESS};
 use crate::wire::{Applied, Class, RpcError};
 
 use super::Reply;
@@ -271,6 +271,10 @@ impl Side for Caller<'_> {
         if header.id == 0 {
             if let Err(error) = answer {
                 logs::warn!(peer = %self.shared.address, %error, "the peer is closing the connection");
+            } else if header.kind == KIND_PROGRESS {
+                let at = now();
+                *self.connection.noticed.lock() = Some(at);
+                self.connection.calls.prolong(at);
             }
             return Ok(());
         }

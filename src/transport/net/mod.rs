@@ -33,6 +33,7 @@ mod pipe;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod probe;
+mod progress;
 mod request_limits;
 mod serve;
 mod server;
@@ -64,6 +65,8 @@ pub use keys::Authority;
 pub use keys::{Key, KeyError, read_secret};
 #[doc(hidden)]
 pub use one_cluster::require_one_cluster;
+#[doc(hidden)]
+pub use progress::send_progress;
 pub use server::{Handler, Limits, Request, Server};
 pub use socket::{is_free, is_this_machine, try_listen};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};

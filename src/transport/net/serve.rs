@@ -659,7 +659,7 @@ impl<H: Handler> Callee<H> {
         // lock until the task is in the map.
         let mut tasks = self.running.tasks.lock();
         let task = spawn("net-handler", async move {
-            let outcome = answer.await;
+            let outcome = super::progress::scope(outbox.clone(), version, answer).await;
             // A request that is no longer in the map was cancelled.
             let Some(this) = running.tasks.lock().remove(&id) else { return };
             this.detach();
