@@ -124,7 +124,7 @@ pub struct DataLimits {
     pub in_flight: u32,
     /// Average rate limit per client address; excess requests are delayed. 0: no limit.
     pub requests_per_second: u32,
-    /// Threads per directory, for blocking reads and fsyncs.
+    /// Threads per directory for short reads and writes. Bulk work has as many.
     pub threads: u16,
 }
 

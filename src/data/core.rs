@@ -18,7 +18,7 @@ use super::import_turns::Turns;
 use super::meta_servers::MetaChannels;
 use super::published_guard::PublishedGuard;
 use super::recovery_throttle::Throttle;
-use super::store::{BlockStore, HighWaterMark, StoreError};
+use super::store::{BlockStore, DiskUser, HighWaterMark, StoreError};
 use super::worker::Worker;
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions, ChannelPool, Server};
@@ -302,7 +302,8 @@ impl DataCore {
     }
 
     /// Runs `f` on the store, in a thread of its own, as soon as a thread is free. If the future is dropped
-    /// before that, `f` never runs; if the future is dropped later, `f` runs to its end.
+    /// before that, `f` never runs; if the future is dropped later, `f` runs to its end. It uses the disks
+    /// for the user of the calling task.
     pub(super) async fn with_store<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -315,9 +316,10 @@ impl DataCore {
             runtime::sleep(latency).await;
         }
         let store = self.store.clone();
+        let user = DiskUser::current();
         runtime::blocking(name, move || {
             let _permit = permit;
-            f(&store)
+            user.during(|| f(&store))
         })
         .await
     }

@@ -12,7 +12,7 @@ use super::fetch_queue::{is_stayer, spare_count};
 use super::import;
 use super::replica_check::{lacking_of, replica_state};
 use super::search::{self, get};
-use super::store::{BlockStore, StoreError};
+use super::store::{BlockStore, DiskAccess, StoreError};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, BlockRef, Checksum, DataNode, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
@@ -180,6 +180,7 @@ async fn store(core: &DataCore, block: BlockRef, data: Bytes, from: &str) -> Res
     // Enforce the rate limit: store the block at once, but do not return before `due`. Until then, this fetch
     // counts as one of the running fetches, and so holds back later ones.
     let due = core.catch_up.book(core.time_for(block.len));
+    core.store.simulate(DiskAccess::Write, block.len).await;
     let stored = core.with_store("catch-up", move |store| {
         displace(store, block)?;
         store.put(block.id, block.checksum, &data)

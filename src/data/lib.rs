@@ -4,7 +4,7 @@
 //!
 //! - Blocks: `store` is the block store, synchronous code over a disk; `service` answers requests; `search`
 //!   reads from other data servers; `shards` reads coded blocks; `chunks` holds blocks while they arrive;
-//!   `compose` makes new blocks for the rewriter.
+//!   `compose` makes new blocks for the rewriter; `disk_users` says in whose turn a request uses a disk.
 //! - Background work: `runner` runs the jobs `reclaim`, `catch_up`, `hand_over`, `scrub` and `disk_balancer`;
 //!   `compare` finds their work; `directories` watches each directory; `skipped_replicas` makes the replicas
 //!   that writers left out; `client_load` and `recovery_throttle` let clients go first.
@@ -33,6 +33,7 @@ mod core;
 mod directories;
 mod disk_balancer;
 mod disk_troubles;
+mod disk_users;
 mod fetch;
 mod fetch_queue;
 mod guard;

@@ -18,7 +18,7 @@ use super::client_load::is_busy;
 use super::compare::PAGE;
 use super::core::DataCore;
 use super::runner::{self, DataJob};
-use super::store::{BlockStore, ScrubCursor, StoreError, StoredBlock};
+use super::store::{BlockStore, DiskAccess, ScrubCursor, StoreError, StoredBlock};
 use super::worker::{Woken, Worker};
 use crate::runtime::{self, Instant, StopSignal};
 use crate::types::{NodeState, Timestamp};
@@ -222,11 +222,12 @@ impl Round {
     }
 
     /// False if the directory does not answer.
-    async fn verify(&self, core: &DataCore, StoredBlock { id, .. }: StoredBlock) -> bool {
+    async fn verify(&self, core: &DataCore, StoredBlock { id, len, .. }: StoredBlock) -> bool {
         // The block is gone, or the round of another directory reads all its copies.
         if core.store.directory_of(id) != Some(self.directory) {
             return true;
         }
+        core.store.simulate(DiskAccess::DirectRead, len).await;
         let was_known = core.store.is_corrupt(id);
         let reading = core.on_disk(Some(self.directory), "scrub", move |store: &BlockStore| store.verify(id));
         match reading.await {

@@ -9,6 +9,7 @@
 //!
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 
@@ -16,10 +17,10 @@ use bytes::Bytes;
 
 use super::core::{DataCore, rpc_error};
 use super::replica_check::{is_meant, replica_state};
-use super::store::{BlockStore, CopyFault, StoreError};
+use super::store::{BlockStore, CopyFault, DiskAccess, StoreError};
 use super::{
-    chunks, compat, compose, directories, disk_balancer, fetch, history_check, late_replicas, reclaim, relay,
-    runner, search, shards,
+    chunks, compat, compose, directories, disk_balancer, disk_users, fetch, history_check, late_replicas,
+    reclaim, relay, runner, search, shards,
 };
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::types::limits::Cost;
@@ -72,7 +73,14 @@ impl Handler for Entrance {
         {
             (reply, Bytes::new())
         } else {
-            answer(&self.0, from.role, asked, request.payload).await?
+            let user = disk_users::user_of(from, &asked, || self.0.sites().is_some());
+            let may_wait = disk_users::may_wait(user, &asked, request.payload.len());
+            let answering = pin!(user.scope(answer(&self.0, from.role, asked, request.payload)));
+            if may_wait {
+                disk_users::with_notices(&self.0, user, answering).await?
+            } else {
+                answering.await?
+            }
         };
         let meta = codec::encode(&reply).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
         Ok(Reply { meta: meta.into(), payload, payload_crc })
@@ -232,6 +240,8 @@ async fn put(
 ) -> Result<(), RpcError> {
     // Files that are written into an older state are lost when the newer state comes back.
     history_check::refuse_if_back(core)?;
+    let len = u32::try_from(parts.iter().map(Bytes::len).sum::<usize>()).unwrap_or(BLOCK_LEN_MAX);
+    core.store.simulate(DiskAccess::Write, len).await;
     let called = core.clone();
     let put = move |store: &BlockStore| {
         called.puts.fetch_add(1, SeqCst);

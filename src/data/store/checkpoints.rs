@@ -13,10 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use super::demand::{DiskAccess, DiskDemand, DiskUser};
 use super::directory::{BLOCK_PATIENCE, Directory, OPEN_PATIENCE};
 use super::files::Files;
-use super::format::fanout;
+use super::format::{HEAD_LEN, fanout};
 use super::journal::{FILE, Journal, LEN_MAX};
+use super::pieces::{self, Gate};
 use super::{BlockStore, StoreError, each_at_once};
 use crate::runtime::{self, Failures};
 
@@ -24,6 +26,8 @@ use crate::runtime::{self, Failures};
 const ROOM_MIN: u64 = 8 * LEN_MAX as u64;
 /// One look at a directory writes at most this many held blocks, so that it ends within seconds.
 const BATCH: usize = 256;
+/// What a checkpoint costs in the queue of its disk. Only a thread of the directory may ask for its length.
+const CHECKPOINT_LEN: usize = 1 << 20;
 
 impl BlockStore {
     /// Lets the directories begin journals. Call this only if the format level of the cluster has them.
@@ -125,13 +129,33 @@ impl BlockStore {
 }
 
 impl Directory {
-    /// Starts a checkpoint that is due. It has no time limit, because it also writes what other programs have
-    /// left in the page cache. Nothing waits for it, and other calls notice a disk that hangs.
+    /// Starts a checkpoint that is due, as background work. It has no time limit, because it also writes what
+    /// other programs have left in the page cache. Nothing waits for it, and other calls notice a disk that
+    /// hangs.
     pub(super) fn checkpoint_if_due(&self, now: runtime::Instant) {
         if let Some(journal) = self.files.journal().filter(|journal| journal.take_due(now)) {
-            self.io_pool.begin(Duration::MAX, move || journal.checkpoint());
+            let files = self.files.clone();
+            let demand =
+                DiskDemand { user: DiskUser::Background, access: DiskAccess::WriteBack, len: CHECKPOINT_LEN };
+            self.io_pool.begin_for(demand, Duration::MAX, move |gate| {
+                if let Some(gate) = gate {
+                    write_back(&files, &journal, gate);
+                }
+                journal.checkpoint();
+            });
         }
     }
+}
+
+/// Writes the files of a journal's blocks in pieces. The checkpoint would give them to the disk all at once.
+fn write_back(files: &Files, journal: &Journal, gate: &dyn Gate) {
+    let blocks = journal.blocks();
+    let all = blocks.iter().map(|block| (files.block_path(block), HEAD_LEN + block.len as usize));
+    if let Err(error) = pieces::write_back(gate, &*files.disk, all.collect()) {
+        // The checkpoint writes the rest, and reports every write that has failed.
+        logs::debug!(dir = %files.path.display(), %error, "cannot write back the blocks of the journal");
+    }
+    gate.leave();
 }
 
 /// Removes a journal of which no block is held.

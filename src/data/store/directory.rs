@@ -16,6 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
+use super::demand::{DiskAccess, DiskDemand};
 use super::error::{CopyFault, StoreError};
 use super::failures::{Unusable, WriteStep};
 use super::files::Files;
@@ -525,7 +526,12 @@ impl Directory {
         self.make_room(0);
         let head = head.clone();
         let data = data.to_vec();
-        (head.block, self.io_pool.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces)))
+        let block = head.block;
+        let demand = DiskDemand::new(DiskAccess::Write, block.len);
+        let writing = self
+            .io_pool
+            .begin_for(demand, BLOCK_PATIENCE, move |gate| pending.files.write(&head, &data, replaces, gate));
+        (block, writing)
     }
 
     /// Waits for a write. On success the block is durable, and has replaced any earlier copy in this
@@ -564,7 +570,8 @@ impl Directory {
         way: Way,
     ) -> IoTicket<Result<(BlockHead, Bytes), CopyFault>> {
         let files = self.files.clone();
-        self.io_pool.begin(BLOCK_PATIENCE, move || files.read(&block, start, end, way))
+        let demand = DiskDemand::new(DiskAccess::read(way), end - start);
+        self.io_pool.begin_for(demand, BLOCK_PATIENCE, move |gate| files.read(&block, start, end, way, gate))
     }
 
     /// Reads and verifies bytes `start..end` of a block. If the range is the whole block, also verifies the
@@ -609,7 +616,7 @@ impl Directory {
         {
             return Ok(());
         }
-        match self.with_files(BLOCK_PATIENCE, move |files| files.unlink(&path, block)) {
+        match self.remove_in_turn(move |files| files.unlink(&path, block)) {
             Err(error) if is_silence(&error) => Ok(()),
             unlinked => unlinked.inspect_err(|error| self.note_error("unlink", error)),
         }
@@ -620,7 +627,7 @@ impl Directory {
         if !self.takes_writes() {
             return Ok(());
         }
-        match self.with_files(BLOCK_PATIENCE, move |files| files.quarantine(&block)) {
+        match self.remove_in_turn(move |files| files.quarantine(&block)) {
             Ok(()) => {
                 self.quarantine.lock().add(block);
                 Ok(())
@@ -633,6 +640,17 @@ impl Directory {
                 Err(error)
             }
         }
+    }
+
+    /// As [`Directory::with_files`], but in the turn of the current user.
+    fn remove_in_turn(
+        &self,
+        remove: impl FnOnce(&Files) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let files = self.files.clone();
+        let demand = DiskDemand::new(DiskAccess::Other, 0);
+        let removing = self.io_pool.begin_for(demand, BLOCK_PATIENCE, move |_| remove(&files));
+        self.io_pool.wait(removing).map_err(|Silent| self.fall_silent())?
     }
 
     /// Makes a quarantined block a durable copy again. False if it is not here, or the disk fails.

@@ -38,6 +38,7 @@ use super::journal_format::JournalRecord;
 use super::listings::Listings;
 use super::open_blocks::OpenBlocks;
 use super::pages::PagedFile;
+use super::pieces::{self, Gate};
 use super::read_turns::ReadTurns;
 use super::shared_sync::SharedSync;
 use super::status::count;
@@ -78,7 +79,16 @@ struct Folder {
 }
 
 /// Reads up to `len` bytes of a file. Long reads go into recycled memory.
-fn read_bytes(file: &dyn DiskFile, offset: u64, len: usize, way: Way) -> io::Result<Bytes> {
+fn read_bytes(
+    file: &dyn DiskFile,
+    offset: u64,
+    len: usize,
+    way: Way,
+    gate: Option<&dyn Gate>,
+) -> io::Result<Bytes> {
+    if let Some(gate) = gate {
+        return pieces::read(gate, file, offset, len, way);
+    }
     if len < BUFFER_KEPT_MIN {
         let read =
             if way == Way::Direct { file.read_uncached_at(offset, len) } else { file.read_at(offset, len) };
@@ -133,16 +143,17 @@ impl Files {
         head: &BlockHead,
         data: &[Bytes],
         replaces: bool,
+        gate: Option<&dyn Gate>,
     ) -> Result<(), (WriteStep, io::Error)> {
         if let Some(journal) = self.journal()
             && !replaces
             && let Some(_appended) = journal.append(head, data)?
         {
-            return self.write_file(head, data, |_| Ok(())).or_else(|failed| {
+            return self.write_file(head, data, None, |_| Ok(())).or_else(|failed| {
                 self.forget(&head.block).map_err(|e| (WriteStep::WriteJournal, e)).and(Err(failed))
             });
         }
-        self.write_file(head, data, |file| file.sync())?;
+        self.write_file(head, data, gate, |file| file.sync())?;
         if let Err(error) = self.sync_folder(head.block.id) {
             // If the rename has replaced an earlier copy, the file may be the only copy of an acknowledged
             // block. Its name was durable before.
@@ -160,6 +171,7 @@ impl Files {
         &self,
         head: &BlockHead,
         data: &[Bytes],
+        gate: Option<&dyn Gate>,
         sync: fn(&dyn DiskFile) -> io::Result<()>,
     ) -> Result<(), (WriteStep, io::Error)> {
         let path = self.block_path(&head.block);
@@ -169,7 +181,12 @@ impl Files {
             let front = head.encode();
             let tail = head.tail(data);
             let parts = [&front[..]].into_iter().chain(data.iter().map(|part| &part[..])).chain([&tail[..]]);
-            file.write(&Vec::from_iter(parts)).map_err(|e| (WriteStep::Write, e))?;
+            let parts = Vec::from_iter(parts);
+            let written = match gate {
+                Some(gate) => pieces::write(gate, &mut *file, &parts),
+                None => file.write(&parts),
+            };
+            written.map_err(|e| (WriteStep::Write, e))?;
             sync(&*file).map_err(|e| (WriteStep::Sync, e))?;
             drop(file);
             self.rename(head.block.id, &temp, &path).map_err(|e| (WriteStep::Rename, e))
@@ -260,9 +277,9 @@ impl Files {
         }
         // A replay does not look among the quarantined blocks, so the file must be durable.
         if self.journal().is_some_and(|journal| journal.has(block))
-            && let Ok((head, data)) = self.read(block, 0, block.len, Way::Cached)
+            && let Ok((head, data)) = self.read(block, 0, block.len, Way::Cached, None)
         {
-            self.write(&head, &[data], true).map_err(|(_, error)| error)?;
+            self.write(&head, &[data], true, None).map_err(|(_, error)| error)?;
         }
         self.forget(block)?;
         self.rename(block.id, &self.block_path(block), &self.quarantine_path(block))
@@ -299,11 +316,12 @@ impl Files {
         start: u32,
         end: u32,
         way: Way,
+        gate: Option<&dyn Gate>,
     ) -> Result<(BlockHead, Bytes), CopyFault> {
         if let Some(JournalRecord { head, data, .. }) = self.held(block) {
             return Ok((head, data.slice(start as usize..end as usize)));
         }
-        self.read_file(block, start, end, way)
+        self.read_file(block, start, end, way, gate)
     }
 
     /// As [`Files::read`], but from the file even if the block is held.
@@ -313,6 +331,7 @@ impl Files {
         start: u32,
         end: u32,
         way: Way,
+        gate: Option<&dyn Gate>,
     ) -> Result<(BlockHead, Bytes), CopyFault> {
         let open = || PagedFile::load(self.disk.open(&self.block_path(block)).ok()?, block, start, end);
         if pages::suits(block, start, end)
@@ -325,6 +344,9 @@ impl Files {
             if error.kind() == io::ErrorKind::NotFound {
                 return CopyFault::Missing;
             }
+            if pieces::is_abandoned(&error) {
+                return CopyFault::Silent;
+            }
             logs::warn!(block = %block.id, file = %path.display(), reason = %error, "cannot read a block");
             CopyFault::Io
         };
@@ -335,13 +357,13 @@ impl Files {
         let len = (to - from) as usize;
         let (head, sectors) = if first == 0 {
             // Header and data are next to each other in the file, so one read gets both.
-            let read = || read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault);
+            let read = || read_bytes(&*file, 0, HEAD_LEN + len, way, gate).map_err(fault);
             let bytes = if way == Way::Direct { self.turns.run(len, read) } else { read() }?;
             let head = BlockHead::decode(&bytes, block)?;
             (head, bytes.slice(HEAD_LEN..))
         } else {
             let head = BlockHead::decode(&file.read_at(0, HEAD_LEN).map_err(fault)?, block)?;
-            (head, read_bytes(&*file, HEAD_LEN as u64 + u64::from(from), len, way).map_err(fault)?)
+            (head, read_bytes(&*file, HEAD_LEN as u64 + u64::from(from), len, way, gate).map_err(fault)?)
         };
         if sectors.len() != len {
             return Err(CopyFault::Short);

@@ -8,9 +8,14 @@
 //! threads of its directory. All other work goes on. A hanging thread cannot be stopped, because the kernel
 //! does not interrupt its system call (decision 0024). If the disk allows no threads (in a simulation), the
 //! caller does the work itself.
+//!
+//! Short calls go to the disk at once, and take turns only if their threads are all busy. Long calls and
+//! background work wait in the `bulk_queue`, and have threads of their own. A wait counts towards no time
+//! limit, and the limit of a long call begins anew with each piece.
 //! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::pin::Pin;
@@ -19,17 +24,21 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::bulk_queue::{BulkQueue, NextPiece};
+use super::demand::{DiskDemand, DiskUser};
+use super::disk_times::DiskTimes;
 use super::identity::LOCK;
+use super::pieces::Gate;
 use crate::runtime::disk::Watchdog;
-use crate::runtime::{SeenTime, trim_heap};
+use crate::runtime::{FairQueue, Instant, SeenTime, now, trim_heap};
 
 /// A thread without work ends after this time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// A waiting caller checks this often whether a call has taken too long.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
-/// A call that takes this long marks its directory as slow. The store then prefers other directories.
+/// A call that runs or waits this long marks its directory as slow. The store then prefers other directories.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// The directory has not answered in time.
@@ -47,12 +56,21 @@ pub(super) struct IoPool {
 
 #[derive(Debug)]
 struct Shared {
+    /// The most short calls that run at a time, and the most calls of the bulk queue.
     size: usize,
     state: Mutex<State>,
+    /// Wakes the calls that wait for their next piece.
+    moved: Condvar,
 }
 
 struct State {
-    waiting: VecDeque<Arc<dyn Job>>,
+    short: FairQueue<DiskUser, (), Queued>,
+    /// The calls that have passed the bulk queue, and are ready or running.
+    short_count: usize,
+    bulk: BulkQueue<Queued>,
+    /// The calls whose turn has come. A thread is on its way for each.
+    ready: VecDeque<Queued>,
+    times: DiskTimes,
     running: Vec<Running>,
     next: u64,
     thread_count: usize,
@@ -67,29 +85,39 @@ struct State {
 impl std::fmt::Debug for State {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("State")
-            .field("waiting", &self.waiting.len())
+            .field("ready", &self.ready.len())
             .field("running", &self.running.len())
             .field("is_silent", &self.is_silent)
             .finish_non_exhaustive()
     }
 }
 
+/// A call that no thread has taken yet.
+struct Queued {
+    number: u64,
+    demand: DiskDemand,
+    since: Instant,
+    job: Arc<dyn Job>,
+}
+
 /// A call that a thread is working on.
 struct Running {
     number: u64,
     began: Duration,
+    /// When it began, or last asked for a piece.
+    moved: Duration,
     job: Arc<dyn Job>,
 }
 
 /// A call, whatever its result type.
 trait Job: Send + Sync {
     fn patience(&self) -> Duration;
-    fn run(&self);
+    fn run(&self, gate: Option<&dyn Gate>);
     /// Tells the caller that the directory is silent. If the call still finishes, its result is dropped.
     fn give_up(&self);
 }
 
-type Work<T> = Box<dyn FnOnce() -> T + Send>;
+type Work<T> = Box<dyn FnOnce(Option<&dyn Gate>) -> T + Send>;
 
 struct Call<T> {
     patience: Duration,
@@ -137,10 +165,10 @@ impl<T: Send> Job for Call<T> {
         self.patience
     }
 
-    fn run(&self) {
+    fn run(&self, gate: Option<&dyn Gate>) {
         // `self.work` is `None` if `give_up` was called before a thread started this call.
         let Some(work) = self.work.lock().take() else { return };
-        self.set_result(Ok(catch_unwind(AssertUnwindSafe(work))));
+        self.set_result(Ok(catch_unwind(AssertUnwindSafe(|| work(gate)))));
     }
 
     fn give_up(&self) {
@@ -150,8 +178,27 @@ impl<T: Send> Job for Call<T> {
 }
 
 /// A call that has begun. To get its result, a thread calls [`IoPool::wait`], and an async task awaits this
-/// value.
-pub(super) struct IoTicket<T>(Begun<T>);
+/// value. Dropping it ends a read in the bulk queue. All other calls go on.
+pub(super) struct IoTicket<T> {
+    begun: Begun<T>,
+    _place: Option<ReadPlace>,
+}
+
+/// Cancels a call of the bulk queue when it is dropped.
+struct ReadPlace {
+    shared: Arc<Shared>,
+    number: u64,
+}
+
+impl Drop for ReadPlace {
+    fn drop(&mut self) {
+        let mut state = self.shared.state.lock();
+        let cancelled = state.bulk.cancel(self.number);
+        self.shared.admit(&mut state);
+        drop(state);
+        drop(cancelled);
+    }
+}
 
 enum Begun<T> {
     Done(Option<Result<T, Silent>>),
@@ -161,7 +208,7 @@ enum Begun<T> {
 impl<T> IoTicket<T> {
     /// Waits for the answer. Meanwhile calls `look` once per [`LOOK_PERIOD`], to check for hanging calls.
     fn wait_with(self, look: impl Fn()) -> Result<T, Silent> {
-        let call = match self.0 {
+        let call = match self.begun {
             Begun::Done(result) => return result.unwrap_or(Err(Silent)),
             Begun::Called(call) => call,
         };
@@ -186,7 +233,7 @@ impl<T> Future for IoTicket<T> {
     type Output = Result<T, Silent>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let call = match &mut self.0 {
+        let call = match &mut self.begun {
             Begun::Done(result) => return Poll::Ready(result.take().unwrap_or(Err(Silent))),
             Begun::Called(call) => call,
         };
@@ -203,10 +250,15 @@ impl<T> Future for IoTicket<T> {
 impl<T> Unpin for IoTicket<T> {}
 
 impl IoPool {
-    /// Makes up to `size` threads, each when it is needed. If `size` is 0, callers do the work themselves.
+    /// Makes up to `size` threads for short calls and as many for the others, each when it is needed. If
+    /// `size` is 0, callers do the work themselves.
     pub(super) fn new(size: usize, watchdog: Option<Watchdog>) -> Self {
         let state = State {
-            waiting: VecDeque::new(),
+            short: FairQueue::default(),
+            short_count: 0,
+            bulk: BulkQueue::new(size),
+            ready: VecDeque::new(),
+            times: DiskTimes::default(),
             running: Vec::new(),
             next: 0,
             thread_count: 0,
@@ -215,7 +267,7 @@ impl IoPool {
             is_silent: false,
             is_closed: false,
         };
-        let shared = Shared { size, state: Mutex::new(state) };
+        let shared = Shared { size, state: Mutex::new(state), moved: Condvar::new() };
         Self { shared: (size > 0).then(|| Arc::new(shared)), watchdog: Mutex::new(watchdog.map(Arc::new)) }
     }
 
@@ -231,21 +283,36 @@ impl IoPool {
     }
 
     /// Hands `work` to a thread of the directory, and returns without waiting. The work may take up to
-    /// `patience`, counted from the moment when a thread starts it.
+    /// `patience`, counted from the moment when a thread starts it. It does not wait for bulk work.
     pub(super) fn begin<T: Send + 'static>(
         &self,
         patience: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> IoTicket<T> {
-        let Some(shared) = &self.shared else { return IoTicket(Begun::Done(Some(Ok(work())))) };
+        self.begin_for(DiskDemand::UPKEEP, patience, move |_| work())
+    }
+
+    /// As [`IoPool::begin`], but the call waits for its turn as its `demand` says. A long call gets a gate,
+    /// through which it must move its bytes.
+    pub(super) fn begin_for<T: Send + 'static>(
+        &self,
+        demand: DiskDemand,
+        patience: Duration,
+        work: impl FnOnce(Option<&dyn Gate>) -> T + Send + 'static,
+    ) -> IoTicket<T> {
+        let Some(shared) = &self.shared else {
+            return IoTicket { begun: Begun::Done(Some(Ok(work(None)))), _place: None };
+        };
         let call = Arc::new(Call {
             patience,
             work: Mutex::new(Some(Box::new(work) as Work<T>)),
             answer: Mutex::new(Answer::Awaited(None)),
             came: Condvar::new(),
         });
-        shared.add(call.clone());
-        IoTicket(Begun::Called(call))
+        let number = shared.add(demand, call.clone());
+        let is_bulk_read = demand.access.is_read() && !demand.passes();
+        let place = is_bulk_read.then(|| ReadPlace { shared: shared.clone(), number });
+        IoTicket { begun: Begun::Called(call), _place: place }
     }
 
     /// Waits for a call that has begun.
@@ -269,13 +336,12 @@ impl IoPool {
         let is_unseen = self.watchdog().is_some_and(|watchdog| watchdog.is_silent());
         let mut state = shared.state.lock();
         let now = state.time.passed();
-        let is_late = |running: &Running| now.saturating_sub(running.began) > running.job.patience();
+        let is_late = |running: &Running| now.saturating_sub(running.moved) > running.job.patience();
         if state.is_silent || !(is_unseen || state.running.iter().any(is_late)) {
-            return;
+            // A call may have stalled, and no longer hold up the others.
+            return shared.admit(&mut state);
         }
-        state.is_silent = true;
-        let mut given_up: Vec<_> = state.running.iter().map(|running| running.job.clone()).collect();
-        given_up.extend(state.waiting.drain(..));
+        let given_up = state.fall_silent();
         drop(state);
         for job in given_up {
             job.give_up();
@@ -288,12 +354,23 @@ impl IoPool {
         self.shared.as_ref().is_some_and(|shared| shared.state.lock().is_silent)
     }
 
-    /// True while some call has been running for longer than [`SLOW_AFTER`].
+    /// True while some call has been running or waiting for longer than [`SLOW_AFTER`].
     pub(super) fn is_slow(&self) -> bool {
         let Some(shared) = &self.shared else { return false };
         let mut state = shared.state.lock();
-        let now = state.time.passed();
-        state.running.iter().any(|running| now.saturating_sub(running.began) > SLOW_AFTER)
+        let passed = state.time.passed();
+        state.running.iter().any(|running| passed.saturating_sub(running.began) > SLOW_AFTER)
+            || state.bulk.longest_wait(now()) > SLOW_AFTER
+    }
+
+    /// See [`BulkQueue::is_serving`].
+    pub(super) fn is_serving(&self, user: DiskUser) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.state.lock().bulk.is_serving(user, now()))
+    }
+
+    /// `None` if there are no threads.
+    pub(super) fn times(&self) -> Option<DiskTimes> {
+        self.shared.as_ref().map(|shared| shared.state.lock().times)
     }
 
     /// The number of threads that are in a call.
@@ -320,9 +397,7 @@ impl IoPool {
         if let Some(shared) = &self.shared {
             let mut state = shared.state.lock();
             state.is_closed = true;
-            state.is_silent = true;
-            let mut given_up: Vec<_> = state.running.iter().map(|running| running.job.clone()).collect();
-            given_up.extend(state.waiting.drain(..));
+            let given_up = state.fall_silent();
             for idle in state.idle.drain(..) {
                 idle.notify_one();
             }
@@ -341,67 +416,159 @@ impl Drop for IoPool {
     }
 }
 
+impl State {
+    /// Refuses new calls. Returns all calls, which the caller must give up outside the lock.
+    fn fall_silent(&mut self) -> Vec<Arc<dyn Job>> {
+        self.is_silent = true;
+        let mut jobs = Vec::from_iter(self.running.iter().map(|running| running.job.clone()));
+        // The threads still take these, find no work in them, and free their places.
+        jobs.extend(self.ready.iter().map(|queued| queued.job.clone()));
+        jobs.extend(std::iter::from_fn(|| self.short.pop()).map(|queued| queued.job));
+        jobs.extend(self.bulk.drain().into_iter().map(|queued| queued.job));
+        jobs
+    }
+}
+
 impl Shared {
-    fn add(self: &Arc<Self>, job: Arc<dyn Job>) {
+    /// Queues a call, and returns its number.
+    fn add(self: &Arc<Self>, demand: DiskDemand, job: Arc<dyn Job>) -> u64 {
+        let since = now();
         let mut state = self.state.lock();
+        let number = state.next;
+        state.next += 1;
         if state.is_silent {
             drop(state);
-            return job.give_up();
+            job.give_up();
+            return number;
         }
-        state.waiting.push_back(job);
-        if let Some(idle) = state.idle.pop() {
-            drop(state);
-            idle.notify_one();
-            return;
-        }
-        if state.thread_count >= self.size {
-            return;
-        }
-        state.thread_count += 1;
-        let shared = self.clone();
-        let started = thread::Builder::new().name("directory".to_owned()).spawn(move || shared.serve());
-        if let Err(error) = started {
-            state.thread_count -= 1;
-            // No new thread could be started, so the call waits for an existing thread. If there is no thread
-            // at all, the caller does the work itself.
-            let job = if state.thread_count == 0 { state.waiting.pop_back() } else { None };
-            drop(state);
-            logs::warn!(%error, "cannot start a thread for a data directory");
-            if let Some(job) = job {
-                job.run();
+        let queued = Queued { number, demand, since, job };
+        if !demand.passes() {
+            state.bulk.push(number, demand, queued, since);
+            self.admit(&mut state);
+        } else if state.short_count >= self.size {
+            state.short.push(demand.user, (), demand.cost(), queued);
+        } else {
+            state.short_count += 1;
+            state.ready.push_back(queued);
+            if let Some(idle) = state.idle.pop() {
+                // Most calls end here, and their thread should find the lock free.
+                drop(state);
+                idle.notify_one();
+                return number;
             }
+            self.start_thread(&mut state);
+        }
+        // If no thread at all could be started, the caller does the work itself.
+        while state.thread_count == 0 && self.run_next(&mut state) {}
+        number
+    }
+
+    /// Hands the calls of the bulk queue whose turn has come to threads. Call this after each change there.
+    fn admit(self: &Arc<Self>, state: &mut State) {
+        while let Some(queued) = state.bulk.pop(now()) {
+            state.ready.push_back(queued);
+            if let Some(idle) = state.idle.pop() {
+                idle.notify_one();
+            } else {
+                self.start_thread(state);
+            }
+        }
+        self.moved.notify_all();
+    }
+
+    /// Call this if no thread is idle. If no new thread starts, the call waits for an existing one.
+    fn start_thread(self: &Arc<Self>, state: &mut State) {
+        // A thread that is in no call is about to take one.
+        if state.thread_count >= state.running.len() + state.ready.len() {
+            return;
+        }
+        let shared = self.clone();
+        match thread::Builder::new().name("directory".to_owned()).spawn(move || shared.serve()) {
+            Ok(_) => state.thread_count += 1,
+            Err(error) => logs::warn!(%error, "cannot start a thread for a data directory"),
         }
     }
 
     /// The loop of one thread.
-    fn serve(&self) {
+    fn serve(self: &Arc<Self>) {
         let wake = Arc::new(Condvar::new());
         let mut state = self.state.lock();
         loop {
-            let Some(job) = state.waiting.pop_front() else {
-                if state.is_closed {
-                    break;
-                }
-                state.idle.push(wake.clone());
-                let waited = wake.wait_for(&mut state, IDLE_MAX);
-                state.idle.retain(|idle| !Arc::ptr_eq(idle, &wake));
-                if waited.timed_out() && state.waiting.is_empty() {
-                    break;
-                }
+            if self.run_next(&mut state) {
                 continue;
-            };
-            let number = state.next;
-            let began = state.time.passed();
-            state.next += 1;
-            state.running.push(Running { number, began, job: job.clone() });
-            drop(state);
-            job.run();
-            drop(job);
-            trim_heap();
-            state = self.state.lock();
-            state.running.retain(|running| running.number != number);
+            }
+            if state.is_closed {
+                break;
+            }
+            state.idle.push(wake.clone());
+            let waited = wake.wait_for(&mut state, IDLE_MAX);
+            state.idle.retain(|idle| !Arc::ptr_eq(idle, &wake));
+            if waited.timed_out() && state.ready.is_empty() {
+                break;
+            }
         }
         state.thread_count -= 1;
+    }
+
+    /// Runs a call that is ready; false if there is none. The caller must then look for a further one.
+    fn run_next(self: &Arc<Self>, state: &mut MutexGuard<'_, State>) -> bool {
+        let Some(Queued { number, demand, since, job }) = state.ready.pop_front() else { return false };
+        let passed = state.time.passed();
+        state.running.push(Running { number, began: passed, moved: passed, job: job.clone() });
+        let (began, ended) = MutexGuard::unlocked(state, || {
+            let gate = PoolGate { shared: self, number };
+            let began = now();
+            job.run(if demand.is_short() { None } else { Some(&gate) });
+            let ended = now();
+            drop(job);
+            trim_heap();
+            (began, ended)
+        });
+        state.running.retain(|running| running.number != number);
+        state.times.note(demand, since, began, ended);
+        if !demand.passes() {
+            state.bulk.finish(number, ended);
+            self.admit(state);
+        } else if let Some(next) = state.short.pop() {
+            state.ready.push_back(next);
+        } else {
+            state.short_count -= 1;
+        }
+        true
+    }
+}
+
+/// The gate of one long call.
+struct PoolGate<'a> {
+    shared: &'a Arc<Shared>,
+    number: u64,
+}
+
+impl Gate for PoolGate<'_> {
+    fn next_piece(&self, left: usize) -> io::Result<usize> {
+        let mut state = self.shared.state.lock();
+        state.bulk.end_piece(self.number, left, now());
+        self.shared.admit(&mut state);
+        while !state.is_silent {
+            let passed = state.time.passed();
+            if let Some(running) = state.running.iter_mut().find(|running| running.number == self.number) {
+                running.moved = passed;
+            }
+            match state.bulk.next_piece(self.number, now()) {
+                NextPiece::Move(len) => return Ok(len),
+                NextPiece::Stop => break,
+                NextPiece::Wait => {
+                    self.shared.moved.wait_for(&mut state, LOOK_PERIOD);
+                }
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
+    fn leave(&self) {
+        let mut state = self.shared.state.lock();
+        state.bulk.take_back_piece(self.number);
+        self.shared.admit(&mut state);
     }
 }
 

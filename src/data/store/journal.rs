@@ -148,7 +148,8 @@ impl Journal {
         contents.end = end;
         contents.len = contents.len.max(at + bytes.len());
         contents.places.insert(head.block.id, (head.block, at));
-        if end + record_len(SHORT_LEN_MAX) > LEN_MAX {
+        // Only the record that crosses the mark counts, because the checkpoint may wait for its turn.
+        if (at..end).contains(&(LEN_MAX - record_len(SHORT_LEN_MAX))) {
             *self.due.lock() = Some(runtime::now());
         } else if at == PAGE {
             *self.due.lock() = Some(runtime::now() + self.age_max);
@@ -166,6 +167,10 @@ impl Journal {
 
     pub(super) fn ids(&self) -> Vec<BlockId> {
         self.contents.lock().places.keys().copied().collect()
+    }
+
+    pub(super) fn blocks(&self) -> Vec<StoredBlock> {
+        self.contents.lock().places.values().map(|(block, _)| *block).collect()
     }
 
     /// Keeps a replay from bringing `block` back. As with an unlink, a power cut may undo this.

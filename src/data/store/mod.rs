@@ -19,14 +19,19 @@
 //! `journal`, `replay` and `checkpoints` make short blocks cheap, and `index_file`, `listings` and
 //! `relisting` a start. `probe` tries writes; `positions` and `hot_swap` change the directories of a running
 //! store, and `mirrors` restores missing copies. `runtime::disk` is the interface to a disk.
+//! `demand`, `bulk_queue`, `window` and `pieces` share a disk among its users, `disk_times` measures it, and
+//! `simulated_queue` stands in for the threads in a simulation.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod background;
+mod bulk_queue;
 mod checkpoints;
 mod checksums;
 mod delete;
+mod demand;
 mod directory;
 mod disk_balancer;
+mod disk_times;
 mod error;
 mod failures;
 mod files;
@@ -47,6 +52,7 @@ mod mirrors;
 mod open;
 mod open_blocks;
 mod pages;
+mod pieces;
 mod positions;
 mod probe;
 mod put;
@@ -59,10 +65,12 @@ mod relisting;
 mod replay;
 mod scan;
 mod shared_sync;
+mod simulated_queue;
 mod space;
 mod status;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -74,8 +82,11 @@ use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use background::ScrubCursor;
+pub(crate) use demand::{DiskAccess, DiskUser, SHORT_LEN};
 pub(crate) use directory::Outcomes;
 pub use disk_balancer::DiskMove;
+#[doc(hidden)]
+pub use disk_times::{DiskTimes, RecentTime};
 pub use error::{CopyFault, StoreError};
 pub(crate) use high_water_mark::HighWaterMark;
 #[doc(hidden)]
@@ -94,11 +105,13 @@ use crate::runtime;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 pub use crate::runtime::disk::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, RealDisk, Way};
 use crate::types::{BlockId, BlockRef, Checksum, ClusterId, NodeId};
+use demand::DiskDemand;
 use directory::Directory;
 use identity::IdentityRecord;
 use index::{DirectorySet, Index, IndexedBlock};
 use positions::Positions;
 use recent_reads::Lately;
+use simulated_queue::SimulatedQueue;
 use status::Counters;
 
 /// How long [`BlockStore::close`] waits for calls to return, and how often it checks.
@@ -147,7 +160,7 @@ pub struct StoreConfig {
     /// The maximum number of blocks in the store. This bounds the memory of the index, which takes up to
     /// [`INDEX_BYTES_PER_BLOCK`] bytes for each copy.
     pub block_count_max: usize,
-    /// Threads for each directory.
+    /// Threads for the short calls of each directory. Bulk work has as many.
     pub threads: usize,
     /// The program that is started as the watchdog of each directory (`crate::runtime::disk::Watchdog`). With
     /// `None`, the directory's own threads check that it answers. If the directory then hangs, these threads
@@ -274,6 +287,7 @@ pub struct BlockStore {
     hot: hot_cache::HotSectors,
     busy: Busy,
     counters: Counters,
+    simulated: SimulatedQueue,
 }
 
 /// The blocks that a put, delete or repair is working on. Two such operations never work on the same block at
@@ -337,6 +351,7 @@ impl BlockStore {
         let opened = survey.open()?;
         let store = Self {
             index: Mutex::new(Index::new(config.mode.copy_count())),
+            simulated: SimulatedQueue::new(config.threads),
             config,
             disk,
             directories: Positions::of(opened.directories),
@@ -448,6 +463,30 @@ impl BlockStore {
     #[must_use]
     pub fn latency(&self) -> Duration {
         self.disk.latency()
+    }
+
+    /// Waits as long as a simulated disk needs to move `len` bytes for the current user. Call this before the
+    /// call that moves them. Returns at once for real disks; see [`Disk::has_speed`].
+    pub(crate) async fn simulate(&self, access: DiskAccess, len: u32) {
+        if self.disk.has_speed() {
+            Box::pin(self.simulated.spend(&*self.disk, DiskDemand::new(access, len))).await;
+        }
+    }
+
+    /// True if `user` has bulk work at a disk that makes progress.
+    pub(crate) fn is_serving(&self, user: DiskUser) -> bool {
+        self.simulated.is_serving(user)
+            || self.directories.iter().any(|directory| directory.io_pool.is_serving(user))
+    }
+
+    /// The recent times of each directory, with its path. Makes no call to a disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_times(&self) -> Vec<(PathBuf, DiskTimes)> {
+        let times =
+            |directory: &Directory| directory.io_pool.times().unwrap_or_else(|| self.simulated.times());
+        let present = self.directories.iter().filter(|directory| !directory.is_removed());
+        present.map(|directory| (directory.path.clone(), times(directory))).collect()
     }
 
     /// The data server that the directories belong to.

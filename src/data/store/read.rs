@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::demand::DiskAccess;
 use super::directory::BLOCK_PATIENCE;
 use super::error::{CopyFault, StoreError};
 use super::format::fanout;
@@ -64,7 +65,11 @@ impl BlockStore {
     pub async fn get_first(&self, id: BlockId, range: Range<u32>) -> Option<Bytes> {
         let entry = self.index.lock().get(id)?;
         let Range { start, end } = range;
-        if start >= end || end > entry.len || !self.disk.has_threads() {
+        if start >= end || end > entry.len {
+            return None;
+        }
+        if !self.disk.has_threads() {
+            self.simulate(DiskAccess::CachedRead, end - start).await;
             return None;
         }
         let (_, copy) = self.by_turn(&entry).into_iter().next()?;

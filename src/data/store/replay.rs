@@ -100,8 +100,8 @@ impl Files {
     /// Writes the missing and torn files of the held blocks, so that an unreadable journal can be removed.
     fn rescue_held(&self) -> io::Result<()> {
         for JournalRecord { head, data, .. } in self.live_records() {
-            if self.read_file(&head.block, 0, head.block.len, Way::Direct).is_err() {
-                self.write(&head, &[data], true).map_err(|(_, error)| error)?;
+            if self.read_file(&head.block, 0, head.block.len, Way::Direct, None).is_err() {
+                self.write(&head, &[data], true, None).map_err(|(_, error)| error)?;
             }
         }
         Ok(())

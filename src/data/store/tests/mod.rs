@@ -1,5 +1,6 @@
 //! Tests of the block store: opening, crashes, damage, faults, silence, shared fsyncs, and a random model.
 
+mod bulk_queue;
 mod crash;
 mod damage;
 mod deleting;
@@ -8,6 +9,7 @@ mod faults;
 mod group_commit;
 mod hot_swap;
 mod index_file;
+mod io_pool;
 mod journal;
 mod mirrors;
 mod model;

@@ -1,15 +1,16 @@
-//! These tests check which reads use the kernel's page cache and which bypass it.
+//! These tests check which reads use the kernel's page cache and which bypass it. Those that count reads
+//! use a disk without threads, whose reads are not cut into pieces.
 
 use std::sync::Arc;
 
-use super::{bytes_of, config, id, open, put};
+use super::{bytes_of, config, id, open, plain_disk, put};
 use crate::store::{MemoryDisk, Spread};
 
 /// The first read of a whole block bypasses the page cache, so that one pass over a large file does not push
 /// out blocks that are read often.
 #[test]
 fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
-    let disk = Arc::new(MemoryDisk::new());
+    let disk = plain_disk();
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
     let block = id(1, 1);
     let other = id(1, 2);
@@ -33,7 +34,7 @@ fn a_whole_block_goes_through_the_page_cache_from_the_second_read_on() {
 #[test]
 fn a_short_block_is_read_through_the_page_cache_and_verified_past_it() {
     for len in [1, 9000, 200_000] {
-        let disk = Arc::new(MemoryDisk::new());
+        let disk = plain_disk();
         let block = id(1, 1);
         let store = open(&disk, config(Spread::Spread, 1)).unwrap();
         put(&store, block, &bytes_of(block, len)).unwrap();
@@ -56,5 +57,5 @@ fn a_read_of_a_whole_block_waits_only_briefly_for_earlier_reads() {
 
     let beside_a_hanging_read = store.directories[0].files.turns.run(1, || store.get_all(block));
     assert_eq!(beside_a_hanging_read.unwrap().1, data);
-    assert_eq!(disk.direct_reads(), 1);
+    assert!(disk.direct_reads() > 0);
 }

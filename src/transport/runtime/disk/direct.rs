@@ -39,17 +39,17 @@ thread_local! {
     static STAGE: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Writes `parts`, one after the other, as the first bytes of an empty file. Whole pages bypass the page
-/// cache.
+/// Writes `parts`, one after the other, from `offset` on, which is a multiple of a page. Whole pages bypass
+/// the page cache. Returns true if all bytes have done so.
 ///
 /// # Errors
 /// Any I/O error; part of the bytes may have been written.
-pub(super) fn write(file: &File, parts: &[&[u8]]) -> io::Result<()> {
-    let mut out = Out { file, offset: 0, direct: set_direct(file, true) };
+pub(super) fn write(file: &File, parts: &[&[u8]], offset: u64) -> io::Result<bool> {
+    let mut out = Out { file, offset, direct: set_direct(file, true) };
     STAGE.with_borrow_mut(|memory| {
-        if out.direct && write_in_place(file, parts, memory)? {
+        if out.direct && write_in_place(file, parts, offset, memory)? {
             out.leave_direct();
-            return Ok(());
+            return Ok(true);
         }
         let stage = aligned(memory, STAGE_LEN);
         let mut staged = 0;
@@ -68,8 +68,9 @@ pub(super) fn write(file: &File, parts: &[&[u8]]) -> io::Result<()> {
         }
         let whole = staged - staged % ALIGN;
         out.write(&stage[..whole])?;
+        let is_direct = out.direct && whole == staged;
         out.leave_direct();
-        out.write(&stage[whole..staged])
+        out.write(&stage[whole..staged]).map(|()| is_direct)
     })
 }
 
@@ -120,14 +121,14 @@ pub(super) fn aligned(memory: &mut Vec<u8>, len: usize) -> &mut [u8] {
 /// Writes the parts in one system call, without copying the long parts. Returns false if the parts do not
 /// fill whole pages, if too much would have to be copied, or if the system took only some of the bytes. The
 /// caller must then write all parts through the stage.
-fn write_in_place(file: &File, parts: &[&[u8]], memory: &mut Vec<u8>) -> io::Result<bool> {
+fn write_in_place(file: &File, parts: &[&[u8]], offset: u64, memory: &mut Vec<u8>) -> io::Result<bool> {
     let total: usize = parts.iter().map(|part| part.len()).sum();
     let runs = runs(parts);
     let copied_len = runs.iter().filter(|run| !run.in_place).map(|run| run.bytes.len()).sum();
     if !total.is_multiple_of(ALIGN) || copied_len > STAGE_LEN {
         return Ok(false);
     }
-    match rustix::io::pwritev(file, &slices(&runs, aligned(memory, copied_len)), 0) {
+    match rustix::io::pwritev(file, &slices(&runs, aligned(memory, copied_len)), offset) {
         Ok(len) if len == total => Ok(true),
         // Only some bytes were written, or none: the caller writes all of them again through the stage.
         Ok(_) | Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::INTR) => Ok(false),
@@ -248,7 +249,7 @@ mod tests {
                 .open(dir.path().join("file"))
                 .unwrap();
             let [a, b, c] = cuts;
-            write(&file, &[&bytes[..a], &bytes[a..b], &bytes[b..c]]).unwrap();
+            write(&file, &[&bytes[..a], &bytes[a..b], &bytes[b..c]], 0).unwrap();
             assert_eq!(std::fs::read(dir.path().join("file")).unwrap(), bytes[..c], "{cuts:?}");
             // The file is back in its usual mode, so the next write may have any length.
             let mut end = file.try_clone().unwrap();
@@ -273,7 +274,7 @@ mod tests {
         assert!(runs(&elsewhere).iter().all(|run| !run.in_place), "no page of the file is a page of memory");
         for parts in [parts, elsewhere] {
             let file = File::create(dir.path().join("file")).unwrap();
-            write(&file, &parts).unwrap();
+            write(&file, &parts, 0).unwrap();
             assert!(std::fs::read(dir.path().join("file")).unwrap() == parts.concat());
         }
     }

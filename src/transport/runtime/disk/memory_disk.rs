@@ -19,6 +19,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::io::Errno;
 
+use crate::runtime::Instant;
+
 /// Which of the unsynced changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashKeeps {
@@ -29,6 +31,16 @@ pub enum CrashKeeps {
     /// The seed decides which changes survive. A change of a name or length survives whole or not at all; a
     /// write may also survive in part.
     Some(u64),
+}
+
+/// The speed of a disk that serves one request at a time, in the order of arrival.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpeed {
+    /// The rate of reads and writes; above 0.
+    pub bytes_per_second: u32,
+    /// The time for a seek or a flush.
+    pub seek: Duration,
 }
 
 /// The disk. Clones of its `Arc` share it.
@@ -74,6 +86,10 @@ pub(super) struct DiskState {
     /// The shortest and longest time that a write with its sync takes, and the seed from which the next such
     /// time is drawn.
     pub(super) latency: Option<(RangeInclusive<Duration>, u64)>,
+    pub(super) speed: Option<DiskSpeed>,
+    /// When the last request that was booked ends, and its place.
+    pub(super) booked: Option<(Instant, u64)>,
+    pub(super) booked_len: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -253,6 +269,21 @@ impl MemoryDisk {
         self.state.lock().latency = Some((range, seed));
     }
 
+    /// From now on the blocks of a data server move at this speed; see [`super::Disk::book`].
+    #[doc(hidden)]
+    pub fn set_speed(&self, speed: Option<DiskSpeed>) {
+        let mut state = self.state.lock();
+        state.speed = speed;
+        state.booked = None;
+    }
+
+    /// The bytes that have moved at a set speed so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn booked_len(&self) -> u64 {
+        self.state.lock().booked_len
+    }
+
     /// Number of calls so far.
     #[must_use]
     pub fn calls(&self) -> u64 {
@@ -368,6 +399,8 @@ impl MemoryDisk {
             state.dirs.retain(|path, _| !lost.contains(path));
         }
         state.locks.clear();
+        // The next process has another clock.
+        state.booked = None;
         state.crashed = false;
         state.crash_call = None;
         state.fail_call = None;

@@ -16,6 +16,7 @@ use super::memory_disk::{
     Dir, DiskChange, DiskNode, DiskState, FileNode, MemoryDisk, Write, draw, enter, errno,
 };
 use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way};
+use crate::runtime::{Instant, now};
 
 #[derive(Debug)]
 struct MemoryFile {
@@ -317,6 +318,22 @@ impl Disk for MemoryDisk {
 
     fn has_threads(&self) -> bool {
         !self.state.lock().no_threads
+    }
+
+    fn has_speed(&self) -> bool {
+        self.state.lock().speed.is_some()
+    }
+
+    fn book(&self, place: u64, len: usize) -> Option<Instant> {
+        let mut state = self.state.lock();
+        let speed = state.speed?;
+        let begins = state.booked.map_or_else(now, |(until, _)| until.max(now()));
+        let seek =
+            if state.booked.is_some_and(|(_, last)| last == place) { Duration::ZERO } else { speed.seek };
+        let until = begins + seek + Duration::from_secs(len as u64) / speed.bytes_per_second;
+        state.booked = Some((until, place));
+        state.booked_len += len as u64;
+        Some(until)
     }
 
     fn latency(&self) -> Duration {

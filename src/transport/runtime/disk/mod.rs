@@ -30,8 +30,10 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
+use super::Instant;
+
 #[cfg(any(test, feature = "testing"))]
-pub use memory_disk::{CrashKeeps, MemoryDisk};
+pub use memory_disk::{CrashKeeps, DiskSpeed, MemoryDisk};
 pub use real::RealDisk;
 pub use stream::FileStream;
 pub use watchdog::{Probe, Watchdog, watch};
@@ -43,6 +45,20 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// # Errors
     /// Any I/O error; part of the bytes may have been written.
     fn write(&mut self, parts: &[&[u8]]) -> io::Result<()>;
+
+    /// As [`DiskFile::write`], for one of several pieces. `offset` is the length of the earlier ones, which
+    /// are whole pages. Returns when the device has the bytes, so that [`DiskFile::sync`] only has to flush.
+    #[doc(hidden)]
+    fn write_piece(&mut self, parts: &[&[u8]], _offset: u64, _way: Way) -> io::Result<()> {
+        self.write(parts)
+    }
+
+    /// Gives the device the changed pages among `len` bytes, and if it `waits`, returns when the device has
+    /// them. That makes nothing durable. After an error the contents are unknown, as after a failed sync.
+    #[doc(hidden)]
+    fn write_back(&self, _offset: u64, _len: usize, _waits: bool) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Makes the written bytes durable (`fdatasync`): contents and length, not the name.
     ///
@@ -147,7 +163,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     }
 }
 
-/// How bytes are read from a disk.
+/// How bytes are read from a disk, or written to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     /// Through the page cache: the next read of the same bytes gets them from memory.
@@ -366,6 +382,19 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// that long first. Zero for real disks.
     fn latency(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// True for a simulated disk that needs time for each byte.
+    #[doc(hidden)]
+    fn has_speed(&self) -> bool {
+        false
+    }
+
+    /// Queues a request of `len` bytes at such a disk, and returns when it will end. It needs a seek, unless
+    /// the last request had the same `place`.
+    #[doc(hidden)]
+    fn book(&self, _place: u64, _len: usize) -> Option<Instant> {
+        None
     }
 
     /// All bytes of a file.

@@ -50,9 +50,34 @@ impl From<fs::File> for RealFile {
 impl DiskFile for RealFile {
     fn write(&mut self, parts: &[&[u8]]) -> io::Result<()> {
         if parts.iter().map(|part| part.len()).sum::<usize>() >= direct::LEN_MIN {
-            return direct::write(&self.file, parts);
+            return direct::write(&self.file, parts, 0).map(drop);
         }
         parts.iter().try_for_each(|part| self.file.write_all(part))
+    }
+
+    fn write_piece(&mut self, parts: &[&[u8]], offset: u64, way: Way) -> io::Result<()> {
+        if way == Way::Cached {
+            parts.iter().try_for_each(|part| self.file.write_all(part))?;
+        } else if direct::write(&self.file, parts, offset)? {
+            return Ok(());
+        }
+        self.write_back(offset, parts.iter().map(|part| part.len()).sum(), true)
+    }
+
+    #[cfg(feature = "server")]
+    fn write_back(&self, offset: u64, len: usize, waits: bool) -> io::Result<()> {
+        use rustix::io::Errno;
+
+        // If the system does not offer the call, the next sync writes these pages. Only a call that waits
+        // takes the error of a write away from that sync.
+        let unoffered = [Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL, Errno::PERM];
+        match sync_file_range(&self.file, offset, len, libc::SYNC_FILE_RANGE_WRITE) {
+            Ok(()) if waits => sync_file_range(&self.file, offset, len, libc::SYNC_FILE_RANGE_WAIT_AFTER),
+            Err(error) if Errno::from_io_error(&error).is_some_and(|errno| unoffered.contains(&errno)) => {
+                Ok(())
+            }
+            begun => begun,
+        }
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -130,6 +155,16 @@ impl DiskFile for RealFile {
             logs::debug!(%error, "cannot ask the kernel to read ahead");
         }
     }
+}
+
+#[cfg(feature = "server")]
+#[allow(unsafe_code, reason = "rustix lacks this call")]
+fn sync_file_range(file: &fs::File, offset: u64, len: usize, flags: libc::c_uint) -> io::Result<()> {
+    let offset = i64::try_from(offset).map_err(io::Error::other)?;
+    let len = i64::try_from(len).map_err(io::Error::other)?;
+    // SAFETY: the call takes no pointer, and `file` keeps the descriptor open.
+    let result = unsafe { libc::sync_file_range(std::os::fd::AsRawFd::as_raw_fd(file), offset, len, flags) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// An advisory lock of the kernel. It ends with the process, however the process ends.

@@ -19,6 +19,15 @@ fn disk() -> (MemoryDisk, Box<dyn DiskFile>) {
     (disk, file)
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_disk_with_a_speed_serves_in_the_order_of_arrival() {
+    let disk = MemoryDisk::new();
+    assert_eq!((disk.has_speed(), disk.book(1, 1000)), (false, None));
+    disk.set_speed(Some(DiskSpeed { bytes_per_second: 100_000, seek: Duration::from_millis(4) }));
+    let ends = [1, 1, 2].map(|place| (disk.book(place, 1000).unwrap() - crate::runtime::now()).as_millis());
+    assert_eq!(ends, [14, 24, 38]);
+}
+
 #[test]
 fn the_disk_in_memory_behaves_like_a_real_one() {
     let place = tempfile::TempDir::new().unwrap();

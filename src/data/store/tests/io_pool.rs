@@ -1,0 +1,50 @@
+//! Calls that wait for bulk work hold up no short call, do not look like a hung disk, and can be cancelled.
+
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use crate::store::demand::{DiskAccess, DiskDemand, DiskUser};
+use crate::store::io_pool::IoPool;
+
+const LONG: Duration = Duration::from_secs(60);
+const READ: DiskDemand =
+    DiskDemand { user: DiskUser::Client(1), access: DiskAccess::DirectRead, len: 4 << 20 };
+
+#[test]
+fn a_short_call_passes_and_only_a_read_ends_with_its_ticket() {
+    let pool = IoPool::new(1, None);
+    let (release, held) = channel::<()>();
+    let first = pool.begin_for(READ, LONG, move |gate| gate.is_some() && held.recv().is_ok());
+    let (tell, told) = channel();
+    let tickets = [DiskAccess::DirectRead, DiskAccess::Write].map(|access| {
+        let tell = tell.clone();
+        let patience = if access.is_read() { Duration::ZERO } else { LONG };
+        pool.begin_for(DiskDemand { access, ..READ }, patience, move |_| tell.send(access).unwrap())
+    });
+    drop(tell);
+    assert_eq!(pool.run(LONG, || 7), Ok(7));
+    pool.look();
+    assert!(!pool.is_silent(), "the read has no time at all, but it has not begun");
+    drop(tickets);
+    release.send(()).unwrap();
+    assert_eq!(pool.wait(first), Ok(true));
+    assert_eq!(Vec::from_iter(told), [DiskAccess::Write]);
+}
+
+#[test]
+fn a_read_that_nobody_awaits_gets_no_further_piece() {
+    let pool = IoPool::new(1, None);
+    let (tell, told) = channel();
+    let (release, held) = channel::<()>();
+    let ticket = pool.begin_for(READ, LONG, move |gate| {
+        for _ in 0..2 {
+            tell.send(gate.unwrap().next_piece(READ.len).is_ok()).unwrap();
+            // The first wait ends when the ticket is gone.
+            held.recv().unwrap_err();
+        }
+    });
+    assert!(told.recv().unwrap());
+    drop(ticket);
+    drop(release);
+    assert!(!told.recv().unwrap());
+}
