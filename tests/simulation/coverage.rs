@@ -16,7 +16,7 @@ use super::sites;
 const TRIES_MAX: u32 = 40;
 
 /// The effects that the run of a seed should have.
-fn drawn(seed: u64) -> BTreeSet<Effect> {
+pub fn drawn(seed: u64) -> BTreeSet<Effect> {
     if sites::half_failed::Plan::of(seed).is_some() {
         return [Effect::PromisedLoss].into();
     }

@@ -81,9 +81,19 @@ pub enum Feature {
     ShortLogs,
     /// A bucket is sealed beside a writer, and gets versions and locks (`versions`).
     Versions,
+    /// The disks of the data servers move few bytes a second, and clients keep them busy (`busy_disks`).
+    BusyDisks,
 }
 
 use Feature::*;
+
+impl Feature {
+    pub fn named(name: &str) -> Self {
+        let all = Vec::from_iter(CHANCES.iter().map(|(feature, _)| *feature));
+        let found = all.iter().find(|feature| format!("{feature:?}") == name);
+        *found.unwrap_or_else(|| panic!("{name} is none of the features {all:?}"))
+    }
+}
 
 /// Each feature with its chance, in the order of the draw.
 const CHANCES: &[(Feature, f64)] = &[
@@ -120,10 +130,13 @@ const CHANCES: &[(Feature, f64)] = &[
     (Crowd, 0.2),
     (ShortLogs, 0.35),
     (Versions, 0.75),
+    (BusyDisks, 0.2),
 ];
 
 /// Lower seeds lack [`Versions`]: tests and `scripts/simulate --broken` rely on the course of their runs.
 const VERSIONS_FROM: u64 = FULL_FROM + 500;
+/// The same for [`BusyDisks`].
+const BUSY_DISKS_FROM: u64 = FULL_FROM + 1000;
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Delegations`].
@@ -144,6 +157,7 @@ impl Features {
         for &(feature, chance) in CHANCES {
             let fits = (seed >= FULL_FROM || feature == Newcomers)
                 && (seed >= VERSIONS_FROM || feature != Versions)
+                && (seed >= BUSY_DISKS_FROM || feature != BusyDisks)
                 && !(drawn.has(OlderServer) && NEWER.contains(&feature))
                 && !((drawn.has(Moves) || drawn.has(Tiers)) && feature == NewDisk)
                 && (drawn.has(Delegations) || !UNRECORDED.contains(&feature));
@@ -183,7 +197,7 @@ fn traits(plan: &Plan) -> BTreeSet<String> {
 
 #[test]
 fn any_two_features_or_faults_meet_unless_an_older_server_lacks_one() {
-    let plans: Vec<_> = (FULL_FROM..FULL_FROM + 2000).map(|seed| traits(&Plan::of(seed))).collect();
+    let plans: Vec<_> = (FULL_FROM..BUSY_DISKS_FROM + 2000).map(|seed| traits(&Plan::of(seed))).collect();
     let all: BTreeSet<&String> = plans.iter().flatten().collect();
     assert!(CHANCES.iter().all(|(feature, _)| all.contains(&format!("{feature:?}"))), "{all:?}");
     assert!(all.iter().any(|name| *name == "Moves:Drain") && all.iter().any(|name| *name == "Moves:Lose"));

@@ -9,6 +9,8 @@
 //! the servers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod busy_disk_stories;
+mod busy_disks;
 mod busy_file_stories;
 mod cache_stories;
 mod cluster;
@@ -431,7 +433,8 @@ fn seeds_that_once_found_a_bug_pass() {
 }
 
 /// Runs consecutive seeds, starting at `POHMELFS_FROM`: either `POHMELFS_SEEDS` of them, or as many as fit
-/// into `POHMELFS_MINUTES`. If `POHMELFS_STOP_AT_FIRST` is set, stops at the first failure.
+/// into `POHMELFS_MINUTES`. If `POHMELFS_STOP_AT_FIRST` is set, stops at the first failure. If
+/// `POHMELFS_WITH` names a feature, skips the seeds that lack it.
 #[test]
 fn fresh_seeds_hold() {
     let from = number("POHMELFS_FROM")
@@ -443,7 +446,14 @@ fn fresh_seeds_hold() {
     let is_enough = |failed: usize| {
         (at_first && failed > 0) || until.is_some_and(|until| std::time::Instant::now() >= until)
     };
-    let batch = run_all(from..from + count, is_enough);
+    let wanted = std::env::var("POHMELFS_WITH").ok().filter(|name| !name.is_empty());
+    let wanted = wanted.map(|name| Feature::named(&name));
+    // The highest seeds have no features.
+    let end = if wanted.is_some() { sites::run::ALL_FROM } else { u64::MAX };
+    assert!(from < end, "no seed from {end} on has a feature");
+    let is_wanted =
+        |seed: &u64| wanted.is_none_or(|feature| coverage::drawn(*seed).contains(&Effect::Of(feature)));
+    let batch = run_all((from..end).filter(is_wanted).take(usize::try_from(count).unwrap()), is_enough);
     assert_none_failed(&batch);
     // A broken build counts as caught only if it breaks a rule.
     if !at_first {

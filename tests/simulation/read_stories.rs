@@ -51,7 +51,7 @@ async fn read(client: &Client, ranges: Vec<Range<u64>>) -> Reader {
     reader
 }
 
-async fn status(number: usize) -> DataStatus {
+pub(super) async fn status(number: usize) -> DataStatus {
     let address = NodeAddress(format!("data-{number}:7000"));
     let hello = Hello::new(Role::Client, "counter");
     let channel = Channel::new(address, hello, Class::Bulk, ChannelOptions::default());

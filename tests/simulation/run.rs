@@ -487,7 +487,7 @@ impl Running {
         let small = work.clone();
         let work = work.clone();
         begin_if!(plan.has(Packs), "packs", move || super::packs::run(small.clone(), FAULTS_UNTIL));
-        let [of_editors, of_crowd] = [work.clone(), work.clone()];
+        let [of_editors, of_crowd, of_disks] = [work.clone(), work.clone(), work.clone()];
         begin_if!(plan.has(LongEdits), "editors", move || editors::run(of_editors.clone(), FAULTS_UNTIL));
         begin_if!(plan.has(Crowd), "crowd", move || editors::crowd(of_crowd.clone(), FAULTS_UNTIL));
         begin_if!(plan.has(LargeFiles), "large files", move || large_files::run(work.clone(), FAULTS_UNTIL));
@@ -510,6 +510,7 @@ impl Running {
         let versions = self.versions.clone();
         let locks_stay = !plan.has(Newcomers);
         begin_if!(plan.has(Versions), "versions", move || Box::pin(versions.clone().run(span, locks_stay)));
+        begin_if!(plan.has(BusyDisks), "busy disks", move || super::busy_disks::run(of_disks.clone(), span));
         stories
     }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use pohmelfs::net::simulated::{HostId, Line};
+use pohmelfs::runtime::disk::DiskSpeed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -23,6 +24,8 @@ const STREAM: u64 = 0x736c_6f77_6e65_7373;
 pub enum Event {
     /// Syncs of the host take up to this long.
     Syncs(HostId, Option<Duration>),
+    /// The blocks of the host move at this speed.
+    Speed(HostId, Option<DiskSpeed>),
     Line(HostId, Option<Line>),
     /// Longer packets from one host to another vanish.
     PacketMax(HostId, HostId, Option<usize>),
@@ -45,6 +48,11 @@ pub fn plan(
         if features.has(Feature::SlowDisks) && host < servers && ease(1) == 0 {
             let longest = Duration::from_millis(2000 >> ease(5));
             pairs.push([Some(longest), None].map(|syncs| Event::Syncs(host, syncs)));
+        }
+        if features.has(Feature::BusyDisks) && (META..servers).contains(&host) {
+            let speed =
+                DiskSpeed { bytes_per_second: (256_u32 << 10) << ease(3), seek: Duration::from_millis(4) };
+            pairs.push([Some(speed), None].map(|speed| Event::Speed(host, speed)));
         }
         if features.has(Feature::SlowLinks) && ease(2) == 0 {
             // The delay is that of one direction. Both ends of a link add theirs, and the network 2 ms.
@@ -75,15 +83,17 @@ pub fn strike(cluster: &mut Cluster, event: Event) {
             let range = longest.map_or(DISK_LATENCY, |longest| longest / 2..=longest);
             cluster.hosts[host].disk.set_latency(range, host as u64);
         }
+        Event::Speed(host, speed) => cluster.hosts[host].disk.set_speed(speed),
         Event::Line(host, line) => cluster.network.set_line(host, line),
         Event::PacketMax(from, to, max) => cluster.network.set_packet_max(from, to, max),
     }
 }
 
-/// A slowness takes effect if the host syncs or sends while it lasts.
+/// A slowness takes effect if the host syncs, moves blocks or sends while it lasts.
 fn note_effect(cluster: &mut Cluster, event: Event) {
     let (key, work) = match event {
         Event::Syncs(host, _) => ((Feature::SlowDisks, host), cluster.hosts[host].disk.syncs()),
+        Event::Speed(host, _) => ((Feature::BusyDisks, host), cluster.hosts[host].disk.booked_len()),
         Event::Line(host, _) => ((Feature::SlowLinks, host), cluster.network.sent_len(host)),
         Event::PacketMax(from, to, _) => ((Feature::SmallPackets, to), cluster.network.sent_len_to(from, to)),
     };
