@@ -118,6 +118,11 @@ impl Watch for Plain<'_> {
     fn waits(&self) -> bool {
         self.0.waits()
     }
+
+    fn is_urgent(&self) -> bool {
+        use MetaRequest::{Claims, KeepAlive, Peek, Renew};
+        matches!(self.0, KeepAlive(_) | Renew(_) | Claims(_) | Peek(_))
+    }
 }
 
 impl Connection {

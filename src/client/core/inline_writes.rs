@@ -209,7 +209,7 @@ impl Core {
         if len > INLINE_LEN_MAX {
             // All journals of a directory share one request for the policy.
             let policy = self.policy_of(streak.journal_dir.unwrap_or(inode)).await?.policy;
-            // Keep-alives wait behind these bytes.
+            // Other calls wait behind these bytes.
             let fits_link =
                 self.inline_writes.in_flight.len() + len <= self.connection.uplink.allowance(runtime::now());
             let map = self.connection.map();

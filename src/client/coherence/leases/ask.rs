@@ -172,7 +172,7 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>
 async fn ask(connection: &Connection, request: &MetaRequest, patience: Duration) -> Option<Terms> {
     let meta = codec::encode(request).ok()?;
     let server = connection.servers.pick(connection.servers.start_of_update(), 0);
-    let channel = server.channel();
+    let channel = server.urgent_channel();
     let patience = patience + server.lag();
     match unless_found_silent(&server, channel.call_waiting(kind::META, meta, patience)).await {
         Ok(reply) => match codec::decode(&reply.meta) {

@@ -1,10 +1,11 @@
 //! Requests to the metadata servers: which server is asked, when the next one is asked, and the session in
 //! which updates are sent.
 //!
-//! `connection` sends everything through here. Reading order: `servers`, `liveness`, `retry`,
+//! `connection` sends everything through here. Reading order: `bypass`, `servers`, `liveness`, `retry`,
 //! `majority_read`, `lockers`, `closes`, `session`, `sources`.
 //! Not here: what a request means (`names`, `file`).
 
+mod bypass;
 pub(crate) mod closes;
 pub(crate) mod liveness;
 pub(crate) mod lockers;

@@ -116,6 +116,10 @@ pub(crate) trait Watch {
     fn waits(&self) -> bool {
         false
     }
+    /// True for a keep-alive or a step of a recall, which must not wait behind the bytes of files.
+    fn is_urgent(&self) -> bool {
+        false
+    }
     /// True for a request that changes the namespace.
     fn is_update(&self) -> bool {
         false
@@ -163,12 +167,12 @@ pub(crate) async fn exchange(
             }
             Ok(meta) => {
                 watch.sending();
+                let channel = if watch.is_urgent() { server.urgent_channel() } else { server.channel() };
                 let answer = if watch.waits() {
-                    let channel = server.channel();
                     let timeout = left.min(WAITING_TIMEOUT + server.lag());
                     unless_found_silent(&server, channel.call_waiting(kind::META, meta, timeout)).await
                 } else {
-                    let call = server.call(meta, timeout, deadline);
+                    let call = server.call_on(channel, meta, timeout, deadline);
                     unless_silent(servers, &server, Duration::ZERO, &suspected, call).await
                 };
                 match answer {

@@ -21,6 +21,7 @@ use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, No
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
+use super::bypass::Bypass;
 use super::nearness::{Nearness, Places};
 use crate::connection::link_speed::Lately;
 use crate::connection::tokens::Tokens;
@@ -89,6 +90,8 @@ pub(crate) struct MetaServer {
     hello: Mutex<Hello>,
     /// Connections of the runtime that the client was made in.
     home: Arc<Line>,
+    /// The way of urgent requests past the long ones on `home`.
+    bypass: Bypass,
     /// Connections of each other runtime from which the client has been called.
     others: RwLock<Vec<Arc<Line>>>,
     /// Options of all connections.
@@ -114,6 +117,7 @@ impl MetaServer {
         let options = ChannelOptions::with_key(key);
         Self {
             home: Arc::new(Line::new(&address, hello, channel_count, &options)),
+            bypass: Bypass::default(),
             others: RwLock::default(),
             hello: Mutex::new(hello.clone()),
             address,
@@ -168,6 +172,11 @@ impl MetaServer {
         self.line().channel()
     }
 
+    /// A connection on which a request waits behind few bytes. Keep-alives and recalls use it.
+    pub(crate) fn urgent_channel(&self) -> Channel {
+        self.bypass.channel().unwrap_or_else(|| self.channel())
+    }
+
     /// What the link adds to each wait for this server: two round trips.
     pub(crate) fn lag(&self) -> Duration {
         let of_connect = || self.home.channels.iter().map(Channel::round_trip).max();
@@ -182,7 +191,25 @@ impl MetaServer {
         patience: Duration,
         deadline: Instant,
     ) -> Result<Reply, RpcError> {
-        let channel = self.channel();
+        self.call_on(self.channel(), meta, patience, deadline).await
+    }
+
+    /// As [`MetaServer::call`], on one of this server's connections.
+    pub(super) async fn call_on(
+        &self,
+        channel: Channel,
+        meta: Vec<u8>,
+        patience: Duration,
+        deadline: Instant,
+    ) -> Result<Reply, RpcError> {
+        let open = || {
+            let hello = self.hello.lock().clone();
+            Channel::new(self.address.clone(), hello, Class::Metadata, self.options.clone())
+        };
+        let is_in_way = meta.len() >= Bypass::LONG_LEN_MIN
+            && current_runtime() == self.home.runtime
+            && !channel.is_local();
+        let _counted = is_in_way.then(|| self.bypass.count(meta.len(), open));
         let began = runtime::now();
         let patience = patience + self.lag();
         let left = deadline.saturating_duration_since(began);
@@ -302,6 +329,7 @@ impl MetaServer {
     fn set_cluster(&self, cluster: ClusterId) {
         self.hello.lock().cluster = Some(cluster);
         self.home.channels.iter().for_each(|channel| channel.set_cluster(cluster));
+        self.bypass.set_cluster(cluster);
         for line in self.others.read().iter() {
             line.channels.iter().for_each(|channel| channel.set_cluster(cluster));
         }
