@@ -68,6 +68,10 @@ use self::connection::metadata::servers::MetaServers;
 use self::core::Core;
 
 #[doc(hidden)]
+pub use self::blocks::consumer::Consumer;
+#[doc(hidden)]
+pub use self::blocks::fair_semaphore::{FairPermit, FairSemaphore};
+#[doc(hidden)]
 pub use self::blocks::local_cache::LocalCache;
 pub use self::blocks::stream::{BlockReader, BlockWriter};
 #[doc(hidden)]

@@ -42,8 +42,8 @@ pub struct ClientOptions {
     /// Connections to each metadata server, used in turn. More than one helps only processes with many
     /// callers.
     pub channel_count: usize,
-    /// Maximum number of bytes of blocks in flight, in all uploads and downloads of this client. One block is
-    /// always allowed.
+    /// Maximum number of bytes of blocks in flight, in all uploads and downloads of this client. One block
+    /// and one transfer of up to 1 MiB are always allowed.
     pub memory_max: usize,
     /// Maximum number of dirty bytes of all files together. Above this limit, dirty bytes are uploaded
     /// without delay. (Each file may hold up to 64 KiB in addition, because fewer bytes are not worth a
@@ -57,7 +57,7 @@ pub struct ClientOptions {
     /// Maximum number of blocks of one stream or file in flight at the same time. Eight blocks are enough for
     /// a data server to cover several of them with each fsync. Yet a disk that writes 100 MB/s needs less
     /// than half a second for all eight. A reader may have this many for every three data servers, as far as
-    /// `read_ahead_max` allows.
+    /// `read_ahead_max` allows. On a slow link there are fewer.
     pub blocks_in_flight: usize,
 }
 

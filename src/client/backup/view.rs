@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::ranges::part;
-use crate::blocks::budget;
 use crate::blocks::cached::Manner;
+use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::stream::AnyWriter;
 use crate::connection::unexpected;
@@ -76,7 +76,7 @@ impl Client {
                 for extents in run.chunks(self.core.connection.options.blocks_in_flight.max(1)) {
                     // The share of one block for each batch bounds how many files are read at a time.
                     let len = usize::try_from(extents[0].len).unwrap_or(usize::MAX);
-                    let _room = budget::take(&self.core.transfers.ahead, len).await;
+                    let _room = self.core.transfers.ahead.take(Consumer::current(), len).await;
                     for bytes in Box::pin(view.read_extents(inode, extents)).await? {
                         writer.take(bytes).await?;
                     }

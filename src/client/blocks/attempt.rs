@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
+use super::backlog::Queued;
 use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
 use super::data_servers::{DataAnswer, DataServer, Leaving, MOVING_MAX, SHORT_LEN, Work};
 use super::flow_control::Flows;
@@ -140,6 +141,19 @@ impl<'a> Shipment<'a> {
             target.may_chunk && shards.is_empty() && block.len >= CHUNKED_LEN_MIN && near.len() > 1;
         let chunked = is_chunked.then(|| ChunkedUpload::new(block, bytes.clone(), &near, flows, target.lag));
         Ok(Self { block, bytes, shards, chunked, relays: target.relays(block), flows })
+    }
+
+    /// Lets `unsent` follow the chunks of the block. A block without chunks passes that stage at once.
+    pub(super) fn report_to(&self, unsent: Queued) {
+        match &self.chunked {
+            Some(chunked) => chunked.report_to(unsent),
+            None => unsent.finish(),
+        }
+    }
+
+    /// True if the block is long, and yet takes no slots of the servers' windows.
+    pub(super) fn is_long_and_whole(&self) -> bool {
+        self.chunked.is_none() && self.block.len >= CHUNKED_LEN_MIN
     }
 
     async fn put(&self, server: Arc<DataServer>) -> (Arc<DataServer>, Result<DataAnswer, RpcError>) {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::sync::Semaphore;
 
-use super::budget;
+use super::consumer::Consumer;
 use super::data_servers::Urgency;
 use super::fetches::{Driver, Fetch, Fetches, Unread};
 use super::sector_cache::Keep;
@@ -134,8 +134,8 @@ impl Transfers {
         turns: &Arc<Semaphore>,
     ) -> Vec<Vec<Arc<Fetch>>> {
         let found = self.cover(parts, manner, false, |(block, range)| {
-            let driver = Driver::Task { _room: budget::try_take(&self.ahead, range.len())? };
-            let fetching = self.clone().fetch(block, range.clone(), manner);
+            let driver = Driver::Task { _room: self.ahead.try_take(range.len())? };
+            let fetching = Consumer::current().over(self.clone().fetch(block, range.clone(), manner));
             let turns = turns.clone();
             // Fetch in the client's runtime: blocks would slow down a thread that answers other calls.
             let _home = self.connection.home.enter();

@@ -16,6 +16,7 @@
 //! Not here: the write rule, and how long to wait for a member (`attempt`).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,11 +26,13 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::backlog::Queued;
+use super::consumer::Consumer;
 use super::data_servers::{DataAnswer, DataServer, MOVING_GAP, MOVING_MAX};
-use super::flow_control::{Flow, Flows, SlotTicket, Via};
+use super::flow_control::{Flow, Flows, Lane, SlotTicket, Via};
 use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, Level, NodeId};
+use crate::types::{BLOCK_LEN_MAX, BlockRef, Level, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
@@ -51,6 +54,11 @@ pub(super) struct ChunkedUpload {
     changed: Notify,
     /// What the link adds to each wait.
     lag: Duration,
+    lane: Lane,
+    /// The chunks that no member holds, in the backlog of their file.
+    unsent: Mutex<Option<Queued>>,
+    /// The members that get the whole block instead.
+    whole_count: AtomicUsize,
 }
 
 struct Member {
@@ -108,13 +116,35 @@ impl ChunkedUpload {
             chunks,
             changed: Notify::new(),
             lag,
+            lane: Lane { user: Consumer::current().user, is_full: block.len == BLOCK_LEN_MAX },
+            unsent: Mutex::new(None),
+            whole_count: AtomicUsize::new(0),
         }
+    }
+
+    /// Lets `unsent` follow the chunks as they arrive.
+    pub(super) fn report_to(&self, unsent: Queued) {
+        *self.unsent.lock() = Some(unsent);
     }
 
     /// Stores the block on one member. `None` if the caller has to send it the whole block.
     pub(super) async fn put(&self, node: NodeId) -> Option<Result<DataAnswer, RpcError>> {
-        let member = self.member(node).filter(|member| member.flow.takes_chunks())?;
+        let answer = self.put_in_chunks(self.member(node)?).await;
+        if answer.is_none()
+            && self.whole_count.fetch_add(1, Ordering::Relaxed) + 1 == self.members.len()
+            && let Some(unsent) = self.unsent.lock().take()
+        {
+            unsent.finish();
+        }
+        answer
+    }
+
+    async fn put_in_chunks(&self, member: &Member) -> Option<Result<DataAnswer, RpcError>> {
         let Member { server, flow, stage, .. } = member;
+        let node = server.node;
+        if !flow.takes_chunks() {
+            return None;
+        }
         server.channel().settle().await;
         // Bytes for a server on this machine do not cross the link, but those that it forwards would.
         if server.channel().is_local() || !Capabilities::peer_knows(server.channel(), Level::CHUNKS) {
@@ -149,7 +179,7 @@ impl ChunkedUpload {
 
     /// Brings `member` chunks in one way, until none is left.
     async fn collect(&self, member: &Member, via: Via) -> Result<(), RpcError> {
-        let ticket = SlotTicket { flow: member.flow.clone(), via, block: self.block.id };
+        let ticket = SlotTicket { flow: member.flow.clone(), via, lane: self.lane, block: self.block.id };
         let node = member.server.node;
         let mut running = FuturesUnordered::new();
         while !running.is_empty() || self.chunks.lock().iter().any(|chunk| !chunk.takers.contains(&node)) {
@@ -233,6 +263,11 @@ impl ChunkedUpload {
         }
         member.flow.arrived(via, began.elapsed(), member.server.channel().round_trip());
         let chunk = &mut self.chunks.lock()[index as usize];
+        if chunk.holders.is_empty()
+            && let Some(unsent) = self.unsent.lock().as_mut()
+        {
+            unsent.advance(self.block.chunk(index).unwrap_or_default().len() as u64);
+        }
         chunk.holders.push(node);
         chunk.sending.take_if(|(to, _)| *to == node);
         self.changed.notify_waiters();

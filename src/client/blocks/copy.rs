@@ -16,6 +16,7 @@ use super::waivers::note_stored;
 use crate::ClientError;
 use crate::namespace::rewrite::Rewrite;
 use crate::net::Capabilities;
+use crate::placement::Demand;
 use crate::runtime;
 use crate::types::{BlockRef, DataNode, ExtentSource, FsError, Level};
 use crate::wire::RpcError;
@@ -118,15 +119,9 @@ impl Transfers {
                 rewrite.class.width().unwrap_or(map.layout.replica_count)
             }
         };
-        self.upload_in(
-            &session,
-            bytes.into(),
-            &BlockIds::default(),
-            rewrite.class,
-            Some(rule),
-            self.connection.deadline(),
-        )
-        .await
+        let demand = Demand { class: rewrite.class, write_rule: Some(rule) };
+        self.upload_in(&session, bytes.into(), &BlockIds::default(), demand, None, self.connection.deadline())
+            .await
     }
 }
 

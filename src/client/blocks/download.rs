@@ -4,24 +4,21 @@
 //! late, it asks another replica too, and takes the first good answer. To ask both at once would double the
 //! load, and to wait for a timeout would let one slow server stall every reader.
 //!
-//! `cached` calls [`Transfers::download`]. Holds: the result has exactly the requested length. The server
-//! has verified the bytes; a whole block is also compared with its extent's checksum. A silent server delays
-//! the read only by the *hedge delay*, the wait before a second replica is asked too. A server on a bad link
-//! delays the read only a little longer than a silent server does. If the link is slow to all servers, the
-//! read takes as long as the link needs.
+//! `paced_read` calls [`Transfers::read_range`]. Holds: the result has exactly the requested length. The
+//! server has verified the bytes; a whole block is also compared with its extent's checksum. A silent server
+//! delays the read only by the *hedge delay*, the wait before a second replica is asked too. A server on a
+//! bad link delays the read only a little longer than a silent server does. If the link is slow to all
+//! servers, the read takes as long as the link needs.
 //! Not here: what to do when no replica can be read (`file/extents` checks whether the file has changed).
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::stream::{self, FuturesUnordered};
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 
-use crate::net::Lane;
 use crate::runtime::{self, Buffer, Instant};
-use crate::types::limits::Cost;
 use crate::types::{BlockRef, Checksum, ClusterMap, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
@@ -48,8 +45,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const DISTANCE_COST: Duration = Duration::from_secs(2);
 /// The bytes a second that servers are assumed to send before any is measured.
 const RATE_UNKNOWN: u64 = 1 << 30;
-/// The parts of a throttled read that may be on their way at a time. More than one hides the round trip.
-const THROTTLED_PARTS_MAX: usize = 4;
 
 fn hedge_after(usual: Option<Duration>) -> Duration {
     usual.map_or(HEDGE_UNKNOWN, |usual| (usual * 4).clamp(HEDGE_MIN, HEDGE_MAX))
@@ -160,96 +155,13 @@ impl Transfers {
         ranked.into_iter().map(|(_, server)| server).collect()
     }
 
-    /// As [`Transfers::download`], for a caller that waits.
-    pub(crate) async fn read_block(
-        &self,
-        block: &BlockRef,
-        offset: u32,
-        len: u32,
-        deadline: Instant,
-    ) -> Result<Bytes, Unread> {
-        self.download(block, offset, len, Urgency::Now, deadline).await
-    }
-
     /// Reads `len` bytes of a block from `offset` on, asking each replica once. If a replica is damaged and
     /// no other one works, the range is read in parts: each part may be intact on some server.
     ///
     /// # Errors
     /// [`Unread`] if no replica returns the right bytes in time. The read waits beyond `deadline` while a
     /// replica is still sending.
-    pub(super) async fn download(
-        &self,
-        block: &BlockRef,
-        offset: u32,
-        len: u32,
-        urgency: Urgency,
-        deadline: Instant,
-    ) -> Result<Bytes, Unread> {
-        let lane = if urgency == Urgency::Ahead { Lane::Ahead } else { Lane::Now };
-        let given = deadline;
-        let deadline = self.connection.pay(Cost::of_read(len), lane, given).await;
-        match self.connection.inbound.piece_len() {
-            None => {
-                let read = self.read_range(block, offset, len, urgency, deadline).await;
-                // The limit of the key may have used up the caller's time.
-                read.map_err(|unread| Unread { is_slow: unread.is_slow || deadline > given, ..unread })
-            }
-            Some(part_len) => {
-                let patience = deadline.saturating_duration_since(runtime::now());
-                let read = self.read_throttled(block, offset..offset + len, part_len, urgency, patience);
-                // The throttle may have used up the caller's time.
-                read.await.map_err(|unread| Unread { is_slow: true, ..unread })
-            }
-        }
-    }
-
-    /// Reads a range in parts of `part_len`, each when the throttle lets it pass. All parts are announced at
-    /// once, so blocks arrive one after another. Each part may take as long as `patience`.
-    #[macros::boxed]
-    async fn read_throttled(
-        &self,
-        block: &BlockRef,
-        range: Range<u32>,
-        part_len: u32,
-        urgency: Urgency,
-        patience: Duration,
-    ) -> Result<Bytes, Unread> {
-        let throttle = &self.connection.inbound;
-        let mut reads = Vec::new();
-        let mut offset = range.start;
-        while offset < range.end {
-            let len = (part_len - offset % part_len).min(range.end - offset);
-            let moment = throttle.reserve(len as usize);
-            reads.push(self.read_after(moment, block, offset..offset + len, urgency, patience));
-            offset += len;
-        }
-        let parts = stream::iter(reads).buffered(THROTTLED_PARTS_MAX).try_collect::<Vec<_>>().boxed();
-        let bytes = Bytes::from(parts.await?.concat());
-        if range == (0..block.len) && Checksum::of(&bytes) != block.checksum {
-            // Only a read of the whole block can tell which server has the wrong bytes.
-            return self.read_after(throttle.reserve(bytes.len()), block, range, urgency, patience).await;
-        }
-        Ok(bytes)
-    }
-
-    #[macros::boxed]
-    async fn read_after(
-        &self,
-        moment: Option<Instant>,
-        block: &BlockRef,
-        range: Range<u32>,
-        urgency: Urgency,
-        patience: Duration,
-    ) -> Result<Bytes, Unread> {
-        if let Some(moment) = moment {
-            runtime::sleep_until(moment).await;
-        }
-        let deadline = runtime::now() + patience;
-        self.read_range(block, range.start, range.end - range.start, urgency, deadline).await
-    }
-
-    /// [`Transfers::download`] without the throttle.
-    async fn read_range(
+    pub(super) async fn read_range(
         &self,
         block: &BlockRef,
         offset: u32,

@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
-use tokio::sync::OwnedSemaphorePermit;
 
+use super::fair_semaphore::FairPermit;
 use crate::runtime::{RuntimeId, current_runtime};
 use crate::types::{BlockId, BlockRef, NodeAddress, NodeId};
 
@@ -40,7 +40,7 @@ pub(crate) struct Fetch {
 /// What makes a fetch advance.
 pub(super) enum Driver {
     /// A task of read-ahead, which has a share of the budget.
-    Task { _room: OwnedSemaphorePermit },
+    Task { _room: FairPermit },
     /// The readers that poll it. Its timers end with their runtime, so other runtimes do not share it.
     Readers(RuntimeId),
 }

@@ -4,7 +4,9 @@
 //! chunks arrive quickly, because that shows that no queue has formed.
 //!
 //! `upload` chooses groups by it, and `chunked_upload` takes a slot of a server's window for each chunk.
-//! Holds: the oldest block that wants a slot gets the next one, so blocks become durable one after another.
+//! Holds: users take turns at the slots. Of one user's blocks, the oldest that wants a slot gets the next
+//! one, so they become durable one after another, and servers hold the chunks of few. Files take turns block
+//! by block, because each has a short `backlog`. Only a block that is not full passes: it ends a flush.
 //! The windows keep queues short, so a chunk that is late means trouble.
 
 use std::collections::BTreeMap;
@@ -15,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::connection::link_speed::Lately;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, FairQueue, Instant, QueueTicket};
 use crate::types::{BlockId, NodeId};
 
 /// Chunks that may be under way to one server at first, for each [`Via`]. Of three members, each gets a third
@@ -32,6 +34,8 @@ const MISSES_MAX: usize = WINDOW_MIN[Via::Forwarded as usize] + 2;
 /// For this long, a server that could not keep up counts as if it had so many more bytes to take.
 const SLOW_FOR: Duration = Duration::from_secs(30);
 const SLOW_LEN: u64 = 64 << 20;
+/// What a slot costs its lane. Any number will do that is high enough to be divided among the users.
+const SLOT_COST: u64 = 1 << 16;
 
 /// Where a chunk comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,14 +89,67 @@ struct Window {
     /// Slots beyond [`WINDOW_MIN`], and slots in use.
     grown: usize,
     taken: usize,
-    waiting: BTreeMap<BlockId, Waker>,
+    /// Each lane that has waiting blocks is in `turns` once.
+    lanes: BTreeMap<Lane, WaitingBlocks>,
+    turns: FairQueue<u64, bool, Lane>,
+}
+
+/// The blocks that wait in one line.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Lane {
+    pub(super) user: u64,
+    pub(super) is_full: bool,
+}
+
+struct WaitingBlocks {
+    turn: QueueTicket<u64, bool>,
+    blocks: BTreeMap<BlockId, Waker>,
+}
+
+impl Window {
+    fn join(&mut self, lane: Lane, block: BlockId, waker: &Waker) {
+        let waiting = self.lanes.entry(lane).or_insert_with(|| WaitingBlocks {
+            turn: self.turns.push(lane.user, lane.is_full, SLOT_COST, lane),
+            blocks: BTreeMap::new(),
+        });
+        waiting.blocks.insert(block, waker.clone());
+    }
+
+    /// The block whose turn it is.
+    fn first(&self) -> Option<(&BlockId, &Waker)> {
+        self.lanes.get(self.turns.peek()?)?.blocks.first_key_value()
+    }
+
+    /// Gives the first block a slot. True if its lane has moved back behind others.
+    fn take(&mut self) -> bool {
+        self.taken += 1;
+        if self.lanes.len() > 1
+            && let Some(lane) = self.turns.pop()
+            && let Some(waiting) = self.lanes.get_mut(&lane)
+        {
+            waiting.turn = self.turns.push(lane.user, lane.is_full, SLOT_COST, lane);
+            return true;
+        }
+        false
+    }
+
+    /// False if the block was not waiting.
+    fn leave(&mut self, lane: Lane, block: BlockId) -> bool {
+        let Some(waiting) = self.lanes.get_mut(&lane) else { return false };
+        let was_waiting = waiting.blocks.remove(&block).is_some();
+        if waiting.blocks.is_empty() {
+            self.turns.cancel(&waiting.turn);
+            self.lanes.remove(&lane);
+        }
+        was_waiting
+    }
 }
 
 impl State {
     /// The block that may take a slot now.
     fn next(&self, via: usize) -> Option<(&BlockId, &Waker)> {
-        let Window { grown, taken, waiting } = &self.windows[via];
-        if *taken < WINDOW_MIN[via] + grown { waiting.first_key_value() } else { None }
+        let window = &self.windows[via];
+        if window.taken < WINDOW_MIN[via] + window.grown { window.first() } else { None }
     }
 
     fn wake(&self, via: usize) {
@@ -191,21 +248,24 @@ impl Flow {
 pub(super) struct SlotTicket {
     pub(super) flow: Arc<Flow>,
     pub(super) via: Via,
+    pub(super) lane: Lane,
     pub(super) block: BlockId,
 }
 
 impl SlotTicket {
-    /// Waits for a slot, which is free again when the result is dropped. The block keeps younger ones waiting
-    /// until it steps aside.
+    /// Waits for a slot, which is free again when the result is dropped. The block keeps the younger ones of
+    /// its lane waiting until it steps aside.
     pub(super) async fn slot(&self) -> impl Send + use<> {
         let via = self.via as usize;
         std::future::poll_fn(|cx| {
             let mut state = self.flow.state.lock();
-            state.windows[via].waiting.insert(self.block, cx.waker().clone());
+            state.windows[via].join(self.lane, self.block, cx.waker());
             if state.next(via).is_none_or(|(next, _)| *next != self.block) {
                 return Poll::Pending;
             }
-            state.windows[via].taken += 1;
+            if state.windows[via].take() {
+                state.wake(via);
+            }
             Poll::Ready(())
         })
         .await;
@@ -218,7 +278,7 @@ impl SlotTicket {
     pub(super) fn step_aside(&self) {
         let mut state = self.flow.state.lock();
         let via = self.via as usize;
-        if state.windows[via].waiting.remove(&self.block).is_some() {
+        if state.windows[via].leave(self.lane, self.block) {
             state.wake(via);
         }
     }
@@ -227,5 +287,30 @@ impl SlotTicket {
 impl Drop for SlotTicket {
     fn drop(&mut self) {
         self.step_aside();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::SessionId;
+
+    #[test]
+    fn users_take_turns_and_only_a_block_that_is_not_full_passes_the_older_ones_of_its_user() {
+        let mut window = Window::default();
+        let block = |index| BlockId { session: SessionId(1), index };
+        let crowd = Lane { user: 1, is_full: true };
+        (0..8).for_each(|index| window.join(crowd, block(index), Waker::noop()));
+        window.join(Lane { user: 1, is_full: false }, block(8), Waker::noop());
+        window.join(Lane { user: 2, is_full: true }, block(9), Waker::noop());
+        let mut counts = BTreeMap::<u64, u32>::new();
+        for _ in 0..40 {
+            *counts.entry(window.first().unwrap().0.index).or_default() += 1;
+            window.take();
+        }
+        assert_eq!(Vec::from_iter(counts), [(0, 10), (8, 10), (9, 20)]);
+
+        assert!((0..8).all(|index| window.leave(crowd, block(index))) && !window.leave(crowd, block(0)));
+        assert_eq!((window.lanes.len(), window.turns.len()), (2, 2));
     }
 }

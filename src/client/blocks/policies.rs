@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use super::backlog::Queued;
 use super::chunked_upload::CHUNKED_LEN_MIN;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
@@ -102,12 +103,13 @@ impl Transfers {
     /// [`Transfers::upload`] under a policy. If no group of the policy's class takes the block, the upload
     /// tries the default class with the same write rule. A block that cannot be coded gets replicas, and one
     /// that cannot get all its replicas on the fast tier spills over.
-    pub(crate) fn upload_under<'a>(
+    pub(super) fn upload_under<'a>(
         &'a self,
         of: StoragePolicy,
         session: &'a Session,
         bytes: Bytes,
         ids: &'a BlockIds,
+        mut unsent: Option<Queued>,
     ) -> BoxFuture<'a, Result<BlockRef, ClientError>> {
         Box::pin(async move {
             self.connection.outbound.pass(bytes.len()).await;
@@ -116,7 +118,8 @@ impl Transfers {
             if let Some(class) = of.fast_class(self.connection.map().layout).or(coded) {
                 let deadline =
                     runtime::now() + FIRST_CHOICE_MAX.min(self.connection.options.call_timeout / 2);
-                match self.upload_in(session, bytes.clone(), ids, class, class.width(), deadline).await {
+                let demand = Demand { class, write_rule: class.width() };
+                match self.upload_in(session, bytes.clone(), ids, demand, unsent.take(), deadline).await {
                     Ok(block) => return Ok(block),
                     // If the cause is not in these groups, the next upload fails with it too.
                     Err(error) => logs::debug!(%error, %class, "a block gets standard replicas for now"),
@@ -124,14 +127,14 @@ impl Transfers {
             }
             let deadline = self.connection.deadline();
             if (policy.replica_count, policy.durable_min) == (None, None) {
-                return self.upload(session, bytes, ids, deadline).await;
+                return self.upload_in(session, bytes, ids, Demand::default(), unsent, deadline).await;
             }
             let cluster = self.connection.map().layout;
             let write_rule = Some(policy.layout(cluster).durable_min);
             let mut demand = Demand { class: policy.class(), write_rule };
             loop {
                 let stored =
-                    self.upload_in(session, bytes.clone(), ids, demand.class, write_rule, deadline).await;
+                    self.upload_in(session, bytes.clone(), ids, demand, unsent.take(), deadline).await;
                 if stored.is_err()
                     && let Some(fallback) = demand.fallback(&self.connection.map())
                 {

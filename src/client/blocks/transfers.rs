@@ -6,22 +6,33 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use super::budget::{self, Tally};
+use super::backlog::{Backlog, BacklogEntry};
+use super::budget::{self, Budget, Tally};
+use super::chunked_upload::CHUNKED_LEN_MIN;
 use super::data_servers::DataServers;
 use super::depth::Depth;
 use super::fetches::Fetches;
 use super::flow_control::Flows;
+use super::link_share::LinkShare;
 use super::local_cache::LocalCache;
 use super::nearby::Nearby;
 use super::policy_cache::PolicyCache;
 use super::sector_cache::SectorCache;
+use super::sharers::Sharers;
 use crate::connection::Connection;
 use crate::runtime::Instant;
 use crate::types::{BlockId, DomainLabel};
+
+/// A queue of the client holds what moves in about this time. A block needs a third of it at 100 Mbit/s, so a
+/// shorter time would let servers rest.
+const HORIZON: Duration = Duration::from_secs(1);
+/// A far link adds this many round trips. A block needs four, and TCP needs several to reach its rate.
+const HORIZON_ROUND_TRIPS: u32 = 10;
 
 /// The data servers of a client, and the memory that it spends on blocks.
 pub(crate) struct Transfers {
@@ -34,12 +45,14 @@ pub(crate) struct Transfers {
     pub(super) downloads: Depth,
     /// The unused part of the budget for whole blocks that sequential writers have begun to fill.
     pub(crate) filling: Arc<Semaphore>,
-    /// The unused part of the memory budget for blocks in flight (see [`budget`]).
-    pub(crate) budget: Arc<Semaphore>,
-    /// The unused part of a second memory budget, for blocks that are read ahead.
-    pub(crate) ahead: Arc<Semaphore>,
-    /// Its clones count the readers that want much of `ahead`.
-    pub(crate) sharers: Arc<()>,
+    /// The memory for blocks in flight.
+    pub(crate) budget: Budget,
+    /// The memory for blocks that are read ahead, and the readers that want much of it.
+    pub(crate) ahead: Budget,
+    pub(crate) sharers: Sharers,
+    /// The long reads, and the long blocks that are sent whole.
+    pub(super) inbound: LinkShare,
+    pub(super) outbound: LinkShare,
     pub(super) fetches: Mutex<Fetches>,
     pub(super) nearby: Nearby,
     /// When a read first had to wait for the search for the client's site.
@@ -68,10 +81,12 @@ impl Transfers {
             lone: Mutex::default(),
             uploads: Depth::default(),
             downloads: Depth::default(),
-            filling: Arc::new(Semaphore::new(budget::units(options.dirty_max / 2))),
-            budget: Arc::new(Semaphore::new(budget::units(options.memory_max))),
-            ahead: Arc::new(Semaphore::new(budget::units(options.read_ahead_max))),
-            sharers: Arc::default(),
+            filling: budget::spare_room(options.dirty_max / 2),
+            budget: Budget::with_reserve(options.memory_max),
+            ahead: Budget::new(options.read_ahead_max),
+            sharers: Sharers::default(),
+            inbound: LinkShare::default(),
+            outbound: LinkShare::default(),
             fetches: Mutex::default(),
             nearby: Nearby::default(),
             site_awaited_since: OnceLock::new(),
@@ -105,8 +120,18 @@ impl Transfers {
         self.downloads.allow_growth(thread_count);
     }
 
+    /// The time by which the queues of this client are bounded.
+    pub(crate) fn horizon(&self) -> Duration {
+        HORIZON + HORIZON_ROUND_TRIPS * self.connection.servers.distance()
+    }
+
+    /// Counts a block in the `backlog` of its file. Short blocks are bounded by their number alone.
+    pub(crate) fn enqueue(&self, backlog: &Backlog, len: usize) -> Option<BacklogEntry> {
+        (len >= CHUNKED_LEN_MIN as usize).then(|| backlog.add(len as u64, self.horizon()))
+    }
+
     /// The number of data servers, in threes.
-    fn triples(&self) -> usize {
+    pub(super) fn triples(&self) -> usize {
         self.connection.map().data.len().div_ceil(3).max(1)
     }
 
@@ -124,10 +149,11 @@ impl Transfers {
         self.dirty.load(Ordering::Relaxed)
     }
 
-    /// True if files keep more unpublished blocks than may be in flight, plus `dirty_max` bytes of them.
-    pub(crate) fn keeps_too_much(&self) -> bool {
+    /// True if files keep more unpublished blocks than may be in flight, plus `dirty_max` bytes of them, plus
+    /// `extra_len` bytes.
+    pub(crate) fn keeps_too_much(&self, extra_len: usize) -> bool {
         let options = &self.connection.options;
-        self.kept.len() > options.memory_max.saturating_add(options.dirty_max)
+        self.kept.len().saturating_sub(extra_len) > options.memory_max.saturating_add(options.dirty_max)
     }
 
     /// True if all files together hold more dirty bytes than allowed.

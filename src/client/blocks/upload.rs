@@ -20,11 +20,14 @@ use crate::placement::{Demand, Quorum, choose_by_load, choose_in_sites};
 use crate::runtime::{self, Backoff, Instant};
 use crate::types::sites::Sites;
 use crate::types::{
-    BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
+    BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass,
+    Unreferenced,
 };
 
 use super::attempt::{GROUP_TIMEOUT, Shipment, UploadOutcome, UploadTarget, store};
+use super::backlog::Queued;
 use super::data_servers::Abandoned;
+use super::link_share::LinkBounds;
 use super::transfers::Transfers;
 use super::waivers::note_stored;
 use crate::connection::metadata::session::Session;
@@ -37,6 +40,8 @@ const FAILED_PAUSE: Backoff = Backoff::new(Duration::from_millis(5), NO_GROUP_PA
 const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
 /// While an attempt is late, it asks this often whether a site goes on alone.
 const SITES_PERIOD: Duration = Duration::from_secs(1);
+/// The shortest window for whole blocks, for every three data servers: one travels while one is stored.
+const WINDOW_MIN: u64 = 2 * BLOCK_LEN_MAX as u64;
 
 /// The block id that was used with each group. Further attempts to store the same bytes reuse it. With new
 /// ids, a server that accepted every attempt would keep one copy per attempt.
@@ -126,26 +131,26 @@ impl Transfers {
         ids: &BlockIds,
         deadline: Instant,
     ) -> Result<BlockRef, ClientError> {
-        self.upload_in(session, bytes, ids, StorageClass::DEFAULT, None, deadline).await
+        self.upload_in(session, bytes, ids, Demand::default(), None, deadline).await
     }
 
-    /// Like [`Transfers::upload`], into a group of `class`. If `write_rule` is `None`, the cluster's write
-    /// rule applies.
+    /// Like [`Transfers::upload`], into a group that meets `demand`. The first attempt reports its progress
+    /// to `unsent`.
     ///
     /// # Errors
     /// Those of [`Transfers::upload`]. If too few servers are usable (they are away or have just failed), an
     /// upload into the default class waits for them. An upload into another class fails, unless they may only
     /// be slow.
-    pub(crate) async fn upload_in(
+    pub(super) async fn upload_in(
         &self,
         session: &Session,
         bytes: Bytes,
         ids: &BlockIds,
-        class: StorageClass,
-        write_rule: Option<u8>,
+        demand: Demand,
+        mut unsent: Option<Queued>,
         mut deadline: Instant,
     ) -> Result<BlockRef, ClientError> {
-        let demand = Demand { class, write_rule };
+        let class = demand.class;
         let began = runtime::now();
         let len = u32::try_from(bytes.len()).map_err(|_| ClientError::Protocol("block too long".into()))?;
         let checksum = Checksum::of(&bytes);
@@ -168,8 +173,10 @@ impl Transfers {
                 let block = BlockRef { id, group: target.group, len, checksum };
                 let target = UploadTarget { ran_out, ..target };
                 let shipment = Shipment::new(&target, block, bytes.clone(), &self.flows).await?;
-                let sent = runtime::now();
-                let attempt = self.store_while_required(&target, &shipment, deadline).await;
+                if let Some(unsent) = unsent.take() {
+                    shipment.report_to(unsent);
+                }
+                let (attempt, sent) = self.store_in_turn(&target, &shipment, len, &mut deadline).await;
                 has_waited = sent.elapsed() >= GROUP_TIMEOUT.min;
                 insists = class == StorageClass::DEFAULT;
                 ran_out += u32::from(has_waited);
@@ -202,6 +209,8 @@ impl Transfers {
                 self.pause_after(&target, failed_count).await;
                 failed_count += 1;
             } else if runtime::now() < deadline {
+                // A writer may fill its buffers during an outage.
+                unsent = None;
                 // Silent servers that a newer map still shows as up may have slow disks. They get a longer
                 // wait, if that leaves the caller as much time for another class.
                 insists |= has_waited && runtime::now() + 2 * GROUP_TIMEOUT.nth(ran_out) < deadline;
@@ -227,6 +236,34 @@ impl Transfers {
                 return Err(ClientError::NotDurable { after: began.elapsed(), last });
             }
         }
+    }
+
+    /// Makes an attempt to store a block of `len` bytes, and also returns when it began. A wait for the turn
+    /// on the link moves the `deadline`.
+    async fn store_in_turn(
+        &self,
+        target: &UploadTarget,
+        shipment: &Shipment<'_>,
+        len: u32,
+        deadline: &mut Instant,
+    ) -> (UploadOutcome, Instant) {
+        let bounds =
+            || LinkBounds { horizon: self.horizon(), window_min: WINDOW_MIN * self.triples() as u64 };
+        let shared = shipment.is_long_and_whole().then(|| self.outbound.begin(bounds));
+        let queued = runtime::now();
+        let _turn = match &shared {
+            Some(shared) => shared.turn(len, || self.data.is_moving()).await,
+            None => None,
+        };
+        let sent = runtime::now();
+        *deadline += sent - queued;
+        let attempt = self.store_while_required(target, shipment, *deadline).await;
+        if let Some(shared) = &shared
+            && !attempt.stored.is_empty()
+        {
+            shared.moved(len);
+        }
+        (attempt, sent)
     }
 
     async fn pause_after(&self, failed: &UploadTarget, failed_count: u32) {

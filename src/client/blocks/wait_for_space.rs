@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::backlog::BacklogEntry;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::ClientError;
@@ -19,17 +20,25 @@ use crate::wire::message::{MetaReply, MetaRequest};
 const PAUSE: Duration = Duration::from_millis(300);
 
 impl Transfers {
-    /// [`Transfers::upload_under`], with further attempts while the cluster makes room.
+    /// [`Transfers::upload_under`], with further attempts while the cluster makes room. `entry` is the
+    /// block in the backlog of its file.
     pub(crate) async fn upload_patiently(
         &self,
         policy: StoragePolicy,
         session: &Session,
         bytes: Bytes,
         ids: &BlockIds,
+        entry: Option<BacklogEntry>,
     ) -> Result<BlockRef, ClientError> {
         let until = runtime::now() + self.connection.options.call_timeout / 3;
+        let (mut unsent, mut unstored) = entry.map(|entry| (entry.unsent, entry.unstored)).unzip();
         loop {
-            let stored = self.upload_under(policy, session, bytes.clone(), ids).await;
+            let stored = self.upload_under(policy, session, bytes.clone(), ids, unsent.take()).await;
+            if stored.is_ok()
+                && let Some(unstored) = unstored.take()
+            {
+                unstored.finish();
+            }
             let is_full = stored.as_ref().is_err_and(|error| error.fs() == Some(FsError::NoSpace));
             if !is_full || runtime::now() + PAUSE >= until || !Box::pin(self.may_get_room(until)).await {
                 return stored;

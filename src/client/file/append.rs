@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::File;
 use super::unpublished::{FileState, inline_extents};
 use crate::ClientError;
-use crate::blocks::budget;
 use crate::blocks::upload::BlockIds;
 use crate::core::inline_writes::{STREAM_BLOCK_MIN, WriteRoute};
 use crate::runtime::Task;
@@ -116,9 +115,10 @@ impl File {
             let mut running: VecDeque<Task<_>> = VecDeque::new();
             while !rest.is_empty() || !running.is_empty() {
                 if !rest.is_empty() && running.len() < self.core().transfers.upload_depth() {
+                    state.backlog.until_short().await;
                     let part = rest.split_to(rest.len().min(self.full_len()));
-                    let permit = budget::take(&self.core().transfers.budget, part.len()).await;
-                    running.push_back(self.upload_task(part, BlockIds::default(), permit).task);
+                    let permit = self.core().transfers.budget.take(state.consumer, part.len()).await;
+                    running.push_back(self.upload_task(state, part, BlockIds::default(), permit).task);
                 } else if let Some(task) = running.pop_front() {
                     let block = task.await.unwrap_or(Err(ClientError::Closed))?;
                     let len = u64::from(block.len);

@@ -1,7 +1,7 @@
 //! Uploads the written bytes of a file: cuts them into blocks, sends these, and tries again after a failure.
 //!
 //! `file` calls these methods with its state locked. Holds: a file has at most `upload_depth` blocks that
-//! are not durable yet, including failed ones.
+//! are not durable yet, including failed ones, and fewer if its backlog shows that they take long.
 //! Not here: publishing durable blocks.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,7 +15,8 @@ use crate::wire::compose::{Composed, Destination};
 use super::File;
 use super::job::{End, FileJob};
 use super::unpublished::{FileState, Pending, PendingState};
-use crate::blocks::budget::{self, CountedBytes, Permit};
+use crate::blocks::budget::CountedBytes;
+use crate::blocks::fair_semaphore::FairPermit;
 use crate::blocks::upload::BlockIds;
 use crate::{Client, ClientError};
 
@@ -44,11 +45,13 @@ impl File {
     /// Starts the upload of up to one block of dirty bytes, which are pending from now on.
     pub(super) async fn start_upload(&self, state: &mut FileState) {
         // Wait for the permit first, and only then take the bytes out of `dirty`. If the caller is dropped
-        // during the wait, the bytes must still be in `dirty`.
-        let permit = budget::take(&self.core().transfers.budget, self.full_len()).await;
+        // during the wait, the bytes must still be in `dirty`. A short block is charged like a full one,
+        // which bounds the number of requests.
+        let budget = &self.core().transfers.budget;
+        let permit = budget.take_charging(state.consumer, state.dirty.len(), self.full_len()).await;
         if let Some(block) = state.dirty.take_block(self.full_len()) {
             let ids = BlockIds::default();
-            let task = self.upload_task(block.bytes.clone(), ids.clone(), permit);
+            let task = self.upload_task(state, block.bytes.clone(), ids.clone(), permit);
             let copy =
                 self.0.shared.then(|| CountedBytes::new(block.bytes.clone(), &self.core().transfers.kept));
             let uploading = PendingState::Uploading(block.bytes, task);
@@ -66,9 +69,10 @@ impl File {
 
     pub(super) fn upload_task(
         &self,
+        state: &FileState,
         bytes: Bytes,
         ids: BlockIds,
-        permit: Permit,
+        permit: FairPermit,
     ) -> FileJob<Result<BlockRef, ClientError>> {
         let core = self.core().clone();
         let session = self.session();
@@ -76,20 +80,28 @@ impl File {
         // Keep a short block in the cache, because programs often read the files that they have just written.
         // Full blocks are not kept, because a large file would displace everything else.
         let keeps = core.delegations.is_on() && bytes.len() < self.full_len();
+        let entry = core.transfers.enqueue(&state.backlog, bytes.len());
         // Run the upload in the client's runtime, not in the caller's. The upload may outlive the caller's
         // thread, and would also delay the other calls that this thread answers.
         let _home = self.core().connection.home.enter();
-        FileJob::spawn("client-upload", async move {
+        let upload = async move {
             let _permit = permit;
             let block = core
                 .transfers
-                .upload_patiently(core.policy_of(inode).await?, &session, bytes.clone(), &ids)
+                .upload_patiently(core.policy_of(inode).await?, &session, bytes.clone(), &ids, entry)
                 .await?;
             if keeps {
                 core.transfers.sectors.put_block(&block, &bytes);
             }
-            Ok(block)
-        })
+            Ok::<_, ClientError>(block)
+        };
+        FileJob::spawn("client-upload", state.consumer.over(upload))
+    }
+
+    /// How many blocks of this file may be on their way.
+    fn upload_depth(&self, state: &FileState) -> usize {
+        let depth = self.core().transfers.upload_depth();
+        if state.pending.is_empty() { depth } else { depth.min(state.backlog.depth(self.full_len())) }
     }
 
     /// Waits for the uploads of the oldest blocks while too many blocks of this file are not durable. Failed
@@ -98,7 +110,7 @@ impl File {
         // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block that is
         // not durable. Otherwise the files together would fill the memory.
         let is_crowded = self.core().transfers.failed.len() > self.core().connection.options.dirty_max;
-        let max = if is_crowded { 1 } else { self.core().transfers.upload_depth() };
+        let max = if is_crowded { 1 } else { self.upload_depth(state) };
         while state.pending.iter().filter(|p| p.is_to_be_stored()).count() >= max {
             let Some(oldest) = state.pending.iter().position(Pending::is_to_be_stored) else { break };
             self.finish_upload(state, oldest).await?;
@@ -110,8 +122,8 @@ impl File {
     async fn begin_again(&self, state: &mut FileState, index: usize) {
         if let PendingState::Failed(failed) = &state.pending[index].state {
             let bytes = failed.bytes().clone();
-            let permit = budget::take(&self.core().transfers.budget, bytes.len()).await;
-            let task = self.upload_task(bytes.clone(), state.pending[index].ids.clone(), permit);
+            let permit = self.core().transfers.budget.take(state.consumer, bytes.len()).await;
+            let task = self.upload_task(state, bytes.clone(), state.pending[index].ids.clone(), permit);
             state.pending[index].state = PendingState::Uploading(bytes, task);
         }
     }

@@ -1,7 +1,7 @@
 //! The contents of a whole file on their way to the cluster: durable blocks that no file refers to yet.
 //!
-//! Holds: memory is bounded, and several blocks are in flight; holes take no space, because the bytes around
-//! them are packed into the same blocks.
+//! Holds: several blocks are in flight, bounded by memory and by time; holes take no space, because the bytes
+//! around them are packed into the same blocks.
 //! Not here: the file that gets the contents (`put`, `replace`).
 
 use std::io;
@@ -19,7 +19,8 @@ use crate::types::{
 };
 
 use super::unpublished::PUBLISH_EXTENTS_MAX;
-use crate::blocks::budget;
+use crate::blocks::backlog::Backlog;
+use crate::blocks::consumer::Consumer;
 use crate::blocks::stream::{AnyReader, DynReader};
 use crate::blocks::upload::BlockIds;
 use crate::connection::metadata::session::{Handle, Session};
@@ -137,17 +138,21 @@ impl Client {
         // The uploads are awaited in any order: if the oldest upload is slow, waiting for it would leave the
         // servers idle.
         let mut running = FuturesUnordered::new();
+        let consumer = Consumer::current();
+        let backlog = Backlog::default();
         let mut is_over = false;
         let mut result = Ok(());
         loop {
-            if is_over || result.is_err() || running.len() >= core.transfers.upload_depth() {
+            let depth = core.transfers.upload_depth().min(backlog.depth(block_len));
+            if is_over || result.is_err() || running.len() >= depth {
                 let Some(stored): Option<Result<Extent, ClientError>> = running.next().await else { break };
                 result = result.and(stored.map(|extent| contents.extents.push(extent)));
                 continue;
             }
+            backlog.until_short().await;
             // Take the permit before reading the bytes: a task that waits for memory must not already hold a
             // block.
-            let permit = budget::take(&core.transfers.budget, block_len).await;
+            let permit = core.transfers.budget.take(consumer, block_len).await;
             let mut block = Buffer::new(block_len, 0, 0);
             block[..head.len()].copy_from_slice(head);
             match reader.fill(block, std::mem::take(&mut head).len()).await {
@@ -162,14 +167,17 @@ impl Client {
                     let core = core.clone();
                     let session = session.clone();
                     let bytes = block.freeze(filled);
-                    let task = runtime::spawn("client-upload", async move {
+                    let entry = core.transfers.enqueue(&backlog, filled);
+                    let upload = async move {
                         let _permit = permit;
                         let block = core
                             .transfers
-                            .upload_patiently(policy, &session, bytes, &BlockIds::default())
+                            .upload_patiently(policy, &session, bytes, &BlockIds::default(), entry)
                             .await?;
-                        Ok(Extent { offset, len, source: ExtentSource::Block { block, block_offset: 0 } })
-                    });
+                        let source = ExtentSource::Block { block, block_offset: 0 };
+                        Ok::<_, ClientError>(Extent { offset, len, source })
+                    };
+                    let task = runtime::spawn("client-upload", consumer.over(upload));
                     running.push(task.map(|stored| stored.unwrap_or(Err(ClientError::Closed))));
                 }
             }

@@ -16,8 +16,8 @@ use crate::types::{
     QueryReply,
 };
 
-use crate::blocks::budget;
 use crate::blocks::cached::{BlockPart, Gathered, Manner};
+use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::fetches::Unread;
 use crate::core::Core;
@@ -417,8 +417,9 @@ impl Core {
             let page = self.plan_page(cred, inode, at, end).await?;
             let mut reads = stream::iter(self.batches(page.pieces))
                 .map(|Batch { pieces, len }| async move {
+                    let budget = &self.transfers.budget;
                     let _permit =
-                        if len > 0 { budget::take(&self.transfers.budget, len).await } else { None };
+                        if len > 0 { Some(budget.take(Consumer::current(), len).await) } else { None };
                     self.read_bytes(cred, inode, pieces, Manner::once(Urgency::Now)).await
                 })
                 .buffered(self.transfers.depth_max());

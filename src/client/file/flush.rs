@@ -11,6 +11,8 @@
 
 use std::pin::pin;
 
+use tokio::sync::MutexGuard;
+
 use super::File;
 use super::job::End;
 use super::overlay::Overlay;
@@ -94,10 +96,28 @@ impl File {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn flush_behind(&self) {
+        self.log_failure(self.flush().await);
+    }
+
+    /// Like [`File::flush_behind`], for a file with old writes. It leaves out the dirty bytes of a stream
+    /// whose earlier blocks are on their way: they would wait for those anyway, and will soon fill a block.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn flush_aged(&self) {
+        let mut state = self.0.state.lock().await;
+        let mut flush = Flush::begin(&mut state);
+        let is_streaming = state.is_stream() && state.running_upload().is_some();
+        if is_streaming && state.dirty.len() > 0 && self.overlay().obstacle.is_none() {
+            flush.goal = state.first_dirty_write.saturating_sub(1);
+        }
+        self.log_failure(self.complete(state, flush).await);
+    }
+
+    fn log_failure(&self, flushed: Result<(), ClientError>) {
         // `FAILURES` keeps repeated failures from flooding the log. All files share it, because their flushes
         // fail for the same reason, and each file is flushed again and again.
         static FAILURES: Failures = Failures::new();
-        if let Err(error) = self.flush().await
+        if let Err(error) = flushed
             && let Some(failures) = FAILURES.failed(&error)
         {
             logs::warn!(inode = self.inode().0, %error, failures, "background flush failed");
@@ -111,6 +131,15 @@ impl File {
             state.appends.note_sync();
             flush.streak = (!state.is_published()).then(|| self.core().inline_writes.note_sync(self.inode()));
         }
+        self.complete(state, flush).await
+    }
+
+    /// Takes the steps of a flush, and lets writes in while it waits.
+    async fn complete<'a>(
+        &'a self,
+        mut state: MutexGuard<'a, FileState>,
+        mut flush: Flush,
+    ) -> Result<(), ClientError> {
         while let Some(wait) = self.advance(&mut state, &mut flush).await? {
             state.expect_later_writes();
             drop(state);

@@ -17,9 +17,11 @@ use crate::runtime::{self, Task};
 use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 
 use super::extents::{Content, PieceSource, PlanPage, ReadPiece};
-use crate::blocks::budget::{self, Permit};
 use crate::blocks::cached::Manner;
+use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
+use crate::blocks::drain::Drain;
+use crate::blocks::fair_semaphore::FairPermit;
 use crate::blocks::stream::{AnyWriter, BlockWriter, DynWriter};
 use crate::error::At;
 use crate::{Client, ClientError};
@@ -153,7 +155,8 @@ impl Client {
     }
 
     /// Has `blocks_in_flight` batches on their way. While it has to wait, it adds more from the read-ahead
-    /// budget: `writer` may need the rest of the other budget, to store what it gets.
+    /// budget: `writer` may need the rest of the other budget, to store what it gets. On a slow link it has
+    /// only as many as arrive in two horizons.
     async fn copy_out(
         &self,
         begun: &Attr,
@@ -165,31 +168,41 @@ impl Client {
         let mut batches = VecDeque::from(self.core.batches(pieces));
         let mut depth = usual;
         let mut coming = VecDeque::<Coming>::new();
+        let consumer = Consumer::current();
+        let horizon = transfers.horizon();
+        let block_len = self.core.connection.map().layout.block_len as usize;
+        let mut waits = Drain::default();
         loop {
             if coming.front().is_some_and(|first| !first.task.is_finished()) {
                 depth = depth.saturating_mul(2).min(transfers.depth_max());
             }
-            while coming.len() < depth
+            while coming.len() < depth.min(waits.depth_for(2 * horizon, block_len))
                 && let Some(batch) = batches.pop_front()
             {
                 let is_extra = coming.iter().filter(|batch| !batch.is_extra).count() >= usual;
                 let budget = if is_extra { &transfers.ahead } else { &transfers.budget };
                 // Do not wait for memory while downloads are in flight: the memory may become free only when
                 // this loop has written their blocks.
-                let _room = match budget::try_take(budget, batch.len) {
-                    None if coming.is_empty() => budget::take(budget, batch.len).await,
+                let len = batch.len;
+                let _room = match budget.try_take(len) {
+                    Some(permit) => permit,
+                    None if coming.is_empty() => budget.take(consumer, len).await,
                     None => {
                         batches.push_front(batch);
                         break;
                     }
-                    permit => permit,
                 };
                 let urgency = if coming.is_empty() { Urgency::Now } else { Urgency::Ahead };
                 let read = self.clone().read_batch(begun.inode, begun.version, batch.pieces, urgency);
-                coming.push_back(Coming { task: runtime::spawn("client-download", read), is_extra, _room });
+                let task = runtime::spawn("client-download", consumer.over(read));
+                coming.push_back(Coming { task, len, is_extra, _room });
             }
-            let Some(Coming { task, _room, .. }) = coming.pop_front() else { return Ok(()) };
-            for read in task.await.unwrap_or(Err(ClientError::Closed))? {
+            let Some(Coming { task, len, _room, .. }) = coming.pop_front() else { return Ok(()) };
+            waits.add(1, runtime::now());
+            let reads = task.await.unwrap_or(Err(ClientError::Closed))?;
+            waits.remove(1, runtime::now());
+            waits.moved(len as u64);
+            for read in reads {
                 match read {
                     Read::Bytes(bytes) => writer.take(bytes).await?,
                     Read::Zeros(len) => writer.take_hole(len).await?,
@@ -242,9 +255,10 @@ fn digest(pieces: &[ReadPiece]) -> u64 {
 /// A batch on its way.
 struct Coming {
     task: Task<Result<Vec<Read>, ClientError>>,
+    len: usize,
     /// True if its room is part of the read-ahead budget.
     is_extra: bool,
-    _room: Permit,
+    _room: FairPermit,
 }
 
 /// Bytes that were read, or the length of a hole.

@@ -144,7 +144,7 @@ impl File {
         let transfers = &self.core().transfers;
         let options = &self.core().connection.options;
         let total_max = if state.written_len() + len as u64 <= SMALL_LEN_MAX {
-            // Other writes stop one `dirty_max` below this.
+            // Other writes stop most of a `dirty_max` below this.
             options.memory_max.saturating_add(options.dirty_max.saturating_mul(3))
         } else {
             options.dirty_max

@@ -1,5 +1,5 @@
-//! Backpressure for writers: bounds the memory of the blocks that a mount's files keep until they are
-//! published. The files keep these copies so that they can store them again if the session ends.
+//! Backpressure for writers: bounds the time that the unpublished blocks of a file need, and their memory. A
+//! mount's files keep copies of these blocks, so that they can store them again if the session ends.
 //!
 //! Holds: a copy is freed only by the answer to its publish, or by a reported loss. So a writer publishes as
 //! it goes, and while the memory is full it waits or fails.
@@ -11,6 +11,7 @@ use futures::{StreamExt, stream};
 
 use super::File;
 use super::unpublished::FileState;
+use crate::blocks::budget::SHORT_TRANSFER_LEN;
 use crate::runtime;
 use crate::types::Update;
 use crate::{Client, ClientError};
@@ -19,9 +20,12 @@ use crate::{Client, ClientError};
 const LOOK_PERIOD: Duration = Duration::from_millis(2);
 /// Maximum number of files that are flushed at a time to free memory.
 const AT_A_TIME: usize = 64;
-/// Stored bytes that a file keeps before it begins a publish, or half of `dirty_max` if that is less. The
-/// publish frees their buffers for the next blocks, and costs far less than new memory would.
+/// Stored bytes that a file keeps before it begins a publish, or half of `dirty_max` or the bytes of one
+/// horizon if that is less. The publish frees their buffers for the next blocks, and costs far less than new
+/// memory would.
 const STORED_MAX: u64 = 16 << 20;
+/// Files with few unpublished bytes may exceed the memory by one of so many parts of `dirty_max`.
+const RESERVE_PARTS: usize = 4;
 
 impl File {
     /// Begins to publish the stored blocks once they exceed [`STORED_MAX`]. Waits for no server, so that a
@@ -38,6 +42,7 @@ impl File {
             }
         }
         let enough = STORED_MAX.min(self.core().connection.options.dirty_max as u64 / 2);
+        let enough = state.backlog.timely_len().map_or(enough, |len| len.min(enough));
         if state.stored_len() > enough && !self.session().is_gone() {
             let (extents, pending_count) = state.next_publish();
             let publish = self.stamped(state, extents, false);
@@ -47,16 +52,53 @@ impl File {
 
     /// Waits until the file may take more bytes. If its session ends meanwhile, it goes on in the next one.
     pub(super) async fn make_room(&self, state: &mut FileState) -> Result<(), ClientError> {
+        if !state.pending.is_empty() && state.backlog.is_long() {
+            Box::pin(self.wait_for_link(state)).await?;
+        }
         while let Err(error) = self.wait_for_oldest_blocks(state).await {
             if !self.0.shared || !self.session().is_gone() {
                 return Err(error);
             }
             self.alive(state).await?;
         }
-        if self.0.shared && self.core().transfers.keeps_too_much() {
+        if self.0.shared && self.lacks_memory(state) {
             Box::pin(self.wait_for_memory(state)).await?;
         }
         Ok(())
+    }
+
+    /// Returns when most bytes of the file have been sent. Meanwhile it publishes the blocks that become
+    /// durable, so that a file which waits for its turn keeps little memory.
+    async fn wait_for_link(&self, state: &mut FileState) -> Result<(), ClientError> {
+        let backlog = state.backlog.clone();
+        if !self.0.shared {
+            backlog.until_short().await;
+            return Ok(());
+        }
+        loop {
+            let answer = state.outstanding.back().map(|sent| sent.job.end());
+            let is_answer = answer.is_some();
+            let Some(next) = answer.or_else(|| state.running_upload()) else { return Ok(()) };
+            // Both branches only wait.
+            tokio::select! {
+                biased;
+                () = backlog.until_short() => return Ok(()),
+                () = next.reached() => {}
+            }
+            if is_answer {
+                self.settle_earlier(state).await?;
+            } else {
+                self.publish_early(state).await;
+            }
+        }
+    }
+
+    /// True if the files of the client keep so much that this one must wait.
+    fn lacks_memory(&self, state: &FileState) -> bool {
+        let transfers = &self.core().transfers;
+        let reserve_len = self.core().connection.options.dirty_max / RESERVE_PARTS;
+        transfers.keeps_too_much(0)
+            && (transfers.keeps_too_much(reserve_len) || state.written_len() >= SHORT_TRANSFER_LEN as u64)
     }
 
     /// Returns when the client may keep another block. Publishes this file's blocks, or else waits for those
@@ -65,12 +107,12 @@ impl File {
         let transfers = &self.core().transfers;
         let began = runtime::now();
         self.settle_earlier(state).await?;
-        if transfers.keeps_too_much() && !state.pending.is_empty() {
+        if self.lacks_memory(state) && !state.pending.is_empty() {
             self.flush_locked(state).await?;
         }
         let mut kept = transfers.kept.len();
         let mut deadline = self.core().deadline();
-        while transfers.keeps_too_much() {
+        while self.lacks_memory(state) {
             if runtime::now() >= deadline {
                 let last = "the memory is full of earlier writes that are not stored yet".into();
                 return Err(ClientError::NotDurable { after: began.elapsed(), last });

@@ -23,7 +23,6 @@ use super::contents::FileContents;
 use super::extents::{PlanPage, plan};
 use super::get::{BegunGet, replaced};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
-use crate::blocks::budget;
 use crate::blocks::stream::{BlockReader, BlockWriter};
 use crate::coherence::claims::exchange;
 use crate::connection::metadata::session::Handle;
@@ -174,7 +173,7 @@ impl Client {
     /// True if a transfer that begins now has to wait for memory.
     #[must_use]
     pub fn is_short_of_memory(&self) -> bool {
-        budget::try_take(&self.core.transfers.budget, usize::MAX).is_none()
+        self.core.transfers.budget.try_take(usize::MAX).is_none()
     }
 
     /// A file without a name in the last of `dirs` that still exists: a directory goes with its last key.

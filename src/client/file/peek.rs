@@ -86,24 +86,26 @@ impl Client {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn getattr_or_peek(&self, inode: InodeId) -> Result<Attr, ClientError> {
-        let query = Query::GetAttr { inode };
-        match self.core.answer_from_here(&self.cred, &query) {
-            Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
-            _ => Box::pin(self.stat_or_peek(&query, self.core.deadline())).await,
-        }
+        self.cached_or_peek(&Query::GetAttr { inode }).await
     }
 
-    /// As [`Client::access`]. A writer does not wait for the slow upload of another client.
+    /// As [`Client::access`], but does not wait for the slow upload of another client.
     ///
     /// # Errors
     /// Those of [`Client::access`].
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn access_to_open(&self, inode: InodeId, access: Access) -> Result<Attr, ClientError> {
-        if access.0 & Access::WRITE.0 == 0 {
-            return self.access(inode, access).await;
+        let query = Query::Access { inode, access };
+        self.core.connection.may_ask(&query)?;
+        self.cached_or_peek(&query).await
+    }
+
+    async fn cached_or_peek(&self, query: &Query) -> Result<Attr, ClientError> {
+        match self.core.answer_from_here(&self.cred, query) {
+            Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
+            _ => Box::pin(self.stat_or_peek(query, self.core.deadline())).await,
         }
-        Box::pin(self.stat_or_peek(&Query::Access { inode, access }, self.core.deadline())).await
     }
 
     /// The attributes of the one inode that `query` finds.

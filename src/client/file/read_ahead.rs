@@ -3,8 +3,9 @@
 //! When reads move forward through the file, the next bytes are fetched in the background, so that the reader
 //! does not wait for a round trip at each read.
 //!
-//! Holds: all readers together stay within the read-ahead budget. What is fetched never decides what a read
-//! returns: each read makes its own plan, and finds the fetches by their blocks.
+//! Holds: all readers together stay within the read-ahead budget, and each has ahead about what it gets in
+//! two horizons at most. What is fetched never decides what a read returns: each read makes its own plan, and
+//! finds the fetches by their blocks.
 //! Not here: how far to read ahead (`sequential_runs`).
 
 use std::collections::BTreeSet;
@@ -20,9 +21,9 @@ use tokio::sync::Semaphore;
 use super::extents::{PlanPage, ReadPiece};
 use super::sequential_runs::{ReadAheadRange, Runs, WindowBounds};
 use crate::ClientError;
-use crate::blocks::budget;
 use crate::blocks::cached::Manner;
 use crate::blocks::data_servers::Urgency;
+use crate::blocks::drain::Drain;
 use crate::blocks::sector_cache::Keep;
 use crate::core::Core;
 use crate::runtime::{self, Instant};
@@ -36,6 +37,8 @@ const REQUESTS_AHEAD: usize = 32;
 /// After this time without a read, a reader's read-ahead data is dropped. All readers share a limited amount
 /// of memory for such data.
 pub(super) const IDLE_MIN: Duration = Duration::from_secs(5);
+/// The time bounds no window below this length, so that a slow link does not rest between two requests.
+const TIMELY_MIN: u64 = 1 << 20;
 
 /// The read-ahead of one reader.
 pub(crate) struct ReadAhead {
@@ -48,9 +51,22 @@ pub(crate) struct ReadAhead {
 #[derive(Default)]
 struct Progress {
     runs: Runs,
-    /// Reads in progress, and when the last one ended.
-    reading: usize,
-    read_at: Option<Instant>,
+    /// The reads in progress, and how fast the reader gets its bytes.
+    reads: Drain,
+    /// See `Transfers::horizon`. It is unknown until the reader has had to wait for long.
+    horizon: Option<Duration>,
+}
+
+impl Progress {
+    /// Notes a read of `len` bytes, and returns the longest window that arrives in time.
+    fn timely_len(&mut self, core: &Core, len: u64) -> u64 {
+        self.reads.moved(len);
+        if !self.reads.is_proven() {
+            return u64::MAX;
+        }
+        let horizon = *self.horizon.get_or_insert_with(|| core.transfers.horizon());
+        self.reads.len_in(2 * horizon).max(TIMELY_MIN)
+    }
 }
 
 /// Counts a read as in progress until it is dropped, also if its caller gives up.
@@ -58,9 +74,7 @@ pub(crate) struct Reading<'a>(&'a Mutex<Progress>);
 
 impl Drop for Reading<'_> {
     fn drop(&mut self) {
-        let mut progress = self.0.lock();
-        progress.reading -= 1;
-        progress.read_at = Some(runtime::now());
+        self.0.lock().reads.remove(1, runtime::now());
     }
 }
 
@@ -70,14 +84,14 @@ impl ReadAhead {
     }
 
     pub(crate) fn begin(&self) -> Reading<'_> {
-        self.progress.lock().reading += 1;
+        self.progress.lock().reads.add(1, runtime::now());
         Reading(&self.progress)
     }
 
     /// Drops what was fetched, if the reader is idle.
     pub(crate) fn rest(&self, now: Instant) {
         let mut progress = self.progress.lock();
-        if progress.reading == 0 && progress.read_at.is_none_or(|at| now >= at + IDLE_MIN) {
+        if progress.reads.is_idle_for(IDLE_MIN, now) {
             progress.runs.rest();
         }
     }
@@ -116,14 +130,18 @@ impl ReadAhead {
             return None;
         }
         let block_len = u64::from(BLOCK_LEN_MAX);
+        let window_max = block_len.saturating_mul(core.transfers.depth_max() as u64);
+        let mut progress = self.progress.lock();
         let bounds = WindowBounds {
-            window_max: block_len.saturating_mul(core.transfers.depth_max() as u64),
+            window_max,
+            timely_len: progress.timely_len(core, read.end - read.start),
             budget: block_len.max(core.connection.options.read_ahead_max as u64),
             sharers: &core.transfers.sharers,
         };
-        let request = self.progress.lock().runs.note(read, size, waits, &bounds)?;
-        budget::try_take(&core.transfers.ahead, (request.range.end - request.range.start).try_into().ok()?)
-            .map(|_| request)
+        let request = progress.runs.note(read, size, waits, &bounds)?;
+        drop(progress);
+        let len = usize::try_from(request.range.end - request.range.start).ok()?;
+        core.transfers.ahead.try_take(len).map(|_| request)
     }
 
     /// Starts the fetches for `request`.

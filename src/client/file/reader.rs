@@ -246,18 +246,17 @@ mod tests {
         let client = fake.client().await;
         client.write("/f", vec![7; 500_000]).await.unwrap();
         let reader = Reader::new(client.open("/f", OpenOptions::reading()).await.unwrap());
-        let room_after = |idle| {
+        let used_after = |idle| {
             reader.ahead.rest(runtime::now() + idle);
-            client.core.transfers.ahead.available_permits()
+            client.core.transfers.ahead.used()
         };
-        let all = room_after(Duration::ZERO);
         for at in [0, 4096] {
             reader.read(at, 4096).await.unwrap();
         }
         let reading = reader.ahead.begin();
-        assert!(room_after(IDLE_MIN) < all, "a read is waiting for these bytes");
+        assert!(used_after(IDLE_MIN) > 0, "a read is waiting for these bytes");
         drop(reading);
-        assert!(room_after(Duration::ZERO) < all, "the reader may still continue");
-        assert_eq!(room_after(IDLE_MIN), all);
+        assert!(used_after(Duration::ZERO) > 0, "the reader may still continue");
+        assert_eq!(used_after(IDLE_MIN), 0);
     }
 }

@@ -16,7 +16,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::blocks::consumer::Consumer;
 use crate::blocks::fetches::Fetch;
+use crate::blocks::sharers::{Sharer, Sharers};
 use crate::types::{BLOCK_LEN_MAX, SECTOR_LEN};
 
 const BLOCK: u64 = BLOCK_LEN_MAX as u64;
@@ -40,10 +42,11 @@ const PATIENCE: Range<u64> = 256 << 10..256 << 20;
 pub(super) struct WindowBounds<'a> {
     /// The window that keeps all data servers busy.
     pub(super) window_max: u64,
-    /// The memory for all windows.
+    /// The window that this reader gets in good time.
+    pub(super) timely_len: u64,
+    /// The memory for all windows, and the runs with long ones.
     pub(super) budget: u64,
-    /// Each run with a long window has a clone, and an equal share of the budget.
-    pub(super) sharers: &'a Arc<()>,
+    pub(super) sharers: &'a Sharers,
 }
 
 /// A range to fetch ahead.
@@ -73,7 +76,7 @@ struct Run {
     planned: u64,
     /// Each fetch with the offset at which the run has passed it.
     held: VecDeque<(u64, Arc<Fetch>)>,
-    share: Option<Arc<()>>,
+    sharer: Option<Sharer>,
 }
 
 /// The runs of one reader, the most recent first.
@@ -201,9 +204,13 @@ impl Run {
         if waits {
             self.needed = 2 * earned.min(self.needed.max(CALM_WINDOW));
         }
-        self.share = (earned >= BLOCK && self.next < size).then(|| bounds.sharers.clone());
-        let share = bounds.budget / (Arc::strong_count(bounds.sharers) as u64 - 1).max(1);
-        let window = earned.min(self.needed.max(CALM_WINDOW)).min(share);
+        if earned < BLOCK || self.next >= size {
+            self.sharer = None;
+        } else if self.sharer.is_none() {
+            self.sharer = Some(bounds.sharers.join(Consumer::current().user));
+        }
+        let share = bounds.sharers.share_of(self.sharer.as_ref(), bounds.budget);
+        let window = earned.min(self.needed.max(CALM_WINDOW)).min(share).min(bounds.timely_len);
 
         let late = self.gaps.first().map_or(self.next, |gap| gap.start);
         let passed = late.max(self.next.saturating_sub(share / 2));
@@ -228,7 +235,7 @@ impl Run {
         self.held.clear();
         self.planned = 0;
         self.needed = 0;
-        self.share = None;
+        self.sharer = None;
     }
 }
 
@@ -240,9 +247,13 @@ mod tests {
 
     /// The windows in MiB, after reads of 1 MiB at these offsets in MiB.
     fn windows(offsets: impl IntoIterator<Item = u64>, waits: bool) -> Vec<u64> {
+        windows_within(u64::MAX, offsets, waits)
+    }
+
+    fn windows_within(timely_len: u64, offsets: impl IntoIterator<Item = u64>, waits: bool) -> Vec<u64> {
         let mut runs = Runs::default();
-        let sharers = Arc::default();
-        let bounds = WindowBounds { window_max: 128 * MIB, budget: 64 * MIB, sharers: &sharers };
+        let sharers = Sharers::default();
+        let bounds = WindowBounds { window_max: 128 * MIB, timely_len, budget: 64 * MIB, sharers: &sharers };
         for at in offsets {
             if let Some(request) = runs.note(at * MIB..(at + 1) * MIB, 1 << 40, waits, &bounds) {
                 runs.hold(&request, request.range.end, Vec::new());
@@ -255,6 +266,11 @@ mod tests {
     #[test]
     fn a_window_grows_only_while_the_reader_waits() {
         assert_eq!((windows(0..200, false), windows(0..200, true)), (vec![8], vec![64]));
+    }
+
+    #[test]
+    fn a_window_has_only_what_arrives_in_time() {
+        assert_eq!(windows_within(12 * MIB, 0..200, true), [12]);
     }
 
     #[test]

@@ -20,7 +20,9 @@ use super::job::{End, FileJob};
 use super::synced_appends::SyncedAppends;
 use super::write_buffer::Dirty;
 use crate::ClientError;
+use crate::blocks::backlog::Backlog;
 use crate::blocks::budget::{CountedBytes, Tally};
+use crate::blocks::consumer::Consumer;
 use crate::blocks::upload::BlockIds;
 use crate::coherence::claims::HeldClaim;
 
@@ -123,6 +125,9 @@ pub(crate) struct FileState {
     /// The rights with which the next publish is sent. These are the rights of the last writer, except that
     /// root never replaces another user here.
     pub(super) writer: Option<Cred>,
+    /// The consumer of the last write. Uploads count for it, whoever begins them.
+    pub(super) consumer: Consumer,
+    pub(super) backlog: Backlog,
     /// The modification time that the next publish sets. `None`: the time of the last write.
     pub(super) mtime: Option<Timestamp>,
     /// The pending parts, the oldest first.
@@ -172,6 +177,7 @@ impl FileState {
     /// Notes a write with the rights of `cred`. See [`FileState::writer`].
     pub(super) fn wrote_as(&mut self, cred: &Cred) {
         self.mtime = None;
+        self.consumer = Consumer::current();
         let unprivileged = self.writer.as_ref().is_some_and(|w| !w.is_root());
         if self.writer.as_ref() != Some(cred) && (!unprivileged || !cred.is_root()) {
             self.writer = Some(cred.clone());
@@ -213,6 +219,11 @@ impl FileState {
 
     pub(super) const fn is_stream(&self) -> bool {
         self.sequential.end - self.sequential.start >= STREAM_MIN
+    }
+
+    /// The end of the oldest upload that is running.
+    pub(super) fn running_upload(&self) -> Option<End> {
+        self.pending.iter().find_map(Pending::running_upload)
     }
 
     /// Call this before a flush lets further writes in.
