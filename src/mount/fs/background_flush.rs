@@ -54,7 +54,7 @@ impl MountFs {
             {
                 if busy.insert(file.inode()) {
                     running.push(async move {
-                        file.flush_behind().await;
+                        file.flush_aged().await;
                         file.inode()
                     });
                 }

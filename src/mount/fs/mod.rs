@@ -59,7 +59,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use crate::client::Client;
+use crate::client::{Client, Consumer};
 use crate::runtime::{Handle, StopSignal};
 use crate::types::sessions::FencedLock;
 use crate::types::{InodeId, KeyUsers, Name};
@@ -505,10 +505,13 @@ impl MountFs {
 
 impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        let consumer = Consumer::new(request.caller.uid.into(), self.shared.kernel.inode(request.inode).0);
         if self.shared.inotify.is_on() {
-            return Box::pin(self.shared.inotify.intercept(self).serve(request, interrupt)).await;
+            return consumer
+                .over(Box::pin(self.shared.inotify.intercept(self).serve(request, interrupt)))
+                .await;
         }
-        self.serve(request, interrupt).await
+        consumer.over(self.serve(request, interrupt)).await
     }
 
     fn agreed(&self, negotiated: Negotiated) {

@@ -160,10 +160,15 @@ impl MountFs {
         Ok(Answer::Open(opened))
     }
 
-    /// A writer does not wait for the slow uploads of other writers: it may write beside them.
+    /// An open does not wait for the slow upload of another mount. A writer may write beside it, and a read
+    /// waits anyway. Only an open that may keep the kernel's pages needs the version with that upload.
     async fn attr_to_open(&self, inode: InodeId, flags: u32) -> Result<Attr, ClientError> {
         let client = &self.shared.client;
-        if is_writable(flags) { client.getattr_or_peek(inode).await } else { client.getattr(inode).await }
+        if self.shared.page_cache.may_choose_pages(flags) {
+            client.getattr(inode).await
+        } else {
+            client.getattr_or_peek(inode).await
+        }
     }
 
     /// Checks that the file can be opened. Returns how many bytes its extents cover.

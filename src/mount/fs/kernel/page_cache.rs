@@ -132,11 +132,16 @@ impl PageCache {
         client.has_lease(None) || (ask().await.is_ok() && client.has_lease(None))
     }
 
+    /// False if an open with these flags never reads through the kernel's pages, whatever the file.
+    pub(in crate::fs) fn may_choose_pages(&self, flags: u32) -> bool {
+        flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
+            && (flags & flag::TO_RUN != 0 || self.is_on())
+    }
+
     /// Decides whether an open reads through the kernel's pages. The kernel opens a program only to map it,
     /// and a mapping is owed fresh bytes only at an open.
     pub(in crate::fs) fn choose_pages(&self, attr: &Attr, flags: u32) -> bool {
-        let reads_pages = flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
-            && (flags & flag::TO_RUN != 0 || self.is_on())
+        let reads_pages = self.may_choose_pages(flags)
             && self.inodes.written(attr.inode).is_none()
             && is_at_rest(attr.mtime);
         if self.is_on() && !reads_pages {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::size_limit::SizeLimits;
 use super::{Handles, OpenFile, OpenInodes};
+use crate::client::Consumer;
 use crate::fs::Common;
 use crate::fs::convert::{errno, flag};
 use crate::fuse::{Answer, Caller, Errno};
@@ -60,9 +61,10 @@ impl Writer {
         // Use the flags of this write request, not those of the open: a remount can set `-o sync` while the
         // file is open.
         if from_cache {
-            open.kernel
-                .guard_pages(file)
-                .write_pages(&cred, offset, data, self.timeout / 2)
+            // The kernel writes pages back as root.
+            let opener = Consumer::new(cred.uid.into(), open.file.inode().0);
+            opener
+                .over(open.kernel.guard_pages(file).write_pages(&cred, offset, data, self.timeout / 2))
                 .await
                 .map_err(|e| errno(&e))?;
         } else if flags & flag::UNBUFFERED != 0 {
