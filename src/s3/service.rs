@@ -154,7 +154,11 @@ impl S3Service {
         {
             let call = Call { is_anonymous: true, ..self.call(&request, access) };
             *cors = cors::of_call(&call).await.map_err(without_details)?;
-            return Box::pin(calls::run_anonymous(&call)).await.map_err(without_details);
+            return call
+                .consumer()
+                .over(Box::pin(calls::run_anonymous(&call)))
+                .await
+                .map_err(without_details);
         }
         let (access, chain) = self.verify(&mut request).await?;
         signed.notify_one();
@@ -163,7 +167,8 @@ impl S3Service {
         let call = self.call(&request, &access);
         *cors = cors::of_call(&call).await?;
         let mut body = RequestBody::new(&request, inflow, chain)?;
-        let response = on_behalf(via(&access.key, peer), calls::route(&call, &mut body)?).await?;
+        let running = call.consumer().over(calls::route(&call, &mut body)?);
+        let response = on_behalf(via(&access.key, peer), running).await?;
         Ok(encryption::confirm(&call, response))
     }
 
@@ -201,8 +206,8 @@ impl S3Service {
         self.limits.admit(&access.key, inflow).await;
         let mut body = RequestBody::of_form(&request, inflow, form, lengths)?;
         let call = self.call(&request, &access);
-        let response =
-            on_behalf(via(&access.key, peer), Box::pin(calls::run_form(&call, &mut body, &fields))).await?;
+        let running = call.consumer().over(Box::pin(calls::run_form(&call, &mut body, &fields)));
+        let response = on_behalf(via(&access.key, peer), running).await?;
         Ok(encryption::confirm(&call, response))
     }
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bucket::{self, Acl, Bucket, Look, ValidKey};
-use crate::client::Client;
+use crate::client::{Client, Consumer};
 use crate::options::Options;
 use crate::protocol::body::RequestBody;
 use crate::protocol::conditions::Conditions;
@@ -43,6 +44,11 @@ pub(crate) struct Call<'r> {
 }
 
 impl Call<'_> {
+    /// Transfers take turns by access key, and then by object. All anonymous requests count as one key.
+    pub(crate) fn consumer(&self) -> Consumer {
+        Consumer::new(xxh3_64(self.access.id.as_bytes()), xxh3_64(self.request.uri.path().as_bytes()))
+    }
+
     pub(crate) fn bucket(&self) -> Result<Bucket> {
         self.bucket_called(&self.request.bucket)
     }

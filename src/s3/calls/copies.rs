@@ -19,6 +19,7 @@ use crate::protocol::body::LEN_MAX;
 use crate::protocol::checksum::{Algorithm, BodySums, Summing};
 use crate::protocol::conditions::{self, Conditions};
 use crate::protocol::error::{Code, Error, Result};
+use crate::protocol::hashing;
 use crate::protocol::request::{S3Request, decode};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::version_id;
@@ -177,9 +178,10 @@ async fn sums(
 
 impl BlockWriter for &mut Summing {
     async fn take(&mut self, bytes: Bytes) -> io::Result<()> {
-        self.update(&bytes);
-        // A long hole would otherwise keep the thread.
-        crate::runtime::yield_now().await;
+        for slice in bytes.chunks(hashing::SLICE_LEN) {
+            hashing::take_turn().await;
+            self.update(slice);
+        }
         Ok(())
     }
 

@@ -176,7 +176,7 @@ async fn begin(
         }
     };
     // The task ends when the answer is sent or dropped.
-    runtime::spawn("s3-read", Box::pin(reading)).detach();
+    runtime::spawn("s3-read", call.consumer().over(Box::pin(reading))).detach();
     let first = rest.recv().await.ok_or_else(|| Code::InternalError.because("the read gave no bytes"))??;
     Ok(ResponseBody { first, rest: Some(rest) })
 }

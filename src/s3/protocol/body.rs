@@ -17,6 +17,7 @@ use super::checksum::{Algorithm, BodySums, Summing};
 use super::chunks::Chunks;
 use super::error::{Code, Error, Result};
 use super::form::{FIELDS_LEN_MAX, Form};
+use super::hashing;
 use super::request::S3Request;
 use super::signature::{Chain, UNSIGNED, content_hash};
 use crate::net::{Allowance, Bill, Lane};
@@ -127,6 +128,8 @@ pub(crate) struct RequestBody<'r> {
     /// The checksum that the sender states. Without a value, it comes in the trailer.
     stated: Option<(Algorithm, Option<String>)>,
     summing: Summing,
+    /// The bytes that were hashed since the last turn.
+    hashed_len: usize,
     /// Set once the whole body is verified.
     sums: Option<BodySums>,
 }
@@ -203,6 +206,7 @@ impl<'r> RequestBody<'r> {
             md5,
             stated,
             summing,
+            hashed_len: 0,
             sums: None,
         })
     }
@@ -219,6 +223,14 @@ impl<'r> RequestBody<'r> {
     pub(crate) fn take_stated(&mut self) -> Option<(Algorithm, String)> {
         let (algorithm, value) = self.stated.take_if(|(_, value)| value.is_some())?;
         Some((algorithm, value?))
+    }
+
+    /// Call this before [`RequestBody::next`], outside its timeout: a dropped wait would lose its place.
+    async fn await_turn(&mut self) {
+        if self.hashed_len >= hashing::SLICE_LEN {
+            hashing::take_turn().await;
+            self.hashed_len = 0;
+        }
     }
 
     /// The next bytes; none at the end.
@@ -255,6 +267,7 @@ impl<'r> RequestBody<'r> {
             self.announced_len.is_none_or(|len| self.len <= len),
             "the body is longer than announced",
         )?;
+        self.hashed_len += bytes.len();
         self.summing.update(bytes);
         self.sha256.iter_mut().for_each(|(_, hash)| hash.update(bytes));
         Ok(())
@@ -290,6 +303,7 @@ impl<'r> RequestBody<'r> {
         while self.sums.is_none() {
             let fits = self.announced_len.unwrap_or(self.len) <= u64::from(len_max);
             Code::MaxMessageLengthExceeded.unless(fits, "the body is too long for this request")?;
+            self.await_turn().await;
             all.extend_from_slice(&self.next().await?);
         }
         Ok(all)
@@ -305,6 +319,7 @@ impl<'r> RequestBody<'r> {
         let mut filled = 0;
         while filled < room.len() && !self.is_over() {
             if self.unread.is_empty() {
+                self.await_turn().await;
                 let Ok(bytes) = runtime::timeout_at(until, self.next()).await else { break };
                 self.unread = bytes?;
             }

@@ -9,6 +9,7 @@ pub(crate) mod conditions;
 pub(crate) mod error;
 pub(crate) mod form;
 pub(crate) mod form_policy;
+pub(crate) mod hashing;
 pub(crate) mod header_case;
 pub(crate) mod lifecycle;
 pub(crate) mod lock;
