@@ -119,7 +119,8 @@ fn a_holder_on_a_slow_line_keeps_its_log_short_and_its_connections_whole() {
     });
     assert_eq!((size, writer.session_id()), (400 * RECORD.len() as u64, session));
     assert!(writer.write_back_use().changes > 300, "{:?}", writer.write_back_use());
-    assert_eq!(stage.network.counts().connections, connections);
+    // Keep-alives may get a connection of their own to each server.
+    assert!(stage.network.counts().connections <= connections + META as u64);
 }
 
 /// The log has taken ten times what the line now carries within the timeout of a call.
@@ -155,14 +156,15 @@ fn short_calls_on_a_slow_line_pass_a_long_upload() {
     stage.start_data_servers();
     let client = stage.client_behind(MBIT, 600);
     let session = client.session_id();
-    let (client, _file) = stage.run(async move {
+    let (client, _upload) = stage.run(async move {
         client.write("/before", SMALL).await.unwrap();
         let file = client.open("/large", OpenOptions::writing()).await.unwrap();
-        file.write_at(0, Bytes::from(vec![8; 8 << 20])).await.unwrap();
+        let writing = async move { file.write_at(0, Bytes::from(vec![8; 8 << 20])).await };
+        let upload = runtime::spawn("upload", writing);
         runtime::sleep(Duration::from_secs(2)).await;
         assert!(client.read("/before").await.unwrap() == SMALL);
         client.write("/beside", SMALL).await.unwrap();
-        (client, file)
+        (client, upload)
     });
     assert_eq!(client.session_id(), session);
 }

@@ -27,6 +27,7 @@ mod distant;
 mod domain_stories;
 mod editors;
 mod effects;
+mod fair_share_stories;
 mod faults;
 mod features;
 mod feed_stories;
