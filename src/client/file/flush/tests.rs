@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::Overlay;
-use crate::namespace::Op;
+use crate::namespace::{self, Op};
+use crate::runtime;
 use crate::testing::{Fake, Fault};
-use crate::types::{FsError, Job, Level, Name, Orders, RecoveryStep, Timestamp};
+use crate::types::{Cred, FsError, Job, Level, Name, Orders, Query, RecoveryStep, Timestamp};
 use crate::wire::claims::Written;
 use crate::{Client, File, OpenOptions, Place};
 
@@ -179,7 +180,21 @@ async fn a_flush_reports_the_failure_that_a_later_one_has_taken() {
     assert_eq!(first.await.unwrap_err().fs(), Some(FsError::NoSpace));
 }
 
-/// Writes the pages 1 and 2. The cluster applies one of their publishes, and answers neither. The writer's
+/// Syncs until `holds`, and then drops the sync. Its publishes stay in flight.
+async fn sync_until(file: &File, holds: impl AsyncFn() -> bool) {
+    let syncing = async { while file.sync().await.is_err() {} };
+    let waiting = async {
+        while !holds().await {
+            runtime::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::select! {
+        () = syncing => panic!("the sync has got an answer"),
+        () = waiting => {}
+    }
+}
+
+/// Writes the pages 1 and 2. The cluster applies the publish of the first, and answers neither. The writer's
 /// clock shows `clock`, if that is given.
 async fn leave_two_publishes_unanswered(fake: &Fake, file: &File, clock: Option<Timestamp>) {
     let write = async |page| {
@@ -189,16 +204,18 @@ async fn leave_two_publishes_unanswered(fake: &Fake, file: &File, clock: Option<
             *file.0.overlay.lock() = Overlay::of(Written { at, ..written });
         }
     };
-    let mut first = Some(Fault::Forgetful);
-    *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
-    // If both writes came before the first sync, they would share one publish.
+    let stored_version = || {
+        let query = Query::GetAttr { inode: file.inode() };
+        let reply = namespace::query(&fake.world.view(), &Cred::root(), &query).unwrap().unwrap();
+        reply.attrs()[0].version
+    };
+    let before = stored_version();
+    *fake.world.dice.lock() = Some(Box::new(|| Fault::Forgetful));
     write(1).await;
-    let answers = futures::join!(file.sync(), async {
-        write(2).await;
-        file.sync().await
-    });
-    assert!(matches!(answers, (Err(_), Err(_))), "{answers:?}");
-    assert_eq!(file.0.state.lock().await.outstanding.len(), 2, "{answers:?}");
+    sync_until(file, async || stored_version() != before).await;
+    *fake.world.dice.lock() = Some(Box::new(|| Fault::Refuses));
+    write(2).await;
+    sync_until(file, async || file.0.state.lock().await.outstanding.len() == 2).await;
 }
 
 #[tokio::test]
@@ -206,7 +223,7 @@ async fn with_a_wrong_clock_two_publishes_in_doubt_are_kept_under_a_claim_and_ne
     for is_claimed in [true, false] {
         let fake = Fake::start(1, 1).await;
         let (other, theirs) = table(&fake).await;
-        let client = fake.client_within(Duration::from_secs(2)).await;
+        let client = fake.client().await;
         let file = client.share(theirs.inode()).await.unwrap();
         let told = file.told();
         other.close().await;
@@ -232,7 +249,7 @@ async fn an_outage_between_two_publishes_is_a_conflict_only_if_another_client_wr
     for (has_rival, clock) in [(false, None), (true, None), (false, behind), (true, behind)] {
         let fake = Fake::start(1, 1).await;
         let (other, theirs) = table(&fake).await;
-        let client = fake.client_within(Duration::from_secs(2)).await;
+        let client = fake.client().await;
         let file = client.share(theirs.inode()).await.unwrap();
         other.close().await;
         put_synced(&file, 0, 0).await;
