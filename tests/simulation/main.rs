@@ -9,6 +9,7 @@
 //! the servers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod backlog_stories;
 mod busy_disk_stories;
 mod busy_disks;
 mod busy_file_stories;

@@ -17,6 +17,7 @@ use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
 use super::data_servers::{DataAnswer, DataServer, Leaving, MOVING_MAX, SHORT_LEN, Work};
 use super::flow_control::Flows;
 use super::relayed_upload::RelayedUpload;
+use super::sent_once;
 use crate::connection::link_speed::Uplink;
 use crate::error::ClientError;
 use crate::placement::{Quorum, coding};
@@ -137,8 +138,8 @@ impl<'a> Shipment<'a> {
     ) -> Result<Self, ClientError> {
         let shards = shards(target, block, &bytes).await?;
         let near = target.servers_in(target.own_site);
-        let is_chunked =
-            target.may_chunk && shards.is_empty() && block.len >= CHUNKED_LEN_MIN && near.len() > 1;
+        let pays = block.len >= CHUNKED_LEN_MIN || sent_once::is_wanted();
+        let is_chunked = target.may_chunk && shards.is_empty() && pays && near.len() > 1;
         let chunked = is_chunked.then(|| ChunkedUpload::new(block, bytes.clone(), &near, flows, target.lag));
         Ok(Self { block, bytes, shards, chunked, relays: target.relays(block), flows })
     }

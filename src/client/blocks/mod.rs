@@ -4,7 +4,8 @@
 //! which users share the memory and the link. Then `short_reads`, `read_rate`, `data_servers`, `nearby`,
 //! `sector_cache`, `fetches`, `policy_cache`, `transfers`, `upload`, `download`, `paced_read`, `local_cache`,
 //! `cached`, `stream`, `policies`, `copy`, `wait_for_space`, `abandoned`, `lone_blocks`, `waivers`,
-//! `own_site`. Below `upload` lie `depth`, `flow_control`, `chunked_upload`, `relayed_upload` and `attempt`.
+//! `own_site`. Below `upload` lie `depth`, `flow_control`, `sent_once`, `chunked_upload`, `relayed_upload`
+//! and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
@@ -33,6 +34,7 @@ mod policy_cache;
 mod read_rate;
 mod relayed_upload;
 pub(super) mod sector_cache;
+pub(super) mod sent_once;
 pub(super) mod sharers;
 mod short_reads;
 pub(super) mod stream;

@@ -71,6 +71,19 @@ impl Client {
         self.core.losses.write().report(inode, mark)
     }
 
+    /// As [`Client::sync_changes`], after the flush of a sync that began when the log ended at `began`. It
+    /// does not wait for what other programs have changed during that flush.
+    #[macros::boxed]
+    pub(crate) async fn sync_file(
+        &self,
+        file: InodeId,
+        began: u64,
+        mark: &SyncMark,
+    ) -> Result<(), ClientError> {
+        self.core.delegations.sync_file(&self.core.connection, file, began).await?;
+        self.core.losses.write().report(file, mark)
+    }
+
     /// As [`Client::sync_changes`] for a directory, which also reports a loss whose directories are unknown.
     #[doc(hidden)]
     #[macros::boxed]

@@ -1,5 +1,5 @@
 //! Estimates the latency and the bandwidth of the client's link, for adaptive timeouts and for the length of
-//! the write-back log.
+//! requests that carry file contents.
 //!
 //! The client's waits are chosen for a local network, and these figures are added to them. So a far or slow
 //! client does not take its servers for dead, and a near one notices a dead server as early as it can.
@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 
 use crate::runtime::Instant;
 
-/// The write-back log takes what the link carries in this time.
+/// The allowance is what the link carries in this time.
 const SPAN: Duration = Duration::from_secs(2);
 /// A measurement counts for this long: a laptop may move to another link.
 const MEASURED_FOR: Duration = Duration::from_secs(10);
 /// The allowance of a link that is not measured: four seconds at 1 Mbit/s.
 const UNMEASURED_LEN: usize = 512 << 10;
-/// The least allowance: room for some hundred changes of names.
+/// The least allowance: enough for a batch of some hundred changes of names.
 const LEN_MIN: usize = 64 << 10;
 /// A transfer proves at most this multiple of its length, because even a slow link lets a short burst
 /// through.

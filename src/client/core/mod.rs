@@ -24,6 +24,7 @@ use super::blocks::transfers::Transfers;
 use super::coherence::claims::Claims;
 use super::coherence::claims::locks::LockClaims;
 use super::coherence::delegations::Delegations;
+use super::coherence::delegations::packer::Packer;
 use super::coherence::delegations::sender::Sender;
 use super::coherence::leases::RecordCache;
 use super::coherence::updates::Updates;
@@ -98,6 +99,7 @@ impl Core {
             records: self.records.clone(),
             transfers: self.transfers.clone(),
             connection: self.connection.clone(),
+            packer: Packer::new(self.delegations.clone(), self.transfers.clone(), self.connection.clone()),
         }
     }
 

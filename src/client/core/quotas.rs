@@ -42,8 +42,9 @@ impl Core {
         }
     }
 
-    /// Charges an update and logs it, if both is possible without waiting for the cluster.
-    pub(crate) fn log_now(
+    /// Charges an update and logs it, if both is possible without waiting for the cluster. The caller minds
+    /// the window.
+    pub(super) fn charge_and_log(
         &self,
         session: &Session,
         cred: &Cred,
@@ -264,7 +265,7 @@ impl Core {
 }
 
 /// A publish of blocks is never logged, so it must not use up a reservation.
-fn is_loggable(update: &Update) -> bool {
+pub(super) fn is_loggable(update: &Update) -> bool {
     let extents = update.describe().payload.extents();
     update.can_be_logged()
         && !extents.iter().any(|extent| matches!(extent.source, ExtentSource::Block { .. }))

@@ -5,14 +5,16 @@
 use std::sync::Arc;
 
 use super::Core;
+use super::quotas::is_loggable;
 use crate::ClientError;
 use crate::blocks::waivers::blocks_in;
 use crate::coherence::delegations::PublishPacking;
+use crate::coherence::delegations::turns::Turn;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime::{self, Instant};
 use crate::types::limits::Cost;
-use crate::types::{Cred, InodeId, Name, Query, Update, UpdateReply};
+use crate::types::{Cred, InodeId, Name, Query, Update, UpdateReply, UpdateResult};
 use crate::wire::Applied;
 
 impl Core {
@@ -84,6 +86,25 @@ impl Core {
         Ok(reply)
     }
 
+    /// Logs an update, if that needs no wait for the cluster or for a turn.
+    pub(crate) fn log_now(
+        &self,
+        session: &Session,
+        cred: &Cred,
+        update: &Update,
+        packing: PublishPacking,
+    ) -> Option<UpdateResult> {
+        if !self.delegations.is_on() || self.delegations.needs_turn(self.user_of(cred), update, packing) {
+            return None;
+        }
+        self.charge_and_log(session, cred, update, packing)
+    }
+
+    /// The user to whom the log counts a change.
+    fn user_of(&self, cred: &Cred) -> u32 {
+        self.connection.tokens.mapped(cred).uid
+    }
+
     /// The part of [`Core::update_in`] that may have to wait.
     #[macros::boxed]
     async fn send_in(
@@ -94,13 +115,25 @@ impl Core {
         instead: Option<Update>,
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
-        if !self.delegations.is_on() {
+        let _pause = if self.delegations.is_on() {
+            if let Some(reply) = Box::pin(self.log_as_holder(session, cred, &update, Some(deadline))).await? {
+                return Ok(reply);
+            }
+            let pause = self.delegations.pause_for(&update);
+            // The bytes of a piggybacked file would enter the log, and so wait for the end of the pause.
+            if pause.is_none()
+                && let Some(reply) =
+                    self.delegations.piggyback_create(session, cred, &update, deadline).await?
+            {
+                self.follow_payer(&update, &reply);
+                return Ok(reply);
+            }
+            Box::pin(self.prepare_bypass(cred, &update, Some(deadline))).await?;
+            pause
+        } else {
             self.tell_loss(cred, &update).await?;
-        } else if let Some(reply) =
-            Box::pin(self.update_as_holder(session, cred, &update, Some(deadline))).await?
-        {
-            return Ok(reply);
-        }
+            None
+        };
         let began = runtime::now();
         self.send_within_quotas(
             session,
@@ -132,19 +165,19 @@ impl Core {
         }
         let blocks = blocks_in(update.describe().payload.extents());
         let _permit = self.transfers.permit(session, &blocks, None).await?;
-        if self.delegations.is_on()
-            && let Some(reply) = Box::pin(self.update_as_holder(session, cred, &update, None)).await?
-        {
-            return Ok(reply);
+        if self.delegations.is_on() {
+            if let Some(reply) = Box::pin(self.log_as_holder(session, cred, &update, None)).await? {
+                return Ok(reply);
+            }
+            Box::pin(self.prepare_bypass(cred, &update, None)).await?;
         }
         let reply = self.send_within_quotas(session, cred, update, None).await?;
         self.transfers.settle_lone_blocks(session, &lone).await;
         Ok(reply)
     }
 
-    /// Does an update as a holder, if possible. Otherwise waits until all earlier steps are durable, and
-    /// returns `None`. The caller must then send the update to the cluster.
-    async fn update_as_holder(
+    /// Logs an update, if its inodes are or become delegated. After `None`, the update must bypass the log.
+    async fn log_as_holder(
         &self,
         session: &Arc<Session>,
         cred: &Cred,
@@ -152,27 +185,49 @@ impl Core {
         deadline: Option<Instant>,
     ) -> Result<Option<UpdateReply>, ClientError> {
         for may_take in [true, false] {
-            self.delegations.wait_for_room(&self.connection.uplink, deadline).await?;
+            self.delegations.wait_for_limits(deadline).await?;
+            let turn = self.turn_if_delegated(cred, update, deadline).await?;
             self.tell_loss(cred, update).await?;
             if self.lacks_reservation(session, cred, update).await? {
                 break;
             }
-            if let Some(result) = self.log_now(session, cred, update, PublishPacking::SharedBlock) {
+            if let Some(result) = self.charge_and_log(session, cred, update, PublishPacking::SharedBlock) {
                 return Ok(Some(result?));
             }
+            drop(turn);
             if !may_take || !self.take_for(cred, update).await {
                 break;
             }
         }
-        if let Some(deadline) = deadline
-            && let Some(reply) = self.delegations.piggyback_create(session, cred, update, deadline).await?
-        {
-            self.follow_payer(update, &reply);
-            return Ok(Some(reply));
+        Ok(None)
+    }
+
+    /// Waits for a turn at the log. An update that will bypass the log needs none.
+    async fn turn_if_delegated(
+        &self,
+        cred: &Cred,
+        update: &Update,
+        deadline: Option<Instant>,
+    ) -> Result<Option<Turn<'_>>, ClientError> {
+        let first = namespace::needed_by(update).inodes.first().copied();
+        match first {
+            Some(inode) if is_loggable(update) && self.delegations.has(inode) => {
+                self.delegations.turn_to_log(self.user_of(cred), inode, update, deadline).await.map(Some)
+            }
+            _ => Ok(None),
         }
+    }
+
+    /// Releases the inodes of an update that bypasses the log, and waits until all earlier steps are durable.
+    async fn prepare_bypass(
+        &self,
+        cred: &Cred,
+        update: &Update,
+        deadline: Option<Instant>,
+    ) -> Result<(), ClientError> {
         self.delegations.release_for(update);
         self.delegations.flush_log(deadline).await?;
-        self.tell_loss(cred, update).await.map(|()| None)
+        self.tell_loss(cred, update).await
     }
 
     /// Fails a rename or a link of a file that lacks lost changes, once.
@@ -241,10 +296,19 @@ impl Core {
         self.delegations.still_to_take(inodes, neighbours)
     }
 
+    /// Waits for the turn to log a publish together with its `len` bytes. `None` if the file must store its
+    /// own block.
+    pub(crate) async fn turn_to_pack(&self, cred: &Cred, inode: InodeId, len: usize) -> Option<Turn<'_>> {
+        if !self.may_pack(inode, len).await {
+            return None;
+        }
+        self.delegations.turn_to_pack(self.user_of(cred), inode, len).await
+    }
+
     /// True if a publish of `len` bytes can probably be logged together with its bytes. Such bytes go into
     /// the shared block of a batch, which is stored with the cluster's replica count and write rule. So if
     /// the file's policy sets its own replica count or write rule, the file must store its own block.
-    pub(crate) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
+    async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
         if !self.delegations.may_pack(&self.connection, inode, len) {
             return false;
         }

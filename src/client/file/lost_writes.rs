@@ -237,9 +237,10 @@ impl File {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn flush_and_report(&self, told: &Told) -> Result<(), ClientError> {
+        let began = self.core().delegations.log_end();
         // If the flush itself fails, an earlier loss stays unreported, and a later call reports it.
         self.flush_promptly().await.inspect_err(|_| self.0.overlay.lock().was_told())?;
-        self.0.client.sync_changes(self.inode(), &told.mark).await
+        self.0.client.sync_file(self.inode(), began, &told.mark).await
     }
 
     /// Like [`File::flush_and_report`], but reports only losses that happened after this opener opened the

@@ -501,8 +501,9 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`].
     pub async fn sync(&self) -> Result<(), ClientError> {
+        let began = self.core().delegations.log_end();
         self.flush_promptly().await?;
-        self.0.client.sync_changes(self.inode(), &self.0.sync_mark).await
+        self.0.client.sync_file(self.inode(), began, &self.0.sync_mark).await
     }
 
     /// The options with which the file was opened.

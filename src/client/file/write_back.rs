@@ -1,4 +1,4 @@
-//! Updates of a delegated file: they enter the holder's log, and wait for no server.
+//! Updates of a delegated file: they enter the holder's log, and wait only while that is full.
 //!
 //! Holds: if the log does not take an update at once, the file is unchanged, and the caller sends the update
 //! as usual. Not here: the log (`delegations`).
@@ -11,6 +11,7 @@ use super::File;
 use super::own_changes::OwnChanges;
 use super::unpublished::FileState;
 use crate::coherence::delegations::PublishPacking;
+use crate::coherence::delegations::turns::Turn;
 use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Update, UpdateReply, UpdateResult};
 
 impl File {
@@ -43,7 +44,9 @@ impl File {
     /// Does nothing if the bytes fit inline, if the holder is not allowed to pack them, or if earlier writes
     /// are pending.
     pub(super) async fn pack_dirty(&self, state: &mut FileState) {
-        if state.pending.is_empty() && self.may_pack(state.dirty.len()).await {
+        if state.pending.is_empty()
+            && let Some(_turn) = self.turn_to_pack(state, state.dirty.len()).await
+        {
             let pieces = state.dirty.pieces(0, u64::MAX);
             if self.pack(state, pieces, false).is_some() {
                 state.dirty.cut(0);
@@ -55,14 +58,17 @@ impl File {
     /// Hands appended bytes to the holder's log to be packed, if they would otherwise need a block of their
     /// own.
     pub(super) async fn pack_appended(&self, state: &mut FileState, data: &[u8]) -> Option<Attr> {
-        let pieces = self.may_pack(data.len()).await.then(|| vec![(0, Bytes::copy_from_slice(data))])?;
-        self.pack(state, pieces, true)
+        let _turn = self.turn_to_pack(state, data.len()).await?;
+        self.pack(state, vec![(0, Bytes::copy_from_slice(data))], true)
     }
 
-    async fn may_pack(&self, len: usize) -> bool {
-        len > INLINE_LEN_MAX
-            && self.core().may_pack(self.inode(), len).await
-            && self.has_reservation(len).await
+    async fn turn_to_pack(&self, state: &FileState, len: usize) -> Option<Turn<'_>> {
+        if len <= INLINE_LEN_MAX {
+            return None;
+        }
+        let cred = state.writer.as_ref().unwrap_or_else(|| self.cred());
+        let turn = self.core().turn_to_pack(cred, self.inode(), len).await?;
+        self.has_reservation(len).await.then_some(turn)
     }
 
     fn pack(&self, state: &mut FileState, pieces: Vec<(u64, Bytes)>, append: bool) -> Option<Attr> {

@@ -41,7 +41,8 @@ impl State {
 }
 
 impl Delegations {
-    /// Applies an update locally and logs it, if that is possible without waiting for the cluster.
+    /// Applies an update locally and logs it, if that is possible without waiting for the cluster. The caller
+    /// minds the window (`turns`).
     pub(crate) fn log_now(
         &self,
         connection: &Connection,
@@ -59,7 +60,7 @@ impl Delegations {
             .delegation
             .as_mut()
             .filter(|delegation| delegation.is_usable() && delegation.session.id() == session.id())?;
-        if !state.log.has_room(connection.uplink.allowance(runtime::now())) {
+        if !state.log.has_room() {
             return None;
         }
         let is_first = !state.log.ends_with_change();
@@ -75,7 +76,13 @@ impl Delegations {
             changed().for_each(|inode| state.heuristics.logged(inode, entry.at));
             self.prefetcher.used(changed(), entry.at);
         }
-        if is_first || state.log.fills_batch() {
+        // A congested log must not wait until it is full, or the link would be idle meanwhile.
+        let fills_part =
+            state.part_len().is_some_and(|len| state.log.fills_part(len, state.window.commit_time()));
+        if fills_part {
+            state.log.hurry();
+        }
+        if is_first || fills_part || state.log.fills_batch() {
             self.work.notify_one();
         }
         Some(result)
@@ -96,7 +103,8 @@ impl Delegations {
         if !self.is_on() {
             return;
         }
-        let heuristics = &mut self.state.write().heuristics;
+        let State { heuristics, window, .. } = &mut *self.state.write();
+        window.note_commit(took);
         heuristics.sent(took);
         if let UpdateReply::Made { attr, .. } = reply
             && attr.kind == FileKind::Dir
@@ -171,22 +179,46 @@ impl Delegations {
         if self.is_on() { self.flush_log(Some(connection.deadline())).await } else { Ok(()) }
     }
 
-    /// Returns when the log takes another change.
-    pub(crate) async fn wait_for_room(
+    /// The position after the last step, for [`Delegations::sync_file`].
+    pub(crate) fn log_end(&self) -> u64 {
+        if self.is_on() { self.state.read().log.end() } else { 0 }
+    }
+
+    /// As [`Delegations::sync`], for a sync that began when the log ended at `began`. Of the later steps, it
+    /// needs only those that change `file`.
+    pub(crate) async fn sync_file(
         &self,
-        uplink: &Uplink,
-        deadline: Option<Instant>,
+        connection: &Connection,
+        file: InodeId,
+        began: u64,
     ) -> Result<(), ClientError> {
-        let has_room = |log: &ChangeLog| log.has_room(uplink.allowance(runtime::now()));
-        if !has_room(&self.state.read().log) {
-            self.state.write().log.hurry();
+        if !self.is_on() {
+            return Ok(());
         }
-        self.wait_for_log(has_room, deadline).await
+        let end = {
+            let mut state = self.state.write();
+            let end = state.log.end_for(file, began);
+            if state.log.has_passed(end) {
+                return Ok(());
+            }
+            state.await_log();
+            end
+        };
+        self.wait_for_log(|log| log.has_passed(end), Some(connection.deadline())).await
+    }
+
+    /// Returns when the log is within the limits that hold for every change.
+    pub(crate) async fn wait_for_limits(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
+        if self.state.read().log.has_room() {
+            return Ok(());
+        }
+        self.state.write().log.hurry();
+        self.wait_for_log(ChangeLog::has_room, deadline).await
     }
 
     /// Returns when all steps that are in the log now are durable, or lost.
     pub(crate) async fn flush_log(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
-        let end = self.state.write().log.hurry();
+        let end = self.state.write().await_log();
         self.wait_for_log(|log| log.has_passed(end), deadline).await
     }
 
@@ -210,13 +242,20 @@ impl Delegations {
                 return Ok(());
             }
             self.work.notify_one();
-            match deadline {
-                None => progress.await,
-                Some(deadline) => self.in_time(deadline, progress).await.ok_or_else(|| {
-                    put_off("earlier changes are not written back yet".into(), began, Applied::No)
-                })?,
-            }
+            self.wait_in_time(progress, began, deadline).await?;
         }
+    }
+
+    /// Awaits an `event` of the log, for a call that has waited since `began` and has had no effect yet.
+    pub(super) async fn wait_in_time<T>(
+        &self,
+        event: impl Future<Output = T> + Unpin,
+        began: Instant,
+        deadline: Option<Instant>,
+    ) -> Result<T, ClientError> {
+        let Some(deadline) = deadline else { return Ok(event.await) };
+        let outcome = self.in_time(deadline, event).await;
+        outcome.ok_or_else(|| put_off("earlier changes are not written back yet".into(), began, Applied::No))
     }
 
     /// The deadline of a call that may have to wait for the log. A link that has just become slow may need

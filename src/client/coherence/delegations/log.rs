@@ -1,8 +1,10 @@
 //! The steps that a holder has done and the cluster has not committed yet, in order.
 //!
-//! Holds: a step stays here until its batch is answered. Not here: sending (`sender`).
+//! Holds: a step stays here until its batch is answered. Not here: how long the log may grow at the moment
+//! (`window`), and sending (`sender`).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +25,7 @@ pub(super) const GATHER: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_millis(5);
 /// Further changes wait while a step in the log is older than this. So the changes that a crash can lose were
 /// all made within this span of time.
-const AGE_MAX: Duration = Duration::from_secs(1);
+pub(super) const AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of bytes of steps in a batch: half of the longest request.
 pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
 /// Further changes wait while the log has more bytes than this. Servers can commit this many bytes in much
@@ -77,12 +79,24 @@ pub(super) struct LogEntry {
     /// When the step was done; the step is not sent before this moment. For a release, the moment may be in
     /// the future: a release counts as done only when no kernel caches the inode any more.
     pub(super) at: Instant,
+    /// The cost of the steps that were in the log when this one entered it.
+    pub(super) ahead: usize,
 }
 
 impl LogEntry {
     /// Maximum number of bytes that the step takes in a batch, once its placeholders are replaced.
     fn weight(&self) -> usize {
         self.step.weight() + self.packed.len() * PLACEHOLDER_GROWTH
+    }
+
+    /// The unit of the window: the bytes that the step sends if each replica crosses the link.
+    pub(super) fn cost(&self) -> usize {
+        self.weight() + self.packed_len * Uplink::COPIES
+    }
+
+    /// The user who has made the change. `None` if the step is no change.
+    pub(super) const fn user(&self) -> Option<u32> {
+        if let Logged::Change { cred, .. } = &self.step { Some(cred.uid) } else { None }
     }
 }
 
@@ -97,8 +111,20 @@ impl From<Logged> for LogEntry {
             packed: 0..0,
             packed_len: 0,
             at: runtime::now(),
+            ahead: 0,
         }
     }
+}
+
+/// What ends a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchBounds {
+    /// The steps take at most half of the link's allowance, because keep-alives wait behind them.
+    pub(super) allowance: usize,
+    /// The file contents fit into a block of this length. If it is `None`, they fit into the request itself.
+    pub(super) block_len: Option<usize>,
+    /// No step follows once the file contents have reached this length.
+    pub(super) pack_len: usize,
 }
 
 #[derive(Debug, Default)]
@@ -112,10 +138,19 @@ pub(super) struct ChangeLog {
     created: Option<Instant>,
     len: usize,
     packed_len: usize,
+    /// The cost of the changes of each user who has some in the log.
+    user_costs: BTreeMap<u32, usize>,
+    /// The cost of the steps since the last [`ChangeLog::hurry`].
+    unhurried: usize,
 }
 
 impl ChangeLog {
-    pub(super) fn push(&mut self, entry: LogEntry) {
+    pub(super) fn push(&mut self, mut entry: LogEntry) {
+        entry.ahead = self.cost();
+        self.unhurried = self.unhurried.min(entry.ahead) + entry.cost();
+        if let Some(user) = entry.user() {
+            *self.user_costs.entry(user).or_default() += entry.cost();
+        }
         self.len += entry.weight();
         self.packed_len += entry.packed_len;
         self.entries.push_back(entry);
@@ -128,6 +163,14 @@ impl ChangeLog {
             self.created = entry.create.as_ref().map(|_| runtime::now()).or(self.created);
             self.len -= entry.weight();
             self.packed_len -= entry.packed_len;
+            if let Some(user) = entry.user()
+                && let Entry::Occupied(mut cost) = self.user_costs.entry(user)
+            {
+                *cost.get_mut() -= entry.cost();
+                if *cost.get() == 0 {
+                    cost.remove();
+                }
+            }
         }
     }
 
@@ -135,6 +178,7 @@ impl ChangeLog {
     /// the last step.
     pub(super) fn hurry(&mut self) -> u64 {
         self.wanted = self.end();
+        self.unhurried = 0;
         self.wanted
     }
 
@@ -181,31 +225,75 @@ impl ChangeLog {
             || self.packed_len >= PACKED_LEN_MAX / 4
     }
 
-    /// Returns the steps of the next batch. The file contents of these steps fit into a block of `block_len`
-    /// bytes. If `block_len` is `None`, the contents fit into the request itself. The steps take at most half
-    /// of the link's `allowance`, because keep-alives wait behind them.
-    pub(super) fn batch(&self, block_len: Option<usize>, allowance: usize) -> Vec<LogEntry> {
-        let len_max = BATCH_LEN_MAX.min(allowance / 2);
-        let mut len = 0;
-        let mut packed_len = 0;
-        let create =
-            self.entries.iter().take(OwnerUpdate::STEPS_MAX).position(|entry| entry.create.is_some());
-        let fitting =
-            self.entries.iter().take(create.map_or(OwnerUpdate::STEPS_MAX, |at| at + 1)).take_while(
-                |entry| {
-                    let is_first = len == 0;
-                    len += entry.weight();
-                    packed_len += entry.packed_len;
-                    is_first || (len <= len_max && packed_len <= block_len.unwrap_or(len_max - len))
-                },
-            );
-        fitting.cloned().collect()
+    /// True if steps that cost `part_len` have gathered, and the oldest step has waited for `patience`.
+    pub(super) fn fills_part(&self, part_len: usize, patience: Duration) -> bool {
+        self.unhurried >= part_len
+            && self.entries.front().is_some_and(|oldest| oldest.at.elapsed() >= patience)
     }
 
-    /// True if another change may be logged. The log holds no more than the link's `allowance`, because every
-    /// later call, and every other client that needs a delegated inode, may have to wait for all of it.
-    pub(super) fn has_room(&self, allowance: usize) -> bool {
-        self.len < LEN_MAX && self.len + self.packed_len * Uplink::COPIES < allowance && !self.is_overdue()
+    /// The steps at these positions that are in the log.
+    pub(super) fn range(&self, positions: Range<u64>) -> impl Iterator<Item = &LogEntry> {
+        let index = |position: u64| {
+            let index = usize::try_from(position.saturating_sub(self.left)).unwrap_or(usize::MAX);
+            index.min(self.entries.len())
+        };
+        let end = index(positions.end);
+        self.entries.range(index(positions.start).min(end)..end)
+    }
+
+    /// The position after the last step of a batch that begins at the position `first`.
+    pub(super) fn batch_end(&self, first: u64, bounds: BatchBounds) -> u64 {
+        let len_max = BATCH_LEN_MAX.min(bounds.allowance / 2);
+        let mut len = 0;
+        let mut packed_len = 0;
+        let mut end = first;
+        for entry in self.range(first..self.end()).take(OwnerUpdate::STEPS_MAX) {
+            len += entry.weight();
+            packed_len += entry.packed_len;
+            let fits = len <= len_max && packed_len <= bounds.block_len.unwrap_or(len_max - len);
+            if !fits && end > first {
+                break;
+            }
+            end += 1;
+            if entry.create.is_some() || packed_len >= bounds.pack_len {
+                break;
+            }
+        }
+        end
+    }
+
+    /// Extends the next batch, whose pack ends at the position `end`, by the steps that need no pack and may
+    /// be sent now.
+    pub(super) fn extended_end(&self, end: u64, bounds: BatchBounds) -> u64 {
+        let now = runtime::now();
+        let later = self.range(end..self.batch_end(self.left, bounds));
+        end + later.take_while(|entry| entry.packed.is_empty() && entry.at <= now).count() as u64
+    }
+
+    /// The position after the last step that changes `inode`, or `since` if no such step follows that.
+    pub(super) fn end_for(&self, inode: InodeId, since: u64) -> u64 {
+        let later = (since.max(self.left)..).zip(self.range(since..self.end()));
+        let own = later.filter(|(_, entry)| entry.basis.inodes().any(|changed| changed == inode));
+        own.fold(since, |_, (position, _)| position + 1)
+    }
+
+    /// True if the log is within the limits that hold for every change, whatever the window.
+    pub(super) fn has_room(&self) -> bool {
+        self.len < LEN_MAX && !self.is_overdue()
+    }
+
+    /// The [cost](LogEntry::cost) of all steps.
+    pub(super) const fn cost(&self) -> usize {
+        self.len + self.packed_len * Uplink::COPIES
+    }
+
+    pub(super) fn cost_of(&self, user: u32) -> usize {
+        self.user_costs.get(&user).copied().unwrap_or(0)
+    }
+
+    /// How many users have changes in the log, if `user` has one too.
+    pub(super) fn user_count_with(&self, user: u32) -> usize {
+        self.user_costs.len() + usize::from(!self.user_costs.contains_key(&user))
     }
 
     pub(super) fn is_overdue(&self) -> bool {
@@ -239,12 +327,42 @@ impl ChangeLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Timestamp;
+
+    /// A log at the position 1, with a change of the inode 10, 11 and so on for each of these file contents.
+    fn log_of(packed_lens: &[usize]) -> ChangeLog {
+        let mut log = ChangeLog::default();
+        log.push(Logged::End.into());
+        log.remove(1);
+        for (inode, &packed_len) in (10..).map(InodeId).zip(packed_lens) {
+            let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update: Bytes::new() };
+            let mut entry = LogEntry { packed: 0..usize::from(packed_len > 0), packed_len, ..step.into() };
+            entry.basis.expected.made = Some(inode);
+            log.push(entry);
+        }
+        log
+    }
 
     #[test]
-    fn the_log_takes_no_more_than_the_allowance_of_its_link() {
-        let mut log = ChangeLog::default();
-        log.push(LogEntry { packed_len: 100_000, ..Logged::Release(InodeId(2)).into() });
-        assert!(log.has_room(400_000) && !log.has_room(300_000), "each replica crosses the link");
+    fn a_batch_takes_later_steps_along_unless_they_have_a_pack_of_their_own() {
+        let mut log = log_of(&[0, 6000, 0, 6000, 0, 0, 6000, 0]);
+        let whole = BatchBounds { allowance: usize::MAX, block_len: Some(1 << 20), pack_len: usize::MAX };
+        let cut = BatchBounds { pack_len: 10_000, ..whole };
+        assert_eq!([log.batch_end(1, whole), log.batch_end(1, cut), log.batch_end(5, cut)], [9, 5, 9]);
+        assert_eq!(log.batch_end(2, BatchBounds { block_len: Some(99), ..whole }), 3, "a step always fits");
+        assert_eq!(log.extended_end(5, whole), 7);
+        assert_eq!(log.extended_end(5, BatchBounds { allowance: 1, ..whole }), 5, "the pack stays whole");
+        assert_eq!(log.cost_of(0), log.cost());
+        log.remove(usize::MAX);
+        assert_eq!([log.cost(), log.cost_of(0), log.user_count_with(1)], [0, 0, 1]);
+    }
+
+    #[test]
+    fn a_sync_needs_the_earlier_steps_and_those_of_its_file() {
+        let mut log = log_of(&[0; 6]);
+        assert_eq!([10, 12, 14, 99].map(|inode| log.end_for(InodeId(inode), 3)), [3, 4, 6, 3]);
+        log.remove(4);
+        assert_eq!([12, 14].map(|inode| log.end_for(InodeId(inode), 3)), [3, 6]);
     }
 
     #[test]

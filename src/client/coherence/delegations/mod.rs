@@ -14,18 +14,22 @@
 //! while the session is certainly alive. The client removes an inode from its delegated records before it
 //! logs the release of that inode. The log outlives its session. (Decision 0031.)
 //!
-//! Reading order: `packed_files`, `log`, `delegation`, `heuristics`, this file, `calls`,
-//! `piggyback_create`, `sender`, `resend`.
+//! Reading order: `packed_files`, `log`, `window`, `room`, `delegation`, `heuristics`, this file, `calls`,
+//! `turns`, `piggyback_create`, `packer`, `sender`, `resend`.
 
 mod calls;
 mod delegation;
 mod heuristics;
 mod log;
 mod packed_files;
+pub(crate) mod packer;
 mod piggyback_create;
 pub(crate) mod resend;
+mod room;
 pub(crate) mod sender;
+pub(crate) mod turns;
 pub(crate) mod unstored;
+mod window;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,7 +42,9 @@ use self::delegation::Delegation;
 use self::heuristics::Heuristics;
 use self::log::ChangeLog;
 pub(crate) use self::packed_files::PublishPacking;
+use self::room::Room;
 pub use self::unstored::Unstored;
+use self::window::Window;
 use crate::losses::{Loss, LossRecord};
 use crate::prefetch::Prefetcher;
 use crate::runtime;
@@ -98,6 +104,10 @@ struct State {
     lost_number: Option<u64>,
     /// The steps of `delegation` that are not durable yet.
     log: ChangeLog,
+    window: Window,
+    room: Room,
+    /// A caller or another client waits until the steps before this position are durable.
+    awaited_end: u64,
     /// How often the client has begun to send a log again.
     resends: u64,
     /// Calls that wait for the log do not time out before this. See [`Delegations::prolong`].
@@ -110,6 +120,30 @@ struct State {
 }
 
 impl State {
+    /// Sends the log without delay, because somebody waits for it. Returns the position after the last step.
+    fn await_log(&mut self) -> u64 {
+        let now = runtime::now();
+        self.window.note_awaited(self.log.cost(), now);
+        self.room.note_flush(now);
+        self.admit();
+        self.awaited_end = self.log.hurry();
+        self.awaited_end
+    }
+
+    /// Wakes the callers for which the log has room.
+    fn admit(&mut self) {
+        if self.room.has_waiters() {
+            let now = runtime::now();
+            self.room.admit(&self.log, self.window.len(now), now);
+        }
+    }
+
+    /// See [`Window::part_len`].
+    fn part_len(&self) -> Option<usize> {
+        let backlog = self.log.newest().map_or(0, |newest| newest.ahead + newest.cost());
+        self.window.part_len(backlog, runtime::now())
+    }
+
     /// Gives an inode up, and does not take it again for a while.
     fn release(&mut self, inode: InodeId) {
         self.heuristics.avoid(inode, runtime::now());
@@ -181,6 +215,8 @@ impl State {
     fn drop_delegation(&mut self) {
         self.log.remove(usize::MAX);
         self.lost_number = self.delegation.take().map(|delegation| delegation.number);
+        self.room.forget_pause();
+        self.admit();
     }
 }
 
@@ -289,7 +325,7 @@ impl Delegations {
             delegation.end(&mut state.log);
         }
         delegation.release(recalled.inode, &mut state.log);
-        state.log.hurry();
+        state.await_log();
         self.work.notify_one();
         true
     }

@@ -3,21 +3,21 @@
 //! Holds: the task repeats a batch until the cluster answers or the session is gone, even if no call waits
 //! for the batch. The block with the file contents of a batch is durable before the batch is sent. Only this
 //! task begins and drops delegations, and removes steps from the log.
+//! Not here: which steps form a batch, and its block (`packer`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::delegation::Delegation;
 use super::log::{Create, GATHER, LogEntry};
-use super::packed_files::{PackedFiles, UPLOAD_PATIENCE};
+use super::packed_files::PackedFiles;
+use super::packer::{Batch, Packer};
 use super::resend::resend_log;
+use super::window::Sample;
 use super::{Delegations, State};
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
-use crate::blocks::upload::BlockIds;
 use crate::coherence::claims::Claims;
 use crate::coherence::leases::RecordCache;
 use crate::coherence::leases::kernel_ttl::CACHED_MAX;
@@ -26,8 +26,8 @@ use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, unexpected};
 use crate::runtime::{self, StopSignal};
 use crate::types::{
-    Attr, BlockRef, Claim, Cred, FsError, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass,
-    Update, UpdateReply, codec,
+    Attr, Claim, Cred, FsError, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
+    UpdateReply, codec,
 };
 use crate::wire::Applied;
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -53,6 +53,7 @@ pub(crate) struct Sender {
     pub(crate) records: Arc<RecordCache>,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) connection: Arc<Connection>,
+    pub(crate) packer: Packer,
 }
 
 /// Sends the log until the stop signal.
@@ -65,10 +66,11 @@ pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
                 sender.send_due_batch().await;
                 sender.take_requested().await;
             };
-            // The watch never ends, and loses nothing when it is dropped.
+            // The other two never end, and lose nothing when they are dropped.
             tokio::select! {
                 biased;
                 () = sending => {}
+                () = sender.packer.pack_ahead() => {}
                 () = sender.watch_progress(&mut looked) => {}
             }
         }
@@ -83,7 +85,8 @@ pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
 
 impl Sender {
     /// Waits until a batch is due, or a call asks this task to take inodes. While waiting, ends the
-    /// delegation if its session is gone or [`Delegation::should_end`] says so, and releases idle inodes.
+    /// delegation if its session is gone or [`Delegation::should_end`] says so, releases idle inodes, and
+    /// wakes callers that wait for room.
     async fn next_work(&self) {
         loop {
             let next_look = {
@@ -95,6 +98,7 @@ impl Sender {
                     state.end();
                 }
                 state.evict();
+                state.admit();
                 // A walk is about to reach the entries that were taken ahead.
                 if !self.delegations.prefetcher.pays(now) {
                     state.release_idle();
@@ -102,7 +106,8 @@ impl Sender {
                 if !state.take_requests.is_empty() || state.log.due().is_some_and(|due| due <= now) {
                     return;
                 }
-                state.delegation.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
+                let due = state.delegation.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER));
+                due.into_iter().chain(state.room.next_opening(now)).min()
             };
             match next_look {
                 // The result does not matter: the loop checks again after a wake-up and after a timeout.
@@ -128,6 +133,7 @@ impl Sender {
     }
 
     fn lose_delegation(&self, reason: &ClientError) {
+        self.packer.drop_packs();
         // The delegation has the names. Ending it first keeps further changes out of the log.
         self.delegations.state.write().end();
         if self.delegations.state.read().log.change_count() > 0 {
@@ -167,7 +173,8 @@ impl Sender {
     async fn send_batch(&self) -> Result<(), ClientError> {
         let (session, number) =
             self.with_delegation(|delegation| (delegation.session.clone(), delegation.number));
-        let (entries, block) = self.store_contents(&session).await;
+        let Batch { entries, pack } = self.packer.next_batch(&session).await;
+        let block = pack.map(|(block, _)| block);
         let steps: Result<Vec<Logged>, _> = self.with_delegation(|delegation| {
             entries.iter().map(|entry| resolved(entry, &delegation.packed_files)).collect()
         });
@@ -186,6 +193,7 @@ impl Sender {
                 create.answer(Err(ClientError::SessionExpired { session: session.id(), applied }));
             }
             let unanswered = if applied == Applied::No { 0 } else { entries.len() };
+            self.packer.drop_packs();
             Box::pin(resend_log(&self.delegations, &self.updates, &self.transfers, unanswered)).await?;
             self.delegations.state.write().drop_delegation();
             self.delegations.prefetcher.lose_unused();
@@ -193,11 +201,20 @@ impl Sender {
             return Ok(());
         }
         let reply = sent?;
-        self.connection.uplink.carried(len, began.elapsed(), runtime::now());
+        let commit = began.elapsed();
+        self.connection.uplink.carried(len, commit, runtime::now());
         self.transfers.settle_lone_blocks(&session, block.as_slice()).await;
         let state = &mut *self.delegations.state.write();
         state.log.remove(entries.len());
         state.counts.batches += 1;
+        if let Some(newest) = measured_step(&entries) {
+            let upload = pack.map(|(_, took)| took);
+            let took = newest.at.elapsed();
+            let sample =
+                Sample { ahead: newest.ahead, cost: newest.cost(), took, upload, steps_len: len, commit };
+            state.window.note_batch(sample, runtime::now());
+        }
+        state.admit();
         for entry in &entries {
             match (&entry.step, &mut state.delegation) {
                 (Logged::Release(inode), Some(delegation)) => {
@@ -243,49 +260,6 @@ impl Sender {
         let is_refused = self.connection.is_out_of_bounds(error)
             || (self.connection.tokens.is_confined() && error.fs() == Some(FsError::Denied));
         is_refused && self.delegations.state.read().log.change_count() > 0
-    }
-
-    /// Picks the steps of the next batch, and stores their file contents in a block. Returns the steps and
-    /// the block. If no block can be stored, the contents travel inside the batch and stay in the metadata.
-    /// The contents must not be dropped, because `close` has already reported them as written.
-    async fn store_contents(&self, session: &Session) -> (Vec<LogEntry>, Option<BlockRef>) {
-        let allowance = self.connection.uplink.allowance(runtime::now());
-        let block_len = self.connection.map().layout.block_len as usize;
-        let entries = self.delegations.state.read().log.batch(Some(block_len), allowance);
-        let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
-        if packed.is_empty() {
-            return (entries, None);
-        }
-        if self.delegations.state.read().heuristics.may_pack(runtime::now()) {
-            let bytes = Bytes::from(
-                self.with_delegation(|delegation| delegation.packed_files.bytes(&packed)).concat(),
-            );
-            let deadline = runtime::now() + UPLOAD_PATIENCE;
-            let mut stored =
-                self.transfers.upload(session, bytes.clone(), &BlockIds::default(), deadline).await;
-            if let Ok(block) = stored {
-                stored = self.transfers.spread_packed_block(session, block, UPLOAD_PATIENCE).await;
-            }
-            match stored {
-                Ok(block) => {
-                    // Cache the block, because programs often read the small files that they have just
-                    // written.
-                    self.transfers.sectors.put_block(&block, &bytes);
-                    self.with_delegation(|delegation| delegation.packed_files.stored(&packed, block));
-                    return (entries, Some(block));
-                }
-                // The session is gone, so sending the batch will fail, and `resend` takes over.
-                Err(_) if session.is_gone() => {}
-                Err(error) => {
-                    logs::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");
-                    self.delegations.state.write().heuristics.stop_packing(runtime::now());
-                }
-            }
-        }
-        let mut state = self.delegations.state.write();
-        // No block was stored, so end the delegation, which would keep these file contents in memory.
-        state.end();
-        (state.log.batch(None, allowance), None)
     }
 
     /// Sends an `OwnerUpdate`, perhaps with a create, and repeats it until the cluster answers.
@@ -402,10 +376,12 @@ impl Sender {
             let take = OwnerUpdate::Take { grant: delegation.number, inodes: inodes.clone(), id_count };
             (delegation.session.clone(), take, delegation.epoch.is_none())
         };
+        let began = runtime::now();
         let ids = match self.send_as_holder(&session, take, None).await? {
             UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) => ids,
             other => return Err(unexpected(&other)),
         };
+        self.delegations.state.write().window.note_commit(began.elapsed());
         self.records.forget(&inodes);
         let request = OwnerRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
         let (records, epoch) =
@@ -455,6 +431,13 @@ pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, reca
     }
 }
 
+/// The step whose time in the log tells how long a backlog takes: the newest one that has waited for all of
+/// its batch. Steps that have joined a pack later have not.
+fn measured_step(entries: &[LogEntry]) -> Option<&LogEntry> {
+    let packed = entries.iter().rfind(|entry| !entry.packed.is_empty());
+    packed.or_else(|| entries.iter().rfind(|entry| entry.user().is_some()))
+}
+
 /// Returns a step as it is sent: with stored blocks or inline bytes in place of its placeholders.
 fn resolved(entry: &LogEntry, packed_files: &PackedFiles) -> Result<Logged, codec::CodecError> {
     let mut step = entry.step.clone();
@@ -470,9 +453,13 @@ fn resolved(entry: &LogEntry, packed_files: &PackedFiles) -> Result<Logged, code
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
-    use crate::coherence::delegations::log::ChangeLog;
-    use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
+    use crate::coherence::delegations::log::{BatchBounds, ChangeLog};
+    use crate::types::{
+        BlockId, BlockRef, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp,
+    };
     use crate::wire::message::META_REQUEST_LEN_MAX;
 
     /// An extent grows when its placeholder is replaced by the stored block. The batch must still fit into a
@@ -492,7 +479,8 @@ mod tests {
             let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update };
             log.push(LogEntry { packed: first..packed_files.count(), packed_len: 999 * 8, ..step.into() });
         }
-        let entries = log.batch(Some(4 << 20), usize::MAX);
+        let bounds = BatchBounds { allowance: usize::MAX, block_len: Some(4 << 20), pack_len: usize::MAX };
+        let entries = Vec::from_iter(log.range(0..log.batch_end(0, bounds)));
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
         let id = BlockId { session: SessionId(70_000), index: 70_000 };
         packed_files

@@ -263,6 +263,7 @@ impl<'c> Resender<'c> {
             state.log.remove(1);
         }
         state.counts.batches += 1;
+        state.admit();
         self.delegations.progress.notify_waiters();
     }
 
