@@ -121,11 +121,12 @@ impl Client {
         self.core.losses.read().count()
     }
 
-    /// `deadline`, or a later time if the log is overdue but advances. Any call may have to wait for the log.
+    /// `deadline`, or a later time if the log is overdue but advances, or the limit of the key delays calls.
+    /// Any call may have to wait for these.
     #[doc(hidden)]
     #[must_use]
     pub fn prolong(&self, deadline: crate::runtime::Instant) -> crate::runtime::Instant {
-        self.core.delegations.prolong(deadline)
+        self.core.connection.prolong(self.core.delegations.prolong(deadline))
     }
 
     /// How much the log has to store.

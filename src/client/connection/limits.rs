@@ -54,6 +54,12 @@ impl Connection {
         deadline.max(self.deadline())
     }
 
+    /// `deadline`, or a later time if calls have lately waited for the limit. That wait is no failure.
+    pub(crate) fn prolong(&self, deadline: Instant) -> Instant {
+        let delayed_at = self.allowances.delayed_at();
+        delayed_at.map_or(deadline, |at| deadline.max(at + self.options.call_timeout))
+    }
+
     /// Counts work that must not wait.
     pub(crate) fn charge(&self, cost: Cost) {
         if let Some(allowance) = &self.allowance {

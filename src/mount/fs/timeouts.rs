@@ -129,7 +129,8 @@ impl Timeouts {
     }
 
     /// Returns when a request has timed out. If the request moves bytes of files (`moves_bytes`), its timeout
-    /// begins anew each time the client is seen to move bytes. Any request waits for a log that advances.
+    /// begins anew each time the client is seen to move bytes. Any request waits for a log that advances,
+    /// and for the limit of the key.
     pub(super) async fn out_of_time(&self, moves_bytes: bool) {
         let patience = self.timeout + DEADLINE_SLACK;
         let mut deadline = runtime::now() + patience;

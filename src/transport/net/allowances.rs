@@ -55,6 +55,8 @@ struct Table {
     keys: BTreeMap<LimitedKey, BTreeMap<RateUnit, Credit>>,
     /// True once nobody draws any more.
     is_closed: bool,
+    /// See [`Allowances::delayed_at`].
+    delayed_at: Option<Instant>,
 }
 
 impl Allowances {
@@ -87,6 +89,12 @@ impl Allowances {
     #[must_use]
     pub fn of(self: &Arc<Self>, key: LimitedKey) -> Allowance {
         Allowance { all: self.clone(), key }
+    }
+
+    /// When the leader last said that work has to wait for a limit. It repeats that during a long wait.
+    #[must_use]
+    pub fn delayed_at(&self) -> Option<Instant> {
+        self.table.lock().delayed_at
     }
 
     /// The task that draws credit for the work that waits. When it is dropped, all limits end for good.
@@ -246,18 +254,26 @@ impl Refill {
         let Drawn::After { wait_ms, .. } = drawn else { return drawn };
         let began = runtime::now();
         let wait = Duration::from_millis(wait_ms);
+        if !wait.is_zero() {
+            self.note_delay();
+        }
         while began.elapsed() + LOOK_PERIOD < wait {
             runtime::sleep(LOOK_PERIOD).await;
             let news = self.ask(Draw { wish: 0, ..draw.clone() }).await;
             if !matches!(news, Drawn::After { .. }) {
                 return news;
             }
+            self.note_delay();
         }
         let left = wait.saturating_sub(began.elapsed());
         if !left.is_zero() {
             runtime::sleep(left).await;
         }
         drawn
+    }
+
+    fn note_delay(&self) {
+        self.allowances.table.lock().delayed_at = Some(runtime::now());
     }
 
     /// Without an answer, the work goes on. If it needs the leader too, it reports the failure itself.
@@ -278,7 +294,7 @@ impl Refill {
 impl Drop for Refill {
     fn drop(&mut self) {
         let mut table = self.allowances.table.lock();
-        *table = Table { keys: BTreeMap::new(), is_closed: true };
+        *table = Table { is_closed: true, ..Table::default() };
     }
 }
 
@@ -335,6 +351,7 @@ mod tests {
         let (allowances, leader, _task) = limited(Some(Drawn::After { amount: 1, wait_ms: u64::MAX }));
         let mut waiting = bill(&allowances, 1);
         assert!(runtime::timeout(60 * SECOND, &mut waiting).await.is_err());
+        assert!(allowances.delayed_at().is_some_and(|at| at.elapsed() < SECOND));
         *leader.0.lock() = Some(Drawn::Unlimited);
         runtime::timeout(SECOND, waiting).await.unwrap();
         assert!(!allowances.of(KEY).is_limited());
@@ -344,6 +361,7 @@ mod tests {
     async fn work_waits_neither_for_a_silent_leader_nor_for_a_task_that_has_ended() {
         let (allowances, _, task) = limited(None);
         runtime::timeout(ANSWER_MAX + SECOND, bill(&allowances, 1)).await.unwrap();
+        assert_eq!(allowances.delayed_at(), None, "an outage prolongs no call");
         let waiting = bill(&allowances, 1);
         assert!(!waiting.is_paid(), "the limit stays");
         drop(task);
