@@ -84,6 +84,7 @@ impl Core {
             if answer.claims.is_empty() {
                 break;
             }
+            let deadline = self.connection.prolong(deadline);
             exchange::recall(&self.connection, answer.claims, deadline).await?;
             answer = self.query_past_delegations(cred, &query, None, false, deadline).await?;
         }
@@ -138,7 +139,7 @@ impl Core {
             } else if delegations.is_empty() {
                 return Ok(answer);
             }
-            recalls.recall(&delegations, deadline).await?;
+            recalls.recall(&delegations, self.connection.prolong(deadline)).await?;
         }
     }
 
