@@ -36,6 +36,8 @@ pub(super) const GROUP_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(2), D
 /// is not derived from the usual time of an upload, because that time shows how slow the link is, not how
 /// long the servers need.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a member whose disk is far slower than the others is awaited once the write rule is met.
+const QUEUED_MAX: Duration = Duration::from_secs(10);
 
 /// The group of an attempt, and its members.
 pub(super) struct UploadTarget {
@@ -252,7 +254,9 @@ pub(super) async fn store(
             }
             if let Some(met_after) = met_after {
                 let is_early = began.elapsed() < met_after * SLOW_FACTOR;
-                if !silent.iter_mut().any(|to| keeps_up(shipment, to, pause, is_early)) {
+                let may_queue = is_early || began.elapsed() < met_after + QUEUED_MAX;
+                let is_busy = |to: &Leaving| may_queue && shipment.is_queued(to) && !shipment.is_slow(to);
+                if !silent.iter_mut().any(|to| is_busy(to) || keeps_up(shipment, to, pause, is_early)) {
                     return attempt.without(&silent, shipment);
                 }
             } else {
@@ -297,9 +301,6 @@ pub(super) async fn store(
 /// True if a member is worth another wait although the write rule is met. The members of a chunked block end
 /// at different times: one has more blocks before it, and another needs the whole block from the client.
 fn keeps_up(shipment: &Shipment<'_>, to: &mut Leaving, pause: Duration, is_early: bool) -> bool {
-    if shipment.is_queued(to) && !shipment.is_slow(to) {
-        return true;
-    }
     let Some(chunked) = &shipment.chunked else { return false };
     let of_chunks = chunked.is_coming(to.server.node, pause);
     !shipment.is_slow(to) && of_chunks.unwrap_or_else(|| is_early && to.is_coming(pause))
