@@ -10,8 +10,8 @@
 //! caller does the work itself.
 //!
 //! Short calls go to the disk at once, and take turns only if their threads are all busy. Long calls and
-//! background work wait in the `bulk_queue`, and have threads of their own. A wait counts towards no time
-//! limit, and the limit of a long call begins anew with each piece.
+//! background work wait in the `bulk_queue`, and have threads of their own. The time limit begins when a
+//! call leaves its queue, and anew with each piece, up to [`WHOLE_CALL_FACTOR`] times in all.
 //! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;
@@ -40,6 +40,9 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
 /// A call that runs or waits this long marks its directory as slow. The store then prefers other directories.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
+/// All pieces of a call together may take this multiple of its time limit. A disk that only trickles would
+/// otherwise stay in use, and its queue would take all threads of the store.
+const WHOLE_CALL_FACTOR: u32 = 6;
 
 /// The directory has not answered in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -336,7 +339,11 @@ impl IoPool {
         let is_unseen = self.watchdog().is_some_and(|watchdog| watchdog.is_silent());
         let mut state = shared.state.lock();
         let now = state.time.passed();
-        let is_late = |running: &Running| now.saturating_sub(running.moved) > running.job.patience();
+        let is_late = |running: &Running| {
+            let patience = running.job.patience();
+            now.saturating_sub(running.moved) > patience
+                || now.saturating_sub(running.began) > patience.saturating_mul(WHOLE_CALL_FACTOR)
+        };
         if state.is_silent || !(is_unseen || state.running.iter().any(is_late)) {
             // A call may have stalled, and no longer hold up the others.
             return shared.admit(&mut state);

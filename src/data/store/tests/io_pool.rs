@@ -4,7 +4,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use crate::store::demand::{DiskAccess, DiskDemand, DiskUser};
-use crate::store::io_pool::IoPool;
+use crate::store::io_pool::{IoPool, Silent};
 
 const LONG: Duration = Duration::from_secs(60);
 const READ: DiskDemand =
@@ -47,4 +47,18 @@ fn a_read_that_nobody_awaits_gets_no_further_piece() {
     drop(ticket);
     drop(release);
     assert!(!told.recv().unwrap());
+}
+
+#[test]
+fn a_disk_that_only_trickles_falls_silent() {
+    let pool = IoPool::new(1, None);
+    let trickling = pool.begin_for(READ, Duration::from_millis(100), |gate| {
+        for _ in 0..6000 {
+            gate.unwrap().next_piece(READ.len).ok()?;
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Some(())
+    });
+    assert!(matches!(pool.wait(trickling), Err(Silent) | Ok(None)));
+    assert!(pool.is_silent());
 }
