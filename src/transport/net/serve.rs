@@ -4,7 +4,7 @@
 //! Holds: requests in flight are limited for this connection and for the whole server, and those beyond are
 //! answered with Busy; a handler that panics fails only its own request; a bad frame ends only its own
 //! connection, and the peer is told why if possible; no handler outlives the connection. A request that a
-//! rate limit delays holds no permit meanwhile, and at most a few KiB.
+//! rate limit delays holds at most a few KiB meanwhile, and no permit unless its reply has a payload.
 //!
 //! A handler is first polled in the task that has read its frame, because most requests are answered from
 //! memory. If the handler has to wait, it stays in that task, the task of the connection. So when one event
@@ -592,9 +592,10 @@ impl<H: Handler> Callee<H> {
             let received = handler.brought_len(&request);
             let answer = handler.handle(&peer, request).await;
             stop(stopwatch, answer.as_ref().ok().map(|reply| received + reply.payload.len()));
-            let Some(delay) = delay else { return hold(answer, Admitted::Works(place)) };
-            drop(place);
-            delay.pass().await;
+            let answer = hold(answer, Admitted::Works(place));
+            if let Some(delay) = delay {
+                delay.pass().await;
+            }
             answer
         })
     }
