@@ -155,3 +155,16 @@ fn a_copy_to_very_slow_disks_causes_no_timeout_and_no_repair() {
     }
     assert_eq!(moved_len(&stage), DATA * LENS.iter().sum::<usize>(), "each block is written once");
 }
+
+/// The block needs a second at two servers, and 25 seconds at the third.
+#[test]
+fn a_writer_goes_on_without_a_disk_that_only_trickles() {
+    let mut stage = stage_with(&[], [4096, 4096, 160]);
+    let client = stage.client(0);
+    let took = stage.run(async move {
+        let began = runtime::now();
+        client.write("/f", vec![7; 4 * MIB]).await.unwrap();
+        began.elapsed()
+    });
+    assert!(took < Duration::from_secs(18), "the write took {took:?}");
+}
