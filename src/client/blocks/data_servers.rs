@@ -26,6 +26,7 @@ use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
 use super::read_rate::{self, ReadRate};
+use super::read_time::{ReadTime, averaged};
 use super::short_reads::{QUICK_MAX, ShortReads};
 use crate::connection::tokens::Tokens;
 use crate::connection::{Connection, Observer};
@@ -88,9 +89,9 @@ pub(super) enum Work {
 
 #[derive(Debug, Default)]
 struct Record {
-    /// Moving averages of the time that an exchange takes.
+    /// Moving average of the time that a put takes.
     put: Option<Duration>,
-    get: Option<Duration>,
+    get: ReadTime,
     /// Moving average of the number of bytes that a get returned; 0 before the first get.
     get_len: u32,
     avoid_until: Option<Instant>,
@@ -298,16 +299,13 @@ impl DataServer {
     pub(super) fn took(&self, work: Work, time: Duration) {
         self.answered();
         let mut record = self.record.lock();
-        if work == Work::Put {
-            record.full_until = None;
+        match work {
+            Work::Put => {
+                record.full_until = None;
+                record.put = Some(averaged(record.put, time));
+            }
+            Work::Get => record.get.note(time),
         }
-        let average = match work {
-            Work::Put => &mut record.put,
-            Work::Get => &mut record.get,
-        };
-        // The new time has a weight of one eighth: a series of slow answers changes the average, but a single
-        // one hardly does.
-        *average = Some(average.map_or(time, |old| old.mul_f32(0.875) + time.mul_f32(0.125)));
     }
 
     /// The usual time of an exchange of the kind `work`; `None` before the first such exchange.
@@ -315,8 +313,13 @@ impl DataServer {
         let record = self.record.lock();
         match work {
             Work::Put => record.put,
-            Work::Get => record.get,
+            Work::Get => record.get.usual(),
         }
+    }
+
+    /// See [`ReadTime::bid`].
+    pub(super) fn bid(&self, now: Instant) -> Duration {
+        self.record.lock().get.bid(now)
     }
 
     /// Records that the server took `time` for a short read of `len` bytes.
@@ -331,7 +334,7 @@ impl DataServer {
     pub(super) fn usual_for(&self, len: u32) -> Option<Duration> {
         let record = self.record.lock();
         let usual_len = record.get_len.max(1);
-        record.get.map(|usual| usual * len.max(usual_len) / usual_len)
+        record.get.usual().map(|usual| usual * len.max(usual_len) / usual_len)
     }
 
     /// Avoids the server for some seconds.
@@ -388,6 +391,9 @@ impl Awaited {
             read_rate.begin(runtime::now(), len);
             seen + read_rate.owed()
         });
+        if !is_long {
+            server.record.lock().get.ask(runtime::now());
+        }
         Self { server, len, due, sent, ends_at, seen }
     }
 

@@ -1,8 +1,9 @@
 //! Reads one block with hedged requests.
 //!
-//! The client first asks the nearest replica, or the one that it expects to finish first. If the answer is
-//! late, it asks another replica too, and takes the first good answer. To ask both at once would double the
-//! load, and to wait for a timeout would let one slow server stall every reader.
+//! The client first asks the nearest replica unless that is far slower than another, or else the one that it
+//! expects to finish first. If the answer is late, it asks another replica too, and takes the first good
+//! answer. To ask both at once would double the load, and to wait for a timeout would let one slow server
+//! stall every reader.
 //!
 //! `paced_read` calls [`Transfers::read_range`]. Holds: the result has exactly the requested length. The
 //! server has verified the bytes; a whole block is also compared with its extent's checksum. A silent server
@@ -26,12 +27,13 @@ use crate::wire::message::{DataReply, DataRequest};
 use super::data_servers::{Awaited, DataAnswer, DataServer, MOVING_GAP, MOVING_MAX, Urgency, Work};
 use super::fetches::Unread;
 use super::nearby::Distance;
+use super::read_rate::time_for;
 use super::transfers::Transfers;
 
 /// The hedge delay (the wait before a second replica is asked too) of a long read, and if the usual time of
 /// the first replica is unknown.
 const HEDGE_UNKNOWN: Duration = Duration::from_millis(500);
-/// Bounds of the hedge delay. Within these bounds, the delay is four times the first replica's usual time for
+/// Bounds of the hedge delay. Within these bounds, the delay is four times the best replica's usual time for
 /// a get. With a shorter delay, ordinary variation would cause second requests and double the load. With a
 /// longer delay, readers would wait needlessly.
 const HEDGE_MIN: Duration = Duration::from_millis(100);
@@ -40,11 +42,18 @@ const HEDGE_MAX: Duration = Duration::from_secs(1);
 const HEDGE_ACROSS: Duration = Duration::from_secs(2);
 /// Longest wait for a server that sends nothing.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each step of [`Distance`] counts like a queue of this length. So only a near server that is far behind
-/// sends a reader to other machines or racks.
+/// Each step of [`Distance`] counts like a queue of this length. So only a near server that is far behind, or
+/// far slower, sends a reader to other machines or racks.
 const DISTANCE_COST: Duration = Duration::from_secs(2);
 /// The bytes a second that servers are assumed to send before any is measured.
 const RATE_UNKNOWN: u64 = 1 << 30;
+/// A replica is far slower than another if it needs this multiple of the other's time, and this margin more.
+/// The margin keeps a reader from leaving its machine because of noise.
+const SLOWER_FACTOR: u32 = 4;
+const SLOWER_MARGIN: Duration = Duration::from_millis(5);
+/// A near server is compared with this rate while another replica was never measured. So a reader tries that
+/// replica only if the near one gives less than 16 MiB a second, which no sound disk does.
+const RATE_UNTRIED: u64 = 64 << 20;
 
 fn hedge_after(usual: Option<Duration>) -> Duration {
     usual.map_or(HEDGE_UNKNOWN, |usual| (usual * 4).clamp(HEDGE_MIN, HEDGE_MAX))
@@ -71,9 +80,13 @@ fn should_overtake(next: &DataServer, asked: &[Awaited], len: u32, waited: Durat
 }
 
 /// The expected time of a short read. `draw` (0 to 1023) distributes readers over servers that are alike.
-fn short_time(usual: Option<Duration>, draw: u64) -> Duration {
-    // A server of unknown speed counts as fast, so that the client tries every server once.
-    usual.unwrap_or(HEDGE_MIN / 100) * u32::try_from(512 + draw).unwrap_or(512) / 512
+fn short_time(usual: Duration, draw: u64) -> Duration {
+    usual * u32::try_from(512 + draw).unwrap_or(512) / 512
+}
+
+/// The distance that counts for a replica that needs `own` for a read, if the best one needs `best`.
+fn counted_distance(distance: Distance, own: Duration, best: Duration) -> Distance {
+    if own > best * SLOWER_FACTOR + SLOWER_MARGIN { Distance::Far } else { distance }
 }
 
 /// The rank of a replica that is expected to need `time`; replicas with a lower rank are asked first.
@@ -112,6 +125,30 @@ impl Transfers {
             || asked.iter().all(|to| self.is_across(to.server.node) || (to.server.is_avoided() && !is_coming))
     }
 
+    /// True if a reader would use `server` if it were the fastest.
+    fn is_rival(&self, map: &ClusterMap, server: &DataServer) -> bool {
+        map.data.get(&server.node).is_some_and(|n| matches!(n.state, NodeState::Up | NodeState::Draining))
+            && !server.is_avoided()
+            && !self.is_across(server.node)
+    }
+
+    /// The usual time of `server` for a short read, or less if one of the `others` shows that its disk could
+    /// be faster. `None` before its first answer.
+    fn fair_time(
+        &self,
+        map: &ClusterMap,
+        server: &DataServer,
+        others: &[Arc<DataServer>],
+    ) -> Option<Duration> {
+        let own = server.usual(Work::Get)?;
+        if own * 4 <= HEDGE_MIN {
+            return Some(own);
+        }
+        let rivals = others.iter().filter(|other| self.is_rival(map, other));
+        let best = rivals.filter_map(|other| other.usual(Work::Get)).min();
+        Some(best.map_or(own, |best| own.min(best + server.channel().round_trip())))
+    }
+
     /// The map for a read of `block`, once the client knows which servers are near.
     async fn map_for(&self, block: &BlockRef, deadline: Instant) -> Arc<ClusterMap> {
         let mut map = self.connection.map();
@@ -139,20 +176,37 @@ impl Transfers {
         let shard = block.shards().nth((offset / block.piece_len()) as usize);
         let keeper = shard.and_then(|shard| map.keeper(&shard)).map(|keeper| keeper.node);
         let members = map.members(block.group).filter(|n| n.state != NodeState::Removed);
-        let mut ranked = Vec::from_iter(members.map(|n| (n, self.data.get(map, n))));
-        // A server of unknown speed counts as one of the fastest, so that it gets measured.
-        let best = long_len.and_then(|_| ranked.iter().filter_map(|(_, server)| server.proven_rate()).max());
-        ranked.sort_by_cached_key(|(n, server)| {
-            let draw = self.data.draw(block.id, n.node);
-            let time = match long_len {
-                Some(len) => server.finish_in(len, server.proven_rate().or(best).unwrap_or(RATE_UNKNOWN)),
-                None => short_time(server.usual(Work::Get), draw),
+        let now = runtime::now();
+        // Each member comes with the time that it would need for this read if it had no other.
+        let mut ranked = Vec::from_iter(members.map(|n| {
+            let server = self.data.get(map, n);
+            let alone = match long_len {
+                Some(len) => time_for(len.into(), server.read_rate().rate().unwrap_or(RATE_UNTRIED)),
+                None => server.bid(now),
             };
-            let (class, time) = rank(n.state, server.is_avoided(), self.nearby.distance(map, n), time);
+            (n, server, alone)
+        }));
+        let rivals = ranked.iter().filter(|(_, server, _)| self.is_rival(map, server));
+        let best_alone = rivals.map(|(_, _, alone)| *alone).min();
+        // A server of unknown speed counts as one of the fastest, so that it gets measured.
+        let best =
+            long_len.and_then(|_| ranked.iter().filter_map(|(_, server, _)| server.proven_rate()).max());
+        ranked.sort_by_cached_key(|(n, server, alone)| {
+            let draw = self.data.draw(block.id, n.node);
+            let rate = long_len.and_then(|_| server.proven_rate());
+            let time = match long_len {
+                Some(len) => server.finish_in(len, rate.or(best).unwrap_or(RATE_UNKNOWN)),
+                None => short_time(*alone, draw),
+            };
+            let mut distance = self.nearby.distance(map, n);
+            if long_len.is_none() || rate.is_some() {
+                distance = counted_distance(distance, *alone, best_alone.unwrap_or(*alone));
+            }
+            let (class, time) = rank(n.state, server.is_avoided(), distance, time);
             let class = (!n.state.answers(), self.is_across(n.node), class);
-            (class, Some(n.node) != keeper, time, long_len.and_then(|_| server.proven_rate()).is_some(), draw)
+            (class, Some(n.node) != keeper, time, rate.is_some(), draw)
         });
-        ranked.into_iter().map(|(_, server)| server).collect()
+        ranked.into_iter().map(|(_, server, _)| server).collect()
     }
 
     /// Reads `len` bytes of a block from `offset` on, asking each replica once. If a replica is damaged and
@@ -231,7 +285,7 @@ impl Transfers {
     ) -> Result<Bytes, Unread> {
         let map = self.map_for(block, deadline).await;
         let is_long = urgency.is_long(len);
-        let mut waiting = self.replicas(&map, block, offset, is_long.then_some(len)).into_iter().peekable();
+        let mut waiting = self.replicas(&map, block, offset, is_long.then_some(len)).into_iter();
         let mut unread = Unread::default();
         let request = DataRequest::Get { block: *block, offset, len };
         let ask = |server: Arc<DataServer>| {
@@ -272,12 +326,14 @@ impl Transfers {
                         && (!is_coming || should_overtake(next, &silent, len, waited))
                 };
                 if (running.is_empty() || !patience.is_zero())
-                    && let Some(server) = waiting.next_if(is_due)
+                    && waiting.as_slice().first().is_some_and(is_due)
+                    && let Some(server) = waiting.next()
                 {
                     // Ask the next replica: no request is running, or the running ones have been silent or
                     // slow for too long.
                     waited = Duration::ZERO;
-                    let usual = if is_long { None } else { server.usual(Work::Get) };
+                    let usual =
+                        if is_long { None } else { self.fair_time(&map, &server, waiting.as_slice()) };
                     pause = hedge_after(usual) + server.lag(&self.connection);
                     patience = patience.max(deadline.saturating_duration_since(now).min(ATTEMPT_TIMEOUT));
                     silent.push(Awaited::new(server.clone(), len, is_long));
@@ -470,8 +526,19 @@ mod tests {
     }
 
     #[test]
+    fn a_local_replica_comes_first_unless_it_is_far_slower() {
+        let is_first = |own_micros, best_micros| {
+            let [own, best] = [own_micros, best_micros].map(Duration::from_micros);
+            let distance = counted_distance(Distance::Machine, own, best);
+            rank(NodeState::Up, false, distance, own) < rank(NodeState::Up, false, Distance::Far, best)
+        };
+        assert!(is_first(3000, 200) && is_first(30_000, 8000));
+        assert!(!is_first(10_000, 1000) && !is_first(80_000, 8000));
+    }
+
+    #[test]
     fn only_servers_that_are_alike_take_turns() {
-        let ms = |n| Some(Duration::from_millis(n));
+        let ms = Duration::from_millis;
         assert!(short_time(ms(3), 0) < short_time(ms(2), 1000));
         assert!(short_time(ms(1), 1023) < short_time(ms(10), 0));
     }

@@ -32,6 +32,7 @@ mod paced_read;
 mod policies;
 mod policy_cache;
 mod read_rate;
+mod read_time;
 mod relayed_upload;
 pub(super) mod sector_cache;
 pub(super) mod sent_once;

@@ -1,6 +1,7 @@
 //! Which data servers are near a client: those on its machine, and those in their failure domains.
 //!
-//! `download` asks them first. Holds: a slow name service delays only the first reads, and only a moment.
+//! `download` asks them first, unless they are far slower than others.
+//! Holds: a slow name service delays only the first reads, and only a moment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
