@@ -18,9 +18,9 @@ use crate::net::Channel;
 use crate::types::NodeAddress;
 use crate::wire::health::Severity;
 use crate::wire::message::{MetaRequest, Topic};
-use crate::wire::status::Activity;
 use crate::wire::status::sites::ClusterReport;
-use crate::wire::traffic::{ClientStatus, Rates};
+use crate::wire::status::{Activity, ActivityReport};
+use crate::wire::traffic::{ClientStatus, Latency, Rates};
 
 /// The headings of the rates, padded to the widest figures, so that the columns stay in place between
 /// updates.
@@ -29,7 +29,7 @@ const RATES: [&str; 4] = ["queries/s", "updates/s", "    read/s", "   write/s"];
 const FIGURES_WIDTH: usize = 52;
 /// The minimum width of a name, in columns, however narrow the terminal is.
 const NAME_WIDTH_MIN: usize = 20;
-/// The table of servers is shown only if at least this many lines remain for clients.
+/// The tables of servers and disks are each shown only if at least this many lines remain for clients.
 const CLIENT_LINES_MIN: usize = 5;
 
 #[derive(Clone, Debug, Args)]
@@ -113,13 +113,13 @@ fn redraw(lines: &[String], is_first: bool) -> String {
 async fn ask(
     channels: &[(NodeAddress, Channel)],
     order: Option<Column>,
-) -> Result<(ClusterReport, Activity), Failure> {
-    let first = status::report::<Activity>(channels, MetaRequest::Show(Topic::Activity));
+) -> Result<(ClusterReport, ActivityReport), Failure> {
+    let first = status::report::<ActivityReport>(channels, MetaRequest::Show(Topic::Activity));
     let (cluster, activity) = futures::join!(status::ask_with_sites(channels), first);
     let cluster = cluster?;
-    let mut activity = activity?;
+    let mut report = activity?;
     if let Some(column) = order {
-        activity.clients.sort_by(|a, b| match column {
+        report.activity.clients.sort_by(|a, b| match column {
             Column::Client => a.name.cmp(&b.name),
             Column::Age => a.since.cmp(&b.since),
             Column::Queries => b.rates.queries.total_cmp(&a.rates.queries),
@@ -128,21 +128,19 @@ async fn ask(
             Column::Write => b.rates.write_bytes.total_cmp(&a.rates.write_bytes),
         });
     }
-    Ok((cluster, activity))
+    Ok((cluster, report))
 }
 
 /// The lines of one update. The last line of the terminal stays free for the cursor.
-fn frame(cluster: &ClusterReport, activity: &Activity, width: Option<u16>, height: usize) -> Vec<String> {
+fn frame(cluster: &ClusterReport, report: &ActivityReport, width: Option<u16>, height: usize) -> Vec<String> {
+    let activity = &report.activity;
     let mut lines = summary(cluster, activity);
-    let servers = activity.servers.iter().map(|server| {
-        let name = text::shown(server.name.as_bytes());
-        [Cell::new(name)].into_iter().chain(figures(server.rates)).collect()
-    });
-    let servers = table(&[&["server     "], &RATES[..]].concat(), servers);
     // Four lines are needed besides the clients: an empty line, the header, a note, and the cursor's line.
     let room = |used: usize| height.saturating_sub(used + 4);
-    if room(lines.len() + servers.len()) >= CLIENT_LINES_MIN {
-        lines.extend(servers);
+    for section in [server_table(report), disk_table(report)] {
+        if room(lines.len() + section.len()) >= CLIENT_LINES_MIN {
+            lines.extend(section);
+        }
     }
     let shown = &activity.clients[..activity.clients.len().min(room(lines.len()))];
     let width = width.map_or(usize::MAX, usize::from);
@@ -170,12 +168,43 @@ fn summary(cluster: &ClusterReport, activity: &Activity) -> Vec<String> {
         lines.push(text::shown(format!("  {} [{}]", worst.what, worst.code_word()).as_bytes()));
     }
     let latency = activity.latency;
-    let times = [latency.query, latency.update, latency.read, latency.write]
-        .map(|micros| known(micros.map(|micros| format!("{:.2} ms", micros as f64 / 1000.0))));
+    let times = [latency.query, latency.update, latency.read, latency.write].map(millis);
     let rows = [("per second", figures(Some(activity.rates))), ("99 % within", times)];
     let rows = rows.into_iter().map(|(name, cells)| [Cell::new(name)].into_iter().chain(cells).collect());
     lines.extend(table(&["cluster", "  queries", "  updates", "      read", "     write"], rows));
     lines
+}
+
+/// The latency of a server is that of its slowest kind of request.
+fn server_table(report: &ActivityReport) -> Vec<String> {
+    let rows = report.activity.servers.iter().map(|server| {
+        let name = text::shown(server.name.as_bytes());
+        let Latency { query, update, read, write } =
+            report.latency_of(server).map(|latency| latency.requests).unwrap_or_default();
+        let slowest = millis(query.max(update).max(read).max(write));
+        [Cell::new(name)].into_iter().chain(figures(server.rates)).chain([slowest]).collect()
+    });
+    table(&[&["server     "], &RATES[..], &["99 % within"]].concat(), rows)
+}
+
+/// No lines if no server tells the latency of a disk.
+fn disk_table(report: &ActivityReport) -> Vec<String> {
+    let mut rows: Vec<Vec<Cell>> = Vec::new();
+    for server in &report.activity.servers {
+        for disk in report.latency_of(server).into_iter().flat_map(|latency| &latency.disks) {
+            let name = text::shown(format!("{} {}", server.name, disk.path).as_bytes());
+            let times = [disk.read, disk.write, disk.short_wait.max(disk.bulk_wait)].map(millis);
+            rows.push([Cell::new(name)].into_iter().chain(times).collect());
+        }
+    }
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    table(&["disk", "short read", "short write", "      wait"], rows.into_iter())
+}
+
+fn millis(micros: Option<u64>) -> Cell {
+    known(micros.map(|micros| format!("{:.2} ms", micros as f64 / 1000.0)))
 }
 
 fn client_table(clients: &[ClientStatus], now: i64, width: usize) -> Vec<String> {
@@ -235,7 +264,8 @@ mod tests {
         let clients = vec![ClientStatus { name, rates, ..Default::default() }; 50];
         let activity =
             Activity { clients, servers: vec![ServerActivity::default(); 6], ..Default::default() };
-        let frame = |width, height| frame(&ClusterReport::default(), &activity, width, height);
+        let report = ActivityReport::new(activity, Vec::new());
+        let frame = |width, height| frame(&ClusterReport::default(), &report, width, height);
         for (width, height) in [(80, 24), (200, 60), (40, 12), (1, 1)] {
             let lines = frame(Some(width), height);
             let fits = |line: &String| console::measure_text_width(line) <= width.into();

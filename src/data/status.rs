@@ -183,7 +183,12 @@ pub(super) async fn server_now(core: &DataCore) -> ServerReport {
         data: Some(data),
         ..ServerStatus::default()
     };
-    ServerReport::new(status, findings)
+    let mut report = ServerReport::new(status, findings);
+    for (path, times) in core.store.disk_times() {
+        report.disk_latency.push(times.latency(path.display().to_string(), runtime::now()));
+    }
+    report.links = core.server.links();
+    report
 }
 
 /// The status of a running server.

@@ -26,7 +26,7 @@ use crate::wire::status::clients::{Clients, Locks};
 use crate::wire::status::holdings::{Holdings, PastFiles, TrashStatus};
 use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
-    Activity, Files, History, PathStatus, ServerReport, StatusError, StatusSource, Usage,
+    ActivityReport, Files, History, PathStatus, ServerReport, StatusError, StatusSource, Usage,
 };
 
 /// Maximum number of requests that are handled at the same time. It exceeds the number of processors, because
@@ -239,7 +239,7 @@ async fn lookup(State(app): Shared, request: Request) -> Response {
 
 /// Who does what now: clients, servers, background work.
 #[utoipa::path(get, path = "/activity", tag = "status",
-    responses((status = 200, body = Activity), (status = 503, body = StatusError)))]
+    responses((status = 200, body = ActivityReport), (status = 503, body = StatusError)))]
 async fn activity(State(app): Shared) -> Response {
     report(app.source.report(Topic::Activity)).await
 }

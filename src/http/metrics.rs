@@ -1,10 +1,12 @@
 //! Metrics for Prometheus: the figures from the current status of a server.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::net::Exposition;
 use crate::types::{NodeId, NodeState};
 use crate::wire::health::{Finding, HealthCode};
+use crate::wire::measures::DiskLatency;
 use crate::wire::metric::{self, Kind};
 use crate::wire::status::holdings::Holdings;
 use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
@@ -35,6 +37,7 @@ pub(super) fn render(answered: &Answered, report: &ServerReport, cluster: Option
     }
     if let Some(data) = &server.data {
         of_data(&mut out, data);
+        of_disk_latency(&mut out, &report.disk_latency);
     }
     if let Some(ClusterReport { status, sites, findings }) = cluster {
         of_members(&mut out, status);
@@ -153,6 +156,19 @@ fn of_meta(out: &mut Out, meta: &MetaStatus) {
     out.value(metric::META_LEASE_FILL, &[], meta.lease_fill);
     out.value(metric::META_INODES, &[], meta.inode_count);
     out.value(metric::META_EPOCH, &[], meta.epoch);
+}
+
+fn of_disk_latency(out: &mut Out, disks: &[DiskLatency]) {
+    for DiskLatency { path, read, write, short_wait, bulk_wait, .. } in disks {
+        for (kind, micros) in
+            [("read", read), ("write", write), ("short_wait", short_wait), ("bulk_wait", bulk_wait)]
+        {
+            if let Some(micros) = *micros {
+                let seconds = Duration::from_micros(micros).as_secs_f64();
+                out.value(metric::DATA_LATENCY, &[("directory", path), ("kind", kind)], seconds);
+            }
+        }
+    }
 }
 
 fn of_data(out: &mut Out, data: &DataStatus) {

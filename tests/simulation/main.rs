@@ -59,6 +59,7 @@ mod shrink;
 mod single_losses;
 mod sites;
 mod sleepers;
+mod slow_disk_stories;
 mod slow_stories;
 mod slowness;
 mod space_stories;

@@ -548,7 +548,8 @@ fn golden_status_keys() {
     let site = sites::SiteStatus { name: String::new(), nodes: vec![NodeId(1)] };
     let both = sites::SitesStatus { sites: vec![site], tie_breakers: vec![NodeId(1)], ..Default::default() };
     let findings = vec![Finding::new(HealthCode::DiskFailed, "bad", "mend").on([NodeId(1)]).causing("worse")];
-    let server = ServerReport { status: server, findings: findings.clone() };
+    let disk_latency = vec![crate::wire::measures::DiskLatency::default()];
+    let server = ServerReport { status: server, findings: findings.clone(), disk_latency, links: Vec::new() };
     let cluster = sites::ClusterReport { status: cluster, sites: Some(both), findings };
     let path = PathStatus {
         servers: vec![ServerAddress::default()],

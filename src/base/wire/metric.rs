@@ -76,6 +76,7 @@ metrics! {
     DATA_TOTAL = "pohmelfs_data_directory_total_bytes", Gauge, "Size of a directory's filesystem; label: directory.";
     DATA_FREE = "pohmelfs_data_directory_free_bytes", Gauge, "Bytes that new blocks may still take; label: directory.";
     DATA_DIRECTORY_OK = "pohmelfs_data_directory_ok", Gauge, "1 if a directory works, else 0; label: directory.";
+    DATA_LATENCY = "pohmelfs_data_directory_latency_seconds", Gauge, "Mean time of a directory's last short calls, or of the wait for it; absent while idle; labels: directory, kind (read, write, short_wait, bulk_wait).";
     DATA_BLOCKS = "pohmelfs_data_blocks", Gauge, "Blocks stored, each counted once.";
     DATA_READS = "pohmelfs_data_reads_total", Counter, "Read requests answered.";
     DATA_READ_BYTES = "pohmelfs_data_read_bytes_total", Counter, "Bytes read.";

@@ -22,6 +22,8 @@ mod hello;
 pub mod history;
 #[doc(hidden)]
 pub mod limits;
+#[doc(hidden)]
+pub mod measures;
 pub mod members;
 pub mod message;
 pub mod metric;

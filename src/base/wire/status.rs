@@ -41,6 +41,8 @@ pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, p
 pub use reports::{
     Activity, EntryStatus, Files, History, HistoryPoint, LackingFile, ServerActivity, Share, Usage,
 };
+#[doc(hidden)]
+pub use reports::{ActivityReport, ServerLatency};
 pub use source::{StatusError, StatusSource, report_in, report_reply};
 #[doc(hidden)]
 pub use space::Disks;

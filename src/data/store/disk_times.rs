@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::demand::{DiskAccess, DiskDemand, DiskUser};
 use crate::runtime::Instant;
+use crate::wire::measures::{DiskLatency, Sum};
 
 /// A new time has one part in so many of the mean.
 const WEIGHT: u32 = 8;
@@ -38,11 +39,25 @@ pub struct DiskTimes {
     pub short_wait: RecentTime,
     /// The wait of longer ones for their turn. Background work does not count.
     pub bulk_wait: RecentTime,
+    /// Short reads and writes with their microseconds. Each counts only from the end of the call before it,
+    /// so that a queue in the kernel does not make a disk look slow.
+    reads: Sum,
+    writes: Sum,
+    /// When the last read or write ended.
+    ended: Option<Instant>,
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 impl RecentTime {
+    fn is_recent(&self, now: Instant) -> bool {
+        self.at.is_some_and(|at| now.saturating_duration_since(at) < LIFE)
+    }
+
     fn note(&mut self, time: Duration, now: Instant) {
-        *self = if self.at.is_some_and(|at| now.saturating_duration_since(at) < LIFE) {
+        *self = if self.is_recent(now) {
             Self { mean: (self.mean * (WEIGHT - 1) + time) / WEIGHT, count: self.count + 1, at: Some(now) }
         } else {
             Self { mean: time, count: 1, at: Some(now) }
@@ -51,15 +66,31 @@ impl RecentTime {
 }
 
 impl DiskTimes {
+    /// The times as the status shows them.
+    pub(crate) fn latency(&self, path: String, now: Instant) -> DiskLatency {
+        let recent = |time: RecentTime| time.is_recent(now).then(|| micros(time.mean));
+        DiskLatency {
+            path,
+            read: recent(self.short_read),
+            write: recent(self.short_write),
+            short_wait: recent(self.short_wait),
+            bulk_wait: recent(self.bulk_wait),
+            reads: self.reads,
+            writes: self.writes,
+        }
+    }
+
     /// Notes a call that was queued at `queued`, and ran from `began` until `now`.
     pub(super) fn note(&mut self, demand: DiskDemand, queued: Instant, began: Instant, now: Instant) {
-        let service = match demand.access {
-            DiskAccess::DirectRead | DiskAccess::CachedRead => &mut self.short_read,
-            DiskAccess::Write => &mut self.short_write,
+        let (service, sum) = match demand.access {
+            DiskAccess::DirectRead | DiskAccess::CachedRead => (&mut self.short_read, &mut self.reads),
+            DiskAccess::Write => (&mut self.short_write, &mut self.writes),
             DiskAccess::WriteBack | DiskAccess::Other => return,
         };
+        let turn = self.ended.replace(now).map_or(began, |ended| ended.max(began));
         if demand.is_short() {
             service.note(now.saturating_duration_since(began), now);
+            sum.add(Sum { count: 1, amount: micros(now.saturating_duration_since(turn)) });
         }
         if demand.user != DiskUser::Background {
             let wait = if demand.is_short() { &mut self.short_wait } else { &mut self.bulk_wait };
@@ -84,6 +115,7 @@ mod tests {
         let means =
             [times.short_read, times.short_write, times.short_wait, times.bulk_wait].map(|of| of.mean);
         assert_eq!(means, [ms(9), ms(0), ms(100), ms(500)]);
+        assert_eq!(times.reads, Sum { count: 2, amount: 16_000 }, "the second read was behind the first");
         times.note(read, at + 2 * LIFE, at + 2 * LIFE, at + 2 * LIFE + ms(1));
         assert_eq!((times.short_read.mean, times.short_read.count), (ms(1), 1));
     }

@@ -59,6 +59,13 @@ impl SimulatedQueue {
     pub(super) async fn spend(&self, disk: &dyn Disk, demand: DiskDemand) {
         let number = self.next_number();
         let queued = now();
+        if demand.passes() && demand.access.is_read() {
+            // A thread finishes and notes a short read even if its caller has left.
+            let until = disk.book(number, demand.len).unwrap_or(queued);
+            self.state.lock().times.note(demand, queued, queued, until);
+            runtime::sleep_until(until).await;
+            return;
+        }
         let mut began = queued;
         let mut place = None;
         if !demand.passes() {

@@ -10,18 +10,28 @@ const hostOf = (server) => server.address.replace(/:\d+$/, "").replace(/^\[|\]$/
 
 const diskWorks = ({ state }) => state.startsWith("ok") || state.startsWith("full");
 
-function noteDisks({ servers }) {
+// The latency of each server that has just answered, and of its disks, by its id.
+let latencyOf = new Map();
+
+// Names the times that are known, such as "read 2 ms, write 9 ms".
+const namedTimes = (times) =>
+  Object.entries(times).filter(([, time]) => typeof time === "number").map(([name, time]) => `${name} ${micros(time)}`).join(", ");
+
+function noteDisks({ servers, latencies = [] }) {
+  latencyOf = new Map(latencies.map((latency) => [latency.node, latency]));
   for (const known of lastDisks.values()) known.isOld = true;
   for (const { node, disks } of servers) if (disks?.length) lastDisks.set(node, { disks, at: Date.now() });
   if (cluster) showMachines(cluster);
 }
 
-function diskRow({ path, state, total, free }) {
+function diskRow({ path, state, total, free }, { read, write, short_wait, bulk_wait } = {}) {
+  const wait = Math.max(short_wait ?? 0, bulk_wait ?? 0) || null;
   const word = state.split(":")[0].replace("ok, ", "");
   const works = diskWorks({ state });
   const isTight = total > 0 && 1 - free / total >= DISK_NEARLY_FULL;
   const row = el("div", isTight ? "disk tight" : "disk",
     el("span", "mono grow", path || "metadata"),
+    el("span", "", namedTimes({ read, write, wait })),
     word === "ok" ? "" : pill(works ? "degraded" : "down", word),
     works && total > 0 ? bar(total - free, total, `${bytes(free)} free of ${bytes(total)}`) : "");
   return Object.assign(row, { title: state });
@@ -30,10 +40,12 @@ function diskRow({ path, state, total, free }) {
 function serverBox({ node, name, state, tier, runs, total, free }) {
   // Until a data server reports its disks, the cluster knows only their sum.
   const { disks, at, isOld } = lastDisks.get(node) ?? { disks: total ? [{ path: "all disks", state: "ok", total, free }] : [] };
-  const remarks = [tier === "fast" && "fast tier", isOld && `seen ${age(at)} ago`].filter(Boolean);
+  const latency = latencyOf.get(node);
+  const times = namedTimes(latency?.requests ?? {});
+  const remarks = [tier === "fast" && "fast tier", times && `99 % within: ${times}`, isOld && `seen ${age(at)} ago`].filter(Boolean);
   return el("div", runs ? "server" : "server away",
     el("div", "heading", el("span", "", `${name || node} `, el("small", "", remarks.join(", "))), pill(state)),
-    ...disks.map(diskRow));
+    ...disks.map((disk) => diskRow(disk, latency?.disks.find(({ path }) => path === disk.path))));
 }
 
 // A domain that is only the name of a server on the machine says nothing.

@@ -16,6 +16,7 @@ mod lags;
 mod lookup;
 mod members;
 mod observed;
+mod outliers;
 mod packing;
 mod path_walk;
 mod peer_observations;
@@ -24,6 +25,7 @@ mod redundancy;
 mod reports;
 mod risks;
 mod sites;
+mod slow_parts;
 mod survey;
 mod tiers;
 mod usage;
@@ -362,7 +364,9 @@ impl MetaStatusSource {
             meta: Some(meta),
             ..ServerStatus::default()
         };
-        ServerReport::new(status, self.own_findings(&map, is_founded))
+        let mut report = ServerReport::new(status, self.own_findings(&map, is_founded));
+        report.links = self.listener.get().map(Server::links).unwrap_or_default();
+        report
     }
 
     /// If this server is a member but the other servers do not reach it, returns the reason.

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::history::{Recorder, STEP};
 use super::lookup::{lookup, unavailable, unreadable};
+use super::slow_parts::SlowParts;
 use super::survey::{SurveyAnswer, Surveyor, activity};
 use super::{MetaStatusSource, usage};
 use crate::types::{Cookie, Cred, FileKind, FsError, InodeId, Listed, NodeId, Query, QueryReply};
@@ -18,7 +19,8 @@ use crate::wire::RpcError;
 use crate::wire::health::Finding;
 use crate::wire::message::Topic;
 use crate::wire::status::{
-    EntryStatus, Files, History, ServerReport, StatusError, Usage, kind_word, percent_encode,
+    ActivityReport, EntryStatus, Files, History, ServerLatency, ServerReport, StatusError, Usage, kind_word,
+    percent_encode,
 };
 use crate::{namespace, operator_notes, runtime};
 
@@ -36,17 +38,20 @@ pub(super) struct Reports {
     /// The survey behind the newest point of the history.
     sampled: Mutex<Arc<[SurveyAnswer]>>,
     recorder: Mutex<Recorder>,
+    slow_parts: Mutex<SlowParts>,
     walking: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Reports {
     /// The notes of the metadata servers in `meta`, and of the data servers that answered when the history
-    /// was last sampled.
+    /// was last sampled. The notes about slow disks and lossy links follow.
     pub(super) fn notes(&self, meta: &[&ServerReport]) -> Vec<Finding> {
         let sampled = self.sampled.lock();
         let answered = sampled.iter().filter_map(|answer| answer.status.as_ref().ok());
         let data = answered.filter(|report| report.status.data.is_some());
-        operator_notes::together(meta.iter().copied().chain(data))
+        let mut notes = operator_notes::together(meta.iter().copied().chain(data));
+        notes.extend(self.slow_parts.lock().notes());
+        notes
     }
 }
 
@@ -56,7 +61,10 @@ impl MetaStatusSource {
         match topic {
             Topic::Activity => {
                 let sessions = self.parts.state.read(namespace::sessions).map_err(unreadable)?;
-                json(&activity(&self.survey().await, &sessions, at))
+                let answers = self.survey().await;
+                let reports = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
+                let latencies = reports.map(ServerLatency::from).collect();
+                json(&ActivityReport::new(activity(&answers, &sessions, at), latencies))
             }
             Topic::History => json(&self.reports.recorder.lock().history(at)),
             Topic::Files { path, after } => json(&self.files(path, after).await?),
@@ -94,6 +102,8 @@ impl MetaStatusSource {
     async fn sample(&self, span: Option<Duration>) {
         let answers = self.survey().await;
         *self.reports.sampled.lock() = answers.clone();
+        let reports = Vec::from_iter(answers.iter().filter_map(|answer| answer.status.as_ref().ok()));
+        self.reports.slow_parts.lock().step(&reports);
         let space = self.cluster_now().await.status.totals;
         let servers = answers.iter().filter_map(SurveyAnswer::told);
         let mut recorder = self.reports.recorder.lock();

@@ -65,6 +65,9 @@ pub(super) trait Side {
     /// far. `_streams` is true if a part of a long frame has arrived since the last call.
     fn moved(&mut self, _delivered: u64, _streams: bool) {}
 
+    /// Called every few seconds.
+    fn tick(&mut self, _pipe: &Pipe) {}
+
     /// Polls the handlers that run in the task of the link. Returns `Ready` if they have pushed a frame.
     fn poll(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Pending
@@ -298,6 +301,7 @@ impl BufferedLink {
                     side.moved(self.delivered, std::mem::take(&mut self.streams));
                 }
                 Event::Tick => {
+                    side.tick(&self.pipe);
                     if !self.writing.is_empty() && !side.follows_progress() {
                         self.look(outbox);
                     }

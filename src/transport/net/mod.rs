@@ -25,6 +25,7 @@ mod handshake_limit;
 mod keys;
 mod link;
 mod local;
+mod losses;
 mod meter;
 mod older_clients;
 mod one_cluster;

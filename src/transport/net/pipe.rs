@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use rustls::Connection;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
 
 use super::socket;
 use super::stream::{ReadHalf, Stream, WriteHalf};
@@ -102,6 +103,11 @@ impl Pipe {
     /// include the small overhead of the records.
     pub(super) fn unacknowledged(&self) -> u64 {
         self.write.unacknowledged()
+    }
+
+    /// The socket, if it is a TCP socket.
+    pub(super) fn tcp(&self) -> Option<&TcpStream> {
+        if let WriteHalf::Tcp(half) = &self.write { Some(half.as_ref()) } else { None }
     }
 
     /// Sets how long the peer may acknowledge nothing.

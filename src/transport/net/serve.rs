@@ -41,6 +41,7 @@ use super::handshake::{self, Failed, Shown};
 use super::handshake_limit::HandshakeSlot;
 use super::keys::Key;
 use super::link::{Broken, BufferedLink, Side};
+use super::losses::TcpCounts;
 use super::meter::{Account, Stopwatch};
 use super::older_clients::{Hold, OlderClient};
 use super::outbox::Outbox;
@@ -189,6 +190,7 @@ pub(super) async fn connection<H: Handler>(
         credits: credits as usize,
         version,
         read_at: None,
+        tcp_counts: TcpCounts::default(),
     };
     // Dropping `run` loses nothing: all state is in the link.
     let broken = tokio::select! {
@@ -432,6 +434,8 @@ struct Callee<H> {
     version: u16,
     /// When the frames of this batch were read: the clock is read once for all of them.
     read_at: Option<Instant>,
+    /// What the kernel had counted at the last tick.
+    tcp_counts: TcpCounts,
 }
 
 /// The handlers end with the connection, however it ends.
@@ -466,6 +470,12 @@ impl<H: Handler> Side for Callee<H> {
         let read_at = *self.read_at.get_or_insert_with(now);
         let deadline = read_at + Duration::from_millis(header.deadline_ms.into());
         self.start(header, Request { kind: header.kind, meta, payload, deadline })
+    }
+
+    fn tick(&mut self, pipe: &Pipe) {
+        if let Some(stream) = pipe.tcp() {
+            self.shared.losses.look(stream, &mut self.tcp_counts, now());
+        }
     }
 
     fn batch_end(&mut self) {

@@ -19,6 +19,7 @@ use crate::types::limits::Cost;
 use crate::types::{ClusterId, NodeAddress};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
 use crate::wire::health::Finding;
+use crate::wire::measures::LinkLoss;
 use crate::wire::traffic::Traffic;
 use crate::wire::{Hello, RpcError};
 
@@ -27,6 +28,7 @@ use super::allowances::Allowances;
 use super::callers::{Callers, PeerInfo};
 use super::handshake_limit::HandshakeLimit;
 use super::keys::Key;
+use super::losses::Losses;
 use super::meter::Meter;
 use super::pipe::Pipe;
 use super::request_limits::{CallerAddresses, Seat};
@@ -179,6 +181,7 @@ pub(super) struct ServerShared {
     pub(super) allowances: Arc<Allowances>,
     pub(super) callers: Callers,
     pub(super) meter: Arc<Meter>,
+    pub(super) losses: Losses,
 }
 
 /// A guard that adds one to a counter, and subtracts one when the guard is dropped.
@@ -238,6 +241,7 @@ impl Server {
             allowances: Arc::new(Allowances::for_older_clients()),
             callers: Callers::default(),
             meter: Arc::new(Meter::new()),
+            losses: Losses::default(),
         });
         tasks.spawn("net-listener", accept(listener, shared.clone(), Arc::new(handler), tasks.clone()));
         let server = Self { local, shared };
@@ -291,6 +295,13 @@ impl Server {
     #[doc(hidden)]
     pub fn keys_in_use(&self) -> Vec<crate::wire::status::KeyStatus> {
         self.key().map(|key| self.shared.callers.keys(key)).unwrap_or_default()
+    }
+
+    /// The loss on the links to the callers of this server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn links(&self) -> Vec<LinkLoss> {
+        self.shared.losses.links()
     }
 
     /// The counts and rates of the requests that clients send to this server.

@@ -223,6 +223,10 @@ codes! {
     FewReplicas = "few-replicas", Note;
     /// Data servers share a disk.
     SharedDisk = "shared-disk", Note;
+    /// A disk of a data server is far slower than the other disks.
+    DiskSlow = "disk-slow", Note;
+    /// Links of servers lose far more packets than the other links.
+    LinkLossy = "link-lossy", Note;
     /// No dump of the metadata is recent.
     DumpOverdue = "dump-overdue", Note;
     /// Old blocks of rewritten files are retained for dumps.

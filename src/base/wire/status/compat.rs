@@ -10,6 +10,7 @@ use super::sites::{ClusterReport, SitesStatus};
 use super::{ClusterStatus, Health, HealthReason, ServerReport, ServerStatus, TroubleStatus};
 use crate::types::NodeId;
 use crate::wire::health::{Finding, HealthCode, Severity};
+use crate::wire::measures::{DiskLatency, LinkLoss};
 
 /// The first phrase that fits decides, among the codes of the right severity. `*` stands for any text.
 /// Sentences that quote an error come first, because the error may contain another phrase.
@@ -173,15 +174,25 @@ impl From<ServerStatus> for ServerReport {
         let troubles = status.troubles.iter().map(|told| of_trouble(told.node, &told.what, &told.hint));
         let notes = status.meta.iter().flat_map(|meta| &meta.notes).chain(&status.key_notes);
         let findings = troubles.chain(notes.map(|note| of_note(note))).collect();
-        Self { status, findings }
+        Self { status, findings, disk_latency: Vec::new(), links: Vec::new() }
     }
 }
 
 impl<'de> Deserialize<'de> for ServerReport {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let Received { status, findings } = Received::deserialize(from)?;
+        #[derive(Deserialize)]
+        struct WithMeasures {
+            #[serde(flatten)]
+            status: ServerStatus,
+            #[serde(default)]
+            disk_latency: Vec<DiskLatency>,
+            #[serde(default)]
+            links: Vec<LinkLoss>,
+        }
+        let Received { status: WithMeasures { status, disk_latency, links }, findings } =
+            Received::deserialize(from)?;
         Ok(match findings {
-            Some(findings) => Self { status, findings },
+            Some(findings) => Self { status, findings, disk_latency, links },
             None => status.into(),
         })
     }

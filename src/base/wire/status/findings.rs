@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 use super::sites::{ClusterReport, SitesStatus};
 use super::{ClusterStatus, Health, HealthReason, ServerStatus, TroubleStatus};
 use crate::wire::health::{Finding, HealthCode, Severity};
+use crate::wire::measures::{DiskLatency, LinkLoss};
 use crate::wire::message::Trouble;
 
 /// What one server says about itself, with its findings.
@@ -21,6 +22,10 @@ pub struct ServerReport {
     pub status: ServerStatus,
     /// Its troubles and notes, with their codes.
     pub findings: Vec<Finding>,
+    /// The latency of each directory of a data server.
+    pub disk_latency: Vec<DiskLatency>,
+    /// The loss on the links to its callers.
+    pub links: Vec<LinkLoss>,
 }
 
 impl ServerReport {
@@ -36,7 +41,7 @@ impl ServerReport {
                 meta.notes.push(finding.to_string());
             }
         }
-        Self { status, findings }
+        Self { status, findings, disk_latency: Vec::new(), links: Vec::new() }
     }
 
     /// Its first finding with this code.

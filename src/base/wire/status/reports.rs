@@ -6,8 +6,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{AttrStatus, DirectoryStatus, PathStatus, ServerRole, WorkerStatus};
+use super::{AttrStatus, DirectoryStatus, PathStatus, ServerReport, ServerRole, WorkerStatus};
 use crate::types::NodeId;
+use crate::wire::measures::DiskLatency;
 use crate::wire::traffic::{ClientStatus, Latency, Rates};
 
 /// The current activity of clients and servers: `GET /activity`, `pohmelfs top`.
@@ -47,6 +48,56 @@ pub struct ServerActivity {
     pub node: Option<NodeId>,
     /// The directories of a data server, or the disk of a metadata server, which has an empty path.
     pub disks: Vec<DirectoryStatus>,
+}
+
+/// The activity, with the latency of each server and disk.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ActivityReport {
+    /// The keys that every release has.
+    #[serde(flatten)]
+    pub activity: Activity,
+    /// The servers that have answered.
+    #[serde(default)]
+    pub latencies: Vec<ServerLatency>,
+}
+
+impl ActivityReport {
+    /// Joins the parts.
+    #[must_use]
+    pub const fn new(activity: Activity, latencies: Vec<ServerLatency>) -> Self {
+        Self { activity, latencies }
+    }
+
+    /// The latency of one of the servers, if it has answered.
+    #[must_use]
+    pub fn latency_of(&self, server: &ServerActivity) -> Option<&ServerLatency> {
+        self.latencies.iter().find(|latency| Some(latency.node) == server.node)
+    }
+}
+
+/// How fast one server and its disks answer now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ServerLatency {
+    /// Its id.
+    #[schema(value_type = u64)]
+    pub node: NodeId,
+    /// The latency of its requests over the last few seconds.
+    pub requests: Latency,
+    /// The directories of a data server.
+    pub disks: Vec<DiskLatency>,
+}
+
+impl From<&ServerReport> for ServerLatency {
+    fn from(report: &ServerReport) -> Self {
+        let requests = report.status.traffic.as_ref().map(|traffic| traffic.recent.latency());
+        Self {
+            node: report.status.node,
+            requests: requests.unwrap_or_default(),
+            disks: report.disk_latency.clone(),
+        }
+    }
 }
 
 /// Load and space of the cluster over time: `GET /history`.
