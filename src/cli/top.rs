@@ -4,6 +4,8 @@
 //! no old figures stay on the screen when the cluster stops answering. The command sets no mode of the
 //! terminal, so any signal may end it.
 
+mod consumers;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use comfy_table::Cell;
 use console::{Term, truncate_str};
 use indicatif::HumanBytes;
 
+use self::consumers::Section;
 use super::status::{self, known};
 use super::{Failure, Global, text};
 use crate::net::Channel;
@@ -35,6 +38,7 @@ const CLIENT_LINES_MIN: usize = 5;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Written bytes count once for each replica. Hits in a client's caches are not counted.
+With an admin's key, a last table names the busiest users, programs and access keys.
 
 Examples:
   pohmelfs top                          until Ctrl-C
@@ -50,7 +54,7 @@ pub(super) struct TopArgs {
     /// Sort the clients by this column; default: the busiest first
     #[arg(long, ignore_case = true, value_name = "COLUMN")]
     sort: Option<Column>,
-    /// Print each update as one line of JSON, as `GET /activity` does
+    /// Print each update as one line of JSON, as `GET /activity` and `GET /consumers` do
     #[arg(long)]
     json: bool,
 }
@@ -71,11 +75,15 @@ fn pause(given: &str) -> Result<Duration, String> {
 }
 
 pub(super) async fn run(global: &Global, args: &TopArgs) -> Result<ExitCode, Failure> {
-    let channels = status::channels(&global.servers()?, global.key()?.as_ref());
+    let servers = global.servers()?;
+    let key = global.key()?;
+    let channels = status::channels(&servers, key.as_ref());
     let can_redraw = !args.json && args.count != Some(1) && !std::env::var("TERM").is_ok_and(|t| t == "dumb");
     for round in 1.. {
         let is_last = args.count == Some(round);
         let answer = ask(&channels, args.sort).await;
+        let section =
+            if answer.is_ok() { Section::ask(&channels, key.as_ref()).await } else { Section::default() };
         let size = Term::stdout().size_checked();
         let screen = if can_redraw { size } else { None };
         match (answer, screen) {
@@ -86,13 +94,16 @@ pub(super) async fn run(global: &Global, args: &TopArgs) -> Result<ExitCode, Fai
                 text::print(&format!("\x1b[H\x1b[J{why}\nasking again; Ctrl-C ends\n"))?;
             }
             (Ok((_, activity)), _) if args.json => {
-                text::print(&(serde_json::to_string(&activity).map_err(Failure::new)? + "\n"))?;
+                text::print(&section.json_with(&activity)?)?;
             }
             (Ok((cluster, activity)), Some((height, width))) => {
-                text::print(&redraw(&frame(&cluster, &activity, Some(width), height.into()), round == 1))?;
+                let rest = |height| frame(&cluster, &activity, Some(width), height);
+                text::print(&redraw(&section.below(rest, Some(width), height.into()), round == 1))?;
             }
             (Ok((cluster, activity)), None) => {
-                let lines = frame(&cluster, &activity, size.map(|(_, width)| width), usize::MAX);
+                let width = size.map(|(_, width)| width);
+                let lines =
+                    section.below(|height| frame(&cluster, &activity, width, height), width, usize::MAX);
                 text::print(&(lines.join("\n") + if is_last { "\n" } else { "\n\n" }))?;
             }
         }

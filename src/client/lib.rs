@@ -29,6 +29,7 @@ mod calls;
 mod coherence;
 mod compat;
 mod connection;
+mod consumer_meter;
 mod core;
 mod error;
 #[doc(hidden)]
@@ -89,6 +90,8 @@ pub use self::coherence::leases::kernel::Kernel;
 pub use self::coherence::leases::kernel_ttl::SLACK;
 #[doc(hidden)]
 pub use self::coherence::updates::pending::on_behalf;
+#[doc(hidden)]
+pub use self::consumer_meter::ConsumerMeter;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;

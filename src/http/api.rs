@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use utoipa::{OpenApi, ToSchema};
 
 use super::answer::{code, error, json, refuse, text};
+use super::login::Audience;
 use super::origins::WebOrigins;
 use super::{docs, login, metrics, page};
 use crate::net::Key;
@@ -23,6 +24,7 @@ use crate::types::Cookie;
 use crate::wire::PageTopic;
 use crate::wire::message::Topic;
 use crate::wire::status::clients::{Clients, Locks};
+use crate::wire::status::consumers::Consumers;
 use crate::wire::status::holdings::{Holdings, PastFiles, TrashStatus};
 use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
@@ -62,6 +64,7 @@ pub(super) fn router(source: Arc<dyn StatusSource>, lists_files: bool, key: Opti
         origins: WebOrigins::default(),
         lists_files,
     });
+    let admins = axum::middleware::from_fn_with_state((key.clone(), Audience::Admins), login::guard);
     Router::new()
         .route("/lookup", get(lookup))
         .route("/files", get(files))
@@ -71,9 +74,10 @@ pub(super) fn router(source: Arc<dyn StatusSource>, lists_files: bool, key: Opti
         .route("/snapshot", get(snapshot))
         .route("/clients", get(clients))
         .route("/locks", get(locks))
-        // The routes above show names of files or keys, so they may need a login token. The routes below need
-        // none.
-        .route_layer(axum::middleware::from_fn_with_state(key, login::guard))
+        // The routes above show names of files or keys, so they may need a login token. Of the routes below,
+        // only the first needs one.
+        .route_layer(axum::middleware::from_fn_with_state((key, Audience::Readers), login::guard))
+        .route("/consumers", get(consumers).route_layer(admins))
         .route("/", get(status_page))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
@@ -161,6 +165,7 @@ fn known_path(path: &str) -> &'static str {
         "/snapshot",
         "/clients",
         "/locks",
+        "/consumers",
         "/metrics",
         "/openapi.json",
         "/docs",
@@ -327,6 +332,13 @@ async fn locks(State(app): Shared, request: Request) -> Response {
     .await
 }
 
+/// The busiest users, programs and access keys. With keys, this needs the token of an admin's key.
+#[utoipa::path(get, path = "/consumers", tag = "namespace",
+    responses((status = 200, body = Consumers), (status = 503, body = StatusError)))]
+async fn consumers(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |_| Ok(app.source.page(PageTopic::Consumers))).await
+}
+
 /// A report that lists names of files. `ask` parses the query.
 async fn report_names<'a>(
     app: &App,
@@ -454,7 +466,7 @@ fn after_of(query: &str) -> Result<Cookie, &'static str> {
         description = "Status of a POHMELFS server and of its cluster. Everything is read-only. \
                        Errors are JSON: code, error, hint."
     ),
-    paths(healthz, readyz, status, cluster, activity, history, lookup, files, usage, holdings, trash, snapshot, clients, locks, prometheus, openapi_json, docs_page, status_page),
+    paths(healthz, readyz, status, cluster, activity, history, lookup, files, usage, holdings, trash, snapshot, clients, locks, consumers, prometheus, openapi_json, docs_page, status_page),
     tags(
         (name = "health", description = "For load balancers and orchestrators"),
         (name = "status", description = "For people and dashboards"),

@@ -12,8 +12,16 @@ use super::answer::{code, refuse};
 use super::listener::Privacy;
 use crate::net::Key;
 
+/// Whose token a route needs.
+#[derive(Clone, Copy)]
+pub(super) enum Audience {
+    /// That of any key which sees all files.
+    Readers,
+    Admins,
+}
+
 pub(super) async fn guard(
-    State(key): State<Option<Key>>,
+    State((key, audience)): State<(Option<Key>, Audience)>,
     ConnectInfo(privacy): ConnectInfo<Privacy>,
     request: Request,
     next: Next,
@@ -23,7 +31,11 @@ pub(super) async fn guard(
         let hint = "use https:// with the same host and port";
         return refuse(StatusCode::FORBIDDEN, code::NEEDS_TLS, "names of files are sent only over TLS", hint);
     }
-    let what = match token(&request).map(|token| key.check_login(token)) {
+    let checked = token(&request).map(|token| match audience {
+        Audience::Readers => key.check_login(token),
+        Audience::Admins => key.check_admin_login(token),
+    });
+    let what = match checked {
         Some(Ok(())) => return next.run(request).await,
         Some(Err(error)) => error.to_string(),
         None => "names of files need a login".to_owned(),

@@ -514,6 +514,7 @@ impl Server {
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("mount-snapshot", fs.clone().use_snapshots(tasks.stopping()));
         tasks.spawn_until_stop("mount-sealings", fs.clone().answer_sealings());
+        tasks.spawn_until_stop("mount-consumers", fs.clone().report_consumers());
         tasks.spawn("mount-control", fs.clone().sweep_control_requests(tasks.stopping()));
         tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
         let mut server = Self {

@@ -16,6 +16,7 @@ mod amendments;
 mod bucket;
 mod calls;
 mod compat;
+mod consumers;
 mod credentials;
 mod deletions;
 mod empty_prefixes;

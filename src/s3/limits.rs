@@ -14,6 +14,7 @@ use futures::FutureExt;
 use hyper::body::{Body, Frame, SizeHint};
 
 use crate::client::Client;
+use crate::consumers::RequestMeter;
 use crate::metrics::CountedBody;
 use crate::net::{Allowance, Allowances, Bill, Lane};
 use crate::protocol::body::Inflow;
@@ -55,17 +56,18 @@ impl AccessLimits {
     }
 }
 
-/// The body of an answer, whose frames leave when they are paid for.
+/// The body of an answer, whose frames leave when they are paid for. They count for its access key.
 pub(crate) struct LimitedBody {
     body: CountedBody,
     allowance: Option<Allowance>,
+    meter: Option<RequestMeter>,
     held: Option<Frame<Bytes>>,
     bill: Bill,
 }
 
 impl LimitedBody {
-    pub(crate) fn new(body: CountedBody, allowance: Option<Allowance>) -> Self {
-        Self { body, allowance, held: None, bill: Bill::default() }
+    pub(crate) fn new(body: CountedBody, allowance: Option<Allowance>, meter: Option<RequestMeter>) -> Self {
+        Self { body, allowance, meter, held: None, bill: Bill::default() }
     }
 }
 
@@ -80,8 +82,12 @@ impl Body for LimitedBody {
                 Some(Ok(frame)) => frame,
                 end => return Poll::Ready(end),
             };
+            let len = frame.data_ref().map_or(0, Bytes::len);
+            if let Some(meter) = &this.meter {
+                meter.sent(len);
+            }
             if let Some(allowance) = &this.allowance {
-                this.bill = allowance.bill(Cost::of_bytes(frame.data_ref().map_or(0, Bytes::len)), Lane::Now);
+                this.bill = allowance.bill(Cost::of_bytes(len), Lane::Now);
             }
             this.held = Some(frame);
         }

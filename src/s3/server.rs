@@ -101,6 +101,7 @@ impl Gateway {
                 () = Box::pin(own.do_chores()) => {}
                 () = Box::pin(own.expire()) => {}
                 () = Box::pin(own.service.limits.follow()) => {}
+                () = Box::pin(own.service.report_consumers()) => {}
                 () = stop.stopped() => {}
             }
         });

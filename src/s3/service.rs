@@ -16,7 +16,8 @@ use tokio::sync::{Notify, Semaphore};
 use crate::bucket::Bucket;
 use crate::calls::call::Call;
 use crate::calls::{self, cors, encryption, forms, parts, public};
-use crate::client::{Client, on_behalf};
+use crate::client::{Client, ConsumerMeter, on_behalf};
+use crate::consumers::RequestMeter;
 use crate::credentials::Credentials;
 use crate::limits::{AccessLimits, LimitedBody};
 use crate::metrics::{CountedBody, Metrics};
@@ -50,6 +51,7 @@ pub(crate) struct S3Service {
     anonymous: Option<Credential>,
     credentials: Credentials,
     pub(crate) limits: AccessLimits,
+    consumers: Arc<ConsumerMeter>,
     preflights: Preflights,
     documents: Semaphore,
     sharing: Arc<Semaphore>,
@@ -64,6 +66,7 @@ impl S3Service {
         options.domain.make_ascii_lowercase();
         Self {
             limits: AccessLimits::new(client.clone()),
+            consumers: Arc::default(),
             preflights: Preflights::new(client.clone()),
             client,
             scheme,
@@ -105,13 +108,14 @@ impl S3Service {
         logs::debug!(request = %id, %method, path = uri.path(), status = response.status, "request answered");
         response.headers.extend(cors);
         let allowance = inflow.take_allowance();
+        let meter = inflow.meter.take();
         let closes = (!inflow.drain().await).then_some("close");
         self.metrics.count(method.as_str(), response.status, began.elapsed(), inflow.len);
         let response =
             response.with("x-amz-request-id", id).with("vary", "Origin").with_some("connection", closes);
         response
             .finish()
-            .map(|payload| LimitedBody::new(CountedBody(payload, self.metrics.clone()), allowance))
+            .map(|payload| LimitedBody::new(CountedBody(payload, self.metrics.clone()), allowance, meter))
     }
 
     async fn run(
@@ -152,6 +156,7 @@ impl S3Service {
             && !request.is_signed()
             && !request.bucket.is_empty()
         {
+            inflow.meter = Some(RequestMeter::begin(&self.consumers, None));
             let call = Call { is_anonymous: true, ..self.call(&request, access) };
             *cors = cors::of_call(&call).await.map_err(without_details)?;
             return call
@@ -162,7 +167,7 @@ impl S3Service {
         }
         let (access, chain) = self.verify(&mut request).await?;
         signed.notify_one();
-        self.limits.admit(&access.key, inflow).await;
+        self.admit(&access.key, inflow).await;
         request.restore_headers()?;
         let call = self.call(&request, &access);
         *cors = cors::of_call(&call).await?;
@@ -170,6 +175,12 @@ impl S3Service {
         let running = call.consumer().over(calls::route(&call, &mut body)?);
         let response = on_behalf(via(&access.key, peer), running).await?;
         Ok(encryption::confirm(&call, response))
+    }
+
+    /// Waits for the turn of a signed request, and counts it.
+    async fn admit(&self, access: &AccessKey, inflow: &mut Inflow) {
+        self.limits.admit(access, inflow).await;
+        inflow.meter = Some(RequestMeter::begin(&self.consumers, Some(access)));
     }
 
     async fn verify(&self, request: &mut S3Request) -> Result<(Arc<Credential>, Chain)> {
@@ -203,7 +214,7 @@ impl S3Service {
         *cors = cors::of_call(&self.call(&request, &access)).await?;
         let lengths = forms::adopt(&mut request, &fields)?;
         signed.notify_one();
-        self.limits.admit(&access.key, inflow).await;
+        self.admit(&access.key, inflow).await;
         let mut body = RequestBody::of_form(&request, inflow, form, lengths)?;
         let call = self.call(&request, &access);
         let running = call.consumer().over(Box::pin(calls::run_form(&call, &mut body, &fields)));
@@ -249,6 +260,11 @@ impl S3Service {
             headers => headers?,
         };
         Ok(Response { headers, ..Response::empty(200) })
+    }
+
+    /// Tells the cluster the busiest access keys. Never returns.
+    pub(crate) async fn report_consumers(&self) {
+        self.client.report_consumers(&self.consumers).await;
     }
 
     /// Removes the uploads that have got no part for so long.

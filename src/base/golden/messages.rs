@@ -187,6 +187,7 @@ fn golden_meta_messages() {
             vec![MetaRequest::Findings { node, json: "[]".into() }],
             vec![MetaRequest::ExpectRestore],
             super::limits::requests(),
+            super::consumers::requests(),
         ]
         .concat(),
     );

@@ -15,6 +15,8 @@
 #[cfg(test)]
 mod background;
 #[cfg(test)]
+mod consumers;
+#[cfg(test)]
 mod delegations;
 #[cfg(test)]
 mod feed;

@@ -180,6 +180,9 @@ impl Level {
     /// From this level on, keys and access keys may have limits. A client that knows it keeps to them itself.
     #[doc(hidden)]
     pub const KEY_LIMITS: Self = Self(8);
+    /// A program that knows this level takes reports on consumers, at any level of the cluster.
+    #[doc(hidden)]
+    pub const CONSUMERS: Self = Self(8);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(8);
 }

@@ -19,6 +19,8 @@ pub mod codec;
 #[doc(hidden)]
 pub mod compat;
 #[doc(hidden)]
+pub mod consumers;
+#[doc(hidden)]
 pub mod copies;
 mod cred;
 mod delegation;

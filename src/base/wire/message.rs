@@ -267,6 +267,9 @@ pub enum MetaRequest {
     /// The limits of keys and access keys.
     #[doc(hidden)]
     Limits(super::limits::LimitsRequest),
+    /// A client names its busiest users. Answered by [`MetaReply::Done`], from the leader.
+    #[doc(hidden)]
+    Consumers(crate::types::consumers::ConsumerReport),
 }
 
 impl MetaRequest {

@@ -146,6 +146,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         | MetaRequest::Peek(Peek::Tell(..))
         | MetaRequest::Sites(_)
         | MetaRequest::Limits(LimitsRequest::Draw(_))
+        | MetaRequest::Consumers(_)
         | MetaRequest::Rights(_) => Some(Vec::new()),
         _ => None,
     }

@@ -134,6 +134,7 @@ impl MetaRequest {
             Self::FeedOfUsers(_) => plain(6, Read, Any, Refuses, Nobody),
             Self::Abandon(blocks) => plain(1, Write, Leader, RefusesData, OfBlocks(blocks)),
             Self::MakeRoom => plain(1, Write, Leader, RefusesData, Nobody),
+            Self::Consumers(report) => plain(1, Read, Leader, Refuses, One(report.session)),
 
             // The requests of operators.
             Self::Status => plain(1, Read, Any, Serves, Nobody),
@@ -246,6 +247,7 @@ const fn of_page(topic: &PageTopic) -> RequestRow<'_> {
         | PageTopic::Locks { .. }
         | PageTopic::Stop { .. }
         | PageTopic::Lineage => plain(1, WholeRead, Any, Serves, Nobody),
+        PageTopic::Consumers => plain(1, Admin, Any, Serves, Nobody),
     }
 }
 

@@ -19,6 +19,8 @@ use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 pub mod clients;
 #[doc(hidden)]
 pub mod compat;
+#[doc(hidden)]
+pub mod consumers;
 mod findings;
 #[doc(hidden)]
 pub mod holdings;

@@ -43,4 +43,6 @@ pub enum PageTopic {
     Stop { nodes: Vec<NodeId> },
     /// Answered by a list of texts: the ids of the clusters from whose dumps this one descends.
     Lineage,
+    /// Answered by `status::consumers::Consumers`. Only an admin may ask.
+    Consumers,
 }

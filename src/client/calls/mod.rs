@@ -1,5 +1,6 @@
 //! The calls of [`crate::Client`] besides those for `names` and for a `file`, with one file for each family.
 
+mod consumers;
 mod eviction;
 mod fences;
 mod limits;

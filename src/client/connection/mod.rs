@@ -120,8 +120,8 @@ impl Watch for Plain<'_> {
     }
 
     fn is_urgent(&self) -> bool {
-        use MetaRequest::{Claims, KeepAlive, Peek, Renew};
-        matches!(self.0, KeepAlive(_) | Renew(_) | Claims(_) | Peek(_))
+        use MetaRequest::{Claims, Consumers, KeepAlive, Peek, Renew};
+        matches!(self.0, KeepAlive(_) | Renew(_) | Claims(_) | Peek(_) | Consumers(_))
     }
 }
 

@@ -47,6 +47,7 @@ function route() {
   else if (["snapshots", "trash", "quotas", "versions"].includes(view)) openHoldings(view, path);
   if (["overview", "clients", "work"].includes(view)) activityFeed.refresh();
   if (view === "clients") openSessions();
+  if (view === "clients") refreshConsumers();
   if (view === "work") offerLackingFiles();
 }
 
@@ -68,6 +69,7 @@ refreshCluster().then(() => {
   repeat(1000, refreshCluster);
   repeat(3000, returnHome);
   repeat(1000, () => isSeen("clients", "work") && activityFeed.refresh());
+  repeat(1000, () => isSeen("clients") && refreshConsumers());
   repeat(2000, () => isSeen("quotas") && quotasBox() && quotasFeed.refresh());
   repeat(5000, () => isSeen("overview") && historyFeed.refresh());
   repeat(5000, () => isSeen("overview") && activityFeed.refresh());

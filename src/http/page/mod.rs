@@ -21,6 +21,7 @@ const SCRIPT: &str = concat!(
     include_str!("files.js"),
     include_str!("holdings.js"),
     include_str!("sessions.js"),
+    include_str!("consumers.js"),
     include_str!("main.js")
 );
 
@@ -102,6 +103,7 @@ fn views() -> Markup {
                 "Written bytes count once for each replica. "
                 "What a client answers from its own caches is not counted."
             }
+            h2 { "Busiest users" } div #consumers {}
             div #sessions {}
         }
         section #view-work hidden {

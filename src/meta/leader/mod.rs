@@ -7,6 +7,7 @@
 //! own start, so that no session ends early. Not here: timers and proposals. Every method takes `now`, so
 //! that tests choose the time.
 
+mod consumers;
 mod edits;
 mod id_conflicts;
 mod lapsed;
@@ -38,6 +39,7 @@ use crate::wire::message::Kept;
 use crate::wire::renewal::OrphanSurvey;
 use crate::wire::sites::SitesView;
 
+use consumers::ConsumerTable;
 use edits::EditTurns;
 use id_conflicts::IdConflicts;
 use lapsed::LapsedTable;
@@ -90,6 +92,8 @@ pub struct Leader {
     /// Sessions counted by the last tick, plus those requested since.
     session_count: AtomicUsize,
     sites: Mutex<Option<Arc<SitesView>>>,
+    /// It has its own lock, so that no report delays a keep-alive.
+    pub(crate) consumers: Mutex<ConsumerTable>,
 }
 
 struct Tables {
@@ -132,6 +136,7 @@ impl Leader {
             times,
             session_count: AtomicUsize::new(0),
             sites: Mutex::default(),
+            consumers: Mutex::default(),
         }
     }
 

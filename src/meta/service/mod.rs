@@ -11,6 +11,7 @@
 mod audit;
 mod background;
 mod blocks;
+mod consumers;
 mod dumps;
 mod entrance;
 mod feed;
@@ -60,6 +61,7 @@ use super::rights::guard::RightsGuard;
 use super::rights::limits::Limiter;
 use super::rights::revocation::Trustee;
 use super::state::State;
+use super::status::consumers::of_leader as consumers_of;
 use super::status::{Counts, MetaStatusSource, Observed};
 use super::updates::proposer::Proposer;
 use crate::namespace::{self, View, ViewError};
@@ -79,7 +81,7 @@ use crate::wire::rights::RightsRequest;
 use crate::wire::sites::SitesRequest::Map;
 use crate::wire::status::compat::of_trouble;
 use crate::wire::status::{StatusSource, report_reply};
-use crate::wire::{Applied, Program, RpcError};
+use crate::wire::{Applied, PageTopic, Program, RpcError};
 
 /// A newly elected server needs a moment to take over the leader's duties. A request waits at most this long
 /// for that.
@@ -515,6 +517,8 @@ impl Service {
                 self.allow_records(&holder)?;
                 self.coherence.leases.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
+            MetaRequest::Consumers(report) => self.note_consumers(&leader, report),
+            MetaRequest::Page(PageTopic::Consumers) => Ok(report_reply(consumers_of(&leader))),
             other => Box::pin(self.lead_rare(&leader, other)).await,
         };
         self.remind(reminder, reply?)

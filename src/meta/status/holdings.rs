@@ -71,6 +71,7 @@ pub(super) async fn report(source: &MetaStatusSource, topic: PageTopic) -> Resul
         PageTopic::Trash { path } => json(&trash(parts, path).await?),
         PageTopic::Snapshot { number, path, after } => json(&past_files(parts, number, &path, after).await?),
         PageTopic::Clients => json(&super::clients::clients(parts).await?),
+        PageTopic::Consumers => super::consumers::report(parts).await,
         PageTopic::Locks { path } => json(&super::clients::locks(parts, path).await?),
     }
 }

@@ -6,6 +6,7 @@
 mod agreement;
 mod audit_logs;
 mod clients;
+pub(crate) mod consumers;
 mod dumps;
 mod figures;
 mod health;

@@ -27,6 +27,7 @@ mod attrs;
 mod background_flush;
 mod caller;
 mod closing;
+mod consumers;
 mod control;
 mod convert;
 mod data;
@@ -69,6 +70,7 @@ use super::fuse::{Answer, Errno, Filesystem, Interrupt, Negotiated, Notifier, Op
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
 use self::closing::Closer;
+use self::consumers::Consumers;
 use self::control::Control;
 use self::dirs::Directories;
 use self::entries::Entries;
@@ -196,6 +198,7 @@ struct Shared {
     timeouts: Arc<Timeouts>,
     snapshots: Snapshots,
     control: Control,
+    consumers: Consumers,
     #[cfg(test)]
     writer: Arc<Writer>,
 }
@@ -236,6 +239,7 @@ impl Shared {
         let timeouts = Arc::new(Timeouts::new(&common));
         let snapshots = Snapshots::new(&common, &pinned_reads, &entries, &space, &timeouts);
         let control = Control::new(&common);
+        let consumers = Consumers::new(&common);
         let Common { options, maps_users, client, notifier, kernel, inodes, files, .. } = common;
         Self {
             options,
@@ -271,6 +275,7 @@ impl Shared {
             timeouts,
             snapshots,
             control,
+            consumers,
             #[cfg(test)]
             writer,
         }
@@ -340,6 +345,11 @@ impl MountFs {
             () = kernel.clone().watch_answers(|node, span| client.is_protected(kernel.inode(node), span)) => {}
             () = kernel.clone().drop_removed_names() => {}
         }
+    }
+
+    /// Tells the cluster the busiest users and programs. Never returns.
+    pub(crate) async fn report_consumers(self) {
+        self.shared.consumers.report().await;
     }
 
     /// Reports access times until the stop signal, and then once more.
@@ -506,12 +516,14 @@ impl MountFs {
 impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
         let consumer = Consumer::new(request.caller.uid.into(), self.shared.kernel.inode(request.inode).0);
-        if self.shared.inotify.is_on() {
-            return consumer
-                .over(Box::pin(self.shared.inotify.intercept(self).serve(request, interrupt)))
-                .await;
-        }
-        consumer.over(self.serve(request, interrupt)).await
+        let author = self.shared.consumers.author(&request);
+        let answer = if self.shared.inotify.is_on() {
+            consumer.over(Box::pin(self.shared.inotify.intercept(self).serve(request, interrupt))).await
+        } else {
+            consumer.over(self.serve(request, interrupt)).await
+        };
+        self.shared.consumers.count(author, &answer);
+        answer
     }
 
     fn agreed(&self, negotiated: Negotiated) {

@@ -20,6 +20,7 @@ use super::form::{FIELDS_LEN_MAX, Form};
 use super::hashing;
 use super::request::S3Request;
 use super::signature::{Chain, UNSIGNED, content_hash};
+use crate::consumers::RequestMeter;
 use crate::net::{Allowance, Bill, Lane};
 use crate::runtime::{self, Instant};
 use crate::types::limits::Cost;
@@ -46,6 +47,8 @@ pub(crate) struct Inflow {
     pub(crate) len: u64,
     /// That of the sender's access key, once it is known.
     pub(crate) allowance: Option<Allowance>,
+    /// Counts the bytes for the sender, once it is known.
+    pub(crate) meter: Option<RequestMeter>,
     /// The next bytes, or the end, come when the last ones are paid for.
     bill: Bill,
 }
@@ -53,7 +56,16 @@ pub(crate) struct Inflow {
 impl Inflow {
     pub(crate) fn new(incoming: Incoming, is_withheld: bool) -> Self {
         let bill = Bill::default();
-        Self { incoming, patience: PATIENCE, waiting_since: None, is_withheld, len: 0, allowance: None, bill }
+        Self {
+            incoming,
+            patience: PATIENCE,
+            waiting_since: None,
+            is_withheld,
+            len: 0,
+            allowance: None,
+            meter: None,
+            bill,
+        }
     }
 
     /// Takes the allowance. The rest of the body is only dropped, which need not wait for it.
@@ -78,6 +90,9 @@ impl Inflow {
         let frame = frame.map_err(|_| Code::IncompleteBody.because("the body is shorter than announced"))?;
         let bytes = frame.into_data().unwrap_or_default();
         self.len += bytes.len() as u64;
+        if let Some(meter) = &self.meter {
+            meter.received(bytes.len());
+        }
         if let Some(allowance) = &self.allowance {
             self.bill = allowance.bill(Cost::of_bytes(bytes.len()), Lane::Now);
         }

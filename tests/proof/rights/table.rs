@@ -9,10 +9,10 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use pohmelfs::types::space::SpaceUpdate;
 use pohmelfs::types::*;
-use pohmelfs::wire::Role;
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::{DataRequest, MetaRequest, PeerRequest, kind};
 use pohmelfs::wire::rights::Denial;
+use pohmelfs::wire::{PageTopic, Role};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use serde::de::DeserializeOwned;
 
@@ -71,6 +71,7 @@ impl Attempts {
                 MetaRequest::Records(_) => {
                     all.add("metadata", "Records (leased)".into(), kind::LEASED, &request)
                 }
+                MetaRequest::Page(PageTopic::Consumers) => name += " (of consumers)",
                 MetaRequest::Replaced { address, .. } => *address = own.clone(),
                 MetaRequest::Space { query, .. } if query.uses().is_none() => {
                     name += " (of users, or all quotas)"

@@ -33,8 +33,14 @@ async fn names_of_files_need_a_login() {
     for _ in 0..400 {
         silent.push(tokio::net::TcpStream::connect(page).await.unwrap());
     }
-    for (route, code) in [("lookup", 401), ("files", 401), ("usage", 401), ("metrics", 200), ("readyz", 200)]
-    {
+    for (route, code) in [
+        ("lookup", 401),
+        ("files", 401),
+        ("usage", 401),
+        ("consumers", 401),
+        ("metrics", 200),
+        ("readyz", 200),
+    ] {
         assert_eq!(http::get(page, &format!("/{route}?path=/data")).await.unwrap().0, code, "{route}");
     }
     if let Some(curl) = installed(&["curl"]) {

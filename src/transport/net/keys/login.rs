@@ -13,7 +13,7 @@ use rustls::{ServerConfig, SignatureScheme};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::wall_clock;
-use crate::types::{KeyInfo, Timestamp, codec};
+use crate::types::{KeyInfo, KeyRole, Timestamp, codec};
 
 use super::certificate::{from_hex, public_key, to_hex};
 use super::contents::{explain, serving};
@@ -69,6 +69,24 @@ impl Key {
     /// # Errors
     /// If the token is damaged or has expired, or if its key is confined or not trusted.
     pub fn check_login(&self, token: &[u8]) -> Result<(), KeyError> {
+        sees_all(&self.signer_of(token)?)
+    }
+
+    /// As [`Key::check_login`], for what only an admin may see.
+    ///
+    /// # Errors
+    /// Also if the token's key is a client's.
+    #[doc(hidden)]
+    pub fn check_admin_login(&self, token: &[u8]) -> Result<(), KeyError> {
+        let info = self.signer_of(token)?;
+        if info.role == KeyRole::Client {
+            return Err(KeyError::new("this needs the token of an admin's key"));
+        }
+        sees_all(&info)
+    }
+
+    /// The key that has signed a valid token.
+    fn signer_of(&self, token: &[u8]) -> Result<KeyInfo, KeyError> {
         let broken = || KeyError::new("this is not a whole token");
         let bytes = Some(token).filter(|token| token.len() <= TOKEN_LEN_MAX).and_then(from_hex);
         let Token { until, signature, chain } =
@@ -86,7 +104,7 @@ impl Key {
         if wall_clock() > until {
             return Err(KeyError::new("this token has expired"));
         }
-        sees_all(&info)
+        Ok(info)
     }
 
     /// The settings for a TLS connection of a browser.
@@ -110,7 +128,18 @@ impl Key {
 mod tests {
     use super::super::Authority;
     use super::*;
-    use crate::types::{KeyRole, KeySerial, KeyUsers};
+    use crate::types::{KeySerial, KeyUsers};
+
+    #[test]
+    fn an_admin_login_needs_the_token_of_an_admin() {
+        let authority = Authority::new().unwrap();
+        let server = authority.key(&KeyInfo::new(KeySerial(1), "host", KeyRole::Server)).unwrap();
+        for (role, is_admitted) in [(KeyRole::Client, false), (KeyRole::Admin, true)] {
+            let key = authority.key(&KeyInfo::new(KeySerial(2), "other", role)).unwrap();
+            let token = key.login(wall_clock().plus_millis(3_600_000)).unwrap();
+            assert_eq!(server.check_admin_login(token.as_bytes()).is_ok(), is_admitted);
+        }
+    }
 
     #[test]
     fn a_login_token_must_be_unchanged_unexpired_and_from_an_unconfined_key() {
