@@ -18,7 +18,7 @@ const THREADS_MAX: usize = 8;
 /// A shard with this many entries counts further users as [`ConsumerName::Others`]. The shards have room for
 /// all access keys.
 const ENTRIES_MAX: usize = 48;
-/// A thread is named again after so many calls. A shell opens files for a program before it runs that program.
+/// A thread is named again after so many calls, because a shell opens files before it runs a program.
 const NAMED_AGAIN_AT: u64 = 16;
 
 type Row = (ConsumerName, ConsumerCounts);
