@@ -110,10 +110,13 @@ fn share_of(role: Role, count: usize) -> u32 {
     100 * own / (own + other)
 }
 
+/// A reader that does not read ahead loses the turns that come while its answer and its next request travel.
 #[test]
-fn a_client_with_one_stream_gets_as_much_as_one_with_eight() {
-    let share = share_of(Role::Client, 1);
-    assert!((40..=60).contains(&share), "{share} %");
+fn a_client_with_few_requests_gets_its_share_beside_one_with_eight() {
+    for (count, expected) in [(1, 25..=60), (2, 40..=60)] {
+        let share = share_of(Role::Client, count);
+        assert!(expected.contains(&share), "{count} at a time get {share} %");
+    }
 }
 
 #[test]

@@ -23,8 +23,8 @@ fn set_seek(stage: &Stage, number: usize, millis: u64) {
 
 /// The servers that the status names for a slow disk.
 fn named(stage: &mut Stage) -> Vec<NodeId> {
-    let source = stage.servers[&0].lock().source.clone().unwrap();
-    let runtime = stage.hosts[0].ask(async { Handle::current() }).unwrap();
+    let source = stage.servers[&1].lock().source.clone().unwrap();
+    let runtime = stage.hosts[1].ask(async { Handle::current() }).unwrap();
     let mut survey = runtime.spawn(async move { source.cluster_report().await });
     let report = stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap();
     assert_eq!(report.status.health, Health::Ok, "{:?}", report.findings);
@@ -45,6 +45,9 @@ fn share_of_first(stage: &mut Stage) -> u64 {
 #[test]
 fn readers_leave_a_slow_disk_and_the_status_names_it_until_it_recovers() {
     let mut stage = Stage::new(1, [SHORT; META]);
+    stage.servers[&1].lock().keeps_history = true;
+    stage.hosts[1].kill();
+    stage.hosts[1].start();
     stage.start_data_servers();
     let client = stage.client(0);
     client.set_cache_max(0);

@@ -36,6 +36,8 @@ pub struct Server {
     /// Changes the configuration at each start.
     pub edit: fn(&mut MetaConfig),
     pub source: Option<Arc<dyn StatusSource>>,
+    /// Lets the server survey all others from its next start on, as the shipped program does.
+    pub keeps_history: bool,
 }
 
 /// The hosts of the servers, and after them one for the clients.
@@ -73,6 +75,7 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
         (server.lock().edit)(&mut config);
         Box::pin(async move {
             let running = MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await.unwrap();
+            let running = if server.lock().keeps_history { running.with_history() } else { running };
             server.lock().source = Some(running.status_source());
             panic!("{}", running.failed().await);
         })
@@ -99,8 +102,9 @@ impl Stage {
         pohmelfs::runtime::simulated::simulate(seed);
         has_keys.then(keys::begin);
         let network = Network::install();
-        let servers = timers
-            .map(|election_ms_max| Arc::new(Mutex::new(Server { election_ms_max, edit, source: None })));
+        let servers = timers.map(|election_ms_max| {
+            Arc::new(Mutex::new(Server { election_ms_max, edit, source: None, keeps_history: false }))
+        });
         let host = |i: usize| Host::new(&network, &format!("meta-{}", i + 1), program(i, servers[i].clone()));
         let mut hosts: Vec<Host> = (0..META).map(host).collect();
         hosts.push(Host::new(&network, "clients", Box::new(|_disk| Box::pin(std::future::pending()))));
@@ -128,7 +132,12 @@ impl Stage {
 
     /// Starts a server that waits to be added.
     pub fn start_newcomer(&mut self) {
-        let server = Arc::new(Mutex::new(Server { election_ms_max: SHORT, edit: |_| (), source: None }));
+        let server = Arc::new(Mutex::new(Server {
+            election_ms_max: SHORT,
+            edit: |_| (),
+            source: None,
+            keeps_history: false,
+        }));
         self.servers.insert(NEWCOMER, server.clone());
         self.hosts.push(Host::new(
             &self.network,

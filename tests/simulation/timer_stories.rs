@@ -237,7 +237,8 @@ fn a_restarted_voter_and_a_cut_off_one_elect_nobody_while_old_leases_last() {
         stage.pass(LONG);
         stage.assert_exact_after(|stage| {
             stage.hosts[..2].iter_mut().for_each(Host::kill);
-            *stage.servers[&1].lock() = Server { election_ms_max: restarts_with, edit: |_| (), source: None };
+            *stage.servers[&1].lock() =
+                Server { election_ms_max: restarts_with, edit: |_| (), source: None, keeps_history: false };
             stage.hosts[1].start();
             let began = stage.at;
             stage.leader();
