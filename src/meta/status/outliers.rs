@@ -53,7 +53,7 @@ impl<K: Clone + Ord> Outliers<K> {
         sorted.sort();
         // The lower quartile stands for the peers, because one bad machine spoils many links.
         let quartile = sorted.len().saturating_sub(1) / 4;
-        let peers = sorted.get(quartile).filter(|_| sorted.len() > 1).map(|(mean, ..)| *mean);
+        let peers = if sorted.len() > 1 { Some(sorted[quartile].0) } else { None };
         for (per_1000, key, amount) in sorted {
             let stands_out = peers.map(|peers| per_1000 >= peers.saturating_mul(FACTOR));
             if per_1000 < floor.per_1000 / 2 || stands_out == Some(false) {
