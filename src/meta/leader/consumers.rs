@@ -63,7 +63,7 @@ impl Received {
     fn row(&self, name: &ConsumerName, counts: ConsumerCounts) -> ConsumerStatus {
         let rate = |count: u64| count.saturating_mul(1000).div_ceil(u64::from(self.report.span_ms));
         let mut row = ConsumerStatus {
-            host: percent_encode(&self.report.host),
+            host: encoded(&self.report.host),
             client: self.report.session.0,
             calls: rate(counts.calls),
             read_bytes: rate(counts.read_bytes),
@@ -76,11 +76,11 @@ impl Received {
         let kind = match name {
             ConsumerName::User { uid, program } => {
                 row.uid = Some(*uid);
-                row.program = program.as_deref().map(percent_encode);
+                row.program = program.as_deref().map(encoded);
                 "user"
             }
             ConsumerName::AccessKey(name) => {
-                row.access_key = Some(percent_encode(name));
+                row.access_key = Some(encoded(name));
                 "access_key"
             }
             ConsumerName::Anonymous => "anonymous",
@@ -88,6 +88,19 @@ impl Received {
         };
         ConsumerStatus { kind: kind.into(), ..row }
     }
+}
+
+/// Also encodes the marks that change the direction of text, with which one name could look like another.
+fn encoded(name: &[u8]) -> String {
+    let mut text = String::new();
+    for c in percent_encode(name).chars() {
+        if matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            text.extend(c.to_string().bytes().map(|byte| format!("%{byte:02X}")));
+        } else {
+            text.push(c);
+        }
+    }
+    text
 }
 
 #[cfg(test)]
@@ -116,6 +129,11 @@ mod tests {
         table.note(report(3, b"late", u64::MAX), Opener::Keyless, now + SHOWN).unwrap();
         assert_eq!(table.reports.len(), 1);
         assert_eq!(table.rows(now + SHOWN).len(), 1);
+    }
+
+    #[test]
+    fn the_name_of_a_consumer_cannot_reverse_the_text() {
+        assert_eq!(encoded("ä\u{202e}b\u{2067}%".as_bytes()), "ä%E2%80%AEb%E2%81%A7%25");
     }
 
     #[test]
