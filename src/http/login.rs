@@ -38,9 +38,14 @@ pub(super) async fn guard(
     let what = match checked {
         Some(Ok(())) => return next.run(request).await,
         Some(Err(error)) => error.to_string(),
-        None => "names of files need a login".to_owned(),
+        None => "names of files and users need a login".to_owned(),
     };
-    let hint = "`pohmelfs keys login` prints a token; send it as `Authorization: Bearer TOKEN`";
+    let hint = match audience {
+        Audience::Readers => "`pohmelfs keys login` prints a token; send it as `Authorization: Bearer TOKEN`",
+        Audience::Admins => {
+            "run `pohmelfs keys login` with an admin's key, and send its token as `Authorization: Bearer TOKEN`"
+        }
+    };
     let mut response = refuse(StatusCode::UNAUTHORIZED, code::NEEDS_LOGIN, what, hint);
     response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     response

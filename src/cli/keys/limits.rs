@@ -120,8 +120,8 @@ impl Rates {
             return match name.parse() {
                 Ok(serial) if self.lift => Ok(serial),
                 _ => Err(Failure::usage(format!(
-                    "{} has no keys: name the directory of the cluster's keys with --dir. A cluster without \
-                     keys cannot tell its clients apart: give it keys (`pohmelfs keys --help`), or set \
+                    "{} has no keys: name the directory of the cluster's keys with --dir. Only if the \
+                     cluster has no keys at all, give it some (`pohmelfs keys --help`), or set \
                      `limits.requests_per_second` for each address",
                     dir.display()
                 ))),

@@ -114,8 +114,8 @@ impl SlowParts {
             parts.push(format!("and on {} more links", lossy.len() - LISTED_MAX));
         }
         let what = format!("packets are lost: {}", parts.join(", "));
-        let hint =
-            "check the cable, the port and `ip -s link` of the machine that these links have in common";
+        let hint = "check the cable, the port and `ip -s link` at both ends, first on a machine that several \
+                    of these links have in common";
         let senders = self.links.keys().filter(|(_, link)| lossy.contains(link)).map(|(node, _)| *node);
         Some(Finding::new(HealthCode::LinkLossy, what, hint).on(senders))
     }
