@@ -59,7 +59,7 @@ async fn an_admin_sets_lists_and_lifts_limits() {
         ("--dir @/keys limit gone --bytes 1M", "revoked"),
         ("--dir @/keys limit host --bytes 1M", "a server's key"),
         ("--dir @/keys s3 limit nobody --bytes 1M", "there is no access key nobody"),
-        ("--dir @/elsewhere limit laptop --bytes 1M", "A cluster without keys"),
+        ("--dir @/elsewhere limit laptop --bytes 1M", "with --dir"),
     ] {
         let said = run(&cluster, &format!("keys {line}")).unwrap_err();
         assert!(said.contains(why), "{line}: {said}");
