@@ -28,7 +28,8 @@ T = TypeVar("T")
 
 PLACES = ("same", "other")
 STREAMS = {"writers": False, "readers": True}
-ROWS = (*LOADS, *STREAMS)
+ROWS = (ALONE, *LOADS, *STREAMS)
+SYSTEMS = {"pohmelfs": OURS, "glusterfs": PEER}
 
 
 def positive(text: str) -> float:
@@ -52,7 +53,7 @@ def arguments() -> argparse.Namespace:
     add("--disk", type=positive, default=15, metavar="MIB", help="MiB/s of each disk (%(default)s)")
     add("--pass-seconds", type=positive, default=30, help="a pass fills a link for so long (%(default)s)")
     add("--row-seconds", type=positive, default=900, help="then a row begins no further pass (%(default)s)")
-    add("--no-peer", action="store_true", help="leave out GlusterFS")
+    add("--system", choices=SYSTEMS, help="measure only this one")
     return parser.parse_args()
 
 
@@ -65,13 +66,16 @@ class Bench:
         # Four streams share the bytes of a pass.
         pass_mib = 4 * math.ceil(given.pass_seconds * self.speed.link_mib / 4)
         self.method = Method(math.ceil(given.samples), pass_mib, given.row_seconds)
-        self.has_peer = not given.no_peer and Gluster.is_installed()
+        installed = [OURS, PEER] if Gluster.is_installed() else [OURS]
+        self.systems = [SYSTEMS[given.system]] if given.system else installed
         self.failures: list[str] = []
 
     def measure(self, row: str, trial: Callable[[System, Method], T], with_peer: bool = True) -> dict[Key, T]:
         """Runs `trial` on a new cluster of each system. Only a failure leaves its logs behind."""
         found = {}
-        for name in (OURS, PEER) if with_peer and self.has_peer else (OURS,):
+        for name in self.systems:
+            if name == PEER and not with_peer:
+                continue
             print(f"== {row}: {name}", file=sys.stderr)
             root = Path(tempfile.mkdtemp(dir=self.out))
             root.chmod(0o755)
@@ -87,10 +91,11 @@ class Bench:
                 print(self.failures[-1], file=sys.stderr)
         return found
 
-    def calls(self, loads: list[str], places: tuple[str, ...]) -> dict[Key, Outcome]:
-        outcomes = self.measure(ALONE, trials.calls_alone)
-        for name in loads:
-            kind = LOADS[name]
+    def calls(self, chosen: list[str], places: tuple[str, ...]) -> dict[Key, Outcome]:
+        outcomes = self.measure(ALONE, trials.calls_alone) if ALONE in chosen else {}
+        for name, kind in LOADS.items():
+            if name not in chosen:
+                continue
             is_own = issubclass(kind, OwnLoad)
             rows = {f"{name}, {one} {'client' if is_own else 'mount'}": PLACES.index(one) for one in places}
             # A repair runs on the servers.
@@ -111,8 +116,8 @@ def main() -> int:
     parts = [
         f"{version}; links of {given.link:g} Mbit/s; disks of {given.disk:g} MiB/s, {SEEK_MS} ms a seek."
     ]
-    if loads := [name for name in LOADS if name in given.only]:
-        parts.append(report.of_calls(bench.calls(loads, (given.place,) if given.place else PLACES)))
+    if outcomes := bench.calls(given.only, (given.place,) if given.place else PLACES):
+        parts.append(report.of_calls(outcomes))
     shares: dict[Key, float] = {}
     for name, reads in STREAMS.items():
         if name in given.only:
