@@ -95,7 +95,8 @@ fn the_footprint_of_a_file_that_is_overwritten_without_rest_levels_off() {
     }
     for second in 21..42 {
         let now = write_for_a_second(&mut stage, &client, &mut table, second);
-        let is_level = now.inline <= 70 && now.extents <= 250 && now.stored <= PAGES as u64 + 125;
+        // A quarter of the pages may be dead, and more die until the next scan.
+        let is_level = now.inline <= 70 && now.extents <= 250 && now.stored <= PAGES as u64 + 200;
         assert!(second < 34 || is_level, "{now:?} after {second} s");
     }
     let reader = stage.client(0);

@@ -92,9 +92,6 @@ pub struct FileScan {
     /// The offset at which counting continues; none after the first pass.
     counted: Option<u64>,
     waste: Option<Waste>,
-    /// The time between the last change of the file and the start of the scan.
-    idle_ms: u64,
-    is_busy: bool,
     /// Where the next window begins.
     pub offset: u64,
     /// The file has several names, which may have different policies.
@@ -154,8 +151,6 @@ impl FileScan {
             blocks: BTreeMap::new(),
             counted: Some(0),
             waste: None,
-            idle_ms: now.0.abs_diff(file.ctime.0) / 1_000_000,
-            is_busy: false,
             offset: 0,
             is_linked: file.nlink > 1 && !policies.is_uniform,
         })
@@ -165,14 +160,6 @@ impl FileScan {
     #[must_use]
     pub fn cold_at(&self) -> Option<Timestamp> {
         self.target.cold_at
-    }
-
-    /// Makes the scan fold less if the file has changed within `delay_ms`. True if so: the file then needs
-    /// another scan later.
-    #[doc(hidden)]
-    pub fn spare_if_busy(&mut self, delay_ms: u128) -> bool {
-        self.is_busy = u128::from(self.idle_ms) < delay_ms;
-        self.is_busy
     }
 
     /// Takes over the first pass of an `earlier` scan of this file, unless the file was cloned since.
@@ -348,8 +335,7 @@ impl FileScan {
                 }
             }
         }
-        let rewrite =
-            choose(private, &target, self.is_busy).map(|(reason, chosen)| self.plan(reason, chosen));
+        let rewrite = choose(private, &target).map(|(reason, chosen)| self.plan(reason, chosen));
         Ok(Some(Window { rewrite, shared }))
     }
 

@@ -1,5 +1,6 @@
 //! Packs, and the queues of pending work. The tests visit only queued ranges, as the rewriter does.
 
+mod amplification;
 mod busy_files;
 mod locked;
 

@@ -601,13 +601,7 @@ impl Finder {
         let is_adopting = self.crawl.as_ref().is_some_and(|crawl| crawl.after_dentry.is_some());
         let is_doubtful = is_adopting || self.doubtful.as_ref().is_none_or(|files| files.contains(&file));
         match looked {
-            Looked::File(mut scan) if !(scan.is_linked && is_doubtful) => {
-                // Half of the delay leaves room for the skew between the clocks.
-                if scan.spare_if_busy(self.scan_queue.delay.as_millis() / 2)
-                    && !self.scan_queue.is_changing(file)
-                {
-                    self.scan_queue.note_change(file, runtime::now());
-                }
+            Looked::File(scan) if !(scan.is_linked && is_doubtful) => {
                 if let Some(cold_at) = scan.cold_at() {
                     let wait = Duration::from_nanos(cold_at.0.abs_diff(clock.0));
                     self.scan_queue.want_crawl(runtime::now() + wait);

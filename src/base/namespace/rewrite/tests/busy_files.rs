@@ -175,20 +175,15 @@ fn the_inline_writes_of_clones_are_counted_and_destaged_also_without_their_origi
 }
 
 #[test]
-fn a_busy_file_is_folded_only_where_many_pages_have_changed() {
+fn a_file_is_folded_once_a_quarter_of_its_pages_have_changed() {
     let mut world = World::new();
     let file = world.bench.make_file("table");
     (0..256).for_each(|page| world.write(file, page * PAGE, PAGE));
     world.destage();
-    for (pages, folded) in [(1..9_u64, [1, 0]), (9..17, [1, 1])] {
+    for (pages, folded) in [(1..64_u64, None), (64..65, Some(256 * 4096))] {
         pages.for_each(|page: u64| world.write(file, 3 * page * PAGE, PAGE));
         world.destage();
-        let counts = [0, 60_000].map(|delay_ms| {
-            let mut scan = world.begin_scan(file);
-            scan.spare_if_busy(delay_ms);
-            world.compaction(scan).len()
-        });
-        assert_eq!(counts, folded);
+        assert_eq!(lengths(&world.compaction(world.begin_scan(file))), folded.as_slice());
     }
 }
 
@@ -198,7 +193,7 @@ fn a_write_during_the_copy_keeps_no_old_block() {
     let file = world.bench.make_file("table");
     (0..64).for_each(|page| world.write(file, page * PAGE, PAGE));
     world.destage();
-    (1..9).for_each(|page| world.write(file, 3 * page * PAGE, PAGE));
+    (1..17).for_each(|page| world.write(file, 3 * page * PAGE, PAGE));
     let plans = world.compaction(world.begin_scan(file));
     assert_eq!(lengths(&plans), [64 * 4096]);
     world.write(file, 40 * PAGE + 7, 9);
