@@ -156,6 +156,12 @@ pub trait Machine: Send + Sync + 'static {
     /// Deletes files that are kept only for safety. Called while the disk is nearly full.
     fn delete_spare_files(&self) {}
 
+    /// True if a snapshot would now store many bytes of inline writes that are about to leave the state.
+    #[doc(hidden)]
+    fn awaits_destaging(&self) -> bool {
+        false
+    }
+
     /// Builds a snapshot of the state at one log index, while further entries are applied. The snapshot is
     /// durable when this returns. Of the older snapshots, only the newest one stays.
     ///

@@ -6,9 +6,9 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
-/// Records up to this length, in bytes, are hashed on the stack.
+/// Records up to this length, in bytes, are joined on the stack before they are hashed.
 const STACK_LEN: usize = 1024;
 
 /// Sum of the hashes of all records; each hash covers a record's key and value. The order of the records does
@@ -62,22 +62,37 @@ impl Tally {
     }
 }
 
-/// The xxh3 hash of the key's length, the key and the value. The three are first copied into one buffer,
-/// because for a short record the copy costs less than hashing in several steps.
+/// The xxh3 hash of the key's length, the key and the value. A short record is first copied into one buffer,
+/// because that costs less than hashing in several steps.
 fn record_hash(key: &[u8], value: &[u8]) -> u128 {
+    let key_len = (key.len() as u64).to_le_bytes();
     let len = 8 + key.len() + value.len();
-    let fill = |out: &mut [u8]| {
-        out[..8].copy_from_slice(&(key.len() as u64).to_le_bytes());
-        out[8..8 + key.len()].copy_from_slice(key);
-        out[8 + key.len()..].copy_from_slice(value);
-        xxh3_128(out)
-    };
-    if len <= STACK_LEN { fill(&mut [0; STACK_LEN][..len]) } else { fill(&mut vec![0; len]) }
+    if len > STACK_LEN {
+        let mut hasher = Xxh3Default::new();
+        for part in [&key_len[..], key, value] {
+            hasher.update(part);
+        }
+        return hasher.digest128();
+    }
+    let mut whole = [0; STACK_LEN];
+    whole[..8].copy_from_slice(&key_len);
+    whole[8..8 + key.len()].copy_from_slice(key);
+    whole[8 + key.len()..len].copy_from_slice(value);
+    xxh3_128(&whole[..len])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_and_long_records_have_the_hash_of_their_joined_parts() {
+        let bytes = Vec::from_iter((0..=250_u8).cycle().take(4200));
+        for len in (0..=bytes.len()).step_by(7) {
+            let joined = [&3_u64.to_le_bytes()[..], &b"key"[..], &bytes[..len]].concat();
+            assert_eq!(record_hash(b"key", &bytes[..len]), xxh3_128(&joined), "{len} bytes");
+        }
+    }
 
     #[test]
     fn the_tally_depends_only_on_the_records() {

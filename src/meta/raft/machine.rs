@@ -31,6 +31,10 @@ use crate::{Entry, Machine, Room, SnapshotFile, StoreError};
 /// Pause before another attempt to build a snapshot for which the disk had no room. Another server on the
 /// same disk may be using the room to build its own snapshot.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
+/// Longest delay of a snapshot for the destager, whose passes are at most five seconds apart under load, and
+/// the time between two looks at its progress.
+const DESTAGING_PATIENCE: Duration = Duration::from_secs(6);
+const DESTAGING_LOOK: Duration = Duration::from_millis(10);
 /// Maximum number of bytes of commands applied in one call.
 const BATCH_LEN_MAX: usize = 4 << 20;
 
@@ -218,10 +222,27 @@ pub(super) struct Builder {
     room: watch::Receiver<Option<Room>>,
 }
 
+impl Builder {
+    /// Waits for the moment at which the state has the fewest bytes of inline writes (decision 0111). On a
+    /// nearly full disk it does not wait, because the log grows meanwhile.
+    async fn await_destaging(&self) {
+        let deadline = runtime::now() + DESTAGING_PATIENCE;
+        while runtime::now() < deadline && self.machine.awaits_destaging() && !self.is_disk_low() {
+            runtime::sleep(DESTAGING_LOOK).await;
+        }
+    }
+
+    fn is_disk_low(&self) -> bool {
+        let room = *self.room.borrow();
+        room.is_some_and(|room| room.is_low(room.reserve))
+    }
+}
+
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotFileRef;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        self.await_destaging().await;
         self.snapshot_sends.over().await;
         let mut began;
         let file = loop {

@@ -23,6 +23,9 @@ use crate::namespace::{Change, Key, staged};
 
 /// Bytes that a change takes besides key and value: its slot in a half-full node, and heap headers.
 const CHANGE_OVERHEAD: usize = 256;
+/// A steady writer stages more while the destager works, so a pass leaves some extents. They are few if their
+/// highest number was this many times as high.
+const DESTAGED_FACTOR: usize = 6;
 
 #[derive(Default)]
 pub(super) struct Memtable {
@@ -37,6 +40,8 @@ pub(super) struct BatchChanges {
     bytes: u64,
     /// The slots that list a staged extent.
     staged_count: usize,
+    /// The highest `staged_count` after any set of changes.
+    staged_peak: usize,
 }
 
 struct Slot {
@@ -81,6 +86,7 @@ impl BatchChanges {
 impl Memtable {
     pub(super) fn add(&mut self, changes: &[Change]) {
         changes.iter().for_each(|change| self.recent.add(change));
+        self.recent.staged_peak = self.recent.staged_peak.max(self.recent.staged_count);
     }
 
     /// `None` if the view must answer, and `Some(None)` if the key was deleted.
@@ -116,9 +122,16 @@ impl Memtable {
         self.recent.bytes + self.writing.bytes
     }
 
-    /// The extents of inline writes that the next batch would take.
-    pub(super) const fn staged_count(&self) -> usize {
-        self.recent.staged_count
+    /// The most extents of inline writes that the next batch has had at a time.
+    pub(super) const fn staged_peak(&self) -> usize {
+        self.recent.staged_peak
+    }
+
+    /// True if the next batch would take at least `count` extents of inline writes, and would take far fewer
+    /// after the destager's next pass.
+    pub(super) const fn awaits_destaging(&self, count: usize) -> bool {
+        let recent = &self.recent;
+        recent.staged_count >= count && recent.staged_count * DESTAGED_FACTOR > recent.staged_peak
     }
 
     pub(super) fn record_count(&self) -> u64 {

@@ -13,7 +13,7 @@
 //! 1. `apply` adds the changes of committed entries to the `memtable`. Queries see them at once.
 //! 2. About two seconds later, the `writer` flushes the memtable into the view (`engine`), where a `batch`
 //!    writes a new `sorted_run` for each changed range of keys. A reply waits for that only if the memtable
-//!    is full.
+//!    is full. Under inline writes the flush comes up to a minute later, so that their bytes are gone by then.
 //! 3. From time to time, `checkpointing` merges the view into the SSTables (`table`, `compaction`), and
 //!    begins a new view. The `checkpoint` lists these tables, and serves as Raft's snapshot.
 //! 4. A read asks the memtable, then the runs, then the tables, always the newest first (`memory`). A Bloom
@@ -108,6 +108,8 @@ use crate::types::{Epoch, Level, LevelRange, LogIndex, codec};
 
 /// From this level on, snapshots are checkpoints, which earlier releases can neither open nor receive.
 const CHECKPOINTS: Level = Level(6);
+/// So many extents of inline writes, about half a MiB, are worth delaying a snapshot.
+const STAGED_IN_SNAPSHOT: usize = 128;
 
 /// Where the state lives and how much memory it may take.
 #[derive(Clone, Debug)]
@@ -540,6 +542,10 @@ impl Machine for State {
             has_news
         });
         Ok(replies)
+    }
+
+    fn awaits_destaging(&self) -> bool {
+        self.core().memory.read().memtable.awaits_destaging(STAGED_IN_SNAPSHOT)
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFile, StoreError> {

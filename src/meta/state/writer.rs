@@ -30,9 +30,13 @@ const HOLD: Duration = Duration::from_millis(2000);
 const REST: u32 = 29;
 /// The longest pause after a batch. A start replays what was applied meanwhile.
 const REST_MAX: Duration = Duration::from_secs(10);
-/// While it would take so many extents of inline writes, a batch waits up to [`REST_MAX`]. The destager soon
-/// replaces them, and sled would write their bytes several times.
+/// A batch that has had so many extents of inline writes is held longer. The destager soon replaces them, and
+/// sled would write their bytes several times (decision 0111).
 const STAGED_MIN: usize = 16;
+/// From this age on, such a batch is written right after a pass of the destager.
+const HOLD_DESTAGED: Duration = Duration::from_secs(30);
+/// At this age it is written in any case, because the destager may be unable to work.
+const HOLD_STAGED: Duration = Duration::from_secs(60);
 /// Pause between two checks of a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -42,8 +46,8 @@ struct Waiting {
     since: Option<Instant>,
     /// The bytes of the memtable.
     bytes: u64,
-    /// See [`STAGED_MIN`].
-    awaits_destaging: bool,
+    /// The age of the oldest set at which a batch is due.
+    hold: Duration,
     /// Number of the newest set pushed.
     pushed: u64,
     /// All change sets up to this number have been written to sled.
@@ -124,12 +128,12 @@ impl WriteQueue {
         let was_pressed = self.is_pressed(&waiting);
         waiting.pushed += 1;
         waiting.bytes = memtable.bytes();
-        let awaits_destaging = memtable.staged_count() >= STAGED_MIN;
-        let is_destaged = waiting.awaits_destaging && !awaits_destaging;
-        waiting.awaits_destaging = awaits_destaging;
+        let hold = hold_of(memtable);
+        let is_due_sooner = hold < waiting.hold;
+        waiting.hold = hold;
         // Wake the writer for the first set, because with an empty queue it sleeps without a timeout. Also
         // wake it when it must stop holding sets back.
-        if waiting.since.is_none() || is_destaged || (!was_pressed && self.is_pressed(&waiting)) {
+        if waiting.since.is_none() || is_due_sooner || (!was_pressed && self.is_pressed(&waiting)) {
             waiting.since.get_or_insert_with(runtime::now);
             self.wake();
         }
@@ -195,8 +199,7 @@ impl WriteQueue {
             return if waiting.drain && waiting.since.is_some() { Due::Now } else { Due::End };
         }
         let Some(since) = waiting.since else { return Due::Nothing };
-        let hold = if waiting.awaits_destaging { REST_MAX } else { HOLD };
-        let ripe = (since + hold).max(waiting.rested.unwrap_or(since));
+        let ripe = (since + waiting.hold).max(waiting.rested.unwrap_or(since));
         if self.hurries(waiting) || self.is_pressed(waiting) || runtime::now() >= ripe {
             return Due::Now;
         }
@@ -253,6 +256,17 @@ impl WriteQueue {
     fn end(&self) {
         self.waiting.lock().ended = true;
         self.progress.notify_all();
+    }
+}
+
+/// How long the next batch of `memtable` is held back.
+const fn hold_of(memtable: &Memtable) -> Duration {
+    if memtable.awaits_destaging(STAGED_MIN) {
+        HOLD_STAGED
+    } else if memtable.staged_peak() >= STAGED_MIN {
+        HOLD_DESTAGED
+    } else {
+        HOLD
     }
 }
 
@@ -418,16 +432,22 @@ mod tests {
     fn a_batch_waits_for_the_destaging_of_many_inline_writes() {
         let queue = WriteQueue::new(1 << 20, true);
         let mut memtable = Memtable::default();
-        let mut is_due_after = |index: u8, old: Option<Bytes>, new: Option<Bytes>, age: Duration| {
-            memtable.add(&[Change { key: Key::from(&[0x4f, 4, index][..]), old, new }]);
+        let mut hold_after = |indexes: std::ops::Range<u8>, is_staged: bool| {
+            let change = |index: u8| Change {
+                key: Key::from(&[0x4f, 4, index][..]),
+                old: (!is_staged).then(Bytes::new),
+                new: is_staged.then(Bytes::new),
+            };
+            memtable.add(&Vec::from_iter(indexes.map(change)));
             queue.push(&memtable);
-            let mut waiting = queue.waiting.lock();
-            waiting.since = runtime::now().checked_sub(age);
-            matches!(queue.due(&waiting), Due::Now)
+            let waiting = queue.waiting.lock();
+            let Due::At(ripe) = queue.due(&waiting) else { panic!("the batch is not held") };
+            ripe.saturating_duration_since(waiting.since.unwrap())
         };
-        let entry = || Some(Bytes::new());
-        assert_eq!((0..99).find(|index| !is_due_after(*index, None, entry(), HOLD)), Some(15));
-        assert!(is_due_after(0, entry(), entry(), REST_MAX));
-        assert!(is_due_after(0, entry(), None, HOLD));
+        assert_eq!(hold_after(0..15, true), HOLD);
+        assert_eq!(hold_after(15..180, true), HOLD_STAGED);
+        assert_eq!(hold_after(0..90, false), HOLD_STAGED, "the pass has not ended");
+        assert_eq!(hold_after(90..160, false), HOLD_DESTAGED, "a steady writer leaves some extents");
+        assert_eq!(hold_after(180..250, true), HOLD_STAGED);
     }
 }
