@@ -244,6 +244,10 @@ impl StatusSource for Switch {
         self.role.get().map_or_else(Vec::new, |role| role.counters())
     }
 
+    fn written(&self) -> Vec<(&'static str, u64)> {
+        self.role.get().map_or_else(Vec::new, |role| role.written())
+    }
+
     fn page(&self, topic: crate::wire::PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
         self.role.get().map_or_else(|| self.not_yet(), |role| role.page(topic))
     }

@@ -12,7 +12,7 @@ use super::core::DataCore;
 use super::meta_servers::MetaChannels;
 use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
-use super::store::{BlockStore, CheckedDirectories, Identity, StoreConfig, StoreError};
+use super::store::{BlockStore, CheckedDirectories, Identity, StoreConfig, StoreError, metered};
 use super::{
     catch_up, directories, disk_balancer, hand_over, health_checks, history_check, membership, reclaim,
     report, scrub, skipped_replicas,
@@ -105,7 +105,7 @@ impl DataServer {
         watchdog: Option<PathBuf>,
     ) -> Result<Self, StartError> {
         let tasks = Tasks::new();
-        match Self::start_in(disk, config, key, watchdog, &tasks).await {
+        match Self::start_in(metered(disk), config, key, watchdog, &tasks).await {
             Ok(server) => Ok(server),
             Err(error) => {
                 tasks.stop().await;

@@ -202,6 +202,10 @@ impl StatusSource for DataStatusSource {
         )]
     }
 
+    fn written(&self) -> Vec<(&'static str, u64)> {
+        self.0.store.written()
+    }
+
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
         Box::pin(async { server_now(&self.0).await.status })
     }

@@ -386,6 +386,7 @@ async fn prometheus(State(app): Shared) -> Response {
     let cluster = if server.status.meta.is_some() { app.source.cluster_report().await.ok() } else { None };
     let mut body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
     body += &metrics::render_counters(&app.source.counters());
+    body += &metrics::render_written(&app.source.written());
     // During a restore these figures are missing, and the others are shown.
     if cluster.is_some()
         && let Ok(json) = app.source.page(PageTopic::Holdings).await

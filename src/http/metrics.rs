@@ -59,6 +59,15 @@ pub(super) fn render_counters(counters: &[(&'static str, u64)]) -> String {
     out.text.into_text()
 }
 
+/// The bytes that each part of a server has written to disk.
+pub(super) fn render_written(parts: &[(&'static str, u64)]) -> String {
+    let mut out = Out::default();
+    for &(part, len) in parts {
+        out.value(metric::DISK_WRITTEN, &[("part", part)], len);
+    }
+    out.text.into_text()
+}
+
 /// The metrics of quotas, the trash, versions and snapshots. They name no path, because they need no login.
 pub(super) fn render_holdings(holdings: &Holdings) -> String {
     let mut out = Out::default();

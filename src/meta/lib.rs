@@ -27,6 +27,7 @@ mod check;
 mod coherence;
 mod compat;
 mod data_servers;
+mod disk_parts;
 mod dumps;
 mod errors;
 mod failover;

@@ -23,7 +23,7 @@ use super::state::{Needed, OpenError, State, StateConfig};
 use super::status::MetaStatusSource;
 use super::tasks::start_tasks;
 use super::updates::proposer::Proposer;
-use super::{Machine, StoreError};
+use super::{Machine, StoreError, disk_parts};
 use crate::config::{MetaConfig, resources};
 use crate::net::{Key, Limits, Server, try_listen};
 use crate::runtime::disk::{Disk, RealDisk};
@@ -121,6 +121,7 @@ impl MetaServer {
         former_voters: FormerVoters,
         tasks: &Tasks,
     ) -> Result<Self, StoreError> {
+        let disk = disk_parts::metered(disk, &config.directory);
         let node = config.node_id();
         let configured = config.servers();
         let addresses: BTreeMap<NodeId, NodeAddress> =
@@ -336,7 +337,7 @@ fn state_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> StateConfig {
         overlay_bytes_max: config.limits.overlay_bytes,
         sled_cache_bytes: config.limits.sled_cache_bytes,
         levels: config.program.levels,
-        ..StateConfig::new(config.directory.join("state"))
+        ..StateConfig::new(config.directory.join(disk_parts::STATE))
     }
 }
 
@@ -354,7 +355,7 @@ fn raft_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> RaftConfig {
         log_len_max: config.limits.log_bytes,
         cache_len: resources::fit(RaftConfig::CACHE_LEN),
         disk,
-        ..RaftConfig::new(config.node_id(), config.directory.join("log"))
+        ..RaftConfig::new(config.node_id(), config.directory.join(disk_parts::LOG))
     }
 }
 

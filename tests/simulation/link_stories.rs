@@ -53,6 +53,16 @@ impl Stage {
 
     /// Starts the data server with this number on a new host.
     pub fn start_data(&mut self, number: usize, edit: impl FnOnce(&mut DataConfig)) {
+        self.start_watched_data(number, edit, |_| ());
+    }
+
+    /// As [`Stage::start_data`], and shows the server to `started` after each start.
+    pub fn start_watched_data(
+        &mut self,
+        number: usize,
+        edit: impl FnOnce(&mut DataConfig),
+        started: impl Fn(&DataServer) + Clone + Send + 'static,
+    ) {
         let mut config = DataConfig {
             node: 100 + number as u64,
             name: format!("data-{number}"),
@@ -70,8 +80,10 @@ impl Stage {
         let name = config.name.clone();
         let program: Program = Box::new(move |disk| {
             let starting = DataServer::start_with_key(disk, config.clone(), keys::of(KeyRole::Server));
+            let started = started.clone();
             Box::pin(async move {
-                let _server = starting.await.unwrap();
+                let server = starting.await.unwrap();
+                started(&server);
                 std::future::pending::<()>().await;
             })
         });

@@ -72,6 +72,7 @@ mod tiers;
 mod timer_stories;
 mod versions;
 mod walk_stories;
+mod wear_stories;
 mod writer_stories;
 
 use std::process::{Command, Output};

@@ -42,6 +42,7 @@ metrics! {
     FINDINGS = "pohmelfs_findings", Gauge, "Number of troubles and notes of this server, for the codes that it has now; labels: code, severity.";
     UPTIME = "pohmelfs_uptime_seconds", Gauge, "Seconds since the server started.";
     RESIDENT = "pohmelfs_resident_bytes", Gauge, "Resident memory of the process.";
+    DISK_WRITTEN = "pohmelfs_disk_written_bytes_total", Counter, "Bytes that a server has written to its disks, without what sled and the filesystem add; label: part (log, view, checkpoints, blocks, background, journal, other).";
     WORKER_ERRORS = "pohmelfs_worker_errors_total", Counter, "Errors of a background task; label: worker.";
     HTTP_REQUESTS = "pohmelfs_http_requests_total", Counter, "HTTP requests answered; labels: path, status.";
     REQUEST_SECONDS = "pohmelfs_request_seconds", Histogram, "Time to answer a request of a client; label: kind (query, update, read, write).";

@@ -522,6 +522,7 @@ impl Directory {
         let len = file_len(head.block.len as usize);
         self.files.pending_bytes.fetch_add(len, Relaxed);
         self.given_bytes.fetch_add(len, Relaxed);
+        super::disk_parts::count_block(&*self.files.disk, len);
         let pending = Pending { files: self.files.clone(), len };
         self.make_room(0);
         let head = head.clone();

@@ -31,6 +31,7 @@ mod delete;
 mod demand;
 mod directory;
 mod disk_balancer;
+mod disk_parts;
 mod disk_times;
 mod error;
 mod failures;
@@ -85,6 +86,7 @@ pub(crate) use background::ScrubCursor;
 pub(crate) use demand::{DiskAccess, DiskUser, SHORT_LEN};
 pub(crate) use directory::Outcomes;
 pub use disk_balancer::DiskMove;
+pub(crate) use disk_parts::metered;
 #[doc(hidden)]
 pub use disk_times::{DiskTimes, RecentTime};
 pub use error::{CopyFault, StoreError};
@@ -463,6 +465,11 @@ impl BlockStore {
     #[must_use]
     pub fn latency(&self) -> Duration {
         self.disk.latency()
+    }
+
+    /// The bytes that each part of the server has written to the directories.
+    pub(crate) fn written(&self) -> Vec<(&'static str, u64)> {
+        disk_parts::written(&*self.disk)
     }
 
     /// Waits as long as a simulated disk needs to move `len` bytes for the current user. Call this before the

@@ -15,6 +15,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::store::{DatabaseError, RecordVisitor, Store};
+use crate::runtime::disk::{DiskPart, WriteMeter};
 
 /// The file with sled's segments, by the name that sled gives it.
 const FILE: &str = "db";
@@ -39,11 +40,17 @@ pub(super) struct Database {
     dir: PathBuf,
     /// The file that sled writes to.
     file: fs::File,
+    /// Counts the entries that sled gets, because sled does not tell what it writes.
+    meter: Option<WriteMeter>,
 }
 
 impl Database {
     /// Opens or makes the database in `dir`.
-    pub(super) fn open(dir: &Path, sled_cache_bytes: u64) -> Result<Self, DatabaseError> {
+    pub(super) fn open(
+        dir: &Path,
+        sled_cache_bytes: u64,
+        meter: Option<WriteMeter>,
+    ) -> Result<Self, DatabaseError> {
         fs::create_dir_all(dir).and_then(|()| remove_half_made_tables(dir))?;
         let config = sled::Config::new()
             .path(dir)
@@ -61,7 +68,7 @@ impl Database {
             }
         };
         let file = fs::File::options().write(true).open(dir.join(FILE))?;
-        Ok(Self { db: Some(db), dir: dir.to_owned(), file })
+        Ok(Self { db: Some(db), dir: dir.to_owned(), file, meter })
     }
 
     fn db(&self) -> &sled::Db {
@@ -100,6 +107,9 @@ impl Store for Database {
     }
 
     fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), DatabaseError> {
+        if let Some(meter) = &self.meter {
+            meter.add(DiskPart::View, (key.len() + value.map_or(0, <[u8]>::len)) as u64);
+        }
         guarded(|| value.map_or_else(|| self.db().remove(key), |value| self.db().insert(key, value)))
             .map(drop)
     }
@@ -188,7 +198,7 @@ mod tests {
     /// A database whose descriptors lead to `/dev/null`, which refuses every fsync.
     #[expect(unsafe_code, reason = "sled does not give out its file")]
     fn failing(dir: &Path) -> Database {
-        let database = Database::open(dir, 1 << 20).unwrap();
+        let database = Database::open(dir, 1 << 20, None).unwrap();
         let null = fs::File::open("/dev/null").unwrap();
         database.db().flush().unwrap();
         let path = dir.join(FILE).canonicalize().unwrap();

@@ -13,7 +13,7 @@
 //! 1. `apply` adds the changes of committed entries to the `memtable`. Queries see them at once.
 //! 2. About two seconds later, the `writer` flushes the memtable into the view (`engine`), where a `batch`
 //!    writes a new `sorted_run` for each changed range of keys. A reply waits for that only if the memtable
-//!    is full. Under inline writes the flush comes up to a minute later, so that their bytes are gone by then.
+//!    is full. Under inline writes the flush comes up to a minute later, when few of their bytes are left.
 //! 3. From time to time, `checkpointing` merges the view into the SSTables (`table`, `compaction`), and
 //!    begins a new view. The `checkpoint` lists these tables, and serves as Raft's snapshot.
 //! 4. A read asks the memtable, then the runs, then the tables, always the newest first (`memory`). A Bloom
@@ -94,7 +94,7 @@ pub use self::lock_watch::LockWatch;
 use self::manifest::DirLock;
 use self::memory::{Memory, ReadView};
 use self::packing::SnapshotPacking;
-pub(super) use self::recover::{Needed, OpenError};
+pub(super) use self::recover::{Needed, OpenError, is_in_view};
 use self::snapshots::Snapshots;
 use self::tables::Tables;
 use self::transfer::Outgoing;
@@ -351,6 +351,10 @@ impl State {
     /// Returns when the view was found damaged. Only a new start repairs it.
     pub(super) async fn until_damaged(&self) -> StoreError {
         self.core().until_damaged().await
+    }
+
+    pub(super) fn disk(&self) -> &dyn Disk {
+        &*self.core().config.disk
     }
 
     /// The requests that wait for locks, and where they wait.

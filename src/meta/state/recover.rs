@@ -45,6 +45,8 @@ const TABLES_AT_START: usize = if cfg!(test) { 4 << 10 } else { 2 << 20 };
 /// The file in a view's directory with a copy of the checkpoint below the view. Unlike the rest of the view
 /// it is durable, so it stands in for a damaged file in `snapshots/`.
 const BASE: &str = "base";
+/// The name of a view's directory is this prefix and the view's number.
+const VIEW_PREFIX: &str = "view-";
 /// The maximum number of attempts to remove a view.
 const REMOVE_TRIES: u32 = 10;
 /// Pause between two attempts to remove a view.
@@ -397,16 +399,20 @@ pub(super) fn open_store(config: &StateConfig, number: u64) -> Result<Box<dyn St
     let dir = view_dir(&config.dir, number);
     let failed = |reason: String| StoreError::new(format!("opening the view {}", dir.display()), reason);
     if config.disk.is_the_systems() {
-        return Ok(Box::new(
-            Database::open(&dir, config.sled_cache_bytes).map_err(|e| failed(e.to_string()))?,
-        ));
+        let database = Database::open(&dir, config.sled_cache_bytes, config.disk.meter().cloned());
+        return Ok(Box::new(database.map_err(|e| failed(e.to_string()))?));
     }
     Ok(Box::new(Journal::open(config.disk.clone(), &dir).map_err(|e| failed(e.to_string()))?))
 }
 
 /// Directory of view `number`.
 pub(super) fn view_dir(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("view-{number}"))
+    dir.join(format!("{VIEW_PREFIX}{number}"))
+}
+
+/// True if `path`, which begins in the directory of the state, leads into a view.
+pub(crate) fn is_in_view(path: &Path) -> bool {
+    path.to_string_lossy().starts_with(VIEW_PREFIX)
 }
 
 /// All view directories with their numbers.
@@ -418,7 +424,8 @@ pub(super) fn views(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, 
         listed => listed.map_err(failed)?,
     };
     for entry in entries {
-        if let Some(number) = entry.name.to_string_lossy().strip_prefix("view-").and_then(|n| n.parse().ok())
+        if let Some(number) =
+            entry.name.to_string_lossy().strip_prefix(VIEW_PREFIX).and_then(|n| n.parse().ok())
         {
             views.push((number, dir.join(&entry.name)));
         }

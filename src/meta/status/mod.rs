@@ -578,6 +578,10 @@ impl StatusSource for MetaStatusSource {
         counters
     }
 
+    fn written(&self) -> Vec<(&'static str, u64)> {
+        crate::disk_parts::written(self.parts.state.disk())
+    }
+
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
         Box::pin(async { self.server_now().status })
     }

@@ -47,7 +47,10 @@ async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dash
         "clients 1",
         "cluster_policy_replicas 1",
     ];
-    let written = [r#"request_seconds_bucket{kind="write",le="+Inf"} 1"#];
+    let written = [
+        r#"request_seconds_bucket{kind="write",le="+Inf"} 1"#,
+        r#"disk_written_bytes_total{part="background"} 0"#,
+    ];
     let texts = [scrape(&address, &healthy).await, scrape(&cluster.data()[0].http, &written).await];
     for text in &texts {
         let file = cluster.root().join("metrics");

@@ -113,6 +113,12 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The bytes that the parts of the server have written to disk, by the names of the parts.
+    #[doc(hidden)]
+    fn written(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
+
     /// As [`StatusSource::report`], for quotas, the trash and snapshots.
     #[doc(hidden)]
     fn page(&self, _topic: PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {

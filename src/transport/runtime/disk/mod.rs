@@ -7,14 +7,15 @@
 //! here: the order of calls, which is up to the callers.
 //!
 //! Files: this one (the interface), `real`, `direct` (large writes and reads), `write_through` (small durable
-//! writes), `stream` (a file from start to end), `memory_disk` and `memory_files`; and `watchdog`, a process
-//! that watches over a directory.
+//! writes), `stream` (a file from start to end), `metered` (counts written bytes), `memory_disk` and
+//! `memory_files`; and `watchdog`, a process that watches over a directory.
 
 mod direct;
 #[cfg(any(test, feature = "testing"))]
 mod memory_disk;
 #[cfg(any(test, feature = "testing"))]
 mod memory_files;
+mod metered;
 mod real;
 mod stream;
 #[cfg(test)]
@@ -34,6 +35,8 @@ use super::Instant;
 
 #[cfg(any(test, feature = "testing"))]
 pub use memory_disk::{CrashKeeps, DiskSpeed, MemoryDisk};
+#[doc(hidden)]
+pub use metered::{DiskPart, MeteredDisk, WriteMeter};
 pub use real::RealDisk;
 pub use stream::FileStream;
 pub use watchdog::{Probe, Watchdog, watch};
@@ -394,6 +397,12 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// the last request had the same `place`.
     #[doc(hidden)]
     fn book(&self, _place: u64, _len: usize) -> Option<Instant> {
+        None
+    }
+
+    /// The counts of written bytes, if this disk keeps them.
+    #[doc(hidden)]
+    fn meter(&self) -> Option<&WriteMeter> {
         None
     }
 
