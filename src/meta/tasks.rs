@@ -156,8 +156,8 @@ async fn learn_cluster(
     }
 }
 
-/// Lets the raft log preallocate and mirror its files, if the format level in the identity file is high
-/// enough. Older programs cannot keep such files, and that level keeps them out of the directory.
+/// Lets the raft log preallocate, mirror and reuse its files, if the format level in the identity file is
+/// high enough. Older programs cannot keep such files, and that level keeps them out of the directory.
 fn allow_log_formats(consensus: &Consensus, identity: &Identity) {
     if identity.level() >= Level::PACKED
         && let Err(error) = consensus.room_ahead()
@@ -166,6 +166,9 @@ fn allow_log_formats(consensus: &Consensus, identity: &Identity) {
     }
     if identity.level() >= Level::META_MIRRORS {
         consensus.allow_log_mirrors();
+    }
+    if identity.level() >= Level::LOG_REUSE {
+        consensus.allow_log_reuse();
     }
 }
 

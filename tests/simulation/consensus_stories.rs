@@ -1,6 +1,7 @@
 //! Stories about the basic promises of the replicated log, in orders of events that few seeds produce.
 //! Server 0 leads at first.
 
+use pohmelfs::runtime::disk::Disk;
 use pohmelfs::types::{Cred, Epoch, Query, ROOT_INODE};
 use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
@@ -105,6 +106,48 @@ fn entries_that_only_snapshots_hold_survive_a_power_cut_of_all_voters() {
         stage.pass(5000);
         (0..META).for_each(|server| assert_eq!(shows_large_entry(&mut stage, server), Some(true)));
     }
+}
+
+/// True if the newest segment of a server's log has the file of a purged one.
+fn writes_reused_segment(stage: &Stage, server: usize) -> bool {
+    const VERSION_AT: u64 = 8;
+    let disk = &stage.hosts[server].disk;
+    let files = disk.files_below("/meta/log".as_ref()).into_iter();
+    let newest = files.filter(|path| path.extension().is_some_and(|suffix| suffix == "raftlog")).max();
+    disk.open(&newest.unwrap()).unwrap().read_at(VERSION_AT, 1).unwrap() == [3]
+}
+
+#[test]
+fn reused_log_segments_yield_no_old_entry_after_a_power_cut() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    // A server that starts on a small disk has short segments.
+    for server in 0..META {
+        stage.servers[&server].lock().edit =
+            |config| (config.limits.snapshot_entries, config.limits.keep_entries) = (25, 0);
+        stage.hosts[server].kill();
+        stage.hosts[server].disk.set_total(16 << 20);
+        stage.hosts[server].start();
+    }
+    stage.pass(1000);
+    stage.hosts[..META].iter().for_each(|host| host.disk.set_total(1 << 40));
+    stage.pass(3000);
+    let client = stage.client(0);
+    let value = |number: u8| vec![number; 12_000];
+    let last = (1..=u8::MAX).find(|number| {
+        let client = client.clone();
+        let value = value(*number);
+        stage.run(async move { client.setxattr("/", "user.long", value).await }).unwrap();
+        writes_reused_segment(&stage, 0)
+    });
+    let last = last.expect("a segment is reused");
+    for host in &mut stage.hosts[..META] {
+        host.power_off(1);
+        host.start();
+    }
+    stage.pass(5000);
+    assert!(stage.hosts[..META].iter().all(|host| !host.has_ended()), "each server opens its log");
+    let client = stage.client(0);
+    assert!(stage.run(async move { client.getxattr("/", "user.long").await }).unwrap() == value(last));
 }
 
 /// Servers that make a checkpoint after 25 entries, and keep 10 of those.

@@ -183,6 +183,9 @@ impl Level {
     /// A program that knows this level takes reports on consumers, at any level of the cluster.
     #[doc(hidden)]
     pub const CONSUMERS: Self = Self(8);
+    /// From this level on, segments of the raft log may reuse the files of purged ones.
+    #[doc(hidden)]
+    pub const LOG_REUSE: Self = Self(8);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(8);
 }

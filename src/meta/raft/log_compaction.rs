@@ -54,6 +54,8 @@ const CHECKPOINT_LEN_AT_REST: u64 = 256 << 10;
 const KEPT_LEN_AT_REST: u64 = 12 << 20;
 const REST: Duration = Duration::from_secs(10);
 const REST_LEN: u64 = 32 << 10;
+/// The most bytes of purged segments that wait to be reused: all that one checkpoint frees.
+const SPARE_LEN_MAX: u64 = CHECKPOINT_LEN;
 
 /// What one check leaves for the next.
 struct Looks {
@@ -127,6 +129,11 @@ impl Consensus {
     /// Times flushes on the disk of the log.
     pub(crate) async fn time_flushes(&self) -> crate::wire::probe::Probed {
         self.shared.log.time_flushes().await
+    }
+
+    /// Call this once the directory is closed to programs that cannot read reused segments of the log.
+    pub(crate) fn allow_log_reuse(&self) {
+        self.shared.log.allow_reuse();
     }
 
     /// Tells this node the sum of the reserves of all metadata servers that share its disk, in bytes.
@@ -234,6 +241,8 @@ impl Consensus {
         let len = shared.log.len();
         let is_low = self.is_low();
         let len_max = len_max(&shared.config, room, is_low);
+        let spare_len = if is_low { 0 } else { len_max.saturating_sub(len).min(SPARE_LEN_MAX) };
+        shared.log.limit_spares(spare_len).await;
         shared.network.snapshot_sends.hurry(len / 2 > len_max);
         let pause = Duration::from_secs(room.map_or(0, |room| room.needed / SNAPSHOT_PACE)).min(SNAPSHOT_LOW);
         let is_due = is_low && applied > snapshot && looks.asked.elapsed() > pause;

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::old_pages;
 use super::record::{self, Behind, EntryId, EntryKind, HardState, RecordPosition, StoredEntry};
 use super::scan::{FIRST_SEGMENT, path, scan, tidy};
 use crate::runtime::disk::{Disk, MemoryDisk};
@@ -11,12 +12,16 @@ use crate::runtime::disk::{Disk, MemoryDisk};
 /// Two boot ids: that of the boot in which the segment was written, and that of a later boot.
 const BOOTS: [u128; 2] = [1, 2];
 
+/// The kind of a reused segment.
+const REUSED: Behind = Behind::OldPages { salt: 7 };
+
 /// Decodes the input as a record, and as the header of a segment.
 pub fn one_record(input: &[u8]) {
     drop(record::check_segment_header(input, FIRST_SEGMENT));
     let bytes = Bytes::copy_from_slice(input);
     drop(record::record(&bytes, FIRST_SEGMENT, 0));
     record::durable_behind(&bytes, FIRST_SEGMENT, 0);
+    drop(old_pages::blanked(bytes, FIRST_SEGMENT));
 }
 
 /// Builds a log of one segment from the input, and opens it. The segment has a header, a state record, and
@@ -72,7 +77,21 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
     let mut other = Vec::new();
     record::put_entry(&mut one, &entry, at(0), 0);
     record::put_state(&mut other, &HardState::default(), at(0), 0);
-    vec![one, other, record::segment_header(FIRST_SEGMENT, Behind::Room)]
+    vec![one, other, record::segment_header(FIRST_SEGMENT, Behind::Room), reused_segment()]
+}
+
+/// A segment that has written its first page, and whose second page is old.
+fn reused_segment() -> Vec<u8> {
+    let old = [7; record::PAGE_LEN];
+    let mut out = record::segment_header(FIRST_SEGMENT, REUSED);
+    let end_of = |out: &[u8]| RecordPosition { behind: REUSED, ..at(place(out)) };
+    let end = end_of(&out);
+    record::put_state(&mut out, &HardState::default(), end, 0);
+    let end = end_of(&out);
+    record::put_old_pages(&mut out, &[crc32c::crc32c(&old); 2], end, 0);
+    out.resize(record::PAGE_LEN, 0);
+    out.extend_from_slice(&old);
+    out
 }
 
 /// Valid inputs of [`segment`]. Each begins with two entries; the variants then truncate the log, cut off the

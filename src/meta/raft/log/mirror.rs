@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::record::{self, SEGMENT_HEADER_LEN};
+use super::old_pages;
+use super::record::{self, whole_len};
 use crate::runtime::disk::{self, Disk, DiskFile, Way};
 
 pub(super) const SUFFIX_MIRROR: &str = "mirror";
@@ -29,21 +30,7 @@ pub(super) fn is_loss(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || disk::is_damage(error)
 }
 
-/// The offset up to which `bytes` are the header and whole records of segment `number`.
-pub(super) fn whole_len(bytes: &Bytes, number: u64) -> usize {
-    if record::check_segment_header(bytes, number).is_err() {
-        return 0;
-    }
-    let mut at = SEGMENT_HEADER_LEN;
-    while let Ok(offset) = u32::try_from(at)
-        && let Ok((_, len)) = record::record(&bytes.slice(at..), number, offset)
-    {
-        at += len;
-    }
-    at
-}
-
-/// The better copy of a segment.
+/// The better copy of a segment, with zeros in place of the old pages of a reused file.
 pub(super) struct Best {
     pub(super) bytes: Bytes,
     pub(super) is_mirrored: bool,
@@ -55,7 +42,8 @@ impl Best {
     /// Reads the copies of segment `number`, which is at `path`. Changes nothing.
     pub(super) fn read(disk: &dyn Disk, path: &Path, number: u64) -> io::Result<Self> {
         let [first, second] = copies(path);
-        let repair = match [&first, &second].map(|path| disk.read(path).map(Bytes::from)) {
+        let read = |path: &PathBuf| disk.read(path).map(|bytes| old_pages::blanked(bytes.into(), number));
+        let repair = match [&first, &second].map(read) {
             [only, Err(e)] if e.kind() == io::ErrorKind::NotFound => {
                 return Ok(Self { bytes: only?, is_mirrored: false, repair: None });
             }

@@ -13,12 +13,14 @@
 pub mod fuzz;
 mod lengths;
 mod mirror;
+mod old_pages;
 mod outline;
 mod probe;
 mod read;
 mod record;
 mod salvage;
 mod scan;
+mod spares;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -41,6 +43,7 @@ use crate::runtime::{self, Task};
 use crate::types::LogIndex;
 use record::{Behind, HEADER_LEN};
 use scan::{EntrySlot, Segment, io_error, next};
+use spares::{Spare, Spares};
 use writer::{Before, SegmentFolder};
 
 pub(super) use outline::Outline;
@@ -140,6 +143,7 @@ struct State {
     behind: Behind,
     /// Whether all segments should have mirrors.
     is_mirrored: bool,
+    spares: Spares,
     queue: Vec<Chunk>,
     queued_len: usize,
     /// The position up to which records are written to the file (`written`) and synced to the disk
@@ -158,12 +162,14 @@ struct Chunk {
     segment: Arc<Segment>,
     /// True if this chunk creates the segment; then `bytes` begin with the segment header.
     creates: bool,
+    /// The purged files that the new segment takes over.
+    spare: Option<Spare>,
     bytes: Vec<u8>,
     /// The offset in the segment at which `bytes` end.
     end: u32,
     sync: bool,
     done: Vec<Done>,
-    /// Segments to remove when this chunk is on disk.
+    /// Segments to retire when this chunk is on disk.
     unlink: Vec<Arc<Segment>>,
 }
 
@@ -264,6 +270,7 @@ impl Log {
             segments: found.segments,
             tail_len: found.tail_len,
             behind: found.behind,
+            spares: Spares::default(),
             queue: Vec::new(),
             queued_len: 0,
             written: (0, 0),
@@ -418,7 +425,7 @@ impl Log {
         self.update(|hard| hard.last = hard.last.min(last), None)
     }
 
-    /// Drops the entries up to and including `upto`. Once the purge is on disk, the writer removes the
+    /// Drops the entries up to and including `upto`. Once the purge is on disk, the writer retires the
     /// segment files that hold only purged entries.
     pub(super) fn purge(&self, upto: EntryId) -> io::Result<()> {
         self.update(
@@ -564,6 +571,7 @@ impl State {
             self.queue.push(Chunk {
                 segment: tail,
                 creates: false,
+                spare: None,
                 bytes: Vec::new(),
                 end: self.tail_len,
                 sync: false,
@@ -626,12 +634,18 @@ impl State {
 
     fn roll(&mut self, dir: &Path) {
         let number = self.segments.back().map_or(scan::FIRST_SEGMENT, |tail| tail.number + 1);
-        self.segments.push_back(Arc::new(Segment::new(dir, number, self.behind, self.is_mirrored)));
+        let spare = self.spares.take(self.is_mirrored);
+        let behind = spare.as_ref().map_or(self.behind, |spare| spare.behind);
+        self.segments.push_back(Arc::new(Segment::new(dir, number, behind, self.is_mirrored)));
         self.tail_len = 0;
-        let header = record::segment_header(number, self.behind);
+        let header = record::segment_header(number, behind);
         self.put(|out, _, _| out.extend_from_slice(&header));
         self.chunk().creates = true;
         self.put_state();
+        if let Some(spare) = spare {
+            self.put(|out, place, synced| record::put_old_pages(out, &spare.sums, place, synced));
+            self.chunk().spare = Some(spare);
+        }
     }
 
     /// Drops slots and cached entries that are cut off or purged.

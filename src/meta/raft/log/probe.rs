@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::mirror::{self, is_loss, whole_len};
-use super::record::{SEGMENT_HEADER_LEN, check_segment_header};
+use super::mirror::{self, is_loss};
+use super::record::{SEGMENT_HEADER_LEN, check_segment_header, whole_len};
 use super::scan::{SUFFIX_NEW, Segment};
 use super::{Log, Shared};
 use crate::runtime::disk::{self, DiskFile};

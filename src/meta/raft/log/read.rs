@@ -163,9 +163,10 @@ fn read_run(file: &dyn DiskFile, run: &Run) -> io::Result<Vec<StoredEntry>> {
         }
     })?;
     let bytes = Bytes::from(bytes);
+    let key = run.segment.behind.key(run.segment.number);
     for (id, slot) in &run.wanted {
         let at = (slot.offset - run.offset) as usize;
-        match record::record(&bytes.slice(at..), slot.segment, slot.offset) {
+        match record::record(&bytes.slice(at..), key, slot.offset) {
             Ok((LogRecord::Entry(entry), _)) if entry.id == *id => entries.push(entry),
             Ok(_) => return Err(wrong("it holds another record than was written there")),
             Err(record::Bad::Short) => return Err(wrong("a record is cut short")),

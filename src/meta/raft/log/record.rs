@@ -1,16 +1,19 @@
 //! The on-disk format of the raft log: segment headers, record headers and record bodies.
 //!
 //! ```text
-//! segment: | "PMRAFTLG" | version u32 | 0 u32 | number u64 | crc32c u32 of bytes 0..24 | records... | zeros
+//! segment: | "PMRAFTLG" | version u32 | salt u32 | number u64 | crc32c u32 of bytes 0..24 | records | room
 //! record:  | magic u32 | body len u32 | synced u32 | crc32c u32 of the body | kind u8, zeros u24 |
-//!          | crc32c u32 of (segment number, offset, bytes 0..20) | body
+//!          | crc32c u32 of (segment key, offset, bytes 0..20) | body
 //! entry:   | term u64 | index u64 | data
+//! sums:    | crc32c u32 of each page that the file had before it was reused (`old_pages`)
 //! ```
 //!
 //! All numbers are little-endian. Holds: a checksum covers every byte of each header and body.
 //!
 //! - The checksum of a record header also covers the position of the record, so that an older record in
-//!   reused disk space is rejected.
+//!   reused disk space is rejected. The *key* of a segment is made of its number and its salt.
+//! - Only a reused file (version 3) has a salt other than 0. The salt is random and never leaves the server,
+//!   so that no client can write bytes that would pass as a record of a later segment.
 //! - The field `synced` says how many bytes of the segment were known to be on disk when the record was made.
 //!   Damage before that offset cannot come from an unfinished write.
 //! - The field `zeros` counts the zero bytes at the end of the body. Without this count, those bytes would
@@ -30,7 +33,7 @@ pub(super) const KIND_AT: usize = 16;
 const SEGMENT_MAGIC: &[u8; 8] = b"PMRAFTLG";
 const MAGIC: u32 = 0x474f_4c52;
 /// The smallest page size of any machine: a write fills the page cache in units of at least this many bytes.
-const PAGE_LEN: usize = 4096;
+pub(super) const PAGE_LEN: usize = 4096;
 /// Bytes of term and index before the data of an entry.
 const ID_LEN: usize = 16;
 /// Maximum length in bytes of an encoded entry, and so of the commands in one call of `propose`. The limit is
@@ -114,12 +117,15 @@ pub(crate) struct HardState {
 pub(super) enum LogRecord {
     Entry(StoredEntry),
     State(HardState),
+    /// The checksums of the pages of a reused file. This record follows the first state of its segment.
+    OldPages(Vec<u32>),
 }
 
 const KIND_STATE: u8 = 1;
 const KIND_BLANK: u8 = 2;
 const KIND_NORMAL: u8 = 3;
 const KIND_MEMBERSHIP: u8 = 4;
+const KIND_OLD_PAGES: u8 = 5;
 
 /// Says what follows the last record in a segment file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -129,6 +135,8 @@ pub(crate) enum Behind {
     End,
     /// Zeros: room for more records (version 2).
     Room,
+    /// Zeros up to the end of a page, and then the pages of an older segment (version 3).
+    OldPages { salt: u32 },
 }
 
 impl Behind {
@@ -136,7 +144,26 @@ impl Behind {
         match self {
             Self::End => 1,
             Self::Room => 2,
+            Self::OldPages { .. } => 3,
         }
+    }
+
+    const fn salt(self) -> u32 {
+        match self {
+            Self::End | Self::Room => 0,
+            Self::OldPages { salt } => salt,
+        }
+    }
+
+    /// The value that the checksums of all record headers in segment `number` cover.
+    pub(super) fn key(self, number: u64) -> u64 {
+        number ^ (u64::from(self.salt()) << 32)
+    }
+
+    /// What the header in `bytes` says if it is that of a reused file. Verifies nothing.
+    pub(super) fn if_reused(bytes: &[u8]) -> Self {
+        let header = bytes.get(..SEGMENT_HEADER_LEN);
+        Self::OldPages { salt: header.map_or(0, |header| u32_at(header, 12)) }
     }
 }
 
@@ -145,18 +172,17 @@ pub(super) fn segment_header(number: u64, behind: Behind) -> Vec<u8> {
     let mut out = Vec::with_capacity(SEGMENT_HEADER_LEN);
     out.extend_from_slice(SEGMENT_MAGIC);
     out.extend_from_slice(&behind.version().to_le_bytes());
-    out.extend_from_slice(&0u32.to_le_bytes());
+    out.extend_from_slice(&behind.salt().to_le_bytes());
     out.extend_from_slice(&number.to_le_bytes());
     let crc = crc32c::crc32c(&out);
     out.extend_from_slice(&crc.to_le_bytes());
     out
 }
 
-/// Checks that `bytes` begin with the header of segment `number`. Returns what the header says about the end
-/// of the file: whether zeros may follow the last record.
+/// Checks that `bytes` begin with the header of segment `number`. Returns what may follow the last record.
 pub(super) fn check_segment_header(bytes: &[u8], number: u64) -> Result<Behind, String> {
     let found = bytes.get(..SEGMENT_HEADER_LEN).ok_or("it is shorter than its header")?;
-    let known = [Behind::End, Behind::Room];
+    let known = [Behind::End, Behind::Room, Behind::if_reused(found)];
     if let Some(behind) = known.into_iter().find(|behind| found == segment_header(number, *behind)) {
         return Ok(behind);
     }
@@ -179,11 +205,11 @@ fn put_header(out: &mut [u8], place: RecordPosition, synced: u32, kind: u8) {
     header[4..8].copy_from_slice(&len.to_le_bytes());
     header[8..12].copy_from_slice(&synced.to_le_bytes());
     header[12..16].copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
-    let zeros = if place.behind == Behind::Room { zeros_at_end(body) } else { 0 };
+    let zeros = if place.behind == Behind::End { 0 } else { zeros_at_end(body) };
     let [zeros @ .., _] = zeros.to_le_bytes();
     header[KIND_AT] = kind;
     header[KIND_AT + 1..KIND_AT + 4].copy_from_slice(&zeros);
-    let crc = header_crc(header, place.number, place.offset);
+    let crc = header_crc(header, place.behind.key(place.number), place.offset);
     header[20..24].copy_from_slice(&crc.to_le_bytes());
 }
 
@@ -192,8 +218,8 @@ fn zeros_at_end(body: &[u8]) -> u32 {
     u32::try_from(zeros).expect("a body is at most BODY_LEN_MAX, which three bytes can count")
 }
 
-fn header_crc(header: &[u8], number: u64, offset: u32) -> u32 {
-    let crc = crc32c::crc32c(&number.to_le_bytes());
+fn header_crc(header: &[u8], key: u64, offset: u32) -> u32 {
+    let crc = crc32c::crc32c(&key.to_le_bytes());
     let crc = crc32c::crc32c_append(crc, &offset.to_le_bytes());
     crc32c::crc32c_append(crc, &header[..20])
 }
@@ -210,6 +236,7 @@ pub(super) struct RecordPosition {
 /// Appends the record of `entry`, which will be written at `place`.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &StoredEntry, place: RecordPosition, synced: u32) {
     let start = out.len();
+    out.reserve(entry.record_len());
     out.resize(start + HEADER_LEN, 0);
     out.extend_from_slice(&entry.id.term.to_le_bytes());
     out.extend_from_slice(&entry.id.index.to_le_bytes());
@@ -228,6 +255,14 @@ pub(super) fn put_state(out: &mut Vec<u8>, state: &HardState, place: RecordPosit
     out.resize(start + HEADER_LEN, 0);
     codec::encode_into(state, out).expect("a state is some hundred bytes");
     put_header(&mut out[start..], place, synced, KIND_STATE);
+}
+
+/// Appends the record with the checksums of a reused file's pages, which will be written at `place`.
+pub(super) fn put_old_pages(out: &mut Vec<u8>, sums: &[u32], place: RecordPosition, synced: u32) {
+    let start = out.len();
+    out.resize(start + HEADER_LEN, 0);
+    out.extend(sums.iter().flat_map(|sum| sum.to_le_bytes()));
+    put_header(&mut out[start..], place, synced, KIND_OLD_PAGES);
 }
 
 /// Appends a record with any kind and body, and with valid checksums. A fuzzer needs this, because it cannot
@@ -267,10 +302,10 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// Decodes the header at the beginning of `bytes`. The bytes begin at `offset` in segment `number`.
-pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<RecordHeader, Bad> {
+/// Decodes the header at the beginning of `bytes`. The bytes begin at `offset` in the segment of `key`.
+pub(super) fn header(bytes: &[u8], key: u64, offset: u32) -> Result<RecordHeader, Bad> {
     let header = bytes.get(..HEADER_LEN).ok_or(Bad::Short)?;
-    if u32_at(header, 0) != MAGIC || u32_at(header, 20) != header_crc(header, number, offset) {
+    if u32_at(header, 0) != MAGIC || u32_at(header, 20) != header_crc(header, key, offset) {
         return Err(Bad::Damaged("a record header fails its checksum"));
     }
     let body_len = u32_at(header, 4) as usize;
@@ -293,13 +328,13 @@ pub(super) fn header(bytes: &[u8], number: u64, offset: u32) -> Result<RecordHea
 /// `bytes` is the rest of the file, beginning with a record that could not be decoded. Returns true if that
 /// record looks like an unfinished write into preallocated zeros. An unfinished write stores only a prefix of
 /// its data, and that prefix ends at a page boundary.
-pub(super) fn unfinished(bytes: &[u8], number: u64, offset: u32) -> bool {
+pub(super) fn unfinished(bytes: &[u8], key: u64, offset: u32) -> bool {
     let offset_in_page = offset as usize % PAGE_LEN;
     let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let stopped = (offset_in_page + written).next_multiple_of(PAGE_LEN) - offset_in_page;
     // The length of the complete record, without the zeros at the end of its body. If the header cannot be
     // decoded, the length of a header serves as a lower bound.
-    let whole = match header(bytes, number, offset) {
+    let whole = match header(bytes, key, offset) {
         Ok(header) => HEADER_LEN + header.body_len - header.zeros,
         Err(_) => HEADER_LEN,
     };
@@ -313,8 +348,8 @@ pub(super) fn is_blank(bytes: &[u8]) -> bool {
 
 /// Decodes the record at the beginning of `bytes`, and returns it with its length. The data of an entry is a
 /// slice of `bytes`, not a copy.
-pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(LogRecord, usize), Bad> {
-    let header = header(bytes, number, offset)?;
+pub(super) fn record(bytes: &Bytes, key: u64, offset: u32) -> Result<(LogRecord, usize), Bad> {
+    let header = header(bytes, key, offset)?;
     let end = HEADER_LEN + header.body_len;
     if bytes.len() < end {
         return Err(Bad::Short);
@@ -332,6 +367,10 @@ pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(LogReco
             }
             return Ok((LogRecord::State(state), end));
         }
+        KIND_OLD_PAGES => {
+            let sums = body.as_chunks::<4>().0.iter().copied().map(u32::from_le_bytes);
+            return Ok((LogRecord::OldPages(sums.collect()), end));
+        }
         KIND_BLANK => EntryKind::Blank,
         KIND_NORMAL => EntryKind::Normal,
         KIND_MEMBERSHIP => EntryKind::Membership,
@@ -347,12 +386,24 @@ pub(super) fn record(bytes: &Bytes, number: u64, offset: u32) -> Result<(LogReco
     Ok((LogRecord::Entry(StoredEntry { id, kind, data: body.slice(ID_LEN..) }), end))
 }
 
+/// The offset up to which `bytes` are the header and whole records of segment `number`.
+pub(super) fn whole_len(bytes: &Bytes, number: u64) -> usize {
+    let Ok(behind) = check_segment_header(bytes, number) else { return 0 };
+    let mut at = SEGMENT_HEADER_LEN;
+    while let Ok(offset) = u32::try_from(at)
+        && let Ok((_, len)) = record(&bytes.slice(at..), behind.key(number), offset)
+    {
+        at += len;
+    }
+    at
+}
+
 /// True if a valid record header after offset `from` says that the byte at `from` had been synced. In that
 /// case, bad bytes at `from` are real damage, and not the result of an unfinished write.
-pub(super) fn durable_behind(bytes: &Bytes, number: u64, from: usize) -> bool {
+pub(super) fn durable_behind(bytes: &Bytes, key: u64, from: usize) -> bool {
     (from + 1..bytes.len().saturating_sub(HEADER_LEN - 1)).any(|at| {
         let offset = u32::try_from(at).unwrap_or(u32::MAX);
         u32_at(bytes, at) == MAGIC
-            && header(&bytes[at..], number, offset).is_ok_and(|h| h.synced as usize > from)
+            && header(&bytes[at..], key, offset).is_ok_and(|h| h.synced as usize > from)
     })
 }

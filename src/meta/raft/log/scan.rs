@@ -8,7 +8,8 @@
 //! the newest segment, which `tidy` cuts off. A bad record counts as an unfinished write if its end is
 //! missing or still consists of preallocated zeros. It also counts as one if the machine has rebooted since
 //! the write, and no later record shows that the bad bytes had been synced.
-//! Zeros that reach to the end of a file are preallocated space for more records (see `writer`).
+//! Zeros that reach to the end of a file are preallocated space for more records (see `writer`). The old
+//! pages of a reused file count as such zeros (`old_pages`).
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -98,7 +99,7 @@ pub(super) struct ScannedLog {
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// The offset at which the records of the last segment end.
     pub(super) tail_len: u32,
-    /// What follows the records of the last segment.
+    /// What follows the records of a segment in a new file.
     pub(super) behind: Behind,
     /// True if an unfinished write follows the records of the last segment.
     is_torn: bool,
@@ -262,6 +263,7 @@ fn scan_segment(
     }
 
     let is_first = found.segments.is_empty();
+    let key = behind.key(number);
     let mut at = SEGMENT_HEADER_LEN;
     let mut end = bytes.len();
     let mut room = end;
@@ -271,7 +273,7 @@ fn scan_segment(
             break;
         }
         let offset = u32::try_from(at).map_err(|_| damaged(&path, at, "it is longer than 4 GiB"))?;
-        let (record, len) = match record::record(&bytes.slice(at..), number, offset) {
+        let (record, len) = match record::record(&bytes.slice(at..), key, offset) {
             Ok(found) => found,
             Err(bad) => {
                 let torn = match bad {
@@ -280,8 +282,8 @@ fn scan_segment(
                     // unfinished write can only leave a prefix. After a reboot, any unsynced byte may be
                     // wrong.
                     Bad::Damaged(_) => {
-                        record::unfinished(&bytes[at..], number, offset)
-                            || found.hard.boot != boot && !record::durable_behind(&bytes, number, at)
+                        record::unfinished(&bytes[at..], key, offset)
+                            || found.hard.boot != boot && !record::durable_behind(&bytes, key, at)
                     }
                 };
                 if !is_last || !torn || at == SEGMENT_HEADER_LEN {
@@ -316,7 +318,7 @@ fn scan_segment(
     segment.len.store(found.tail_len, Ordering::Relaxed);
     let room = u32::try_from(room).map_err(|_| damaged(&path, end, "it is longer than 4 GiB"))?;
     segment.room.store(room, Ordering::Relaxed);
-    found.behind = segment.behind;
+    found.behind = if behind == Behind::End { Behind::End } else { Behind::Room };
     found.segments.push_back(Arc::new(segment));
     Ok(())
 }
@@ -351,7 +353,8 @@ fn take(
             found.hard = state;
             trim(&found.hard, &mut found.first, &mut found.slots);
         }
-        LogRecord::Entry(_) if opens_segment => return Err("it does not begin with a state".into()),
+        _ if opens_segment => return Err("it does not begin with a state".into()),
+        LogRecord::OldPages(_) => {}
         LogRecord::Entry(entry) => {
             let expected = next(found.hard.last);
             if entry.id.index != expected {

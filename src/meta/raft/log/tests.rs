@@ -11,6 +11,7 @@ use crate::runtime::disk::{MemoryDisk, RealDisk};
 
 mod crash;
 mod mirrors;
+mod reuse;
 
 const OPTIONS: LogOptions = LogOptions { cache_len: 1 << 20, segment_len: 128 << 10 };
 const SMALL: LogOptions = LogOptions { cache_len: 100, segment_len: 600 };
@@ -516,6 +517,14 @@ fn golden_segments() {
         assert_eq!(read, (super::record::LogRecord::State(state), bytes.len()));
         samples.push((format!("state, {standing:?}"), bytes));
     }
+    let reused = Behind::OldPages { salt: 0x0a0b_0c0d };
+    samples.push(("header of a reused segment".to_owned(), header(reused)));
+    let sums = vec![0x0102_0304, 5];
+    let mut bytes = Vec::new();
+    record::put_old_pages(&mut bytes, &sums, record::RecordPosition { behind: reused, ..place }, 20);
+    let read = record::record(&Bytes::from(bytes.clone()), reused.key(0x0102), 28).unwrap();
+    assert_eq!(read, (super::record::LogRecord::OldPages(sums), bytes.len()));
+    samples.push(("checksums of old pages".to_owned(), bytes));
     crate::golden::check("log", samples);
 }
 

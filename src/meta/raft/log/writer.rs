@@ -2,7 +2,7 @@
 //!
 //! Records for the next batch queue up while the current batch is synced, so the writer never delays a batch
 //! to collect more. A single caller pays for one write and one fsync, and concurrent callers share that cost.
-//! If the disk allows threads, the writer is a thread, and a second thread unlinks purged files. Otherwise
+//! If the disk allows threads, the writer is a thread, and a second thread retires purged files. Otherwise
 //! the writer is a task, which sleeps for the disk's latency before each batch.
 //!
 //! Holds: a segment is synced before the next one begins; a new segment gets its final name only when its
@@ -14,7 +14,8 @@
 //!
 //! After a short batch, a file grows by at least [`PAD_LEN`] zeros, and later batches overwrite the zeros.
 //! This makes syncs cheaper: syncing overwritten bytes costs one disk write, but syncing a file that has
-//! grown costs two more, for the filesystem's journal.
+//! grown costs two more, for the filesystem's journal. A segment that gets the file of a purged one needs no
+//! zeros (`spares`). Each write to such a file ends with a whole page, as `old_pages` requires.
 
 use std::io;
 use std::path::Path;
@@ -26,7 +27,7 @@ use tokio::sync::Notify;
 
 use super::record::Behind;
 use super::scan::{SUFFIX_NEW, Segment, note_begun};
-use super::{Chunk, Shared, closed, mirror};
+use super::{Chunk, Shared, closed, mirror, spares};
 use crate::runtime;
 use crate::runtime::disk::{self, Disk, DiskFile};
 
@@ -55,8 +56,8 @@ pub(super) struct SegmentFolder<'a> {
 pub(super) fn run(shared: &Arc<Shared>) {
     let (unlink, unlinked) = mpsc::channel::<Arc<Segment>>();
     let unlinker = std::thread::Builder::new().name("raft-log-unlink".into()).spawn({
-        let disk = shared.disk.clone();
-        move || unlinked.iter().for_each(|segment| remove_file(&*disk, &segment))
+        let shared = shared.clone();
+        move || unlinked.iter().for_each(|segment| spares::retire(&shared, segment))
     });
     if let Err(e) = &unlinker {
         logs::error!(error = %e, "cannot start the thread that unlinks purged raft log files");
@@ -102,10 +103,10 @@ pub(super) async fn run_as_task(shared: Weak<Shared>, woken: Arc<Notify>) {
     }
 }
 
-/// Writes the queued records, and removes the segments that they purge. Returns false if the disk is full:
+/// Writes the queued records, and retires the segments that they purge. Returns false if the disk is full:
 /// then the remaining records must be written again later.
 pub(super) fn step(shared: &Shared) -> bool {
-    write_gathered(shared, |segment| remove_file(&*shared.disk, &segment))
+    write_gathered(shared, |segment| spares::retire(shared, segment))
 }
 
 fn write_gathered(shared: &Shared, mut unlink: impl FnMut(Arc<Segment>)) -> bool {
@@ -236,12 +237,19 @@ pub(super) fn write(to: &SegmentFolder<'_>, chunk: &Chunk, before: Before) -> io
     if !chunk.creates {
         return write_behind(to, segment.file()?, chunk, offset, before);
     }
-    let making = segment.path.with_extension(SUFFIX_NEW);
     let file = mirror::open(to.disk, &segment.path, segment.is_mirrored, |path| {
-        let file = to.disk.create(&making)?;
-        file.write_at(&chunk.bytes, 0)?;
-        // This file has no zeros yet, whatever the other copy has.
-        segment.room.store(0, Ordering::Relaxed);
+        let spare = chunk.spare.as_ref().map(|spare| spare.open(to.disk, path)).transpose()?;
+        let (making, file, room) = match spare.flatten() {
+            Some(opened) => opened,
+            None => {
+                let making = path.with_extension(SUFFIX_NEW);
+                let file = to.disk.create(&making)?;
+                (making, file, 0)
+            }
+        };
+        write_at(&*file, segment, &chunk.bytes, 0)?;
+        // The room of the other copy says nothing about this file.
+        segment.room.store(room, Ordering::Relaxed);
         preallocate(to, &*file, chunk);
         file.sync()?;
         to.disk.rename(&making, path).map(|()| file)
@@ -261,9 +269,17 @@ fn write_behind(
     if chunk.sync && before == Before::Synced && chunk.end <= chunk.segment.room.load(Ordering::Relaxed) {
         return file.write_through(&chunk.bytes, offset);
     }
-    file.write_at(&chunk.bytes, offset)?;
+    write_at(file, &chunk.segment, &chunk.bytes, offset)?;
     preallocate(to, file, chunk);
     if chunk.sync { for_good(file.sync()) } else { Ok(()) }
+}
+
+/// Writes to a file of `segment`. In a reused file, the same call clears the rest of the last page.
+fn write_at(file: &dyn DiskFile, segment: &Segment, bytes: &[u8], offset: u64) -> io::Result<()> {
+    match segment.behind {
+        Behind::End | Behind::Room => file.write_at(bytes, offset),
+        Behind::OldPages { .. } => file.write_at(&disk::padded(bytes, offset), offset),
+    }
 }
 
 /// Zeroes the range of a failed write. This is safe, because no caller was told that the write succeeded.
@@ -271,7 +287,8 @@ fn write_behind(
 /// that may not be on disk.
 pub(super) fn blank(file: &dyn DiskFile, chunk: &Chunk) {
     let offset = u64::from(chunk.end) - chunk.bytes.len() as u64;
-    let blanked = file.write_at(&vec![0; chunk.bytes.len()], offset).and_then(|()| file.sync());
+    let zeros = vec![0; chunk.bytes.len()];
+    let blanked = write_at(file, &chunk.segment, &zeros, offset).and_then(|()| file.sync());
     if let Err(e) = blanked {
         logs::warn!(
             segment = %chunk.segment.path.display(), offset, error = %e,
@@ -303,22 +320,6 @@ fn preallocate(to: &SegmentFolder<'_>, file: &dyn DiskFile, chunk: &Chunk) {
         }
     };
     room.store(until, Ordering::Relaxed);
-}
-
-/// Removes a purged segment.
-fn remove_file(disk: &dyn Disk, segment: &Segment) {
-    let removed = mirror::copies(&segment.path).iter().try_for_each(|path| match disk.unlink(path) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    });
-    match removed {
-        Ok(()) => logs::debug!(segment = %segment.path.display(), "purged raft log file removed"),
-        // The file holds nothing that is needed. The next open of the log removes the file, or reads it and
-        // drops its purged entries.
-        Err(e) => {
-            logs::warn!(segment = %segment.path.display(), error = %e, "cannot remove a purged raft log file");
-        }
-    }
 }
 
 /// Callers whose records are still queued get an error.

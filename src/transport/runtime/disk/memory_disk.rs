@@ -74,6 +74,7 @@ pub(super) struct DiskState {
     pub(super) file_syncs: u64,
     pub(super) direct_reads: u64,
     pub(super) listed: u64,
+    pub(super) pages_written: usize,
     /// The last stamp that a directory got.
     pub(super) stamp: u64,
     pub(super) hold_dir_syncs: bool,
@@ -321,6 +322,13 @@ impl MemoryDisk {
     #[must_use]
     pub fn listed(&self) -> u64 {
         self.state.lock().listed
+    }
+
+    /// Number of pages of 4 KiB that each write has touched, summed over all writes so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pages_written(&self) -> usize {
+        self.state.lock().pages_written
     }
 
     /// Removes a name as fsck does: the stamp of its directory stays.

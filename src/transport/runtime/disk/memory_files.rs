@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::io::Errno;
 
+use super::direct::ALIGN;
 use super::memory_disk::{
     Dir, DiskChange, DiskNode, DiskState, FileNode, MemoryDisk, Write, draw, enter, errno,
 };
@@ -69,6 +70,7 @@ impl MemoryFile {
         // A real write that fails has often written some bytes.
         let written = if result.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         let gone = state.crashed || full;
+        state.pages_written += (offset + written.len()).div_ceil(ALIGN) - offset / ALIGN;
         let file = state.files.get_mut(&self.id).ok_or_else(|| errno(Errno::IO))?;
         if !gone && !written.is_empty() {
             file.change(Write::At(offset, written.to_vec()));

@@ -78,13 +78,13 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Writes `bytes` from `offset` on, like [`DiskFile::write_at`], and makes them durable. Earlier writes
-    /// that were not synced may stay unsynced. The file must already be long enough. Up to 4 KiB after
-    /// `bytes` may become zeros.
+    /// that were not synced may stay unsynced. The file must already be long enough. The bytes after `bytes`
+    /// become zeros, up to the next multiple of 4 KiB.
     ///
     /// # Errors
     /// Those of [`DiskFile::write_at`] and [`DiskFile::sync`]; the contents are then unknown.
     fn write_through(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_at(bytes, offset)?;
+        self.write_at(&padded(bytes, offset), offset)?;
         self.sync()
     }
 
@@ -197,6 +197,17 @@ pub struct DiskEntry {
     pub name: OsString,
     /// True if the entry is itself a directory.
     pub is_dir: bool,
+}
+
+/// `bytes`, followed by so many zeros that a write at `offset` ends at a multiple of 4 KiB.
+#[doc(hidden)]
+#[must_use]
+pub fn padded(bytes: &[u8], offset: u64) -> Vec<u8> {
+    const ZEROS: &[u8] = &[0; direct::ALIGN];
+    let end = offset + bytes.len() as u64;
+    let missing = end.next_multiple_of(direct::ALIGN as u64) - end;
+    let missing = usize::try_from(missing).expect("less than a page");
+    [bytes, &ZEROS[..missing]].concat()
 }
 
 /// True if an error means that the disk or the quota is full. The same call may succeed once there is room.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
 
 use super::write_through::Through;
-use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct};
+use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct, padded};
 
 /// The file in which the kernel gives the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -97,7 +97,7 @@ impl DiskFile for RealFile {
         if self.through.lock().write(&self.file, bytes, offset)? {
             return Ok(());
         }
-        self.write_at(bytes, offset)?;
+        self.write_at(&padded(bytes, offset), offset)?;
         self.sync()
     }
 

@@ -147,6 +147,68 @@ async fn what_was_acknowledged_survives_any_call_that_fails() {
     }
 }
 
+/// Appends, truncates and purges until segments reuse files, or something fails.
+async fn story_of_reuse(disk: &Arc<MemoryDisk>, owed: &mut Owed, is_mirrored: bool) -> io::Result<()> {
+    let options = LogOptions { segment_len: 16 << 10, ..SMALL };
+    let log = Log::open(disk.clone(), Path::new(DIR), options).map_err(io::Error::other)?;
+    log.room_ahead()?;
+    log.set_mirrored(is_mirrored);
+    log.allow_reuse();
+    log.limit_spares(u64::MAX).await;
+    let data = "x".repeat(3000);
+    for term in 1..=6 {
+        let from = next(log.hard().last);
+        owed.append(&log, (from..from + 4).map(|index| entry(term, index, &data)).collect()).await?;
+        owed.entries.retain(|index, _| (from + 1..=from + 2).contains(index));
+        log.truncate_after(Some(EntryId { term, index: from + 2 }))?;
+        log.purge(EntryId { term, index: from })?;
+    }
+    Ok(())
+}
+
+/// The number of calls that the story makes on a healthy disk.
+async fn calls_of_reuse(is_mirrored: bool) -> u64 {
+    let disk = disk();
+    story_of_reuse(&disk, &mut Owed::default(), is_mirrored).await.unwrap();
+    let calls = disk.calls();
+    assert!(reuse::has_reused_file(&disk, DIR));
+    calls
+}
+
+#[tokio::test]
+async fn reused_files_keep_what_was_acknowledged_when_the_machine_stops_at_any_call() {
+    for is_mirrored in [false, true] {
+        for stop in 0..=calls_of_reuse(is_mirrored).await {
+            for keeps in [CrashKeeps::All, CrashKeeps::Some(stop), CrashKeeps::Some(!stop)] {
+                let disk = disk();
+                let mut owed = Owed::default();
+                disk.stop_after(stop);
+                let _ended = story_of_reuse(&disk, &mut owed, is_mirrored).await;
+                disk.crash(keeps);
+                let what = format!("{keeps:?}, stopped after {stop} calls, mirrored: {is_mirrored}");
+                come_back(&disk, &mut owed, &what).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reused_files_keep_what_was_acknowledged_when_any_call_fails() {
+    for is_mirrored in [false, true] {
+        for at in 0..calls_of_reuse(is_mirrored).await {
+            for error in [Errno::NOSPC, Errno::IO] {
+                let disk = disk();
+                let mut owed = Owed::default();
+                disk.fail_call(at, error);
+                let _ended = story_of_reuse(&disk, &mut owed, is_mirrored).await;
+                disk.crash(CrashKeeps::All);
+                let what = format!("{error:?} at call {at}, mirrored: {is_mirrored}");
+                come_back(&disk, &mut owed, &what).await;
+            }
+        }
+    }
+}
+
 /// After its tasks are dropped, a log writes nothing more, not even what was queued: a server whose tasks are
 /// dropped stands for a process that was killed.
 #[tokio::test]
