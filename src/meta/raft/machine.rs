@@ -91,6 +91,7 @@ impl StateMachine {
         }
         self.members.sites().refresh(&*self.machine);
         self.applied.send_replace(index);
+        self.log.set_applied(index);
     }
 
     fn apply_batch(&mut self, batch: &mut Batch) -> Result<(), StoreError> {

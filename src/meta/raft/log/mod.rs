@@ -56,6 +56,9 @@ pub(super) use salvage::Remains;
 pub(super) const READ_LEN_MAX: usize = 1 << 20;
 /// The maximum number of bytes that are queued for the disk. Beyond that, callers that append must wait.
 const QUEUED_LEN_MAX: usize = 64 << 20;
+/// Applied entries may fill only one of so many parts of the cache, which is enough for followers that are in
+/// step. New entries then get the memory of recent ones, and no fresh pages from the system.
+const APPLIED_CACHE_PARTS: usize = 8;
 
 /// A callback that is called once: when the records that were queued with it are on disk, or when they could
 /// not be written.
@@ -136,6 +139,8 @@ struct State {
     /// The newest entries. Unless the cache is empty, it ends with the last entry of the log.
     cache: VecDeque<StoredEntry>,
     cache_len: usize,
+    /// The last entry that the state machine has applied.
+    applied: LogIndex,
     segments: VecDeque<Arc<Segment>>,
     /// Where the next record goes in the last segment.
     tail_len: u32,
@@ -266,6 +271,7 @@ impl Log {
             slots: found.slots,
             cache: VecDeque::new(),
             cache_len: 0,
+            applied: LogIndex(0),
             is_mirrored: found.segments.back().is_some_and(|tail| tail.is_mirrored),
             segments: found.segments,
             tail_len: found.tail_len,
@@ -335,6 +341,11 @@ impl Log {
     /// The index of the last entry, counted from 1 as everywhere outside consensus.
     pub(super) fn last(&self) -> LogIndex {
         self.shared().state.lock().hard.last.map_or(LogIndex(0), |last| log_index(last.index))
+    }
+
+    /// Lets the entries up to `applied` leave the cache early.
+    pub(super) fn set_applied(&self, applied: LogIndex) {
+        self.shared().state.lock().applied = applied;
     }
 
     /// Bytes of the records in all segment files, without the preallocated zeros.
@@ -668,9 +679,11 @@ impl State {
     /// Evicts the oldest entries until the cache is within its limit. Entries that are not written to a file
     /// yet are never evicted.
     fn evict(&mut self, cache_len: usize) {
-        while self.cache_len > cache_len {
+        while let Some(oldest) = self.cache.front() {
+            let is_applied = log_index(oldest.id.index) <= self.applied;
+            let len_max = if is_applied { cache_len / APPLIED_CACHE_PARTS } else { cache_len };
             let slot = self.slots[self.slots.len() - self.cache.len()];
-            if (slot.segment, slot.offset) >= self.written {
+            if self.cache_len <= len_max || (slot.segment, slot.offset) >= self.written {
                 return;
             }
             if let Some(entry) = self.cache.pop_front() {

@@ -141,6 +141,21 @@ async fn entries_are_read_before_they_are_on_the_disk_and_reads_are_bounded() {
 }
 
 #[tokio::test]
+async fn applied_entries_leave_the_cache_early_and_the_others_stay() {
+    let dir = TempDir::new().unwrap();
+    let options = LogOptions { cache_len: 8000, ..OPTIONS };
+    let log = open(dir.path(), options).unwrap();
+    append(&log, entries(0..100)).await;
+    log.set_applied(LogIndex(40));
+    append(&log, entries(100..101)).await;
+    assert_eq!(log.shared().state.lock().cache, entries(40..101));
+    log.set_applied(LogIndex(101));
+    append(&log, entries(101..102)).await;
+    assert!((900..=1000).contains(&log.shared().state.lock().cache_len));
+    assert_eq!(all(&log).await, entries(0..102));
+}
+
+#[tokio::test]
 async fn purging_removes_files_and_survives_a_restart() {
     let dir = TempDir::new().unwrap();
     let log = open(dir.path(), SMALL).unwrap();
