@@ -19,6 +19,7 @@ mod compat;
 pub(crate) mod get;
 mod majority_reads;
 mod sessions;
+mod snapshot_cache;
 mod std_like;
 
 fn name(text: &str) -> Name {

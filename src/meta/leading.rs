@@ -139,7 +139,7 @@ fn timers(settings: Settings) -> (NodeTimes, Patience) {
 /// Runs the leader's jobs until the future is dropped.
 async fn run_jobs(service: &Service, leader: &Leader, recovery: &Recovery) {
     let Service { reader, proposer, coherence, keeper, retention, board, .. } = service;
-    let parts = schedules::Parts { reader, proposer, claims: &coherence.claims };
+    let parts = schedules::Parts { reader, proposer, coherence };
     let jobs = [
         runner::run(recovery.job(), board).boxed(),
         runner::run(retention.job(), board).boxed(),

@@ -188,6 +188,7 @@ fn golden_meta_messages() {
             vec![MetaRequest::ExpectRestore],
             super::limits::requests(),
             super::consumers::requests(),
+            vec![MetaRequest::LeaseSnapshots(holder)],
         ]
         .concat(),
     );

@@ -162,6 +162,9 @@ impl Level {
     /// A leader whose program knows this level evicts leases when its table is full.
     #[doc(hidden)]
     pub const LEASE_EVICTION: Self = Self(6);
+    /// A leader whose program knows this level leases the list of snapshots.
+    #[doc(hidden)]
+    pub const SNAPSHOT_LEASES: Self = Self(8);
     /// A leader whose program knows this level leases the permissions of directories.
     #[doc(hidden)]
     pub const PERMISSION_LEASES: Self = Self(6);

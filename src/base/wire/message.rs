@@ -270,6 +270,10 @@ pub enum MetaRequest {
     /// A client names its busiest users. Answered by [`MetaReply::Done`], from the leader.
     #[doc(hidden)]
     Consumers(crate::types::consumers::ConsumerReport),
+    /// Asks for a lease on the list of all snapshots. Answered by [`MetaReply::Watched`], whose terms have no
+    /// span if the lease is refused.
+    #[doc(hidden)]
+    LeaseSnapshots(Holder),
 }
 
 impl MetaRequest {
@@ -343,6 +347,13 @@ pub struct Recall {
     pub number: u64,
     /// The inode whose records change.
     pub inode: InodeId,
+}
+
+impl Recall {
+    /// The id under which the list of all snapshots is leased and recalled. No inode has it, and only clients
+    /// that have sent [`MetaRequest::LeaseSnapshots`] meet it.
+    #[doc(hidden)]
+    pub const SNAPSHOTS: InodeId = InodeId(u64::MAX);
 }
 
 /// How long a client may rely on its records, and which of them are recalled.

@@ -75,6 +75,7 @@ impl Need {
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Some(Self::Write),
             MetaRequest::Records(_)
             | MetaRequest::Watch { .. }
+            | MetaRequest::LeaseSnapshots(_)
             | MetaRequest::Owner(OwnerRequest::WritesBack) => Some(Self::Read),
             _ => None,
         }

@@ -119,7 +119,9 @@ impl MetaRequest {
                 plain(1, WholeRead, Leader, Refuses, Nobody)
             }
             Self::Lease(lease) => plain(1, WholeRead, Leader, Refuses, One(lease.session)),
-            Self::Records(_) | Self::Watch { .. } => plain(1, WholeRead, Leader, Refuses, Nobody),
+            Self::Records(_) | Self::Watch { .. } | Self::LeaseSnapshots(_) => {
+                plain(1, WholeRead, Leader, Refuses, Nobody)
+            }
             Self::Claims(request) => of_claims(request),
             Self::Peek(Peek::Ask(_) | Peek::Yielded(_)) => plain(1, Read, Leader, Refuses, Nobody),
             Self::Peek(Peek::Tell(claim, _)) => plain(1, Read, Leader, Refuses, One(claim.session)),

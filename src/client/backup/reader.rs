@@ -1,6 +1,6 @@
 //! Reads a file of a snapshot for one opener on a mount, with read-ahead.
 //!
-//! Holds: nothing enters the client's caches, because the kernel keeps the pages of snapshots.
+//! Holds: no bytes enter the client's caches, because the kernel keeps the pages of snapshots.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -77,7 +77,9 @@ impl SnapshotReader {
     }
 
     async fn plan(&self, range: Range<u64>) -> Result<PlanPage, ClientError> {
-        let (attr, extents, next) = self.view.page(self.inode, range.clone()).await?;
+        // Nothing would mend outdated extents here, because a read-ahead may fail unnoticed.
+        let view = self.view.uncached();
+        let (attr, extents, next) = view.page(self.inode, range.clone()).await?;
         let pieces = extents::plan(&extents, range.start, next.min(range.end));
         Ok(PlanPage { attr, pieces, next: (next < range.end).then_some(next) })
     }

@@ -1,4 +1,4 @@
-//! Reads names, attributes and bytes of a snapshot, by inode. Nothing is cached.
+//! Reads names, attributes and bytes of a snapshot, by inode. Only the views of mounts use the cache.
 
 use std::ops::Range;
 use std::path::Path;
@@ -13,6 +13,7 @@ use crate::blocks::cached::Manner;
 use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::stream::AnyWriter;
+use crate::coherence::leases::AnswerSource;
 use crate::connection::unexpected;
 use crate::types::{
     Access, Attr, Cookie, DirEntry, Extent, ExtentSource, FileKind, FsError, InodeId, Listed, Name, Query,
@@ -31,6 +32,7 @@ const AGAIN_PAUSE: Duration = Duration::from_millis(200);
 pub struct SnapshotView {
     pub(super) client: Client,
     pub(super) number: u32,
+    source: AnswerSource,
 }
 
 impl Client {
@@ -38,7 +40,14 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn view_of(&self, number: u32) -> SnapshotView {
-        SnapshotView { client: self.clone(), number }
+        SnapshotView { client: self.clone(), number, source: AnswerSource::Servers }
+    }
+
+    /// As [`Client::view_of`], for a reader that repeats its questions. The client keeps the answers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cached_view_of(&self, number: u32) -> SnapshotView {
+        SnapshotView { client: self.clone(), number, source: AnswerSource::Cache }
     }
 
     /// A client only for reading, for which `path` is this inode of the snapshot `number`. It answers for
@@ -92,7 +101,11 @@ impl Client {
 #[doc(hidden)]
 impl SnapshotView {
     pub(super) async fn ask(&self, query: Query) -> Result<QueryReply, ClientError> {
-        self.client.query_at(self.number, query).await
+        self.client.query_at_from(self.source, self.number, query).await
+    }
+
+    pub(super) fn uncached(&self) -> Self {
+        self.client.view_of(self.number)
     }
 
     async fn one(&self, query: Query) -> Result<Seen, ClientError> {
@@ -297,9 +310,12 @@ impl SnapshotView {
                         Ok(bytes) => pieces.push(bytes),
                         Err(unread) => {
                             // A rewrite may have moved the bytes. The answer also brings new tokens.
+                            core.records.forget_snapshot_extents();
+                            let view = self.uncached();
                             let (now, _) =
-                                self.extents(inode, extent.offset..extent.end(), extent.end()).await?;
-                            let is_hopeless = !unread.transient && now == [extent.clone()];
+                                view.extents(inode, extent.offset..extent.end(), extent.end()).await?;
+                            let has_moved = now != [extent.clone()];
+                            let is_hopeless = !unread.transient && !has_moved;
                             if patience.is_some_and(|until| is_hopeless || runtime::now() > until) {
                                 if !is_hopeless {
                                     crate::outages::note();
@@ -311,7 +327,9 @@ impl SnapshotView {
                             }
                             patience = patience.or(Some(core.deadline()));
                             left.extend(now.into_iter().rev());
-                            runtime::sleep(AGAIN_PAUSE).await;
+                            if !has_moved {
+                                runtime::sleep(AGAIN_PAUSE).await;
+                            }
                         }
                     }
                 }

@@ -5,6 +5,7 @@
 use std::io;
 use std::path::Path;
 
+use crate::coherence::leases::{AnswerSource, SnapshotQuestion};
 use crate::connection::unexpected;
 use crate::error::At;
 use crate::net::Capabilities;
@@ -136,11 +137,32 @@ impl Client {
         which: Which,
         name: Option<&str>,
     ) -> Result<Vec<Snapshot>, ClientError> {
+        self.list_snapshots_from(AnswerSource::Servers, which, name).await
+    }
+
+    /// The snapshots that contain a directory, the oldest first. The list is current, but it may come from
+    /// the cache, so the figures of their space may be old.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn snapshots_showing(
+        &self,
+        dir: InodeId,
+        name: Option<&str>,
+    ) -> Result<Vec<Snapshot>, ClientError> {
+        self.list_snapshots_from(AnswerSource::Cache, Which::Showing(dir), name).await
+    }
+
+    async fn list_snapshots_from(
+        &self,
+        source: AnswerSource,
+        which: Which,
+        name: Option<&str>,
+    ) -> Result<Vec<Snapshot>, ClientError> {
         let mut all = Vec::new();
         let mut next = Some(u32::MAX);
         while let Some(upto) = next {
-            let answer =
-                self.ask_past(PastQuery::List { which, name: name.map(str::to_owned), upto }).await?;
+            let query = PastQuery::List { which, name: name.map(str::to_owned), upto };
+            let answer = self.ask_past_from(source, query).await?;
             let PastAnswer::List(page, rest) = answer else { return Err(unexpected(&answer)) };
             all.extend(page);
             next = rest;
@@ -155,10 +177,8 @@ impl Client {
     pub async fn is_in_a_snapshot(&self, dir: InodeId) -> Result<bool, ClientError> {
         let mut next = Some(u32::MAX);
         while let Some(upto) = next {
-            next = match self
-                .ask_past(PastQuery::List { which: Which::Showing(dir), name: None, upto })
-                .await?
-            {
+            let query = PastQuery::List { which: Which::Showing(dir), name: None, upto };
+            next = match self.ask_past_from(AnswerSource::Cache, query).await? {
                 PastAnswer::List(page, rest) if page.is_empty() => rest,
                 PastAnswer::List(..) => return Ok(true),
                 other => return Err(unexpected(&other)),
@@ -267,9 +287,19 @@ impl Client {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn query_at(&self, number: u32, query: Query) -> Result<QueryReply, ClientError> {
+        self.query_at_from(AnswerSource::Servers, number, query).await
+    }
+
+    #[macros::boxed]
+    pub(crate) async fn query_at_from(
+        &self,
+        source: AnswerSource,
+        number: u32,
+        query: Query,
+    ) -> Result<QueryReply, ClientError> {
         let mut skipped = 0;
         loop {
-            match self.ask_past(PastQuery::At { number, query: query.clone(), skipped }).await? {
+            match self.ask_past_from(source, PastQuery::At { number, query: query.clone(), skipped }).await? {
                 PastAnswer::At(reply) => return Ok(reply),
                 PastAnswer::Skipped(further) if further > skipped => skipped = further,
                 other => return Err(unexpected(&other)),
@@ -336,6 +366,29 @@ impl Client {
             }
         }
         Ok(all)
+    }
+
+    async fn ask_past_from(&self, source: AnswerSource, query: PastQuery) -> Result<PastAnswer, ClientError> {
+        let question = match source {
+            AnswerSource::Servers => None,
+            AnswerSource::Cache => SnapshotQuestion::new(&self.cred, &query),
+        };
+        let records = &self.core.records;
+        let mut leased = None;
+        if let Some(question) = &question {
+            leased = records.lease_snapshots(&self.core.connection).await;
+            if let Some(answer) = records.snapshot_answer(&self.core.connection, question) {
+                return Ok(answer?);
+            }
+        }
+        let answer = match Box::pin(self.ask_past(query)).await {
+            Err(ClientError::Fs(error)) => Err(error),
+            other => Ok(other?),
+        };
+        if let Some((leased, question)) = leased.zip(question) {
+            records.keep_snapshot_answer(&leased, question, &answer);
+        }
+        Ok(answer?)
     }
 
     pub(crate) async fn ask_past(&self, query: PastQuery) -> Result<PastAnswer, ClientError> {

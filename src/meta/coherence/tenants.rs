@@ -101,7 +101,7 @@ impl Tenants {
         let holder = match request {
             MetaRequest::Records(asked) => asked.holder,
             MetaRequest::Change(change) => change.holder,
-            MetaRequest::Watch { holder, .. } => *holder,
+            MetaRequest::Watch { holder, .. } | MetaRequest::LeaseSnapshots(holder) => *holder,
             _ => return Ok(()),
         };
         clients.holders.insert(holder.client, now);

@@ -11,14 +11,15 @@ use chrono::DateTime;
 
 use super::runner::{NextStep, Worker};
 use super::status_board::{ANOTHER_ATTEMPT, JobLine};
-use crate::coherence::claims::Claims;
-use crate::namespace::{self, Op, snapshots};
+use crate::coherence::Coherence;
+use crate::namespace::{self, Op, Touched, snapshots};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, SnapshotStep};
 use crate::types::{FsError, InodeId, Level, Timestamp};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
+use crate::wire::message::Recall;
 use crate::wire::status::WorkStatus;
 
 /// Time between two looks for work.
@@ -36,7 +37,7 @@ const RETRY: Duration = Duration::from_secs(5);
 pub(crate) struct Parts<'a> {
     pub(crate) reader: &'a StateReader,
     pub(crate) proposer: &'a Proposer,
-    pub(crate) claims: &'a Claims,
+    pub(crate) coherence: &'a Coherence,
 }
 
 /// Frees what removed snapshots kept, and crawls the names.
@@ -129,7 +130,7 @@ impl<'a> Schedules<'a> {
         let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
         let dirs = Vec::from_iter(wanted.iter().map(|(dir, ..)| *dir));
         while !flush.is_over() {
-            flush = parts.claims.flush(flush, &dirs).await?;
+            flush = parts.coherence.claims.flush(flush, &dirs).await?;
         }
         for (dir, period, due) in wanted {
             let name = format!(
@@ -147,7 +148,9 @@ impl<'a> Schedules<'a> {
             let len = i64::from(period.secs.max(1));
             let next = Timestamp::from_parts((now.secs().div_euclid(len) + 1) * len, 0);
             let take = SnapshotStep::Take { new, period_secs: period.secs, due, next };
-            match parts.proposer.submit(Op::Snapshots(take)).await? {
+            let touched = Touched { inodes: vec![Recall::SNAPSHOTS], ..Touched::default() };
+            let turn = parts.coherence.recall_for_job(touched).await?;
+            match parts.proposer.submit_in_turn(Op::Snapshots(take), turn).await? {
                 // A snapshot that waits for a long edit stays due.
                 Ok(_) | Err(FsError::TooManyInFlight) => {}
                 Err(error) => {

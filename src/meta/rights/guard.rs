@@ -254,7 +254,12 @@ impl RightsGuard {
         tokens: &[Token],
         deadline: Instant,
     ) -> Result<Admitted, RpcError> {
-        if matches!(request, MetaRequest::Watch { .. } | MetaRequest::Owner(OwnerRequest::WritesBack)) {
+        if matches!(
+            request,
+            MetaRequest::Watch { .. }
+                | MetaRequest::LeaseSnapshots(_)
+                | MetaRequest::Owner(OwnerRequest::WritesBack)
+        ) {
             return Ok(Admitted::Changed);
         }
         self.membership.allow(key.tenant_level(), deadline).await?;

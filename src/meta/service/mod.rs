@@ -517,6 +517,10 @@ impl Service {
                 self.allow_records(&holder)?;
                 self.coherence.leases.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
+            MetaRequest::LeaseSnapshots(holder) => {
+                self.allow_records(&holder)?;
+                Box::pin(self.coherence.leases.lease_snapshots(holder)).await.map(MetaReply::Watched)
+            }
             MetaRequest::Consumers(report) => self.note_consumers(&leader, report),
             MetaRequest::Page(PageTopic::Consumers) => Ok(report_reply(consumers_of(&leader))),
             other => Box::pin(self.lead_rare(&leader, other)).await,

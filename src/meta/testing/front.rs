@@ -72,6 +72,9 @@ impl Front {
             let count = if is_new { &self.world.update_count } else { &self.world.repeat_count };
             count.fetch_add(1, Ordering::Relaxed);
         }
+        if matches!(asked, MetaRequest::Past { .. } | MetaRequest::LeaseSnapshots(_)) {
+            self.world.past_count.fetch_add(1, Ordering::Relaxed);
+        }
         if let MetaRequest::KeepAlive(keep) | MetaRequest::Renew(Renewal { keep_alive: keep, .. }) = asked {
             self.world.told.lock().extend(&keep.handles);
         }

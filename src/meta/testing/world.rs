@@ -47,12 +47,14 @@ pub struct World {
     pub update_count: AtomicU64,
     /// Further copies of them. A client sends these whenever the machine is slow.
     pub repeat_count: AtomicU64,
+    /// The questions of clients about snapshots, and their requests for the lease on these.
+    pub past_count: AtomicU64,
 }
 
 impl World {
     pub(super) fn new(runtime: Handle) -> Arc<Self> {
-        let (services, told, dice, updates, update_count, repeat_count) = Default::default();
-        Arc::new(Self { runtime, services, told, dice, updates, update_count, repeat_count })
+        let (services, told, dice, updates, update_count, repeat_count, past_count) = Default::default();
+        Arc::new(Self { runtime, services, told, dice, updates, update_count, repeat_count, past_count })
     }
 
     /// Runs `work` in the servers' runtime.

@@ -1,4 +1,4 @@
-//! Answers questions about snapshots. No answer needs a lease, and none recalls anybody.
+//! Answers questions about snapshots. No answer recalls anybody.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -32,7 +32,7 @@ const WATCH_SPAN: Duration = Duration::from_millis(100);
 /// only for what these round trips leave of this time. Slow answers still make the requests no more frequent.
 const RENEWAL_SPAN: Duration = Duration::from_millis(250);
 /// Longest wait for the reply to a watch request, besides the lag of the link and of the servers.
-const WATCH_PATIENCE: Duration = Duration::from_millis(300);
+pub(super) const WATCH_PATIENCE: Duration = Duration::from_millis(300);
 /// Pause after a watch request failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -169,7 +169,7 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>
     }
 }
 
-async fn ask(connection: &Connection, request: &MetaRequest, patience: Duration) -> Option<Terms> {
+pub(super) async fn ask(connection: &Connection, request: &MetaRequest, patience: Duration) -> Option<Terms> {
     let meta = codec::encode(request).ok()?;
     let server = connection.servers.pick(connection.servers.start_of_update(), 0);
     let channel = server.urgent_channel();

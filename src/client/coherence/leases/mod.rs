@@ -29,6 +29,7 @@ mod prefetch;
 mod renewal;
 mod shared_dirs;
 mod shared_names;
+mod snapshot_answers;
 mod stamps;
 
 use std::collections::{HashMap, VecDeque};
@@ -44,7 +45,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{
     Claim, ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update,
 };
-use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
+use crate::wire::message::{ChangeRequest, Holder, Recall, RecordsReply, Terms, UpdateRequest};
 
 pub(crate) use self::ask::watch;
 use self::kernel_ttl::KernelAnswers;
@@ -54,6 +55,8 @@ pub(crate) use self::own_publishes::buffered;
 use self::own_updates::{OwnUpdates, Touching};
 use self::renewal::Renewal;
 use self::shared_dirs::SharedDirs;
+use self::snapshot_answers::SnapshotAnswers;
+pub(crate) use self::snapshot_answers::{AnswerSource, SnapshotQuestion};
 pub(crate) use self::stamps::CacheStamp;
 use crate::connection::Observer;
 use crate::connection::metadata::sources::Sources;
@@ -91,6 +94,7 @@ struct State {
     len_max: usize,
     uses: LastUses,
     shared: SharedDirs,
+    snapshots: SnapshotAnswers,
     /// The client's newest session. A cached record is not used for answers if another session has claimed
     /// its file.
     session: SessionId,
@@ -181,6 +185,7 @@ impl State {
         self.all_changed = self.clock;
         self.changed.clear();
         self.renamed.clear();
+        self.snapshots = SnapshotAnswers::default();
     }
 
     /// Forgets everything, and takes a new client id.
@@ -233,6 +238,12 @@ impl State {
         let now = runtime::now();
         self.late.retain(|(_, over)| *over > now);
         for recall in &terms.recalls {
+            if recall.number > self.holder.told && recall.inode == Recall::SNAPSHOTS {
+                // No kernel keeps the names of snapshots, so the confirmation need not wait.
+                self.snapshots.recall();
+                self.note(recall.inode, false);
+                self.holder.told = recall.number;
+            }
             if recall.number > self.holder.told && recall.inode == Claim::ALL_INODES {
                 // A directory has left the bounds of the key, with all that is below it.
                 self.forget_all();

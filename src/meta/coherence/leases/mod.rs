@@ -47,7 +47,7 @@ use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
 use crate::wire::RpcError;
-use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
+use crate::wire::message::{Holder, MetaReply, Recall, RecordsReply, Terms};
 use crate::work_division::{LeaseEpoch, Range, Subleased, Sublessee};
 
 /// Time between two searches for clients that have fallen silent.
@@ -259,6 +259,19 @@ impl LeaseManager {
         Ok(RecordsReply { terms, records, refused, as_of: at, epoch: now })
     }
 
+    /// Notes that the client relies on the list of all snapshots. The terms have no span if it must not.
+    pub(crate) async fn lease_snapshots(&self, holder: Holder) -> Result<Terms, RpcError> {
+        let began = runtime::now();
+        self.catch_up(began).await?;
+        let life = self.heard(&holder, self.term(), began);
+        let refused = self.table.lock().grant(holder.client, [Recall::SNAPSHOTS], runtime::now());
+        if refused.is_empty() {
+            return Ok(self.terms(holder.client, life, began));
+        }
+        let recalls = self.table.lock().prolong(holder.client, None);
+        Ok(Terms { life, span_ms: 0, recalls })
+    }
+
     /// Answers as soon as there is a recall for the client. If none comes, answers after `wait`.
     pub(crate) async fn watch(
         &self,
@@ -287,7 +300,11 @@ impl LeaseManager {
         update: &Update,
         own: Own<'_>,
     ) -> Result<Option<Turn>, RpcError> {
-        self.recall_touched(Touched::by(update), own).await
+        let mut touched = Touched::by(update);
+        if matches!(update, Update::Snapshot(_)) {
+            touched.inodes.push(Recall::SNAPSHOTS);
+        }
+        self.recall_touched(touched, own).await
     }
 
     /// As [`LeaseManager::recall`], for any command.

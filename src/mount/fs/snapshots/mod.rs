@@ -4,8 +4,8 @@
 //! files. So the mount tags the inode numbers below `.snapshot` (`numbers`). The tag of a request selects the
 //! snapshot, and the client's view of that snapshot gives the answer.
 //!
-//! Holds: a snapshot never changes, so its requests need neither leases nor the tracking in `kernel`, and the
-//! kernel keeps its pages. Calls that change nothing have the results that they have on live files.
+//! Holds: a snapshot never changes, so its requests need no tracking in `kernel`, and the kernel keeps its
+//! pages. Calls that change nothing have the results that they have on live files.
 
 mod numbers;
 mod opens;
@@ -39,7 +39,6 @@ use crate::fuse::{
     OpenFlags, Opened, Request, Seek,
 };
 use crate::net::Capabilities;
-use crate::types::snapshots::Which;
 use crate::types::{Attr, Cookie, FileKind, Found, FsError, InodeId};
 
 const NAME: &[u8] = b".snapshot";
@@ -187,7 +186,7 @@ impl Snapshots {
 
     fn entry(&self, tree: Option<SnapshotTree>, attr: &Attr) -> Result<Entry, Errno> {
         let inode = self.numbers.lock().give((tree, attr.inode))?;
-        // Snapshots come and go without a recall, so their names are not kept.
+        // A recall of the list of snapshots does not wait for the kernel, so it keeps none of their names.
         let entry_ttl = if tree.is_some_and(|tree| tree.top != attr.inode) { TTL } else { Duration::ZERO };
         let tagged = if is_tagged(inode) { tree } else { None };
         let generation = tagged.map_or(0, |tree| tree.snapshot.into());
@@ -341,7 +340,7 @@ impl Snapshots {
         inode: InodeId,
         request: &Request,
     ) -> Result<Answer, Errno> {
-        let view = self.client_for(acting).view_of(tree.snapshot);
+        let view = self.client_for(acting).cached_view_of(tree.snapshot);
         match &request.op {
             Op::Lookup { name } if name == "." => self.look_up((Some(tree), inode)).await,
             Op::Lookup { name } if name == ".." => self.look_up(self.above(acting, tree, inode).await?).await,
@@ -371,8 +370,10 @@ impl Snapshots {
             }
             Op::GetXattr { name, .. } => or_errno(view.xattr(inode, name.clone()).await).map(Answer::Xattr),
             Op::ListXattr { .. } => {
-                let view =
-                    self.client_for(acting).with_cred(caller::lister(&request.caller)).view_of(tree.snapshot);
+                let view = self
+                    .client_for(acting)
+                    .with_cred(caller::lister(&request.caller))
+                    .cached_view_of(tree.snapshot);
                 let names = or_errno(view.xattr_names(inode).await)?;
                 Ok(Answer::Xattr(names.into_iter().flat_map(|name| name.into_iter().chain([0])).collect()))
             }
@@ -422,7 +423,7 @@ impl Snapshots {
         name: Option<&str>,
         caller: &Caller,
     ) -> Result<[Vec<(SnapshotTree, String)>; 2], Errno> {
-        let mut all = match self.client_for(acting).list_snapshots(Which::Showing(dir), name).await {
+        let mut all = match self.client_for(acting).snapshots_showing(dir, name).await {
             Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
             listed => or_errno(listed)?,
         };
@@ -457,12 +458,12 @@ impl Snapshots {
         if dir == tree.top {
             return Ok((self.shown_snapshot().and(Some(tree)), dir));
         }
-        Ok((Some(tree), or_errno(self.client_for(acting).view_of(tree.snapshot).parent(dir).await)?))
+        Ok((Some(tree), or_errno(self.client_for(acting).cached_view_of(tree.snapshot).parent(dir).await)?))
     }
 
     async fn fetch_attr(&self, (tree, inode): SnapshotNode) -> Result<Attr, Errno> {
         or_errno(match tree {
-            Some(tree) => self.client.view_of(tree.snapshot).seen(inode).await.map(|seen| seen.attr),
+            Some(tree) => self.client.cached_view_of(tree.snapshot).seen(inode).await.map(|seen| seen.attr),
             None => self.client.getattr(inode).await,
         })
     }

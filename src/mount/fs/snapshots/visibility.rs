@@ -10,7 +10,7 @@ use crate::client::{Client, ClientError};
 use crate::fs::caller;
 use crate::fs::kernel::KernelCache;
 use crate::fuse::{Caller, mountinfo};
-use crate::types::snapshots::{Snapshot, Which};
+use crate::types::snapshots::Snapshot;
 use crate::types::{Access, Attr, FsError, InodeId};
 
 /// The numbers of the snapshots in which `caller` could not reach `dir`. `mount` has listed `all` for `name`.
@@ -25,7 +25,7 @@ pub(super) async fn barred(
     let user = &mount.with_cred(caller::cred(caller));
     let mut barred = BTreeSet::from_iter(all.iter().filter(|one| one.dir != dir).map(|one| one.number));
     if !barred.is_empty() {
-        for open in user.list_snapshots(Which::Showing(dir), name).await? {
+        for open in user.snapshots_showing(dir, name).await? {
             barred.remove(&open.number);
         }
     }
@@ -33,7 +33,7 @@ pub(super) async fn barred(
         && let Some(passed) = passed_by(mount, kernel, caller, user, dir).await?
     {
         for number in barred.clone() {
-            let parent = mount.view_of(number).parent(dir).await?;
+            let parent = mount.cached_view_of(number).parent(dir).await?;
             if was_open_up_to(user, number, parent, passed).await? {
                 barred.remove(&number);
             }
@@ -143,7 +143,7 @@ async fn was_open_up_to(
     mut dir: InodeId,
     top: InodeId,
 ) -> Result<bool, ClientError> {
-    let view = user.view_of(number);
+    let view = user.cached_view_of(number);
     while dir != top {
         match view.parent(dir).await {
             Ok(parent) if parent != dir => dir = parent,
