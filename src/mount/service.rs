@@ -15,6 +15,7 @@ mod figures;
 #[doc(hidden)]
 pub mod handover;
 mod notify;
+mod page_cache;
 #[doc(hidden)]
 pub mod submounts;
 
@@ -25,7 +26,7 @@ use std::time::Duration;
 use self::crash_recovery::Served;
 use self::figures::Status;
 use super::caches::Caches;
-use super::fs::{Atime, Echoes, FsOptions, MountFs};
+use super::fs::{Atime, Echoes, FsOptions, MountFs, PageCacheDirs};
 use super::fuse::{self, Mount, MountError, Notifier};
 use super::ipc::IpcStream;
 pub use super::options::MountOptions;
@@ -100,6 +101,8 @@ pub struct Extras {
     pub site: Option<String>,
     /// The directories of `-o notify`, relative to the root of the mount.
     pub notify: Vec<PathBuf>,
+    /// The directories of `-o pagecache=DIR`, likewise. Empty if the option covers the whole mount.
+    pub page_cache: Vec<PathBuf>,
     /// See [`ClientOptions::session_ttl`].
     pub session_ttl: Option<Duration>,
 }
@@ -175,11 +178,17 @@ impl Service {
         let mut started = match extras.predecessor {
             Predecessor::None => {
                 let notify = notify::paths(&options.subdir, &extras.notify);
-                Self::mount(&client, dir, &options, snapshot, &notify, false).await
+                match Box::pin(page_cache::find(&client, &options.subdir, &extras.page_cache)).await {
+                    Ok(cached) => {
+                        Self::mount(&client, dir, &options, snapshot, &notify, cached.as_ref(), false).await
+                    }
+                    Err(error) => Err(StartError::Subdir(error)),
+                }
             }
             Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
             Predecessor::Dead(dead, link) => {
-                Box::pin(Self::recover(&client, &options, snapshot, (dir, &extras.notify), &dead, link)).await
+                let own = (dir, &extras.notify[..], &extras.page_cache[..]);
+                Box::pin(Self::recover(&client, &options, snapshot, own, &dead, link)).await
             }
         };
         if let Ok(Self { behind: Behind::Other(joined), warnings, .. }) = &mut started {
@@ -215,6 +224,7 @@ impl Service {
         options: &MountOptions,
         snapshot: Option<&str>,
         notify: &[PathBuf],
+        cached: Option<&PageCacheDirs>,
         is_dead: bool,
     ) -> Result<Self, StartError> {
         if let Some(name) = snapshot {
@@ -234,16 +244,17 @@ impl Service {
         let options = &MountOptions { write_back: Some(write_back), atime, ..options.clone() };
         let unreached = super::reachability::warning(client).await;
         let unpinned = Box::pin(notify::pin_root(client, root.inode)).await;
+        let uncached = Box::pin(page_cache::warnings(client, cached)).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
-        let others = Others::find(client, options, notify).await;
+        let others = Others::find(client, options, notify, cached).await;
         if is_dead {
             // As late as possible, because programs could write into the bare directory.
             crash_recovery::detach(dir).await?;
         }
         let (joined, mut warnings) = others.join(dir, options).await;
-        warnings.extend(unreached.into_iter().chain(unpinned));
+        warnings.extend(unreached.into_iter().chain(unpinned).chain(uncached));
         if write_back && !options.fuse.read_only {
             warnings.extend(unmount::missing_helper());
         }
@@ -258,7 +269,9 @@ impl Service {
         } else {
             let starting =
                 Server::start_notifying(client, dir, options, root.inode, notify, is_dead, &mut warnings);
-            Behind::Own(Box::new(Box::pin(starting).await?))
+            let server = Box::pin(starting).await?;
+            server.fs.keep_pages_in(cached.cloned());
+            Behind::Own(Box::new(server))
         };
         warnings.iter().for_each(|warning| logs::warn!("{warning}"));
         let spare = matches!(behind, Behind::Other(_)).then(|| client.clone());

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::fs::Atime;
+use super::fs::{Atime, PageCacheDirs};
 use super::fuse::mountinfo::{Changes, MountEntry, mounts};
 use super::fuse::{self, Errno, MountError};
 use super::ipc::send_descriptor;
@@ -160,6 +160,16 @@ pub(super) fn notify_setting(dirs: &[PathBuf]) -> Option<(String, String)> {
     (!dirs.is_empty()).then(|| (NOTIFY.to_owned(), dirs.join("\n")))
 }
 
+/// The entry in the `settings` that lists the directories of `-o pagecache=DIR`, separated by newlines.
+const PAGE_CACHE_DIRS: &str = "pagecache_dirs";
+
+/// The settings of `-o pagecache=DIR`. Older programs read only `pagecache`, and their coherent mounts must
+/// not join.
+pub(super) fn page_cache_settings(cached: Option<&PageCacheDirs>) -> Vec<(String, String)> {
+    let Some(cached) = cached else { return Vec::new() };
+    vec![("pagecache".to_owned(), "yes".to_owned()), (PAGE_CACHE_DIRS.to_owned(), cached.shown.clone())]
+}
+
 /// A filesystem on this machine that shows the same cluster.
 struct Other {
     /// Its mounts, the oldest first; never empty.
@@ -170,6 +180,8 @@ struct Other {
     own_ttl: Option<(String, String)>,
     /// True if its `-o notify` covers the directories that the new mount names.
     notifies: bool,
+    /// True if both mounts name the same directories in `-o pagecache`, or both name none.
+    caches_alike: bool,
 }
 
 /// All filesystems of the same cluster that this process can see.
@@ -181,7 +193,12 @@ pub(super) const SNAPSHOT: &str = "snapshot";
 impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
-    pub(super) async fn find(client: &Client, options: &MountOptions, notify: &[PathBuf]) -> Self {
+    pub(super) async fn find(
+        client: &Client,
+        options: &MountOptions,
+        notify: &[PathBuf],
+        cached: Option<&PageCacheDirs>,
+    ) -> Self {
         let cluster = client.map().cluster;
         let key = key_serial(client);
         let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();
@@ -195,7 +212,8 @@ impl Others {
             let theirs = status.settings.get(NOTIFY).map_or("", String::as_str);
             let notifies = notify.iter().all(|dir| theirs.lines().any(|top| dir.starts_with(top)));
             let has_same_key = status.settings.get(KEY) == key.as_ref();
-            Some(Other { has_same_key, own_ttl: ttl_setting(client), notifies, entries, status })
+            let caches_alike = status.settings.get(PAGE_CACHE_DIRS) == cached.map(|cached| &cached.shown);
+            Some(Other { has_same_key, own_ttl: ttl_setting(client), notifies, caches_alike, entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
         Self(found.filter(|other| other.is_of(cluster, options)).collect())
@@ -290,8 +308,11 @@ impl Other {
                 "the program of {other} serves that directory alone (it was mounted with the option separate, or by an older version)"
             ));
         }
-        if !options.keeps_pages() && self.status.settings.get("pagecache").is_some_and(|value| value == "yes")
-        {
+        if !self.caches_alike {
+            return Some("they were not mounted with -o pagecache for the same directories".to_owned());
+        }
+        let keeps_pages = options.keeps_pages() || self.status.settings.contains_key(PAGE_CACHE_DIRS);
+        if !keeps_pages && self.status.settings.get("pagecache").is_some_and(|value| value == "yes") {
             return Some(format!("{other} has pagecache=yes, not no"));
         }
         if !self.notifies {

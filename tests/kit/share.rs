@@ -63,6 +63,11 @@ impl Share {
         self.local.path()
     }
 
+    /// The path of the share in the cluster.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
     /// As [`Mount::start`], with the share as the root of the mount.
     pub async fn mount(&self, name: &str, flags: &[&str]) -> Mount {
         let options = format!("subdir={}{}", self.path, if self.writes_back { "" } else { ",nowriteback" });
@@ -82,7 +87,8 @@ impl Share {
         super::cluster::violations(client.await).await
     }
 
-    fn command(&self, arguments: &[&str]) -> Output {
+    /// Runs the program with the key of an admin.
+    pub fn command(&self, arguments: &[&str]) -> Output {
         program_at(&self.place(&self.admin_key)).args(arguments).output().unwrap()
     }
 

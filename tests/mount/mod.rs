@@ -51,6 +51,7 @@ mod snapshots;
 mod space;
 mod starved;
 mod steady_reader;
+mod still_files;
 mod tour;
 mod two_mounts;
 mod unmounts;

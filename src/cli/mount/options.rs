@@ -1,5 +1,6 @@
 //! Parses mount options, as mount(8) and fstab pass them, and the values of flags.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ pub(super) struct Given {
     pub(super) memory: Option<usize>,
     cache: Option<PathBuf>,
     cache_size: Option<usize>,
-    pub(super) page_cache: bool,
+    /// The directories of `pagecache`, relative to the root of the mount.
+    page_cache: BTreeSet<PathBuf>,
     /// The directories of `notify`, relative to the root of the mount.
     pub(super) notify: Vec<PathBuf>,
     pub(super) timeout: Option<Duration>,
@@ -90,7 +92,7 @@ impl Given {
             {
                 return Err("-o cache: give an absolute path on a local disk, outside the mount");
             }
-            _ if self.page_cache && self.fuse.direct_io == Some(true) => {
+            _ if !self.page_cache.is_empty() && self.fuse.direct_io == Some(true) => {
                 return Err("-o pagecache and direct_io contradict each other: give one of them");
             }
             _ => {}
@@ -100,6 +102,16 @@ impl Given {
         caches.disk =
             self.cache.clone().map(|dir| (dir, self.cache_size.map_or(CACHE_SIZE, |len| len as u64)));
         Ok(caches)
+    }
+
+    /// True if `pagecache` covers the whole mount.
+    pub(super) fn keeps_all_pages(&self) -> bool {
+        self.page_cache.contains(Path::new(""))
+    }
+
+    /// The directories to which `pagecache` is confined, if it is.
+    pub(super) fn page_cache_dirs(&self) -> Vec<PathBuf> {
+        if self.keeps_all_pages() { Vec::new() } else { self.page_cache.iter().cloned().collect() }
     }
 
     /// Which reads set access times.
@@ -230,9 +242,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             }
             "atime" | "relatime" | "strictatime" | "noatime" => given.no_atime = name == "noatime",
             "diratime" | "nodiratime" => given.no_dir_atime = name == "nodiratime",
-            "direct_io" | "nodirect_io" | "writeback" | "nowriteback" | "pagecache" | "nopagecache"
-                if option != name =>
-            {
+            "direct_io" | "nodirect_io" | "writeback" | "nowriteback" | "nopagecache" if option != name => {
                 let on = name.trim_start_matches("no");
                 return Err(format!("-o {name} takes no value: use {on} or no{on}"));
             }
@@ -243,7 +253,11 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "long_cookies" => given.long_cookies = true,
             "cache" => given.cache = Some(PathBuf::from(value("a directory")?)),
             "cache_size" => given.cache_size = Some(size(value("a size")?).map_err(named)?),
-            "pagecache" | "nopagecache" => given.page_cache = name == "pagecache",
+            "pagecache" if option == name => given.page_cache.extend([PathBuf::new()]),
+            "pagecache" => {
+                given.page_cache.extend([cached_dir(value("a directory of the mount")?).map_err(named)?])
+            }
+            "nopagecache" => given.page_cache.clear(),
             "writeback" | "nowriteback" => given.write_back = Some(name == "writeback" && !given.dir_sync),
             "dirsync" => (given.dir_sync, given.write_back) = (true, Some(false)),
             "key" => given.key = Some(PathBuf::from(value("a file")?)),
@@ -265,6 +279,16 @@ pub(super) fn inner_dir(text: &str) -> Result<PathBuf, String> {
         return Err(format!("{text:?}: give a path from the root of the mount, without `..`"));
     }
     Ok(dir)
+}
+
+/// Parses the directory of `pagecache`. Whoever writes `pagecache=no` means no directory.
+fn cached_dir(text: &str) -> Result<PathBuf, String> {
+    if ["yes", "no", "on", "off", "true", "false", "1", "0"].contains(&text) {
+        return Err(format!(
+            "use pagecache or nopagecache, or pagecache=/{text} for a directory of this name"
+        ));
+    }
+    Ok(inner_dir(text)?.components().filter(|part| *part != Component::CurDir).collect())
 }
 
 /// Parses a size in bytes, such as `256M`.
@@ -363,6 +387,24 @@ mod tests {
         assert!(given.fuse.follow_symlinks && !given.fuse.sync && given.remount);
         // mount(8) may pass these on, so all are accepted. Only `dirsync` has an effect.
         assert!(parse("atime,user_id=0,max_read=1048576,norelatime,diratime,nolazytime,dirsync,iversion,nofail,x-systemd.requires=x", false).is_ok());
+    }
+
+    #[test]
+    fn pagecache_covers_the_whole_mount_or_the_named_directories() {
+        let scope =
+            |list: &str| parse(list, false).map(|given| (given.keeps_all_pages(), given.page_cache_dirs()));
+        let named = vec![PathBuf::from("no"), PathBuf::from("sw/x")];
+        assert_eq!(scope("pagecache=./sw/x/,pagecache=/no"), Ok((false, named)));
+        for whole in ["pagecache", "pagecache=/", "pagecache=.", "pagecache=sw,pagecache"] {
+            assert_eq!(scope(whole), Ok((true, Vec::new())), "{whole}");
+        }
+        assert_eq!(scope("pagecache,pagecache=sw,nopagecache"), Ok((false, Vec::new())));
+        for bad in ["pagecache=", "pagecache=no", "pagecache=sw/../home", "nopagecache=sw"] {
+            assert!(scope(bad).unwrap_err().contains("pagecache"), "{bad}");
+        }
+        assert!(parse("pagecache=sw,direct_io", false).unwrap().caches(Path::new("/m"), None).is_err());
+        assert_eq!(unapplied("pagecache=/sw/", "pagecache=sw"), [""; 0]);
+        assert_eq!(unapplied("pagecache=data", "pagecache=sw"), ["pagecache"]);
     }
 
     #[test]

@@ -134,7 +134,9 @@ impl MountFs {
         // Take the handle before the query. If another mount then unlinks the file, the handle keeps the
         // inode alive.
         let opening = self.begin(inode).await?;
-        let attr = self.attr_to_open(inode, flags).await.map_err(|e| errno(&e))?;
+        let opener = self.acting.as_ref().unwrap_or(&self.shared.client);
+        let may_choose_pages = self.shared.page_cache.may_choose_pages(opener, inode, flags).await;
+        let attr = self.attr_to_open(inode, may_choose_pages).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
         let _delay = self.delay_sealings(flags).await;
         self.refuse_sealed(inode, flags).await?;
@@ -149,7 +151,7 @@ impl MountFs {
         let is_fresh = kernel.has_pages()
             && flags & flag::TRUNCATE == 0
             && self.shared.mappings.refresh_pages(&opening.file, &kernel).await.is_ok();
-        let reads_pages = self.shared.page_cache.choose_pages(&attr, flags);
+        let reads_pages = self.shared.page_cache.choose_pages(&attr, may_choose_pages);
         let mut opened = opening.finish((caller.pid, cred), flags, reads_pages);
         opened.flags.keep_cache =
             (reads_pages && self.shared.page_cache.keeps_pages(&attr, opened.handle)) || is_fresh;
@@ -162,13 +164,9 @@ impl MountFs {
 
     /// An open does not wait for the slow upload of another mount. A writer may write beside it, and a read
     /// waits anyway. Only an open that may keep the kernel's pages needs the version with that upload.
-    async fn attr_to_open(&self, inode: InodeId, flags: u32) -> Result<Attr, ClientError> {
+    async fn attr_to_open(&self, inode: InodeId, may_choose_pages: bool) -> Result<Attr, ClientError> {
         let client = &self.shared.client;
-        if self.shared.page_cache.may_choose_pages(flags) {
-            client.getattr(inode).await
-        } else {
-            client.getattr_or_peek(inode).await
-        }
+        if may_choose_pages { client.getattr(inode).await } else { client.getattr_or_peek(inode).await }
     }
 
     /// Checks that the file can be opened. Returns how many bytes its extents cover.

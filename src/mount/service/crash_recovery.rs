@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::submounts::{self, NotedSubmount, Shown, Submounts};
 use super::{Behind, HOPELESS_CLOSE_TIMEOUT, MountOptions, Server, Service, StartError, not_stored};
 use crate::client::{Client, ClientError};
-use crate::fs::Backlog;
+use crate::fs::{Backlog, PageCacheDirs};
 use crate::fuse::mountinfo::{self, Line, MountEntry};
 use crate::fuse::{self, Connection, Errno, MountError, Request, Shows, Submount};
 use crate::ipc::IpcStream;
@@ -268,7 +268,7 @@ impl Service {
         client: &Client,
         options: &MountOptions,
         snapshot: Option<&str>,
-        (own_dir, notify): (&Path, &[PathBuf]),
+        (own_dir, notify, cached): (&Path, &[PathBuf], &[PathBuf]),
         dead: &Served,
         supervisor: Option<IpcStream>,
     ) -> Result<Self, StartError> {
@@ -297,11 +297,17 @@ impl Service {
         // The mounted directory may have another path in the cluster by now.
         let own = places.iter().find(|(_, dir)| dir == own_dir).map_or(options, |(options, _)| options);
         let notify = super::notify::paths(&own.subdir, notify);
+        let found = Box::pin(super::page_cache::find(client, &own.subdir, cached)).await;
+        // The other directories come back even if the first one is gone.
+        let cached = found.unwrap_or_else(|error| {
+            logs::warn!(%error, "-o pagecache has no effect any more");
+            None
+        });
         let mut service: Option<Self> = None;
         for (options, dir) in places {
             let recovered = match &service {
-                Some(first) => first.recover_also(client, &dir, options).await,
-                None => Self::mount(client, &dir, &options, snapshot, &notify, true)
+                Some(first) => first.recover_also(client, &dir, options, cached.as_ref()).await,
+                None => Self::mount(client, &dir, &options, snapshot, &notify, cached.as_ref(), true)
                     .await
                     .map(|s| service = Some(s)),
             };
@@ -315,6 +321,7 @@ impl Service {
         client: &Client,
         dir: &Path,
         options: MountOptions,
+        cached: Option<&PageCacheDirs>,
     ) -> Result<(), StartError> {
         // Look first: after the detach, a failure would leave the bare directory open to writers.
         let is_past =
@@ -323,7 +330,7 @@ impl Service {
             return Err(StartError::NotDirectory(options.subdir));
         }
         let Behind::Own(server) = &self.behind else {
-            let others = Others::find(client, &options, &[]).await;
+            let others = Others::find(client, &options, &[], cached).await;
             detach(dir).await?;
             let (joined, warnings) = others.join(dir, &options).await;
             return joined.map(drop).ok_or_else(|| MountError::Protocol(warnings.join("; ")).into());

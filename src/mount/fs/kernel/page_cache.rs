@@ -4,13 +4,15 @@
 //! Holds: an open keeps the pages only if the file has not changed since the kernel last dropped them. A read
 //! asks for the attributes when their life is over, and the kernel drops the pages if it sees another size or
 //! time. (Decision 0046.)
+//! Not here: which files `-o pagecache=DIR` covers (`page_cache_dirs`).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use super::page_cache_dirs::PageCacheDirs;
 use super::{Arrival, KernelCache};
 use crate::client::Client;
 use crate::fs::convert::flag;
@@ -45,8 +47,9 @@ fn is_at_rest(changed: Timestamp) -> bool {
 /// Decides which opens use and keep the kernel's pages.
 #[derive(Debug)]
 pub(in crate::fs) struct PageCache {
-    /// True with `-o pagecache`.
-    is_on: AtomicBool,
+    /// True with `-o pagecache` for the whole filesystem.
+    is_everywhere: AtomicBool,
+    dirs: OnceLock<PageCacheDirs>,
     last_drops: Mutex<BTreeMap<InodeId, LastDrop>>,
     maps_users: bool,
     client: Client,
@@ -59,7 +62,8 @@ pub(in crate::fs) struct PageCache {
 impl PageCache {
     pub(in crate::fs) fn new(common: &Common, fence: &Arc<Fence>) -> Self {
         Self {
-            is_on: AtomicBool::default(),
+            is_everywhere: AtomicBool::default(),
+            dirs: OnceLock::new(),
             last_drops: Mutex::default(),
             maps_users: common.maps_users,
             client: common.client.clone(),
@@ -82,12 +86,30 @@ impl PageCache {
     }
 
     pub(in crate::fs) fn set_on(&self, is_on: bool) {
-        self.is_on.store(is_on, Ordering::Relaxed);
+        self.is_everywhere.store(is_on, Ordering::Relaxed);
     }
 
-    /// True if the option is on, no opener of the file has written to it, and its reads need no fence.
+    /// Turns the option on for some directories. Only the first call counts.
+    pub(in crate::fs) fn set_dirs(&self, dirs: PageCacheDirs) {
+        self.dirs.get_or_init(|| dirs);
+    }
+
+    pub(in crate::fs) fn dirs(&self) -> Option<&PageCacheDirs> {
+        self.dirs.get()
+    }
+
+    /// True if the option covers a file, going by the kernel's names. That is enough for answers that a
+    /// recall ends.
+    fn seems_covered(&self, inode: InodeId) -> bool {
+        self.is_everywhere.load(Ordering::Relaxed)
+            || self.dirs().is_some_and(|dirs| dirs.way_to(&*self.kernel, inode).is_some())
+    }
+
+    /// True if the option covers the file, no opener has written to it, and its reads need no fence.
     pub(in crate::fs) fn is_only_read(&self, inode: InodeId) -> bool {
-        self.is_on() && self.inodes.written(inode).is_none() && !self.fence.may_be_fenced(&self.client, inode)
+        self.seems_covered(inode)
+            && self.inodes.written(inode).is_none()
+            && !self.fence.may_be_fenced(&self.client, inode)
     }
 
     /// Gives the long TTL to the only name of a leased file at rest.
@@ -99,6 +121,7 @@ impl PageCache {
             && is_at_rest(entry.attr.ctime)
             && self.inodes.get(inode).is_none()
             && self.client.has_lease(Some(inode))
+            && self.seems_covered(inode)
         {
             self.kernel.prolong(arrival, entry);
         }
@@ -132,18 +155,23 @@ impl PageCache {
         client.has_lease(None) || (ask().await.is_ok() && client.has_lease(None))
     }
 
-    /// False if an open with these flags never reads through the kernel's pages, whatever the file.
-    pub(in crate::fs) fn may_choose_pages(&self, flags: u32) -> bool {
-        flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
-            && (flags & flag::TO_RUN != 0 || self.is_on())
+    /// False if an open never reads through the kernel's pages, whatever the state of the file. `client` has
+    /// the rights of the opener.
+    pub(in crate::fs) async fn may_choose_pages(&self, client: &Client, inode: InodeId, flags: u32) -> bool {
+        if flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) != 0 {
+            return false;
+        }
+        if flags & flag::TO_RUN != 0 || self.is_everywhere.load(Ordering::Relaxed) {
+            return true;
+        }
+        let Some(dirs) = self.dirs() else { return false };
+        Box::pin(dirs.contain(&*self.kernel, client, inode)).await
     }
 
     /// Decides whether an open reads through the kernel's pages. The kernel opens a program only to map it,
     /// and a mapping is owed fresh bytes only at an open.
-    pub(in crate::fs) fn choose_pages(&self, attr: &Attr, flags: u32) -> bool {
-        let reads_pages = self.may_choose_pages(flags)
-            && self.inodes.written(attr.inode).is_none()
-            && is_at_rest(attr.mtime);
+    pub(in crate::fs) fn choose_pages(&self, attr: &Attr, may_choose: bool) -> bool {
+        let reads_pages = may_choose && self.inodes.written(attr.inode).is_none() && is_at_rest(attr.mtime);
         if self.is_on() && !reads_pages {
             // The attributes may have the long TTL, and this opener is owed exact ones.
             self.notifier.barrier(self.kernel.number(attr.inode));
@@ -171,6 +199,6 @@ impl PageCache {
     }
 
     pub(super) fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
+        self.is_everywhere.load(Ordering::Relaxed) || self.dirs().is_some()
     }
 }
