@@ -2,6 +2,7 @@
 //! them meet, unless they exclude each other. Each needs evidence that it took effect (`effects`).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -138,6 +139,24 @@ const VERSIONS_FROM: u64 = FULL_FROM + 500;
 /// The same for [`BusyDisks`].
 const BUSY_DISKS_FROM: u64 = FULL_FROM + 1000;
 
+/// These seeds are for long batches about the queues of the disks. All have [`BusyDisks`], and they leave
+/// out what costs time but gives the data servers no work while their disks are slow.
+pub const DISK_SEEDS: Range<u64> = 50_000_000_000..60_000_000_000;
+/// The other features that [`DISK_SEEDS`] draw.
+const OF_DISKS: [Feature; 11] = [
+    Delegations,
+    Rewrites,
+    Moves,
+    MuchRot,
+    SlowDisks,
+    SlowLinks,
+    Progress,
+    LargeFiles,
+    Tiers,
+    LateReturn,
+    NewDisk,
+];
+
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Delegations`].
 const UNRECORDED: [Feature; 6] = [Quotas, Snapshots, Objects, Copies, Mirror, Versions];
@@ -153,11 +172,13 @@ impl Features {
             return features.iter().copied().collect();
         }
         let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
-        let mut drawn = Self::default();
+        let is_of_disks = DISK_SEEDS.contains(&seed);
+        let mut drawn = Self::from_iter(is_of_disks.then_some(BusyDisks));
         for &(feature, chance) in CHANCES {
             let fits = (seed >= FULL_FROM || feature == Newcomers)
                 && (seed >= VERSIONS_FROM || feature != Versions)
                 && (seed >= BUSY_DISKS_FROM || feature != BusyDisks)
+                && (!is_of_disks || OF_DISKS.contains(&feature))
                 && !(drawn.has(OlderServer) && NEWER.contains(&feature))
                 && !((drawn.has(Moves) || drawn.has(Tiers)) && feature == NewDisk)
                 && (drawn.has(Delegations) || !UNRECORDED.contains(&feature));
@@ -214,4 +235,12 @@ fn any_two_features_or_faults_meet_unless_an_older_server_lacks_one() {
             assert_eq!(met.contains(other), !is_excluded, "{one} with {other}");
         }
     }
+}
+
+#[test]
+fn the_seeds_of_the_disks_all_have_busy_disks_and_nothing_unrelated() {
+    let all = Vec::from_iter(DISK_SEEDS.take(200).map(Features::of));
+    assert!(all.iter().all(|features| features.has(BusyDisks)));
+    let drawn = BTreeSet::from_iter(all.iter().flat_map(Features::iter));
+    assert_eq!(drawn, BTreeSet::from_iter(OF_DISKS.into_iter().chain([BusyDisks])));
 }

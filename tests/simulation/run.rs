@@ -28,7 +28,7 @@ use super::distant::DistantReader;
 use super::effects;
 use super::faults::{self, Disturbance, Fault, Timed};
 use super::features::Feature::{self, *};
-use super::features::Features;
+use super::features::{DISK_SEEDS, Features};
 use super::host::Program;
 use super::progress::{self, Prober};
 use super::roll::Standing;
@@ -71,7 +71,8 @@ impl Plan {
     pub fn of(seed: u64) -> Self {
         let mut dice = StdRng::seed_from_u64(seed);
         let clients = dice.random_range(2..=5);
-        let calls = dice.random_range(100..=700);
+        let calls_max = if DISK_SEEDS.contains(&seed) { 200 } else { 700 };
+        let calls = dice.random_range(100..=calls_max);
         let mut disturbances = faults::plan(&mut dice, clients, FAULTS_FROM, FAULTS_UNTIL);
         let features = Features::of(seed);
         let from = FAULTS_FROM;
@@ -140,6 +141,11 @@ impl Plan {
 
     pub fn has(&self, feature: Feature) -> bool {
         self.features.has(feature)
+    }
+
+    /// A disaster strikes when the disks are fast again, and takes as long as all faults before it.
+    fn ends_in_disaster(&self) -> bool {
+        self.seed >= FULL_FROM && !self.has(OlderServer) && !DISK_SEEDS.contains(&self.seed)
     }
 }
 
@@ -236,7 +242,7 @@ pub fn run(plan: &Plan) -> Verdict {
     if plan.has(Newcomers) {
         running.judge_removed();
         running.judge_clients();
-    } else if plan.seed >= FULL_FROM && !has_moves && !plan.has(OlderServer) {
+    } else if plan.ends_in_disaster() && !has_moves {
         running.verdict.broken.extend(disasters::strike(&mut running.cluster, plan.seed, has_rewrites).err());
     }
     running.end(&work)
