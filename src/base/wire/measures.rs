@@ -62,13 +62,15 @@ pub struct LinkLoss {
     /// The address of the server.
     #[cfg_attr(feature = "server", schema(value_type = String))]
     pub from: IpAddr,
-    /// The address of its callers.
+    /// The address of the other machine.
     #[cfg_attr(feature = "server", schema(value_type = String))]
     pub to: IpAddr,
-    /// The bytes in both directions.
-    pub bytes: u64,
+    /// The bytes that the other machine has acknowledged.
+    pub sent_bytes: u64,
+    /// The bytes that have come from it.
+    pub received_bytes: u64,
     /// All segments.
     pub sent: Sum,
-    /// The segments of times in which the round trip showed no queue.
+    /// The segments of times in which the round trip showed no long queue.
     pub unqueued: Sum,
 }

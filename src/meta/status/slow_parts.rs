@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::history::STEP;
-use super::outliers::{Floor, Outliers};
+use super::outliers::{FACTOR, Floor, Outliers};
 use crate::types::NodeId;
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::measures::{LinkLoss, Sum};
@@ -17,15 +17,57 @@ use crate::wire::status::ServerReport;
 const DISK_FLOOR: Floor = Floor { per_1000: 100_000_000, amount: 0 };
 /// One segment in a hundred, and more than a single one.
 const LINK_FLOOR: Floor = Floor { per_1000: 10, amount: 2 };
-/// A machine that moves more bytes than this in a step may have filled a queue: 1 Mbit a second.
+/// More bytes than this, into or out of a machine in one step, may have filled a queue: 1 Mbit a second.
 const BUSY_LEN: u64 = 125_000 * STEP.as_secs();
 /// The most links that a note lists.
 const LISTED_MAX: usize = 6;
 
 /// A server's id and name, and one of its directories.
 type Disk = (NodeId, String, String);
-/// The addresses of a server and of its callers.
+/// The addresses of a server and of a machine to which it sends.
 type Link = (IpAddr, IpAddr);
+
+/// The two queues of a machine.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Port {
+    Out(IpAddr),
+    In(IpAddr),
+}
+
+/// What has passed a port in one step. Bytes between two servers count at both.
+#[derive(Default)]
+struct PortLoad {
+    len: u64,
+    segments: Sum,
+}
+
+impl PortLoad {
+    const fn add(&mut self, len: u64, segments: Sum) {
+        self.len = self.len.saturating_add(len);
+        self.segments.add(segments);
+    }
+
+    /// True if a full queue at this port can have caused the loss of `link`. It hits all that passes alike.
+    fn explains(&self, link: Sum) -> bool {
+        let of_port = u128::from(self.segments.amount) * u128::from(link.count);
+        let of_link = u128::from(link.amount) * u128::from(self.segments.count);
+        self.len > BUSY_LEN && of_port >= of_link / u128::from(FACTOR)
+    }
+}
+
+/// The segments of a link in one step.
+#[derive(Default)]
+struct LinkStep {
+    sent: Sum,
+    unqueued_count: u64,
+}
+
+impl LinkStep {
+    /// A look at the round trip may hit a moment in which a full queue has drained, so a quarter suffices.
+    const fn has_met_queue(&self) -> bool {
+        self.unqueued_count < self.sent.count - self.sent.count / 4
+    }
+}
 
 /// The counters of the last step, and the verdicts so far.
 #[derive(Default)]
@@ -66,20 +108,30 @@ impl SlowParts {
         for ServerReport { status, links, .. } in reports {
             self.links.extend(links.iter().map(|link| ((status.node, (link.from, link.to)), *link)));
         }
-        let both = || self.links.iter().filter_map(|(key, link)| Some((link, before.get(key)?)));
-        let mut moved = BTreeMap::<IpAddr, u64>::new();
-        for (link, old) in both() {
-            for end in [link.from, link.to] {
-                let len = moved.entry(end).or_default();
-                *len = len.saturating_add(link.bytes.saturating_sub(old.bytes));
+        let mut ports = BTreeMap::<Port, PortLoad>::new();
+        let mut steps = BTreeMap::<Link, LinkStep>::new();
+        for (key, link) in &self.links {
+            let Some(old) = before.get(key) else { continue };
+            let sent = link.sent.since(old.sent);
+            for port in [Port::Out(link.from), Port::In(link.to)] {
+                ports.entry(port).or_default().add(link.sent_bytes.saturating_sub(old.sent_bytes), sent);
             }
+            let received_len = link.received_bytes.saturating_sub(old.received_bytes);
+            for port in [Port::Out(link.to), Port::In(link.from)] {
+                ports.entry(port).or_default().add(received_len, Sum::default());
+            }
+            let step = steps.entry((link.from, link.to)).or_default();
+            step.sent.add(sent);
+            step.unqueued_count = step.unqueued_count.saturating_add(link.unqueued.since(old.unqueued).count);
         }
         let mut segments = BTreeMap::<Link, Sum>::new();
-        for (link, old) in both() {
-            // Between quiet machines all segments count, because delayed acknowledgements look like a queue.
-            let is_busy = moved[&link.from].max(moved[&link.to]) > BUSY_LEN;
-            let new = if is_busy { link.unqueued.since(old.unqueued) } else { link.sent.since(old.sent) };
-            segments.entry((link.from, link.to)).or_default().add(new);
+        for ((from, to), step) in steps {
+            // A round trip alone proves nothing: it also shows a queue of the other direction, and delayed
+            // acknowledgements.
+            let is_full = step.sent.amount > 0
+                && step.has_met_queue()
+                && [Port::Out(from), Port::In(to)].iter().any(|port| ports[port].explains(step.sent));
+            segments.insert((from, to), if is_full { Sum::default() } else { step.sent });
         }
         self.lossy.step(&segments, LINK_FLOOR);
     }
@@ -113,45 +165,101 @@ impl SlowParts {
         if lossy.len() > LISTED_MAX {
             parts.push(format!("and on {} more links", lossy.len() - LISTED_MAX));
         }
-        let what = format!("packets are lost: {}", parts.join(", "));
-        let hint = "check the cable, the port and `ip -s link` at both ends, first on a machine that several \
-                    of these links have in common";
-        let senders = self.links.keys().filter(|(_, link)| lossy.contains(link)).map(|(node, _)| *node);
-        Some(Finding::new(HealthCode::LinkLossy, what, hint).on(senders))
+        let parts = parts.join(", ");
+        let Some(machine) = common_machine(&lossy) else {
+            let what = format!("packets are lost: {parts}");
+            let hint = "check the cable, the port and `ip -s link` at both ends";
+            let senders = self.links.keys().filter(|(_, link)| lossy.contains(link)).map(|(node, _)| *node);
+            return Some(Finding::new(HealthCode::LinkLossy, what, hint).on(senders));
+        };
+        let what = format!("the links of {machine} lose packets: {parts}");
+        let hint = "check the cable, the port and `ip -s link` of that machine";
+        let servers = self.links.keys().filter(|(_, (from, _))| *from == machine).map(|(node, _)| *node);
+        Some(Finding::new(HealthCode::LinkLossy, what, hint).on(servers).about(machine.to_string()))
     }
+}
+
+/// The machine that is an end of more of these links than any other, and of most of them.
+fn common_machine(links: &BTreeSet<Link>) -> Option<IpAddr> {
+    let mut counts = BTreeMap::<IpAddr, usize>::new();
+    for (from, to) in links {
+        *counts.entry(*from).or_default() += 1;
+        *counts.entry(*to).or_default() += 1;
+    }
+    let (machine, most) = counts.iter().max_by_key(|(_, count)| **count)?;
+    let is_alone = counts.values().filter(|count| *count == most).count() == 1;
+    (is_alone && most * 2 > links.len()).then_some(*machine)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The notes after a minute in which the first of three servers loses 2 % of its segments.
-    fn notes(bytes: u64, is_queued: bool) -> Vec<(HealthCode, Vec<NodeId>)> {
+    /// The machine of a client. The machines 1 to 3 have a server each.
+    const CLIENT: u8 = 9;
+    const QUIET: u64 = 300;
+    const BUSY: u64 = 100_000;
+
+    fn ip(machine: u8) -> IpAddr {
+        IpAddr::from([192, 0, 2, machine])
+    }
+
+    /// The subject and the servers of the note after a minute. For the link from one machine to another,
+    /// `count` gives the segments of a step, and `is_lossy` says whether 3 % of them are lost.
+    fn note(
+        count: fn(u8, u8) -> u64,
+        is_lossy: fn(u8, u8) -> bool,
+        is_queued: bool,
+    ) -> Option<(String, Vec<NodeId>)> {
         let mut parts = SlowParts::default();
         for step in 0..6 {
-            let reports = [1, 2, 3].map(|number: u8| {
-                let sent = Sum { count: 1000 * step, amount: if number == 1 { 20 * step } else { 0 } };
+            let reports = [1_u8, 2, 3].map(|from| {
                 let mut report = ServerReport::default();
-                report.status.node = NodeId(number.into());
-                report.links.push(LinkLoss {
-                    from: IpAddr::from([192, 0, 2, number]),
-                    to: IpAddr::from([192, 0, 2, 9]),
-                    bytes: bytes * step,
-                    sent,
-                    unqueued: if is_queued && number == 1 { Sum::default() } else { sent },
-                });
+                report.status.node = NodeId(from.into());
+                for to in [1, 2, 3, CLIENT].into_iter().filter(|to| *to != from) {
+                    let total = count(from, to) * step;
+                    let sent =
+                        Sum { count: total, amount: if is_lossy(from, to) { total * 3 / 100 } else { 0 } };
+                    report.links.push(LinkLoss {
+                        from: ip(from),
+                        to: ip(to),
+                        sent_bytes: total * 100,
+                        received_bytes: count(to, from) * step * 100,
+                        sent,
+                        unqueued: if is_queued { Sum::default() } else { sent },
+                    });
+                }
                 report
             });
             parts.step(&reports.each_ref());
         }
-        parts.notes().into_iter().map(|note| (note.code(), note.nodes)).collect()
+        parts.notes().pop().map(|note| (note.subject, note.nodes))
     }
 
     #[test]
-    fn loss_is_a_fault_unless_a_busy_machine_has_a_queue() {
-        let lossy = [(HealthCode::LinkLossy, vec![NodeId(1)])];
-        assert_eq!(notes(1000, true), lossy);
-        assert_eq!(notes(BUSY_LEN, false), lossy);
-        assert!(notes(BUSY_LEN, true).is_empty());
+    fn the_machine_is_named_whose_links_lose_packets_in_either_direction() {
+        let faults: [fn(u8, u8) -> bool; 3] =
+            [|from, _| from == 2, |_, to| to == 2, |from, to| from == 2 || to == 2];
+        for is_lossy in faults {
+            let second = Some((ip(2).to_string(), vec![NodeId(2)]));
+            assert_eq!(note(|_, _| QUIET, is_lossy, true), second);
+            assert_eq!(note(|_, _| BUSY, is_lossy, false), second);
+        }
+        let one_link = note(|_, _| QUIET, |from, to| (from, to) == (1, 3), false);
+        assert_eq!(one_link, Some((String::new(), vec![NodeId(1)])));
+    }
+
+    #[test]
+    fn loss_behind_the_long_queue_of_a_busy_port_is_no_fault() {
+        assert_eq!(note(|_, _| BUSY, |from, _| from == 2, true), None);
+        assert_eq!(note(|_, _| BUSY, |_, to| to == CLIENT, true), None);
+        assert_eq!(note(|_, _| BUSY, |_, _| false, false), None);
+    }
+
+    #[test]
+    fn a_queue_excuses_no_loss_in_the_other_direction() {
+        // The client writes, and the servers pass its chunks on to each other.
+        let count: fn(u8, u8) -> u64 = |_, to| if to == CLIENT { QUIET } else { BUSY };
+        assert_eq!(note(count, |_, to| to == CLIENT, true), Some((ip(CLIENT).to_string(), Vec::new())));
     }
 }

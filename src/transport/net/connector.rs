@@ -24,7 +24,7 @@ use futures::{FutureExt, StreamExt};
 use crate::runtime::{Backoff, now, sleep, sleep_until, timeout};
 use crate::types::codec;
 use crate::wire::frame::{Flags, Frame, FrameError, KIND_PROGRESS};
-use crate::wire::{Applied, Class, RpcError};
+use crate::wire::{Applied, Class, Role, RpcError};
 
 use super::Reply;
 use super::attempt::{ConnectAttempt, Established};
@@ -32,6 +32,8 @@ use super::calls::{CallAnswer, Moved};
 use super::connection::{ChannelConnection, ChannelShared, ChannelState};
 use super::handshake::{self, Shown};
 use super::link::{Broken, BufferedLink, Side};
+use super::losses::{LOSSES, TcpCounts};
+use super::pipe::Pipe;
 
 /// How long an attempt to connect goes on after it was reported as late.
 const LATE_MAX: Duration = Duration::from_secs(8);
@@ -187,6 +189,7 @@ async fn drive(
         delivered: 0,
         reached: 0,
         received: 0,
+        tcp_counts: TcpCounts::default(),
     };
     // Dropping a branch loses nothing: the connection ends with this function.
     tokio::select! {
@@ -249,6 +252,7 @@ struct Caller<'a> {
     reached: u64,
     /// Bytes received since the last look.
     received: u64,
+    tcp_counts: TcpCounts,
 }
 
 impl Side for Caller<'_> {
@@ -319,6 +323,15 @@ impl Side for Caller<'_> {
             streamed: if streams { received } else { 0 },
         };
         connection.calls.moved(&moved, at);
+    }
+
+    fn tick(&mut self, pipe: &Pipe) {
+        let role = self.shared.hello.lock().role;
+        if matches!(role, Role::Meta | Role::Data)
+            && let Some(stream) = pipe.tcp()
+        {
+            LOSSES.look(stream, &mut self.tcp_counts, now());
+        }
     }
 
     fn expects_more(&self) -> bool {

@@ -41,7 +41,7 @@ use super::handshake::{self, Failed, Shown};
 use super::handshake_limit::HandshakeSlot;
 use super::keys::Key;
 use super::link::{Broken, BufferedLink, Side};
-use super::losses::TcpCounts;
+use super::losses::{LOSSES, TcpCounts};
 use super::meter::{Account, Stopwatch};
 use super::older_clients::{Hold, OlderClient};
 use super::outbox::Outbox;
@@ -474,7 +474,7 @@ impl<H: Handler> Side for Callee<H> {
 
     fn tick(&mut self, pipe: &Pipe) {
         if let Some(stream) = pipe.tcp() {
-            self.shared.losses.look(stream, &mut self.tcp_counts, now());
+            LOSSES.look(stream, &mut self.tcp_counts, now());
         }
     }
 

@@ -28,7 +28,7 @@ use super::allowances::Allowances;
 use super::callers::{Callers, PeerInfo};
 use super::handshake_limit::HandshakeLimit;
 use super::keys::Key;
-use super::losses::Losses;
+use super::losses::LOSSES;
 use super::meter::Meter;
 use super::pipe::Pipe;
 use super::request_limits::{CallerAddresses, Seat};
@@ -181,7 +181,6 @@ pub(super) struct ServerShared {
     pub(super) allowances: Arc<Allowances>,
     pub(super) callers: Callers,
     pub(super) meter: Arc<Meter>,
-    pub(super) losses: Losses,
 }
 
 /// A guard that adds one to a counter, and subtracts one when the guard is dropped.
@@ -241,7 +240,6 @@ impl Server {
             allowances: Arc::new(Allowances::for_older_clients()),
             callers: Callers::default(),
             meter: Arc::new(Meter::new()),
-            losses: Losses::default(),
         });
         tasks.spawn("net-listener", accept(listener, shared.clone(), Arc::new(handler), tasks.clone()));
         let server = Self { local, shared };
@@ -297,11 +295,11 @@ impl Server {
         self.key().map(|key| self.shared.callers.keys(key)).unwrap_or_default()
     }
 
-    /// The loss on the links to the callers of this server.
+    /// The loss on the links from the process of this server to other machines.
     #[doc(hidden)]
     #[must_use]
     pub fn links(&self) -> Vec<LinkLoss> {
-        self.shared.losses.links()
+        LOSSES.links()
     }
 
     /// The counts and rates of the requests that clients send to this server.

@@ -24,7 +24,7 @@ pub struct ServerReport {
     pub findings: Vec<Finding>,
     /// The latency of each directory of a data server.
     pub disk_latency: Vec<DiskLatency>,
-    /// The loss on the links to its callers.
+    /// The loss on the links to other machines.
     pub links: Vec<LinkLoss>,
 }
 
