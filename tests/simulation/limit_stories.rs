@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, OpenOptions};
+use pohmelfs::client::{Client, ClientOptions, OpenOptions};
 use pohmelfs::net::{Channel, ChannelOptions, Key};
 use pohmelfs::runtime;
 use pohmelfs::types::limits::{KeyLimit, LimitedKey};
@@ -14,7 +14,7 @@ use pohmelfs::wire::recovery::Ordered;
 use pohmelfs::wire::{Class, Hello, Role};
 use pohmelfs_kit::judges::keys;
 
-use super::cluster::{address_of, node_of};
+use super::cluster::{address_of, meta_addresses, node_of};
 use super::stage::Stage;
 use super::tenant_stories::with_dir;
 
@@ -135,6 +135,36 @@ fn a_writer_that_waits_for_its_limit_answers_recalls_keeps_its_session_and_goes_
     assert!(!waiting.is_finished());
     story.lift();
     assert!(story.stage.run(timed(async { waiting.await.unwrap() })) < PROMPT);
+}
+
+#[test]
+fn reads_that_wait_for_the_limit_hold_no_memory_that_a_recalled_flush_needs() {
+    let mut story = Story::new();
+    let other = story.other_client();
+    let key = story.key.clone();
+    let writer = other.clone();
+    let limited = story.stage.run(async move {
+        writer.write("/long", vec![7; 1_000_000]).await.unwrap();
+        let options = ClientOptions { memory_max: 4 << 20, ..ClientOptions::default() };
+        Client::connect_with_key(&meta_addresses(), options, Some(key)).await.unwrap()
+    });
+    story.limit();
+    let reads = story.stage.run(async move {
+        let long = limited.open("/long", OpenOptions::reading()).await.unwrap();
+        let file = limited.open("/f", OpenOptions::writing()).await.unwrap();
+        file.write_coherently(&Cred::root(), 0, vec![7; 100_000].into()).await.unwrap();
+        let reads = Vec::from_iter((0..6).map(|_| {
+            let long = long.clone();
+            tokio::spawn(async move { long.read_at(0, 1_000_000).await.unwrap().len() })
+        }));
+        runtime::sleep(Duration::from_millis(700)).await;
+        let reading = async { assert_eq!(other.read("/f").await.unwrap().len(), 100_000) };
+        assert!(timed(reading).await < PROMPT);
+        assert!(!reads.iter().any(tokio::task::JoinHandle::is_finished));
+        reads
+    });
+    story.lift();
+    assert_eq!(story.stage.run(futures::future::try_join_all(reads)).unwrap(), [1_000_000; 6]);
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Keeps a client to the limit that an admin has set on its key (decision 0107).
 //!
-//! A call pays before it takes a file's lock or begins its deadline. So what the client has accepted is
-//! stored at full speed, and a recall finds no backlog that waits for the limit.
+//! A call pays before it takes a file's lock or memory for blocks, or begins its deadline. So what the client
+//! has accepted is stored at full speed, and a recall finds nothing that waits for the limit.
 //! Not here: the limit that a command sets on itself (`throttle`).
+
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 
@@ -15,11 +17,18 @@ use crate::wire::message::{MetaReply, MetaRequest};
 
 runtime::task_local! {
     static IS_EXEMPT: ();
+    static IS_PREPAID: ();
 }
 
 /// Runs `work`, which others may be waiting for. Its cost counts, but it waits for no limit.
 pub(crate) fn exempt<F: Future>(work: F) -> impl Future<Output = F::Output> {
     IS_EXEMPT.scope((), work)
+}
+
+/// Runs a read whose bytes were paid for before it took its memory. Only its requests count, and it waits for
+/// no limit.
+pub(crate) fn prepaid<F: Future>(read: F) -> impl Future<Output = F::Output> {
+    IS_PREPAID.scope((), read)
 }
 
 impl Connection {
@@ -28,6 +37,10 @@ impl Connection {
         let Some(allowance) = self.allowance.as_ref().filter(|allowance| allowance.is_limited()) else {
             return Bill::default();
         };
+        if IS_PREPAID.try_with(|_| ()).is_ok() {
+            allowance.charge(Cost { bytes: 0, ..cost });
+            return Bill::default();
+        }
         if IS_EXEMPT.try_with(|_| ()).is_ok() {
             allowance.charge(cost);
             return Bill::default();
@@ -58,6 +71,11 @@ impl Connection {
     pub(crate) fn prolong(&self, deadline: Instant) -> Instant {
         let delayed_at = self.allowances.delayed_at();
         delayed_at.map_or(deadline, |at| deadline.max(at + self.options.call_timeout))
+    }
+
+    /// True if work has waited for the limit within the last `span`.
+    pub(crate) fn is_delayed(&self, span: Duration) -> bool {
+        self.allowances.delayed_at().is_some_and(|at| at.elapsed() < span)
     }
 
     /// Counts work that must not wait.

@@ -25,6 +25,7 @@ use super::extents::{PieceSource, ReadPiece};
 use super::unpublished::FileState;
 use super::write_buffer::Dirty;
 use crate::ClientError;
+use crate::connection::limits::exempt;
 use crate::fencing::{self, LockSet};
 use crate::types::{Attr, BLOCK_LEN_MAX, FsError};
 use crate::wire::Applied;
@@ -205,8 +206,9 @@ impl File {
         }
         while let Some(block) = sent.take_block(BLOCK_LEN_MAX as usize) {
             for (offset, from, len) in block.parts {
-                let (_, found) =
-                    self.core().read_range(self.cred(), self.inode(), offset, len.into()).await?;
+                // A recall may be waiting for the file's state.
+                let read = self.core().read_range(self.cred(), self.inode(), offset, len.into());
+                let (_, found) = exempt(read).await?;
                 if found[..] != block.bytes[from as usize..][..len as usize] {
                     return Ok(false);
                 }

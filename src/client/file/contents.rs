@@ -159,7 +159,7 @@ impl Client {
                 Err(error) => result = Err(error.into()),
                 Ok((_, 0)) => is_over = true,
                 Ok((block, filled)) => {
-                    core.connection.bill_write(filled).await;
+                    let bill = core.connection.bill_write(filled);
                     is_over = filled < block_len;
                     let offset = contents.size;
                     let len = filled as u64;
@@ -179,6 +179,8 @@ impl Client {
                     };
                     let task = runtime::spawn("client-upload", consumer.over(upload));
                     running.push(task.map(|stored| stored.unwrap_or(Err(ClientError::Closed))));
+                    // The block goes first, or it would hold its memory while it waits for the limit.
+                    bill.await;
                 }
             }
         }

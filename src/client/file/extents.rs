@@ -10,7 +10,9 @@ use futures::{Stream, StreamExt, stream};
 use std::pin::pin;
 use std::time::Duration;
 
+use crate::net::Lane;
 use crate::runtime::{self, Instant};
+use crate::types::limits::Cost;
 use crate::types::{
     Attr, BlockId, BlockRef, Cred, Extent, ExtentSource, InodeId, NodeAddress, NodeId, NodeState, Query,
     QueryReply,
@@ -20,6 +22,7 @@ use crate::blocks::cached::{BlockPart, Gathered, Manner};
 use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::fetches::Unread;
+use crate::connection::limits::prepaid;
 use crate::core::Core;
 use crate::{Client, ClientError};
 
@@ -417,10 +420,11 @@ impl Core {
             let page = self.plan_page(cred, inode, at, end).await?;
             let mut reads = stream::iter(self.batches(page.pieces))
                 .map(|Batch { pieces, len }| async move {
+                    self.connection.bill(Cost::of_bytes(len), Lane::Now).await;
                     let budget = &self.transfers.budget;
                     let _permit =
                         if len > 0 { Some(budget.take(Consumer::current(), len).await) } else { None };
-                    self.read_bytes(cred, inode, pieces, Manner::once(Urgency::Now)).await
+                    prepaid(self.read_bytes(cred, inode, pieces, Manner::once(Urgency::Now))).await
                 })
                 .buffered(self.transfers.depth_max());
             let mut of_page = Vec::new();
@@ -437,7 +441,7 @@ impl Core {
             drop(reads);
             if let Some(block) = changed {
                 // Give up if the range was overwritten again and again until the deadline.
-                if runtime::now() >= deadline {
+                if runtime::now() >= self.connection.prolong(deadline) {
                     return Err(ClientError::BlockLost { block, tried: Vec::new() });
                 }
                 continue;

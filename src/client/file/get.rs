@@ -11,9 +11,11 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 
+use crate::net::{Bill, Lane};
 use crate::runtime::{self, Task};
+use crate::types::limits::Cost;
 use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 
 use super::extents::{Content, PieceSource, PlanPage, ReadPiece};
@@ -23,6 +25,7 @@ use crate::blocks::data_servers::Urgency;
 use crate::blocks::drain::Drain;
 use crate::blocks::fair_semaphore::FairPermit;
 use crate::blocks::stream::{AnyWriter, BlockWriter, DynWriter};
+use crate::connection::limits::prepaid;
 use crate::error::At;
 use crate::{Client, ClientError};
 
@@ -172,6 +175,8 @@ impl Client {
         let horizon = transfers.horizon();
         let block_len = self.core.connection.map().layout.block_len as usize;
         let mut waits = Drain::default();
+        // The bill of the first of `batches`.
+        let mut next_bill = None::<Bill>;
         loop {
             if coming.front().is_some_and(|first| !first.task.is_finished()) {
                 depth = depth.saturating_mul(2).min(transfers.depth_max());
@@ -181,9 +186,18 @@ impl Client {
             {
                 let is_extra = coming.iter().filter(|batch| !batch.is_extra).count() >= usual;
                 let budget = if is_extra { &transfers.ahead } else { &transfers.budget };
-                // Do not wait for memory while downloads are in flight: the memory may become free only when
-                // this loop has written their blocks.
+                // Do not wait for the limit or for memory while downloads are in flight: their memory becomes
+                // free only when this loop has written their blocks.
                 let len = batch.len;
+                let lane = if coming.is_empty() { Lane::Now } else { Lane::Ahead };
+                let bill =
+                    next_bill.get_or_insert_with(|| self.core.connection.bill(Cost::of_bytes(len), lane));
+                if coming.is_empty() {
+                    bill.await;
+                } else if bill.now_or_never().is_none() {
+                    batches.push_front(batch);
+                    break;
+                }
                 let _room = match budget.try_take(len) {
                     Some(permit) => permit,
                     None if coming.is_empty() => budget.take(consumer, len).await,
@@ -192,9 +206,10 @@ impl Client {
                         break;
                     }
                 };
+                next_bill = None;
                 let urgency = if coming.is_empty() { Urgency::Now } else { Urgency::Ahead };
                 let read = self.clone().read_batch(begun.inode, begun.version, batch.pieces, urgency);
-                let task = runtime::spawn("client-download", consumer.over(read));
+                let task = runtime::spawn("client-download", consumer.over(prepaid(read)));
                 coming.push_back(Coming { task, len, is_extra, _room });
             }
             let Some(Coming { task, len, _room, .. }) = coming.pop_front() else { return Ok(()) };

@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Notify, oneshot};
 
 use super::credit::{Credit, Lane};
@@ -157,10 +158,7 @@ impl Allowance {
     pub fn bill(&self, cost: Cost, lane: Lane) -> Bill {
         let mut bill = Bill::default();
         self.with_credits(|unit, credit| {
-            let place = match unit {
-                RateUnit::Bytes => &mut bill.bytes,
-                RateUnit::Requests => &mut bill.requests,
-            };
+            let place = bill.part(unit);
             *place = credit.take(cost.amount(unit), lane);
             place.is_some()
         });
@@ -172,6 +170,19 @@ impl Allowance {
         self.with_credits(|unit, credit| {
             credit.charge(cost.amount(unit));
             cost.amount(unit) > 0
+        });
+    }
+
+    /// Ends the wait of work that goes on although `bill`, which is for `cost`, may not be paid. What is
+    /// lacking becomes a debt.
+    pub(super) fn overdraw(&self, mut bill: Bill, cost: Cost) {
+        self.with_credits(|unit, credit| {
+            let waiting = bill.part(unit).take();
+            let is_unpaid = waiting.is_some_and(|mut paid| paid.try_recv() == Err(TryRecvError::Empty));
+            if is_unpaid {
+                credit.overdraw(cost.amount(unit));
+            }
+            is_unpaid
         });
     }
 
@@ -204,6 +215,13 @@ impl Bill {
     #[must_use]
     pub const fn is_paid(&self) -> bool {
         self.bytes.is_none() && self.requests.is_none()
+    }
+
+    const fn part(&mut self, unit: RateUnit) -> &mut Option<oneshot::Receiver<()>> {
+        match unit {
+            RateUnit::Bytes => &mut self.bytes,
+            RateUnit::Requests => &mut self.requests,
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Holds back the requests of clients that are too old to keep to the limit of their key.
 //!
 //! Such a client takes a long silence for a failure of the server. Holds: a request is held only for a time
-//! that its client tolerates, and then passes unpaid. So the client gets no error, but exceeds a rate that is
-//! too low for what it keeps in flight (decision 0107).
+//! that its client tolerates, and then passes on credit. So the client gets no error, and its later requests
+//! wait for the debt. It exceeds only a rate that is too low for what it keeps in flight (decision 0107).
 //! Not here: permits, and whether the request or its answer is held (`serve`).
 
 use std::sync::Arc;
@@ -66,7 +66,7 @@ impl OlderClient {
             let average = *self.average_put_hold.lock();
             hold_max = hold_max.min(PUT_HOLD_FIRST.max(2 * average));
         }
-        Some(Hold { bill, began, until: began + hold_max, writer: is_put.then(|| self.clone()) })
+        Some(Hold { client: self.clone(), cost: cost?, bill, began, until: began + hold_max, is_put })
     }
 
     fn note_put(&self, held: Duration) {
@@ -77,19 +77,21 @@ impl OlderClient {
 
 /// The wait of one request for its credit.
 pub(super) struct Hold {
+    client: Arc<OlderClient>,
+    cost: Cost,
     bill: Bill,
     began: Instant,
     until: Instant,
-    /// The client, if the request is a put.
-    writer: Option<Arc<OlderClient>>,
+    is_put: bool,
 }
 
 impl Hold {
-    pub(super) async fn pass(self) {
-        // The request passes whether or not it is paid for.
-        let _ = timeout_at(self.until, self.bill).await;
-        if let Some(writer) = self.writer {
-            writer.note_put(self.began.elapsed());
+    pub(super) async fn pass(mut self) {
+        if timeout_at(self.until, &mut self.bill).await.is_err() {
+            self.client.allowance.overdraw(self.bill, self.cost);
+        }
+        if self.is_put {
+            self.client.note_put(self.began.elapsed());
         }
     }
 }
@@ -98,9 +100,14 @@ impl Hold {
 mod tests {
     use std::num::NonZeroU64;
 
+    use futures::future::{BoxFuture, join_all};
+
+    use super::super::allowances::LeaderLink;
     use super::*;
     use crate::types::KeySerial;
     use crate::types::limits::KeyLimit;
+    use crate::wire::limits::Drawn;
+    use crate::wire::message::{MetaReply, MetaRequest};
 
     /// A client whose key gets no credit.
     fn starved() -> Arc<OlderClient> {
@@ -136,5 +143,30 @@ mod tests {
             usual = (usual * 7 + last) / 8;
         }
         assert_eq!(last.as_secs(), HOLD_MAX.as_secs());
+    }
+
+    /// A leader that gives 1000 bytes a second.
+    struct Leader;
+
+    impl LeaderLink for Leader {
+        fn ask_leader(&self, _: MetaRequest, _: Instant) -> BoxFuture<'_, Result<MetaReply, String>> {
+            Box::pin(std::future::ready(Ok(MetaReply::Drawn(Drawn::After { amount: 200, wait_ms: 200 }))))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_writer_pays_later_for_the_puts_that_could_not_be_held() {
+        let key = LimitedKey::Key(KeySerial(7));
+        let allowances = Arc::new(Allowances::for_older_clients());
+        allowances.follow(&[KeyLimit { key: key.clone(), bytes: NonZeroU64::new(1000), requests: None }]);
+        let _refill = crate::runtime::spawn("refill", allowances.refill(Arc::new(Leader)));
+        let client =
+            Arc::new(OlderClient { allowance: allowances.of(key), average_put_hold: Mutex::default() });
+        let began = now();
+        for _ in 0..100 {
+            let put = |_| client.hold(|| Some(Cost::of_bytes(1000)), true, now() + 4 * HOLD_MAX);
+            join_all((0..2).filter_map(put).map(Hold::pass)).await;
+        }
+        assert!((195..210).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
     }
 }
