@@ -2,7 +2,7 @@
 //!
 //! `service` passes the requests on, and stores a complete block from the memory of its chunks.
 //! Holds: a chunk is only in memory, unverified, and no reader gets it. So it may be dropped at any time: its
-//! writer then sends the whole block. The number of blocks in memory is bounded.
+//! writer then sends the whole block. The bytes of the blocks in memory are bounded.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::runtime::{self, Instant, StopSignal};
-use crate::types::{BlockId, BlockRef, NodeAddress};
+use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, NodeAddress};
 use crate::wire::RpcError;
 
 /// A block is dropped if no chunk of it has come for this long. On the slowest supported link, a writer's
@@ -21,12 +21,14 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The chunks of so many stored blocks stay for so long, for members that lag. Later they come from the disk.
 const STORED_MAX: usize = 8;
 const STORED_FOR: Duration = Duration::from_secs(3);
+/// A shorter block counts with this length, because its bytes may keep a longer buffer alive.
+const COUNTED_LEN_MIN: u32 = 256 << 10;
 
 /// The chunks that a server holds.
 #[derive(Debug)]
 pub(super) struct Chunks {
     blocks: Mutex<BTreeMap<BlockId, Arriving>>,
-    blocks_max: usize,
+    len_max: u64,
     address: NodeAddress,
 }
 
@@ -44,8 +46,10 @@ pub(super) fn range(block: BlockRef, index: u32) -> Result<Range<u32>, RpcError>
 }
 
 impl Chunks {
+    /// Room for `blocks_max` full blocks, or for more short ones.
     pub(super) fn new(blocks_max: usize, address: NodeAddress) -> Self {
-        Self { blocks: Mutex::default(), blocks_max, address }
+        let len_max = (blocks_max as u64).saturating_mul(BLOCK_LEN_MAX.into());
+        Self { blocks: Mutex::default(), len_max, address }
     }
 
     pub(super) fn put(&self, block: BlockRef, index: u32, bytes: Bytes) -> Result<(), RpcError> {
@@ -54,8 +58,10 @@ impl Chunks {
             return Err(refused(format!("chunk {index} has {} bytes instead of {len}", bytes.len())));
         }
         let mut blocks = self.blocks.lock();
-        if blocks.len() >= self.blocks_max && !blocks.contains_key(&block.id) && !drop_oldest(&mut blocks) {
-            return Err(RpcError::Busy { peer: self.address.clone() });
+        while !blocks.contains_key(&block.id) && held_len(&blocks) + counted_len(block) > self.len_max {
+            if !drop_oldest(&mut blocks) {
+                return Err(RpcError::Busy { peer: self.address.clone() });
+            }
         }
         let until = runtime::now() + IDLE_MAX;
         let new = Arriving { block, chunks: BTreeMap::new(), is_stored: false, until };
@@ -105,6 +111,15 @@ impl Chunks {
     }
 }
 
+fn counted_len(block: BlockRef) -> u64 {
+    block.len.max(COUNTED_LEN_MIN).into()
+}
+
+/// The room that `blocks` take when all their chunks have come.
+fn held_len(blocks: &BTreeMap<BlockId, Arriving>) -> u64 {
+    blocks.values().map(|held| counted_len(held.block)).sum()
+}
+
 /// Drops the chunks of the block that was stored first. False if none is stored.
 fn drop_oldest(blocks: &mut BTreeMap<BlockId, Arriving>) -> bool {
     let oldest = blocks.values().filter(|held| held.is_stored).min_by_key(|held| held.until);
@@ -113,4 +128,25 @@ fn drop_oldest(blocks: &mut BTreeMap<BlockId, Arriving>) -> bool {
 
 fn refused(reason: String) -> RpcError {
     RpcError::Refused { reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Checksum, GroupId, SessionId};
+
+    #[test]
+    fn short_blocks_share_the_room_of_a_full_one() {
+        let chunks = Chunks::new(1, NodeAddress("data".into()));
+        let id = |index| BlockId { session: SessionId(1), index };
+        let put = |index| {
+            let block = BlockRef { id: id(index), group: GroupId(1), len: 1, checksum: Checksum(0) };
+            chunks.put(block, 0, Bytes::from_static(b"x"))
+        };
+        let count = u64::from(BLOCK_LEN_MAX / COUNTED_LEN_MIN);
+        assert!((0..count).all(|index| put(index).is_ok()));
+        assert!(matches!(put(count), Err(RpcError::Busy { .. })));
+        chunks.release(id(0));
+        assert!(put(count).is_ok());
+    }
 }

@@ -20,8 +20,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 impl Transfers {
     /// Gives up stored blocks that no update will name any more.
     pub(crate) fn abandon(&self, blocks: impl IntoIterator<Item = BlockRef>) {
-        let blocks = blocks.into_iter().map(|block| Unreferenced { block: block.id, group: block.group });
-        self.data.abandoned.blocks.lock().extend(blocks);
+        for block in blocks {
+            self.lone.lock().remove(&block.id);
+            self.data.abandoned.blocks.lock().push(Unreferenced { block: block.id, group: block.group });
+        }
         self.data.abandoned.added.notify_one();
     }
 
@@ -60,4 +62,21 @@ fn have_one_session(a: &Unreferenced, b: &Unreferenced) -> bool {
 
 async fn send(connection: &Connection, blocks: &[Unreferenced]) -> Result<(), ClientError> {
     connection.request(&MetaRequest::Abandon(blocks.to_vec()), connection.deadline()).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Fake;
+    use crate::types::{BlockId, BlockRef, Checksum, DomainLabel, GroupId, SessionId};
+
+    #[tokio::test]
+    async fn an_abandoned_block_no_longer_counts_as_lone() {
+        let fake = Fake::start(1, 0).await;
+        let client = fake.client().await;
+        let transfers = &client.core.transfers;
+        let id = BlockId { session: SessionId(1), index: 1 };
+        transfers.lone.lock().insert(id, DomainLabel::default());
+        transfers.abandon([BlockRef { id, group: GroupId(1), len: 1, checksum: Checksum(0) }]);
+        assert!(transfers.lone.lock().is_empty());
+    }
 }

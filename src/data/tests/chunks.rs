@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::DataServer;
 use crate::testing::{Caller, block, config, node};
-use crate::types::BlockRef;
+use crate::types::{BLOCK_LEN_MAX, BlockRef};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
@@ -46,8 +46,8 @@ async fn only_complete_and_intact_chunks_become_a_block_and_few_wait_in_memory()
 
     // The stored block makes room for others, and its chunks come from the disk.
     for (index, fits) in [(2, true), (3, true), (4, false)] {
-        let (block, bytes) = block(index, 10);
-        assert_eq!(put(block, 0, &bytes).await.err().map(|error| error.is_busy()), (!fits).then_some(true));
+        let full = BlockRef { len: BLOCK_LEN_MAX, ..block(index, 1).0 };
+        assert_eq!(put(full, 0, &front).await.err().map(|error| error.is_busy()), (!fits).then_some(true));
     }
     assert_eq!(ask(DataRequest::GetChunk { block: one, index: 1 }).await.unwrap().1, back);
     server.stop().await;

@@ -241,6 +241,17 @@ impl ChangeLog {
         self.entries.range(index(positions.start).min(end)..end)
     }
 
+    /// The user who has the most file bytes among these steps.
+    pub(super) fn main_user(&self, positions: Range<u64>) -> Option<u32> {
+        let mut lens = BTreeMap::<u32, usize>::new();
+        for entry in self.range(positions) {
+            if let Some(user) = entry.user() {
+                *lens.entry(user).or_default() += entry.packed_len;
+            }
+        }
+        lens.into_iter().max_by_key(|(_, len)| *len).map(|(user, _)| user)
+    }
+
     /// The position after the last step of a batch that begins at the position `first`.
     pub(super) fn batch_end(&self, first: u64, bounds: BatchBounds) -> u64 {
         let len_max = BATCH_LEN_MAX.min(bounds.allowance / 2);
@@ -341,6 +352,17 @@ mod tests {
             log.push(entry);
         }
         log
+    }
+
+    #[test]
+    fn a_pack_belongs_to_the_user_with_the_most_bytes_in_it() {
+        let mut log = log_of(&[]);
+        for (uid, packed_len) in [(7, 400), (8, 500), (7, 400), (9, 9000)] {
+            let cred = Cred::vouched(uid, uid, Vec::new());
+            let step = Logged::Change { at: Timestamp(0), cred, update: Bytes::new() };
+            log.push(LogEntry { packed_len, ..step.into() });
+        }
+        assert_eq!([1..3, 1..4, 1..1].map(|steps| log.main_user(steps)), [Some(8), Some(7), None]);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use super::Delegations;
 use super::log::{BatchBounds, LogEntry};
 use super::packed_files::UPLOAD_PATIENCE;
 use crate::ClientError;
+use crate::blocks::consumer::Consumer;
 use crate::blocks::sent_once;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
@@ -40,7 +41,8 @@ pub(super) struct Batch {
 
 /// The steps of a future batch.
 struct Plan {
-    /// The position after the last step.
+    /// The position of the first step, and the position after the last one.
+    first: u64,
     end: u64,
     /// The indexes of their placeholders.
     packed: Vec<usize>,
@@ -193,7 +195,7 @@ impl Packer {
         let end = state.log.batch_end(first, bounds);
         let packed = state.log.range(first..end).flat_map(|entry| entry.packed.clone()).collect();
         let packed_len: usize = state.log.range(first..end).map(|entry| entry.packed_len).sum();
-        Plan { end, packed, is_full: end < state.log.end() || packed_len >= bounds.pack_len }
+        Plan { first, end, packed, is_full: end < state.log.end() || packed_len >= bounds.pack_len }
     }
 
     /// Starts the upload of a pack. `None` while the contents must travel inside their batches.
@@ -208,9 +210,11 @@ impl Packer {
         let parts = delegation.packed_files.bytes(&plan.packed);
         let len: usize = parts.iter().map(Bytes::len).sum();
         let is_sent_once = state.window.sends_once(len * Uplink::COPIES, now);
+        let user = state.log.main_user(plan.first..plan.end);
         drop(state);
+        let consumer = Consumer { user: user.map_or(0, u64::from), ..Consumer::default() };
         let bytes = Bytes::from(parts.concat());
-        let uploading = upload(self.transfers.clone(), session, bytes.clone());
+        let uploading = consumer.over(upload(self.transfers.clone(), session, bytes.clone()));
         let upload = runtime::spawn("client-pack", sent_once::scope(is_sent_once, Box::pin(uploading)));
         self.ahead.lock().end = plan.end;
         Some(Pack { plan, bytes, upload })
