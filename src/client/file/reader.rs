@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use crate::runtime;
-use crate::types::{Attr, Cred, PAGE_LEN, SECTOR_LEN};
+use crate::types::{Attr, Cred, PAGE_LEN, Query, SECTOR_LEN};
 
 use super::block_runs::BlockRun;
 use super::extents::{PieceSource, ReadPiece};
@@ -169,6 +169,12 @@ impl Reader {
 
     /// Returns the size of the file and the pieces of `offset..end`.
     async fn planned(&self, offset: u64, end: u64) -> Result<(u64, Vec<ReadPiece>), ClientError> {
+        // A read behind the end, as SQLite makes in each new journal, need not fetch extents.
+        let is_behind_end = |attr: &Attr| attr.size <= offset;
+        let may_be_behind_end = self.found.lock().as_ref().is_none_or(is_behind_end);
+        if may_be_behind_end && let Some(attr) = self.cached_attr().filter(is_behind_end) {
+            return Ok((self.found.lock().insert(attr).size, Vec::new()));
+        }
         let mut pieces = Vec::new();
         let mut size = 0;
         let mut next = Some(offset);
@@ -181,6 +187,13 @@ impl Reader {
             pieces.extend(page.pieces);
         }
         Ok((size, pieces))
+    }
+
+    /// The published attributes, if no server must be asked for them.
+    fn cached_attr(&self) -> Option<Attr> {
+        let query = Query::GetAttr { inode: self.file.inode() };
+        let reply = self.file.core().answer_from_here(&Cred::root(), &query)?.ok()?;
+        reply.attrs().pop().cloned()
     }
 }
 
