@@ -51,6 +51,7 @@ mod read_stories;
 mod rewrites;
 mod rights;
 mod roll;
+mod round_stories;
 mod run;
 mod seeded;
 mod sharers;

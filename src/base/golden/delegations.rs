@@ -39,5 +39,8 @@ pub(super) fn range_claims(make: MakeNode) -> impl Iterator<Item = Update> {
     ];
     let batch = Box::new(OwnerUpdate::Batch { grant: 7, block: None, steps: vec![Logged::End] });
     let claims = steps.map(|step| Update::ClaimRanges(InodeId(3), step));
-    claims.into_iter().chain([Update::MakeOwned { batch, make, number: 300 }])
+    let clone = CloneRange { from: InodeId(3), from_offset: 1, to: InodeId(4), to_offset: 2, len: 300 };
+    let riders =
+        [Update::MakeOwned { batch: batch.clone(), make, number: 300 }, Update::CloneOwned { batch, clone }];
+    claims.into_iter().chain(riders)
 }

@@ -225,6 +225,7 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         super::sessions::reply(),
         UpdateReply::LocksClaimed(super::sessions::held()),
         super::object_versions::reply(),
+        UpdateReply::ClonedOwned { attr: attr(), len: 300, rest: 70_000, records: Box::default() },
     ]
 }
 

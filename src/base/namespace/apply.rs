@@ -16,7 +16,7 @@ use super::touched::audit;
 use super::txn::{Step, Stop, for_caller};
 use super::{Command, Op, Reply, Txn, ViewError, clients, edits, feed, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
-use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
+use crate::types::{Cred, FsError, OwnerUpdate, Timestamp, Update, UpdateReply};
 
 /// The time of a checked step differs at most this much from that of its command. The trash counts from it,
 /// and backup programs rely on ctimes.
@@ -143,7 +143,7 @@ fn later(txn: &mut Txn<'_>, at: Timestamp) -> Result<Timestamp, ViewError> {
 }
 
 fn sent_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
-    if matches!(update, Update::Owner(_) | Update::MakeOwned { .. } | Update::Resend(_)) {
+    if update.of_holder().is_some() || matches!(update, Update::Resend(_)) {
         // Each of their steps is accounted by itself.
         return client_update(txn, caller, update);
     }
@@ -180,6 +180,20 @@ fn single_update(
 /// How the steps of a delegation run.
 fn runner(txn: &Txn<'_>, delegation: u64) -> Result<ops::delegation::Run, ViewError> {
     Ok(if ops::delegation::is_checked(txn, delegation)? { checked_update } else { logged_update })
+}
+
+/// Applies a batch, and then its rider. If the rider does nothing, the answer is that to the batch.
+fn after_batch(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    batch: &OwnerUpdate,
+    rider: impl FnOnce(&mut Txn<'_>) -> Step<Option<UpdateReply>>,
+) -> Step<UpdateReply> {
+    let outcome = ops::delegation::update(txn, caller, batch, runner(txn, batch.delegation())?)?;
+    if matches!(outcome, UpdateReply::Resent { .. }) {
+        return Ok(outcome);
+    }
+    Ok(rider(txn)?.unwrap_or(outcome))
 }
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -219,13 +233,12 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
             ops::delegation::update(txn, caller, update, runner(txn, update.delegation())?)
         }
         Update::ClaimRanges(inode, step) => ops::claim_steps::update(txn, caller, *inode, step),
-        Update::MakeOwned { batch, make, number } => {
-            let outcome = ops::delegation::update(txn, caller, batch, runner(txn, batch.delegation())?)?;
-            if matches!(outcome, UpdateReply::Resent { .. }) {
-                return Ok(outcome);
-            }
-            Ok(ops::delegation::make_delegated(txn, caller, make, *number, sent_update)?.unwrap_or(outcome))
-        }
+        Update::MakeOwned { batch, make, number } => after_batch(txn, caller, batch, |txn| {
+            ops::delegation::make_delegated(txn, caller, make, *number, sent_update)
+        }),
+        Update::CloneOwned { batch, clone } => after_batch(txn, caller, batch, |txn| {
+            ops::delegation::clone_delegated(txn, caller, batch, *clone, sent_update)
+        }),
         Update::Resend(resend) => ops::resend::resend(txn, caller, resend, runner(txn, resend.delegation)?),
         Update::Space(update) => space::update(txn, caller, update),
         Update::Snapshot(update) => snapshots::update(txn, caller, update),

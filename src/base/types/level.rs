@@ -183,6 +183,9 @@ impl Level {
     /// From this level on, keys and access keys may have limits. A client that knows it keeps to them itself.
     #[doc(hidden)]
     pub const KEY_LIMITS: Self = Self(8);
+    /// From this level on, a clone may travel with the batch of a holder.
+    #[doc(hidden)]
+    pub const OWNED_CLONES: Self = Self(8);
     /// A program that knows this level takes reports on consumers, at any level of the cluster.
     #[doc(hidden)]
     pub const CONSUMERS: Self = Self(8);

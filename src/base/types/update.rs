@@ -116,6 +116,10 @@ pub enum Update {
     /// Versions and locks of objects.
     #[doc(hidden)]
     Versions(Box<super::object_versions::VersionsUpdate>),
+    /// A holder's batch, and then a `Clone` into a file of its delegation. The batch takes effect even if
+    /// nothing is cloned.
+    #[doc(hidden)]
+    CloneOwned { batch: Box<super::OwnerUpdate>, clone: CloneRange },
 }
 
 impl Update {
@@ -236,6 +240,18 @@ pub enum UpdateReply {
     /// Answer to `Versions`. After a refusal, the update has changed nothing.
     #[doc(hidden)]
     Versions(Box<super::object_versions::Ruling>),
+    /// Answer to a `CloneOwned` that has cloned bytes. Any other one gets the answer to its batch.
+    #[doc(hidden)]
+    ClonedOwned {
+        /// Its `ctime` is the time of the cluster.
+        attr: Attr,
+        /// As in `Cloned`.
+        len: u64,
+        /// As in `Cloned`.
+        rest: u64,
+        /// All records of the changed file, or none if they are too long.
+        records: Box<super::Records>,
+    },
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.

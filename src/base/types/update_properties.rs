@@ -164,6 +164,9 @@ impl Update {
             Self::MakeOwned { batch, make, .. } => {
                 (5, Stays, WholeWrite, Sent, makes(make), Payload::Delegation(batch))
             }
+            Self::CloneOwned { batch, clone } => {
+                (8, Stays, WholeWrite, Sent, reads(clone.from, Use::Read), Payload::Delegation(batch))
+            }
             Self::Owner(update) => match update {
                 OwnerUpdate::Take { .. } => {
                     (3, Grows, WholeWrite, Sent, NOTHING, Payload::Delegation(update))

@@ -2,7 +2,8 @@
 //!
 //! That is the technique of deferred writes in BlueStore, and of immediate writes in ZFS's intent log. It
 //! saves a round, but the cluster must later move the bytes into blocks. So it serves only files that are
-//! synced again and again, and rollback journals. A copy that syncs each file once stores blocks.
+//! synced again and again, and *journals*: files that are soon removed or replaced, like a rollback journal
+//! or a document that is saved by rename. A copy that syncs each file once stores blocks.
 //! Holds: more than a page goes inline only if as many servers keep it as would keep its block. Apart from
 //! that, only speed depends on this file. (Decision 0088.)
 //! Not here: the flush (`file/flush`).
@@ -20,6 +21,7 @@ use crate::runtime::{self, Instant, cache};
 use crate::types::sites::Sites;
 use crate::types::{
     Attr, Erasure, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, Layout, Level, Name, Policy, Publish,
+    Update,
 };
 
 /// A sequential writer stores blocks if it syncs this many bytes at a time. It overwrites nothing, so the
@@ -69,7 +71,7 @@ impl WriteRoute {
 pub(crate) struct Streak {
     count: u32,
     last: Instant,
-    /// The directory of a journal: a file whose predecessor under the same name was synced and removed.
+    /// The directory of a journal: a file whose predecessor was synced, and then removed or replaced.
     journal_dir: Option<InodeId>,
 }
 
@@ -83,7 +85,8 @@ pub(crate) struct InlineWrites {
 #[derive(Debug, Default)]
 struct History {
     streaks: BTreeMap<InodeId, Streak>,
-    removed_journals: VecDeque<(InodeId, Name)>,
+    /// The directory in which the next journal is expected, and its name if that is known.
+    next_journals: VecDeque<(InodeId, Option<Name>)>,
     /// The bytes that were logged since the cluster has last judged a publish.
     logged_len: usize,
     busy_until: Option<Instant>,
@@ -95,6 +98,21 @@ impl History {
     fn begin_streak(&mut self, inode: InodeId, streak: Streak) {
         cache::evict_half(&mut self.streaks, FILES_MAX, |streak| streak.last);
         self.streaks.insert(inode, streak);
+    }
+
+    /// Forgets a file that has lost its last name, and returns its syncs.
+    fn end_streak(&mut self, attr: &Attr) -> Option<Streak> {
+        if attr.nlink == 0 { self.streaks.remove(&attr.inode) } else { None }
+    }
+
+    fn expect_journal(&mut self, dir: InodeId, name: Option<Name>) {
+        self.next_journals.truncate(JOURNALS_MAX - 1);
+        self.next_journals.push_front((dir, name));
+    }
+
+    /// The index of the expected journal that a new file would be.
+    fn find_journal(&self, dir: InodeId, name: &Name) -> Option<usize> {
+        self.next_journals.iter().position(|next| next.0 == dir && next.1.as_ref().is_none_or(|n| n == name))
     }
 }
 
@@ -115,16 +133,29 @@ impl InlineWrites {
 
     pub(crate) fn note_unlinked(&self, dir: InodeId, name: Name, attr: &Attr) {
         let mut history = self.history.lock();
-        if attr.nlink == 0 && history.streaks.remove(&attr.inode).is_some() {
-            history.removed_journals.truncate(JOURNALS_MAX - 1);
-            history.removed_journals.push_front((dir, name));
+        if history.end_streak(attr).is_some() {
+            history.expect_journal(dir, Some(name));
         }
+    }
+
+    /// Notes that a file from `dir` was renamed over the one with `attr`. Drafts often have random names.
+    pub(crate) fn note_replaced(&self, dir: InodeId, attr: &Attr) {
+        let mut history = self.history.lock();
+        if history.end_streak(attr).is_some_and(|streak| runtime::now() < streak.last + GAP_MAX) {
+            history.expect_journal(dir, None);
+        }
+    }
+
+    /// True if `update` creates a file that will count as a journal.
+    pub(crate) fn makes_journal(&self, update: &Update) -> bool {
+        let Update::MakeClaimed { make, .. } = update else { return false };
+        self.history.lock().find_journal(make.parent, &make.name).is_some()
     }
 
     pub(crate) fn note_created(&self, dir: InodeId, name: &Name, inode: InodeId) {
         let mut history = self.history.lock();
-        if let Some(index) = history.removed_journals.iter().position(|old| old.0 == dir && old.1 == *name) {
-            history.removed_journals.remove(index);
+        if let Some(index) = history.find_journal(dir, name) {
+            history.next_journals.remove(index);
             history.begin_streak(inode, Streak { count: 0, last: runtime::now(), journal_dir: Some(dir) });
         }
     }

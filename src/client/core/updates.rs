@@ -120,8 +120,10 @@ impl Core {
                 return Ok(reply);
             }
             let pause = self.delegations.pause_for(&update);
-            // The bytes of a piggybacked file would enter the log, and so wait for the end of the pause.
+            // The bytes of a piggybacked file would enter the log, and so wait for the end of the pause. A
+            // journal is soon renamed or removed, and would have to be released for that.
             if pause.is_none()
+                && !self.inline_writes.makes_journal(&update)
                 && let Some(reply) =
                     self.delegations.piggyback_create(session, cred, &update, deadline).await?
             {
@@ -167,6 +169,9 @@ impl Core {
         let _permit = self.transfers.permit(session, &blocks, None).await?;
         if self.delegations.is_on() {
             if let Some(reply) = Box::pin(self.log_as_holder(session, cred, &update, None)).await? {
+                return Ok(reply);
+            }
+            if let Some(reply) = Box::pin(self.delegations.piggyback_clone(session, cred, &update)).await? {
                 return Ok(reply);
             }
             Box::pin(self.prepare_bypass(cred, &update, None)).await?;

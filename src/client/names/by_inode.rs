@@ -315,7 +315,12 @@ impl Client {
     /// [`ClientError::Fs`] with the errors of `renameat2(2)`.
     #[macros::boxed]
     pub async fn rename_at(&self, rename: Rename) -> Result<Option<Attr>, ClientError> {
-        self.removed(Update::Rename(rename)).await
+        let dir = rename.from_parent;
+        let replaced = self.removed(Update::Rename(rename)).await?;
+        if let Some(attr) = &replaced {
+            self.core.inline_writes.note_replaced(dir, attr);
+        }
+        Ok(replaced)
     }
 
     /// Moves a dentry and leaves a whiteout under its old name, as overlay filesystems need it.

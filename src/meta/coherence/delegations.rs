@@ -88,9 +88,11 @@ impl Delegations {
 
     /// Notes an update that comes from a holder, and adapts it to full disks.
     pub(super) fn admit(&self, request: &mut UpdateRequest) {
-        // A batch must pass even if its create must not. The client then sends the create by itself.
-        if let Update::MakeOwned { batch, make, .. } = &request.update
-            && (self.peer_health.is_full() || !make.content.is_empty())
+        // A batch must pass even if its rider must not. The client then sends the rider by itself.
+        let has_content =
+            matches!(&request.update, Update::MakeOwned { make, .. } if !make.content.is_empty());
+        if let Update::MakeOwned { batch, .. } | Update::CloneOwned { batch, .. } = &request.update
+            && (self.peer_health.is_full() || has_content)
         {
             request.update = Update::Owner((**batch).clone());
         }

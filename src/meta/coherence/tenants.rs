@@ -156,7 +156,7 @@ impl Tenants {
     pub(super) fn spare_starved(&self, update: &mut Update) {
         let of_holder = match update {
             Update::Owner(update) => update,
-            Update::MakeOwned { batch, .. } => &mut **batch,
+            Update::MakeOwned { batch, .. } | Update::CloneOwned { batch, .. } => &mut **batch,
             _ => return,
         };
         if let OwnerUpdate::Take { grant, inodes, .. } = of_holder

@@ -513,7 +513,7 @@ fn map_users(users: KeyUsers, request: &mut MetaRequest) {
     map(cred);
     let of_holder = match update {
         Update::Owner(update) => update,
-        Update::MakeOwned { batch, .. } => &mut **batch,
+        Update::MakeOwned { batch, .. } | Update::CloneOwned { batch, .. } => &mut **batch,
         Update::Resend(resend) => return resend.changes.iter_mut().for_each(|change| map(&mut change.cred)),
         _ => return,
     };

@@ -139,7 +139,9 @@ impl Script {
             UpdateReply::Resent { done, .. } => format!("{done} done"),
             UpdateReply::Unlinked(inodes) => format!("{inodes:?}"),
             UpdateReply::LockQueued { .. } => "waits".into(),
-            UpdateReply::Cloned { attr, len, rest } => format!("{len} of {}: {}", len + rest, stat(&attr)),
+            UpdateReply::Cloned { attr, len, rest } | UpdateReply::ClonedOwned { attr, len, rest, .. } => {
+                format!("{len} of {}: {}", len + rest, stat(&attr))
+            }
             UpdateReply::Session { session, ttl_ms } => format!("session {session} ttl {ttl_ms}"),
         })
     }

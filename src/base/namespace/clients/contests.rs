@@ -61,6 +61,9 @@ pub fn holders_against_lock(view: &dyn View, session: SessionId, lock: &Lock) ->
 /// When the view cannot be read.
 pub fn holders_against_write(view: &dyn View, update: &Update) -> Result<Holders, ViewError> {
     let mut files = BTreeSet::from_iter(update.written_file());
+    if let Update::CloneOwned { clone, .. } = update {
+        files.insert(clone.to);
+    }
     let mut own = None;
     if let Update::Resend(resend) = update {
         own = Some(resend.session);

@@ -1,8 +1,13 @@
 //! Delegations: a session takes inodes, and from then on only its batches change them.
 //!
-//! Holds: an inode is covered by at most one delegation, and the root and orphans by none. A batch changes
-//! only inodes of its delegation. No other update changes them, not even an update from the holder.
+//! Holds: an inode is covered by at most one delegation, and the root and orphans by none. A batch, and a
+//! clone that rides on it, change only inodes of its delegation. No other update of the holder changes them,
+//! and none of another client.
 //! Not here: asking a holder to release an inode (`meta/coherence/claims`). (Decision 0031.)
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
 
 use crate::namespace::command::Caller;
 use crate::namespace::contents::extents;
@@ -13,12 +18,17 @@ use crate::namespace::inodes::access;
 use crate::namespace::inodes::seals::SealTree;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Delegation, Inode, read};
+use crate::namespace::store::view::scan;
 use crate::namespace::txn::{Step, Stop};
 use crate::namespace::{Txn, ViewError, delegations, edits, locks};
 use crate::types::{
-    BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Level, Logged, MakeNode, OwnerOutcome,
-    OwnerUpdate, ROOT_INODE, SessionId, Update, UpdateReply, codec,
+    BLOCK_LEN_MAX, BlockRef, Claim, CloneRange, FileKind, FsError, InodeId, Level, Logged, MakeNode,
+    OwnerOutcome, OwnerUpdate, ROOT_INODE, Records, SessionId, Update, UpdateReply, codec,
 };
+
+/// The most bytes of records in the answer to a clone, which its session remembers. That is room for a file
+/// with an inline page, or with about a hundred blocks.
+const CLONED_RECORDS_LEN_MAX: usize = 8 << 10;
 
 /// Carries out an ordinary update.
 pub(crate) type Run = fn(&mut Txn<'_>, &Caller<'_>, &Update) -> Step<UpdateReply>;
@@ -129,6 +139,47 @@ pub(crate) fn make_delegated(
     delegate(txn, attr.inode, (caller.session, delegation.number))?;
     let record = txn.named(attr.inode)?.encode();
     Ok(Some(UpdateReply::MadeOwned { attr, record, dir_version: txn.dir(make.parent)?.version }))
+}
+
+/// Clones into a file of the delegation of `batch`, which has run. `None` if nothing was cloned: the client
+/// then sends the clone by itself, and waits for what is in its way or learns the reason.
+pub(crate) fn clone_delegated(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    batch: &OwnerUpdate,
+    clone: CloneRange,
+    run: Run,
+) -> Step<Option<UpdateReply>> {
+    let OwnerUpdate::Batch { grant: number, .. } = batch else { return Ok(None) };
+    let own = (caller.session, *number);
+    if standing(txn, clone.to)? != Some(own) || standing(txn, clone.from)?.is_some_and(|held| held != own) {
+        return Ok(None);
+    }
+    let update = Update::Clone(clone);
+    let admitted = edits::admit(&txn.records, (caller.session, caller.request), &update);
+    match admitted.and_then(|()| run(txn, caller, &update)) {
+        Ok(UpdateReply::Cloned { attr, len, rest }) if len > 0 => {
+            let records = Box::new(records_if_short(txn, clone.to)?);
+            Ok(Some(UpdateReply::ClonedOwned { attr, len, rest, records }))
+        }
+        Ok(_) | Err(Stop::Fs(_)) => Ok(None),
+        Err(unreadable) => Err(unreadable),
+    }
+}
+
+/// All records of a file, or none if they exceed [`CLONED_RECORDS_LEN_MAX`].
+fn records_if_short(txn: &mut Txn<'_>, file: InodeId) -> Step<Records> {
+    // The run has not stored the record of the inode yet.
+    let mut single = vec![(Bytes::copy_from_slice(&keys::inode(file)), Some(txn.named(file)?.encode()))];
+    let mut len = 0;
+    for range in keys::of_inode(file).iter().filter(|range| !range.from.starts_with(&[keys::INODE])) {
+        scan(&txn.records, range, |key, value| {
+            len += key.len() + value.len();
+            single.push((Bytes::copy_from_slice(key), Some(value.clone())));
+            Ok(if len > CLONED_RECORDS_LEN_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+    }
+    Ok(if len > CLONED_RECORDS_LEN_MAX { Records::default() } else { Records { single, ranges: Vec::new() } })
 }
 
 fn delegate(txn: &mut Txn<'_>, id: InodeId, delegation: (SessionId, u64)) -> Result<(), ViewError> {

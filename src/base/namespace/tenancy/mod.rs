@@ -158,6 +158,8 @@ impl<'v> Tenancy<'v> {
         match update {
             Update::Owner(update) => self.narrow_holder(session, update),
             Update::MakeOwned { batch, .. } => self.narrow_holder(session, batch),
+            // Its answer has extents, without the tokens for their blocks.
+            Update::CloneOwned { .. } => Ok(false),
             Update::Resend(resend) => {
                 Ok(OwnerUpdate::is_checked(resend.delegation) && self.narrow_resend(session, resend)?)
             }

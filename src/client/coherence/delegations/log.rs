@@ -17,7 +17,7 @@ use crate::ClientError;
 use crate::connection::link_speed::Uplink;
 use crate::namespace::Basis;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, InodeId, Logged, MakeNode, OwnerUpdate, UpdateReply};
+use crate::types::{Claim, CloneRange, Cred, InodeId, Logged, MakeNode, OwnerUpdate, Update, UpdateReply};
 
 /// Steps are collected for at most this long before they are sent.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
@@ -36,24 +36,49 @@ const PLACEHOLDER_GROWTH: usize = 32;
 /// If the log holds more bytes of file contents than this, each further file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
 
-/// `Ok(None)`: no file was made, and the caller sends the create by itself.
-pub(super) type CreateOutcome = Result<Option<UpdateReply>, ClientError>;
+/// `Ok(None)`: the rider has done nothing, and the caller sends it by itself.
+pub(super) type RiderOutcome = Result<Option<UpdateReply>, ClientError>;
 
-/// A create that waits in the log (`piggyback_create`). If it is dropped unanswered, it was not sent.
+/// What a [`Rider`] asks for.
 #[derive(Debug)]
-pub(super) struct Create {
-    pub(super) cred: Cred,
-    pub(super) make: MakeNode,
-    pub(super) number: u64,
-    pub(super) caller: Mutex<Option<oneshot::Sender<CreateOutcome>>>,
+pub(super) enum Errand {
+    /// See `piggyback_create`.
+    Create { make: MakeNode, number: u64 },
+    /// See `piggyback_clone`.
+    Clone(CloneRange),
 }
 
-impl Create {
+/// An update that only the cluster can do, and that waits in the log to travel with the steps before it. If
+/// it is dropped unanswered, it was not sent.
+#[derive(Debug)]
+pub(super) struct Rider {
+    pub(super) cred: Cred,
+    pub(super) errand: Errand,
+    caller: Mutex<Option<oneshot::Sender<RiderOutcome>>>,
+}
+
+impl Rider {
+    pub(super) fn new(cred: &Cred, errand: Errand) -> (Self, oneshot::Receiver<RiderOutcome>) {
+        let (caller, outcome) = oneshot::channel();
+        (Self { cred: cred.clone(), errand, caller: Mutex::new(Some(caller)) }, outcome)
+    }
+
+    /// One update for `batch` and this rider.
+    pub(super) fn on(&self, batch: OwnerUpdate) -> Update {
+        let batch = Box::new(batch);
+        match &self.errand {
+            Errand::Create { make, number } => {
+                Update::MakeOwned { batch, make: make.clone(), number: *number }
+            }
+            Errand::Clone(clone) => Update::CloneOwned { batch, clone: *clone },
+        }
+    }
+
     pub(super) fn is_awaited(&self) -> bool {
         self.caller.lock().as_ref().is_some_and(|caller| !caller.is_closed())
     }
 
-    pub(super) fn answer(&self, outcome: CreateOutcome) {
+    pub(super) fn answer(&self, outcome: RiderOutcome) {
         if let Some(caller) = self.caller.lock().take() {
             // The caller may have given up.
             let _ = caller.send(outcome);
@@ -64,8 +89,8 @@ impl Create {
 #[derive(Clone, Debug)]
 pub(super) struct LogEntry {
     pub(super) step: Logged,
-    /// A create that ends the batch of this step.
-    pub(super) create: Option<Arc<Create>>,
+    /// A rider ends the batch of its step.
+    pub(super) rider: Option<Arc<Rider>>,
     /// Empty unless the step is a change.
     pub(super) basis: Basis,
     /// The locks on which the change relies.
@@ -105,7 +130,7 @@ impl From<Logged> for LogEntry {
         Self {
             step,
             locks: Default::default(),
-            create: None,
+            rider: None,
             basis: Basis::default(),
             contents: Vec::new(),
             packed: 0..0,
@@ -134,8 +159,9 @@ pub(super) struct ChangeLog {
     left: u64,
     /// Some call is waiting for the steps before this position, so these steps are sent without delay.
     wanted: u64,
-    /// When a create last left the log. The next one will probably take the newer steps along.
-    created: Option<Instant>,
+    /// Until then, a caller whose batch was answered will probably come back, and take the newer steps along.
+    /// If they left by themselves, that caller would wait for two batches.
+    caller_expected: Option<Instant>,
     len: usize,
     packed_len: usize,
     /// The cost of the changes of each user who has some in the log.
@@ -156,11 +182,28 @@ impl ChangeLog {
         self.entries.push_back(entry);
     }
 
+    /// Adds a rider, and makes its batch urgent.
+    pub(super) fn push_rider(&mut self, rider: Rider) {
+        // No inode has this id, so the step only holds the place.
+        let step = Logged::EndClaim(Claim::ALL_INODES, 0);
+        self.push(LogEntry { rider: Some(Arc::new(rider)), ..step.into() });
+        self.hurry();
+    }
+
+    /// The log sends one rider at a time, so further callers are faster side by side.
+    pub(super) fn has_rider(&self) -> bool {
+        self.entries.iter().any(|entry| entry.rider.is_some())
+    }
+
     /// Removes up to `count` of the oldest steps.
     pub(super) fn remove(&mut self, count: usize) {
+        let now = runtime::now();
         for entry in self.entries.drain(..count.min(self.entries.len())) {
+            if self.left < self.wanted {
+                let span = if entry.rider.is_some() { GATHER } else { IDLE };
+                self.caller_expected = self.caller_expected.max(Some(now + span));
+            }
             self.left += 1;
-            self.created = entry.create.as_ref().map(|_| runtime::now()).or(self.created);
             self.len -= entry.weight();
             self.packed_len -= entry.packed_len;
             if let Some(user) = entry.user()
@@ -197,7 +240,7 @@ impl ChangeLog {
         let is_urgent = !self.has_passed(self.wanted) || self.fills_batch();
         let oldest = self.entries.front()?.at;
         let newest = self.entries.back()?.at;
-        let idle = self.created.iter().map(|at| *at + GATHER).fold(newest + IDLE, Instant::max);
+        let idle = self.caller_expected.into_iter().fold(newest + IDLE, Instant::max);
         Some(if is_urgent { oldest } else { (oldest + GATHER).min(idle) })
     }
 
@@ -266,7 +309,7 @@ impl ChangeLog {
                 break;
             }
             end += 1;
-            if entry.create.is_some() || packed_len >= bounds.pack_len {
+            if entry.rider.is_some() || packed_len >= bounds.pack_len {
                 break;
             }
         }
@@ -319,11 +362,14 @@ impl ChangeLog {
         self.entries.is_empty()
     }
 
-    /// The inodes that the steps change or release.
+    /// The inodes that the steps change, release or clone into.
     pub(super) fn inodes(&self) -> BTreeSet<InodeId> {
-        let released =
-            |entry: &LogEntry| if let Logged::Release(inode) = entry.step { Some(inode) } else { None };
-        self.entries.iter().flat_map(|entry| entry.basis.inodes().chain(released(entry))).collect()
+        let withdrawn = |entry: &LogEntry| match (&entry.step, entry.rider.as_deref()) {
+            (Logged::Release(inode), _) => Some(*inode),
+            (_, Some(Rider { errand: Errand::Clone(clone), .. })) => Some(clone.to),
+            _ => None,
+        };
+        self.entries.iter().flat_map(|entry| entry.basis.inodes().chain(withdrawn(entry))).collect()
     }
 
     pub(super) fn change_count(&self) -> u64 {
@@ -385,6 +431,16 @@ mod tests {
         assert_eq!([10, 12, 14, 99].map(|inode| log.end_for(InodeId(inode), 3)), [3, 4, 6, 3]);
         log.remove(4);
         assert_eq!([12, 14].map(|inode| log.end_for(InodeId(inode), 3)), [3, 6]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn steps_behind_an_awaited_batch_wait_a_moment_for_the_next_sync() {
+        let mut log = log_of(&[0]);
+        log.hurry();
+        log.push(Logged::Release(InodeId(2)).into());
+        runtime::sleep(3 * IDLE).await;
+        log.remove(1);
+        assert_eq!(log.due(), Some(runtime::now() + IDLE));
     }
 
     #[test]

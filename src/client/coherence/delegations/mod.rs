@@ -15,7 +15,7 @@
 //! logs the release of that inode. The log outlives its session. (Decision 0031.)
 //!
 //! Reading order: `packed_files`, `log`, `window`, `room`, `delegation`, `heuristics`, this file, `calls`,
-//! `turns`, `piggyback_create`, `packer`, `sender`, `resend`.
+//! `turns`, `piggyback_create`, `piggyback_clone`, `packer`, `sender`, `resend`.
 
 mod calls;
 mod delegation;
@@ -23,6 +23,7 @@ mod heuristics;
 mod log;
 mod packed_files;
 pub(crate) mod packer;
+mod piggyback_clone;
 mod piggyback_create;
 pub(crate) mod resend;
 mod room;

@@ -5,19 +5,15 @@
 //! Holds: a create has a place in the log like a step, so no later change overtakes it. (Decision 0057.)
 //! Not here: sending (`sender`).
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
-
-use super::log::{Create, CreateOutcome, LogEntry};
+use super::log::{Errand, Rider, RiderOutcome};
 use super::{Delegations, State};
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, Cred, FileKind, Level, Logged, Update, UpdateReply};
+use crate::types::{Cred, FileKind, InodeId, Level, MakeNode, Update, UpdateReply};
 
 /// If a piggybacked file has cost a command instead of saving one, creates go alone for this long.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -30,7 +26,7 @@ impl Delegations {
         cred: &Cred,
         update: &Update,
         deadline: Instant,
-    ) -> CreateOutcome {
+    ) -> RiderOutcome {
         let Update::MakeClaimed { make, number } = update else { return Ok(None) };
         let began = runtime::now();
         // The leader would refuse the whole batch for too many groups.
@@ -43,14 +39,8 @@ impl Delegations {
         if lacks_delegation && runtime::timeout_at(deadline, self.request_take(Vec::new())).await.is_err() {
             return Ok(None);
         }
-        let (caller, outcome) = oneshot::channel();
-        let create = Create {
-            cred: cred.clone(),
-            make: make.clone(),
-            number: *number,
-            caller: Mutex::new(Some(caller)),
-        };
-        self.state.write().log_create(session, create);
+        let (create, outcome) = Rider::new(cred, Errand::Create { make: make.clone(), number: *number });
+        self.state.write().log_create(session, make.parent, create);
         self.work.notify_one();
         match self.in_time(deadline, outcome).await {
             Some(outcome) => outcome.unwrap_or(Ok(None)),
@@ -61,33 +51,29 @@ impl Delegations {
 
 impl State {
     /// Puts a create into the log, or drops it if it is better sent by itself.
-    fn log_create(&mut self, session: &Session, create: Create) {
+    fn log_create(&mut self, session: &Session, dir: InodeId, create: Rider) {
         let delegation = self
             .delegation
             .as_mut()
             .filter(|delegation| delegation.is_usable() && delegation.session.id() == session.id());
         let Some(delegation) = delegation else { return };
-        // The log sends one create at a time. Several callers are faster side by side.
-        if self.log.entries().any(|entry| entry.create.is_some()) {
+        if self.log.has_rider() {
             delegation.piggyback_wasted = Some(runtime::now());
         }
         if delegation.piggyback_wasted.is_none_or(|at| at.elapsed() >= PAUSE)
-            && !delegation.records.has(create.make.parent)
+            && !delegation.records.has(dir)
             && namespace::level(&delegation.records).is_ok_and(|(level, _)| level >= Level::SHARING)
         {
-            // No inode has this id, so the step only holds the place.
-            let step = Logged::EndClaim(Claim::ALL_INODES, 0);
-            self.log.push(LogEntry { create: Some(Arc::new(create)), ..step.into() });
-            self.log.hurry();
+            self.log.push_rider(create);
         }
     }
 
     /// Takes the reply to a create whose batch has left the log, and answers the caller.
-    pub(super) fn adopt(&mut self, create: &Create, reply: UpdateReply) {
+    pub(super) fn adopt(&mut self, create: &Rider, make: &MakeNode, reply: UpdateReply) {
         let UpdateReply::MadeOwned { attr, record, dir_version } = reply else {
             return create.answer(Ok(None));
         };
-        self.heuristics.saw_version(create.make.parent, dir_version, runtime::now());
+        self.heuristics.saw_version(make.parent, dir_version, runtime::now());
         // A recall of the file may have overtaken the reply.
         if let Some(delegation) = self
             .delegation
@@ -95,7 +81,7 @@ impl State {
             .filter(|delegation| !delegation.is_ending && !delegation.leaving.contains(&attr.inode))
         {
             delegation.records.learn_made(attr.inode, record);
-            delegation.names.insert(attr.inode, (create.make.parent, create.make.name.clone()));
+            delegation.names.insert(attr.inode, (make.parent, make.name.clone()));
             delegation.piggybacked.insert(attr.inode);
             delegation.busy = runtime::now();
             self.counts.piggybacked += 1;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::delegation::Delegation;
-use super::log::{Create, GATHER, LogEntry};
+use super::log::{Errand, GATHER, LogEntry, Rider};
 use super::packed_files::PackedFiles;
 use super::packer::{Batch, Packer};
 use super::resend::resend_log;
@@ -184,13 +184,13 @@ impl Sender {
         }
         let len = steps.iter().map(Logged::weight).sum();
         let began = runtime::now();
-        let create = entries.last().and_then(|entry| entry.create.as_deref());
+        let rider = entries.last().and_then(|entry| entry.rider.as_deref());
         let sent =
-            self.send_as_holder(&session, OwnerUpdate::Batch { grant: number, block, steps }, create).await;
+            self.send_as_holder(&session, OwnerUpdate::Batch { grant: number, block, steps }, rider).await;
         let sent = self.give_up_if_refused(&session, sent).await;
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
-            if let Some(create) = create {
-                create.answer(Err(ClientError::SessionExpired { session: session.id(), applied }));
+            if let Some(rider) = rider {
+                rider.answer(Err(ClientError::SessionExpired { session: session.id(), applied }));
             }
             let unanswered = if applied == Applied::No { 0 } else { entries.len() };
             self.packer.drop_packs();
@@ -229,8 +229,11 @@ impl Sender {
                 _ => {}
             }
         }
-        if let Some(create) = create {
-            state.adopt(create, reply);
+        if let Some(rider) = rider {
+            match &rider.errand {
+                Errand::Create { make, .. } => state.adopt(rider, make, reply),
+                Errand::Clone(clone) => state.take_clone(rider, clone.to, reply),
+            }
         }
         self.delegations.progress.notify_waiters();
         Ok(())
@@ -262,26 +265,24 @@ impl Sender {
         is_refused && self.delegations.state.read().log.change_count() > 0
     }
 
-    /// Sends an `OwnerUpdate`, perhaps with a create, and repeats it until the cluster answers.
+    /// Sends an `OwnerUpdate`, perhaps with a rider, and repeats it until the cluster answers.
     async fn send_as_holder(
         &self,
         session: &Arc<Session>,
         update: OwnerUpdate,
-        create: Option<&Create>,
+        rider: Option<&Rider>,
     ) -> Result<UpdateReply, ClientError> {
         let sent = runtime::now();
         loop {
-            let (cred, update) = match create.filter(|create| create.is_awaited()) {
-                Some(Create { cred, make, number, .. }) => (
-                    cred,
-                    Update::MakeOwned { batch: update.clone().into(), make: make.clone(), number: *number },
-                ),
+            let (cred, update) = match rider.filter(|rider| rider.is_awaited()) {
+                Some(rider) => (&rider.cred, rider.on(update.clone())),
                 None => (&Cred::root(), Update::Owner(update.clone())),
             };
             match self.updates.send_for_sure(session, cred, update).await {
                 Ok(
                     reply @ (UpdateReply::Owner(OwnerOutcome::Done { at, .. })
-                    | UpdateReply::MadeOwned { attr: Attr { btime: at, .. }, .. }),
+                    | UpdateReply::MadeOwned { attr: Attr { btime: at, .. }, .. }
+                    | UpdateReply::ClonedOwned { attr: Attr { ctime: at, .. }, .. }),
                 ) => {
                     self.with_delegation(|delegation| delegation.set_clock(at, sent));
                     return Ok(reply);

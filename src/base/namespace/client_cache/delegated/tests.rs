@@ -276,3 +276,34 @@ fn a_holder_with_evicted_names_makes_new_ones_and_leaves_the_old_to_the_cluster(
     Vec::from_iter(delegated.inodes_after(dir)).into_iter().for_each(|inode| delegated.release(inode));
     assert!(delegated.evicted.is_empty() && delegated.memory() < empty);
 }
+
+#[test]
+fn a_clone_on_a_batch_changes_only_a_delegated_file_and_brings_its_records_if_they_are_short() {
+    let (mut bench, mut delegated, dir) = holder(2);
+    let root = Cred::root();
+    let [from, other] = ["a", "b"].map(|text| bench.make_file(text));
+    let to = dir.next();
+    let ride = |bench: &mut Bench, steps, to| {
+        let batch = Box::new(OwnerUpdate::Batch { grant: DELEGATION, block: None, steps });
+        let clone = CloneRange { from, from_offset: 0, to, to_offset: 0, len: 0 };
+        bench.update(Update::CloneOwned { batch, clone })
+    };
+    bench.write(from, 0, b"bytes");
+    let make = Update::Make(MakeNode { parent: dir, ..bench.file("copy") });
+    let reply = ride(&mut bench, vec![step(&make)], to);
+    let Ok(UpdateReply::ClonedOwned { len: 5, rest: 0, records, .. }) = reply else { panic!("{reply:?}") };
+    delegated.learn(*records, |_| true);
+    let query = Query::first_extents(to);
+    assert_eq!(delegated.answer(&root, &query), Some(bench.ask(&query)));
+    assert_eq!(bench.bytes(to), b"bytes");
+
+    (0..3).for_each(|page| bench.write(from, page * 4096, &[7; 4096]));
+    let reply = ride(&mut bench, Vec::new(), to);
+    assert!(matches!(&reply, Ok(UpdateReply::ClonedOwned { records, .. }) if records.single.is_empty()));
+
+    bench.write(from, 0, b"later");
+    assert!(is_done(&ride(&mut bench, Vec::new(), other)));
+    assert!(is_done(&ride(&mut bench, vec![Logged::Release(to)], to)));
+    assert_eq!([bench.bytes(other), bench.bytes(to)], [Vec::new(), vec![7; 3 * 4096]]);
+    assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
+}
