@@ -172,7 +172,13 @@ impl<'a> Run<'a> {
         self.row(&format!("write of {size} MiB + fsync, MiB/s"), &|dir| {
             size as f64 / seconds(|| store(&dir.join("large"), &bytes, size))
         });
-        self.cold("read in order, MiB/s", &|dir| in_order(dir, size));
+        // A virtual machine gives free memory to its host within seconds. Until then, the memory of the
+        // dropped caches is several times cheaper than usual, which favours a reader that fills huge pages.
+        let pause = self.plan.time(5_000);
+        self.cold("read in order, MiB/s", &|dir| {
+            std::thread::sleep(pause);
+            in_order(dir, size)
+        });
         for workers in WORKERS.into_iter().filter(|workers| *workers == 1 || rows == Rows::All) {
             self.cold(&calls("4 KiB at random", workers), &|dir| at_random(&open(dir), workers, size));
         }
