@@ -118,13 +118,14 @@ impl Default for DataTimers {
 pub struct DataLimits {
     /// Connection limit. Further connections are refused.
     pub connection_count: u32,
-    /// Limit of concurrent requests, each buffering up to a block; further ones get Busy and are retried. The
-    /// last quarter is reserved for connections with few requests. 0: what fits in a quarter of the memory,
-    /// from 8 to 128.
+    /// Limit of concurrent requests, each buffering up to a block; further ones get Busy and are retried. A
+    /// read counts by its length, down to 1/32. The last quarter is reserved for idle connections. 0: what
+    /// fits in a quarter of the memory, from 8 to 128.
     pub in_flight: u32,
     /// Average rate limit per client address; excess requests are delayed. 0: no limit.
     pub requests_per_second: u32,
-    /// Threads per directory for short reads and writes. Bulk work has as many.
+    /// Threads per directory for short reads and writes. Bulk work has as many. While reads wait for a disk
+    /// that answers within a millisecond, they get up to eight times as many.
     pub threads: u16,
 }
 

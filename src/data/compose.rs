@@ -18,7 +18,7 @@ use super::core::DataCore;
 use super::{search, shards};
 use crate::net::Capabilities;
 use crate::placement::coding;
-use crate::runtime::{self, Buffer, HEAD_ROOM};
+use crate::runtime::{self, Buffer};
 use crate::types::{BlockRef, Checksum, Level, NodeId};
 use crate::wire::RpcError;
 use crate::wire::compose::{Composed, Composition, Destination, Span, copy_pieces};
@@ -45,7 +45,7 @@ pub(super) async fn compose<F: Future<Output = Result<(), RpcError>>>(
     }
     let Composition { id, len, spans, inline, destination: Destination { group, keepers, may_borrow } } =
         order;
-    let mut whole = Buffer::new(len as usize, 0, HEAD_ROOM);
+    let mut whole = Buffer::new(len as usize, 0, 0);
     // The buffer may have held another block.
     whole[..len as usize].fill(0);
     copy_pieces(&inline, &payload, &mut whole);

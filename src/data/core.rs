@@ -25,8 +25,8 @@ use crate::net::{Channel, ChannelOptions, ChannelPool, Server};
 use crate::runtime::{self, Instant};
 use crate::types::sites::Sites;
 use crate::types::{
-    BlockId, BlockRef, ClusterMap, DataNode, Epoch, Group, Job, LogIndex, NodeAddress, NodeId, NodeState,
-    Orders, Timestamp,
+    BLOCK_LEN_MAX, BlockId, BlockRef, ClusterMap, DataNode, Epoch, Group, Job, LogIndex, NodeAddress, NodeId,
+    NodeState, Orders, Timestamp,
 };
 use crate::wire::health::Finding;
 use crate::wire::message::Kept;
@@ -539,6 +539,11 @@ impl DataCore {
         peers.insert(peer.node, channel.clone());
         channel
     }
+}
+
+/// The bytes that all requests together may hold.
+pub(super) fn request_memory(config: &DataConfig) -> usize {
+    (config.limits.in_flight as usize).saturating_mul(BLOCK_LEN_MAX as usize)
 }
 
 /// The network error that a caller gets for a failure of the store.

@@ -104,11 +104,17 @@ fn obey(core: &DataCore, path: &Path, order: DiskOrder) -> Result<bool, StoreErr
     Ok((may_join && !core.has_new_disks.swap(true, Relaxed)) || has_changed)
 }
 
-/// The task that allows journals once the format level of the cluster has them. An interrupted question
-/// changes nothing.
+/// The task that allows each format of the store once the level of the cluster has it. An interrupted
+/// question changes nothing.
 pub(super) async fn await_level(core: Arc<DataCore>) {
-    while core.meta.level().await < Some(Level::JOURNALS) {
+    reach_level(&core, Level::JOURNALS).await;
+    core.store.allow_journals();
+    reach_level(&core, Level::ALIGNED_BLOCKS).await;
+    core.store.allow_aligned_blocks();
+}
+
+async fn reach_level(core: &DataCore, level: Level) {
+    while core.meta.level().await < Some(level) {
         runtime::sleep(PERIOD).await;
     }
-    core.store.allow_journals();
 }

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use super::core::DataCore;
+use super::core::{DataCore, request_memory};
 use super::meta_servers::MetaChannels;
-use super::service::{Entrance, LateEntrance, frame_limit};
+use super::service::{Entrance, LateEntrance, READ_MARGIN, frame_limit};
 use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, CheckedDirectories, Identity, StoreConfig, StoreError, metered};
 use super::{
@@ -144,9 +144,11 @@ impl DataServer {
         let mut hello = Hello::new(Role::Data, config.name.clone());
         hello.node = Some(node);
         hello.cluster = cluster;
+        let memory = request_memory(&config);
         let limits = Limits {
             connections_max: usize::try_from(config.limits.connection_count).unwrap_or(usize::MAX),
-            in_flight_max: usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX),
+            in_flight_max: memory / READ_MARGIN as usize,
+            in_flight_bytes_max: memory,
             rate_max: config.limits.requests_per_second,
             frame_limit,
             unix_socket: config.unix_socket,

@@ -5,7 +5,7 @@
 //! - Bytes are verified before they are sent to a reader.
 //! - A read names the block's length and checksum, so it never gets a different block with the same id.
 //! - A put is answered only when its block is durable. The store verifies the bytes of a put; `net` does not.
-//! - Memory is bounded: a request holds at most one block (4 MiB), and `net` limits the requests in flight.
+//! - Memory is bounded: a request holds at most one block (4 MiB), and `net` limits the bytes in flight.
 //!
 //! Not here: deleting. No request can delete a block; `reclaim` asks the metadata servers which ones may go.
 
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::types::limits::Cost;
-use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
+use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, SECTOR_LEN, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
 use crate::wire::relay::Relay;
 use crate::wire::rights::detach;
@@ -39,6 +39,18 @@ const REQUEST_META_MAX: u32 = 256 << 10;
 const DEEP_BATCH: usize = 2;
 /// The same for a verification that only looks whether the files exist.
 const SHALLOW_BATCH: usize = 64;
+/// A read may hold this many bytes beside those that it returns: the rest of its first and its last sector.
+pub(super) const READ_MARGIN: u32 = 2 * SECTOR_LEN;
+
+/// The bytes that a request may hold. A read of a coded block may have to gather all its shards.
+fn held_len(request: &DataRequest) -> u32 {
+    match request {
+        DataRequest::Get { block, len, .. } if block.code().is_none() => {
+            len.saturating_add(READ_MARGIN).min(BLOCK_LEN_MAX)
+        }
+        _ => BLOCK_LEN_MAX,
+    }
+}
 
 /// Returns two limits for a request of this `kind`, in bytes: one for the encoded message, one for the
 /// payload.
@@ -115,6 +127,17 @@ impl Handler for LateEntrance {
             return block.len as usize;
         }
         request.payload.len()
+    }
+
+    fn held_len(&self, request: &Request) -> usize {
+        // Only a read is decoded here, and it must not bring a payload or a long message.
+        let is_plain_read = RequestKind::of(request.kind, &request.meta) == Some(RequestKind::Read)
+            && request.payload.is_empty()
+            && request.meta.len() <= SECTOR_LEN as usize;
+        if is_plain_read && let Ok((asked, _)) = detach::<DataRequest>(&request.meta) {
+            return held_len(&asked) as usize;
+        }
+        BLOCK_LEN_MAX as usize
     }
 }
 

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::core::{DataCore, rpc_error};
+use super::core::{DataCore, request_memory, rpc_error};
 use super::search;
 use super::store::StoreError;
 use crate::placement::coding;
@@ -117,11 +117,11 @@ async fn gather(
     {
         return Ok([(wanted.start, bytes)].into());
     }
-    // Keep room for requests from other servers, which need this server's shards. This server handles only
-    // `limits.in_flight` requests at a time, and reads that wait for a permit of `core.gathers` count too.
-    // So if more than half of that limit is in use, refuse a read that would have to wait.
+    // Keep room for requests from other servers, which need this server's shards. The memory of all requests
+    // is limited, and reads that wait for a permit of `core.gathers` count too. So if more than half of it
+    // is in use, refuse a read that would have to wait.
     if core.gathers.available_permits() == 0
-        && 2 * core.server.in_flight() > core.config.limits.in_flight as usize
+        && core.server.in_flight_bytes() > request_memory(&core.config) / 2
     {
         return Err(RpcError::TooMany {
             peer: core.address.clone(),

@@ -1,5 +1,6 @@
 //! A data server with real sockets and directories, and a fake metadata server.
 
+mod admission;
 mod background;
 mod chunks;
 mod compose;

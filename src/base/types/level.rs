@@ -59,6 +59,9 @@ impl Level {
     /// From this level on, data servers keep journals of short blocks.
     #[doc(hidden)]
     pub const JOURNALS: Self = Self(5);
+    /// From this level on, the pages of a large block are pages of its file.
+    #[doc(hidden)]
+    pub const ALIGNED_BLOCKS: Self = Self(8);
     /// The raft log and the identity file of a metadata server may have mirrors.
     #[doc(hidden)]
     pub const META_MIRRORS: Self = Self(7);

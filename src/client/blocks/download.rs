@@ -386,6 +386,7 @@ impl Transfers {
                             | RpcError::Refused { .. }
                     );
                     unread.transient |= !definite;
+                    unread.is_busy |= matches!(error, RpcError::Busy { .. });
                     unread.is_damaged |= matches!(error, RpcError::BlockCorrupt { .. });
                     if !definite && !error.is_busy() && error.denial().is_none() {
                         server.avoid();

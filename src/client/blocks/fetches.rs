@@ -26,6 +26,8 @@ pub(crate) struct Unread {
     pub(crate) transient: bool,
     /// True if the attempt took longer than usual because it kept waiting while bytes were arriving.
     pub(crate) is_slow: bool,
+    /// True if some server had no room for the request.
+    pub(crate) is_busy: bool,
     /// At least one replica exists but is damaged.
     pub(super) is_damaged: bool,
 }

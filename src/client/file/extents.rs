@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use crate::net::Lane;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Backoff, Instant};
 use crate::types::limits::Cost;
 use crate::types::{
     Attr, BlockId, BlockRef, Cred, Extent, ExtentSource, InodeId, NodeAddress, NodeId, NodeState, Query,
@@ -30,6 +30,8 @@ use crate::{Client, ClientError};
 const PAGE: u32 = 1000;
 /// Pause before another attempt to read a block whose servers did not answer.
 const AGAIN_PAUSE: Duration = Duration::from_millis(200);
+/// The pauses after a server was busy. It has room again as soon as one of its requests ends.
+const BUSY_PAUSE: Backoff = Backoff::new(Duration::from_millis(2), AGAIN_PAUSE);
 /// Pieces of one batch that are awaited at a time: a quarter of the requests that one connection takes.
 const PIECES_AT_A_TIME: usize = 16;
 
@@ -337,6 +339,7 @@ impl Core {
         };
         let end = piece.offset + piece.len;
         let mut is_renewed = false;
+        let mut busy_pause = Duration::ZERO;
         loop {
             let want = u32::try_from(piece.len).unwrap_or(u32::MAX);
             let unread = match failed.take() {
@@ -366,7 +369,9 @@ impl Core {
             if changed {
                 return Ok(Planned::Changed(page, block.id));
             }
-            runtime::sleep(AGAIN_PAUSE).await;
+            busy_pause = BUSY_PAUSE.after(busy_pause);
+            let pause = if unread.is_busy { Backoff::jitter(busy_pause) } else { AGAIN_PAUSE };
+            runtime::sleep(pause).await;
         }
     }
 

@@ -30,7 +30,8 @@ use parking_lot::Mutex;
 use super::error::CopyFault;
 use super::failures::WriteStep;
 use super::format::{
-    BLOCKS, BlockHead, FANOUT_COUNT, HEAD_LEN, TEMP_SUFFIX, block_name, fanout, fanout_name, parse_name,
+    BLOCKS, BlockHead, FANOUT_COUNT, HEAD_LEN, Layout, TEMP_SUFFIX, block_name, fanout, fanout_name,
+    parse_name,
 };
 use super::index_file::FolderListing;
 use super::journal::Journal;
@@ -178,10 +179,11 @@ impl Files {
         let temp = path.with_file_name(block_name(&head.block) + TEMP_SUFFIX);
         let write = || {
             let mut file = self.create(fanout(head.block.id), &temp).map_err(|e| (WriteStep::Create, e))?;
-            let front = head.encode();
-            let tail = head.tail(data);
-            let parts = [&front[..]].into_iter().chain(data.iter().map(|part| &part[..])).chain([&tail[..]]);
-            let parts = Vec::from_iter(parts);
+            let header = head.encode();
+            let [front, tail] = head.around(data);
+            let mut parts = vec![&header[..], &front[..]];
+            parts.extend(data.iter().map(|part| &part[..]));
+            parts.push(&tail[..]);
             let written = match gate {
                 Some(gate) => pieces::write(gate, &mut *file, &parts),
                 None => file.write(&parts),
@@ -356,14 +358,17 @@ impl Files {
         let to = end.next_multiple_of(SECTOR_LEN).min(block.len);
         let len = (to - from) as usize;
         let (head, sectors) = if first == 0 {
-            // Header and data are next to each other in the file, so one read gets both.
-            let read = || read_bytes(&*file, 0, HEAD_LEN + len, way, gate).map_err(fault);
+            // One read gets the header and the data, in either layout.
+            let read_len = Layout::newest(block.len).data_at() + len;
+            let read = || read_bytes(&*file, 0, read_len, way, gate).map_err(fault);
             let bytes = if way == Way::Direct { self.turns.run(len, read) } else { read() }?;
             let head = BlockHead::decode(&bytes, block)?;
-            (head, bytes.slice(HEAD_LEN..))
+            let data = head.layout.data_at()..head.layout.data_at() + len;
+            (head, bytes.slice_ref(bytes.get(data).ok_or(CopyFault::Short)?))
         } else {
             let head = BlockHead::decode(&file.read_at(0, HEAD_LEN).map_err(fault)?, block)?;
-            (head, read_bytes(&*file, HEAD_LEN as u64 + u64::from(from), len, way, gate).map_err(fault)?)
+            let offset = head.layout.data_at() as u64 + u64::from(from);
+            (head, read_bytes(&*file, offset, len, way, gate).map_err(fault)?)
         };
         if sectors.len() != len {
             return Err(CopyFault::Short);

@@ -12,7 +12,7 @@
 //!
 //! a block's file, numbers little-endian
 //!      0   8  magic "PMFSBLK\n"
-//!      8   4  version, 1
+//!      8   4  version: the `Layout`, 1 or 2
 //!     12   4  len: bytes of data, from 1 byte to 4 MiB
 //!     16   8  session of the id
 //!     24   8  index of the id
@@ -21,16 +21,20 @@
 //!     40 4*n  crc32c of each sector, at most 64
 //!      .   .  zeros
 //!    508   4  crc32c of bytes 0..508
-//!    512 len  data; sector i is data[i * 64 KiB ..][.. 64 KiB], the last one may be shorter
-//! from LARGE_LEN_MIN bytes of data on:
-//!      . 4*m  page table: crc32c of each 4 KiB of the full sectors; it may be missing (see pages.rs)
-//!      .   .  zeros up to a multiple of 4 KiB, never checked
+//!
+//! the data is in sectors of 64 KiB; the last one may be shorter
+//! the page table has the crc32c of each 4 KiB of the full sectors (see pages.rs)
+//! version 1                                  version 2, only from LARGE_LEN_MIN bytes of data on
+//!    512 len  data                              512   .  the first 3,584 bytes of the page table, or zeros
+//! from LARGE_LEN_MIN bytes of data on:         4096 len  data
+//!      . 4*m  page table; it may be missing        .   .  the rest of the page table
+//!      .   .  zeros up to a multiple of 4 KiB      .   .  zeros up to a multiple of 4 KiB
 //! ```
 //!
 //! The first 512 bytes are the header of the file ([`BlockHead`]). The checksum at offset 508 covers the rest
-//! of the header, including the zeros, so a change to any byte of the header is noticed. The header does not
-//! take a whole page of 4 KiB, because the blocks of small files are only a few KiB long. With an extra page
-//! each, they would need a third more disk space.
+//! of the header, including the zeros, so a change to any byte of the header is noticed. Zeros after the
+//! header are never checked. Short blocks keep version 1, because those of small files are only a few KiB
+//! long. With an extra page each, they would need a third more disk space.
 //!
 //! The name of a file holds all that the store's index needs. So a store opens without reading the files of
 //! blocks.
@@ -60,43 +64,73 @@ pub(super) const FANOUT_COUNT: usize = 1 << u8::BITS;
 /// This many consecutive blocks of one session share a folder.
 const FANOUT_RUN: u64 = 1024;
 
-/// Length of the header of a block's file, in bytes; the data follows.
-pub(super) const HEAD_LEN: usize = 512;
+/// Length of the header of a block's file, in bytes.
+pub(super) const HEAD_LEN: usize = HEAD_ROOM;
 const CRC_AT: usize = HEAD_LEN - 4;
 const TABLE_AT: usize = 40;
 const MAGIC: [u8; 8] = *b"PMFSBLK\n";
-const VERSION: u32 = 1;
 const SECTOR_COUNT_MAX: usize = (BLOCK_LEN_MAX / SECTOR_LEN) as usize;
 const _: () = assert!(BLOCK_LEN_MAX.is_multiple_of(SECTOR_LEN));
 const _: () =
     assert!(TABLE_AT + 4 * SECTOR_COUNT_MAX <= CRC_AT, "the table of the longest block fits the head");
 
-const _: () =
-    assert!(HEAD_LEN == HEAD_ROOM, "what is received to be stored leaves room for the head in its page");
-
-/// If a block has at least this length, its file ends with a page table (a checksum for each page), followed
-/// by zeros that fill the last page. The zeros are needed because direct I/O can only write whole pages. They
+/// If a block has at least this length, its file has a page table (a checksum for each page), and ends with
+/// zeros that fill the last page. The zeros are needed because direct I/O can only write whole pages. They
 /// cost no disk space, because a partly filled page takes as much room as a full one.
 const LARGE_LEN_MIN: usize = 256 << 10;
+
+/// Where the data begins in a block's file (decision 0114).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Right after the header. Each page of the data lies in two pages of the disk.
+    Packed,
+    /// In the second page. It needs the format level `ALIGNED_BLOCKS`.
+    Aligned,
+}
+
+impl Layout {
+    /// The layout of a new block of `len` bytes at the newest format level. In no other layout does the data
+    /// begin later.
+    pub(super) const fn newest(len: u32) -> Self {
+        if (len as usize) < LARGE_LEN_MIN { Self::Packed } else { Self::Aligned }
+    }
+
+    /// The offset of the data in the file.
+    pub(super) const fn data_at(self) -> usize {
+        match self {
+            Self::Packed => HEAD_LEN,
+            Self::Aligned => PAGE_LEN as usize,
+        }
+    }
+
+    const fn version(self) -> u32 {
+        match self {
+            Self::Packed => 1,
+            Self::Aligned => 2,
+        }
+    }
+
+    /// The offsets and lengths of the two parts of the page table: before the data, and after it.
+    fn table_places(self, len: usize) -> [(usize, usize); 2] {
+        let table_len = page_table_len(len);
+        let front_len = table_len.min(self.data_at() - HEAD_LEN);
+        [(HEAD_LEN, front_len), (self.data_at() + len, table_len - front_len)]
+    }
+
+    fn file_len(self, len: usize) -> usize {
+        let [_, (rest_at, rest_len)] = self.table_places(len);
+        if len < LARGE_LEN_MIN { rest_at } else { (rest_at + rest_len).next_multiple_of(PAGE_LEN as usize) }
+    }
+}
 
 /// Length of the page table of a block of `len` bytes.
 pub(super) fn page_table_len(len: usize) -> usize {
     if len < LARGE_LEN_MIN { 0 } else { len / SECTOR_LEN as usize * checksums::SECTOR_PAGES * 4 }
 }
 
-/// Length of what follows the data in the file of a block of `len` bytes: the page table and the zeros.
-fn tail_len(len: usize) -> usize {
-    let end = HEAD_LEN + len;
-    if len < LARGE_LEN_MIN {
-        0
-    } else {
-        (end + page_table_len(len)).next_multiple_of(PAGE_LEN as usize) - end
-    }
-}
-
-/// Length of the file of a block of `len` bytes.
+/// Length of the file of a block of `len` bytes. An aligned one may take a page more, unless it is full.
 pub(super) fn file_len(len: usize) -> u64 {
-    (HEAD_LEN + len + tail_len(len)) as u64
+    Layout::Packed.file_len(len) as u64
 }
 
 /// The number of sectors in a block of `len` bytes.
@@ -104,15 +138,16 @@ pub(super) const fn sector_count(len: u32) -> u32 {
     len.div_ceil(SECTOR_LEN)
 }
 
-/// The header of a block's file; the data follows.
+/// The header of a block's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BlockHead {
     /// The block that the file belongs to.
     pub block: StoredBlock,
     /// crc32c of each sector.
     pub sectors: Vec<u32>,
-    /// crc32c of each page, kept so that [`BlockHead::tail`] need not compute the page table again. `None` if
-    /// the header was read from a file.
+    pub layout: Layout,
+    /// crc32c of each page, kept so that [`BlockHead::around`] need not compute the page table again. `None`
+    /// if the header was read from a file.
     pages: Option<Vec<u32>>,
 }
 
@@ -134,15 +169,28 @@ impl BlockHead {
         let rest = (!rest.is_empty()).then(|| checksums::of(rest));
         let sectors: Vec<u32> = checksums::of_sectors(&pages).chain(rest).collect();
         let checksum = checksums::of_whole(&sectors, total);
-        Some(Self { block: StoredBlock { id, len, checksum }, sectors, pages: Some(pages) })
+        Some(Self {
+            block: StoredBlock { id, len, checksum },
+            sectors,
+            layout: Layout::Packed,
+            pages: Some(pages),
+        })
     }
 
-    /// The bytes that follow the data in the file.
-    pub(super) fn tail(&self, data: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    /// The offsets and lengths of the two parts of the page table: before the data, and after it.
+    pub(super) fn table_places(&self) -> [(usize, usize); 2] {
+        self.layout.table_places(self.block.len as usize)
+    }
+
+    /// The bytes of the file between the header and the data, and those after the data.
+    pub(super) fn around(&self, data: &[impl AsRef<[u8]>]) -> [Vec<u8>; 2] {
         let pages = self.pages.clone().unwrap_or_else(|| checksums::of_pages(data));
-        let mut tail: Vec<u8> = pages.into_iter().flat_map(u32::to_le_bytes).collect();
-        tail.resize(tail_len(self.block.len as usize), 0);
-        tail
+        let [(_, front_len), (rest_at, _)] = self.table_places();
+        let mut front: Vec<u8> = pages.into_iter().flat_map(u32::to_le_bytes).collect();
+        let mut tail = front.split_off(front_len);
+        front.resize(self.layout.data_at() - HEAD_LEN, 0);
+        tail.resize(self.layout.file_len(self.block.len as usize) - rest_at, 0);
+        [front, tail]
     }
 
     /// The bytes of the header.
@@ -153,7 +201,7 @@ impl BlockHead {
         let mut head = [0; HEAD_LEN];
         let mut put = |at: usize, bytes: &[u8]| head[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, &MAGIC);
-        put(8, &VERSION.to_le_bytes());
+        put(8, &self.layout.version().to_le_bytes());
         put(12, &len.to_le_bytes());
         put(16, &id.session.0.to_le_bytes());
         put(24, &id.index.to_le_bytes());
@@ -179,11 +227,14 @@ impl BlockHead {
         };
         let count = sector_count(block.len);
         let whole = crc32c::crc32c(&head[..CRC_AT]) == u32_at(CRC_AT);
-        if !whole || head[..8] != MAGIC || u32_at(8) != VERSION || found != *block || u32_at(36) != count {
+        if !whole || head[..8] != MAGIC || found != *block || u32_at(36) != count {
             return Err(CopyFault::Head);
         }
+        let layouts = [Layout::Packed, Layout::newest(block.len)];
+        let layout =
+            layouts.into_iter().find(|layout| layout.version() == u32_at(8)).ok_or(CopyFault::Head)?;
         let sectors = (0..count as usize).map(|index| u32_at(TABLE_AT + 4 * index)).collect();
-        Ok(Self { block: found, sectors, pages: None })
+        Ok(Self { block: found, sectors, layout, pages: None })
     }
 }
 
@@ -229,7 +280,8 @@ pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let len = bytes.len().min(HEAD_LEN);
     head[..len].copy_from_slice(&bytes[..len]);
     head[..8].copy_from_slice(&MAGIC);
-    head[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    let layout = if head[8].is_multiple_of(2) { Layout::Aligned } else { Layout::Packed };
+    head[8..12].copy_from_slice(&layout.version().to_le_bytes());
     let crc = crc32c::crc32c(&head[..CRC_AT]);
     head[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
     let u32_at = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
@@ -279,6 +331,12 @@ mod tests {
     }
 
     #[test]
+    fn a_short_block_has_no_aligned_layout() {
+        let head = BlockHead { layout: Layout::Aligned, ..block(&[3; 70_000]) };
+        assert_eq!(BlockHead::decode(&head.encode(), &head.block), Err(CopyFault::Head));
+    }
+
+    #[test]
     fn a_file_name_identifies_its_block() {
         let block = block(&[3; 70_000]).block;
         let name = block_name(&block);
@@ -315,7 +373,15 @@ mod tests {
             samples.push((format!("path of a block of {name}"), path.into_bytes()));
         }
         let data: Vec<u8> = (0..=250).cycle().take(265_400).collect();
-        samples.push(("page table and zeros of a large block".to_owned(), block(&data).tail(&[&data])));
+        let [_, tail] = block(&data).around(&[&data]);
+        samples.push(("page table and zeros of a large block".to_owned(), tail));
+        let data: Vec<u8> = (0..=250).cycle().take(BLOCK_LEN_MAX as usize - 100).collect();
+        let head = BlockHead { layout: Layout::Aligned, ..block(&data) };
+        assert_eq!(BlockHead::decode(&head.encode(), &head.block), Ok(head.clone()));
+        let [front, tail] = head.around(&[&data]);
+        samples
+            .push(("first page of an aligned block".to_owned(), [&head.encode()[..], &front[..]].concat()));
+        samples.push(("rest of the page table of an aligned block".to_owned(), tail));
         crate::golden::check("block", samples);
     }
 

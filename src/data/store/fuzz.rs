@@ -1,6 +1,6 @@
 //! Fuzz targets for the files of a data server. See `src/fuzz`.
 
-use super::format::{BlockHead, block_name, parse_name, reseal};
+use super::format::{BlockHead, Layout, block_name, parse_name, reseal};
 use super::identity::{self, IdentityRecord, Member};
 use super::journal_format::{PAGE, decode, first_page, record};
 use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
@@ -37,7 +37,11 @@ pub fn identity(input: &[u8]) {
 /// Valid inputs of [`block`].
 pub fn block_seeds() -> Vec<Vec<u8>> {
     let head = |len| BlockHead::of(BlockId { session: SessionId(42), index: 7 }, &vec![7; len]);
-    let inputs = |head: BlockHead| [head.encode().to_vec(), block_name(&head.block).into_bytes()];
+    let inputs = |mut head: BlockHead| {
+        let packed = head.encode().to_vec();
+        head.layout = Layout::newest(head.block.len);
+        [packed, head.encode().to_vec(), block_name(&head.block).into_bytes()]
+    };
     [1, 70_000, 4 << 20].into_iter().filter_map(head).flat_map(inputs).collect()
 }
 

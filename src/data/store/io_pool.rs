@@ -9,9 +9,10 @@
 //! does not interrupt its system call (decision 0024). If the disk allows no threads (in a simulation), the
 //! caller does the work itself.
 //!
-//! Short calls go to the disk at once, and take turns only if their threads are all busy. Long calls and
-//! background work wait in the `bulk_queue`, and have threads of their own. The time limit begins when a
-//! call leaves its queue, and anew with each piece, up to [`WHOLE_CALL_FACTOR`] times in all.
+//! Short calls go to the disk at once, and take turns only if their threads are all busy. Quick reads add
+//! threads while calls wait. Long calls and background work wait in the `bulk_queue`, and have threads of
+//! their own. The time limit begins when a call leaves its queue, and anew with each piece, up to
+//! [`WHOLE_CALL_FACTOR`] times in all.
 //! Not here: the work itself, and what happens to the blocks of a silent directory.
 
 use std::collections::VecDeque;
@@ -43,6 +44,10 @@ const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// All pieces of a call together may take this multiple of its time limit. A disk that only trickles would
 /// otherwise stay in use, and its queue would take all threads of the store.
 const WHOLE_CALL_FACTOR: u32 = 6;
+/// A disk that answers a read within this time has no queue in which other users would wait long.
+const QUICK_MAX: Duration = Duration::from_millis(1);
+/// Such a disk gets up to this multiple of the configured number of short calls at a time.
+const GROWTH_MAX: usize = 8;
 
 /// The directory has not answered in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +64,7 @@ pub(super) struct IoPool {
 
 #[derive(Debug)]
 struct Shared {
-    /// The most short calls that run at a time, and the most calls of the bulk queue.
+    /// The short calls that may always run at a time, and the most calls of the bulk queue.
     size: usize,
     state: Mutex<State>,
     /// Wakes the calls that wait for their next piece.
@@ -474,13 +479,32 @@ impl Shared {
     fn admit(self: &Arc<Self>, state: &mut State) {
         while let Some(queued) = state.bulk.pop(now()) {
             state.ready.push_back(queued);
-            if let Some(idle) = state.idle.pop() {
-                idle.notify_one();
-            } else {
-                self.start_thread(state);
-            }
+            self.call_thread(state);
         }
         self.moved.notify_all();
+    }
+
+    /// Gives the place of a short call that has ended to waiting ones. The calling thread takes the first.
+    fn pass_on(self: &Arc<Self>, state: &mut State, was_quick_read: bool) {
+        let successor_count = successor_count(state.short_count, self.size, was_quick_read);
+        state.short_count -= 1;
+        for index in 0..successor_count {
+            let Some(next) = state.short.pop() else { break };
+            state.short_count += 1;
+            state.ready.push_back(next);
+            if index > 0 {
+                self.call_thread(state);
+            }
+        }
+    }
+
+    /// Finds a thread for a call that has become ready.
+    fn call_thread(self: &Arc<Self>, state: &mut State) {
+        if let Some(idle) = state.idle.pop() {
+            idle.notify_one();
+        } else {
+            self.start_thread(state);
+        }
     }
 
     /// Call this if no thread is idle. If no new thread starts, the call waits for an existing one.
@@ -536,12 +560,21 @@ impl Shared {
         if !demand.passes() {
             state.bulk.finish(number, ended);
             self.admit(state);
-        } else if let Some(next) = state.short.pop() {
-            state.ready.push_back(next);
         } else {
-            state.short_count -= 1;
+            let is_quick = ended.saturating_duration_since(began) <= QUICK_MAX;
+            self.pass_on(state, is_quick && demand.access.is_read());
         }
         true
+    }
+}
+
+/// How many waiting calls may follow a short call that has ended. With it, `count` short calls had a place.
+/// A quick read adds a place, and any other call gives up a place beyond the configured `size`.
+pub(super) const fn successor_count(count: usize, size: usize, was_quick_read: bool) -> usize {
+    match was_quick_read {
+        true if count < size * GROWTH_MAX => 2,
+        false if count > size => 0,
+        _ => 1,
     }
 }
 

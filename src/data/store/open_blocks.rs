@@ -1,6 +1,6 @@
 //! A descriptor cache: keeps the files of large blocks open between short reads.
 //!
-//! `files` asks here first, so that a random read costs one system call instead of eight.
+//! `files` asks here first, so that a random read costs one system call instead of six.
 //! Holds: a file stays open at most until its directory is next looked after, which happens every second. So
 //! an idle or failed disk can be unmounted, and a file that another program has removed is soon missed.
 //! Not here: verification, which opens each file anew and bypasses all caches.

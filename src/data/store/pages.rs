@@ -1,11 +1,10 @@
 //! Reads a few pages (4 KiB each) of a large block, without the rest of their sectors.
 //!
 //! The header of a block's file has checksums only for whole sectors (64 KiB). To verify less than a sector,
-//! this module uses the page table, which follows the data in the file and has a checksum for each page.
+//! this module uses the page table, which has a checksum for each page.
 //! Holds: bytes are returned only if they match the page table, and the table matches the header's checksums.
 //!
 //! The table is optional: if it is missing or damaged, the caller (`files`) reads whole sectors instead.
-//! That is why files with and without a table have the same format version.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -14,7 +13,7 @@ use bytes::Bytes;
 
 use super::StoredBlock;
 use super::checksums::{self, SECTOR_PAGES};
-use super::format::{BlockHead, HEAD_LEN, page_table_len};
+use super::format::{BlockHead, Layout, page_table_len};
 use crate::runtime::disk::DiskFile;
 use crate::types::{PAGE_LEN, SECTOR_LEN};
 
@@ -27,11 +26,14 @@ const ROW_LEN: usize = 4 * SECTOR_PAGES;
 /// True if the page table of the file cannot be read, or does not match the verified `head`. A file that
 /// release 0.1 wrote has zeros or nothing in place of the table. That does not count as damage.
 pub(super) fn is_table_damaged(file: &dyn DiskFile, head: &BlockHead) -> bool {
-    let len = page_table_len(head.block.len as usize);
-    let Ok(table) = file.read_uncached_at(HEAD_LEN as u64 + u64::from(head.block.len), len) else {
-        return true;
-    };
-    table.iter().any(|byte| *byte != 0) && verified(&table, &head.sectors[..len / ROW_LEN]).is_none()
+    let mut table = Vec::new();
+    for (at, len) in head.table_places().into_iter().filter(|(_, len)| *len > 0) {
+        let Ok(part) = file.read_uncached_at(at as u64, len) else { return true };
+        table.extend(part);
+    }
+    let is_absent = head.layout == Layout::Packed && table.iter().all(|byte| *byte == 0);
+    let row_count = page_table_len(head.block.len as usize) / ROW_LEN;
+    !is_absent && verified(&table, &head.sectors[..row_count]).is_none()
 }
 
 /// Decodes the page checksums in `rows`, a part of a page table with one row for each sector. Returns them
@@ -52,24 +54,13 @@ fn sectors_of(start: u32, end: u32) -> Range<usize> {
 }
 
 /// The offset in the file, and the length, of the pages that cover bytes `start..end` of its block.
-fn place_of(start: u32, end: u32) -> (usize, usize) {
+fn place_of(layout: Layout, start: u32, end: u32) -> (usize, usize) {
     let from = start - start % PAGE_LEN;
-    (HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize)
+    (layout.data_at() + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize)
 }
 
-/// The offset in the file, and the length, of the page table.
-fn table_place(block: &StoredBlock) -> (usize, usize) {
-    (HEAD_LEN + block.len as usize, page_table_len(block.len as usize))
-}
-
-/// The bytes of the page table that lie in the same pages of the file as the rows of `sectors`. The table of
-/// a full block spans two pages, and the disk should read only the one that is needed.
-fn table_part(block: &StoredBlock, sectors: &Range<usize>) -> Range<usize> {
-    let (at, len) = table_place(block);
-    let page = PAGE_LEN as usize;
-    let from = at + sectors.start * ROW_LEN;
-    let to = at + sectors.end * ROW_LEN;
-    (from - from % page).saturating_sub(at)..len.min(to.next_multiple_of(page) - at)
+fn prefetch_place(file: &dyn DiskFile, (at, len): (usize, usize)) {
+    file.prefetch(at as u64, len);
 }
 
 fn read_place(file: &dyn DiskFile, (at, len): (usize, usize)) -> Option<Vec<u8>> {
@@ -83,44 +74,47 @@ fn read_place(file: &dyn DiskFile, (at, len): (usize, usize)) -> Option<Vec<u8>>
 pub(super) struct PagedFile {
     file: Box<dyn DiskFile>,
     head: BlockHead,
-    /// The [`table_part`] of the first read, with its offset. Each read verifies the rows that it uses.
-    part: (usize, Vec<u8>),
-    /// The whole table, once a read has needed other rows.
-    table: OnceLock<Option<Vec<u8>>>,
+    /// The first page of the file. Each read verifies the rows of the table that it uses.
+    first_page: Vec<u8>,
+    /// The part of the table that follows the data, once a read has needed it.
+    rest: OnceLock<Option<Vec<u8>>>,
 }
 
 impl PagedFile {
-    /// Reads the header, and the part of the table for bytes `start..end`, which will be read first.
+    /// Reads the first page of the file. Meanwhile the disk fetches bytes `start..end`, which are read next.
     pub(super) fn load(file: Box<dyn DiskFile>, block: &StoredBlock, start: u32, end: u32) -> Option<Self> {
-        let part = table_part(block, &sectors_of(start, end));
-        let rows = (table_place(block).0 + part.start, part.len());
         file.expect_random_reads();
-        // The disk works on these two while it reads the header.
-        for (at, len) in [rows, place_of(start, end)] {
-            file.prefetch(at as u64, len);
+        // A packed file needs these pages too, and the one before them.
+        prefetch_place(&*file, place_of(Layout::Aligned, start, end));
+        let first_page = read_place(&*file, (0, PAGE_LEN as usize))?;
+        let head = BlockHead::decode(&first_page, block).ok()?;
+        if head.layout == Layout::Packed {
+            prefetch_place(&*file, place_of(Layout::Packed, start, end));
         }
-        let head = BlockHead::decode(&read_place(&*file, (0, HEAD_LEN))?, block).ok()?;
-        let part = (part.start, read_place(&*file, rows)?);
-        Some(Self { file, head, part, table: OnceLock::new() })
+        Some(Self { file, head, first_page, rest: OnceLock::new() })
     }
 
-    fn rows(&self, sectors: &Range<usize>) -> Option<&[u8]> {
-        let (at, part) = &self.part;
-        let from = sectors.start * ROW_LEN;
-        let to = sectors.end * ROW_LEN;
-        from.checked_sub(*at).and_then(|skip| part.get(skip..to - at)).or_else(|| {
-            let table = self.table.get_or_init(|| read_place(&*self.file, table_place(&self.head.block)));
-            table.as_ref()?.get(from..to)
-        })
+    /// The bytes of the page table for one sector.
+    fn row(&self, sector: usize) -> Option<&[u8]> {
+        let [(front_at, front_len), rest_place] = self.head.table_places();
+        let from = sector * ROW_LEN;
+        if from < front_len {
+            return self.first_page.get(front_at + from..)?.get(..ROW_LEN);
+        }
+        let rest = self.rest.get_or_init(|| read_place(&*self.file, rest_place));
+        rest.as_ref()?.get(from - front_len..)?.get(..ROW_LEN)
     }
 
     /// Bytes `start..end` of the block, usually with one call to the disk.
     pub(super) fn read(&self, start: u32, end: u32) -> Option<(BlockHead, Bytes)> {
         let sectors = sectors_of(start, end);
-        let rows = self.rows(&sectors)?;
-        let sums = verified(rows, &self.head.sectors[sectors])?;
+        let mut rows = Vec::new();
+        for sector in sectors.clone() {
+            rows.extend_from_slice(self.row(sector)?);
+        }
+        let sums = verified(&rows, &self.head.sectors[sectors])?;
         let wanted = &sums[(start % SECTOR_LEN / PAGE_LEN) as usize..];
-        let pages = read_place(&*self.file, place_of(start, end))?;
+        let pages = read_place(&*self.file, place_of(self.head.layout, start, end))?;
         let are_good =
             pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| checksums::of(page) == *sum);
         let skip = (start % PAGE_LEN) as usize;

@@ -5,11 +5,13 @@
 //! same block run one after the other.
 //! Not here: the steps of a write (`files`).
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 
 use super::directory::is_full;
 use super::error::StoreError;
-use super::format::{BlockHead, file_len};
+use super::format::{BlockHead, Layout, file_len};
 use super::index::{DirectorySet, IndexedBlock};
 use super::status::count;
 use super::{BlockStore, Put, StoredBlock};
@@ -38,10 +40,13 @@ impl BlockStore {
         may_borrow: bool,
     ) -> Result<Put, StoreError> {
         let bad_len = || StoreError::BadLen { block: id, len: data.iter().map(Bytes::len).sum() };
-        let head = BlockHead::of_parts(id, data).ok_or_else(bad_len)?;
+        let mut head = BlockHead::of_parts(id, data).ok_or_else(bad_len)?;
         let StoredBlock { len, checksum: computed, .. } = head.block;
         if computed != checksum {
             return Err(StoreError::BadChecksum { block: id, sent: checksum, computed });
+        }
+        if self.may_align.load(Relaxed) {
+            head.layout = Layout::newest(len);
         }
 
         let _guard = self.busy.enter(id);
@@ -100,6 +105,12 @@ impl BlockStore {
         count(&self.counters.put_count, 1);
         count(&self.counters.put_bytes, u64::from(len));
         Ok(Put::Stored)
+    }
+
+    /// Lets puts write the aligned layout. Call this only if the format level of the cluster has it. Copies
+    /// within this server keep the layout of their source.
+    pub(crate) fn allow_aligned_blocks(&self) {
+        self.may_align.store(true, Relaxed);
     }
 
     /// True if a block could be stored here now, possibly in place of a damaged copy.

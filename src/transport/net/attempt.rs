@@ -14,7 +14,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::runtime::{HEAD_ROOM, Instant, now, timeout_at};
+use crate::runtime::{Instant, now, timeout_at};
 use crate::types::codec;
 use crate::wire::frame::{Decoder, Flags, FrameError, Header, KIND_HELLO, widest};
 use crate::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError};
@@ -151,9 +151,7 @@ async fn greet(
     let decoder = Decoder::new(|_| (Greeting::LEN_MAX, 0));
     let is_local = pipe.is_local;
     let hello = shared.hello.lock().clone();
-    // A data server stores what it fetches.
-    let page_offset = if hello.role == Role::Data { HEAD_ROOM } else { 0 };
-    let mut link = BufferedLink::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, page_offset);
+    let mut link = BufferedLink::new(pipe, decoder, usize::MAX, STALL_TIMEOUT);
     let outbox = Outbox::default();
     let greeting = Greeting { hello, class: shared.class, credits: shared.options.in_flight_max }.encode();
     let header = Header::over(PROTOCOL_VERSION, KIND_HELLO, Flags::REQUEST, 0, &greeting, &[])

@@ -148,8 +148,6 @@ pub(super) struct BufferedLink {
     /// the server produce more replies.
     pause_above: usize,
     stall: Duration,
-    /// The offset within a memory page at which the payload of a large frame begins.
-    page_offset: usize,
     ticks: Interval,
     looks: Interval,
     /// Bytes that the peer had acknowledged at the last look.
@@ -169,13 +167,7 @@ pub(super) struct BufferedLink {
 }
 
 impl BufferedLink {
-    pub(super) fn new(
-        pipe: Pipe,
-        decoder: Decoder,
-        pause_above: usize,
-        stall: Duration,
-        page_offset: usize,
-    ) -> Self {
+    pub(super) fn new(pipe: Pipe, decoder: Decoder, pause_above: usize, stall: Duration) -> Self {
         let at = now();
         Self {
             pipe,
@@ -187,7 +179,6 @@ impl BufferedLink {
             writing_bytes: 0,
             pause_above,
             stall,
-            page_offset,
             ticks: interval((stall / 4).max(Duration::from_millis(1))),
             looks: interval(LOOK),
             delivered: 0,
@@ -395,7 +386,8 @@ impl BufferedLink {
             && lacking > 0
             && header.body_len() >= BUFFER_KEPT_MIN
         {
-            let mut memory = Buffer::new(header.body_len(), header.meta_len as usize, self.page_offset);
+            // The payload begins at a page, so that a data server can write it to its disk without a copy.
+            let mut memory = Buffer::new(header.body_len(), header.meta_len as usize, 0);
             let filled = self.input.len();
             memory[..filled].copy_from_slice(&self.input);
             self.input.clear();

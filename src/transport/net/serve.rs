@@ -28,7 +28,7 @@ use futures::future::{AbortHandle, Abortable, Aborted};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::runtime::{HEAD_ROOM, Instant, StopSignal, Task, now, sleep_until, spawn, timeout};
+use crate::runtime::{Instant, StopSignal, Task, now, sleep_until, spawn, timeout};
 use crate::types::{NodeAddress, codec};
 use crate::wire::frame::{Decoder, Flags, Frame, FrameError, Header, KIND_HELLO, WAITS_MAX};
 use crate::wire::traffic::RequestKind;
@@ -69,8 +69,7 @@ pub(super) fn refuse(pipe: Pipe, shared: &Arc<ServerShared>) -> Option<impl Futu
 
 #[macros::boxed]
 async fn turn_away(pipe: Pipe, error: RpcError) {
-    let mut link =
-        BufferedLink::new(pipe, Decoder::new(|_| (0, 0)), BACKLOG_MAX, FAREWELL_TIMEOUT, HEAD_ROOM);
+    let mut link = BufferedLink::new(pipe, Decoder::new(|_| (0, 0)), BACKLOG_MAX, FAREWELL_TIMEOUT);
     farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &error).await;
 }
 
@@ -150,8 +149,7 @@ pub(super) async fn connection<H: Handler>(
 ) {
     let stall = shared.limits.stall_timeout;
     let proof = proof(&pipe, shown.as_ref(), &shared);
-    let mut link =
-        BufferedLink::new(pipe, Decoder::new(|_| (Greeting::LEN_MAX, 0)), BACKLOG_MAX, stall, HEAD_ROOM);
+    let mut link = BufferedLink::new(pipe, Decoder::new(|_| (Greeting::LEN_MAX, 0)), BACKLOG_MAX, stall);
     let outbox = Arc::new(Outbox::default());
     let welcomed = tokio::select! {
         () = stopping.stopped() => return,
@@ -537,7 +535,8 @@ impl<H: Handler> Callee<H> {
         let hold = self.older.as_ref().and_then(|older| older.hold(cost, is_put, request.deadline));
         if wait.is_zero() && hold.is_none() {
             let is_consensus = self.peer.class == Class::Consensus;
-            let place = RequestPermit::take(&self.shared, &self.held, request.meta.len(), is_consensus);
+            let len = self.handler.held_len(request);
+            let place = RequestPermit::take(&self.shared, &self.held, len, is_consensus);
             return place.map(|place| (Admitted::Works(place), None)).ok_or_else(busy);
         }
         if self.in_flight() >= self.credits + self.waits {
@@ -594,7 +593,7 @@ impl<H: Handler> Callee<H> {
             if !is_long && let Some(delay) = delay.take() {
                 delay.pass().await;
             }
-            let Some(place) = RequestPermit::take(&shared, &held, request.meta.len(), false) else {
+            let Some(place) = RequestPermit::take(&shared, &held, handler.held_len(&request), false) else {
                 return Err(RpcError::Busy { peer: shared.address.clone() });
             };
             let kind = RequestKind::of(request.kind, &request.meta);

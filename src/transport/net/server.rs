@@ -90,6 +90,12 @@ pub trait Handler: Send + Sync + 'static {
     fn brought_len(&self, request: &Request) -> usize {
         request.payload.len()
     }
+
+    /// The bytes that a request counts against [`Limits::in_flight_bytes_max`].
+    #[doc(hidden)]
+    fn held_len(&self, request: &Request) -> usize {
+        request.meta.len()
+    }
 }
 
 /// Limits of a server.
@@ -104,8 +110,8 @@ pub struct Limits {
     /// Maximum number of requests in flight over all connections. Further ones are answered with Busy. The
     /// last quarter is reserved for connections with few requests in flight.
     pub in_flight_max: usize,
-    /// Maximum total length of `meta` in the requests in flight, in bytes. The rules of `in_flight_max`
-    /// apply.
+    /// Maximum bytes that the requests in flight hold: the length of their `meta`, unless the handler says
+    /// otherwise. The last quarter is reserved for connections with no request in flight.
     pub in_flight_bytes_max: usize,
     /// At most this many requests, over all connections, may wait for an event such as the release of a lock.
     /// Further ones are answered with Busy, and their callers ask again. These requests count towards no
@@ -168,7 +174,7 @@ pub(super) struct ServerShared {
     /// Number of requests whose handler runs, except those that wait for an event. On a bulk connection, a
     /// request counts until its reply has been sent.
     pub(super) in_flight: AtomicUsize,
-    /// Total length of `meta` in the requests that `in_flight` counts.
+    /// The bytes held by the requests that `in_flight` counts.
     pub(super) in_flight_bytes: AtomicUsize,
     /// Requests that wait for something to happen.
     pub(super) waits: AtomicUsize,
@@ -318,6 +324,13 @@ impl Server {
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.shared.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that these requests count against [`Limits::in_flight_bytes_max`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_flight_bytes(&self) -> usize {
+        self.shared.in_flight_bytes.load(Ordering::Relaxed)
     }
 }
 

@@ -27,9 +27,7 @@ pub const KEPT_MAX: usize = 64 << 20;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The size of a page. Direct I/O needs memory aligned to the disk's sectors, which are at most this large.
 const ALIGN: usize = 4096;
-/// A block that is going to be stored is received into memory this many bytes after the start of a page. In
-/// the block's file, the data starts at the same offset, after the head. So the pages of the file line up
-/// with the pages of memory.
+/// The room that the header takes at the start of a block's file.
 pub const HEAD_ROOM: usize = 512;
 /// The lengths of large buffers are rounded up to a multiple of this, so that a kept buffer fits the next
 /// request.

@@ -4,7 +4,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use crate::store::demand::{DiskAccess, DiskDemand, DiskUser};
-use crate::store::io_pool::{IoPool, Silent};
+use crate::store::io_pool::{IoPool, Silent, successor_count};
 
 const LONG: Duration = Duration::from_secs(60);
 const READ: DiskDemand =
@@ -47,6 +47,29 @@ fn a_read_that_nobody_awaits_gets_no_further_piece() {
     drop(ticket);
     drop(release);
     assert!(!told.recv().unwrap());
+}
+
+/// Calls wait all the time. More than the disk serves at once would only queue there, ahead of other users.
+#[test]
+fn short_calls_follow_the_reads_that_a_disk_serves_quickly() {
+    let mut count = 8;
+    for (quick_max, wanted) in [(0, 8..=8), (30, 30..=31), (1000, 64..=64), (0, 8..=8)] {
+        for _ in 0..100 {
+            count = count - 1 + successor_count(count, 8, count <= quick_max);
+        }
+        assert!(wanted.contains(&count), "{count} calls for a disk that serves {quick_max}");
+    }
+}
+
+#[test]
+fn no_short_call_is_left_waiting_when_threads_are_added() {
+    let pool = IoPool::new(1, None);
+    for _ in 0..3 {
+        let begin = |number: u32| pool.begin_for(DiskDemand { len: 4096, ..READ }, LONG, move |_| number);
+        for (ticket, number) in Vec::from_iter((0..200).map(begin)).into_iter().zip(0..) {
+            assert_eq!(pool.wait(ticket), Ok(number));
+        }
+    }
 }
 
 #[test]

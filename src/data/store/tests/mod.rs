@@ -11,6 +11,7 @@ mod hot_swap;
 mod index_file;
 mod io_pool;
 mod journal;
+mod layouts;
 mod mirrors;
 mod model;
 mod open_blocks;

@@ -37,27 +37,6 @@ fn a_further_short_read_of_a_block_is_one_call_to_the_disk() {
 }
 
 #[test]
-fn the_other_page_of_a_table_is_read_once_and_only_if_needed() {
-    // A page of the file ends within the second row of the table.
-    let disk = plain_disk();
-    let block = id(1, 1);
-    let len = 74 * 4096 - 512 - 100;
-    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
-    let data = bytes_of(block, len);
-    put(&store, block, &data).unwrap();
-    for sectors in [[0_u32, 0, 1, 3], [3, 2, 0, 1]] {
-        store.look_after(0);
-        let calls = sectors.map(|sector| {
-            let before = disk.calls();
-            let start = sector << 16;
-            assert_eq!(store.get(block, start..start + 4096).unwrap(), data[start as usize..][..4096]);
-            disk.calls() - before
-        });
-        assert_eq!(calls[1..], [1, 2, 1]);
-    }
-}
-
-#[test]
 fn an_open_file_hides_neither_damage_nor_loss() {
     let (disk, store, block) = with_open_block();
     let file = block_file(&disk, "/a");

@@ -9,7 +9,7 @@
 //!
 //! For direct I/O, file offsets, lengths and memory addresses must be multiples of the device's sector
 //! length. A page of the file may come from two pieces of memory, but writing it then takes three times as
-//! long (decision 0012). `net` therefore receives blocks so that the pages of their files line up with pages
+//! long (decision 0012). `net` therefore receives blocks so that pages of aligned files line up with pages
 //! of memory. Such blocks are written without a copy, except for the first and the last page. Everything else
 //! is first copied to an aligned buffer, the stage. Each thread that needs a stage keeps one until the thread
 //! ends. The store limits the number of its threads, and they end after some idle seconds.
@@ -229,7 +229,7 @@ mod tests {
     use std::io::Write;
 
     use super::*;
-    use crate::runtime::{Buffer, HEAD_ROOM};
+    use crate::runtime::Buffer;
 
     #[test]
     fn any_parts_of_any_length_are_written_in_order() {
@@ -263,14 +263,14 @@ mod tests {
     #[test]
     fn a_block_after_its_head_is_written_without_a_copy() {
         let dir = tempfile::tempdir().unwrap();
-        let head = [7; HEAD_ROOM];
-        let mut block = Buffer::new(1 << 20, 0, HEAD_ROOM);
+        let head = [7; ALIGN];
+        let mut block = Buffer::new(1 << 20, 0, 0);
         block.iter_mut().zip(0_u32..).for_each(|(byte, i)| *byte = (i * 13 + i / 251).to_le_bytes()[0]);
-        let parts = [&head[..], &block[..], &[0; ALIGN - HEAD_ROOM]];
+        let parts = [&head[..], &block[..], &[0; ALIGN]];
         let copied =
             runs(&parts).iter().filter(|run| !run.in_place).map(|run| run.bytes.len()).sum::<usize>();
         assert_eq!(copied, 2 * ALIGN, "the first page and the last");
-        let elsewhere = [&head[1..], &block[..], &[0; ALIGN - HEAD_ROOM + 1]];
+        let elsewhere = [&head[1..], &block[..], &[0; ALIGN + 1]];
         assert!(runs(&elsewhere).iter().all(|run| !run.in_place), "no page of the file is a page of memory");
         for parts in [parts, elsewhere] {
             let file = File::create(dir.path().join("file")).unwrap();
@@ -281,11 +281,11 @@ mod tests {
 
     #[test]
     fn a_block_that_ends_within_a_sector_goes_to_the_disk_as_whole_pages() {
-        let block = Buffer::new((1 << 20) + 4, 0, HEAD_ROOM);
-        let parts = [&[7; HEAD_ROOM][..], &block[..], &[9; ALIGN - HEAD_ROOM - 4]];
+        let block = Buffer::new((1 << 20) + 4, 0, 0);
+        let parts = [&[7; 512][..], &[8; ALIGN - 512], &block[..], &[9; ALIGN - 4]];
         let mut memory = Vec::new();
         let slices = slices(&runs(&parts), aligned(&mut memory, 2 * ALIGN));
-        assert_eq!(Vec::from_iter(slices.iter().map(|slice| slice.len())), [ALIGN, (1 << 20) - ALIGN, ALIGN]);
+        assert_eq!(Vec::from_iter(slices.iter().map(|slice| slice.len())), [ALIGN, 1 << 20, ALIGN]);
         assert!(slices.iter().flat_map(|slice| slice.iter()).eq(&parts.concat()));
     }
 

@@ -73,6 +73,7 @@ pub(super) struct DiskState {
     pub(super) dir_syncs: u64,
     pub(super) file_syncs: u64,
     pub(super) direct_reads: u64,
+    pub(super) read_pages: u64,
     pub(super) listed: u64,
     pub(super) pages_written: usize,
     /// The last stamp that a directory got.
@@ -315,6 +316,12 @@ impl MemoryDisk {
     #[must_use]
     pub fn direct_reads(&self) -> u64 {
         self.state.lock().direct_reads
+    }
+
+    /// Number of pages of 4 KiB that reads have touched so far. No cache lowers it.
+    #[must_use]
+    pub fn read_pages(&self) -> u64 {
+        self.state.lock().read_pages
     }
 
     /// Number of names that listings have returned so far. A spinning disk seeks once for about 40 of them.

@@ -136,6 +136,7 @@ impl DiskFile for MemoryFile {
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
         let read = room.len().min(bytes.len() - from);
         room[..read].copy_from_slice(&bytes[from..from + read]);
+        state.read_pages += ((from + read).div_ceil(ALIGN) - from / ALIGN) as u64;
         Ok(read)
     }
 }
