@@ -30,7 +30,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{BLOCK_LEN_MAX, PAGE_LEN};
 
 /// After this many bytes, a run is a scan: see [`Keep::IfRepeated`].
-pub(super) const SCAN_AFTER: u64 = 256 << 20;
+pub(super) const SCAN_AFTER: u64 = 64 << 20;
 /// Requests that one reader has ahead at a time, unless it needs more to reach all servers: half of what one
 /// connection takes.
 const REQUESTS_AHEAD: usize = 32;
