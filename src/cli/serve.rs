@@ -150,10 +150,10 @@ fn serve(
     let role = identity.role;
     let name = identity.name.clone();
     logs::info!(%role, %name, version = %identity.version, config = %config.display(), "server starts");
-    let runtime = threads::of_server(global)?;
-    let ended = runtime.block_on(run(identity, http, start));
+    let runtimes = threads::ServerRuntimes::start(global, role)?;
+    let ended = runtimes.requests.block_on(run(identity, http, start));
     // A thread may wait for a disk that does not answer. After `THREADS_END_MAX`, stop waiting for it.
-    runtime.shutdown_timeout(THREADS_END_MAX);
+    runtimes.end_within(THREADS_END_MAX);
     match &ended {
         Ok(_) => logs::info!(%role, %name, "server stopped"),
         Err(failure) => logs::error!(%role, %name, reason = %failure.message, "server failed"),

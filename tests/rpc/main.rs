@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::cast_possible_truncation, reason = "patterns of bytes are cut to bytes")]
 
+mod consensus;
 mod keys;
 mod limits;
 

@@ -1,5 +1,5 @@
 //! The runtime for openraft's tasks: tokio with the random numbers of `runtime`, so that a simulation
-//! decides the election timeouts.
+//! decides the election timeouts. The tasks run on the thread for consensus.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use std::time::Duration;
 use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
 
-use crate::runtime::{Dice, rng};
+use crate::runtime::{Dice, for_consensus, rng};
 
-/// tokio, except for random numbers.
+/// tokio, except for random numbers and the place of tasks.
 #[derive(Debug)]
 pub(super) struct Executor(TokioRuntime);
 
@@ -32,7 +32,8 @@ impl AsyncRuntime for Executor {
         T::Output: OptionalSend + 'static,
     {
         // Boxed for the same reason as in `runtime::spawn`.
-        TokioRuntime::spawn(Box::pin(future) as std::pin::Pin<Box<dyn Future<Output = T::Output> + Send>>)
+        let future = Box::pin(future) as std::pin::Pin<Box<dyn Future<Output = T::Output> + Send>>;
+        for_consensus(|| TokioRuntime::spawn(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -37,6 +37,9 @@ const DESTAGING_PATIENCE: Duration = Duration::from_secs(6);
 const DESTAGING_LOOK: Duration = Duration::from_millis(10);
 /// Maximum number of bytes of commands applied in one call.
 const BATCH_LEN_MAX: usize = 4 << 20;
+/// A batch with this many entries or bytes may take milliseconds, far longer than a change of threads.
+const LONG_BATCH_COUNT: usize = 64;
+const LONG_BATCH_LEN: usize = 128 << 10;
 
 pub(super) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFileRef>;
 
@@ -95,13 +98,15 @@ impl StateMachine {
     }
 
     fn apply_batch(&mut self, batch: &mut Batch) -> Result<(), StoreError> {
-        let Batch { entries, responders, .. } = std::mem::take(batch);
+        let Batch { entries, responders, len } = std::mem::take(batch);
         let Some(index) = entries.last().map(|entry| entry.position.index) else { return Ok(()) };
         // Apply in this task, not on a thread for blocking work: applying works in memory, and only rarely
         // reads a record from disk. For a lone caller, two switches between threads would cost more than the
-        // apply itself.
+        // apply itself. During a long batch, another thread takes over the heartbeats.
         let count = entries.len();
-        let replies = self.machine.apply(&entries)?;
+        let apply = || self.machine.apply(&entries);
+        let is_long = count >= LONG_BATCH_COUNT || len >= LONG_BATCH_LEN;
+        let replies = if is_long { runtime::block_in_place(apply)? } else { apply()? };
         if replies.len() != count {
             return Err(StoreError::new(
                 format!("applying {count} entries up to {index}"),

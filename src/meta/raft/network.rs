@@ -174,7 +174,7 @@ impl Network {
                 Class::Consensus
             };
             let hello = Hello { cluster: *self.cluster.lock(), ..self.peers.hello.clone() };
-            Channel::new(address.clone(), hello, class, options)
+            runtime::for_consensus(|| Channel::new(address.clone(), hello, class, options))
         });
         channel.clone()
     }

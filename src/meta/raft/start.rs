@@ -22,7 +22,7 @@ use super::state_fetch::Fetches;
 use super::state_hashes::StateHashes;
 use super::store::{self, LogStore};
 use super::types::{MembersCell, log_index, read_position};
-use super::{Consensus, FormerVoters, Peers, RaftConfig, RaftOf, Shared, log_compaction};
+use super::{Consensus, FormerVoters, MetricsWatch, Peers, RaftConfig, RaftOf, Shared, log_compaction};
 use crate::runtime::{self, Tasks};
 use crate::types::LogIndex;
 use crate::{Machine, StoreError};
@@ -287,6 +287,13 @@ impl Consensus {
             return Err(StoreError::new("starting consensus", "it was started twice"));
         }
         *shared.standing.lock() = standing;
+        runtime::for_consensus(|| self.start_watchers(metrics, standing));
+        logs::info!(node = %shared.config.node, ?standing, dir = %shared.config.dir.display(), "consensus started");
+        Ok(())
+    }
+
+    fn start_watchers(&self, metrics: MetricsWatch, standing: MemberStanding) {
+        let shared = &self.shared;
         shared.tasks.spawn("raft watch", self.clone().watch(metrics));
         shared.tasks.spawn("raft place", self.clone().watch_place());
         shared.tasks.spawn("raft disk", self.clone().watch_disk_stall());
@@ -302,7 +309,5 @@ impl Consensus {
         if standing == MemberStanding::Joining {
             shared.tasks.spawn("raft join", self.clone().catch_up());
         }
-        logs::info!(node = %shared.config.node, ?standing, dir = %shared.config.dir.display(), "consensus started");
-        Ok(())
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{FORGETFUL, Service, encode, json};
 use crate::compat;
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
+use crate::runtime::{self, Handle};
 use crate::types::codec;
 use crate::types::limits::Cost;
 use crate::wire::message::{Introduction, MetaReply, PeerRequest, kind};
@@ -26,6 +27,10 @@ impl Handler for Entrance {
 
     fn cost(&self, request: &Request) -> Option<Cost> {
         compat::clients::cost(request)
+    }
+
+    fn consensus_runtime(&self) -> Option<Handle> {
+        runtime::consensus_runtime().cloned()
     }
 
     async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {

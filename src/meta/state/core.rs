@@ -49,6 +49,8 @@ use crate::{Position, Room, SnapshotFile, StoreError};
 /// theirs at the same index, so writers would otherwise lose a processor on each.
 const SNAPSHOT_SLICE: Duration = Duration::from_millis(10);
 const SNAPSHOT_REST: Duration = Duration::from_millis(90);
+/// If an apply waits longer for the readers, another thread takes over Raft's other tasks.
+const READERS_PATIENCE: Duration = Duration::from_millis(2);
 
 /// Shared by all clones of the state and its writer.
 pub(super) struct StateCore {
@@ -248,7 +250,8 @@ impl StateCore {
         self.growth.fetch_add(changes.iter().map(record::growth).sum(), Ordering::Relaxed);
         self.published.lock().note(stamp.position.index, position.index, &changes);
         stamp.position = position;
-        let mut memory = self.memory.write();
+        let soon = self.memory.try_write_for(READERS_PATIENCE);
+        let mut memory = soon.unwrap_or_else(|| runtime::block_in_place(|| self.memory.write()));
         memory.add(&changes, stamp);
         self.summaries.lock().note(&changes);
         self.queue.push(&memory.memtable);

@@ -149,7 +149,7 @@ impl WriteQueue {
             }
             waited = true;
             self.work.notify_one();
-            self.progress.wait(&mut waiting);
+            runtime::block_in_place(|| self.progress.wait(&mut waiting));
         }
         Ok(waited)
     }

@@ -82,7 +82,8 @@ impl Proposer {
         let (queue, items) = mpsc::channel(QUEUE_MAX);
         let counts = Arc::new(Counts::default());
         // Entries that are in flight at the stop may still commit; their callers ask another server again.
-        tasks.spawn_until_stop("proposer", run(consensus, state.clone(), items, counts.clone()));
+        let running = run(consensus, state.clone(), items, counts.clone());
+        runtime::for_consensus(|| tasks.spawn_until_stop("proposer", running));
         Self { queue, own_address, counts, state }
     }
 

@@ -231,6 +231,11 @@ impl BufferedLink {
         self.pipe.set_silence(silence)
     }
 
+    /// See [`Pipe::move_here`].
+    pub(super) fn move_here(&mut self) -> io::Result<()> {
+        self.pipe.move_here()
+    }
+
     /// Makes the end of this link discard what the socket has not sent. Otherwise the kernel would go on
     /// sending it, beside the next connection.
     pub(super) fn discard(&self) {

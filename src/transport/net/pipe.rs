@@ -45,6 +45,14 @@ impl Pipe {
         Self { read, write, tls: None, ahead: BytesMut::new(), failed: None, owed: 0, is_local }
     }
 
+    /// Makes the current runtime watch the socket. After an error, the previous runtime still does.
+    pub(super) fn move_here(&mut self) -> io::Result<()> {
+        let (read, write) = self.write.duplicate()?.into_split();
+        self.read = read;
+        std::mem::replace(&mut self.write, write).forget();
+        Ok(())
+    }
+
     /// The next `len` bytes of the socket. They stay until [`Pipe::skip`] or a read takes them.
     pub(super) async fn peek(&mut self, len: usize) -> io::Result<&[u8]> {
         while self.ahead.len() < len {

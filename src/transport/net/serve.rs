@@ -9,7 +9,8 @@
 //! A handler is first polled in the task that has read its frame, because most requests are answered from
 //! memory. If the handler has to wait, it stays in that task, the task of the connection. So when one event
 //! answers many requests, one wake-up and one write send all their replies. Handlers for blocks compute
-//! checksums of megabytes, so on bulk connections each has its own task.
+//! checksums of megabytes, so on bulk connections each has its own task. A connection for consensus may
+//! move to a runtime of its own after the hellos.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -173,12 +174,14 @@ pub(super) async fn connection<H: Handler>(
     if shared.limits.payload_verified_by_handler {
         link.decoder().leave_payloads();
     }
-    let mut side = Callee {
+    let is_consensus = peer.class == Class::Consensus && peer.role == Role::Meta;
+    let home = if is_consensus { handler.consensus_runtime() } else { None };
+    let side = Callee {
         handler,
         account: account(&shared, &peer),
         older: OlderClient::of(&peer, &shared.allowances),
         peer: shared.callers.enter(peer),
-        outbox: outbox.clone(),
+        outbox,
         running: Arc::default(),
         waiting: FuturesUnordered::new(),
         open: HashMap::new(),
@@ -190,6 +193,25 @@ pub(super) async fn connection<H: Handler>(
         read_at: None,
         tcp_counts: TcpCounts::default(),
     };
+    let Some(home) = home else { return answer_requests(link, side, shown, stopping).await };
+    let task = {
+        let _entered = home.enter();
+        if let Err(error) = link.move_here() {
+            logs::debug!(%remote, %error, "another thread goes on watching a socket for consensus");
+        }
+        spawn("net-consensus", answer_requests(link, side, shown, stopping))
+    };
+    task.await;
+}
+
+/// Serves a connection after its hellos, and closes it.
+async fn answer_requests<H: Handler>(
+    mut link: BufferedLink,
+    mut side: Callee<H>,
+    shown: Option<Shown>,
+    stopping: StopSignal,
+) {
+    let outbox = side.outbox.clone();
     // Dropping `run` loses nothing: all state is in the link.
     let broken = tokio::select! {
         outcome = link.run(&outbox, &mut side) => outcome.err(),

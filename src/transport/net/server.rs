@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::runtime::{Failures, Instant, Tasks};
+use crate::runtime::{Failures, Handle, Instant, Tasks};
 use crate::types::limits::Cost;
 use crate::types::{ClusterId, NodeAddress};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
@@ -95,6 +95,12 @@ pub trait Handler: Send + Sync + 'static {
     #[doc(hidden)]
     fn held_len(&self, request: &Request) -> usize {
         request.meta.len()
+    }
+
+    /// The runtime that serves the connections for consensus. `None`: that of all other connections.
+    #[doc(hidden)]
+    fn consensus_runtime(&self) -> Option<Handle> {
+        None
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -74,6 +75,32 @@ impl Stream {
 }
 
 impl WriteHalf {
+    /// The same socket under a second descriptor, which the current runtime watches.
+    pub(super) fn duplicate(&self) -> io::Result<Stream> {
+        match self {
+            Self::Tcp(half) => {
+                let socket: &TcpStream = half.as_ref();
+                TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into()).map(Stream::Tcp)
+            }
+            Self::Unix(half) => {
+                let socket: &UnixStream = half.as_ref();
+                UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into()).map(Stream::Unix)
+            }
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    /// Drops this half. Unlike a plain drop, that leaves the direction open for a duplicate.
+    pub(super) fn forget(self) {
+        match self {
+            Self::Tcp(half) => half.forget(),
+            Self::Unix(half) => half.forget(),
+            #[cfg(feature = "simulation")]
+            Self::Simulated(_) => {}
+        }
+    }
+
     /// Bytes that were written, and that the peer's kernel has not acknowledged.
     pub(super) fn unacknowledged(&self) -> u64 {
         match self {

@@ -17,6 +17,7 @@ mod buffers;
 pub(crate) mod busy;
 #[doc(hidden)]
 pub mod cache;
+mod consensus;
 pub mod disk;
 mod dns;
 mod failures;
@@ -49,6 +50,8 @@ pub use adaptive_timeout::AdaptiveTimeout;
 pub use addresses::connect_any;
 pub use backoff::Backoff;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
+#[doc(hidden)]
+pub use consensus::{consensus_runtime, for_consensus, set_consensus_runtime};
 pub use dns::look_up;
 pub use failures::Failures;
 #[doc(hidden)]
