@@ -6,12 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
-
+use crate::runtime::Sharded;
 use crate::types::consumers::{ConsumerCounts, ConsumerName, ConsumerReport};
 
-/// So many shards that the threads of a large machine seldom meet.
-const SHARD_COUNT: u8 = 64;
 /// A shard with this many entries counts further threads only by their user. This bounds how many names are
 /// looked up between two reports.
 const THREADS_MAX: usize = 8;
@@ -28,20 +25,10 @@ type Key = (u64, Option<u32>);
 
 /// The counts since the last report.
 #[doc(hidden)]
-#[derive(Debug)]
-pub struct ConsumerMeter {
-    shards: Vec<Shard>,
-}
-
-/// Each shard has its own cache line. The entry without a key is that of the others.
 #[derive(Debug, Default)]
-#[repr(align(128))]
-struct Shard(Mutex<BTreeMap<Option<Key>, Row>>);
-
-impl Default for ConsumerMeter {
-    fn default() -> Self {
-        Self { shards: (0..SHARD_COUNT).map(|_| Shard::default()).collect() }
-    }
+pub struct ConsumerMeter {
+    /// The entry without a key is that of the others.
+    shards: Sharded<BTreeMap<Option<Key>, Row>>,
 }
 
 impl ConsumerMeter {
@@ -54,8 +41,7 @@ impl ConsumerMeter {
         counts: ConsumerCounts,
         name: impl FnOnce(Option<u32>) -> ConsumerName,
     ) {
-        let [low, ..] = (user ^ u64::from(thread.unwrap_or_default())).to_le_bytes();
-        let Shard(shard) = &self.shards[usize::from(low % SHARD_COUNT)];
+        let shard = self.shards.of(user ^ u64::from(thread.unwrap_or_default()));
         let mut entries = shard.lock();
         let mut key = Some((user, thread));
         if entries.len() >= THREADS_MAX && !entries.contains_key(&key) {
@@ -82,7 +68,7 @@ impl ConsumerMeter {
     /// Returns the rows of a report, and begins to count anew. Only the busiest programs are named. The rest
     /// add up for each user, so that a user with many small programs shows too.
     pub(crate) fn take(&self) -> Vec<Row> {
-        let shards = self.shards.iter().map(|Shard(shard)| std::mem::take(&mut *shard.lock()));
+        let shards = self.shards.each().map(|shard| std::mem::take(&mut *shard.lock()));
         let mut rows = ranked(shards.flat_map(BTreeMap::into_values));
         for (name, _) in rows.iter_mut().skip(ConsumerReport::ROWS_MAX / 2) {
             if let ConsumerName::User { program, .. } = name {
@@ -144,7 +130,7 @@ mod tests {
                 user(7, thread)
             });
         }
-        assert_eq!(named, usize::from(SHARD_COUNT) * THREADS_MAX);
+        assert_eq!(named, crate::runtime::SHARD_COUNT * THREADS_MAX);
         let rows = meter.take();
         assert_eq!(rows[0].0, user(7, None));
         assert_eq!(rows.iter().map(|(_, counts)| counts.calls).sum::<u64>(), 10_000);
@@ -156,7 +142,7 @@ mod tests {
         for uid in 0..10_000_u32 {
             meter.add(uid.into(), None, ConsumerCounts::CALL, |_| user(uid, None));
         }
-        assert!(meter.shards.iter().all(|Shard(shard)| shard.lock().len() <= ENTRIES_MAX + 1));
+        assert!(meter.shards.each().all(|shard| shard.lock().len() <= ENTRIES_MAX + 1));
         let rows = meter.take();
         assert_eq!(rows.len(), ConsumerReport::ROWS_MAX);
         assert_eq!(rows[0].0, ConsumerName::Others);

@@ -13,20 +13,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::Common;
 use super::kernel::{KernelCache, PageCache};
 use crate::client::{Client, ClientError};
 use crate::net::Feature;
-use crate::runtime::{self, StopSignal};
+use crate::runtime::{self, SHARD_COUNT, Sharded, StopSignal};
 use crate::types::{Accessed, Attr, FileKind, InodeId, Level, Timestamp, Update};
 
 /// Time between two reports to the cluster.
 const PERIOD: Duration = Duration::from_secs(1);
 /// If an access time is at least this many nanoseconds old, any read renews it.
 const AGE_MAX: i64 = 86_400 * Timestamp::NANOS;
-/// Maximum number of inodes in the table. While the table is full, reads of other inodes set no access time.
+/// Maximum number of inodes in the table. While a shard is full, its other inodes get no access time.
 const INODES_MAX: usize = 1 << 16;
 /// How long the last report may delay the end of a mount.
 const LAST_PATIENCE: Duration = Duration::from_secs(1);
@@ -66,7 +64,7 @@ struct Noted {
 /// The access times that the cluster may not have yet.
 #[derive(Debug, Default)]
 struct PendingReads {
-    table: Mutex<HashMap<InodeId, Noted>>,
+    table: Sharded<HashMap<InodeId, Noted>>,
     /// Held while a batch is on its way.
     sending: tokio::sync::Mutex<()>,
 }
@@ -83,14 +81,14 @@ fn after_read(attr: &Attr, atime: Timestamp, now: Timestamp) -> Option<Timestamp
 impl PendingReads {
     /// The access time of an inode, including reads on this mount that the cluster may not know yet.
     fn of(&self, attr: &Attr) -> Timestamp {
-        let table = self.table.lock();
+        let table = self.table.of(attr.inode.0).lock();
         let noted = table.get(&attr.inode).filter(|noted| noted.read.before == attr.atime);
         noted.map_or(attr.atime, |noted| noted.read.at)
     }
 
     fn note(&self, attr: &Attr, at: Timestamp) {
-        let mut table = self.table.lock();
-        if table.len() < INODES_MAX || table.contains_key(&attr.inode) {
+        let mut table = self.table.of(attr.inode.0).lock();
+        if table.len() < INODES_MAX / SHARD_COUNT || table.contains_key(&attr.inode) {
             let read = Accessed { inode: attr.inode, before: attr.atime, at };
             table.insert(attr.inode, Noted { read, is_sent: false });
         }
@@ -99,7 +97,7 @@ impl PendingReads {
     /// Forgets the reads of an inode whose access time is about to be set. Programs that read a file and then
     /// restore its old access time rely on this.
     async fn forget(&self, inode: InodeId) {
-        let noted = self.table.lock().remove(&inode);
+        let noted = self.table.of(inode.0).lock().remove(&inode);
         if noted.is_some_and(|noted| noted.is_sent) {
             drop(self.sending.lock().await);
         }
@@ -108,14 +106,18 @@ impl PendingReads {
     /// Begins a new period, and forgets the reads that were reported in the previous period. Returns the
     /// inodes whose reads are not reported yet.
     fn unsent(&self) -> Vec<InodeId> {
-        let mut table = self.table.lock();
-        table.retain(|_, noted| !noted.is_sent);
-        table.keys().copied().collect()
+        let mut inodes = Vec::new();
+        for shard in self.table.each() {
+            let mut table = shard.lock();
+            table.retain(|_, noted| !noted.is_sent);
+            inodes.extend(table.keys().copied());
+        }
+        inodes
     }
 
     fn take(&self, inodes: &[InodeId]) -> Vec<Accessed> {
-        let mut table = self.table.lock();
-        let take = |inode| {
+        let take = |inode: &InodeId| {
+            let mut table = self.table.of(inode.0).lock();
             let noted = table.get_mut(inode)?;
             noted.is_sent = true;
             Some(noted.read)
@@ -202,7 +204,7 @@ impl AccessTimes {
             level = %Level::ACCESS_TIMES,
             "reads set no access times until the cluster has this format level"
         );
-        self.pending.table.lock().clear();
+        self.pending.table.each().for_each(|shard| shard.lock().clear());
     }
 
     /// Sends the reads that are not reported yet. If an inode is delegated (write-back), reporting a read

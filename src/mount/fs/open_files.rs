@@ -23,19 +23,19 @@ use super::kernel_inode::{HandedKernelInode, KernelInode, Owner};
 use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
 use crate::fuse::{Caller, Errno};
-use crate::runtime;
+use crate::runtime::{self, Sharded};
 use crate::types::{Cred, InodeId, LockRange};
 
 /// Open files or directories, by the handle that the kernel has for each.
 #[derive(Debug)]
 pub(super) struct Handles<T> {
     next: AtomicU64,
-    open: Mutex<HashMap<u64, Arc<T>>>,
+    open: Sharded<HashMap<u64, Arc<T>>>,
 }
 
 impl<T> Default for Handles<T> {
     fn default() -> Self {
-        Self { next: AtomicU64::new(1), open: Mutex::new(HashMap::new()) }
+        Self { next: AtomicU64::new(1), open: Sharded::default() }
     }
 }
 
@@ -48,65 +48,61 @@ pub(super) struct HandedHandles<H> {
 
 impl<T> Handles<T> {
     pub(super) fn handed<H>(&self, hand: impl Fn(&T) -> Option<H>) -> Option<HandedHandles<H>> {
-        let open = self
-            .open
-            .lock()
-            .iter()
-            .map(|(handle, item)| Some((*handle, hand(item)?)))
-            .collect::<Option<_>>()?;
+        let shards = self.open.lock_all();
+        let items = shards.iter().flat_map(|shard| shard.iter());
+        let open = items.map(|(handle, item)| Some((*handle, hand(item)?))).collect::<Option<_>>()?;
         Some(HandedHandles { next: self.next.load(Ordering::Relaxed), open })
     }
 
     pub(super) fn inherit<H>(&self, handed: HandedHandles<H>, open: impl Fn(H) -> Option<T>) -> Option<()> {
         self.next.store(handed.next, Ordering::Relaxed);
         let items = handed.open.into_iter().map(|(handle, item)| Some((handle, Arc::new(open(item)?))));
-        *self.open.lock() = items.collect::<Option<_>>()?;
+        for (handle, item) in items.collect::<Option<Vec<_>>>()? {
+            self.open.of(handle).lock().insert(handle, item);
+        }
         Some(())
     }
 
     /// Adds `item` and returns its handle.
     pub(super) fn insert(&self, item: T) -> u64 {
         let handle = self.next.fetch_add(1, Ordering::Relaxed);
-        self.open.lock().insert(handle, Arc::new(item));
+        self.open.of(handle).lock().insert(handle, Arc::new(item));
         handle
     }
 
     /// The item with this handle.
     pub(super) fn get(&self, handle: u64) -> Option<Arc<T>> {
-        self.open.lock().get(&handle).cloned()
+        self.open.of(handle).lock().get(&handle).cloned()
     }
 
     /// Removes the item with this handle.
     pub(super) fn remove(&self, handle: u64) -> Option<Arc<T>> {
-        self.open.lock().remove(&handle)
+        self.open.of(handle).lock().remove(&handle)
     }
 
     /// Any item that is wanted, with its handle.
     pub(super) fn find(&self, is_wanted: impl Fn(&T) -> bool) -> Option<(u64, Arc<T>)> {
-        self.open
-            .lock()
-            .iter()
-            .find(|(_, item)| is_wanted(item))
-            .map(|(handle, item)| (*handle, item.clone()))
+        let shards = self.open.lock_all();
+        let (handle, item) =
+            shards.iter().flat_map(|shard| shard.iter()).find(|(_, item)| is_wanted(item))?;
+        Some((*handle, item.clone()))
     }
 
     /// All items that are wanted, with their handles.
     pub(super) fn select(&self, is_wanted: impl Fn(&T) -> bool) -> Vec<(u64, Arc<T>)> {
-        let open = self.open.lock();
-        open.iter()
-            .filter(|(_, item)| is_wanted(item))
-            .map(|(handle, item)| (*handle, item.clone()))
-            .collect()
+        let shards = self.open.lock_all();
+        let items = shards.iter().flat_map(|shard| shard.iter());
+        items.filter(|(_, item)| is_wanted(item)).map(|(handle, item)| (*handle, item.clone())).collect()
     }
 
     /// All open items.
     pub(super) fn all(&self) -> Vec<Arc<T>> {
-        self.open.lock().values().cloned().collect()
+        self.open.lock_all().iter().flat_map(|shard| shard.values()).cloned().collect()
     }
 
     /// Number of open items.
     pub(super) fn len(&self) -> usize {
-        self.open.lock().len()
+        self.open.lock_all().iter().map(|shard| shard.len()).sum()
     }
 }
 
@@ -216,13 +212,13 @@ struct Slot {
 /// The files of open inodes.
 #[derive(Debug, Default)]
 pub(super) struct OpenInodes {
-    slots: Mutex<HashMap<InodeId, Slot>>,
+    slots: Sharded<HashMap<InodeId, Slot>>,
 }
 
 impl OpenInodes {
     /// The file of an inode, for a new opener.
     pub(super) async fn open(&self, client: &Client, inode: InodeId) -> Result<File, ClientError> {
-        if let Some(slot) = self.slots.lock().get_mut(&inode) {
+        if let Some(slot) = self.slots.of(inode.0).lock().get_mut(&inode) {
             slot.opens += 1;
             return Ok(slot.file.clone());
         }
@@ -231,7 +227,7 @@ impl OpenInodes {
 
     /// Registers a new opener of `file`. If the inode already has an open file, that file is used instead.
     pub(super) fn adopt(&self, file: File) -> File {
-        let mut inodes = self.slots.lock();
+        let mut inodes = self.slots.of(file.inode().0).lock();
         let slot = inodes.entry(file.inode()).or_insert_with(|| Slot {
             file,
             opens: 0,
@@ -249,7 +245,7 @@ impl OpenInodes {
     /// Removes an opener. Returns the file if this was the last opener and some writes are unpublished: the
     /// caller must flush the file and then call [`Self::forget_if_closed`].
     pub(super) fn close(&self, inode: InodeId) -> Option<File> {
-        let mut inodes = self.slots.lock();
+        let mut inodes = self.slots.of(inode.0).lock();
         let slot = inodes.get_mut(&inode)?;
         slot.opens = slot.opens.saturating_sub(1);
         if slot.opens > 0 {
@@ -270,7 +266,7 @@ impl OpenInodes {
     /// Keeps the file after its last close, because bytes are still to be stored: new openers share this
     /// `File` until the caller calls [`Self::forget_if_closed`]. False if the file is gone already.
     pub(super) fn keep(&self, inode: InodeId) -> bool {
-        let mut inodes = self.slots.lock();
+        let mut inodes = self.slots.of(inode.0).lock();
         let Some(slot) = inodes.get_mut(&inode) else { return false };
         slot.releases += 1;
         true
@@ -278,7 +274,7 @@ impl OpenInodes {
 
     /// True if any program has the inode open.
     pub(super) fn is_open(&self, inode: InodeId) -> bool {
-        self.slots.lock().get(&inode).is_some_and(|slot| slot.opens > 0)
+        self.slots.of(inode.0).lock().get(&inode).is_some_and(|slot| slot.opens > 0)
     }
 
     /// Notes that a flush after a close has ended. After the last such flush, forgets the file, unless a
@@ -287,7 +283,7 @@ impl OpenInodes {
     /// again.
     #[must_use]
     pub(super) fn forget_if_closed(&self, inode: InodeId) -> Option<File> {
-        let mut inodes = self.slots.lock();
+        let mut inodes = self.slots.of(inode.0).lock();
         let slot = inodes.get_mut(&inode)?;
         if slot.opens == 0 && slot.releases == 1 && !slot.file.overlay().is_empty() {
             return Some(slot.file.clone());
@@ -301,60 +297,62 @@ impl OpenInodes {
 
     /// Locks of the file that are given back late, and closes that are giving locks back.
     pub(super) fn unlocks(&self, inode: InodeId) -> (Arc<LateUnlocks>, Arc<PendingCloses>) {
-        let inodes = self.slots.lock();
+        let inodes = self.slots.of(inode.0).lock();
         inodes.get(&inode).map(|slot| (slot.late_unlocks.clone(), slot.closes.clone())).unwrap_or_default()
     }
 
     /// Notes which owner of an open inode the mount has reported, or is about to report, to the kernel.
     pub(super) fn tell_owner(&self, owner: Owner) {
-        if let Some(slot) = self.slots.lock().get_mut(&owner.inode) {
+        if let Some(slot) = self.slots.of(owner.inode.0).lock().get_mut(&owner.inode) {
             slot.owner.get_or_insert(owner).tell(owner);
         }
     }
 
     /// The owner of an open inode, as the kernel knows it.
     pub(super) fn owner(&self, inode: InodeId) -> Option<Owner> {
-        self.slots.lock().get(&inode)?.owner
+        self.slots.of(inode.0).lock().get(&inode)?.owner
     }
 
     /// What the kernel has of an inode, if that is open.
     pub(super) fn kernel(&self, inode: InodeId) -> Option<Arc<KernelInode>> {
-        self.slots.lock().get(&inode).map(|slot| slot.kernel.clone())
+        self.slots.of(inode.0).lock().get(&inode).map(|slot| slot.kernel.clone())
     }
 
     /// True if the kernel may have bytes that a program wrote to an inode through a mapping.
     pub(super) fn may_be_dirty(&self, inode: InodeId) -> bool {
-        self.slots.lock().get(&inode).is_some_and(|slot| slot.kernel.may_be_dirty())
+        self.slots.of(inode.0).lock().get(&inode).is_some_and(|slot| slot.kernel.may_be_dirty())
     }
 
     /// Notes a write to an inode.
     pub(super) fn wrote(&self, inode: InodeId) {
-        if let Some(slot) = self.slots.lock().get_mut(&inode) {
+        if let Some(slot) = self.slots.of(inode.0).lock().get_mut(&inode) {
             slot.written = true;
         }
     }
 
     /// The file of an open inode.
     pub(super) fn get(&self, inode: InodeId) -> Option<File> {
-        self.slots.lock().get(&inode).map(|slot| slot.file.clone())
+        self.slots.of(inode.0).lock().get(&inode).map(|slot| slot.file.clone())
     }
 
     /// The file of an open inode, if this mount has written to it.
     pub(super) fn written(&self, inode: InodeId) -> Option<File> {
-        self.slots.lock().get(&inode).filter(|slot| slot.written).map(|slot| slot.file.clone())
+        self.slots.of(inode.0).lock().get(&inode).filter(|slot| slot.written).map(|slot| slot.file.clone())
     }
 
     /// The files with unpublished writes that no program has open.
     pub(super) fn left_behind(&self) -> Vec<File> {
-        let inodes = self.slots.lock();
-        let closed = inodes.values().filter(|slot| slot.opens == 0).map(|slot| &slot.file);
+        let shards = self.slots.lock_all();
+        let slots = shards.iter().flat_map(|shard| shard.values());
+        let closed = slots.filter(|slot| slot.opens == 0).map(|slot| &slot.file);
         closed.filter(|file| !file.overlay().is_empty()).cloned().collect()
     }
 
     /// All files with unpublished writes.
     pub(super) fn unpublished(&self) -> Vec<File> {
-        let inodes = self.slots.lock();
-        inodes.values().map(|slot| &slot.file).filter(|f| !f.overlay().is_empty()).cloned().collect()
+        let shards = self.slots.lock_all();
+        let slots = shards.iter().flat_map(|shard| shard.values());
+        slots.map(|slot| &slot.file).filter(|f| !f.overlay().is_empty()).cloned().collect()
     }
 
     /// Called when a task that ran after a close has ended. While nobody has the file open, goes on trying to
@@ -388,13 +386,17 @@ struct HandedInode {
 impl OpenInodes {
     /// True while work goes on that a close or an unlock has left behind.
     pub(super) fn are_closing(&self) -> bool {
-        self.slots.lock().values().any(|slot| slot.releases > 0 || !slot.closes.are_over())
+        let shards = self.slots.lock_all();
+        shards
+            .iter()
+            .flat_map(|shard| shard.values())
+            .any(|slot| slot.releases > 0 || !slot.closes.are_over())
     }
 
     pub(super) fn handed(&self, client: &Client) -> HandedInodes {
         let mut untold = client.unreported_losses();
-        let slots = self.slots.lock();
-        let open = slots.iter().map(|(inode, slot)| {
+        let shards = self.slots.lock_all();
+        let open = shards.iter().flat_map(|shard| shard.iter()).map(|(inode, slot)| {
             let Slot { opens, written, owner, .. } = *slot;
             HandedInode {
                 inode: *inode,
@@ -405,7 +407,7 @@ impl OpenInodes {
                 pages: slot.kernel.handed(),
             }
         });
-        untold.retain(|inode, _| !slots.contains_key(inode));
+        untold.retain(|inode, _| !shards.iter().any(|shard| shard.contains_key(inode)));
         HandedInodes { open: open.collect(), untold }
     }
 
@@ -413,7 +415,7 @@ impl OpenInodes {
         client.inherit_unreported_losses(handed.untold);
         for HandedInode { inode, opens, written, owner, losses, pages } in handed.open {
             self.open(client, inode).await?.inherit_losses(&losses);
-            if let Some(slot) = self.slots.lock().get_mut(&inode) {
+            if let Some(slot) = self.slots.of(inode.0).lock().get_mut(&inode) {
                 slot.opens = opens;
                 slot.written = written;
                 slot.owner = owner;

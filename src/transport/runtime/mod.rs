@@ -32,6 +32,7 @@ mod random;
 mod rounds;
 #[doc(hidden)]
 pub mod scratch;
+mod sharded;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 mod task;
@@ -63,6 +64,8 @@ pub use pace::Pace;
 pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;
+#[doc(hidden)]
+pub use sharded::{SHARD_COUNT, Sharded};
 #[doc(hidden)]
 pub use task::{Boxed, block_in_place};
 pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::client::SLACK;
 use crate::fs::wakeup::Wakeup;
-use crate::runtime::Instant;
+use crate::runtime::{Instant, Sharded};
 
 /// The kernel counts a time to live in ticks of at most this length.
 pub(super) const TICK: Duration = Duration::from_millis(10);
@@ -45,25 +45,16 @@ impl Answer {
     }
 }
 
+/// The answers to some of the threads.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+struct Shard {
     /// By thread: the answer that the thread may not have taken yet.
     untaken: HashMap<u32, Answer>,
     /// Answers that may have been taken late, and when they expire.
     late: Vec<(Answer, Instant)>,
-    /// How often the client has given up inodes.
-    given_up_count: u64,
-    /// False if no answer is outdated.
-    has_outdated: bool,
 }
 
-impl Answers {
-    /// Notes a request. Its thread has taken the previous answer.
-    pub(super) fn arrive(&mut self, thread: u32, node: u64, now: Instant) -> Arrival {
-        self.take(thread, now);
-        Arrival { thread, node, at: now, given_up_count: self.given_up_count }
-    }
-
+impl Shard {
     fn take(&mut self, thread: u32, now: Instant) {
         if let Some(answer) = self.untaken.remove(&thread)
             && now + TICK > answer.arrival.at + SLACK
@@ -73,14 +64,37 @@ impl Answers {
         }
     }
 
+    fn all(&self) -> impl Iterator<Item = &Answer> {
+        self.untaken.values().chain(self.late.iter().map(|(answer, _)| answer))
+    }
+}
+
+/// Requests use this table side by side. Whoever outdates answers has it alone.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    shards: Sharded<Shard>,
+    /// How often the client has given up inodes.
+    given_up_count: u64,
+    /// False if no answer is outdated.
+    has_outdated: bool,
+}
+
+impl Answers {
+    /// Notes a request. Its thread has taken the previous answer.
+    pub(super) fn arrive(&self, thread: u32, node: u64, now: Instant) -> Arrival {
+        self.shards.of(thread.into()).lock().take(thread, now);
+        Arrival { thread, node, at: now, given_up_count: self.given_up_count }
+    }
+
     /// Notes that the answer to a request gives `node` a time to live. False if the answer must give none.
-    pub(super) fn give(&mut self, arrival: Arrival, node: u64, ttl: Duration) -> bool {
+    pub(super) fn give(&self, arrival: Arrival, node: u64, ttl: Duration) -> bool {
         // The client may have given up this very inode after it chose the time to live.
-        if !self.is_undisturbed(arrival) || self.outdated().any(|a| a.arrival.node == node) {
+        if !self.is_undisturbed(arrival) || self.is_any_outdated(|answer| answer.arrival.node == node) {
             return false;
         }
         if arrival.thread != 0 {
-            let answer = self.untaken.entry(arrival.thread).or_insert_with(|| Answer {
+            let mut shard = self.shards.of(arrival.thread.into()).lock();
+            let answer = shard.untaken.entry(arrival.thread).or_insert_with(|| Answer {
                 arrival,
                 children: Vec::new(),
                 ttls: (ttl, ttl),
@@ -102,50 +116,51 @@ impl Answers {
     pub(super) fn give_up(&mut self, is_meant: impl Fn(u64) -> bool) -> Vec<u64> {
         self.given_up_count += 1;
         let mut nodes = Vec::new();
-        for answer in self.untaken.values_mut().chain(self.late.iter_mut().map(|(answer, _)| answer)) {
-            if !answer.is_outdated && answer.nodes().any(&is_meant) {
-                answer.is_outdated = true;
-                self.has_outdated = true;
-                nodes.extend(answer.nodes());
+        for Shard { untaken, late } in self.shards.each_mut() {
+            for answer in untaken.values_mut().chain(late.iter_mut().map(|(answer, _)| answer)) {
+                if !answer.is_outdated && answer.nodes().any(&is_meant) {
+                    answer.is_outdated = true;
+                    self.has_outdated = true;
+                    nodes.extend(answer.nodes());
+                }
             }
         }
         nodes
     }
 
-    fn all(&self) -> impl Iterator<Item = &Answer> {
-        self.untaken.values().chain(self.late.iter().map(|(answer, _)| answer))
-    }
-
-    /// The outdated answers with names. For attributes alone, it is enough that the kernel drops them.
-    fn outdated(&self) -> impl Iterator<Item = &Answer> {
-        let all = self.has_outdated.then(|| self.all());
-        all.into_iter().flatten().filter(|answer| answer.is_outdated && !answer.children.is_empty())
+    /// True if an outdated answer with names is meant. For attributes alone, it is enough that the kernel
+    /// drops them.
+    fn is_any_outdated(&self, is_meant: impl Fn(&Answer) -> bool) -> bool {
+        let counts = |answer: &Answer| answer.is_outdated && !answer.children.is_empty() && is_meant(answer);
+        self.has_outdated && self.shards.each().any(|shard| shard.lock().all().any(counts))
     }
 
     /// True if the caller of a request could go on to use an answer that is wrong by now: a name in the
     /// request's directory, or attributes that the same thread has brought into the kernel.
     pub(super) fn must_wait(&self, request: Arrival) -> bool {
-        self.outdated().any(|Answer { arrival, children, ttls, .. }| {
+        self.is_any_outdated(|Answer { arrival, children, ttls, .. }| {
             let is_own = arrival.thread == request.thread && children.contains(&request.node);
             (is_own || arrival.node == request.node) && request.at >= arrival.at + ttls.0 + SLACK
         })
     }
 
     /// True if some thread may not have taken an answer about `node` yet.
-    pub(super) fn is_untaken(&self, node: u64) -> bool {
-        self.untaken.values().any(|answer| answer.nodes().any(|other| other == node))
+    pub(super) fn is_untaken(&mut self, node: u64) -> bool {
+        let mut untaken = self.shards.each_mut().flat_map(|shard| shard.untaken.values());
+        untaken.any(|answer| answer.nodes().any(|other| other == node))
     }
 
     /// The threads that have been silent for a tick since their answer.
-    pub(super) fn silent(&self, now: Instant) -> Vec<Wakeup> {
-        let wakeups = self.untaken.values().map(|answer| answer.wakeup);
-        wakeups.filter(|wakeup| now >= wakeup.answered + TICK).collect()
+    pub(super) fn silent(&mut self, now: Instant) -> Vec<Wakeup> {
+        let untaken = self.shards.each_mut().flat_map(|shard| shard.untaken.values());
+        untaken.map(|answer| answer.wakeup).filter(|wakeup| now >= wakeup.answered + TICK).collect()
     }
 
     /// Notes the result of a look at a silent thread.
-    pub(super) fn looked(&mut self, wakeup: Wakeup, has_happened: bool, now: Instant) {
-        match self.untaken.get_mut(&wakeup.thread).filter(|a| a.wakeup.answered == wakeup.answered) {
-            Some(_) if has_happened => self.take(wakeup.thread, now),
+    pub(super) fn looked(&self, wakeup: Wakeup, has_happened: bool, now: Instant) {
+        let mut shard = self.shards.of(wakeup.thread.into()).lock();
+        match shard.untaken.get_mut(&wakeup.thread).filter(|a| a.wakeup.answered == wakeup.answered) {
+            Some(_) if has_happened => shard.take(wakeup.thread, now),
             Some(answer) => answer.wakeup = wakeup,
             None => {}
         }
@@ -154,15 +169,19 @@ impl Answers {
     /// Forgets expired answers. Returns the nodes of the requests whose answers outlive their time to live,
     /// and are not outdated yet.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<u64> {
-        self.late.retain(|(_, expiry)| now < *expiry);
-        let has_outdated = self.all().any(|answer| answer.is_outdated);
-        self.has_outdated = has_outdated;
-        let overdue = self.all().filter(|a| !a.is_outdated && now >= a.arrival.at + a.ttls.0);
-        overdue.map(|answer| answer.arrival.node).collect()
+        self.has_outdated = false;
+        let mut nodes = Vec::new();
+        for shard in self.shards.each_mut() {
+            shard.late.retain(|(_, expiry)| now < *expiry);
+            self.has_outdated |= shard.all().any(|answer| answer.is_outdated);
+            let overdue = shard.all().filter(|a| !a.is_outdated && now >= a.arrival.at + a.ttls.0);
+            nodes.extend(overdue.map(|answer| answer.arrival.node));
+        }
+        nodes
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.untaken.is_empty() && self.late.is_empty()
+    pub(super) fn is_empty(&mut self) -> bool {
+        self.shards.each_mut().all(|shard| shard.untaken.is_empty() && shard.late.is_empty())
     }
 }
 

@@ -4,6 +4,7 @@
 //! A barrier after a change of a directory costs the next call a request, so only such an answer causes one.
 //! Holds: in doubt, [`AttrRequests::has_any`] is true.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,14 +17,11 @@ const TAKEN_AFTER: Duration = Duration::from_secs(1);
 const UNKNOWN_THREAD: u32 = 0;
 
 #[derive(Debug, Default)]
-pub(super) struct AttrRequests(Mutex<State>);
-
-#[derive(Debug, Default)]
-struct State {
+pub(super) struct AttrRequests {
     /// Requests without an answer yet.
-    running: usize,
+    running: AtomicUsize,
     /// The time of the latest answer to an unknown thread.
-    answered: Option<Instant>,
+    answered: Mutex<Option<Instant>>,
 }
 
 /// A guard for a request. The request counts as running until the guard is dropped.
@@ -34,24 +32,24 @@ pub(super) struct AttrRequest<'a> {
 
 impl AttrRequests {
     pub(super) fn begin(&self, thread: u32) -> AttrRequest<'_> {
-        self.0.lock().running += 1;
+        self.running.fetch_add(1, Ordering::SeqCst);
         AttrRequest { attr_requests: self, thread }
     }
 
     /// True if such an answer may be on its way.
     pub(super) fn has_any(&self) -> bool {
-        let state = self.0.lock();
-        state.running > 0 || state.answered.is_some_and(|at| at.elapsed() < TAKEN_AFTER)
+        self.running.load(Ordering::SeqCst) > 0
+            || self.answered.lock().is_some_and(|at| at.elapsed() < TAKEN_AFTER)
     }
 }
 
 impl Drop for AttrRequest<'_> {
     fn drop(&mut self) {
-        let mut state = self.attr_requests.0.lock();
-        state.running -= 1;
+        // In this order, `has_any` misses the request at no moment.
         if self.thread == UNKNOWN_THREAD {
-            state.answered = Some(runtime::now());
+            *self.attr_requests.answered.lock() = Some(runtime::now());
         }
+        self.attr_requests.running.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

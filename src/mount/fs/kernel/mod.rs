@@ -40,7 +40,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
@@ -82,7 +82,8 @@ pub(super) struct KernelCache {
     root: InodeId,
     minor: AtomicU32,
     notifier: Notifier,
-    state: Mutex<State>,
+    /// Reads share this lock, and so do lookups and requests for attributes whose answers say nothing new.
+    state: RwLock<State>,
     busy_dirs: BusyDirs,
     has_answers: Notify,
     has_orphans: Notify,
@@ -153,14 +154,14 @@ impl KernelCache {
 
     /// True if the kernel may still use an answer without asking.
     pub(super) fn has_answers(&self) -> bool {
-        let state = self.state.lock();
+        let mut state = self.state.write();
         !state.answers.is_empty() || state.long_ttls.until(runtime::now()).is_some()
     }
 
     /// Gives an entry the long TTL, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a
     /// directory without recent recalls gets more than a tick, so waits for such names are rare.
     pub(super) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         if entry.attr_ttl > TICK
             && state.answers.is_undisturbed(arrival)
             && state.long_ttls.give(arrival.node, entry.inode, runtime::now())
@@ -172,20 +173,20 @@ impl KernelCache {
 
     /// Until when the kernel may have names with the long TTL.
     pub(super) fn long_ttl_until(&self) -> Option<Instant> {
-        self.state.lock().long_ttls.until(runtime::now())
+        self.state.read().long_ttls.until(runtime::now())
     }
 
     /// Until when such a name in `dir` may be wrong, if the client has heard all recalls.
     pub(super) fn outdated_until(&self, dir: u64) -> Option<Instant> {
-        self.state.lock().long_ttls.outdated_until(dir, runtime::now())
+        self.state.read().long_ttls.outdated_until(dir, runtime::now())
     }
 
     pub(super) fn handed(&self) -> HandedNodes {
-        self.state.lock().nodes.handed()
+        self.state.read().nodes.handed()
     }
 
     pub(super) fn inherit(&self, handed: HandedNodes) {
-        self.state.lock().nodes = Nodes::inherit(handed, runtime::now());
+        self.state.write().nodes = Nodes::inherit(handed, runtime::now());
     }
 
     /// The directory that is the root of the mount.
@@ -217,50 +218,58 @@ impl KernelCache {
         let naming = Naming::of(request);
         let target = if let Op::Rename { new_parent, .. } = request.op { Some(new_parent) } else { None };
         let running = (self.busy_dirs.begin(request.inode), target.map(|dir| self.busy_dirs.begin(dir)));
-        let mut state = self.state.lock();
+        let state = self.state.read();
         let arrival = state.answers.arrive(request.caller.pid, request.inode, runtime::now());
-        state.nodes.used(arrival);
+        let must_wait = state.answers.must_wait(arrival);
+        let may_be_next_step = state.nodes.has_moves() || state.unconfirmed.contains_key(&arrival.thread);
+        drop(state);
         match &request.op {
             Op::GetXattr { name, .. } if name == ACCESS_LIST || name == DEFAULT_LIST => {
-                state.nodes.asks_for_list(request.inode);
+                self.state.write().nodes.asks_for_list(request.inode);
             }
-            Op::Releasedir { .. } => state.nodes.count_open(request.inode, -1),
+            Op::Releasedir { .. } => self.state.write().nodes.count_open(request.inode, -1),
             _ => {}
         }
-        let doom = state.unconfirmed.remove(&arrival.thread).and_then(|(lookup, node, error)| {
-            let is_next_step = node == request.inode && matches!(request.op, Op::Getattr { .. });
-            (is_next_step && arrival.at < lookup.at + NEXT_STEP_MAX).then_some(error)
-        });
-        let must_wait = state.answers.must_wait(arrival);
+        let doom = if may_be_next_step { self.follow_lookup(request, arrival) } else { None };
         Call { cache: self, arrival, naming, must_wait, doom, _running: running }
+    }
+
+    /// Notes a request that may follow a lookup of a moved directory, or one that was answered from memory.
+    /// Returns the error with which the request must fail.
+    fn follow_lookup(&self, request: &Request, arrival: Arrival) -> Option<Errno> {
+        let mut state = self.state.write();
+        state.nodes.used(arrival);
+        let (lookup, node, error) = state.unconfirmed.remove(&arrival.thread)?;
+        let is_next_step = node == request.inode && matches!(request.op, Op::Getattr { .. });
+        (is_next_step && arrival.at < lookup.at + NEXT_STEP_MAX).then_some(error)
     }
 
     /// Notes that the kernel has opened a directory.
     pub(super) fn opened_dir(&self, inode: InodeId) {
-        self.state.lock().nodes.count_open(self.number(inode), 1);
+        self.state.write().nodes.count_open(self.number(inode), 1);
     }
 
     /// The owner in the last answer about an inode.
     pub(super) fn owner(&self, inode: InodeId) -> Option<Owner> {
-        self.state.lock().nodes.rights(self.number(inode)).map(|[_, uid, gid]| Owner::noted(inode, uid, gid))
+        self.state.read().nodes.rights(self.number(inode)).map(|[_, uid, gid]| Owner::noted(inode, uid, gid))
     }
 
     /// Gives a file that is being opened the sizes that the kernel may have from before.
     fn opened(&self, inode: InodeId, file: &KernelInode) {
-        let sizes = self.state.lock().nodes.sizes(self.number(inode));
+        let sizes = self.state.read().nodes.sizes(self.number(inode));
         sizes.into_iter().flatten().for_each(|size| file.sizes.add(size));
     }
 
     /// Keeps the size of a file for its next open: the kernel may append then without asking for it.
     pub(super) fn closed(&self, inode: InodeId, file: &KernelInode) {
         let size = file.sizes.all().pop_first();
-        self.state.lock().nodes.closed(self.number(inode), size);
+        self.state.write().nodes.closed(self.number(inode), size);
     }
 
     /// The answer to a lookup that has failed because the cluster is away: the node that the kernel has, with
     /// no attributes. The thread then enters a mount, or asks for the attributes; that request gets `error`.
     fn keep_name(&self, mut lookup: Arrival, name: &Dentry, error: Errno) -> Option<Entry> {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         let node = state.nodes.named(name)?;
         // Nothing is mounted on a symlink, and the kernel follows it without its attributes.
         let attr = state.nodes.last_attr(node).filter(|attr| attr.kind != FileKind::Symlink)?;
@@ -280,7 +289,7 @@ impl KernelCache {
 
     /// Call this before an entry is noted: under a new name, the kernel would keep its access lists.
     fn drop_old_lists(&self, entry: &Entry) {
-        let may_be_old = self.state.lock().nodes.may_have_old_list(entry.inode, entry.attr.ctime);
+        let may_be_old = self.state.read().nodes.may_have_old_list(entry.inode, entry.attr.ctime);
         if may_be_old {
             self.notifier.barrier(entry.inode);
         }
@@ -289,7 +298,7 @@ impl KernelCache {
     /// Notes an entry for a page of a directory. `None` if the page must have only the name.
     pub(super) fn list(&self, arrival: Arrival, name: &[u8], mut entry: Entry) -> Option<Entry> {
         self.drop_old_lists(&entry);
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         if entry.attr.kind == FileKind::Dir {
             // The mount would not learn whether the kernel has moved the directory.
             entry.inode = state.nodes.in_parent(entry.inode, arrival.node).ok()?;
@@ -308,13 +317,36 @@ impl KernelCache {
         }
     }
 
-    fn give(&self, state: &mut State, arrival: Arrival, node: u64, ttl: Duration) -> bool {
+    /// Notes an answer that only repeats what the kernel has been told before. For any other answer, this
+    /// notes nothing and returns `None`.
+    fn repeat(&self, arrival: Arrival, naming: &Naming, answer: &mut Answer) -> Option<()> {
+        match (answer, naming) {
+            (Answer::Entry(entry), Naming::Finds(name)) => {
+                let state = self.state.read();
+                let may_cache = state.nodes.find_again(arrival, name, entry)?;
+                if !may_cache || !self.give(&state, arrival, entry.inode, entry.entry_ttl) {
+                    (entry.entry_ttl, entry.attr_ttl) = Default::default();
+                }
+            }
+            (Answer::Attr { attr, ttl }, _) => {
+                let state = self.state.read();
+                let may_cache = state.nodes.show_again(arrival, arrival.node, attr, !ttl.is_zero())?;
+                if !may_cache || !self.give(&state, arrival, arrival.node, *ttl) {
+                    *ttl = Duration::ZERO;
+                }
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn give(&self, state: &State, arrival: Arrival, node: u64, ttl: Duration) -> bool {
         self.has_answers.notify_one();
         state.long_ttls.outdated_until(node, arrival.at).is_none() && state.answers.give(arrival, node, ttl)
     }
 
     fn rename(&self, thread: u32, names: [Dentry; 2], exchanges: bool) {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         let now = runtime::now();
         let mut outdated = Vec::new();
         let [source, target] = &names;
@@ -330,37 +362,37 @@ impl KernelCache {
 
     /// Notes that the kernel has dropped references to a node.
     pub(super) fn forget(&self, node: u64, count: u64) {
-        self.state.lock().nodes.forget(node, count);
+        self.state.write().nodes.forget(node, count);
     }
 
     /// True if the mount holds an inode for the kernel.
     pub(super) fn has(&self, inode: InodeId) -> bool {
-        self.state.lock().nodes.has(self.number(inode))
+        self.state.read().nodes.has(self.number(inode))
     }
 
     /// The nodes that the kernel may have of the inode with this `st_ino`.
     pub(super) fn possible_nodes(&self, number: u64) -> Vec<u64> {
-        self.state.lock().nodes.possible(number)
+        self.state.read().nodes.possible(number)
     }
 
     /// The `st_ino` of all noted inodes.
     pub(super) fn numbers(&self) -> BTreeSet<u64> {
-        self.state.lock().nodes.numbers()
+        self.state.read().nodes.numbers()
     }
 
     /// The node that the kernel may have under a name.
     pub(super) fn named(&self, name: &Dentry) -> Option<u64> {
-        self.state.lock().nodes.named(name)
+        self.state.read().nodes.named(name)
     }
 
     /// True if one of the [open moves](Nodes::open_moves) is wanted.
     pub(super) fn is_moving(&self, is_wanted: impl Fn(Arrival, MoveAttempt) -> bool) -> bool {
-        self.state.lock().nodes.open_moves().any(|(lookup, attempt)| is_wanted(lookup, *attempt))
+        self.state.write().nodes.open_moves().any(|(lookup, attempt)| is_wanted(lookup, *attempt))
     }
 
     /// Marks the open moves of `thread` into `dir`.
     pub(super) fn mark_moves(&self, thread: u32, dir: u64, mark: MoveAttempt) {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         let own =
             state.nodes.open_moves().filter(|(lookup, _)| (lookup.thread, lookup.node) == (thread, dir));
         own.for_each(|(_, attempt)| *attempt = mark);
@@ -368,41 +400,41 @@ impl KernelCache {
 
     /// See [`Nodes::is_at`].
     pub(super) fn is_at(&self, node: u64, name: &Dentry) -> Option<bool> {
-        self.state.lock().nodes.is_at(node, name)
+        self.state.read().nodes.is_at(node, name)
     }
 
     pub(super) fn last_attr(&self, node: u64) -> Option<Attr> {
-        self.state.lock().nodes.last_attr(node)
+        self.state.read().nodes.last_attr(node)
     }
 
     /// Notes a reference that the kernel gets without [`Call::end`].
     pub(super) fn count(&self, node: u64, attr: &Attr) {
-        self.state.lock().nodes.count(node, attr, runtime::now());
+        self.state.write().nodes.count(node, attr, runtime::now());
     }
 
     /// True if the kernel may have nodes and names that are no longer noted.
     pub(super) fn has_evicted(&self) -> bool {
-        self.state.lock().nodes.has_evicted()
+        self.state.read().nodes.has_evicted()
     }
 
     /// True if that may hold for this name, given that it was made a few minutes ago.
     pub(super) fn has_evicted_lately(&self, name: &Dentry) -> bool {
-        self.state.lock().nodes.evicted_names.may_have(name, runtime::now())
+        self.state.read().nodes.evicted_names.may_have(name, runtime::now())
     }
 
     /// See [`Nodes::unname`].
     pub(super) fn unname(&self, node: u64) {
-        self.state.lock().nodes.unname(node);
+        self.state.write().nodes.unname(node);
     }
 
     /// See [`Nodes::name_again`].
     pub(super) fn name_again(&self, node: u64, name: &Dentry) -> bool {
-        self.state.lock().nodes.name_again(node, name, runtime::now())
+        self.state.write().nodes.name_again(node, name, runtime::now())
     }
 
     /// The `st_ino` of the directory in which the kernel has an inode.
     pub(super) fn parent(&self, number: u64) -> Option<u64> {
-        self.state.lock().nodes.name_of(number).map(|(dir, _)| number_of(dir))
+        self.state.read().nodes.name_of(number).map(|(dir, _)| number_of(dir))
     }
 
     pub(super) fn is_dir(&self, node: u64) -> bool {
@@ -411,31 +443,31 @@ impl KernelCache {
 
     /// True if some thread may not have taken an answer about `node` yet.
     pub(super) fn is_untaken(&self, node: u64) -> bool {
-        self.state.lock().answers.is_untaken(node)
+        self.state.write().answers.is_untaken(node)
     }
 
     /// Follows answers until they have expired; never returns. `is_protected` tells whether the client's
     /// lease or delegation on a node lasts for the given time.
     pub(super) async fn watch_answers(self: Arc<Self>, is_protected: impl Fn(u64, Duration) -> bool) {
         loop {
-            if self.state.lock().answers.is_empty() {
+            if self.state.write().answers.is_empty() {
                 self.has_answers.notified().await;
             }
             runtime::sleep(TICK).await;
-            let silent = self.state.lock().answers.silent(runtime::now());
+            let silent = self.state.write().answers.silent(runtime::now());
             if !silent.is_empty() {
                 let cache = self.clone();
                 // A look that takes longer still notes what it has seen.
                 caller::look(TICK, move || {
                     for mut wakeup in silent {
                         let has_happened = wakeup.has_happened();
-                        cache.state.lock().answers.looked(wakeup, has_happened, runtime::now());
+                        cache.state.read().answers.looked(wakeup, has_happened, runtime::now());
                     }
                     Some(())
                 })
                 .await;
             }
-            let overdue = self.state.lock().answers.expire(runtime::now());
+            let overdue = self.state.write().answers.expire(runtime::now());
             for node in overdue.into_iter().filter(|node| !is_protected(*node, LEASE_MARGIN)) {
                 self.outdate(Some(number_of(node)));
             }
@@ -443,7 +475,7 @@ impl KernelCache {
     }
 
     fn outdate(&self, number: Option<u64>) {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         let mut nodes = state.answers.give_up(|node| number.is_none_or(|meant| meant == number_of(node)));
         nodes.extend(number.map(|number| state.nodes.give_up(number)).unwrap_or_default());
         drop(state);
@@ -453,7 +485,7 @@ impl KernelCache {
     /// Makes the kernel drop the names of orphans that other machines have removed; never returns.
     pub(super) async fn drop_removed_names(self: Arc<Self>) {
         loop {
-            if self.state.lock().orphans.is_empty() {
+            if self.state.read().orphans.is_empty() {
                 self.has_orphans.notified().await;
             }
             self.busy_dirs.reset();
@@ -464,15 +496,15 @@ impl KernelCache {
     }
 
     fn drop_quiet_names(&self) {
-        let orphans = std::mem::take(&mut self.state.lock().orphans);
+        let orphans = std::mem::take(&mut self.state.write().orphans);
         for node in orphans {
-            let names = self.state.lock().nodes.names_of_removed(node);
+            let names = self.state.read().nodes.names_of_removed(node);
             for name in names {
                 if self.busy_dirs.is_quiet(name.0) {
-                    self.state.lock().nodes.name(name.clone(), None, runtime::now());
+                    self.state.write().nodes.name(name.clone(), None, runtime::now());
                     self.notifier.drop_name(name.0, &name.1);
                 } else {
-                    self.state.lock().orphans.insert(node);
+                    self.state.write().orphans.insert(node);
                 }
             }
         }
@@ -488,22 +520,22 @@ impl Kernel for KernelCache {
         // After this call, no request that is under way gives a long TTL.
         self.give_up(inode);
         let dirs =
-            self.state.lock().long_ttls.end_lease(inode.map(|inode| self.number(inode)), runtime::now());
+            self.state.write().long_ttls.end_lease(inode.map(|inode| self.number(inode)), runtime::now());
         BTreeSet::from_iter(dirs).into_iter().for_each(|dir| self.notifier.barrier(dir));
     }
 
     fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
-        let (dir, name) = self.state.lock().nodes.name_of(self.number(inode))?;
+        let (dir, name) = self.state.read().nodes.name_of(self.number(inode))?;
         let dir = if number_of(dir) == Request::ROOT { self.root } else { InodeId(number_of(dir)) };
         Some((dir, Name::new(name).ok()?))
     }
 
     fn knows_any(&self, first: InodeId, last: InodeId) -> bool {
-        (first..=last).contains(&self.root) || self.state.lock().nodes.has_any(first.0, last.0)
+        (first..=last).contains(&self.root) || self.state.read().nodes.has_any(first.0, last.0)
     }
 
     fn holds(&self, orphan: InodeId) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         let nodes = state.nodes.removed(self.number(orphan), runtime::now());
         if !nodes.is_empty() {
             state.orphans.extend(&nodes);
@@ -516,7 +548,7 @@ impl Kernel for KernelCache {
 impl Call<'_> {
     /// Waits until the outdated answers that the caller could use have expired.
     pub(super) async fn pass_outdated(&self) {
-        while self.must_wait && self.cache.state.lock().answers.must_wait(self.arrival) {
+        while self.must_wait && self.cache.state.read().answers.must_wait(self.arrival) {
             runtime::sleep(TICK / 2).await;
         }
     }
@@ -524,6 +556,11 @@ impl Call<'_> {
     /// Notes what the kernel learns from the answer. Chooses its node id, and may take its time to live away.
     pub(super) fn end(self, answer: &mut Result<Answer, Errno>) {
         let Self { cache, arrival, naming, .. } = self;
+        if let Ok(answer) = answer
+            && cache.repeat(arrival, &naming, answer).is_some()
+        {
+            return;
+        }
         if let (Err(error @ (Errno::TIMEDOUT | Errno::IO)), Naming::Finds(name)) = (&*answer, &naming)
             && let Some(entry) = cache.keep_name(arrival, name, *error)
         {
@@ -533,7 +570,7 @@ impl Call<'_> {
         match (answer, naming) {
             (Ok(Answer::Entry(entry) | Answer::Create(entry, _)), naming) => {
                 cache.drop_old_lists(entry);
-                let mut state = cache.state.lock();
+                let mut state = cache.state.write();
                 if entry.attr.kind == FileKind::Dir {
                     entry.inode = match (&naming, state.nodes.in_parent(entry.inode, arrival.node)) {
                         (Naming::Dots, _) if entry.inode == number_of(arrival.node) => arrival.node,
@@ -553,24 +590,24 @@ impl Call<'_> {
                 };
             }
             (Ok(Answer::Attr { attr, ttl }), _) => {
-                let mut state = cache.state.lock();
+                let mut state = cache.state.write();
                 if !state.nodes.show(arrival, arrival.node, attr, !ttl.is_zero())
-                    || !cache.give(&mut state, arrival, arrival.node, *ttl)
+                    || !cache.give(&state, arrival, arrival.node, *ttl)
                 {
                     *ttl = Duration::ZERO;
                 }
             }
             (Err(Errno::NOENT), Naming::Finds(name)) => {
-                cache.state.lock().nodes.miss(name, arrival.at);
+                cache.state.write().nodes.miss(name, arrival.at);
             }
             (Ok(_), Naming::Removes(name)) => {
-                let nodes = &mut cache.state.lock().nodes;
+                let nodes = &mut cache.state.write().nodes;
                 nodes.end(&name);
                 nodes.name(name, None, runtime::now());
             }
             (Ok(_), Naming::Renames { names, exchanges }) => {
                 if !exchanges {
-                    cache.state.lock().nodes.end(&names[1]);
+                    cache.state.write().nodes.end(&names[1]);
                 }
                 cache.rename(arrival.thread, names, exchanges);
             }

@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::answers::Arrival;
 use super::evicted_names::{self, EvictedNames};
 use crate::fs::wakeup::STARVED_MAX;
-use crate::fuse::{Attr, Request};
+use crate::fuse::{Attr, Entry, Request};
 use crate::runtime::Instant;
 use crate::types::{FileKind, Timestamp};
 
@@ -46,7 +47,7 @@ const fn key(node: u64) -> u64 {
 
 #[derive(Debug)]
 struct Node {
-    reference_count: u64,
+    uses: Mutex<Uses>,
     is_file: bool,
     /// Mode, owner and group in the last answer.
     rights: [u32; 3],
@@ -54,12 +55,30 @@ struct Node {
     /// The directory in which the kernel has this node; matters only for directories.
     parent: Option<u64>,
     names: Vec<Dentry>,
+    /// When the cluster first asked whether the kernel holds this orphan.
+    removed: Option<Instant>,
+}
+
+/// The fields of a node that each answer changes, even one that says nothing new.
+#[derive(Debug)]
+struct Uses {
+    reference_count: u64,
     /// When the last answer was given.
     shown: Instant,
     /// True if an answer has had a time to live since the client last gave the inode up.
     is_cached: bool,
-    /// When the cluster first asked whether the kernel holds this orphan.
-    removed: Option<Instant>,
+}
+
+impl Node {
+    fn shown(&self) -> Instant {
+        self.uses.lock().shown
+    }
+
+    fn note_shown(&self, at: Instant, may_cache: bool) {
+        let mut uses = self.uses.lock();
+        uses.is_cached = may_cache || (uses.is_cached && at < uses.shown + STARVED_MAX);
+        uses.shown = at;
+    }
 }
 
 /// The fields of a node that the program of an earlier release does not hand over.
@@ -102,7 +121,7 @@ struct Move {
 pub(super) struct Nodes {
     nodes: BTreeMap<u64, Node>,
     /// The node of each name, and since when that is known. Lookups may overtake changes.
-    names: HashMap<Dentry, (u64, Instant)>,
+    names: HashMap<Dentry, (u64, Mutex<Instant>)>,
     moves: Vec<Move>,
     /// Orphans that the kernel has kept without a name.
     held: BTreeSet<u64>,
@@ -140,7 +159,7 @@ impl Nodes {
     pub(super) fn in_parent(&self, number: u64, parent: u64) -> Result<u64, u64> {
         let is_here = |node: &Node| node.parent.is_none_or(|known| known == parent);
         let alive = self.all_of(number).filter(|(_, node)| !node.more.is_dead);
-        match alive.max_by_key(|(_, node)| (is_here(node), node.shown)) {
+        match alive.max_by_key(|(_, node)| (is_here(node), node.shown())) {
             Some((id, node)) if is_here(node) => Ok(id),
             Some((id, _)) => Err(id),
             None if self.has(number) => Ok(self.unused_id(number)),
@@ -194,6 +213,11 @@ impl Nodes {
         })
     }
 
+    /// False if [`Nodes::used`] has nothing to do.
+    pub(super) const fn has_moves(&self) -> bool {
+        !self.moves.is_empty()
+    }
+
     /// Notes a request. A thread that uses a moved directory proves that the kernel has moved it.
     pub(super) fn used(&mut self, request: Arrival) {
         self.moves.retain(|Move { lookup, node, has_failed, .. }| {
@@ -217,23 +241,21 @@ impl Nodes {
         }
         self.has_second_nodes |= id != number_of(id);
         let node = self.nodes.entry(key(id)).or_insert_with(|| Node {
-            reference_count: 0,
+            uses: Mutex::new(Uses { reference_count: 0, shown: now, is_cached: false }),
             is_file,
             rights: [attr.mode, attr.uid, attr.gid],
             more: More { lacks_lists: true, ..More::default() },
             parent: None,
             names: Vec::new(),
-            shown: now,
-            is_cached: false,
             removed: None,
         });
-        node.reference_count += 1;
+        node.uses.get_mut().reference_count += 1;
     }
 
     fn evict(&mut self, now: Instant) {
         let rank = |(key, node): (&u64, &Node)| {
             let is_needed = node.removed.is_some() || key & 0xff != 0 || node.more.open_count > 0;
-            (is_needed, !node.is_file, node.shown, key.rotate_right(8))
+            (is_needed, !node.is_file, node.shown(), key.rotate_right(8))
         };
         let mut ranks: Vec<_> = self.nodes.iter().map(rank).collect();
         let half = ranks.len() / 2;
@@ -271,7 +293,7 @@ impl Nodes {
 
     /// Mode, owner and group in the last answer about an inode.
     pub(super) fn rights(&self, number: u64) -> Option<[u32; 3]> {
-        self.all_of(number).max_by_key(|(_, node)| node.shown).map(|(_, node)| node.rights)
+        self.all_of(number).max_by_key(|(_, node)| node.shown()).map(|(_, node)| node.rights)
     }
 
     /// The sizes that the kernel may have for a file that is not open.
@@ -319,8 +341,9 @@ impl Nodes {
     /// Notes that the kernel has dropped references to a node.
     pub(super) fn forget(&mut self, id: u64, count: u64) {
         let Some(node) = self.nodes.get_mut(&key(id)) else { return };
-        node.reference_count = node.reference_count.saturating_sub(count);
-        if node.reference_count == 0 {
+        let uses = node.uses.get_mut();
+        uses.reference_count = uses.reference_count.saturating_sub(count);
+        if uses.reference_count == 0 {
             for name in &node.names {
                 self.names.remove(name);
             }
@@ -340,23 +363,63 @@ impl Nodes {
         if id == Request::ROOT && !self.has(id) {
             self.count(id, &Attr { mode: 0, ..attr.clone() }, request.at);
         }
-        let is_single = |id| !self.has_second_nodes || self.all_of(id).nth(1).is_none();
-        let may_cache = has_ttl && is_single(id) && is_single(request.node);
+        let may_cache = has_ttl && self.are_single(request, id);
         let Some(node) = self.nodes.get_mut(&key(id)) else { return may_cache };
         let rights = [attr.mode, attr.uid, attr.gid];
         let may_cache = std::mem::replace(&mut node.rights, rights) == rights && may_cache;
-        node.is_cached = may_cache || (node.is_cached && request.at < node.shown + STARVED_MAX);
-        node.shown = request.at;
+        node.note_shown(request.at, may_cache);
         node.more.last = Some((attr.kind, attr.size, attr.ctime));
         node.more.closed_size = None;
         may_cache
+    }
+
+    /// True if neither the node `id` nor that of the request has a second node.
+    fn are_single(&self, request: Arrival, id: u64) -> bool {
+        !self.has_second_nodes || [id, request.node].iter().all(|id| self.all_of(*id).nth(1).is_none())
+    }
+
+    /// The node `id`, if its last answer had the same attributes.
+    fn unchanged(&self, id: u64, attr: &Attr) -> Option<&Node> {
+        self.nodes.get(&key(id)).filter(|Node { rights, more, .. }| {
+            *rights == [attr.mode, attr.uid, attr.gid]
+                && more.last == Some((attr.kind, attr.size, attr.ctime))
+                && more.closed_size.is_none()
+        })
+    }
+
+    /// As [`Nodes::show`], for attributes that the node has had before. For others, this notes nothing and
+    /// returns `None`.
+    pub(super) fn show_again(&self, request: Arrival, id: u64, attr: &Attr, has_ttl: bool) -> Option<bool> {
+        let node = self.unchanged(id, attr)?;
+        let may_cache = has_ttl && self.are_single(request, id);
+        node.note_shown(request.at, may_cache);
+        Some(may_cache)
+    }
+
+    /// As [`Nodes::show_again`], for a lookup that has found a node under a name that is noted already. This
+    /// also does the work of [`Nodes::count`] and [`Nodes::name`].
+    pub(super) fn find_again(&self, lookup: Arrival, name: &Dentry, entry: &Entry) -> Option<bool> {
+        let id = entry.inode;
+        let (known, since) = self.names.get(name)?;
+        let has_moved = entry.attr.kind == FileKind::Dir && self.in_parent(id, lookup.node) != Ok(id);
+        if *known != id || has_moved || self.misses.contains(name) {
+            return None;
+        }
+        let node = self.nodes.get(&key(id))?;
+        let may_cache = self.show_again(lookup, id, &entry.attr, !entry.entry_ttl.is_zero())?;
+        node.uses.lock().reference_count += 1;
+        let mut since = since.lock();
+        *since = lookup.at.max(*since);
+        Some(may_cache)
     }
 
     /// Notes that the client gives an inode up. Returns its nodes that have had a time to live.
     pub(super) fn give_up(&mut self, number: u64) -> Vec<u64> {
         let nodes = self.nodes.range_mut(key(number)..=key(number) | 0xff);
         nodes
-            .filter_map(|(key, node)| std::mem::take(&mut node.is_cached).then(|| key.rotate_right(8)))
+            .filter_map(|(key, node)| {
+                std::mem::take(&mut node.uses.get_mut().is_cached).then(|| key.rotate_right(8))
+            })
             .collect()
     }
 
@@ -364,8 +427,8 @@ impl Nodes {
     /// name.
     pub(super) fn name(&mut self, name: Dentry, id: Option<u64>, at: Instant) -> Option<u64> {
         self.misses.remove(&name);
-        let before = match self.names.get_mut(&name) {
-            Some((known, since)) if Some(*known) == id || *since > at => {
+        let before = match self.names.get_mut(&name).map(|(known, since)| (*known, since.get_mut())) {
+            Some((known, since)) if Some(known) == id || *since > at => {
                 *since = at.max(*since);
                 return None;
             }
@@ -383,7 +446,7 @@ impl Nodes {
             node.removed = None;
             node.names.reserve_exact(1);
             node.names.push(name.clone());
-            self.names.insert(name, (id, at));
+            self.names.insert(name, (id, Mutex::new(at)));
         }
         before
     }
@@ -402,7 +465,8 @@ impl Nodes {
     /// is found under another one. `None` if that move may have failed.
     pub(super) fn is_at(&self, id: u64, name: &Dentry) -> Option<bool> {
         let node = self.nodes.get(&key(id))?;
-        let latest = node.names.iter().max_by_key(|name| self.names.get(*name).map(|(_, since)| *since))?;
+        let latest =
+            node.names.iter().max_by_key(|name| self.names.get(*name).map(|(_, since)| *since.lock()))?;
         if node.is_file { Some(true) } else { (node.parent == Some(latest.0)).then_some(latest == name) }
     }
 
@@ -523,7 +587,8 @@ struct HandedNode {
 impl Nodes {
     pub(super) fn handed(&self) -> HandedNodes {
         let nodes = self.nodes.iter().map(|(key, node)| {
-            let Node { reference_count, is_file, rights, more, parent, .. } = *node;
+            let Node { is_file, rights, more, parent, .. } = *node;
+            let reference_count = node.uses.lock().reference_count;
             HandedNode {
                 id: key.rotate_right(8),
                 reference_count,
@@ -544,18 +609,9 @@ impl Nodes {
         all.evicted_names.unknown_at = all.has_evicted().then_some(now);
         all.has_lost_lists = handed.has_lost_lists.unwrap_or(handed.evicted_max > 0);
         for HandedNode { id, reference_count, is_file, rights, more, parent, names } in handed.nodes {
-            all.names.extend(names.iter().map(|name| (name.clone(), (id, now))));
-            let node = Node {
-                reference_count,
-                is_file,
-                rights,
-                more,
-                parent,
-                names,
-                shown: now,
-                is_cached: true,
-                removed: None,
-            };
+            all.names.extend(names.iter().map(|name| (name.clone(), (id, Mutex::new(now)))));
+            let uses = Mutex::new(Uses { reference_count, shown: now, is_cached: true });
+            let node = Node { uses, is_file, rights, more, parent, names, removed: None };
             all.has_second_nodes |= id != number_of(id);
             all.nodes.insert(key(id), node);
         }

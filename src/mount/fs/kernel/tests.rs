@@ -68,13 +68,48 @@ async fn the_owner_of_an_open_directory_outlives_a_full_table_and_a_replacement(
     }
     cache.opened_dir(InodeId(5));
     let Answer::Entry(Entry { attr, .. }) = entry(0, FileKind::Dir) else { unreachable!() };
-    (10..).take(nodes::NODES_MAX).for_each(|id| cache.state.lock().nodes.count(id, &attr, runtime::now()));
+    (10..).take(nodes::NODES_MAX).for_each(|id| cache.state.write().nodes.count(id, &attr, runtime::now()));
     let next = KernelCache::new(InodeId(1), Notifier::default());
     next.inherit(cache.handed());
     assert_eq!(
         [5, 6].map(|inode| next.owner(InodeId(inode))),
         [Some(Owner::noted(InodeId(5), 33, 34)), None]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_and_repeated_lookups_run_side_by_side_and_still_count() {
+    let cache = Arc::new(KernelCache::new(InodeId(1), Notifier::default()));
+    look_up(&cache, "file", Ok(entry(5, FileKind::File))).unwrap();
+    let (done, has_finished) = std::sync::mpsc::channel();
+    let other_request = cache.state.read();
+    let shared = cache.clone();
+    std::thread::spawn(move || {
+        let read = Op::Read { handle: 1, offset: 0, len: 1, flags: 0, lock_owner: None };
+        shared.begin(&request(7, 5, read)).end(&mut Ok(Answer::Data(Vec::new())));
+        done.send(look_up(&shared, "file", Ok(entry(5, FileKind::File)))).unwrap();
+    });
+    let answer = has_finished.recv_timeout(Duration::from_secs(50)).unwrap();
+    drop(other_request);
+    assert_eq!(answer, Ok(entry(5, FileKind::File)));
+    assert!(cache.is_untaken(5));
+    cache.forget(5, 1);
+    assert!(cache.has(InodeId(5)), "the kernel has two references");
+    cache.forget(5, 1);
+    assert!(!cache.has(InodeId(5)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_with_new_rights_is_no_repetition() {
+    let cache = KernelCache::new(InodeId(1), Notifier::default());
+    look_up(&cache, "file", Ok(entry(5, FileKind::File))).unwrap();
+    let Answer::Entry(mut changed) = entry(5, FileKind::File) else { unreachable!() };
+    changed.attr.uid = 35;
+    let Ok(Answer::Entry(given)) = look_up(&cache, "file", Ok(Answer::Entry(changed))) else {
+        panic!("lost")
+    };
+    assert!(given.entry_ttl.is_zero());
+    assert_eq!(cache.owner(InodeId(5)), Some(Owner::noted(InodeId(5), 35, 34)));
 }
 
 /// The notification would wait for the lock of the directory, which the caller of a request may hold.
