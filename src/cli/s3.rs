@@ -20,6 +20,9 @@ use crate::types::Name;
 
 /// The pause between two looks at a cluster that is not in use yet.
 const LOOK_GAP: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// A gateway has a connection to each metadata server for every two threads, up to this many. With more,
+/// fewer requests would share a write.
+const CHANNELS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Parser)]
 #[command(after_help = "\
@@ -133,6 +136,8 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
         memory_max: memory / 4 * 3,
         read_ahead_max: memory / 4,
         blocks_in_flight: 4,
+        // One task serves each connection, at both ends.
+        channel_count: runtime::Handle::current().metrics().num_workers().div_ceil(2).min(CHANNELS_MAX),
         ..ClientOptions::default()
     };
     let client = connect_as(global, "s3", options).await?;

@@ -64,7 +64,7 @@ pub(crate) struct MountArgs {
     #[arg(long, value_name = "TRANSPORT")]
     transport: Option<Transport>,
     /// Memory limit for file data buffers, such as 512M. Cached names, the write-back log and io_uring take
-    /// more memory [default: 256M, and a cache of up to a quarter of the memory]
+    /// more memory [default: 256M, more on large machines, and a cache of up to a quarter of the memory]
     #[arg(long, value_name = "SIZE", value_parser = options::size)]
     memory: Option<usize>,
     /// Fail a call after this many seconds without progress. A slow transfer may take longer [default: 30]

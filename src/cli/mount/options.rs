@@ -20,6 +20,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default limit for buffers of file data, in bytes.
 const MEMORY: usize = 256 << 20;
+/// A large machine has this much for each processor instead, so that each can keep a stream going.
+const MEMORY_OF_PROCESSOR: usize = 32 << 20;
 /// The largest value that is accepted for `list_ttl` and `call_window`. Neither option has an effect.
 const MILLISECONDS_MAX: Duration = Duration::from_secs(600);
 
@@ -30,7 +32,9 @@ const MEMORY_MIN: usize = 32 << 20;
 
 /// The default limit for buffers on this machine.
 pub(super) fn memory() -> usize {
-    crate::config::resources::share(MEMORY, 4).max(MEMORY_MIN)
+    let of_processors = crate::runtime::processor_count().saturating_mul(MEMORY_OF_PROCESSOR);
+    let grown = crate::config::resources::share(of_processors, 32);
+    crate::config::resources::share(MEMORY, 4).max(grown).max(MEMORY_MIN)
 }
 
 /// The options given with `-o`.

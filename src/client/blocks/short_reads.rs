@@ -5,6 +5,7 @@
 //! Holds: a connection over TCP exists only while it carries many reads, and no read waits for its handshake.
 //! So the rate of a server bounds the further connections of all its clients.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,10 +17,6 @@ use crate::runtime::{self, RuntimeId, Task, current_runtime};
 use crate::types::{NodeAddress, SECTOR_LEN};
 use crate::wire::message::DataRequest;
 use crate::wire::{Class, Hello};
-
-/// Maximum number of connections for short reads to one server. Each async runtime gets one; once the limit
-/// is reached, further runtimes use the main connection.
-const CHANNELS_MAX: usize = 16;
 
 /// A runtime gets a connection over TCP with this many reads in one [`PERIOD`], and loses it after a period
 /// with fewer. They save about as much time as a handshake takes.
@@ -35,13 +32,12 @@ pub(super) struct ShortReads {
     options: ChannelOptions,
     /// The runtime of the client, which has the main connection.
     home: RuntimeId,
-    lanes: Arc<Mutex<Vec<Lane>>>,
+    lanes: Arc<Mutex<HashMap<RuntimeId, Lane>>>,
 }
 
 /// The short reads of one runtime.
 #[derive(Debug)]
 struct Lane {
-    runtime: RuntimeId,
     /// The reads of this period.
     read_count: u32,
     channel: Option<Channel>,
@@ -68,13 +64,13 @@ impl ShortReads {
             return None;
         }
         let mut lanes = self.lanes.lock();
-        lanes.retain(|lane| !lane.closer.is_finished());
-        if lanes.len() < CHANNELS_MAX && lanes.iter().all(|lane| lane.runtime != here) {
+        if lanes.get(&here).is_none_or(|lane| lane.closer.is_finished()) {
+            lanes.retain(|_, lane| !lane.closer.is_finished());
             let closing = close_when_quiet(Arc::downgrade(&self.lanes), is_local);
             let closer = runtime::spawn("client-short-reads", closing);
-            lanes.push(Lane { runtime: here, read_count: 0, channel: None, closer });
+            lanes.insert(here, Lane { read_count: 0, channel: None, closer });
         }
-        let lane = lanes.iter_mut().find(|lane| lane.runtime == here)?;
+        let lane = lanes.get_mut(&here)?;
         lane.read_count = lane.read_count.saturating_add(1);
         if lane.channel.is_none() && (is_local || lane.read_count >= READS_MIN) {
             let channel =
@@ -90,13 +86,13 @@ impl ShortReads {
 
     /// True if [`Channel::is_receiving`] holds for any connection.
     pub(super) fn is_receiving(&self, moment: Duration) -> bool {
-        self.lanes.lock().iter().filter_map(|lane| lane.channel.as_ref()).any(|c| c.is_receiving(moment))
+        self.lanes.lock().values().filter_map(|lane| lane.channel.as_ref()).any(|c| c.is_receiving(moment))
     }
 }
 
 /// Removes the lane of this runtime after a period with few reads, or without a connection. A local lane
 /// stays, because the first read after each pause would wait for a handshake.
-async fn close_when_quiet(lanes: Weak<Mutex<Vec<Lane>>>, is_local: bool) {
+async fn close_when_quiet(lanes: Weak<Mutex<HashMap<RuntimeId, Lane>>>, is_local: bool) {
     if is_local {
         std::future::pending::<()>().await;
     }
@@ -104,15 +100,16 @@ async fn close_when_quiet(lanes: Weak<Mutex<Vec<Lane>>>, is_local: bool) {
         runtime::sleep(PERIOD).await;
         let Some(lanes) = lanes.upgrade() else { return };
         let mut lanes = lanes.lock();
-        let Some(index) = lanes.iter().position(|lane| lane.runtime == current_runtime()) else { return };
-        let read_count = std::mem::take(&mut lanes[index].read_count);
+        let Some(mut lane) = lanes.remove(&current_runtime()) else { return };
+        let read_count = std::mem::take(&mut lane.read_count);
         let is_used = |channel: &Channel| {
             channel.is_connected() && (read_count >= READS_MIN || channel.in_flight() > 0)
         };
-        if !lanes[index].channel.as_ref().is_some_and(is_used) {
-            lanes.swap_remove(index).closer.detach();
+        if !lane.channel.as_ref().is_some_and(is_used) {
+            lane.closer.detach();
             return;
         }
+        lanes.insert(current_runtime(), lane);
     }
 }
 
@@ -125,7 +122,7 @@ mod tests {
     use crate::wire::Role;
 
     #[test]
-    fn each_other_runtime_gets_one_connection_for_short_reads_up_to_the_limit() {
+    fn each_other_runtime_gets_one_connection_for_short_reads() {
         let id = BlockId { session: SessionId(1), index: 1 };
         let block = BlockRef { id, group: GroupId(1), len: 1 << 20, checksum: Checksum(0) };
         let home = Local::new().unwrap();
@@ -138,13 +135,13 @@ mod tests {
             runtime.run(async { reads.channel_for(&request, &address, true).is_some() })
         };
         assert!(!has_channel(&home, 1));
-        let mut others: Vec<_> = (0..CHANNELS_MAX).map(|_| Local::new().unwrap()).collect();
+        let mut others: Vec<_> = (0..20).map(|_| Local::new().unwrap()).collect();
         assert!(!has_channel(&others[0], SECTOR_LEN + 1));
         assert!(others.iter().chain(&others).all(|runtime| has_channel(runtime, SECTOR_LEN)));
-        let late = Local::new().unwrap();
-        assert!(!has_channel(&late, 1));
         others.pop();
-        assert!(has_channel(&late, 1), "the connection of an ended runtime is dropped");
+        let late = Local::new().unwrap();
+        assert!(has_channel(&late, 1));
+        assert_eq!(reads.lanes.lock().len(), 20, "the connection of an ended runtime is dropped");
     }
 
     #[test]
@@ -161,7 +158,7 @@ mod tests {
             let has_channel = || reads.channel_for(&request, &address, false).is_some();
             for count in 1..=READS_MIN {
                 assert!(!has_channel(), "no read waits for the handshake");
-                assert_eq!(reads.lanes.lock()[0].channel.is_some(), count == READS_MIN);
+                assert_eq!(reads.lanes.lock()[&current_runtime()].channel.is_some(), count == READS_MIN);
             }
             while !(0..READS_MIN).any(|_| has_channel()) {
                 runtime::sleep(PERIOD / 50).await;

@@ -75,7 +75,8 @@ pub struct Options {
     pub sync: bool,
     /// Longest read and write in bytes. Default: 1 MiB, the kernel's limit unless it is configured otherwise.
     pub io_len_max: u32,
-    /// Maximum number of background requests (read-ahead, write-back) in flight. Default: 64.
+    /// Maximum number of background requests (read-ahead, write-back, asynchronous I/O) in flight. Default:
+    /// 16 for each processor, but at least 64, and at most half the default of `ring_depth`.
     pub background_max: u16,
     /// How far the kernel reads ahead, in KiB. Default: 128, because each fault in a mapping fetches this
     /// much, and the client reads further ahead by itself. Only root can set it.
@@ -158,7 +159,9 @@ impl Default for Options {
             follow_symlinks: true,
             sync: false,
             io_len_max: 1 << 20,
-            background_max: 64,
+            background_max: u16::try_from(16 * crate::runtime::processor_count())
+                .unwrap_or(u16::MAX)
+                .clamp(64, 512),
             read_ahead_kb: 128,
             writeback_cache: false,
             direct_io: None,
