@@ -109,7 +109,7 @@ impl Transfers {
         if range.start / PAGE_LEN != range.end.saturating_sub(1) / PAGE_LEN {
             return None;
         }
-        let next = self.fetches.lock().next(&block, range.start);
+        let next = self.fetches.read().next(&block, range.start);
         if next.is_some_and(|fetch| fetch.range.start < range.end) {
             return None;
         }
@@ -163,7 +163,7 @@ impl Transfers {
         is_use: bool,
         start: impl Fn(BlockPart) -> Option<Fetch>,
     ) -> Vec<Gathered> {
-        let mut fetches = self.fetches.lock();
+        let mut fetches = self.fetches.write();
         let used_unit = is_use.then_some(manner.unit);
         let mut found = Vec::from_iter(parts.iter().map(|part| self.find(&fetches, part.clone(), used_unit)));
         let mut missing = Vec::new();

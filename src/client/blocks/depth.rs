@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
 use crate::runtime::{self, Throughput};
 use crate::types::BLOCK_LEN_MAX;
@@ -20,24 +20,24 @@ const OF_THREAD_MAX: usize = 2;
 
 /// Once it may grow: the rate, and the most blocks that the threads can use.
 #[derive(Debug, Default)]
-pub(super) struct Depth(OnceLock<(Mutex<Throughput>, usize)>);
+pub(super) struct Depth(OnceLock<(RwLock<Throughput>, usize)>);
 
 impl Depth {
     pub(super) fn allow_growth(&self, thread_count: usize) {
-        self.0.get_or_init(|| (Mutex::default(), OF_THREAD_MAX * thread_count));
+        self.0.get_or_init(|| (RwLock::default(), OF_THREAD_MAX * thread_count));
     }
 
     /// Notes that `len` bytes have arrived.
     pub(super) fn moved(&self, len: u32) {
         if let Some((throughput, _)) = self.0.get() {
-            throughput.lock().note(len.into(), runtime::now());
+            throughput.write().note(len.into(), runtime::now());
         }
     }
 
     /// At least `usual`. It grows up to half of `memory`, so that other files find room.
     pub(super) fn get(&self, usual: usize, memory: usize, triples: impl FnOnce() -> usize) -> usize {
         let Some((throughput, usable)) = self.0.get() else { return usual };
-        let rate = throughput.lock().rate(runtime::now());
+        let rate = throughput.read().rate(runtime::now());
         let wanted = usize::try_from(rate / RATE_EACH).unwrap_or(usize::MAX).min(*usable);
         if wanted <= usual {
             return usual;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
 
 use super::backlog::{Backlog, BacklogEntry};
@@ -53,7 +53,7 @@ pub(crate) struct Transfers {
     /// The long reads, and the long blocks that are sent whole.
     pub(super) inbound: LinkShare,
     pub(super) outbound: LinkShare,
-    pub(super) fetches: Mutex<Fetches>,
+    pub(super) fetches: RwLock<Fetches>,
     pub(super) nearby: Nearby,
     /// When a read first had to wait for the search for the client's site.
     pub(super) site_awaited_since: OnceLock<Instant>,
@@ -87,7 +87,7 @@ impl Transfers {
             sharers: Sharers::default(),
             inbound: LinkShare::default(),
             outbound: LinkShare::default(),
-            fetches: Mutex::default(),
+            fetches: RwLock::default(),
             nearby: Nearby::default(),
             site_awaited_since: OnceLock::new(),
             sectors: SectorCache::new(options.cache_max),

@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
 use super::channel::Channel;
 use crate::runtime::{self, Instant};
@@ -88,7 +88,7 @@ pub struct Capabilities {
     /// The cluster works at this level or a higher one; 0 if nothing is known.
     reached: AtomicU16,
     /// The last refusal of each feature.
-    refusals: Mutex<BTreeMap<Feature, (Instant, Option<Lack>)>>,
+    refusals: RwLock<BTreeMap<Feature, (Instant, Option<Lack>)>>,
 }
 
 impl Capabilities {
@@ -134,7 +134,7 @@ impl Capabilities {
 
     /// False if `feature` was refused lately.
     pub fn offers(&self, feature: Feature) -> bool {
-        self.refusals.lock().get(&feature).is_none_or(|(at, _)| runtime::now() >= *at + Self::MEMORY)
+        self.refusals.read().get(&feature).is_none_or(|(at, _)| runtime::now() >= *at + Self::MEMORY)
     }
 
     /// As [`Self::is_lacking`], and remembers that the servers lack `feature`.
@@ -152,12 +152,12 @@ impl Capabilities {
         if let Some(Lack::Level { active, .. }) = lack {
             self.note_level(active);
         }
-        self.refusals.lock().insert(feature, (runtime::now(), lack));
+        self.refusals.write().insert(feature, (runtime::now(), lack));
     }
 
     /// What the servers lacked when they last refused `feature`, however long ago.
     pub fn last_lack(&self, feature: Feature) -> Option<Lack> {
-        self.refusals.lock().get(&feature)?.1
+        self.refusals.read().get(&feature)?.1
     }
 
     /// Notes that the cluster works at `level` or above.
