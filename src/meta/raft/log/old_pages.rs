@@ -45,13 +45,14 @@ pub(super) fn blanked(bytes: Bytes, number: u64) -> Bytes {
     if written_len >= bytes.len() {
         return bytes;
     }
-    // A record may have written the same bytes that a page had before.
-    let kept_len = written_len.max(record::whole_len(&bytes, number).next_multiple_of(PAGE_LEN));
+    // The end of a record may equal the old bytes, whether it was written or not. What follows it is old.
+    let whole_len = record::whole_len(&bytes, number);
+    let kept_len = written_len.max(whole_len);
     let mut bytes = Vec::from(bytes);
-    if let Some(old) = bytes.get_mut(kept_len..) {
-        old.fill(0);
-    }
-    bytes.into()
+    bytes[kept_len..].fill(0);
+    let bytes = Bytes::from(bytes);
+    // These zeros are not in the file, so a record that needs them must read as one whose end is missing.
+    if record::whole_len(&bytes, number) > whole_len { bytes.slice(..kept_len) } else { bytes }
 }
 
 /// The checksums in the second record of a reused segment.

@@ -113,6 +113,23 @@ async fn an_entry_that_repeats_the_old_pages_is_kept() {
     assert_eq!(last_found(&disk, false), Some(2));
 }
 
+/// A kill has kept the write of entry 2 from its second page. There it ends in zeros, or in the old bytes.
+#[tokio::test]
+async fn a_write_that_stops_before_an_old_page_leaves_a_log_that_opens_again_and_again() {
+    for (byte, last) in [(0, 1), (7, 2)] {
+        let (disk, log) = reusing(&[7; 5 * PAGE_LEN]).await;
+        append(&log, with_data(2, vec![byte; PAGE_LEN])).await;
+        log.close();
+        let file = disk.open_to_write(&scan::path(Path::new(DIR), REUSED)).unwrap();
+        file.write_at(&[7; PAGE_LEN], PAGE_LEN as u64).unwrap();
+        for _ in 0..2 {
+            let log = Log::open(disk.clone(), Path::new(DIR), SMALL).unwrap();
+            assert_eq!(all(&log).await.last().map(|entry| entry.id.index), Some(last));
+            log.close();
+        }
+    }
+}
+
 #[tokio::test]
 async fn damage_in_a_reused_segment_is_told_from_a_torn_write() {
     let (disk, log) = reusing(&[7; 5 * PAGE_LEN]).await;
