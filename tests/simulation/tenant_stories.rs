@@ -385,3 +385,34 @@ fn a_key_for_users_reads_the_files_of_others_again_from_its_cache() {
     });
     assert!(cold < 20 && warm == 0, "{cold} requests, then {warm}");
 }
+
+/// Asks for a directory of a snapshot until the cache answers.
+async fn warm_snapshot(client: &Client, number: u32, dir: InodeId) {
+    let view = client.cached_view_of(number);
+    let before = client.record_use().answered;
+    while client.record_use().answered == before {
+        runtime::sleep(Duration::from_millis(50)).await;
+        view.seen(dir).await.unwrap();
+    }
+}
+
+#[test]
+fn a_bound_key_loses_cached_snapshots_with_their_directories() {
+    let (mut stage, admin, home) = with_dir(HOME);
+    let ann = mount(&mut stage, Some(HOME));
+    stage.run(async move {
+        let dir = fill(&admin, home, "x", 1).await;
+        let of_dir = admin.create_snapshot("/home/ann/x", "s").await.unwrap().number;
+        let of_root = admin.create_snapshot("/", "s").await.unwrap().number;
+        warm_snapshot(&ann, of_dir, dir).await;
+        rename(&admin, "/home/ann/x", "/x").await;
+        let moved = ann.cached_view_of(of_dir).seen(dir).await.unwrap_err();
+        assert_eq!(moved.fs(), Some(FsError::Stale));
+
+        warm_snapshot(&ann, of_root, dir).await;
+        admin.rmdir(HOME).await.unwrap();
+        runtime::sleep(Duration::from_millis(1100)).await;
+        let removed = ann.cached_view_of(of_root).seen(dir).await.unwrap_err();
+        assert_eq!(removed.fs(), Some(FsError::Denied));
+    });
+}

@@ -1,9 +1,12 @@
 //! A mount's repeated questions about a snapshot cost no request, and their answers hide no change.
 
 use super::*;
-use crate::backup::SnapshotReader;
-use crate::types::snapshots::{Period, Which};
-use crate::types::{Cred, InodeId};
+use crate::backup::{SnapshotReader, SnapshotView};
+use crate::namespace::Op;
+use crate::types::snapshots::{Period, SnapshotStep, Which};
+use crate::types::{
+    BlockId, BlockRef, Copied, Cred, Extent, ExtentSource, InodeId, Query, QueryReply, SwapPiece,
+};
 
 /// Rounds after which a test gives up waiting for a lease or a schedule.
 const ROUNDS_MAX: u32 = 1000;
@@ -69,6 +72,80 @@ async fn a_warm_snapshot_costs_no_request_and_is_removed_or_replaced_at_once() {
     // The reader's own update must end its lease too.
     reader.force_remove_snapshot(&second).await.unwrap();
     warm(&fake, &reader, dir, None).await;
+}
+
+/// A new leader knows no lease of the old one, so it recalls nothing.
+#[tokio::test]
+async fn a_change_of_leader_hides_no_new_or_removed_snapshot() {
+    let fake = Fake::start(3, 0).await;
+    let reader = fake.client().await;
+    let other = fake.client().await;
+    let dir = Box::pin(private_dir(&other)).await;
+    fake.elect(NodeId(1)).await;
+    warm(&fake, &reader, dir, None).await;
+
+    fake.elect(NodeId(2)).await;
+    let snapshot = Box::pin(other.create_snapshot("/d", "s")).await.unwrap();
+    warm(&fake, &reader, dir, Some("one")).await;
+
+    fake.elect(NodeId(3)).await;
+    other.remove_snapshot(&snapshot).await.unwrap();
+    warm(&fake, &reader, dir, None).await;
+    let gone = reader.cached_view_of(snapshot.number).seen(dir).await.unwrap_err();
+    assert_eq!(gone.fs(), Some(FsError::Stale));
+}
+
+/// Reads a whole file until that costs no request. Returns the requests of all these reads.
+async fn warm_file(fake: &Fake, view: &SnapshotView, file: InodeId, wanted: &[u8]) -> u64 {
+    let first = request_count(fake);
+    for _ in 0..ROUNDS_MAX {
+        let before = request_count(fake);
+        assert_eq!(view.read(file, 0, 1 << 20).await.unwrap().concat(), wanted);
+        if request_count(fake) == before {
+            return before - first;
+        }
+        runtime::sleep(ROUND_PAUSE).await;
+    }
+    panic!("each read costs requests");
+}
+
+/// Moves an extent that only the snapshot `number` has into a new block, and deletes the old block.
+fn rewrite(fake: &Fake, number: u32, inode: InodeId, extent: &Extent) {
+    let ExtentSource::Block { block: old, block_offset } = extent.source else { return };
+    let block = BlockRef { id: BlockId { index: old.id.index + 1000, ..old.id }, ..old };
+    let was = Copied::Block(old.id, block_offset);
+    let piece =
+        SwapPiece { inode, clone_count: 0, offset: extent.offset, len: extent.len, was, block_offset };
+    fake.world.apply(Op::Snapshots(SnapshotStep::Swap { block, pieces: vec![(number, piece)] })).unwrap();
+    for server in fake.data.values() {
+        let mut blocks = server.blocks.lock();
+        let bytes = blocks.remove(&old.id).unwrap();
+        blocks.insert(block.id, bytes);
+    }
+}
+
+#[tokio::test]
+async fn cached_extents_that_were_rewritten_are_fetched_again() {
+    let fake = Fake::start(1, 1).await;
+    let reader = fake.client().await;
+    let other = fake.client().await;
+    let bytes = pattern(200_000, 1);
+    Box::pin(other.write("/f", &bytes)).await.unwrap();
+    let number = Box::pin(other.create_snapshot("/", "s")).await.unwrap().number;
+    let live = Box::pin(other.open("/f", OpenOptions::writing())).await.unwrap();
+    Box::pin(live.truncate(0)).await.unwrap();
+    let inode = live.inode();
+    let view = reader.cached_view_of(number);
+    warm_file(&fake, &view, inode, &bytes).await;
+
+    let query = Query::Extents { inode, offset: 0, len: 1 << 20, limit: 100 };
+    let QueryReply::Extents { extents, .. } = other.query_at(number, query).await.unwrap() else {
+        panic!("the answer has no extents")
+    };
+    for extent in &extents {
+        rewrite(&fake, number, inode, extent);
+    }
+    assert!(warm_file(&fake, &view, inode, &bytes).await > 0);
 }
 
 #[tokio::test]

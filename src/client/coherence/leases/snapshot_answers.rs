@@ -2,10 +2,11 @@
 //!
 //! Holds: an answer is reused only while that lease holds, and only for the same credentials. A recall drops
 //! the lists. The contents of a snapshot never change, so they stay, and count again as soon as a server has
-//! answered for their snapshot under the next lease. A confined key that loses a directory forgets all.
+//! answered for their snapshot under the next lease. A confined key forgets all when a move or a change of
+//! permissions takes a directory from it.
 //! Not here: the live directories above a `.snapshot`, which have leases of their own.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ use crate::wire::message::{MetaRequest, Recall};
 /// After a request for the lease has brought none, the client does without it for this long. The leader
 /// refuses the lease for about as long after a recall.
 const REFUSED_PAUSE: Duration = Duration::from_millis(250);
-/// A confined key may gain snapshots by a change of the live tree, which recalls nothing. So it keeps its
-/// lists for only this long.
-const CONFINED_LIST_LIFE: Duration = Duration::from_secs(1);
+/// A confined key may gain snapshots by a move, and lose them by the removal of a directory. Neither recalls
+/// anything. So it uses a list, or the contents of a snapshot, for only this long after a server's answer.
+const CONFINED_LIFE: Duration = Duration::from_secs(1);
 /// The memory of an entry besides its bytes: its slot in a table, and two allocations.
 const ENTRY_LEN: usize = 128;
 
@@ -95,8 +96,8 @@ pub(super) struct SnapshotAnswers {
     /// True from the grant of the lease until its recall.
     is_granted: bool,
     pause: Option<Instant>,
-    /// The snapshots for which a server has answered since the grant.
-    existing: BTreeSet<u32>,
+    /// The snapshots for which a server has answered since the grant, each with the time of the last answer.
+    existing: BTreeMap<u32, Instant>,
     lists: Generations,
     contents: Generations,
     extents: Generations,
@@ -110,19 +111,21 @@ impl SnapshotAnswers {
         self.lists = Generations::default();
     }
 
-    fn get(&self, question: &SnapshotQuestion) -> Option<&(Instant, Vec<u8>)> {
-        match question.topic {
-            Topic::List => self.lists.get(&question.key),
-            Topic::Contents(number) | Topic::Extents(number) if !self.existing.contains(&number) => None,
-            Topic::Contents(_) => self.contents.get(&question.key),
-            Topic::Extents(_) => self.extents.get(&question.key),
-        }
+    /// An answer, and when a server last answered for its list or its snapshot.
+    fn get(&self, SnapshotQuestion { topic, key }: &SnapshotQuestion) -> Option<(Instant, &[u8])> {
+        let (table, number) = match topic {
+            Topic::List => return self.lists.get(key).map(|(at, answer)| (*at, answer.as_slice())),
+            Topic::Contents(number) => (&self.contents, number),
+            Topic::Extents(number) => (&self.extents, number),
+        };
+        let at = *self.existing.get(number)?;
+        table.get(key).map(|(_, answer)| (at, answer.as_slice()))
     }
 
     /// All answers together take less than `len_max` bytes.
     fn insert(&mut self, SnapshotQuestion { topic, key }: SnapshotQuestion, answer: Vec<u8>, len_max: usize) {
         if let Topic::Contents(number) | Topic::Extents(number) = topic {
-            self.existing.insert(number);
+            self.existing.insert(number, runtime::now());
         }
         match topic {
             Topic::List => self.lists.insert(key, answer, len_max / 8),
@@ -181,10 +184,9 @@ impl RecordCache {
         question: &SnapshotQuestion,
     ) -> Option<FsResult<PastAnswer>> {
         let tokens = &connection.tokens;
-        let expires = question.topic == Topic::List && tokens.is_confined();
+        let expires = tokens.is_confined();
         let state = self.state.read();
-        let kept =
-            state.snapshots.get(question).filter(|(at, _)| !expires || at.elapsed() < CONFINED_LIST_LIFE);
+        let kept = state.snapshots.get(question).filter(|(at, _)| !expires || at.elapsed() < CONFINED_LIFE);
         let answer = kept.and_then(|(_, bytes)| codec::decode::<FsResult<PastAnswer>>(bytes).ok());
         let is_leased = state.has_snapshot_lease();
         drop(state);
