@@ -10,6 +10,9 @@ use crate::types::InodeId;
 
 /// Grants form a streak if each follows the last within this time. A claim would not become idle then.
 const GAP_MAX: Duration = Duration::from_millis(400);
+/// A gap may be longer by the round trips that a claim would save in it. SQLite unlocks three times between
+/// two transactions, and then waits for the next grant.
+const SAVED_ROUND_TRIPS: u32 = 4;
 /// A claim has paid once it has saved twice its cost.
 const PAID_USES: u64 = 4;
 /// An earlier recall shows that another client uses the file all the time. It must not wait at each turn.
@@ -51,10 +54,10 @@ impl LockHistory {
 
     /// Counts a grant by the cluster. True if the file should be claimed now. A claim is only as strong as
     /// the locks that are held, so a program that writes gets it with an exclusive lock.
-    pub(super) fn granted(&mut self, file: InodeId, write: bool, now: Instant) -> bool {
+    pub(super) fn granted(&mut self, file: InodeId, write: bool, round_trip: Duration, now: Instant) -> bool {
         let streak_min = self.streak_min;
         let past = self.of(file, now);
-        if now > std::mem::replace(&mut past.last, now) + GAP_MAX {
+        if now > std::mem::replace(&mut past.last, now) + GAP_MAX + SAVED_ROUND_TRIPS * round_trip {
             past.streak = 0;
             past.shared_streak = 0;
         }
@@ -100,10 +103,22 @@ mod tests {
         let mut history = LockHistory::new(2);
         let file = InodeId(5);
         let began = runtime::now();
-        assert!(!history.granted(file, false, began));
-        assert!(history.granted(file, false, began));
+        assert!(!history.granted(file, false, Duration::ZERO, began));
+        assert!(history.granted(file, false, Duration::ZERO, began));
         history.claim_ended(file, 100, None, began + PAID_TIME);
-        assert!(history.granted(file, true, began + PAID_TIME));
+        assert!(history.granted(file, true, Duration::ZERO, began + PAID_TIME));
+    }
+
+    #[tokio::test]
+    async fn the_round_trips_of_lock_calls_break_no_streak() {
+        let round_trip = Duration::from_millis(50);
+        for (gap_ms, is_claimed) in [(550, true), (650, false)] {
+            let mut history = LockHistory::new(2);
+            let began = runtime::now();
+            assert!(!history.granted(InodeId(5), true, round_trip, began));
+            let next = began + Duration::from_millis(gap_ms);
+            assert_eq!(history.granted(InodeId(5), true, round_trip, next), is_claimed, "{gap_ms} ms");
+        }
     }
 
     #[tokio::test]
@@ -115,7 +130,7 @@ mod tests {
             let mut count = 0;
             for _ in 0..1000 {
                 now += Duration::from_millis(gap_ms);
-                if history.granted(InodeId(5), true, now) {
+                if history.granted(InodeId(5), true, Duration::ZERO, now) {
                     history.claim_ended(InodeId(5), 100, recalled_after, now);
                     count += 1;
                 }

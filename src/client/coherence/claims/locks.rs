@@ -210,9 +210,13 @@ impl LockClaims {
         let file = lock.inode;
         let used = runtime::now();
         let Some(session) = connection.live_session() else { return false };
+        let round_trip = connection.servers.distance();
         let mut state = self.state.lock();
         let is_due = !state.claims.contains_key(&file)
-            && state.history.as_mut().is_some_and(|history| history.granted(file, lock.write, used))
+            && state
+                .history
+                .as_mut()
+                .is_some_and(|history| history.granted(file, lock.write, round_trip, used))
             && state.claims.len() < CLAIMED_FILES_MAX
             && !state.waiters.keys().any(|owner| session.lockers().knows(file, *owner))
             && !connection.capabilities.any_lacks(Level::LOCK_CLAIMS);
