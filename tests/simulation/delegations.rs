@@ -27,6 +27,8 @@ use super::{delegation_stories, workload};
 
 /// Number of calls that each client makes.
 const CALLS: u32 = 140;
+/// A multiple of the period of [`contents`], and at most half of the shortest.
+const CLONED_LEN: usize = 32;
 
 /// A file whose close has returned.
 #[derive(Clone, Copy, Debug)]
@@ -168,7 +170,15 @@ impl Delegations {
         };
         let file = client.make_claimed(make).await.ok()?.1?;
         let inode = file.inode();
-        file.write_coherently(&Cred::root(), 0, contents(inode)).await.ok()?;
+        let mut written = contents(inode);
+        // The contents repeat, so some files clone their end from their start.
+        let cloned_len = if inode.0.is_multiple_of(7) { CLONED_LEN } else { 0 };
+        written.truncate(written.len() - cloned_len);
+        let end = written.len() as u64;
+        file.write_coherently(&Cred::root(), 0, written).await.ok()?;
+        if cloned_len > 0 {
+            file.clone_range(end, &file, 0, cloned_len as u64).await.ok()?;
+        }
         file.close().await.ok()?;
         if session != client.session_id() {
             return None;

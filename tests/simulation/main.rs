@@ -14,6 +14,7 @@ mod busy_disk_stories;
 mod busy_disks;
 mod busy_file_stories;
 mod cache_stories;
+mod clone_stories;
 mod cluster;
 mod consensus_stories;
 mod coverage;
