@@ -19,13 +19,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::cache::Prefetcher;
 use super::copy::{self, CopyFailure, SnapshotContents};
 use super::engine::Engine;
 use super::frozen::Frozen;
+use super::handover_lock::HandoverLock;
 use super::lock_watch::LockWatch;
 use super::manifest::{DirLock, Manifest};
 use super::memory::{ApplyView, Memory};
@@ -49,8 +50,6 @@ use crate::{Position, Room, SnapshotFile, StoreError};
 /// theirs at the same index, so writers would otherwise lose a processor on each.
 const SNAPSHOT_SLICE: Duration = Duration::from_millis(10);
 const SNAPSHOT_REST: Duration = Duration::from_millis(90);
-/// If an apply waits longer for the readers, another thread takes over Raft's other tasks.
-const READERS_PATIENCE: Duration = Duration::from_millis(2);
 
 /// Shared by all clones of the state and its writer.
 pub(super) struct StateCore {
@@ -64,16 +63,16 @@ pub(super) struct StateCore {
     pub applier: Mutex<Memo>,
     /// The stamp of the state in sled.
     pub disk: Mutex<StateStamp>,
-    pub memory: RwLock<Memory>,
+    pub memory: HandoverLock<Memory>,
     /// The requests of clients that wait for locks on files.
     pub locks: LockWatch,
     /// The changes since the rewriter last took them; `None` unless this server rewrites.
     pub changed: Mutex<Option<Changed>>,
     /// The blocks that were published lately. The list is never behind `memory`, except after a snapshot.
-    pub published: Mutex<Published>,
+    pub published: HandoverLock<Published>,
     /// The summaries of the blocks. They always match `memory`, because they are locked only while `memory`
     /// is locked.
-    pub summaries: Mutex<Summaries>,
+    pub summaries: HandoverLock<Summaries>,
     /// The events below watched directories. They are never ahead of `memory`.
     pub backlog: watch::Sender<Backlog>,
     pub queue: WriteQueue,
@@ -129,11 +128,11 @@ impl StateCore {
             applier: Mutex::default(),
             backlog: watch::Sender::new(Backlog::after(stamp.position.index)),
             disk: Mutex::new(stamp),
-            memory: RwLock::new(memory),
+            memory: HandoverLock::new(memory),
             locks: LockWatch::default(),
             changed: Mutex::default(),
-            published: Mutex::default(),
-            summaries: Mutex::default(),
+            published: HandoverLock::default(),
+            summaries: HandoverLock::default(),
             queue,
             manifest: Mutex::new(manifest),
             failure: Mutex::default(),
@@ -248,12 +247,11 @@ impl StateCore {
             record::follow(&mut stamp.tally, change);
         }
         self.growth.fetch_add(changes.iter().map(record::growth).sum(), Ordering::Relaxed);
-        self.published.lock().note(stamp.position.index, position.index, &changes);
+        self.published.write().note(stamp.position.index, position.index, &changes);
         stamp.position = position;
-        let soon = self.memory.try_write_for(READERS_PATIENCE);
-        let mut memory = soon.unwrap_or_else(|| runtime::block_in_place(|| self.memory.write()));
+        let mut memory = self.memory.write();
         memory.add(&changes, stamp);
-        self.summaries.lock().note(&changes);
+        self.summaries.write().note(&changes);
         self.queue.push(&memory.memtable);
         drop(memory);
         self.locks.changed(&changes);
@@ -410,7 +408,7 @@ impl StateCore {
         let backlog = Backlog::after(stamp.position.index);
         let mut memory = self.memory.write();
         let old = std::mem::replace(&mut *memory, Memory::new(engine, stamp));
-        *self.summaries.lock() = Summaries::default();
+        *self.summaries.write() = Summaries::default();
         drop(memory);
         drop(disk);
         drop(old);

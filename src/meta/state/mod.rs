@@ -49,6 +49,7 @@ mod frozen;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod gaps;
+mod handover_lock;
 mod journal;
 mod legacy;
 mod lock_watch;
@@ -369,13 +370,13 @@ impl State {
     }
 
     /// Locks the list of the blocks that were published lately. Apply waits while this lock is held.
-    pub(super) fn published(&self) -> parking_lot::MutexGuard<'_, namespace::Published> {
-        self.core().published.lock()
+    pub(super) fn published(&self) -> parking_lot::RwLockReadGuard<'_, namespace::Published> {
+        self.core().published.read()
     }
 
     /// Locks the summaries of the blocks. Call this only within [`State::read`].
-    pub(super) fn summaries(&self) -> parking_lot::MutexGuard<'_, namespace::summaries::Summaries> {
-        self.core().summaries.lock()
+    pub(super) fn summaries(&self) -> parking_lot::RwLockWriteGuard<'_, namespace::summaries::Summaries> {
+        self.core().summaries.write()
     }
 
     /// The events below watched directories. Apply waits while they are borrowed.

@@ -22,6 +22,7 @@ use super::page::{PAGE_LEN, RecordPage};
 use super::record::{seal, show, unseal};
 use super::store::{DatabaseError, Store};
 use crate::namespace::Key;
+use crate::runtime;
 use crate::types::codec;
 
 pub(super) const INDEXES: u8 = 0x81;
@@ -134,12 +135,13 @@ impl RunStore {
         {
             return Ok(page);
         }
-        let page =
-            self.store.get(&run.page_key(number)).map_err(String::from).and_then(|stored| match stored {
-                Some(stored) if xxh3_64(&stored) == run.pages[number].checksum => RecordPage::unpack(stored),
-                Some(_) => Err("wrong checksum".into()),
-                None => Err("it is missing".into()),
-            });
+        // sled cannot tell whether a read would wait for the disk.
+        let read = runtime::block_in_place(|| self.store.get(&run.page_key(number)));
+        let page = read.map_err(String::from).and_then(|stored| match stored {
+            Some(stored) if xxh3_64(&stored) == run.pages[number].checksum => RecordPage::unpack(stored),
+            Some(_) => Err("wrong checksum".into()),
+            None => Err("it is missing".into()),
+        });
         let page = page.map_err(|reason| format!("page {number} of sorted run {}: {reason}", run.id))?;
         if caching == Caching::Keep {
             self.cache.insert(id, page.clone());

@@ -15,6 +15,7 @@ mod checkpoints;
 mod crash;
 mod dumps;
 mod golden;
+mod handover;
 mod pages;
 mod places;
 
