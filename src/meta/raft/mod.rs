@@ -233,9 +233,9 @@ impl Consensus {
                 let now = metrics.borrow_watched();
                 if now.state == ServerState::Leader {
                     let latest = (now.current_term, now.last_quorum_acked);
-                    let is_alone = || now.membership_config.voter_ids().eq([now.id]);
-                    if acknowledged.replace(latest) != Some(latest) || is_alone() {
-                        let since = if is_alone() { None } else { latest.1 };
+                    let is_alone = is_only_voter(&now);
+                    if acknowledged.replace(latest) != Some(latest) || is_alone {
+                        let since = if is_alone { None } else { latest.1 };
                         let lag = since.map_or(Duration::ZERO, |at| at.elapsed());
                         self.shared.network.check_quorum.note(now.current_term, lag);
                     }
@@ -555,6 +555,13 @@ fn leader_of(metrics: &Metrics) -> Option<Leader> {
         return None;
     }
     Some(Leader { node: NodeId(node), term: metrics.current_term })
+}
+
+/// True if this node is the only voter. Called for every entry, so it avoids the set of `voter_ids`.
+fn is_only_voter(metrics: &Metrics) -> bool {
+    let configs = metrics.membership_config.membership().get_joint_config();
+    let mut voters = configs.iter().flatten().peekable();
+    voters.peek().is_some() && voters.all(|voter| *voter == metrics.id)
 }
 
 /// The failure that ended openraft. `None` if openraft runs, or was asked to stop.

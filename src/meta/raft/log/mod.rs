@@ -40,7 +40,7 @@ pub use self::record::ENTRY_LEN_MAX;
 use super::types::log_index;
 use crate::runtime::disk::{Disk, DiskLock};
 use crate::runtime::{self, Task};
-use crate::types::LogIndex;
+use crate::types::{Checksum, LogIndex};
 use record::{Behind, HEADER_LEN};
 use scan::{EntrySlot, Segment, io_error, next};
 use spares::{Spare, Spares};
@@ -622,7 +622,7 @@ impl State {
             segment,
             offset,
             len,
-            crc: crc32c::crc32c(&entry.data),
+            crc: Checksum::of(&entry.data).0,
         });
         self.hard.last = Some(entry.id);
         self.cache_len += entry.record_len();

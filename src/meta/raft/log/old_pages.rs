@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::record::{self, LogRecord, PAGE_LEN, SEGMENT_HEADER_LEN};
 use crate::runtime::Buffer;
 use crate::runtime::disk::{DiskFile, Way};
+use crate::types::Checksum;
 
 /// The bytes of one read: few enough that a sync of the log does not wait long behind it.
 const READ_LEN: usize = 256 << 10;
@@ -28,7 +29,7 @@ pub(super) fn sums_of(file: &dyn DiskFile) -> io::Result<Option<Vec<u32>>> {
         if !len.is_multiple_of(PAGE_LEN) {
             return Ok(None);
         }
-        sums.extend(buffer[..len].chunks(PAGE_LEN).map(crc32c::crc32c));
+        sums.extend(buffer[..len].chunks(PAGE_LEN).map(|page| Checksum::of(page).0));
         if len < READ_LEN {
             return Ok(Some(sums));
         }

@@ -24,7 +24,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::types::codec;
+use crate::types::{Checksum, codec};
 
 pub(super) const SEGMENT_HEADER_LEN: usize = 28;
 pub(super) const HEADER_LEN: usize = 24;
@@ -204,7 +204,7 @@ fn put_header(out: &mut [u8], place: RecordPosition, synced: u32, kind: u8) {
     header[0..4].copy_from_slice(&MAGIC.to_le_bytes());
     header[4..8].copy_from_slice(&len.to_le_bytes());
     header[8..12].copy_from_slice(&synced.to_le_bytes());
-    header[12..16].copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
+    header[12..16].copy_from_slice(&Checksum::of(body).0.to_le_bytes());
     let zeros = if place.behind == Behind::End { 0 } else { zeros_at_end(body) };
     let [zeros @ .., _] = zeros.to_le_bytes();
     header[KIND_AT] = kind;
@@ -355,7 +355,7 @@ pub(super) fn record(bytes: &Bytes, key: u64, offset: u32) -> Result<(LogRecord,
         return Err(Bad::Short);
     }
     let body = bytes.slice(HEADER_LEN..end);
-    if crc32c::crc32c(&body) != header.body_crc {
+    if Checksum::of(&body).0 != header.body_crc {
         return Err(Bad::Damaged("a record fails its checksum"));
     }
     let kind = match header.kind {
