@@ -1,4 +1,4 @@
-"""Under a database that never rests, the rate, the metadata and the space level off."""
+"""Under a database that never rests, the rate, the metadata, the space and the wear level off."""
 
 import statistics
 import time
@@ -15,8 +15,8 @@ JUDGED_MINUTES = 30
 """A third of the run must span the slowest timers, which take ten minutes."""
 TOLERANCE = 1.2
 """From the second third to the last, steady growth from nothing gives a factor of 1.67."""
-NOISE = {"dump_mib": 1, "metadata_directories_mib": 64, "blocks_mib": 64}
-"""The rise of each size that is no growth. Directories and blocks are summed over all servers."""
+NOISE = {"dump_mib": 1, "metadata_directories_mib": 64, "blocks_mib": 64, "disk_kib_per_commit": 8}
+"""The rise of each size that is no growth. Directories, blocks and disks are summed over all servers."""
 
 
 def findings(samples: Sequence[dict[str, float]]) -> Iterator[str]:
@@ -52,6 +52,13 @@ def sizes(cluster: BridgedCluster) -> dict[str, float]:
     }
 
 
+def written_kib(cluster: BridgedCluster) -> float:
+    """What the kernel has charged to all servers for their writes to disks."""
+    servers = [process for host in cluster.hosts for process in host.processes]
+    lines = (line for server in servers for line in Path(f"/proc/{server.pid()}/io").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("write_bytes:")) / 1024
+
+
 def commits() -> int:
     return int(query("select count(*) from pgbench_history")[0])
 
@@ -64,12 +71,18 @@ def run(cluster: BridgedCluster, minutes: int, rate: int | None) -> None:
     samples = []
     began = time.monotonic()
     count, now = 0, began
+    written = written_kib(cluster)
     for minute in range(1, minutes + 1):
         time.sleep(max(0, began + 60 * minute - time.monotonic()))
         postgres.expect_running()
         earlier_count, earlier = count, now
         count, now = commits(), time.monotonic()
-        samples.append({"commits_per_s": (count - earlier_count) / (now - earlier), **sizes(cluster)})
+        earlier_written, written = written, written_kib(cluster)
+        rates = {
+            "commits_per_s": (count - earlier_count) / (now - earlier),
+            "disk_kib_per_commit": (written - earlier_written) / max(1, count - earlier_count),
+        }
+        samples.append(rates | sizes(cluster))
         print(f"minute={minute}", *(f"{name}={value:.1f}" for name, value in samples[-1].items()))
     postgres.kill()
     postgres.mount = second.path
