@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use pohmelfs::client::{Client, ClientOptions, Consumer, File, OpenOptions, Reader, Spread};
 use pohmelfs::net::simulated::Line;
+use pohmelfs::runtime::disk::DiskSpeed;
 use pohmelfs::runtime::{self, Task};
 use pohmelfs::types::{Cred, FileKind, MakeNode, ROOT_INODE};
 use pohmelfs::wire::message::{KeepAlive, MetaRequest};
@@ -99,6 +100,26 @@ fn a_user_with_one_stream_writes_as_much_as_one_with_eight() {
         timed(save(SINGLE, open(&client, "single").await, 12 * MIB)).await
     });
     assert!(share_of(30, 12 * MIB, time) >= 0.4, "{time:?}");
+}
+
+/// The disks take half of what the lines carry, so blocks wait on the servers.
+#[test]
+fn a_user_with_one_stream_gets_a_share_of_slow_disks() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_count(3);
+    let client = stage.client(0);
+    set_line(&stage, 100, 0);
+    for host in &stage.hosts[META + 1..] {
+        let line = Line { bits_per_second: 100_000_000, latency: Duration::ZERO, queue: SECOND / 100 };
+        stage.network.set_line(host.id, Some(line));
+        host.disk.set_speed(Some(DiskSpeed { bytes_per_second: 6 << 20, seek: Duration::from_millis(4) }));
+    }
+    let time = stage.run(async move {
+        let _copies = copies(&client, 8).await;
+        runtime::sleep(2 * SECOND).await;
+        timed(save(SINGLE, open(&client, "single").await, 32 * MIB)).await
+    });
+    assert!(share_of(50, 32 * MIB, time) >= 0.3, "{time:?}");
 }
 
 #[test]

@@ -21,7 +21,7 @@ use super::fair_semaphore::{FairPermit, FairSemaphore};
 use crate::runtime::{self, Instant};
 
 /// A rival counts for this long after its last transfer, because a stream has gaps.
-const RIVAL_FOR: Duration = Duration::from_secs(1);
+pub(super) const RIVAL_FOR: Duration = Duration::from_secs(1);
 /// Between users, the window is this many times shorter. That costs rate if the servers answer slowly, which
 /// the files of one user should not pay.
 const BETWEEN_USERS: u64 = 4;
@@ -144,24 +144,33 @@ impl SharedTransfer<'_> {
     /// Waits until `len` bytes may move. They count in the window until the result is dropped.
     pub(super) async fn turn(&self, len: u32, is_moving: impl Fn() -> bool) -> Option<FairPermit> {
         self.window?;
-        let turns = &self.link.turns;
-        if let Some(permit) = turns.try_take(len.into()) {
-            return Some(permit);
-        }
-        let mut turn = pin!(turns.take(self.consumer, len.into()));
-        loop {
-            if let Ok(permit) = runtime::timeout(LOOK_PERIOD, &mut turn).await {
-                return Some(permit);
-            }
-            if !is_moving() {
-                return None;
-            }
-        }
+        turn_while_moving(&self.link.turns, self.consumer, len.into(), is_moving).await
     }
 
     /// Notes that `len` bytes have arrived.
     pub(super) fn moved(&self, len: u32) {
         self.link.change(|load, now| load.moved(len.into(), now));
+    }
+}
+
+/// Waits for `len` units of `turns`. `None` once no bytes move: the caller then goes on without a turn.
+pub(super) async fn turn_while_moving(
+    turns: &FairSemaphore,
+    consumer: Consumer,
+    len: u64,
+    is_moving: impl Fn() -> bool,
+) -> Option<FairPermit> {
+    if let Some(permit) = turns.try_take(len) {
+        return Some(permit);
+    }
+    let mut turn = pin!(turns.take(consumer, len));
+    loop {
+        if let Ok(permit) = runtime::timeout(LOOK_PERIOD, &mut turn).await {
+            return Some(permit);
+        }
+        if !is_moving() {
+            return None;
+        }
     }
 }
 

@@ -1,11 +1,11 @@
 //! Blocks on data servers: storing and reading them, and the memory that they need on the way.
 //!
-//! Reading order: `consumer`, `fair_semaphore`, `budget`, `drain`, `backlog`, `link_share` and `sharers`, by
-//! which users share the memory and the link. Then `short_reads`, `read_rate`, `data_servers`, `nearby`,
-//! `sector_cache`, `fetches`, `policy_cache`, `transfers`, `upload`, `download`, `paced_read`, `local_cache`,
-//! `cached`, `stream`, `policies`, `copy`, `wait_for_space`, `abandoned`, `lone_blocks`, `waivers`,
-//! `own_site`. Below `upload` lie `depth`, `flow_control`, `sent_once`, `chunked_upload`, `relayed_upload`
-//! and `attempt`.
+//! Reading order: `consumer`, `fair_semaphore`, `budget`, `drain`, `backlog`, `link_share`, `store_share` and
+//! `sharers`, by which users share the memory, the link and the disks. Then `short_reads`, `read_rate`,
+//! `data_servers`, `nearby`, `sector_cache`, `fetches`, `policy_cache`, `transfers`, `upload`, `download`,
+//! `paced_read`, `local_cache`, `cached`, `stream`, `policies`, `copy`, `wait_for_space`, `abandoned`,
+//! `lone_blocks`, `waivers`, `own_site`. Below `upload` lie `depth`, `flow_control`, `sent_once`,
+//! `chunked_upload`, `relayed_upload` and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
@@ -38,6 +38,7 @@ pub(super) mod sector_cache;
 pub(super) mod sent_once;
 pub(super) mod sharers;
 mod short_reads;
+mod store_share;
 pub(super) mod stream;
 pub(super) mod transfers;
 pub(super) mod upload;

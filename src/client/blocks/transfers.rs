@@ -24,6 +24,7 @@ use super::nearby::Nearby;
 use super::policy_cache::PolicyCache;
 use super::sector_cache::SectorCache;
 use super::sharers::Sharers;
+use super::store_share::StoreShare;
 use crate::connection::Connection;
 use crate::runtime::Instant;
 use crate::types::{BlockId, DomainLabel};
@@ -53,6 +54,7 @@ pub(crate) struct Transfers {
     /// The long reads, and the long blocks that are sent whole.
     pub(super) inbound: LinkShare,
     pub(super) outbound: LinkShare,
+    pub(super) storing: StoreShare,
     pub(super) fetches: RwLock<Fetches>,
     pub(super) nearby: Nearby,
     /// When a read first had to wait for the search for the client's site.
@@ -87,6 +89,7 @@ impl Transfers {
             sharers: Sharers::default(),
             inbound: LinkShare::default(),
             outbound: LinkShare::default(),
+            storing: StoreShare::default(),
             fetches: RwLock::default(),
             nearby: Nearby::default(),
             site_awaited_since: OnceLock::new(),

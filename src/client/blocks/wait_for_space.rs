@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 impl Transfers {
     /// [`Transfers::upload_under`], with further attempts while the cluster makes room. `entry` is the
-    /// block in the backlog of its file.
+    /// block in the backlog of its file. Such a block first waits for room in its user's `store_share`.
     pub(crate) async fn upload_patiently(
         &self,
         policy: StoragePolicy,
@@ -30,13 +30,20 @@ impl Transfers {
         ids: &BlockIds,
         entry: Option<BacklogEntry>,
     ) -> Result<BlockRef, ClientError> {
+        let shared = entry.is_some().then(|| self.storing.begin(bytes.len() as u64, self.horizon()));
+        let _turn = match &shared {
+            Some(shared) => Box::pin(shared.turn(|| self.data.is_moving())).await,
+            None => None,
+        };
         let until = runtime::now() + self.connection.options.call_timeout / 3;
         let (mut unsent, mut unstored) = entry.map(|entry| (entry.unsent, entry.unstored)).unzip();
         loop {
             let stored = self.upload_under(policy, session, bytes.clone(), ids, unsent.take()).await;
             if stored.is_ok()
                 && let Some(unstored) = unstored.take()
+                && let Some(shared) = &shared
             {
+                shared.stored();
                 unstored.finish();
             }
             let is_full = stored.as_ref().is_err_and(|error| error.fs() == Some(FsError::NoSpace));
