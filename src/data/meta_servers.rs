@@ -176,7 +176,7 @@ impl MetaChannels {
             Tier::Standard => MetaRequest::Register { spec: spec.clone(), cluster },
             Tier::Fast => MetaRequest::RegisterFast { spec: spec.clone(), cluster },
         };
-        let Failed { error, strangers } = match self.growing_round(&request(cluster)).await {
+        let Failed { mut error, strangers } = match self.growing_round(&request(cluster)).await {
             Ok(answer) => return Ok(answer),
             Err(failed) => failed,
         };
@@ -187,7 +187,11 @@ impl MetaChannels {
                 match call(&channel, &request(Some(life)), ATTEMPT_MAX).await {
                     Ok(reply) => return Ok((reply, address)),
                     Err(RpcError::WrongCluster { .. }) => {}
-                    Err(e) => return Err(e),
+                    // The next server may still admit this one. A tie-breaker never does.
+                    Err(refusal) => {
+                        error = refusal;
+                        break;
+                    }
                 }
             }
         }
@@ -309,7 +313,7 @@ mod tests {
     use super::*;
     use crate::net::{Handler, Limits, PeerInfo, Reply, Request, Server};
     use crate::runtime::Tasks;
-    use crate::types::MetaNode;
+    use crate::types::{Capacity, DomainLabel, FsError, MetaNode};
 
     struct Leaderless;
 
@@ -317,6 +321,51 @@ mod tests {
         async fn handle(&self, _from: &PeerInfo, _request: Request) -> Result<Reply, RpcError> {
             Err(RpcError::NoLeader)
         }
+    }
+
+    /// Gives every request the same answer.
+    struct Fixed(Result<MetaReply, RpcError>);
+
+    impl Handler for Fixed {
+        async fn handle(&self, _from: &PeerInfo, _request: Request) -> Result<Reply, RpcError> {
+            Ok(Reply { meta: codec::encode(&self.0.clone()?).unwrap().into(), ..Reply::default() })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_registration_passes_the_servers_of_a_restored_cluster_that_cannot_serve() {
+        let tasks = Tasks::new();
+        let any = NodeAddress("127.0.0.1:0".into());
+        let tie_breaker = Err(RpcError::NotReady { reason: "the tie-breaker".into() });
+        let mut addresses = Vec::new();
+        for answer in [tie_breaker, Err(RpcError::NoLeader), Ok(MetaReply::Refused(FsError::Busy))] {
+            let hello = Hello { cluster: Some(ClusterId(2)), ..Hello::new(Role::Meta, "meta") };
+            let server = Server::bind(&any, hello, Fixed(answer), Limits::default(), &tasks).await.unwrap();
+            addresses.push(NodeAddress(server.local_addr().to_string()));
+        }
+        let lost = Some(ClusterId(1));
+        let servers = MetaChannels::new(addresses.clone(), NodeId(101), "data-1", lost, None);
+        let spec = NodeSpec {
+            node: NodeId(101),
+            name: "data-1".into(),
+            address: any.clone(),
+            http: any,
+            domain: DomainLabel("rack".into()),
+            capacity: Capacity::default(),
+        };
+
+        // On a slow machine the first attempts may time out.
+        let heard = async {
+            loop {
+                servers.state.lock().channels.sort_by_key(|c| *c.address() == addresses[2]);
+                match servers.register(&spec, Tier::Standard, lost, &[]).await {
+                    Ok((_, with)) => return with,
+                    Err(_) => runtime::sleep(Duration::from_millis(5)).await,
+                }
+            }
+        };
+        assert_eq!(runtime::timeout(Duration::from_secs(30), heard).await.unwrap(), addresses[2]);
+        tasks.stop().await;
     }
 
     /// When a metadata server changes its address, a running data server finds the new address in the map.
