@@ -58,17 +58,15 @@ async fn a_reboot_or_a_bad_block_lists_only_what_differs() {
         .into_iter()
         .max_by_key(|path| path.metadata().unwrap().len())
         .unwrap();
-    let good = std::fs::read(&path).unwrap();
-    assert!(good.len() < 3 << 20, "the summaries above were to cover a shard");
+    assert!(path.metadata().unwrap().len() < 3 << 20, "the summaries above were to cover a shard");
     std::fs::remove_file(&path).unwrap();
     drop(run(&cluster, "check"));
-    until("the shard", async || {
-        (std::fs::read(&path).ok().as_ref() == Some(&good)).then_some(()).ok_or("missing".into())
-    })
-    .await;
+    until("the shard", async || path.exists().then_some(()).ok_or("missing".into())).await;
     let listed = total(&cluster, 3..4, DATA_LISTED).await - own;
     println!("a lost shard: {listed} listed");
     assert!(listed < BLOCK_COUNT / 2);
+    // The new file may have another layout than the old one, so let the servers judge its bytes.
+    until("a clean check", async || run(&cluster, "check --deep")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
