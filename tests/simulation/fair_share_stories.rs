@@ -117,6 +117,8 @@ fn a_user_with_one_stream_gets_a_share_of_slow_disks() {
     let time = stage.run(async move {
         let _copies = copies(&client, 8).await;
         runtime::sleep(2 * SECOND).await;
+        // The first file also waits for the blocks that the copies have sent while they were alone.
+        save(SINGLE, open(&client, "first").await, 4 * MIB).await;
         timed(save(SINGLE, open(&client, "single").await, 32 * MIB)).await
     });
     assert!(share_of(50, 32 * MIB, time) >= 0.3, "{time:?}");
