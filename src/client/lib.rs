@@ -91,6 +91,8 @@ pub use self::coherence::leases::kernel_ttl::SLACK;
 #[doc(hidden)]
 pub use self::coherence::updates::pending::on_behalf;
 #[doc(hidden)]
+pub use self::connection::limits::exempt as exempt_from_limit;
+#[doc(hidden)]
 pub use self::consumer_meter::ConsumerMeter;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};

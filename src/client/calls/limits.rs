@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::connection::unexpected;
 use crate::net::{Allowances, Capabilities};
 use crate::types::Level;
-use crate::types::limits::KeyLimit;
+use crate::types::limits::{KeyLimit, RateUnit};
 use crate::wire::limits::LimitsRequest;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::Ordered;
@@ -43,6 +43,13 @@ impl Client {
             Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
             Err(error) => Err(error),
         }
+    }
+
+    /// The rate to which this client's key is limited, as far as the client knows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_rate(&self, unit: RateUnit) -> Option<u64> {
+        self.core.connection.own_rate(unit)
     }
 
     /// New allowances for the users of a gateway. This client refills them until it is closed.

@@ -9,10 +9,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::Connection;
+use crate::Consumer;
 use crate::net::{Bill, Lane, LeaderLink};
 use crate::runtime::{self, Instant};
 use crate::types::Update;
-use crate::types::limits::Cost;
+use crate::types::limits::{Cost, RateUnit};
 use crate::wire::message::{MetaReply, MetaRequest};
 
 runtime::task_local! {
@@ -21,7 +22,7 @@ runtime::task_local! {
 }
 
 /// Runs `work`, which others may be waiting for. Its cost counts, but it waits for no limit.
-pub(crate) fn exempt<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub fn exempt<F: Future>(work: F) -> impl Future<Output = F::Output> {
     IS_EXEMPT.scope((), work)
 }
 
@@ -45,7 +46,7 @@ impl Connection {
             allowance.charge(cost);
             return Bill::default();
         }
-        allowance.bill(cost, lane)
+        allowance.bill_user(Consumer::current().user, cost, lane)
     }
 
     /// The bill of a write of `len` bytes. It also waits for the requests of earlier flushes.
@@ -76,6 +77,10 @@ impl Connection {
     /// True if work has waited for the limit within the last `span`.
     pub(crate) fn is_delayed(&self, span: Duration) -> bool {
         self.allowances.delayed_at().is_some_and(|at| at.elapsed() < span)
+    }
+
+    pub(crate) fn own_rate(&self, unit: RateUnit) -> Option<u64> {
+        self.allowance.as_ref()?.rate(unit)
     }
 
     /// Counts work that must not wait.

@@ -60,7 +60,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use crate::client::{Client, Consumer};
+use crate::client::{Client, Consumer, exempt_from_limit};
 use crate::runtime::{Handle, StopSignal};
 use crate::types::sessions::FencedLock;
 use crate::types::{InodeId, KeyUsers, Name};
@@ -476,21 +476,23 @@ impl MountFs {
             }
             Op::Statfs if syncfs::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
             Op::Statfs => Box::pin(space.statfs(inode)),
-            Op::Release { handle, flock_owner, .. } => Box::pin(closer.release(handle, flock_owner)),
-            Op::Fsync { handle, .. } => Box::pin(self.fsync(handle)),
+            Op::Release { handle, flock_owner, .. } => {
+                Box::pin(exempt_from_limit(closer.release(handle, flock_owner)))
+            }
+            Op::Fsync { handle, .. } => Box::pin(exempt_from_limit(self.fsync(handle))),
             Op::SetXattr { name, value, mode, acl_kill_sgid } => {
                 Box::pin(self.setxattr(caller, inode, name, value, mode, acl_kill_sgid))
             }
             Op::GetXattr { name, .. } => Box::pin(self.getxattr(caller.pid, inode, name)),
             Op::ListXattr { .. } => Box::pin(self.listxattr(caller, inode)),
             Op::RemoveXattr { name } => Box::pin(self.removexattr(caller, inode, name)),
-            Op::Flush { handle, lock_owner } => Box::pin(closer.flush(handle, lock_owner)),
+            Op::Flush { handle, lock_owner } => Box::pin(exempt_from_limit(closer.flush(handle, lock_owner))),
             Op::Opendir { flags } => Box::pin(dirs.opendir(self.acting.as_ref(), caller, inode, flags)),
             Op::Readdir { handle, offset, room, plus } => {
                 Box::pin(dirs.readdir(self.client(), arrival, handle, offset, room, plus))
             }
             Op::Releasedir { handle } => Box::pin(std::future::ready(Ok(dirs.releasedir(handle)))),
-            Op::Fsyncdir { handle, .. } => Box::pin(dirs.fsyncdir(handle)),
+            Op::Fsyncdir { handle, .. } => Box::pin(exempt_from_limit(dirs.fsyncdir(handle))),
             Op::Destroy => Box::pin(std::future::ready(Ok(Answer::Done))),
             Op::Access { mask } => Box::pin(self.access(caller, inode, mask)),
             Op::Fallocate { handle, offset, len, mode } => {

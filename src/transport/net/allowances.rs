@@ -154,12 +154,23 @@ impl Allowance {
         self.all.has_limits.load(Relaxed) && self.all.table.lock().keys.contains_key(&self.key)
     }
 
+    /// The key's rate in `unit`, if it is limited.
+    #[must_use]
+    pub fn rate(&self, unit: RateUnit) -> Option<u64> {
+        self.all.table.lock().keys.get(&self.key)?.get(&unit).map(Credit::rate)
+    }
+
     /// Announces work. It may begin when the bill is ready.
     pub fn bill(&self, cost: Cost, lane: Lane) -> Bill {
+        self.bill_user(0, cost, lane)
+    }
+
+    /// As [`Allowance::bill`], for one of several users of the key, who take turns.
+    pub fn bill_user(&self, user: u64, cost: Cost, lane: Lane) -> Bill {
         let mut bill = Bill::default();
         self.with_credits(|unit, credit| {
             let place = bill.part(unit);
-            *place = credit.take(cost.amount(unit), lane);
+            *place = credit.take(cost.amount(unit), user, lane);
             place.is_some()
         });
         bill

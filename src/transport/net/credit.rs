@@ -14,7 +14,7 @@ const AHEAD_PARTS: u64 = 8;
 /// writer sends while its patience grows, and still ends soon after a writer that could not be slowed.
 const OVERDRAFT_SECS_MAX: i128 = 120;
 
-/// While work waits in both lanes, each gets half of the credit.
+/// Users get equal shares of the credit. While a user's work waits in both lanes, each gets half of that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// A caller waits for the work.
@@ -29,7 +29,7 @@ pub(super) struct Credit {
     /// Below zero, it is a debt.
     balance: i128,
     drawn: u64,
-    waiting: FairQueue<Lane, (), Waiter>,
+    waiting: FairQueue<u64, Lane, Waiter>,
     /// True while a draw is under way.
     pub(super) is_drawing: bool,
 }
@@ -42,6 +42,10 @@ struct Waiter {
 }
 
 impl Credit {
+    pub(super) const fn rate(&self) -> u64 {
+        self.rate
+    }
+
     /// Credit from another rate is void, because it could last for long at this one.
     pub(super) fn set_rate(&mut self, rate: u64) {
         if self.rate != rate {
@@ -52,14 +56,14 @@ impl Credit {
 
     /// Takes `amount`. If the work has to wait, returns a channel that closes when it is paid for. Even an
     /// amount of 0 waits for a debt.
-    pub(super) fn take(&mut self, amount: u64, lane: Lane) -> Option<oneshot::Receiver<()>> {
+    pub(super) fn take(&mut self, amount: u64, user: u64, lane: Lane) -> Option<oneshot::Receiver<()>> {
         let is_next = amount == 0 || self.waiting.is_empty();
         if is_next && self.balance >= i128::from(amount) {
             self.balance -= i128::from(amount);
             return None;
         }
         let (paid, receiver) = oneshot::channel();
-        self.waiting.push(lane, (), amount, Waiter { amount, paid });
+        self.waiting.push(user, lane, amount, Waiter { amount, paid });
         Some(receiver)
     }
 
@@ -127,32 +131,42 @@ mod tests {
     #[test]
     fn work_passes_in_order_and_only_with_credit_for_all_of_it() {
         let mut credit = credit();
-        let mut large = credit.take(5, Lane::Now).unwrap();
+        let mut large = credit.take(5, 0, Lane::Now).unwrap();
         credit.add(4);
         assert_eq!(credit.pay_out(), Some(1));
-        let mut small = credit.take(1, Lane::Now).unwrap();
-        assert!(credit.take(0, Lane::Now).is_none(), "work that costs nothing waits only for a debt");
+        let mut small = credit.take(1, 0, Lane::Now).unwrap();
+        assert!(credit.take(0, 0, Lane::Now).is_none(), "work that costs nothing waits only for a debt");
         assert!(!is_paid(&mut large) && !is_paid(&mut small));
         credit.add(3);
         assert_eq!(credit.pay_out(), None);
         assert!(is_paid(&mut large) && is_paid(&mut small));
-        assert!(credit.take(1, Lane::Now).is_none() && credit.take(1, Lane::Now).is_some());
+        assert!(credit.take(1, 0, Lane::Now).is_none() && credit.take(1, 0, Lane::Now).is_some());
     }
 
     #[test]
     fn a_caller_passes_the_queue_of_read_ahead() {
         let mut credit = credit();
-        let mut ahead = Vec::from_iter((0..9).map(|_| credit.take(10, Lane::Ahead).unwrap()));
-        let mut now = credit.take(1, Lane::Now).unwrap();
+        let mut ahead = Vec::from_iter((0..9).map(|_| credit.take(10, 0, Lane::Ahead).unwrap()));
+        let mut now = credit.take(1, 0, Lane::Now).unwrap();
         credit.add(11);
         credit.pay_out();
         assert!(is_paid(&mut now) && is_paid(&mut ahead[0]) && !is_paid(&mut ahead[1]));
     }
 
     #[test]
+    fn a_user_passes_the_queue_of_another() {
+        let mut credit = credit();
+        let mut crowd = Vec::from_iter((0..9).map(|_| credit.take(10, 1, Lane::Now).unwrap()));
+        let mut single = credit.take(1, 2, Lane::Now).unwrap();
+        credit.add(11);
+        credit.pay_out();
+        assert!(is_paid(&mut single) && is_paid(&mut crowd[0]) && !is_paid(&mut crowd[1]));
+    }
+
+    #[test]
     fn work_that_was_given_up_costs_nothing() {
         let mut credit = credit();
-        drop(credit.take(1000, Lane::Ahead));
+        drop(credit.take(1000, 0, Lane::Ahead));
         assert_eq!(credit.pay_out(), None);
         assert!(credit.waiting.is_empty());
     }
@@ -161,7 +175,7 @@ mod tests {
     fn a_debt_delays_later_work_for_at_most_a_second() {
         let mut credit = credit();
         credit.charge(u64::MAX);
-        let mut free = credit.take(0, Lane::Now).unwrap();
+        let mut free = credit.take(0, 0, Lane::Now).unwrap();
         assert_eq!(credit.pay_out(), Some(100));
         credit.add(100);
         assert_eq!(credit.pay_out(), None);
@@ -173,6 +187,6 @@ mod tests {
         let mut credit = credit();
         credit.add(25);
         credit.set_rate(1);
-        assert!(credit.take(1, Lane::Now).is_some());
+        assert!(credit.take(1, 0, Lane::Now).is_some());
     }
 }
