@@ -82,8 +82,11 @@ pub(super) async fn run(global: &Global, args: &TopArgs) -> Result<ExitCode, Fai
     for round in 1.. {
         let is_last = args.count == Some(round);
         let answer = ask(&channels, args.sort).await;
-        let section =
+        let mut section =
             if answer.is_ok() { Section::ask(&channels, key.as_ref()).await } else { Section::default() };
+        if !args.json {
+            section.find_sessions(&channels).await;
+        }
         let size = Term::stdout().size_checked();
         let screen = if can_redraw { size } else { None };
         match (answer, screen) {

@@ -18,6 +18,7 @@ use crate::types::{Level, NodeAddress};
 use crate::wire::PageTopic;
 use crate::wire::message::MetaRequest;
 use crate::wire::needs::Need;
+use crate::wire::status::clients::{Clients, SessionStatus};
 use crate::wire::status::consumers::{ConsumerStatus, Consumers};
 
 /// Longest wait for the section. The rest of the frame needs no leader, and waits meanwhile.
@@ -36,6 +37,9 @@ pub(super) struct Section {
     consumers: Option<Vec<ConsumerStatus>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     consumers_error: Option<String>,
+    /// They have the labels of the clients and the names of their keys.
+    #[serde(skip)]
+    sessions: Vec<SessionStatus>,
 }
 
 impl Section {
@@ -49,11 +53,22 @@ impl Section {
         }
         let asking = Box::pin(status::report::<Consumers>(channels, MetaRequest::Page(PageTopic::Consumers)));
         let error = match runtime::timeout(PATIENCE, asking).await {
-            Ok(Ok(report)) => return Self { consumers: Some(report.consumers), consumers_error: None },
+            Ok(Ok(report)) => return Self { consumers: Some(report.consumers), ..Self::default() },
             Ok(Err(failure)) => failure.message,
             Err(_) => "the leader does not answer in time".to_owned(),
         };
-        Self { consumers: None, consumers_error: Some(error) }
+        Self { consumers_error: Some(error), ..Self::default() }
+    }
+
+    /// Asks for the sessions of the consumers. Without an answer, the table has numbers in place of names.
+    pub(super) async fn find_sessions(&mut self, channels: &[(NodeAddress, Channel)]) {
+        if self.consumers.as_ref().is_none_or(Vec::is_empty) {
+            return;
+        }
+        let asking = Box::pin(status::report::<Clients>(channels, MetaRequest::Page(PageTopic::Clients)));
+        if let Ok(Ok(report)) = runtime::timeout(PATIENCE, asking).await {
+            self.sessions = report.clients;
+        }
     }
 
     /// One line of JSON with the fields of `rest` and of this section.
@@ -101,25 +116,36 @@ impl Section {
             return Vec::new();
         }
         let name_width = NAME_WIDTH_MAX.max(width / 6);
-        let name = |name: &str| Cell::new(cut(&text::shown(name.as_bytes()), name_width));
+        let name = |name: &str| Cell::new(cut(&stated(name), name_width));
         let rows = shown.iter().map(|row| {
             let user = match (row.uid, &row.access_key) {
                 (Some(uid), _) => format!("uid {uid}"),
                 (None, Some(key)) => format!("s3 {key}"),
                 (None, None) => row.kind.clone(),
             };
+            let session = self.sessions.iter().find(|session| session.id == row.client);
+            let key = session.map(|session| &session.key).filter(|key| !key.is_empty());
+            let label =
+                session.map_or_else(|| format!("session {}", row.client), |found| stated(&found.name));
             vec![
                 name(&user),
-                name(row.program.as_deref().unwrap_or("-")),
+                name(row.program.as_deref().unwrap_or_default()),
                 name(&row.host),
                 known(Some(row.calls)),
                 known(Some(HumanBytes(row.read_bytes))),
                 known(Some(HumanBytes(row.write_bytes))),
-                known(Some(row.client)),
+                // Not shortened, because `pohmelfs keys limit` needs the whole name or serial.
+                Cell::new(stated(key.unwrap_or(&row.key_serial))),
+                Cell::new(label),
             ]
         });
-        table(&["user", "program", "machine", "calls/s", "    read/s", "   write/s", "client"], rows)
+        table(&["user", "program", "machine", "calls/s", "    read/s", "   write/s", "key", "client"], rows)
     }
+}
+
+/// A text that a client has chosen.
+fn stated(name: &str) -> String {
+    if name.is_empty() { "-".into() } else { text::shown(name.as_bytes()) }
 }
 
 #[cfg(test)]
@@ -130,7 +156,7 @@ mod tests {
     fn the_consumers_fit_the_terminal_and_stay_text() {
         let program = Some("\x1b[2J\nx".to_owned());
         let row = ConsumerStatus { uid: Some(54321), program, host: "h".repeat(64), ..Default::default() };
-        let section = Section { consumers: Some(vec![row; 100]), consumers_error: None };
+        let section = Section { consumers: Some(vec![row; 100]), ..Section::default() };
         let full = |height: usize| vec![String::new(); height.saturating_sub(1).min(50)];
         for (width, height) in [(80, 24), (200, 60), (40, 12), (1, 1)] {
             let lines = section.below(full, Some(width), height);
@@ -141,5 +167,29 @@ mod tests {
         assert_eq!(section.below(full, Some(80), 24).concat().matches("uid 54321").count(), 3);
         assert_eq!(section.below(full, None, usize::MAX).concat().matches("uid 54321").count(), 100);
         assert_eq!(Section::default().below(full, Some(80), 24), full(24));
+    }
+
+    #[test]
+    fn a_consumer_is_shown_with_its_key_and_client() {
+        let row = ConsumerStatus {
+            uid: Some(7),
+            program: Some(String::new()),
+            host: "web".into(),
+            client: 3,
+            key_serial: "00000000000000ab".into(),
+            ..ConsumerStatus::default()
+        };
+        let words = |sessions: Vec<SessionStatus>| {
+            let section = Section { consumers: Some(vec![row.clone()]), consumers_error: None, sessions };
+            Vec::from_iter(section.lines(9, 200)[HEAD_LINES].split_whitespace()).join(" ")
+        };
+        let session = SessionStatus {
+            id: 3,
+            name: "mount on web".into(),
+            key: "app".into(),
+            ..SessionStatus::default()
+        };
+        assert_eq!(words(vec![session]), "uid 7 - web 0 0 B 0 B app mount on web");
+        assert_eq!(words(Vec::new()), "uid 7 - web 0 0 B 0 B 00000000000000ab session 3");
     }
 }
