@@ -339,7 +339,7 @@ async fn consumers(State(app): Shared, request: Request) -> Response {
     report_names(&app, request, |_| Ok(app.source.page(PageTopic::Consumers))).await
 }
 
-/// A report that lists names of files. `ask` parses the query.
+/// A report that lists names of files, clients or users. `ask` parses the query.
 async fn report_names<'a>(
     app: &App,
     request: Request,
@@ -348,13 +348,14 @@ async fn report_names<'a>(
     if !app.lists_files {
         let hint =
             "set `http_files = true` in its configuration, if all who reach this port may see all names";
-        return refuse(StatusCode::FORBIDDEN, code::FOREIGN, "this server does not list files", hint);
+        let what = "this server does not list files, clients or users";
+        return refuse(StatusCode::FORBIDDEN, code::FOREIGN, what, hint);
     }
     let (request, _) = request.into_parts();
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     if !app.origins.has_host(&*app.source, host).await {
         let what =
-            format!("files are not listed under the address {host:?}, which the cluster does not know");
+            format!("names are not listed under the address {host:?}, which the cluster does not know");
         let hint = "use the IP address of the server, or set `http_advertise` to this address";
         return refuse(StatusCode::FORBIDDEN, code::FOREIGN, what, hint);
     }
