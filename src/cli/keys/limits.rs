@@ -128,7 +128,10 @@ impl Rates {
             };
         }
         let folder = KeyFolder::open(dir)?;
-        let entry = &folder.entries[folder.find(name)?];
+        let index = folder.find(name).map_err(|unknown| {
+            Failure::usage(format!("{unknown}. For an access key of S3, use `pohmelfs keys s3 limit`"))
+        })?;
+        let entry = &folder.entries[index];
         if entry.key.role == KeyRole::Server && !self.lift {
             return Err(Failure::usage(format!(
                 "{name} is a server's key, and a limit on it would slow the cluster's own work: limit \

@@ -56,6 +56,7 @@ async fn an_admin_sets_lists_and_lifts_limits() {
         ("--dir @/keys limit laptop --requests 0", "`none` lifts"),
         ("--dir @/keys limit laptop --bytes 10Mb/s", "bits or bytes"),
         ("--dir @/keys limit nobody --bytes 1M", "there is no key nobody"),
+        ("--dir @/keys limit nobody --bytes 1M", "use `pohmelfs keys s3 limit`"),
         ("--dir @/keys limit gone --bytes 1M", "revoked"),
         ("--dir @/keys limit host --bytes 1M", "a server's key"),
         ("--dir @/keys s3 limit nobody --bytes 1M", "there is no access key nobody"),
