@@ -244,7 +244,7 @@ impl Service {
         let options = &MountOptions { write_back: Some(write_back), atime, ..options.clone() };
         let unreached = super::reachability::warning(client).await;
         let unpinned = Box::pin(notify::pin_root(client, root.inode)).await;
-        let uncached = Box::pin(page_cache::warnings(client, cached)).await;
+        let uncached = Box::pin(page_cache::warnings(client, dir, cached)).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
