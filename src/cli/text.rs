@@ -177,6 +177,13 @@ pub(super) fn size(bytes: u64, exact: bool) -> String {
     if exact { bytes.to_string() } else { HumanBytes(bytes).to_string() }
 }
 
+/// The rates of a limit, such as `1 MiB/s, 5 requests/s`. Empty if there is none.
+pub(super) fn rates(bytes: Option<u64>, requests: Option<u64>) -> String {
+    let bytes = bytes.map(|rate| format!("{}/s", size(rate, false)));
+    let requests = requests.map(|rate| format!("{}/s", counted(rate, "request")));
+    Vec::from_iter(bytes.into_iter().chain(requests)).join(", ")
+}
+
 /// The mode as `ls -l` prints it.
 pub(super) fn mode(kind: FileKind, mode: u32) -> String {
     let bit = |mask: u32, letter: char| if mode & mask == 0 { '-' } else { letter };

@@ -51,6 +51,12 @@ pub struct MountReport {
     /// The fences that stand. They have no paths, because any user may read them.
     #[serde(default)]
     pub fences: Vec<FencedLock>,
+    /// The rates to which the key of the mount is limited.
+    #[serde(default)]
+    pub limit_bytes_per_second: Option<u64>,
+    /// See `limit_bytes_per_second`.
+    #[serde(default)]
+    pub limit_requests_per_second: Option<u64>,
 }
 
 /// The status of a mount.
@@ -195,7 +201,7 @@ impl StatusSocket {
 
     /// Answers requests until the stop signal.
     pub async fn serve(self, status: impl Fn() -> MountStatus + Send, stop: StopSignal) {
-        self.serve_reports(move || MountReport { status: status(), fences: Vec::new() }, stop).await;
+        self.serve_reports(move || MountReport { status: status(), ..MountReport::default() }, stop).await;
     }
 
     pub(crate) async fn serve_reports(self, status: impl Fn() -> MountReport + Send, stop: StopSignal) {

@@ -2,15 +2,19 @@
 
 use std::fs::{self, Permissions};
 use std::io::Read;
+use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use pohmelfs::types::limits::{KeyLimit, LimitedKey};
 use pohmelfs::types::{KeyInfo, KeyUsers};
 use pohmelfs_kit::keyed::{Keyed, key_for};
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, until};
+
+use super::write_back::{WRITE_THROUGH, stats};
 
 /// Runs a script in `dir` as a user. Returns what it printed, or its errors.
 fn sh(dir: &Path, uid: u32, script: &str) -> Result<String, String> {
@@ -221,4 +225,42 @@ async fn an_unpacked_file_costs_two_updates(cluster: &Cluster, mount: &Mount) {
         if count <= 46 { Ok(()) } else { Err(format!("{count} updates")) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limited_mount_shows_its_limit_and_lets_an_fsync_pass_the_calls_that_wait() {
+    const CALLERS: usize = 16;
+    if !possible() {
+        return;
+    }
+    let (keyed, admin) = Keyed::start(1, 1).await;
+    admin.mkdir_all("/home", 0o777).await.unwrap();
+    let key = key_for("/home");
+    let mount = Mount::start_at(&keyed.place(&key), &keyed.cluster, "limited", WRITE_THROUGH).await;
+    let create = |name: usize| fs::File::create(mount.dir.join(name.to_string())).unwrap();
+    let others = Vec::from_iter((0..CALLERS).map(create));
+    let file = create(CALLERS);
+    file.write_all_at(&vec![7; 300_000], 0).unwrap();
+
+    let lifted = KeyLimit::lifted(LimitedKey::Key(key.serial));
+    admin.set_key_limit(KeyLimit { requests: NonZeroU64::new(1), ..lifted.clone() }).await.unwrap();
+    until("the mount to show its limit", async || {
+        let output = keyed.cluster.command(&["stats", mount.dir.to_str().unwrap()]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        if text.contains("may use 1 request/s") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    let chmod = |other: fs::File| {
+        std::thread::spawn(move || other.set_permissions(Permissions::from_mode(0o600)).unwrap())
+    };
+    let callers = Vec::from_iter(others.into_iter().map(chmod));
+    let waiting = || usize::try_from(stats(&keyed.cluster, &mount).in_flight).unwrap();
+    until("the calls to wait", async || (waiting() >= CALLERS / 2).then_some(()).ok_or("few".into())).await;
+
+    file.sync_all().unwrap();
+    assert!(callers.iter().any(|caller| !caller.is_finished()));
+    admin.set_key_limit(lifted).await.unwrap();
+    for caller in callers {
+        caller.join().unwrap();
+    }
 }

@@ -148,9 +148,7 @@ pub(super) fn no_access_key(name: &str) -> Failure {
 }
 
 fn shown(limit: &KeyLimit) -> String {
-    let bytes = limit.bytes.map(|rate| format!("{}/s", text::size(rate.get(), false)));
-    let requests = limit.requests.map(|rate| format!("{}/s", text::counted(rate.get(), "request")));
-    Vec::from_iter(bytes.into_iter().chain(requests)).join(", ")
+    text::rates(limit.bytes.map(NonZeroU64::get), limit.requests.map(NonZeroU64::get))
 }
 
 /// The limits that a list of keys shows. `None` if the cluster has not told them.

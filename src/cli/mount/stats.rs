@@ -50,7 +50,7 @@ pub(crate) async fn run(args: &StatsArgs) -> Result<ExitCode, Failure> {
         let text = match args {
             StatsArgs { json: true, .. } => serde_json::to_string_pretty(&now).map_err(Failure::new)? + "\n",
             StatsArgs { prometheus: true, .. } => prometheus(&now.status) + &fence_metric(&now),
-            _ => fence_lines(&now) + &people(&now.status, before.as_ref()),
+            _ => fence_lines(&now) + &limit_line(&now) + &people(&now.status, before.as_ref()),
         };
         text::print(&if args.watch { format!("\x1b[H\x1b[2J{text}") } else { text })?;
         if !args.watch {
@@ -68,6 +68,11 @@ fn fence_lines(report: &MountReport) -> String {
         let _ = writeln!(out, "fenced: a lock on inode {} is lost: end {}", fence.inode.0, fence.holders());
     }
     if out.is_empty() { out } else { wrap(&out, terminal_width()) }
+}
+
+fn limit_line(report: &MountReport) -> String {
+    let rates = text::rates(report.limit_bytes_per_second, report.limit_requests_per_second);
+    if rates.is_empty() { rates } else { format!("limited: the key of this mount may use {rates}\n") }
 }
 
 fn fence_metric(report: &MountReport) -> String {

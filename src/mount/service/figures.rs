@@ -8,6 +8,7 @@ use crate::fs::MountFs;
 use crate::fuse::Stats;
 use crate::runtime::Instant;
 use crate::status::{MountReport, MountStatus, OpStatus};
+use crate::types::limits::RateUnit;
 use crate::{caches, fuse, runtime, shared_superblock, table};
 
 /// Collects the status of the mount.
@@ -26,7 +27,12 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) fn report(&self) -> MountReport {
-        MountReport { status: self.now(), fences: self.fs.fences() }
+        MountReport {
+            status: self.now(),
+            fences: self.fs.fences(),
+            limit_bytes_per_second: self.fs.client().own_rate(RateUnit::Bytes),
+            limit_requests_per_second: self.fs.client().own_rate(RateUnit::Requests),
+        }
     }
 
     fn now(&self) -> MountStatus {
