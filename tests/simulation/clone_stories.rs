@@ -112,6 +112,8 @@ fn clone_into_outage(arrives: bool) {
         }
     };
     let target = stage.run(Box::pin(async move {
+        // A mount begins with this. The cluster keeps no replies for a client that has not introduced itself.
+        holder.keep_files().await;
         let pair = Box::pin(Pair::new(&holder, "outage")).await;
         let session = holder.session_id();
         cut(true, !arrives);
