@@ -152,16 +152,17 @@ fn a_save_waits_little_for_an_unpacking() {
     });
 }
 
-/// A log of 80 ms would hold three files, and store fewer than ten a second.
+/// A log of 80 ms would hold three files, and store fewer than twelve a second. The unpacking is long,
+/// because on the far line the window needs two to four seconds to open, depending on the schedule.
 #[test]
 fn an_unpacking_keeps_its_rate_beside_commits_on_a_far_line_and_on_disks_that_flush_slowly() {
     for (round_trip, flush) in [(ms(80), ms(1)), (Duration::ZERO, ms(80))] {
         let (mut stage, holder, table) = holder_behind(round_trip);
         stage.hosts.iter().for_each(|host| host.disk.set_latency(flush..=flush, 1));
         let rate = stage.run(async move {
-            futures::join!(unpacking_rate(&holder, "tree", ms(5000)), commits(&table, 8)).0
+            futures::join!(unpacking_rate(&holder, "tree", ms(10_000)), commits(&table, 16)).0
         });
-        assert!(rate > 12.0, "{rate} files a second at {round_trip:?} and {flush:?}");
+        assert!(rate > 16.0, "{rate} files a second at {round_trip:?} and {flush:?}");
     }
 }
 
