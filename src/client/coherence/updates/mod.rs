@@ -108,8 +108,9 @@ impl Updates {
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
         pending.origin.take_if(|_| self.connection.capabilities.any_connected_lacks(Level::AUDIT));
+        let mut answer_by = deadline;
         loop {
-            let reply = self.connection.exchange(deadline, AttemptLimit::Short, pending).await;
+            let reply = self.connection.exchange(answer_by, AttemptLimit::Short, pending).await;
             if reply.as_ref().is_err_and(|e| e.is_denial()) && pending.is_refused_in_doubt(FsError::Denied) {
                 continue;
             }
@@ -153,6 +154,11 @@ impl Updates {
                         return Err(FsError::TooManyInFlight.into());
                     }
                     runtime::sleep(NO_ROOM_PAUSE).await;
+                    // If the deadline cut the last attempt short, the lock would be in doubt, and its caller
+                    // would have to wait for as long as the cluster defers it.
+                    if pending.is_lock() {
+                        answer_by = self.connection.deadline();
+                    }
                 }
                 Err(FsError::SessionExpired) => {
                     pending.session().set_gone();
