@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use super::backlog::Queued;
 use super::consumer::Consumer;
-use super::data_servers::{DataAnswer, DataServer, MOVING_GAP, MOVING_MAX};
+use super::data_servers::{DataAnswer, DataServer, MOVING_MAX};
 use super::flow_control::{Flow, Flows, Lane, SlotTicket, Via};
 use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
@@ -309,8 +309,10 @@ impl ChunkedUpload {
     /// whole block, so that only its connection can tell.
     pub(super) fn is_coming(&self, node: NodeId, pause: Duration) -> Option<bool> {
         let Member { server, flow, stage, .. } = self.member(node)?;
-        let moves = flow.has_moved(pause.max(MOVING_GAP)) || server.is_delivering();
-        let is_recent = |since: Instant| since.elapsed() < pause * 3 / 4;
+        let moves = flow.has_moved(pause.max(server.gap())) || server.is_delivering();
+        // No answer comes within a round trip. `pause` allows only for that to the metadata servers.
+        let recent_max = pause * 3 / 4 + 2 * server.channel().round_trip();
+        let is_recent = |since: Instant| since.elapsed() < recent_max;
         match *stage.lock() {
             Stage::Whole(since) => is_recent(since).then_some(true),
             // With nothing under way it waits for another member, and that wait is bounded.

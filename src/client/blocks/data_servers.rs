@@ -259,7 +259,7 @@ impl DataServer {
     }
 
     /// The longest pause in a transfer that is merely slow. TCP may wait for a round trip or two.
-    fn gap(&self) -> Duration {
+    pub(super) fn gap(&self) -> Duration {
         MOVING_GAP + 2 * self.channel().round_trip()
     }
 
