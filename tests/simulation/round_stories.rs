@@ -146,6 +146,9 @@ fn a_save_by_rename_sends_its_bytes_once_and_waits_once_or_in_a_shared_directory
 async fn commit(program: Program, _number: usize) {
     let journal = program.create("journal").await;
     program.write(&journal, 8_720).await;
+    // A kernel asks for the size before it reads behind the end. The first answer fills the cache with the
+    // groups of data servers, which the read needs too.
+    program.call(journal.attr()).await;
     assert!(program.call(Reader::new(journal.clone()).read(9_216, 8)).await.iter().all(Bytes::is_empty));
     program.call(journal.sync()).await;
     program.sync_dir().await;
