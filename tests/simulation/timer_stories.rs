@@ -25,6 +25,24 @@ impl Stage {
         self.run(async move { client.setattr_at(ROOT_INODE, set, false).await }).unwrap();
     }
 
+    /// Pauses server 0 while none of its heartbeats waits for an answer. If that answer were lost, the pause
+    /// would count as time without a majority, and the leader would wake up silent (`check_quorum`).
+    fn pause_between_heartbeats(&mut self) {
+        let sent_lens = |stage: &Self| [1, 2].map(|follower| stage.network.sent_len_to(0, follower));
+        for _ in 0..20 {
+            let before = sent_lens(self);
+            self.pass(15);
+            self.hosts[0].is_paused = true;
+            // Bytes count when they arrive.
+            self.pass(5);
+            if sent_lens(self) == before {
+                return;
+            }
+            self.hosts[0].is_paused = false;
+        }
+        panic!("server 0 is never quiet");
+    }
+
     /// A reader has a lease from server 0 when `strike` ends that server. The reader must see a change that
     /// the next leader acknowledges.
     fn assert_exact_after(&mut self, strike: impl FnOnce(&mut Self)) {
@@ -59,8 +77,8 @@ fn deposed_leader_campaigns(seed: u64) {
         }
     };
     let first = term(&stage, 0);
+    stage.pause_between_heartbeats();
     stage.set_round_trip(40);
-    stage.hosts[0].is_paused = true;
     stage.until(|stage| (term(stage, 1) > first).then_some(()));
     cut(&stage, true);
     stage.network.reset_some(1000);
