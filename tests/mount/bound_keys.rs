@@ -5,7 +5,7 @@ use std::io::Read;
 use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use pohmelfs::types::limits::{KeyLimit, LimitedKey};
@@ -237,9 +237,12 @@ async fn a_limited_mount_shows_its_limit_and_lets_an_fsync_pass_the_calls_that_w
     admin.mkdir_all("/home", 0o777).await.unwrap();
     let key = key_for("/home");
     let mount = Mount::start_at(&keyed.place(&key), &keyed.cluster, "limited", WRITE_THROUGH).await;
-    let create = |name: usize| fs::File::create(mount.dir.join(name.to_string())).unwrap();
-    let others = Vec::from_iter((0..CALLERS).map(create));
-    let file = create(CALLERS);
+    // The kernel lets only one caller at a time change a directory.
+    let dirs = Vec::from_iter((0..CALLERS).map(|number| mount.dir.join(number.to_string())));
+    for dir in &dirs {
+        fs::create_dir(dir).unwrap();
+    }
+    let file = fs::File::create(mount.dir.join("file")).unwrap();
     file.write_all_at(&vec![7; 300_000], 0).unwrap();
 
     let lifted = KeyLimit::lifted(LimitedKey::Key(key.serial));
@@ -250,10 +253,8 @@ async fn a_limited_mount_shows_its_limit_and_lets_an_fsync_pass_the_calls_that_w
         if text.contains("may use 1 request/s") { Ok(()) } else { Err(text) }
     })
     .await;
-    let chmod = |other: fs::File| {
-        std::thread::spawn(move || other.set_permissions(Permissions::from_mode(0o600)).unwrap())
-    };
-    let callers = Vec::from_iter(others.into_iter().map(chmod));
+    let mkdir = |dir: PathBuf| std::thread::spawn(move || fs::create_dir(dir.join("new")).unwrap());
+    let callers = Vec::from_iter(dirs.into_iter().map(mkdir));
     let waiting = || usize::try_from(stats(&keyed.cluster, &mount).in_flight).unwrap();
     until("the calls to wait", async || (waiting() >= CALLERS / 2).then_some(()).ok_or("few".into())).await;
 
