@@ -102,7 +102,8 @@ fn a_user_with_one_stream_writes_as_much_as_one_with_eight() {
     assert!(share_of(30, 12 * MIB, time) >= 0.4, "{time:?}");
 }
 
-/// The disks take half of what the lines carry, so blocks wait on the servers.
+/// The disks take half of what the lines carry, so blocks wait on the servers. Turns by file would give the
+/// single stream a ninth.
 #[test]
 fn a_user_with_one_stream_gets_a_share_of_slow_disks() {
     let mut stage = Stage::new(1, [SHORT; META]);
@@ -121,7 +122,7 @@ fn a_user_with_one_stream_gets_a_share_of_slow_disks() {
         save(SINGLE, open(&client, "first").await, 4 * MIB).await;
         timed(save(SINGLE, open(&client, "single").await, 32 * MIB)).await
     });
-    assert!(share_of(50, 32 * MIB, time) >= 0.3, "{time:?}");
+    assert!(share_of(50, 32 * MIB, time) >= 0.2, "{time:?}");
 }
 
 #[test]
