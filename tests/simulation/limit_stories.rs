@@ -112,6 +112,22 @@ fn the_clients_of_a_key_share_its_rate_of_bytes_and_slow_no_other_key() {
 }
 
 #[test]
+fn attribute_changes_of_an_open_file_keep_to_the_rate_of_requests() {
+    let mut story = Story::new();
+    let client = story.limited_client();
+    story.limit();
+    story.stage.run(async move {
+        let file = client.open("/f", OpenOptions::writing()).await.unwrap();
+        let resizing = async {
+            for len in 1..=55 {
+                file.truncate(len).await.unwrap();
+            }
+        };
+        assert_limited(timed(resizing).await);
+    });
+}
+
+#[test]
 fn a_writer_that_waits_for_its_limit_answers_recalls_keeps_its_session_and_goes_on_once_it_is_lifted() {
     let mut story = Story::new();
     let writer = story.limited_client();

@@ -81,6 +81,8 @@ impl File {
     /// Those of [`File::flush`] and of the update.
     #[macros::boxed]
     pub async fn change_as(&self, cred: &Cred, update: Update) -> Result<Attr, ClientError> {
+        // The update is charged when it is sent. Like a write, it first waits for earlier charges.
+        self.core().connection.bill_write(0).await;
         let mut state = self.0.state.lock().await;
         let cut_to = match &update {
             Update::SetAttrs(SetAttrs { set: SetAttr { size, .. }, .. }) => *size,
