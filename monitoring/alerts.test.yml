@@ -234,3 +234,16 @@ tests:
       - expr: count(ALERTS{alertname="PohmelfsAuditLogStopped", alertstate="firing"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_mirror_lag_seconds{job="pohmelfs", instance="a", inode="2"}', values: 10+0x20 70+60x20}
+      - {series: 'pohmelfs_mirror_lag_limit_seconds{job="pohmelfs", instance="a", inode="2"}', values: 120+0x41}
+      - {series: 'pohmelfs_mirror_trouble{job="pohmelfs", instance="a", inode="2"}', values: 0+0x20 1+0x20}
+      - {series: 'pohmelfs_mirror_superseded{job="pohmelfs", instance="a", inode="2"}', values: 0+0x20 1+0x20}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"PohmelfsMirrorLate|PohmelfsMirrorTrouble|PohmelfsMirrorSuperseded"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count(ALERTS{alertname=~"PohmelfsMirrorLate|PohmelfsMirrorTrouble|PohmelfsMirrorSuperseded", alertstate="firing"})
+        eval_time: 27m
+        exp_samples: [{labels: '{}', value: 3}]

@@ -236,3 +236,27 @@ groups:
           summary: "The writer of an audit log has stopped."
           description: "Start it within an hour, or its log loses events. `pohmelfs status` names the log."
           runbook: "/usr/share/doc/pohmelfs/docs/guide/troubleshooting/health.md#audit-log-stopped"
+      - alert: PohmelfsMirrorLate
+        expr: min by (job, inode) (pohmelfs_mirror_lag_seconds - pohmelfs_mirror_lag_limit_seconds) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of directory {{ $labels.inode }} is late."
+          description: "`pohmelfs status` shows its lag. See whether `pohmelfs mirror run` works for the source."
+          runbook: "/usr/share/doc/pohmelfs/docs/guide/troubleshooting/health.md#mirror-late"
+      - alert: PohmelfsMirrorTrouble
+        expr: min by (job, inode) (pohmelfs_mirror_trouble) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of directory {{ $labels.inode }} fails, or a change of its roles is not finished."
+          description: "`pohmelfs mirror status` says why. See whether the target has room."
+          runbook: "/usr/share/doc/pohmelfs/docs/guide/troubleshooting/health.md#mirror-trouble"
+      - alert: PohmelfsMirrorSuperseded
+        expr: min by (job, inode) (pohmelfs_mirror_superseded) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Directory {{ $labels.inode }} is still writable, although the target of its mirror was promoted."
+          description: "Changes here no longer reach the other side. Move the users there, and run `pohmelfs mirror demote` here."
+          runbook: "/usr/share/doc/pohmelfs/docs/guide/troubleshooting/health.md#mirror-superseded"

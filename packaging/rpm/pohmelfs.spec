@@ -26,12 +26,14 @@ if [ "$1" = 1 ]; then /usr/libexec/pohmelfs/activate; else /usr/libexec/pohmelfs
 if [ "$1" = 0 ]; then
     if [ -d /run/systemd/system ]; then
         systemctl stop 'pohmelfs-backup@*.timer' 'pohmelfs-backup@*.service' pohmelfs-dump.timer pohmelfs-dump.service
+        systemctl stop 'pohmelfs-mirror@*.service'
         systemctl stop pohmelfs-audit.service pohmelfs-mounts.service pohmelfs.service
     fi
     rm -f /etc/systemd/system/multi-user.target.wants/pohmelfs.service
     rm -f /etc/systemd/system/timers.target.wants/pohmelfs-backup@*.timer
     rm -f /etc/systemd/system/timers.target.wants/pohmelfs-dump.timer
     rm -f /etc/systemd/system/multi-user.target.wants/pohmelfs-audit.service
+    rm -f /etc/systemd/system/multi-user.target.wants/pohmelfs-mirror@*.service
 fi
 
 %postun

@@ -10,7 +10,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Use files", &["mount", "umount", "fs", "warm", "watch"]),
     ("Monitor", &["status", "health", "top", "stats", "clients", "locks"]),
     ("Administer", &["cluster", "disk", "policy", "quota", "versioning", "workers"]),
-    ("Back up and restore", &["snapshot", "trash", "backup", "send", "receive", "dump", "restore"]),
+    ("Back up and restore", &["snapshot", "trash", "backup", "mirror", "send", "receive", "dump", "restore"]),
     ("Diagnose", &["check", "locate", "bench"]),
     ("Other", &["completions", "version", "help"]),
 ];

@@ -23,6 +23,15 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
+    pub(super) const NONE: Self = Self { limit: None };
+
+    /// For a command that reads more than it sends.
+    pub(super) fn apply_to_sending(self, client: &Client) {
+        if let Some(rate) = self.limit {
+            client.limit_sending_rate(rate);
+        }
+    }
+
     pub(super) fn apply(self, client: &Client) {
         if let Some(rate) = self.limit {
             client.limit_rate(rate);

@@ -208,7 +208,9 @@ Examples:
     Check(check::CheckArgs),
     /// Back up a directory to another cluster or a local disk
     Backup(backup::nightly::BackupArgs),
-    /// Answer a backup from another machine, which starts this command over ssh
+    /// Keep a directory of a far cluster current, and fail over to it
+    Mirror(backup::mirror::MirrorArgs),
+    /// Answer a backup or a mirror from another machine, which starts this command over ssh
     #[command(hide = true)]
     BackupTarget(backup::nightly::serve::TargetArgs),
     /// Write a snapshot as a full or incremental stream
@@ -393,6 +395,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Locate(args) => tool(&global, locate::run(&global, &args)),
         Command::Check(args) => tool(&global, check::run(&global, &args)),
         Command::Backup(args) => tool(&global, backup::nightly::run(&global, &args)),
+        Command::Mirror(args) => tool(&global, backup::mirror::run(&global, &args)),
         Command::BackupTarget(args) => tool(&global, backup::nightly::serve::run(&global, &args)),
         Command::Send(args) => tool(&global, backup::send::run(&global, &args)),
         Command::Receive(args) => tool(&global, backup::receive::run(&global, &args)),
@@ -496,6 +499,7 @@ mod tests {
             ("docs/reference/members.md", include_str!("../../docs/reference/members.md")),
             ("docs/reference/sites.md", include_str!("../../docs/reference/sites.md")),
             ("docs/reference/backup.md", include_str!("../../docs/reference/backup.md")),
+            ("docs/reference/mirror.md", include_str!("../../docs/reference/mirror.md")),
             ("docs/reference/upgrade.md", include_str!("../../docs/reference/upgrade.md")),
             ("docs/reference/streams.md", include_str!("../../docs/reference/streams.md")),
             ("docs/reference/mount.md", include_str!("../../docs/reference/mount.md")),

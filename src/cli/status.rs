@@ -3,6 +3,8 @@
 //! Asks all given metadata servers at once, and prefers an answer that names a leader. Holds: the command
 //! succeeds as long as one server answers, even when the majority is gone.
 
+mod mirrors;
+
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -60,7 +62,10 @@ fn seconds(text: &str) -> Result<f64, String> {
 pub(super) async fn run(global: &Global, args: &StatusArgs) -> Result<ExitCode, Failure> {
     let channels = channels(&global.servers()?, global.key()?.as_ref());
     loop {
-        let answer = ask_with_sites(&channels).await;
+        let mut answer = ask_with_sites(&channels).await;
+        if let Ok(told) = &mut answer {
+            mirrors::add_names(&channels, &mut told.mirrors).await;
+        }
         if !args.watch {
             let told = answer?;
             let code = if told.status.health == Health::Down { ExitCode::FAILURE } else { ExitCode::SUCCESS };
@@ -204,7 +209,7 @@ pub(super) fn terminal_width() -> Option<u16> {
         .then(|| Table::new().width().filter(|width| *width > 0).unwrap_or(u16::MAX))
 }
 
-fn render(ClusterReport { status, sites, findings }: &ClusterReport, width: Option<u16>) -> String {
+fn render(ClusterReport { status, sites, findings, mirrors }: &ClusterReport, width: Option<u16>) -> String {
     use std::fmt::Write as _;
 
     let leader = status.meta.iter().find(|m| Some(m.node) == status.leader);
@@ -248,6 +253,7 @@ fn render(ClusterReport { status, sites, findings }: &ClusterReport, width: Opti
         Some(sites) => writeln!(out, "{}", tables_by_site(status, sites, width)),
         None => writeln!(out, "\n{}\n{}", meta_table(status, width), data_table(status, width)),
     };
+    out += &mirrors::render(mirrors, width);
     let groups = &status.groups;
     let totals = &status.totals;
     let _ = writeln!(

@@ -117,10 +117,14 @@ pub enum ClientError {
     },
 }
 
-/// The seal of a bucket has refused a change. The namespace says EPERM, because it has no EROFS.
+/// A seal has refused a change. The namespace says EPERM, because it has no EROFS.
 #[derive(Debug, thiserror::Error)]
-#[error("read-only file system (EROFS): {0}; see `pohmelfs versioning list`")]
-struct Sealed(String);
+enum Sealed {
+    #[error("read-only file system (EROFS): {0}; see `pohmelfs versioning list`")]
+    Bucket(String),
+    #[error("read-only file system (EROFS): {0}; see `pohmelfs mirror status`")]
+    Mirror(String),
+}
 
 fn list(tried: &[(NodeId, NodeAddress, String)]) -> String {
     if tried.is_empty() {
@@ -133,18 +137,33 @@ fn list(tried: &[(NodeId, NodeAddress, String)]) -> String {
 
 impl ClientError {
     pub(crate) fn sealed(reason: String) -> Self {
-        io::Error::new(io::ErrorKind::ReadOnlyFilesystem, Sealed(reason)).into()
+        io::Error::new(io::ErrorKind::ReadOnlyFilesystem, Sealed::Bucket(reason)).into()
     }
 
-    /// True if the call would have changed a bucket that keeps versions.
+    pub(crate) fn sealed_by_mirror(reason: String) -> Self {
+        io::Error::new(io::ErrorKind::ReadOnlyFilesystem, Sealed::Mirror(reason)).into()
+    }
+
+    fn seal(&self) -> Option<&Sealed> {
+        match self {
+            Self::Io(e) => e.get_ref()?.downcast_ref(),
+            Self::At { source, .. } | Self::Partial { source, .. } => source.seal(),
+            _ => None,
+        }
+    }
+
+    /// True if the call would have changed a bucket that keeps versions, or a sealed end of a mirror.
     #[doc(hidden)]
     #[must_use]
     pub fn is_sealed(&self) -> bool {
-        match self {
-            Self::Io(e) => e.get_ref().is_some_and(|inner| inner.is::<Sealed>()),
-            Self::At { source, .. } | Self::Partial { source, .. } => source.is_sealed(),
-            _ => false,
-        }
+        self.seal().is_some()
+    }
+
+    /// True if the call would have changed a sealed end of a mirror.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_sealed_by_mirror(&self) -> bool {
+        matches!(self.seal(), Some(Sealed::Mirror(_)))
     }
 
     /// The same error with the path it is about. A path that the error already has stays.

@@ -408,6 +408,12 @@ impl Client {
         self.core.connection.outbound.set_rate(rate);
     }
 
+    /// As [`Client::limit_rate`], but reads are free.
+    #[doc(hidden)]
+    pub fn limit_sending_rate(&self, rate: u64) {
+        self.core.connection.outbound.set_rate(rate);
+    }
+
     /// The sites of the newest map, if it has any.
     #[doc(hidden)]
     #[must_use]

@@ -9,6 +9,7 @@ use crate::wire::health::{Finding, HealthCode};
 use crate::wire::measures::DiskLatency;
 use crate::wire::metric::{self, Kind};
 use crate::wire::status::holdings::Holdings;
+use crate::wire::status::mirrors::MirrorStatus;
 use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
 use crate::wire::status::states::{DiskCondition, RaftState, WorkState};
 use crate::wire::status::{
@@ -39,13 +40,14 @@ pub(super) fn render(answered: &Answered, report: &ServerReport, cluster: Option
         of_data(&mut out, data);
         of_disk_latency(&mut out, &report.disk_latency);
     }
-    if let Some(ClusterReport { status, sites, findings }) = cluster {
+    if let Some(ClusterReport { status, sites, findings, mirrors }) = cluster {
         of_members(&mut out, status);
         of_cluster(&mut out, status);
         of_findings(&mut out, metric::CLUSTER_FINDINGS, findings, HealthCode::ALL);
         if let Some(sites) = sites {
             of_sites(&mut out, status, sites);
         }
+        of_mirrors(&mut out, mirrors);
     }
     out.text.into_text()
 }
@@ -89,6 +91,21 @@ pub(super) fn render_holdings(holdings: &Holdings) -> String {
         out.value(metric::BACKUP_TIME, &[("inode", &inode.to_string())], at);
     }
     out.text.into_text()
+}
+
+fn of_mirrors(out: &mut Out, ends: &[MirrorStatus]) {
+    let mut gauge = |name: &'static str, value: fn(&MirrorStatus) -> u64| {
+        for end in ends {
+            out.value(name, &[("inode", &end.inode.to_string())], value(end));
+        }
+    };
+    gauge(metric::MIRROR_LAG, |end| end.lag_secs);
+    gauge(metric::MIRROR_LAG_LIMIT, |end| end.late_secs);
+    gauge(metric::MIRROR_TROUBLE, |end| u64::from(end.has_trouble));
+    gauge(metric::MIRROR_SUPERSEDED, |end| u64::from(end.is_superseded));
+    for end in ends {
+        out.value(metric::MIRROR_ROLE, &[("inode", &end.inode.to_string()), ("role", &end.role)], 1_u64);
+    }
 }
 
 fn of_server(out: &mut Out, server: &ServerStatus) {
@@ -400,6 +417,29 @@ mod tests {
             let name = line.split(['{', ' ']).next().unwrap();
             assert!(metric::ALL.iter().any(|m| m.name == name), "{name} is not in the list");
         }
+    }
+
+    #[test]
+    fn each_end_of_a_mirror_is_labelled_by_its_inode() {
+        let end = MirrorStatus {
+            inode: 7,
+            role: "source".into(),
+            lag_secs: 130,
+            late_secs: 120,
+            is_superseded: true,
+            ..Default::default()
+        };
+        let report = ClusterReport { mirrors: vec![end], ..Default::default() };
+        let text = render(&Answered::new(), &ServerReport::default(), Some(&report));
+        let series = Vec::from_iter(text.lines().filter_map(|l| l.strip_prefix("pohmelfs_mirror_")));
+        let wanted = [
+            r#"lag_seconds{inode="7"} 130"#,
+            r#"lag_limit_seconds{inode="7"} 120"#,
+            r#"trouble{inode="7"} 0"#,
+            r#"superseded{inode="7"} 1"#,
+            r#"role{inode="7",role="source"} 1"#,
+        ];
+        assert_eq!(series, wanted);
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod disaster;
 mod grace;
 mod interrupted;
 mod leftovers;
+mod mirrors;
 mod nights;
 mod refusals;
 mod retention;

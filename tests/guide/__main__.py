@@ -15,7 +15,7 @@ GUIDE = Path(__file__).resolve().parents[2] / "docs/guide"
 
 # The pages of a part share one cluster, in this order.
 PARTS = {
-    "tasks": "try start mount move-in teams s3 databases snapshots backup monitoring",
+    "tasks": "try start mount move-in teams s3 databases snapshots backup mirror monitoring",
     "repairs": "troubleshooting/index troubleshooting/damage troubleshooting/symptoms troubleshooting/errors"
     " troubleshooting/health maintenance troubleshooting/dead-disk troubleshooting/lost-majority"
     " grow troubleshooting/dead-machine",

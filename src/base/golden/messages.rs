@@ -189,6 +189,7 @@ fn golden_meta_messages() {
             super::limits::requests(),
             super::consumers::requests(),
             vec![MetaRequest::LeaseSnapshots(holder)],
+            super::mirrors::requests(),
         ]
         .concat(),
     );
@@ -262,6 +263,7 @@ fn golden_meta_messages() {
             vec![MetaReply::TrustUnderLocks(Box::default())],
             probed().map(MetaReply::Probed).to_vec(),
             super::limits::replies(),
+            super::mirrors::replies(),
         ]
         .concat(),
     );
@@ -552,7 +554,8 @@ fn golden_status_keys() {
     let findings = vec![Finding::new(HealthCode::DiskFailed, "bad", "mend").on([NodeId(1)]).causing("worse")];
     let disk_latency = vec![crate::wire::measures::DiskLatency::default()];
     let server = ServerReport { status: server, findings: findings.clone(), disk_latency, links: Vec::new() };
-    let cluster = sites::ClusterReport { status: cluster, sites: Some(both), findings };
+    let mirrors = vec![crate::wire::status::mirrors::MirrorStatus::default()];
+    let cluster = sites::ClusterReport { status: cluster, sites: Some(both), findings, mirrors };
     let path = PathStatus {
         servers: vec![ServerAddress::default()],
         extents: vec![ExtentStatus { servers: vec![ServerAddress::default()], ..ExtentStatus::default() }],

@@ -27,6 +27,8 @@ pub(crate) mod machines;
 #[cfg(test)]
 mod messages;
 #[cfg(test)]
+pub(crate) mod mirrors;
+#[cfg(test)]
 pub(crate) mod object_versions;
 #[cfg(test)]
 pub(crate) mod objects;

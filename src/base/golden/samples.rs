@@ -170,6 +170,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(super::delegations::range_claims(make(FileKind::File)));
     all.extend(super::feed::updates());
     all.extend(super::sessions::updates());
+    all.extend(super::mirrors::updates());
     all
 }
 
@@ -203,7 +204,7 @@ fn holder_updates() -> [Update; 2] {
 }
 
 pub(super) fn update_replies() -> Vec<UpdateReply> {
-    vec![
+    let mut all = vec![
         UpdateReply::Done,
         UpdateReply::Made { attr: attr(), created: true },
         UpdateReply::Attr(attr()),
@@ -226,7 +227,9 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::LocksClaimed(super::sessions::held()),
         super::object_versions::reply(),
         UpdateReply::ClonedOwned { attr: attr(), len: 300, rest: 70_000, records: Box::default() },
-    ]
+    ];
+    all.extend(super::mirrors::rulings());
+    all
 }
 
 pub(super) fn queries() -> Vec<Query> {

@@ -169,6 +169,7 @@ fn single_update(
     author: Author<'_>,
 ) -> Step<UpdateReply> {
     super::versions::seal::admit(txn, update)?;
+    super::mirror_seal::admit(txn, caller.session, update)?;
     let reply = feed::observed(txn, caller, update, &mut |txn| {
         space::accounted(txn, author, &mut |txn| client_update(txn, caller, update))
     })?;

@@ -408,6 +408,7 @@ fn version_values() -> Vec<Sample> {
         of("", &seal_records::Seals { bucket_count: 2, last_number: number, sealing }),
         of("", &seal_records::SealWalk { silent: [session].into(), way, obstacles }),
         of("", &seal_records::Allowances([inode].into())),
+        of("", &seal_records::MirrorSeals([(inode, Some(session)), (InodeId(300), None)].into())),
     ]
 }
 
@@ -610,6 +611,7 @@ fn further_keys(id: BlockId) -> Vec<(&'static str, Vec<u8>)> {
         ("seals", seal_records::SEALS.to_vec()),
         ("walk of a sealing", seal_records::WALK.to_vec()),
         ("allowances of versioning", seal_records::ALLOWANCES.to_vec()),
+        ("seals of mirrors", seal_records::MIRROR_SEALS.to_vec()),
     ]
 }
 

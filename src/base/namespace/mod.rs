@@ -10,7 +10,7 @@
 //! | the filesystem | `dentry`, `inodes`, `contents`, `edits`, `locks`; `ops` changes them |
 //! | sessions and cache coherence | `clients`, `touched`, `holders`, `delegations`, `client_cache` |
 //! | what a key may do | `confined_keys`, `tenancy`, `key_limits` |
-//! | features | `snapshots`, `space` (quotas and trash), `feed`, `inline_writes` |
+//! | features | `snapshots`, `mirror_seal`, `space` (quotas and trash), `feed`, `inline_writes` |
 //! | S3 | `objects`, `versions` |
 //! | administration | `servers`, `site_steps`, `background`, `rewrite`, `restore`, `check`, `bounded_check` |
 //!
@@ -40,6 +40,7 @@ mod inodes;
 #[doc(hidden)]
 pub mod key_limits;
 mod locks;
+mod mirror_seal;
 mod objects;
 mod ops;
 mod query;

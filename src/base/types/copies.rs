@@ -1,4 +1,5 @@
-//! The rights of a copy: one rule for put, get, clone, rollback, receive, unpack, S3 and Python.
+//! The rights of a copy: one rule for put, get, clone, rollback, receive, unpack, S3 and Python. Also
+//! what snapshots and mirrors share about copies.
 //!
 //! Holds: a copy is open to no more users than its original, apart from its own owner. So it loses the bits
 //! that would mean other users on the copy.
@@ -120,6 +121,21 @@ impl Original<'_> {
 #[must_use]
 pub const fn for_any_group(mode: u32) -> u32 {
     (mode & !0o77) | (((mode >> 3) & mode & 7) * 0o11)
+}
+
+/// The id of a copy that lacks files of the snapshot `id`.
+pub(super) const fn incomplete_id(id: u128) -> u128 {
+    (id >> 64 << 64) | u64::from_be_bytes(*b"LACKING!") as u128
+}
+
+/// The bytes that a snapshot's list of silent mounts takes in the log.
+pub(super) const fn len_of_labels(mut labels: &[String]) -> usize {
+    let mut len = 0;
+    while let [label, others @ ..] = labels {
+        len = len + 1 + label.len();
+        labels = others;
+    }
+    len
 }
 
 #[cfg(test)]

@@ -195,6 +195,9 @@ impl Level {
     /// From this level on, segments of the raft log may reuse the files of purged ones.
     #[doc(hidden)]
     pub const LOG_REUSE: Self = Self(8);
+    /// From this level on, a directory may be an end of a mirror.
+    #[doc(hidden)]
+    pub const MIRRORS: Self = Self(8);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(8);
 }

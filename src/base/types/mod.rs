@@ -37,6 +37,8 @@ pub mod limits;
 mod lock;
 #[doc(hidden)]
 pub mod machines;
+#[doc(hidden)]
+pub mod mirrors;
 mod name;
 #[doc(hidden)]
 pub mod object_versions;

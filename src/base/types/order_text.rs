@@ -107,6 +107,7 @@ fn of_snapshot(update: &SnapshotUpdate) -> String {
         }
         SnapshotUpdate::BeginRebuild(new) => format!("rebuild_begin {}", named(new)),
         SnapshotUpdate::FinishRebuild(new) => format!("rebuild_end {}", named(new)),
+        SnapshotUpdate::Mirror(dir, step) => format!("{} inode={dir}", step.word().unwrap_or("mirror_round")),
         SnapshotUpdate::Inherit { dir, number, .. } => {
             format!("rebuild_settings inode={dir} number={number}")
         }

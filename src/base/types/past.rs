@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::mirrors::{MirrorEnd, Unstored};
 use super::objects::Notes;
 use super::snapshots::{Schedule, Snapshot, Touches, Which};
 use super::{InodeId, Name, Query, QueryReply};
@@ -27,6 +28,10 @@ pub enum PastQuery {
     TouchedBelow { top: InodeId, older: u32, newer: u32, after: Option<Bytes> },
     /// As `Paths`, below a directory that the snapshot contains.
     PathsBelow { top: InodeId, number: u32, inodes: Vec<InodeId> },
+    /// The ends of mirrors: all, or those whose trees contain an inode.
+    Mirrors(Option<InodeId>),
+    /// Who may have changes in a directory that are not stored. Only for root.
+    Unstored(InodeId),
 }
 
 impl PastQuery {
@@ -48,4 +53,6 @@ pub enum PastAnswer {
     Notes(Notes),
     /// Each directory with its path, and the `after` of the next page.
     Removed(Vec<(InodeId, Vec<Name>)>, Option<InodeId>),
+    Mirrors(Vec<MirrorEnd>),
+    Unstored(Unstored),
 }

@@ -75,11 +75,11 @@ pub enum Obstacle {
 /// The answer to `Query::Seal`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealInfo {
-    /// True if some bucket of the cluster is sealed, or being sealed.
+    /// True if some bucket or end of a mirror in the cluster is sealed, or being sealed.
     pub has_seals: bool,
     /// The epoch at which the running sealing began.
     pub sealing: Option<Epoch>,
-    /// The name of the bucket whose seal covers the inode.
+    /// The name of the bucket or end whose seal covers the inode.
     pub bucket: Option<Name>,
     /// The inode if it is a directory, or else its directory, unless a seal covers that.
     pub free_dir: Option<InodeId>,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{BlockRef, InodeId, Name, SessionId, SwapPiece, Timestamp};
+use super::mirrors::MirrorStep;
+use super::{BlockRef, InodeId, Name, SessionId, SwapPiece, Timestamp, copies};
 
 /// A directory and all below it, as it was at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,14 +62,12 @@ impl Snapshot {
     pub const RESTORED_MARK: &str = "user.pohmelfs.mark.restored";
     /// The running time of a received snapshot: this cluster has not taken it.
     pub(crate) const ELSEWHERE: u64 = u64::MAX;
-    /// The lower half of the id of a copy that lacks files.
-    const INCOMPLETE: u128 = u64::from_be_bytes(*b"LACKING!") as u128;
 
     /// The id of a copy that lacks files of the snapshot `id`. Only the id of such a copy stays the same.
     #[doc(hidden)]
     #[must_use]
     pub const fn incomplete_id(id: u128) -> u128 {
-        (id >> 64 << 64) | Self::INCOMPLETE
+        copies::incomplete_id(id)
     }
 
     /// True if a stream has brought it, at format level 5 or later.
@@ -225,6 +224,8 @@ pub enum SnapshotUpdate {
         number: u32,
         removed: InodeId,
     },
+    /// Changes the end of a mirror that this directory is.
+    Mirror(InodeId, MirrorStep),
 }
 
 impl SnapshotUpdate {
@@ -232,14 +233,9 @@ impl SnapshotUpdate {
     pub(super) const fn weight(&self) -> usize {
         match self {
             Self::Create(new) | Self::BeginRebuild(new) | Self::FinishRebuild(new) => {
-                let mut len = new.name.len();
-                let mut rest = new.silent.as_slice();
-                while let [label, others @ ..] = rest {
-                    len = len + 1 + label.len();
-                    rest = others;
-                }
-                len
+                new.name.len() + copies::len_of_labels(new.silent.as_slice())
             }
+            Self::Mirror(_, step) => step.weight(),
             Self::Schedule(_, periods) => size_of_val(periods.as_slice()),
             Self::Remove { .. }
             | Self::MarkSent { .. }

@@ -252,6 +252,9 @@ pub enum UpdateReply {
         /// All records of the changed file, or none if they are too long.
         records: Box<super::Records>,
     },
+    /// Answer to a step of a mirror.
+    #[doc(hidden)]
+    Mirror(Box<super::mirrors::MirrorRuling>),
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.

@@ -8,6 +8,7 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use super::feed::FeedUpdate;
+use super::mirrors::MirrorStep;
 use super::object_versions::{Amendment, Delete, LockChange, VersionsUpdate};
 use super::objects::{AccessKey, AccessKeyUpdate, Body, KEY_LEN_MAX, Note, ObjectUpdate, Put};
 use super::seals::SealUpdate;
@@ -456,7 +457,7 @@ const NOTHING: Reach<'static> =
 
 const fn of_snapshot(update: &SnapshotUpdate) -> Description<'_> {
     use SnapshotUpdate::{
-        BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Remove, Schedule,
+        BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Mirror, Remove, Schedule,
     };
     let (level, space, need, reach) = match update {
         Create(new) => (4, Space::Grows, Need::Write, reads(new.dir, Use::Checked)),
@@ -467,6 +468,11 @@ const fn of_snapshot(update: &SnapshotUpdate) -> Description<'_> {
         ForceRemove(_) | Hold(..) => (4, Space::Stays, Need::Admin, NOTHING),
         BeginRebuild(new) | FinishRebuild(new) => {
             (5, Space::Grows, Need::Write, reads(new.dir, Use::Checked))
+        }
+        Mirror(dir, step) => {
+            let space = if matches!(step, MirrorStep::Take(_)) { Space::Grows } else { Space::Stays };
+            let need = if step.needs_admin() { Need::Admin } else { Need::Write };
+            (8, space, need, reads(*dir, Use::Checked))
         }
         Inherit { dir, .. } => (5, Space::Stays, Need::Write, reads(*dir, Use::Checked)),
     };

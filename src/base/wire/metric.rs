@@ -128,6 +128,11 @@ metrics! {
     SNAPSHOTS = "pohmelfs_snapshots", Gauge, "Snapshots of directories.";
     SCHEDULE_LATE = "pohmelfs_snapshot_schedule_late_seconds", Gauge, "For how long the most overdue scheduled snapshot has been due.";
     BACKUP_TIME = "pohmelfs_backup_timestamp_seconds", Gauge, "Time of a directory's newest snapshot that was sent or received; label: inode.";
+    MIRROR_LAG = "pohmelfs_mirror_lag_seconds", Gauge, "Seconds of changes that the target of a mirror may lack; label: inode.";
+    MIRROR_LAG_LIMIT = "pohmelfs_mirror_lag_limit_seconds", Gauge, "The lag beyond which a mirror is late; label: inode.";
+    MIRROR_ROLE = "pohmelfs_mirror_role", Gauge, "Always 1; labels: inode, role (source, leaving, handed-over, target, promoting).";
+    MIRROR_TROUBLE = "pohmelfs_mirror_trouble", Gauge, "1 if a mirror's last round has failed or lacks files, or a change of roles is not finished, else 0; label: inode.";
+    MIRROR_SUPERSEDED = "pohmelfs_mirror_superseded", Gauge, "1 if the source of a mirror is writable although its target was promoted, else 0; label: inode.";
 }
 
 #[cfg(test)]

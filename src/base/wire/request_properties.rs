@@ -29,6 +29,7 @@ use crate::types::limits::LimitedKey;
 use crate::types::machines::MachineRequest;
 use crate::types::object_versions::VersionsQuery;
 use crate::types::order_text::{self as update_text, list, quoted};
+use crate::types::past::PastQuery;
 use crate::types::sites::SiteOrder;
 use crate::types::{Access, Claim, FilesOrder, Level, Query, RestoreStep, SessionId, Unreferenced, Update};
 
@@ -130,6 +131,9 @@ impl MetaRequest {
             Self::Policy(_) | Self::TieredPolicy(_) => plain(1, Read, Any, RefusesData, Nobody),
             Self::Space { query, .. } if query.uses().is_some() => plain(1, Read, Any, RefusesData, Nobody),
             Self::Space { .. } => plain(1, WholeRead, Any, RefusesData, Nobody),
+            Self::Past { query: PastQuery::Mirrors(_) | PastQuery::Unstored(_), .. } => {
+                plain(8, Read, Any, Refuses, Nobody)
+            }
             Self::Past { .. } => plain(4, Read, Any, Refuses, Nobody),
             Self::Flush(_) | Self::FlushBelow(..) => plain(4, Write, Leader, RefusesData, Nobody),
             Self::Feed(_) => plain(5, Read, Any, Refuses, Nobody),

@@ -26,6 +26,8 @@ mod findings;
 pub mod holdings;
 mod jobs;
 mod key;
+#[doc(hidden)]
+pub mod mirrors;
 mod path;
 mod reports;
 #[doc(hidden)]

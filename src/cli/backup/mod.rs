@@ -1,7 +1,8 @@
-//! The commands that copy snapshots: `backup`, `send`, `receive`, `fs clone`, `snapshot diff` and
+//! The commands that copy snapshots: `backup`, `mirror`, `send`, `receive`, `fs clone`, `snapshot diff` and
 //! `snapshot rollback`.
 
 mod common;
+pub(super) mod mirror;
 pub(super) mod nightly;
 pub(super) mod receive;
 pub(super) mod send;

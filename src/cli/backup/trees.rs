@@ -12,7 +12,7 @@ use super::super::interrupt::unless_interrupted;
 use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, progress, text};
 use super::common::{done, showing, warn_of_versions};
-use crate::client::backup::{Change, Progress};
+use crate::client::backup::{Change, Difference, Progress};
 use crate::client::{Client, ClientError};
 use crate::types::FileKind;
 
@@ -42,28 +42,41 @@ pub(in super::super) async fn diff(client: &Client, args: &DiffArgs) -> Result<E
     let all = if second.is_some() { work.await? } else { tidily(&Progress::default(), work).await? };
     let mut out = text::Out::new();
     for one in all {
-        let (sign, word, from) = match &one.change {
-            Change::Added => ('+', "added", None),
-            Change::Removed => ('-', "removed", None),
-            Change::Renamed(from) => ('R', "renamed", Some(from.as_os_str().as_bytes())),
-            _ => ('M', "modified", None),
-        };
-        let path = one.path.as_os_str().as_bytes();
-        let is_dir = one.kind == FileKind::Dir;
         if args.json {
-            let mut line = json!({ "change": word, "directory": is_dir });
-            text::put_path(&mut line, path);
-            if let Some(from) = from {
-                line["from"] = json!({});
-                text::put_path(&mut line["from"], from);
-            }
-            out.json(&line)?;
+            out.json(&json_of(&one))?;
         } else {
-            let from = from.map(|from| format!("{} -> ", text::shown(from))).unwrap_or_default();
-            writeln!(out, "{sign} {from}{}{}", text::shown(path), if is_dir { "/" } else { "" })?;
+            writeln!(out, "{}", line_of(&one))?;
         }
     }
     out.end().map(|()| ExitCode::SUCCESS)
+}
+
+/// The sign and the word of a change, and the old path of a rename.
+fn parts_of(change: &Change) -> (char, &'static str, Option<&[u8]>) {
+    match change {
+        Change::Added => ('+', "added", None),
+        Change::Removed => ('-', "removed", None),
+        Change::Renamed(from) => ('R', "renamed", Some(from.as_os_str().as_bytes())),
+        _ => ('M', "modified", None),
+    }
+}
+
+pub(super) fn line_of(one: &Difference) -> String {
+    let (sign, _, from) = parts_of(&one.change);
+    let from = from.map(|from| format!("{} -> ", text::shown(from))).unwrap_or_default();
+    let end = if one.kind == FileKind::Dir { "/" } else { "" };
+    format!("{sign} {from}{}{end}", text::shown(one.path.as_os_str().as_bytes()))
+}
+
+pub(super) fn json_of(one: &Difference) -> serde_json::Value {
+    let (_, word, from) = parts_of(&one.change);
+    let mut line = json!({ "change": word, "directory": one.kind == FileKind::Dir });
+    text::put_path(&mut line, one.path.as_os_str().as_bytes());
+    if let Some(from) = from {
+        line["from"] = json!({});
+        text::put_path(&mut line["from"], from);
+    }
+    line
 }
 
 #[derive(Clone, Debug, Args)]

@@ -169,7 +169,8 @@ impl Operator {
 
     /// As [`Self::look`], with the sites.
     pub(super) async fn look_with_sites(&mut self) -> Result<ClusterReport, Failure> {
-        let ClusterReport { status, sites, findings } = status::ask_with_sites(&self.channels).await?;
+        let told = status::ask_with_sites(&self.channels).await?;
+        let status = &told.status;
         // Add new members to `channels`, because the servers that were given at first may leave the cluster.
         // The leader comes first, so that no server has to forward the request.
         for member in status.meta.iter().filter(|m| m.role() == Some(MemberRole::Voter) && m.reachable) {
@@ -183,7 +184,7 @@ impl Operator {
         let teller = status.meta.iter().find(|m| m.name == status.answered_by).map(|m| &m.address);
         self.channels
             .sort_by_key(|(address, _)| (Some(&address.0) != leader.as_ref(), Some(&address.0) != teller));
-        Ok(ClusterReport { status, sites, findings })
+        Ok(told)
     }
 
     /// What stopping these servers would break now, as ends of sentences. Only the leader is asked, because

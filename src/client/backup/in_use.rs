@@ -1,4 +1,4 @@
-//! Keeps a schedule from removing a snapshot that somebody reads.
+//! Keeps a schedule or a mirror from removing a snapshot that somebody reads.
 //!
 //! The reader holds a shared lock on the snapshot's directory, at the offset of the snapshot's number. So the
 //! use ends with the reader's session at the latest. Schedules heed such locks from format level 5 on.
@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::runtime::{self, Task};
+use crate::types::mirrors::MirrorEnd;
 use crate::types::snapshots::Snapshot;
 use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange};
 use crate::{Client, ClientError};
@@ -48,12 +49,14 @@ impl Client {
         InUse { client: self.clone(), lock, _renewal: renewal }
     }
 
-    /// Begins to use those of `snapshots` that a schedule has taken.
+    /// Begins to use those of `snapshots` that a schedule has taken, or that are a mirror's latest.
     pub(super) async fn use_scheduled(&self, snapshots: [Option<&Snapshot>; 2]) -> Vec<InUse> {
         let mut all = Vec::new();
         for snapshot in snapshots {
-            if let Some(Snapshot { dir, number, period_secs: Some(_), .. }) = snapshot {
-                all.push(self.use_snapshot(*dir, *number).await);
+            if let Some(one) =
+                snapshot.filter(|one| one.period_secs.is_some() || one.name == MirrorEnd::LATEST)
+            {
+                all.push(self.use_snapshot(one.dir, one.number).await);
             }
         }
         all

@@ -15,6 +15,7 @@ mod arrange;
 mod bucket_policies;
 mod changes;
 mod diff;
+mod equal_bytes;
 mod flat;
 mod forecast;
 mod frozen;
@@ -24,6 +25,8 @@ mod index;
 mod inventory;
 mod local;
 mod marks;
+#[doc(hidden)]
+pub mod mirror;
 #[cfg(test)]
 mod model;
 mod offline;

@@ -1,7 +1,9 @@
 //! All steps that turn one snapshot into another. `send`, `clone` and `rollback` differ only in what they do
 //! with the steps.
 //!
-//! Holds: the plan reads no block; it ends with an error unless it is whole.
+//! Holds: a plan within one cluster reads no block. A plan ends with an error unless it is whole.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::channel::mpsc::{Sender, channel};
@@ -10,6 +12,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
 
 use super::arrange::{ArrangeJob, arrange, kept_in_place};
+use super::equal_bytes::{Comparer, FileState};
 use super::frozen::{FrozenTree, QUERIES_IN_FLIGHT};
 use super::ranges;
 use super::step::{Action, Names, TreeStep, relative};
@@ -43,6 +46,8 @@ pub(super) struct BackupPlan {
     pub(super) allows_gaps: bool,
     /// Unchanged inodes get their attributes too.
     pub(super) all_attributes: bool,
+    /// If set, writes leave out the bytes that have only moved to other blocks.
+    pub(super) comparer: Option<Arc<Comparer>>,
 }
 
 /// An inode whose steps are not all planned.
@@ -68,6 +73,7 @@ impl BackupPlan {
             only_kept: false,
             allows_gaps: false,
             all_attributes: false,
+            comparer: None,
         }
     }
 
@@ -221,6 +227,20 @@ impl BackupPlan {
             }
         }
         let next = (next < u64::MAX).then_some(next - next % WINDOW_LEN);
-        Ok((ranges::actions(&sides[0], &sides[1], self.write_len_max), next))
+        let actions = ranges::actions(&sides[0], &sides[1], self.write_len_max);
+        let Some((comparer, (tree, old))) = self.comparer.as_ref().zip(self.old.as_ref().zip(old)) else {
+            return Ok((actions, next));
+        };
+        let states = [FileState { tree, inode: old.inode }, FileState { tree: &self.new, inode: new.inode }];
+        let mut narrowed = Vec::new();
+        for (action, extents) in actions {
+            match &action {
+                Action::Write(runs) => {
+                    narrowed.extend(Box::pin(comparer.narrow(&states, &sides[0], runs, &extents)).await?);
+                }
+                _ => narrowed.push((action, extents)),
+            }
+        }
+        Ok((narrowed, next))
     }
 }

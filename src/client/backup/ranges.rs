@@ -83,7 +83,7 @@ fn writes(written: &[Extent], len_max: u64) -> Vec<(Action, Vec<Extent>)> {
     writes.into_iter().map(|(ranges, extents)| (Action::Write(ranges), extents)).collect()
 }
 
-fn join(ranges: &mut Vec<Range<u64>>, range: Range<u64>) {
+pub(super) fn join(ranges: &mut Vec<Range<u64>>, range: Range<u64>) {
     match ranges.last_mut() {
         Some(last) if last.end == range.start => last.end = range.end,
         _ => ranges.push(range),

@@ -25,8 +25,8 @@ use super::target::{TargetTree, WriteSource};
 use crate::connection::unexpected;
 use crate::net::Capabilities;
 use crate::types::past::{PastAnswer, PastQuery};
-use crate::types::snapshots::{Snapshot, SnapshotUpdate, Which};
-use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name};
+use crate::types::snapshots::{NewSnapshot, Snapshot, SnapshotUpdate, Which};
+use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, Timestamp};
 use crate::{Client, ClientError, runtime};
 
 /// Pause between two attempts to begin while another rebuild runs.
@@ -40,17 +40,25 @@ pub(super) struct Rebuilder {
     /// The name of the snapshots that its rollbacks take, without their number.
     stem: &'static str,
     is_watched: AtomicBool,
+    /// The directory is a sealed end of a mirror, so no change in it is somebody else's.
+    pub(super) is_sealed: bool,
 }
 
 impl Rebuilder {
     pub(super) async fn connect(like: &Client) -> Result<Self, ClientError> {
         let client = like.as_key_user().with_only_session().boxed().await?;
-        Ok(Self { client, stem: "before-rollback", is_watched: AtomicBool::new(true) })
+        Ok(Self { client, stem: "before-rollback", is_watched: AtomicBool::new(true), is_sealed: false })
+    }
+
+    /// A rebuilder that the end of a mirror has yet to admit.
+    pub(super) async fn for_mirror(like: &Client) -> Result<Self, ClientError> {
+        Ok(Self { stem: "mirror-undone", is_sealed: true, ..Self::connect(like).await? })
     }
 
     /// The same session, with another name for the snapshots of its rollbacks.
     pub(super) fn with_stem(&self, stem: &'static str) -> Self {
-        Self { client: self.client.clone(), stem, is_watched: AtomicBool::new(self.is_watched()) }
+        let is_watched = AtomicBool::new(self.is_watched());
+        Self { client: self.client.clone(), stem, is_watched, is_sealed: self.is_sealed }
     }
 
     /// False once the cluster has turned out to be below format level 5.
@@ -63,8 +71,7 @@ impl Rebuilder {
         // The rebuild of a command that was killed ends with its session.
         let until = runtime::now() + self.client.core.connection.options.session_ttl * 2;
         while self.is_watched() {
-            match self.client.create_snapshot_by(SnapshotUpdate::BeginRebuild, dir, name, None).boxed().await
-            {
+            match self.snapshot(SnapshotUpdate::BeginRebuild, dir, name, None).await {
                 Err(error) if Capabilities::is_lacking(&error) => {
                     self.is_watched.store(false, Ordering::Relaxed)
                 }
@@ -78,22 +85,42 @@ impl Rebuilder {
         self.client.create_snapshot_of(dir, name, None).boxed().await
     }
 
+    /// No mount has anything to flush in a sealed tree.
+    async fn snapshot(
+        &self,
+        update: fn(NewSnapshot) -> SnapshotUpdate,
+        dir: InodeId,
+        name: &str,
+        received: Option<(u128, Timestamp)>,
+    ) -> Result<Snapshot, ClientError> {
+        self.client.create_snapshot_by(update, dir, name, received, !self.is_sealed).boxed().await
+    }
+
     /// Takes the received snapshot. `None` if the cluster has seen somebody else change the directory.
     pub(super) async fn finish(&self, dir: InodeId, of: &Origin) -> Result<Option<Snapshot>, ClientError> {
         let update = if self.is_watched() { SnapshotUpdate::FinishRebuild } else { SnapshotUpdate::Create };
-        match self.client.create_snapshot_by(update, dir, &of.name, Some((of.id, of.at))).boxed().await {
+        match self.snapshot(update, dir, &of.name, Some((of.id, of.at))).await {
             Err(error) if error.fs() == Some(FsError::WouldBlock) => Ok(None),
             made => made.map(Some),
         }
     }
 
-    /// Makes the target of a receive equal to `to`, also in the ACLs of its objects.
+    /// Makes the target of a receive equal to `to`, also in the ACLs of its objects. Returns the snapshot of
+    /// the state before. In a sealed tree that state is worth nothing, so its snapshot is removed at once.
     pub(super) async fn roll_back(
         &self,
         to: &Snapshot,
         progress: &Progress,
     ) -> Result<Snapshot, ClientError> {
-        self.roll_back_in(to.dir, &to.into(), false, progress).await
+        let before = self.roll_back_in(to.dir, &to.into(), false, progress).await;
+        if self.is_sealed {
+            for one in self.client.list_snapshots(Which::Of(to.dir), None).await? {
+                if one.name.starts_with(self.stem) && one.uid == 0 && !one.is_held {
+                    self.client.remove_snapshot(&one).await?;
+                }
+            }
+        }
+        before
     }
 
     /// Rolls back the live directory `dir`, which stands for the top of `to`.

@@ -173,6 +173,31 @@ impl Client {
     }
 }
 
+/// Receives a round at the target of a mirror, which has admitted the rebuilder. The tree need not be equal
+/// to the base: only earlier receives can have changed it, or a source whose changes a snapshot keeps.
+pub(super) async fn receive_round(
+    rebuilder: &Rebuilder,
+    input: Input<'_>,
+    target: &Path,
+) -> Result<Snapshot, ClientError> {
+    let (header, reader) = Reader::open(input).await?;
+    let client = &rebuilder.client;
+    let progress = &Progress::default();
+    let if_changed = IfChanged::RollBack;
+    Receiver { rebuilder, night: None, client, target, header, if_changed, progress }
+        .run(reader)
+        .boxed()
+        .await
+}
+
+/// Removes the mark of an unfinished receive, which nobody will take back.
+pub(super) async fn forget_unfinished(client: &Client, dir: InodeId) -> Result<(), ClientError> {
+    for mark in client.list_snapshots(Which::Of(dir), Some(UNFINISHED)).await? {
+        client.remove_snapshot(&mark).await?;
+    }
+    Ok(())
+}
+
 /// The target, if it exists, and its snapshots.
 async fn look(client: &Client, target: &Path) -> Result<(Option<InodeId>, Vec<Snapshot>), ClientError> {
     match client.stat(target).await {
@@ -182,6 +207,10 @@ async fn look(client: &Client, target: &Path) -> Result<(Option<InodeId>, Vec<Sn
             Ok((Some(dir), client.list_snapshots(Which::Of(dir), None).await.at(target)?))
         }
     }
+}
+
+fn is_lack_of_room(error: &ClientError) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// The state before a receive that has not got as far as its own snapshot.
@@ -208,7 +237,9 @@ async fn recover(rebuilder: &Rebuilder, target: &Path) -> Result<Option<InodeId>
     if let Some(mark) = unfinished(&all) {
         // The snapshot stays, because somebody may have written since the crash.
         let kept = rebuilder.roll_back(mark, &Progress::default()).boxed().await?;
-        logs::warn!(kept = %kept.name, "took back an unfinished receive; a snapshot keeps what the target had");
+        if !rebuilder.is_sealed {
+            logs::warn!(kept = %kept.name, "took back an unfinished receive; a snapshot keeps what the target had");
+        }
     }
     if let Some(mark) = all.iter().find(|one| one.name == UNFINISHED) {
         rebuilder.client.remove_snapshot(mark).await?;
@@ -224,17 +255,19 @@ impl Receiver<'_> {
         {
             return Err(self.refusal(flaw.into()));
         }
-        // A cluster without snapshots fails here, and not after the transfer.
-        self.client.list_snapshots(Which::Number(0), None).await?;
-        if let (Some(dir), _) = look(self.client, self.target).await? {
-            self.client.core.ask_seal(dir, true).await.at(self.target)?;
+        let is_sealed = self.rebuilder.is_sealed;
+        if !is_sealed {
+            self.refuse_early().boxed().await?;
         }
         let mut staging = Staging::lock(self.client, self.target).boxed().await.at(self.target)?;
         let received = self.receive(&mut reader, &mut staging).boxed().await;
+        // A mirror must not keep its target full.
+        let frees_room = is_sealed && received.as_ref().is_err_and(is_lack_of_room);
+        let keeps = staging.is_worth_keeping() && !frees_room;
         match received {
-            // A nightly backup resumes by itself, so its error needs no advice.
-            Err(error) if staging.is_worth_keeping() && self.night.is_some() => Err(error),
-            Err(error) if staging.is_worth_keeping() => Err(partial(
+            // A nightly backup and a mirror resume by themselves, so their errors need no advice.
+            Err(error) if keeps && (self.night.is_some() || is_sealed) => Err(error),
+            Err(error) if keeps => Err(partial(
                 error,
                 "what has arrived is kept for `send --resume`, until `receive --abort`".into(),
             )),
@@ -245,19 +278,28 @@ impl Receiver<'_> {
         }
     }
 
+    /// A cluster without snapshots and a sealed target fail here, and not after the transfer.
+    async fn refuse_early(&self) -> Result<(), ClientError> {
+        self.client.list_snapshots(Which::Number(0), None).await?;
+        let (Some(dir), _) = look(self.client, self.target).await? else { return Ok(()) };
+        self.client.core.ask_seal(dir, true).await.at(self.target)
+    }
+
     async fn receive(
         &self,
         reader: &mut Reader<'_>,
         staging: &mut Staging<'_>,
     ) -> Result<Snapshot, ClientError> {
-        if let Fit::Done(snapshot) = self.fit(staging).boxed().await? {
+        // The source of a mirror has chosen the base from the target's own record.
+        let may_not_fit = !self.rebuilder.is_sealed;
+        if may_not_fit && let Fit::Done(snapshot) = self.fit(staging).boxed().await? {
             // The sender succeeds only if its stream is read to the end.
             while staging.next(reader).await?.is_some() {}
             return self.recover().boxed().await.map(|_| snapshot);
         }
         staging.fill(reader, self.progress).boxed().await?;
         // The transfer may have taken hours, and a stream that no longer fits must take nothing back.
-        if unfinished(&look(self.client, self.target).await?.1).is_some() {
+        if may_not_fit && unfinished(&look(self.client, self.target).await?.1).is_some() {
             self.fit(staging).boxed().await?;
         }
         staging.make_room().boxed().await?;
@@ -301,13 +343,13 @@ impl Receiver<'_> {
         let is_all_ours = is_new && error.kind() != io::ErrorKind::ResourceBusy;
         let undo = async {
             let kept = self.rebuilder.roll_back(&mark, &Progress::default()).await?;
-            if is_all_ours {
+            if is_all_ours && !self.rebuilder.is_sealed {
                 client.remove_snapshot(&kept).await?;
             }
             client.remove_snapshot(&mark).await.map(|()| kept.name)
         };
         Err(match undo.boxed().await {
-            Ok(_) if is_all_ours => error,
+            Ok(_) if is_all_ours || self.rebuilder.is_sealed => error,
             Ok(kept) => partial(
                 error,
                 format!("the target is as before, and the snapshot {kept} keeps what was undone"),
@@ -345,7 +387,9 @@ impl Receiver<'_> {
             }
             Fit::Changed(base) => {
                 let kept = rebuilder.roll_back(&base, &unseen).boxed().await?;
-                logs::warn!(kept = %kept.name, "the target had changed; a snapshot keeps these changes");
+                if !rebuilder.is_sealed {
+                    logs::warn!(kept = %kept.name, "the target had changed; a snapshot keeps these changes");
+                }
                 began_with = base;
             }
             Fit::Ready | Fit::Done(_) => {}

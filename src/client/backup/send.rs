@@ -5,12 +5,14 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter};
 
+use super::equal_bytes::Comparer;
 use super::frozen::FrozenTree;
 use super::gaps::{closing_steps, plan_readable};
 use super::in_use::InUse;
@@ -104,6 +106,24 @@ impl Client {
             resume,
         ))
         .await
+    }
+
+    /// Like [`Client::send_readable`], but of moved bytes only those that differ are sent.
+    #[macros::boxed]
+    pub(super) async fn send_differences(
+        &self,
+        snapshot: &Snapshot,
+        since: Option<&Snapshot>,
+        gaps: &[InodeId],
+        resume: &Resumption,
+    ) -> Result<Sending, ClientError> {
+        let old = match since {
+            Some(since) => Some(FrozenTree::open(self, since).await?),
+            None => None,
+        };
+        let plan = Box::pin(plan_readable(old, gaps, FrozenTree::open(self, snapshot).await?)).await?;
+        Sending::new(BackupPlan { comparer: Some(Arc::new(Comparer::new())), ..plan }, resume, Vec::new())
+            .await
     }
 
     async fn sending(

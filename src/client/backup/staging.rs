@@ -139,13 +139,7 @@ async fn vacate_at(client: &Client, parent: InodeId, name: &Name) -> Result<(), 
                 .await?;
         }
         if !is_own(client, &dir) {
-            // Only these names go: somebody may have renamed another directory to this one.
-            for file in [Name::new("steps")?, Name::new("bytes")?] {
-                if client.child(dir.inode, &file).await?.is_some() {
-                    client.unlink_at(dir.inode, file).await?;
-                }
-            }
-            client.rmdir_at(parent, name.clone()).await?;
+            remove_at(client, parent, name, dir.inode).await?;
         }
         Ok::<(), ClientError>(())
     };
@@ -154,6 +148,27 @@ async fn vacate_at(client: &Client, parent: InodeId, name: &Name) -> Result<(), 
         Err(error) if error.fs().is_some() => Ok(()),
         done => done,
     }
+}
+
+/// Removes the stream that waits for `target`, even if a receive still has it. No such receive may succeed.
+pub(super) async fn discard(client: &Client, target: &Path) -> Result<(), ClientError> {
+    let (parent, name, _) = place(client, target).await?;
+    let Some(dir) = client.child(parent, &name).await? else { return Ok(()) };
+    match remove_at(client, parent, &name, dir.inode).await {
+        Err(error) if error.fs().is_some() => logs::warn!(%error, %name, "the directory of a stream stays"),
+        removed => removed?,
+    }
+    Ok(())
+}
+
+/// Only the names of a stream go: somebody may have renamed another directory to this one.
+async fn remove_at(client: &Client, parent: InodeId, name: &Name, dir: InodeId) -> Result<(), ClientError> {
+    for file in [Name::new("steps")?, Name::new("bytes")?] {
+        if client.child(dir, &file).await?.is_some() {
+            client.unlink_at(dir, file).await?;
+        }
+    }
+    client.rmdir_at(parent, name.clone()).await.map(drop)
 }
 
 /// The lock by which a receiver shows that it waits for the directory.

@@ -4,6 +4,7 @@ mod consumers;
 mod eviction;
 mod fences;
 mod limits;
+mod mirrors;
 pub(crate) mod quotas;
 pub(crate) mod rights;
 mod seals;

@@ -109,8 +109,8 @@ impl Client {
     #[macros::boxed]
     pub async fn next_sealing(&self, answered: Option<Epoch>) -> Result<Epoch, ClientError> {
         loop {
-            // The root is never sealed, but the answer brings the cache up to the newest epoch.
-            self.core.require_unsealed(ROOT_INODE).await?;
+            // The answer brings the cache up to the newest epoch.
+            self.core.is_sealed(ROOT_INODE).await?;
             match self.core.seals.sealing() {
                 Some(epoch) if Some(epoch) != answered => return Ok(epoch),
                 _ => self.core.seals.has_new_map.notified().await,

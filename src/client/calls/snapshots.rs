@@ -38,7 +38,7 @@ impl Client {
         name: &str,
         received: Option<(u128, Timestamp)>,
     ) -> Result<Snapshot, ClientError> {
-        self.create_snapshot_by(SnapshotUpdate::Create, dir, name, received).await
+        self.create_snapshot_by(SnapshotUpdate::Create, dir, name, received, true).await
     }
 
     pub(crate) async fn create_snapshot_by(
@@ -47,9 +47,10 @@ impl Client {
         dir: InodeId,
         name: &str,
         received: Option<(u128, Timestamp)>,
+        flushes: bool,
     ) -> Result<Snapshot, ClientError> {
         refuse(Snapshot::flaw_of_name(name))?;
-        let silent = self.flush_mounts(Some(dir)).await?;
+        let silent = if flushes { self.flush_mounts(Some(dir)).await? } else { Vec::new() };
         let (id, received) = received.unzip();
         let id = id.unwrap_or_else(runtime::random_u128);
         let new = NewSnapshot { dir, name: name.to_owned(), id, received, silent };
@@ -61,9 +62,19 @@ impl Client {
 
     /// Makes all mounts learn the quotas and store their changes. Names those that have not confirmed it,
     /// except for silent ones that hold nothing below `dir`, or with `None` nothing at all.
-    pub(crate) async fn flush_mounts(&self, mut dir: Option<InodeId>) -> Result<Vec<String>, ClientError> {
+    pub(crate) async fn flush_mounts(&self, dir: Option<InodeId>) -> Result<Vec<String>, ClientError> {
+        self.flush_mounts_within(dir, u32::MAX).await
+    }
+
+    /// As [`Client::flush_mounts`], but the leader waits at most so many times.
+    #[macros::boxed]
+    pub(crate) async fn flush_mounts_within(
+        &self,
+        mut dir: Option<InodeId>,
+        waits_max: u32,
+    ) -> Result<Vec<String>, ClientError> {
         let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
-        while !flush.is_over() {
+        while !flush.is_over() && flush.wait_count < waits_max {
             let request = match dir {
                 Some(dir) => MetaRequest::FlushBelow(dir, flush.clone()),
                 None => MetaRequest::Flush(flush.clone()),
@@ -420,7 +431,9 @@ impl Client {
             FsError::Busy if creates => {
                 "the cluster still reads the names of its files after an upgrade: try again later"
             }
-            FsError::Busy => "the snapshot is held: see `pohmelfs snapshot hold --release`",
+            FsError::Busy => {
+                "the snapshot is held: see `pohmelfs snapshot hold --release`; or a mirror needs it"
+            }
             FsError::NotOwner if !creates => {
                 "a schedule or another user took it: an admin may use `snapshot rm --force`"
             }

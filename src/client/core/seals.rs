@@ -1,6 +1,6 @@
 //! Knows where no seal is, so that a mount refuses an open for writing, and explains a seal's refusals.
 //!
-//! Holds: each sealing raises the epoch, and nothing moves into a sealed bucket. So what is free stays free
+//! Holds: each sealing raises the epoch, and nothing moves into a sealed tree. So what is free stays free
 //! for an epoch. No open asks until the client has heard of a seal, for which a mount looks in a task.
 //! Not here: enforcement (`namespace/versions/seal`).
 
@@ -16,9 +16,12 @@ use crate::connection::Observer;
 use crate::namespace::Touched;
 use crate::net::Capabilities;
 use crate::runtime;
+use crate::types::mirrors::MirrorRole;
+use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::seals::SealInfo;
 use crate::types::snapshots::SnapshotUpdate;
 use crate::types::{ClusterMap, Cred, Epoch, FileKind, FsError, InodeId, Level, Query, Update};
+use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Most directories that are remembered as free: about a megabyte.
 const FREE_MAX: usize = 65_536;
@@ -142,6 +145,11 @@ impl Core {
         };
         let info: SealInfo = answer.result?.objects().map_err(ClientError::Protocol)?;
         self.seals.learn(answer.epoch, &info);
+        if (info.bucket.is_some() || info.has_below)
+            && let Some(error) = self.explain_mirror(inode, info.bucket.is_none()).await
+        {
+            return Err(error);
+        }
         match info.bucket {
             Some(name) => Err(ClientError::sealed(format!(
                 "the bucket {:?} keeps versions, so only S3 may change it",
@@ -152,6 +160,25 @@ impl Core {
             )),
             None => Ok(()),
         }
+    }
+
+    /// The error for a seal at or above an inode, or else below it, if that may be the seal of a mirror.
+    async fn explain_mirror(&self, inode: InodeId, is_below: bool) -> Option<ClientError> {
+        if self.connection.capabilities.any_lacks(Level::MIRRORS) {
+            return None;
+        }
+        let query = PastQuery::Mirrors((!is_below).then_some(inode));
+        let request = MetaRequest::Past { cred: Cred::root(), query };
+        // Without an answer, the seal is still refused as that of a bucket.
+        let reply = self.connection.request(&request, self.deadline()).await.ok()?;
+        let MetaReply::Past { result: Ok(PastAnswer::Mirrors(ends)), .. } = reply else { return None };
+        let end = ends.into_iter().find(|end| end.role != MirrorRole::Source)?;
+        Some(ClientError::sealed_by_mirror(if is_below {
+            "it contains a read-only side of a mirror, or a bucket with versions: choose another directory"
+                .into()
+        } else {
+            format!("{:?} is the read-only side of a mirror", end.path)
+        }))
     }
 
     /// The error for an update that the cluster has answered with EPERM.

@@ -90,8 +90,9 @@ const versionsView = ({ buckets = [], bucket_count, noncurrent_versions = 0, non
 
 const pastLink = (text, snapshot, path) => link(readable(text), `#snapshots/${snapshot.number}${inUrl(path)}`);
 
-const snapshotsView = ({ snapshots, snapshot_count, schedule_late }) => [
+const snapshotsView = ({ snapshots, snapshot_count, schedule_late, mirrors }) => [
   ...(schedule_late > 600 ? [notice("warn", `A scheduled snapshot is ${timeLeft(schedule_late)} late.`, "The log of the leader says why.")] : []),
+  ...mirrorsView(mirrors),
   el("h2", "", "Snapshots"),
   table(snapshots, "There is none. pohmelfs snapshot create takes one.", [
     ["snapshot", "text", (s) => pastLink(`${s.path}@${s.name}`, s, "/")],

@@ -28,6 +28,7 @@ async function refreshCluster() {
     [heard, outage] = [Date.now(), null];
     showCluster();
     showMachines(cluster);
+    showMirrors(cluster);
     showReplicaStates();
     const moved = () => el("div", "reason", `${home.name} does not answer: this page now asks `, link(current.name, `${current.base}/`), ".");
     update($("moved"), ...(current === home ? [] : [moved()]));

@@ -19,6 +19,7 @@ const SCRIPT: &str = concat!(
     include_str!("machines.js"),
     include_str!("activity.js"),
     include_str!("files.js"),
+    include_str!("mirrors.js"),
     include_str!("holdings.js"),
     include_str!("sessions.js"),
     include_str!("consumers.js"),
@@ -86,6 +87,7 @@ fn views() -> Markup {
             div #charts .pair {}
             h2 { "Metadata servers" } div #meta {}
             h2 { "Data servers" } div #data {}
+            div #mirrors {}
         }
         section #view-files hidden {
             p #path {}

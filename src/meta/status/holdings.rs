@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::lookup::{lookup, unavailable};
 use super::reports::{entry, json};
-use super::{MetaStatusSource, Observed};
+use super::{MetaStatusSource, Observed, mirrors};
 use crate::types::object_versions::{VersionedBuckets, VersionsQuery};
 use crate::types::objects::Answer;
 use crate::types::past::{PastAnswer, PastQuery};
@@ -112,8 +112,12 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
     let schedule_late = schedule_late(parts).await?;
     let backups = backups(parts, &snapshots).await?;
     let versions = versions(parts).await?;
+    let answer = ask_past(parts, PastQuery::Mirrors(None)).await?;
+    let PastAnswer::Mirrors(ends) = answer else { return Err(mismatch()) };
+    let now = runtime::wall_clock();
     Ok(Holdings {
         backups: Snapshot::last_backups(&backups).iter().map(|(dir, at)| (dir.0, at.secs())).collect(),
+        mirrors: ends.into_iter().map(|end| mirrors::with_names(end, now)).collect(),
         quota_count,
         quotas: fullest,
         trash_inodes: trash.inodes,

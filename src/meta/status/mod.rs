@@ -16,6 +16,7 @@ mod hosts;
 mod lags;
 mod lookup;
 mod members;
+mod mirrors;
 mod observed;
 mod outliers;
 mod packing;
@@ -478,6 +479,8 @@ impl MetaStatusSource {
         }
         notes.extend(self.packing.note(&parts.reader).unwrap_or_default());
         notes.extend(parts.state.read(dumps::note).unwrap_or_default());
+        let mirrors = mirrors::all(&parts.state, runtime::wall_clock());
+        notes.extend(mirrors.iter().filter_map(mirrors::note));
         let up = data.iter().filter(|server| server.state() == Some(NodeState::Up)).count();
         if sites.is_none() {
             notes.extend(operator_notes::of_spares(map.layout, up));
@@ -535,7 +538,7 @@ impl MetaStatusSource {
         let risks = self.judge_policies(&mut findings, &mut status, &map, &seen);
         let sites = sites.map(|sites| sites::add(&mut findings, &status, sites, view, risks.as_ref()));
         hosts::add(&mut findings, &status, &maintenance, runtime::wall_clock());
-        ClusterReport::new(status, sites, findings)
+        ClusterReport { mirrors, ..ClusterReport::new(status, sites, findings) }
     }
 
     /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides

@@ -97,6 +97,10 @@ impl From<ClientError> for Error {
             }
             ClientError::Fs(refusal) => return refusal.into(),
             ClientError::BlockLost { .. } | ClientError::Protocol(_) => Code::InternalError,
+            _ if error.is_sealed_by_mirror() => {
+                return Code::AccessDenied
+                    .because("this is the read-only side of a mirror: write to its source");
+            }
             // The key lies in a bucket with versions, which the request has not named as its bucket.
             _ if error.is_sealed() => {
                 return Code::AccessDenied.because(

@@ -133,6 +133,7 @@ impl Script {
             UpdateReply::Resumed(resumed) => format!("{resumed:?}"),
             UpdateReply::LocksClaimed(held) => format!("{held:?}"),
             UpdateReply::Versions(ruling) => format!("{ruling:?}"),
+            UpdateReply::Mirror(ruling) => format!("{ruling:?}"),
             UpdateReply::RoomIsLent => "room is lent".into(),
             UpdateReply::Lent(amount) => format!("{amount:?}"),
             UpdateReply::Snapshot(snapshot) => format!("snapshot {}", snapshot.number),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use pohmelfs::types::snapshots::SnapshotUpdate;
 use pohmelfs::types::space::SpaceUpdate;
 use pohmelfs::types::*;
 use pohmelfs::wire::members::MembersRequest;
@@ -126,6 +127,10 @@ impl Attempts {
                     add("Snapshot (to force, hold or schedule)".into(), sample);
                     continue;
                 }
+                Update::Snapshot(inner) if is_for_admins_of_mirrors(inner) => {
+                    add("Snapshot (to promote, demote or end a mirror)".into(), sample);
+                    continue;
+                }
                 Update::Feed(inner) if ["Audit", "Logged"].contains(&&*variant(inner)) => {
                     add("Feed (to audit)".into(), sample);
                     continue;
@@ -152,6 +157,11 @@ impl Attempts {
             self.add("query", variant(&sample), kind::META, &query(sample));
         }
     }
+}
+
+fn is_for_admins_of_mirrors(update: &SnapshotUpdate) -> bool {
+    let SnapshotUpdate::Mirror(_, step) = update else { return false };
+    ["Retire", "Demote", "Promote", "Open", "End"].contains(&&*variant(step))
 }
 
 /// For each kind, whether the key of each column may send it.

@@ -16,6 +16,7 @@ use crate::types::feed::ChangeKind;
 use crate::types::object_versions::{Amendment, LockChange, Outcome, Period, Retention, VersionsUpdate};
 use crate::types::objects::{Note, ObjectUpdate};
 use crate::types::seals::{SealProgress, SealUpdate};
+use crate::types::snapshots::SnapshotUpdate;
 use crate::types::{
     FileKind, InodeId, Need, ROOT_INODE, SessionId, Timestamp, Update, UpdateReply, order_text,
 };
@@ -39,6 +40,11 @@ fn tell_order(txn: &mut Txn<'_>, origin: &Arc<AuditOrigin>, deed: Deed, outcome:
     tell(txn, None, deed, &[Effect::Outcome(outcome)]);
 }
 
+/// True for the steps that each round of a mirror repeats.
+const fn is_routine(update: &SnapshotUpdate) -> bool {
+    matches!(update, SnapshotUpdate::Mirror(_, step) if step.word().is_none())
+}
+
 /// Tells the deeds of an update that has given `reply`.
 pub(super) fn follow(txn: &mut Txn<'_>, update: &Update, reply: &UpdateReply) -> Result<(), ViewError> {
     let description = update.describe();
@@ -48,12 +54,14 @@ pub(super) fn follow(txn: &mut Txn<'_>, update: &Update, reply: &UpdateReply) ->
             Ok(outcome) => outcome,
             Err(_) => return Ok(()),
         },
+        UpdateReply::Mirror(ruling) if ruling.is_err() => return Ok(()),
         _ => &Outcome::Done,
     };
     let done = [Effect::Outcome(OrderOutcome::Done)];
     match update {
         // An audit renews its mark all the time.
         Update::Feed(_) => Ok(()),
+        Update::Snapshot(update) if is_routine(update) => Ok(()),
         Update::Versions(update) if is_trial(update) => Ok(()),
         _ if matches!(description.need, Need::Admin) || matches!(update, Update::Snapshot(_)) => {
             let dir = update.subject().or(description.reach.read.map(|(dir, _)| dir));

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::backrefs;
+use super::{backrefs, mirror_seals};
 use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{Inode, read};
 use crate::namespace::store::seal_records::{ALLOWANCES, Allowances, SEALS, Seals};
@@ -122,7 +122,15 @@ impl SealTree<'_, '_> {
         Ok(None)
     }
 
-    /// True if a seal covers the inode.
+    /// The bucket or the end of a mirror whose seal covers an inode.
+    fn top_of_any_seal(&mut self, seals: &Seals, id: InodeId) -> Result<Option<InodeId>, ViewError> {
+        match self.bucket_of(seals, id)? {
+            None => mirror_seals::covering(self.0, id),
+            bucket => Ok(bucket),
+        }
+    }
+
+    /// True if the seal of a bucket covers the inode.
     pub(in crate::namespace) fn is_sealed(&mut self, id: InodeId) -> Result<bool, ViewError> {
         let seals = self.seals()?;
         Ok(self.bucket_of(&seals, id)?.is_some())
@@ -159,15 +167,20 @@ pub(in crate::namespace) fn info(
     let mut txn = Txn::new(view);
     let mut tree = SealTree(&mut txn);
     let seals = tree.seals()?;
-    if seals.is_empty() {
+    if seals.is_empty() && mirror_seals::all(view)?.0.is_empty() {
         return Ok(SealInfo::default());
     }
-    let bucket = tree.bucket_of(&seals, id)?.map(|bucket| tree.name(bucket)).transpose()?.flatten();
+    let bucket = match tree.top_of_any_seal(&seals, id)? {
+        // Only the root has no name.
+        Some(top) => tree.name(top)?.or_else(|| Name::new("root").ok()),
+        None => None,
+    };
     let free_dir = match tree.linked(id)?.map(|inode| if inode.is_dir() { id } else { inode.parent }) {
-        Some(dir) if tree.bucket_of(&seals, dir)?.is_none() => Some(dir),
+        Some(dir) if tree.top_of_any_seal(&seals, dir)?.is_none() => Some(dir),
         _ => None,
     };
-    let has_below = or_below && tree.has_below(&seals, id)?;
+    let mirrors = Vec::from_iter(mirror_seals::all(view)?.0.into_keys());
+    let has_below = or_below && (tree.has_below(&seals, id)? || tree.with_all_above(mirrors)?.contains(&id));
     let sealing = seals.sealing.map(|sealing| sealing.epoch);
     Ok(SealInfo { has_seals: true, sealing, bucket, free_dir, has_below })
 }

@@ -14,8 +14,8 @@ use crate::namespace::contents::extents;
 use crate::namespace::contents::routes::Routes;
 use crate::namespace::holders::inode_lists::{self, Right};
 use crate::namespace::holders::{reserved_ids, writers};
-use crate::namespace::inodes::access;
 use crate::namespace::inodes::seals::SealTree;
+use crate::namespace::inodes::{access, mirror_seals};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Delegation, Inode, read};
 use crate::namespace::store::view::scan;
@@ -211,6 +211,7 @@ fn take(
             && standing(txn, *id)?.is_none()
             && !edits::is_locked(&txn.records, *id)?
             && !SealTree(txn).is_sealed(*id)?
+            && mirror_seals::covering(txn, *id)?.is_none()
             // A write may have to wait for the holder of a lapsed lock, and would hold up its whole batch.
             && locks::lapsed::in_force(&txn.records, *id)?.is_empty()
         {

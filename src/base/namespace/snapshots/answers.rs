@@ -11,7 +11,7 @@ use super::records::{
     settings_key, snapshot_key, split_old, wrong,
 };
 use super::visibility::{Requester, VisibleTree};
-use super::{old_records, rebuilds, walk};
+use super::{mirror_ends, mirrors, old_records, rebuilds, walk};
 use crate::namespace::inodes::lookup::{inode_of, usable_dir};
 use crate::namespace::inodes::{access, object_notes};
 use crate::namespace::store::keys::{self, Range};
@@ -19,6 +19,7 @@ use crate::namespace::store::records::{DirSlot, Record, read};
 use crate::namespace::store::view::page;
 use crate::namespace::txn::{Before, Step, Stop, for_caller};
 use crate::namespace::{Touched, Txn, View, ViewError, confined_keys};
+use crate::types::mirrors::MirrorEnd;
 use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
@@ -76,6 +77,8 @@ pub fn answer_with(
         PastQuery::Schedules { after } => schedules_of(asker, *after),
         PastQuery::Notes { number, inode } => notes_of(asker, *number, *inode),
         PastQuery::Removed { number, after } => removed(asker, *number, *after),
+        PastQuery::Mirrors(containing) => mirrors_of(asker, *containing),
+        PastQuery::Unstored(dir) => unstored_in(asker, *dir),
     };
     for_caller(answer)
 }
@@ -106,16 +109,25 @@ fn list(
     };
     let is_first = matches!(which, Which::Showing(_)) && name.is_none() && upto == u32::MAX;
     let len = if is_first { FIRST_PAGE } else { PAGE };
+    let mut latest = BTreeSet::new();
     for list in newest {
+        if name == Some(MirrorEnd::LATEST) {
+            latest.extend(mirror_ends::complete_number(live, list.dir)?.filter(|number| *number <= upto));
+        }
         let list = List { number: list.number.min(upto), ..list };
         match name {
             Some(name) => numbers.extend(catalog.find(live, name, list, len + 1)?),
             None => numbers.extend(list.and_older(live, len + 1)?.iter().map(|(list, _)| list.number)),
         }
     }
+    numbers.extend(&latest);
     let mut found = Vec::new();
     for number in numbers.iter().rev().take(len) {
-        match listed(asker, which, name, *number) {
+        let is_latest = latest.contains(number);
+        match listed(asker, which, if is_latest { None } else { name }, *number) {
+            Ok(Some(snapshot)) if is_latest => {
+                found.push(Snapshot { name: MirrorEnd::LATEST.into(), ..snapshot });
+            }
             Ok(snapshot) => found.extend(snapshot),
             Err(Stop::Fs(_)) => {}
             Err(unreadable) => return Err(unreadable),
@@ -311,6 +323,35 @@ fn schedules_of(asker: Requester<'_>, after: InodeId) -> Step<PastAnswer> {
         found.extend(asker.has(schedule.dir, &schedule.path)?.then_some(schedule));
     }
     Ok(PastAnswer::Schedules(found, next))
+}
+
+fn mirrors_of(asker: Requester<'_>, containing: Option<InodeId>) -> Step<PastAnswer> {
+    let ends = match containing {
+        Some(id) => mirror_ends::at_or_above(&mut Txn::new(asker.live), id)?,
+        None => mirror_ends::all(asker.live)?,
+    };
+    let mut found = Vec::new();
+    for mut end in ends {
+        // The trouble may name any file.
+        if !asker.cred.is_root() {
+            end.trouble = end.trouble.map(|_| "the last round has failed: root can see why".into());
+        }
+        found.extend(asker.has(end.dir, &end.path)?.then_some(end));
+    }
+    Ok(PastAnswer::Mirrors(found))
+}
+
+fn unstored_in(asker: Requester<'_>, dir: InodeId) -> Step<PastAnswer> {
+    let end =
+        mirror_ends::all(asker.live)?.into_iter().find(|end| end.dir == dir).ok_or(FsError::NotFound)?;
+    if !asker.cred.is_root() || !asker.has(dir, &end.path)? {
+        return Err(FsError::Denied.into());
+    }
+    let mut unstored = mirrors::unstored(asker.live, dir)?;
+    if asker.key.is_some() {
+        unstored.doubtful.fill("a mount is cut off or too old: an admin's key shows which".to_owned());
+    }
+    Ok(PastAnswer::Unstored(unstored))
 }
 
 fn schedules_after(view: &dyn View, after: InodeId, limit: usize) -> Result<Vec<Schedule>, ViewError> {

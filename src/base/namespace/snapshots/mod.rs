@@ -12,10 +12,12 @@
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
 //! Reading order: `records`, `past`, `walk`, `old_extents`, `old_records`, `rebuilds`, `settings`, `save`,
-//! `updates`, `visibility`, `catalog`, `answers`, `verify`.
+//! `mirror_ends`, `updates`, `mirrors`, `visibility`, `catalog`, `answers`, `verify`.
 
 mod answers;
 mod catalog;
+mod mirror_ends;
+mod mirrors;
 #[cfg(test)]
 mod model;
 pub(super) mod old_extents;
@@ -34,11 +36,12 @@ mod walk;
 
 pub use answers::{all, answer, answer_with, chore, in_the_way, is_delayed, schedules};
 pub use catalog::Catalog;
+pub(super) use mirrors::update;
 pub(super) use rebuilds::meets_rebuild;
 pub(super) use records::{TAGS, has_any, is_scheduled};
 pub(super) use save::{may_keep_swapped, saving};
 #[cfg(test)]
 pub(super) use tests::shown;
-pub(super) use updates::{step, update};
+pub(super) use updates::step;
 pub(super) use verify::{old_blocks, validate, verify};
 pub(super) use walk::may_keep;

@@ -4,15 +4,13 @@
 //! directory by another session is noticed.
 //! Not here: the steps, which are ordinary updates (`client/backup`).
 
-use std::collections::BTreeSet;
-
 use super::records::{REBUILDS, Rebuild, Rebuilds};
 use crate::namespace::command::Caller;
-use crate::namespace::inodes::backrefs;
+use crate::namespace::inodes::mirror_seals::with_all_above;
 use crate::namespace::store::records::read;
 use crate::namespace::txn::{Overlay, Step};
 use crate::namespace::{Txn, View, ViewError, session_alive};
-use crate::types::{FsError, InodeId, ROOT_INODE, SessionId, Timestamp};
+use crate::types::{FsError, InodeId, SessionId, Timestamp};
 
 /// Most rebuilds at a time in a cluster. They share one record, which each command reads.
 const COUNT_MAX: usize = 256;
@@ -82,17 +80,11 @@ pub(super) fn follow(txn: &mut Txn<'_>, author: SessionId, changed: Vec<InodeId>
     store(&txn.records, all)
 }
 
-fn with_all_above(txn: &mut Txn<'_>, mut next: Vec<InodeId>) -> Result<BTreeSet<InodeId>, ViewError> {
-    let mut all = BTreeSet::new();
-    while let Some(id) = next.pop() {
-        if all.insert(id)
-            && id != ROOT_INODE
-            && let Some(inode) = txn.any_inode(id)?.filter(|inode| inode.nlink > 0).cloned()
-        {
-            next.extend(backrefs::of(&txn.records, id, &inode, usize::MAX)?.iter().map(|(dir, _)| *dir));
-        }
-    }
-    Ok(all)
+/// Ends the rebuild of `dir`, whose session may no longer change it.
+pub(super) fn displace(records: &Overlay<'_>, dir: InodeId) -> Result<(), ViewError> {
+    let mut all = living(records)?;
+    all.retain(|rebuild| rebuild.dir != dir);
+    store(records, all)
 }
 
 /// True if a rebuild runs at, above or below `dir`.

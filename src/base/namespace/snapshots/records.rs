@@ -11,6 +11,7 @@
 //! 28 inode:8               ties
 //! 29 dir:8 !number:4       list of a removed snapshot that may still have entries
 //! 2a dir:8                 schedule
+//! 2b dir:8                 end of a mirror
 //! ```
 
 use std::collections::BTreeMap;
@@ -24,11 +25,12 @@ use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{Record, decode, encode, read};
 use crate::namespace::store::view::{corrupt, page};
 use crate::namespace::{View, ViewError};
+use crate::types::mirrors::MirrorEnd;
 use crate::types::snapshots::{Period, Schedule, Snapshot};
 use crate::types::space::Limit;
 use crate::types::{BlockRef, ExtentSource, InodeId, Policy, SessionId, TierRule};
 
-pub(crate) const TAGS: RangeInclusive<u8> = STATE..=SCHEDULE;
+pub(crate) const TAGS: RangeInclusive<u8> = STATE..=MIRROR;
 pub(super) const STATE: u8 = 0x23;
 pub(super) const REBUILDS: &[u8] = &[STATE, 1];
 pub(super) const SNAPSHOT: u8 = 0x24;
@@ -38,6 +40,7 @@ pub(super) const OLD: u8 = 0x27;
 pub(super) const TIES: u8 = 0x28;
 pub(super) const REMOVED: u8 = 0x29;
 pub(super) const SCHEDULE: u8 = 0x2a;
+pub(super) const MIRROR: u8 = 0x2b;
 
 /// Stands for all directories.
 pub(super) const COMMON: InodeId = InodeId(0);
@@ -215,6 +218,7 @@ named! {
     List = "removed list";
     Schedule = "schedule";
     Rebuilds = "rebuilds";
+    MirrorEnd = "end of a mirror";
 }
 
 pub(super) fn wrong(key: &[u8]) -> ViewError {

@@ -447,6 +447,7 @@ fn golden_snapshots() {
             Old { value: Some(settings.encode()), lists: vec![list] }.encode(),
         ),
         ("inode with a hint", keys::inode(InodeId(3)).to_vec(), inode.encode()),
+        ("end of a mirror", keys::one(MIRROR, 300).to_vec(), golden::mirrors::end().encode()),
     ];
     assert!(all.iter().all(|(_, key, value)| dump_record(key, value).is_ok()));
     golden::check(

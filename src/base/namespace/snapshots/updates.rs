@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::records::{
     DirSettings, HEAD, List, ListHead, REMOVED, SCHEDULE, STATE, SnapshotsState, of_dir, snapshot_key,
 };
-use super::{old_extents, old_records, rebuilds, settings, walk};
+use super::{mirror_ends, old_extents, old_records, rebuilds, settings, walk};
 use crate::namespace::command::Caller;
 use crate::namespace::contents::dump_history::Backups;
 use crate::namespace::inodes::{access, backrefs};
@@ -17,6 +17,7 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::read;
 use crate::namespace::txn::{Overlay, Step};
 use crate::namespace::{Txn, ViewError, edits, sites, space};
+use crate::types::mirrors::MirrorEnd;
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
 use crate::types::space::{Account, SpaceUpdate};
 use crate::types::{
@@ -31,15 +32,18 @@ const IN_USE_MAX: usize = 64;
 /// Most chains of streams whose bases stay, and most full streams. Nobody says when a receiver is given up.
 const CHAINS_MAX: usize = 8;
 
-pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUpdate) -> Step<UpdateReply> {
+pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUpdate) -> Step<UpdateReply> {
+    let reply = |snapshot| UpdateReply::Snapshot(Box::new(snapshot));
     match *update {
-        SnapshotUpdate::Create(ref new) => return create_for(txn, caller, new),
+        SnapshotUpdate::Create(ref new) => return create_for(txn, caller, new).map(reply),
         SnapshotUpdate::BeginRebuild(ref new) => {
-            return rebuilds::begin(txn, caller, new.dir, |txn| create_for(txn, caller, new));
+            return rebuilds::begin(txn, caller, new.dir, |txn| create_for(txn, caller, new)).map(reply);
         }
         SnapshotUpdate::FinishRebuild(ref new) => {
-            return rebuilds::finish(txn, caller, new.dir, |txn| create_for(txn, caller, new));
+            return rebuilds::finish(txn, caller, new.dir, |txn| create_for(txn, caller, new)).map(reply);
         }
+        // `mirrors` applies these before it comes here.
+        SnapshotUpdate::Mirror(..) => return Err(FsError::Invalid.into()),
         SnapshotUpdate::Inherit { dir, number, removed } => {
             access::require_owner(&txn.dir(dir)?, caller.rights)?;
             let snapshot = find(txn, number, Some(dir))?;
@@ -92,17 +96,18 @@ fn find(txn: &Txn<'_>, number: u32, dir: Option<InodeId>) -> Step<Snapshot> {
     Ok(found.filter(|found| dir.is_none_or(|dir| dir == found.dir)).ok_or(FsError::NotFound)?)
 }
 
-fn create_for(txn: &mut Txn<'_>, caller: &Caller<'_>, new: &NewSnapshot) -> Step<UpdateReply> {
+pub(super) fn create_for(txn: &mut Txn<'_>, caller: &Caller<'_>, new: &NewSnapshot) -> Step<Snapshot> {
     access::require_owner(&txn.dir(new.dir)?, caller.rights)?;
     let others = of_dir(&txn.records, new.dir)?;
-    if others.iter().any(|other| other.name == new.name) {
+    let is_reserved = new.name == MirrorEnd::LATEST && mirror_ends::of(&txn.records, new.dir)?.is_some();
+    if is_reserved || others.iter().any(|other| other.name == new.name) {
         return Err(FsError::Exists.into());
     }
     let manual = others.iter().filter(|other| other.period_secs.is_none()).count();
     if manual >= Snapshot::OF_DIR_MAX || SnapshotsState::of(&txn.records)?.count >= Snapshot::OF_CLUSTER_MAX {
         return Err(FsError::TooManyLinks.into());
     }
-    Ok(UpdateReply::Snapshot(Box::new(create(txn, new.clone(), caller.at, caller.cred.uid, None)?)))
+    create(txn, new.clone(), caller.at, caller.cred.uid, None)
 }
 
 fn create(
@@ -157,7 +162,7 @@ fn ran_ms(records: &Overlay<'_>) -> Result<u64, ViewError> {
     Ok(Backups::read(records)?.map_or(0, |backups| backups.ran_ms))
 }
 
-fn path_of(txn: &mut Txn<'_>, mut id: InodeId) -> Result<String, ViewError> {
+pub(super) fn path_of(txn: &mut Txn<'_>, mut id: InodeId) -> Result<String, ViewError> {
     let mut way = Vec::new();
     let mut dir = txn.named(id)?;
     while let Some(name) = backrefs::name_of(&txn.records, id, &dir)? {
@@ -172,8 +177,8 @@ fn path_of(txn: &mut Txn<'_>, mut id: InodeId) -> Result<String, ViewError> {
 }
 
 /// Hides a snapshot, and leaves its lists to the sweep.
-fn remove(records: &Overlay<'_>, snapshot: &Snapshot) -> Step<()> {
-    if snapshot.is_held {
+pub(super) fn remove(records: &Overlay<'_>, snapshot: &Snapshot) -> Step<()> {
+    if snapshot.is_held || mirror_ends::needs(records, snapshot)? {
         return Err(FsError::Busy.into());
     }
     records.delete(&snapshot_key(snapshot.number))?;
@@ -316,7 +321,11 @@ fn bases(newest_first: &[Snapshot], of_each_chain: bool) -> Vec<u32> {
 
 /// Whoever reads a snapshot for long holds a lock on its directory, at the offset of its number. `expired`
 /// has the newest first.
-fn spare_those_in_use(txn: &Txn<'_>, dir: InodeId, expired: &mut Vec<&Snapshot>) -> Result<(), ViewError> {
+pub(super) fn spare_those_in_use(
+    txn: &Txn<'_>,
+    dir: InodeId,
+    expired: &mut Vec<&Snapshot>,
+) -> Result<(), ViewError> {
     if level::is_reached(txn, Level::REBUILDS)? {
         let locks = LockTable::load(&txn.records, dir)?;
         let is_used = |number: u32| {

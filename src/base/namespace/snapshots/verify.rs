@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::old_extents;
 use super::records::{
-    DirSettings, ENTRY, Era, HEAD, List, ListHead, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE, SNAPSHOT,
-    STATE, SnapshotsState, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
+    DirSettings, ENTRY, Era, HEAD, List, ListHead, MIRROR, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE,
+    SNAPSHOT, STATE, SnapshotsState, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
 };
+use super::{mirror_ends, old_extents};
 use crate::namespace::ViewError;
 use crate::namespace::bounded_check::{Checker, hold};
 use crate::namespace::contents::staged::{self, Weight};
@@ -14,6 +14,7 @@ use crate::namespace::inodes::backrefs::{self, NameCount};
 use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{DirSlot, Inode, Record};
 use crate::types::BlockRef;
+use crate::types::mirrors::MirrorEnd;
 use crate::types::snapshots::{Schedule, Snapshot};
 
 /// Fails unless the record can be read.
@@ -41,6 +42,7 @@ pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
         Some(TIES) => Ties::decode(value).map(|_| key.len() == 9)?,
         Some(REMOVED) => key == List::decode(value)?.key(REMOVED),
         Some(SCHEDULE) => key == keys::one(SCHEDULE, Schedule::decode(value)?.dir.0),
+        Some(MIRROR) => key == keys::one(MIRROR, MirrorEnd::decode(value)?.dir.0),
         _ => false,
     };
     if fits { Ok(()) } else { Err(wrong(key)) }
@@ -64,7 +66,7 @@ pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
     let mut heads = BTreeMap::new();
     let mut entries = check.sorter();
     let mut counted = BTreeMap::<List, (u64, u64)>::new();
-    check.each(&Range { from: vec![SNAPSHOT], to: vec![SCHEDULE + 1] }, |key, value| {
+    check.each(&Range { from: vec![SNAPSHOT], to: vec![MIRROR + 1] }, |key, value| {
         validate(key, value)?;
         match key[0] {
             SNAPSHOT => lists.extend(List::both(&Snapshot::decode(value)?)),
@@ -110,6 +112,7 @@ pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
     for (list, (count, _)) in counted {
         check.report(format_args!("snapshot {} is gone, but keeps {count} records", list.number));
     }
+    mirror_ends::verify(check)?;
     check.each(&Range::prefix(staged::OLD_INDEX), |key, value| {
         let place = staged::old_place(key)?;
         let Weight(listed) = Weight::decode(value)?;

@@ -38,7 +38,7 @@
 //! 1d inode:8 dir:8 hint:2           place of names of a file that has several
 //! 1e                                how far the crawl of names has come, while it runs
 //! 1f session:8                      session that has claimed or taken an inode
-//! 23 to 2a                          snapshots: see `snapshots/records.rs`
+//! 23 to 2b                          snapshots: see `snapshots/records.rs`
 //! 22 session:8                      delegation that has ended with its session
 //! 20 node:8                         signature of a data server
 //! 30 to 37                          sums, quotas and the trash (`space/records`)

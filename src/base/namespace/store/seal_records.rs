@@ -4,9 +4,10 @@
 //! 58 04    all seals; each update reads it
 //! 58 05    the walk of the running sealing
 //! 58 06    the directories in which versioning is allowed
+//! 58 20    the sealed ends of mirrors; each update reads it
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ use crate::types::{Cookie, Epoch, InodeId, SessionId, Timestamp};
 pub(in crate::namespace) const SEALS: &[u8] = &[VERSIONS, 4];
 pub(in crate::namespace) const WALK: &[u8] = &[VERSIONS, 5];
 pub(in crate::namespace) const ALLOWANCES: &[u8] = &[VERSIONS, 6];
+pub(in crate::namespace) const MIRROR_SEALS: &[u8] = &[VERSIONS, 0x20];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Seals {
@@ -51,7 +53,12 @@ pub(in crate::namespace) struct SealWalk {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Allowances(pub(in crate::namespace) BTreeSet<InodeId>);
 
+/// Each directory with the session that was last admitted to change it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::namespace) struct MirrorSeals(pub(in crate::namespace) BTreeMap<InodeId, Option<SessionId>>);
+
 records! {
+    MirrorSeals = "seals of mirrors";
     Seals = "seals";
     SealWalk = "walk of a sealing";
     Allowances = "allowances of versioning";

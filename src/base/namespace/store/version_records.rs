@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::{self, Range, VERSIONS};
 use super::object_locks;
 use super::records::{Record, read, records};
-use super::seal_records::{ALLOWANCES, Allowances, SEALS, SealWalk, Seals, WALK};
+use super::seal_records::{ALLOWANCES, Allowances, MIRROR_SEALS, MirrorSeals, SEALS, SealWalk, Seals, WALK};
 use super::view::{View, ViewError, corrupt, scan};
 use crate::types::object_versions::{ObjectKey, ObjectLock, VersionId, Versioning};
 use crate::types::{InodeId, Timestamp};
@@ -237,6 +237,7 @@ pub(in crate::namespace) fn validate(key: &[u8], value: &[u8]) -> Result<(), Vie
     match (key.get(1).copied(), key.len()) {
         _ if key == SEALS => Seals::decode(value).map(drop),
         _ if key == WALK => SealWalk::decode(value).map(drop),
+        _ if key == MIRROR_SEALS => MirrorSeals::decode(value).map(drop),
         _ if key == ALLOWANCES => Allowances::decode(value).map(drop),
         (Some(BUCKET), 10) => Versioning::decode(value).map(drop),
         (Some(HISTORY), _) => decode_entry(key, value).map(drop),

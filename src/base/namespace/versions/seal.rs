@@ -16,7 +16,7 @@ use crate::types::space::SpaceUpdate;
 use crate::types::{FileKind, FsError, InodeId, MakeNode, Update};
 
 /// What of an update must lie outside all seals.
-enum Scope<'u> {
+pub(in crate::namespace) enum Scope<'u> {
     Nothing,
     /// Its write set.
     Touched,
@@ -40,7 +40,7 @@ pub(in crate::namespace) fn admit(txn: &mut Txn<'_>, update: &Update) -> Step<()
     if is_refused { Err(FsError::NotOwner.into()) } else { Ok(()) }
 }
 
-fn scope(update: &Update) -> Scope<'_> {
+pub(in crate::namespace) fn scope(update: &Update) -> Scope<'_> {
     match update {
         Update::Make(make) | Update::MakeClaimed { make, .. } => Scope::NewName(make),
         Update::SetAttrs(_)
@@ -102,7 +102,7 @@ const fn of_space(update: &SpaceUpdate) -> Scope<'static> {
 
 const fn of_snapshot(update: &SnapshotUpdate) -> Scope<'static> {
     use SnapshotUpdate::{
-        BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Remove, Schedule,
+        BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Mirror, Remove, Schedule,
     };
     match update {
         // Its steps would fail halfway.
@@ -110,7 +110,7 @@ const fn of_snapshot(update: &SnapshotUpdate) -> Scope<'static> {
         Create(_) | Remove { .. } | MarkSent { .. } | ForceRemove(_) | Hold(..) | Schedule(..) => {
             Scope::Nothing
         }
-        FinishRebuild(_) | Inherit { .. } => Scope::Nothing,
+        FinishRebuild(_) | Inherit { .. } | Mirror(..) => Scope::Nothing,
     }
 }
 

@@ -216,6 +216,14 @@ codes! {
     /// The writer of an audit log has stopped within the last day.
     AuditLogStopped = "audit-log-stopped", Note;
 
+    // Mirrors.
+    /// The target of a mirror may lack changes that it should have by now.
+    MirrorLate = "mirror-late", Note;
+    /// The last round of a mirror has failed or lacks files, or a change of its roles is not finished.
+    MirrorTrouble = "mirror-trouble", Note;
+    /// The source of a mirror is still writable, although its target was promoted.
+    MirrorSuperseded = "mirror-superseded", Note;
+
     // Notes.
     /// The policies and the servers of the cluster let one failure do harm.
     ChosenRisk = "chosen-risk", Note;

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Deserializer};
 
+use super::mirrors::MirrorStatus;
 use super::sites::{ClusterReport, SitesStatus};
 use super::{ClusterStatus, Health, HealthReason, ServerReport, ServerStatus, TroubleStatus};
 use crate::types::NodeId;
@@ -202,7 +203,7 @@ impl From<ClusterStatus> for ClusterReport {
     fn from(status: ClusterStatus) -> Self {
         let notes = status.level_note.iter().chain(&status.notes).map(|note| of_note(note));
         let findings = status.reasons.iter().map(of_reason).chain(notes).collect();
-        Self { status, sites: None, findings }
+        Self { status, sites: None, findings, mirrors: Vec::new() }
     }
 }
 
@@ -213,10 +214,13 @@ impl<'de> Deserialize<'de> for ClusterReport {
             #[serde(flatten)]
             status: ClusterStatus,
             sites: Option<SitesStatus>,
+            #[serde(default)]
+            mirrors: Vec<MirrorStatus>,
         }
-        let Received { status: WithSites { status, sites }, findings } = Received::deserialize(from)?;
+        let Received { status: WithSites { status, sites, mirrors }, findings } =
+            Received::deserialize(from)?;
         Ok(match findings {
-            Some(findings) => Self { status, sites, findings },
+            Some(findings) => Self { status, sites, findings, mirrors },
             None => Self { sites, ..status.into() },
         })
     }

@@ -69,7 +69,7 @@ impl ClusterReport {
             }
         }
         status.health = status.reasons.first().map_or(Health::Ok, |worst| worst.health);
-        Self { status, sites, findings }
+        Self { status, sites, findings, mirrors: Vec::new() }
     }
 
     /// Its first finding with this code.

@@ -4,6 +4,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::mirrors::MirrorStatus;
+
 /// Quotas, the totals of the trash, snapshots, and buckets with versions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -28,6 +30,8 @@ pub struct Holdings {
     pub schedule_late: u64,
     /// The inode of each directory with a backup, and the time of its newest sent or received snapshot.
     pub backups: Vec<(u64, i64)>,
+    /// The ends of mirrors, with their names.
+    pub mirrors: Vec<MirrorStatus>,
     /// The buckets whose noncurrent versions are largest, at most 1,000.
     pub buckets: Vec<BucketStatus>,
     /// The number of all buckets that keep versions.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ClusterStatus;
+use super::mirrors::MirrorStatus;
 use crate::types::NodeId;
 use crate::wire::health::Finding;
 
@@ -17,6 +18,9 @@ pub struct ClusterReport {
     pub sites: Option<SitesStatus>,
     /// All reasons and notes with their codes, the worst first.
     pub findings: Vec<Finding>,
+    /// The ends of mirrors; absent in a cluster without any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<MirrorStatus>,
 }
 
 /// Whether a site may be lost, in one word.

@@ -1,5 +1,6 @@
 //! How people name a target.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use crate::config;
@@ -9,16 +10,29 @@ const FORMS: &str =
     "give HOST:/DIR for ssh, pohmelfs://HOST:PORT/DIR for a cluster, or ./DIR for local streams";
 
 #[derive(Clone, Debug)]
-pub(super) enum Address {
+pub(in crate::cli::backup) enum Address {
     Local(PathBuf),
     /// A login, and a directory in the cluster of that machine.
     Ssh(String, String),
     Cluster(Vec<NodeAddress>, String),
 }
 
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(dir) => dir.display().fmt(f),
+            Self::Ssh(login, dir) => write!(f, "{login}:{dir}"),
+            Self::Cluster(servers, dir) => {
+                let servers = Vec::from_iter(servers.iter().map(|server| server.0.as_str()));
+                write!(f, "pohmelfs://{}{dir}", servers.join(","))
+            }
+        }
+    }
+}
+
 impl Address {
     /// As for scp, a colon before the first slash means another machine.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(in crate::cli::backup) fn parse(text: &str) -> Result<Self, String> {
         let (first, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         if !first.contains(':') && !text.is_empty() {
             return Ok(Self::Local(text.into()));

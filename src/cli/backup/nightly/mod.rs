@@ -1,7 +1,7 @@
 //! `pohmelfs backup`: one more night on a target, or a comparison with it (decision 0059).
 //!
 //! `job` decides, from what both sides have. `streams` is a local target; `remote` is one in a cluster, for
-//! which `serve` answers, in this process or behind `ssh`.
+//! which `serve` answers, in this process or behind `ssh`. A mirror reaches its other side so too.
 
 mod address;
 mod former;
@@ -11,6 +11,7 @@ mod mount_points;
 mod night;
 mod openssh;
 mod remote;
+mod remote_flags;
 mod retention;
 pub(in crate::cli) mod serve;
 mod ssh;
@@ -23,19 +24,19 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use self::address::Address;
+pub(super) use self::address::Address;
 use self::job::{BackupJob, BackupTarget};
 use self::mount_points::MountPoints;
-use self::night::BackupFault;
-use self::remote::{Remote, Transport};
+pub(super) use self::night::BackupFault;
+pub(super) use self::remote::Remote;
+pub(super) use self::remote_flags::RemoteFlags;
 use self::retention::Keep;
-use self::ssh::Ssh;
 use self::streams::Streams;
 use super::common::{INCOMPLETE, outcome, summary, warn_of_versions};
 use crate::cli::connect::{RateLimit, connect};
 use crate::cli::interrupt::unless_interrupted;
 use crate::cli::{Failure, Global, local_paths, text};
-use crate::client::{Client, ClientError, ClientOptions};
+use crate::client::{Client, ClientOptions};
 use crate::types::InodeId;
 
 const INSIDE: &str = "the target lies in the directory that is saved: name another one";
@@ -81,15 +82,8 @@ pub(in crate::cli) struct BackupArgs {
     /// Stop expecting the disk that a local target was on, because the target has left it for good
     #[arg(long, conflicts_with = "compare", hide_short_help = true)]
     forget_disk: bool,
-    /// The key for a pohmelfs:// target
-    #[arg(long, value_name = "FILE")]
-    to_key: Option<PathBuf>,
-    /// The remote shell command, such as 'ssh -p 2222' [default: ssh]
-    #[arg(long, value_name = "COMMAND", hide_short_help = true)]
-    ssh: Option<String>,
-    /// The command to run on the remote host, such as 'sudo pohmelfs --key FILE' [default: pohmelfs]
-    #[arg(long, value_name = "COMMAND", hide_short_help = true)]
-    remote_program: Option<String>,
+    #[command(flatten)]
+    remote: RemoteFlags,
     /// Number of local streams per full stream [default: 30 with a --keep flag, else 1000]
     #[arg(long, value_name = "COUNT", hide_short_help = true, value_parser = clap::value_parser!(u32).range(1..=1000))]
     full_every: Option<u32>,
@@ -219,14 +213,8 @@ async fn compare(job: &BackupJob<'_>, args: &BackupArgs) -> Result<ExitCode, Fai
 impl BackupArgs {
     fn check(&self) -> Result<(), Failure> {
         let is_local = matches!(self.to, Address::Local(_));
-        let is_ssh = matches!(self.to, Address::Ssh(..));
+        self.remote.check(&self.to)?;
         for (is_wrong, text) in [
-            (
-                self.to_key.is_some() && (is_local || is_ssh),
-                "--to-key needs a target pohmelfs://HOST:PORT/DIR",
-            ),
-            (self.ssh.is_some() && !is_ssh, "--ssh needs a target HOST:/DIR"),
-            (self.remote_program.is_some() && !is_ssh, "--remote-program needs a target HOST:/DIR"),
             (self.forget_disk && !is_local, "--forget-disk needs a local target"),
             (self.full_every.is_some() && !is_local, "--full-every needs a local target"),
         ] {
@@ -238,34 +226,13 @@ impl BackupArgs {
     }
 
     async fn target(&self, global: &Global) -> Result<BackupTarget, Failure> {
-        let transport = match &self.to {
-            Address::Local(dir) => {
-                let full_every = self.full_every.unwrap_or(if self.keep.is_all() { 1000 } else { 30 });
-                let streams =
-                    Streams::lock(dir, full_every, !self.compare).map_err(|e| BackupFault::at(dir, e))?;
-                return Ok(BackupTarget::Streams(streams));
-            }
-            Address::Ssh(host, dir) => Transport::Ssh(Box::new(Ssh::new(
-                self.ssh.as_deref(),
-                host,
-                self.remote_program.as_deref(),
-                dir,
-            ))),
-            Address::Cluster(servers, dir) => {
-                // POHMELFS_KEY is the key of the source.
-                let key =
-                    self.to_key.clone().map(|file| Global { key_file: Some(file), ..global.clone() }.key());
-                let options = ClientOptions::of_process();
-                let client = Client::connect_with_key(servers, options, key.transpose()?.flatten()).await;
-                let named = |error: ClientError| {
-                    let advice = if error.is_about_key() { "; --to-key names the target's key" } else { "" };
-                    Failure::new(format!("cannot reach the target: {error}{advice}"))
-                };
-                let client = client.map_err(named)?;
-                self.rate.apply(&client);
-                Transport::Direct(client, dir.into())
-            }
-        };
+        if let Address::Local(dir) = &self.to {
+            let full_every = self.full_every.unwrap_or(if self.keep.is_all() { 1000 } else { 30 });
+            let streams =
+                Streams::lock(dir, full_every, !self.compare).map_err(|e| BackupFault::at(dir, e))?;
+            return Ok(BackupTarget::Streams(streams));
+        }
+        let transport = self.remote.transport(global, &self.to, self.rate).await?;
         Ok(BackupTarget::Remote(Remote::new(transport, self.force)))
     }
 }

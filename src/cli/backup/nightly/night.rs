@@ -57,17 +57,17 @@ pub(super) struct Night {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct BackupFault {
-    pub(super) message: String,
+pub(in crate::cli::backup) struct BackupFault {
+    pub(in crate::cli::backup) message: String,
     /// The same stream would fail again, but that of a newer snapshot may not.
-    pub(super) is_refusal: bool,
+    pub(in crate::cli::backup) is_refusal: bool,
     /// A disk or a quota is full.
     #[serde(default)]
-    pub(super) lacks_room: bool,
+    pub(in crate::cli::backup) lacks_room: bool,
 }
 
 impl BackupFault {
-    pub(super) fn new(message: impl ToString) -> Self {
+    pub(in crate::cli::backup) fn new(message: impl ToString) -> Self {
         Self { message: message.to_string(), is_refusal: false, lacks_room: false }
     }
 

@@ -12,20 +12,23 @@ use super::night::{BackupFault, TargetSurvey};
 use super::serve::{RemoteRequest, answer, inspect};
 use super::ssh::{Ssh, SshBody, next_answer};
 use crate::client::Client;
+use crate::client::backup::mirror::{MirrorAnswer, MirrorRequest};
 use crate::client::backup::{Inventory, Origin, Progress, Sending};
 use crate::runtime;
 
 /// A little more than the remote program waits for its cluster. ssh alone may wait for ever.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(45);
 
-pub(super) struct Remote {
+pub(in crate::cli::backup) struct Remote {
+    /// How errors call it.
+    name: String,
     transport: Transport,
     force: bool,
     /// See [`TargetSurvey::takes_more`]. Assumed until the first answer.
     takes_more: bool,
 }
 
-pub(super) enum Transport {
+pub(in crate::cli::backup) enum Transport {
     Direct(Client, PathBuf),
     Ssh(Box<Ssh>),
 }
@@ -33,11 +36,15 @@ pub(super) enum Transport {
 type Stream<'a> = Option<(Sending, &'a Progress)>;
 
 impl Remote {
-    pub(super) const fn new(transport: Transport, force: bool) -> Self {
-        Self { transport, force, takes_more: true }
+    pub(in crate::cli::backup) fn new(transport: Transport, force: bool) -> Self {
+        Self { name: "target".into(), transport, force, takes_more: true }
     }
 
-    pub(super) async fn close(self) {
+    pub(in crate::cli::backup) fn called(self, name: String) -> Self {
+        Self { name, ..self }
+    }
+
+    pub(in crate::cli::backup) async fn close(self) {
         match self.transport {
             Transport::Direct(client, _) => client.close().await,
             Transport::Ssh(ssh) => ssh.log_out().await,
@@ -45,11 +52,33 @@ impl Remote {
     }
 
     pub(super) async fn survey(&mut self) -> Result<TargetSurvey, BackupFault> {
-        let late = |_| BackupFault::new(format!("the target has not answered within {SURVEY_TIMEOUT:?}"));
-        let survey: TargetSurvey =
-            runtime::timeout(SURVEY_TIMEOUT, self.ask(RemoteRequest::Survey)).await.map_err(late)??;
+        let survey: TargetSurvey = self.ask_promptly(RemoteRequest::Survey).await?;
         self.takes_more = survey.takes_more;
         Ok(survey)
+    }
+
+    /// See [`TargetSurvey::identity`].
+    pub(in crate::cli::backup) async fn identity(&self) -> Result<String, BackupFault> {
+        Ok(self.ask_promptly::<TargetSurvey>(RemoteRequest::Survey).await?.identity)
+    }
+
+    pub(in crate::cli::backup) async fn ask_mirror(
+        &self,
+        request: MirrorRequest,
+        stream: Stream<'_>,
+    ) -> Result<MirrorAnswer, BackupFault> {
+        match stream {
+            Some(_) => Box::pin(self.exchange(RemoteRequest::MirrorFrames(request), stream)).await,
+            None => self.ask_promptly(RemoteRequest::Mirror(request)).await,
+        }
+    }
+
+    async fn ask_promptly<T: DeserializeOwned + Send + 'static>(
+        &self,
+        request: RemoteRequest,
+    ) -> Result<T, BackupFault> {
+        let late = |_| BackupFault::new(format!("the target has not answered within {SURVEY_TIMEOUT:?}"));
+        runtime::timeout(SURVEY_TIMEOUT, self.ask(request)).await.map_err(late)?
     }
 
     pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
@@ -64,7 +93,7 @@ impl Remote {
         match &self.transport {
             // A direct answer passes through memory, and this one may be too long for that.
             Transport::Direct(client, dir) => {
-                Box::pin(inspect(client, dir, night)).await.map_err(|error| of_target(error.into()))
+                Box::pin(inspect(client, dir, night)).await.map_err(|error| self.named(error.into()))
             }
             Transport::Ssh(_) => self.ask(RemoteRequest::Inspect(night.into())).await,
         }
@@ -110,7 +139,9 @@ impl Remote {
                         ssh.log_out().await;
                     }
                     let body = match request {
-                        RemoteRequest::ReceiveFrames { .. } => SshBody::Frames(input),
+                        RemoteRequest::ReceiveFrames { .. } | RemoteRequest::MirrorFrames(_) => {
+                            SshBody::Frames(input)
+                        }
                         RemoteRequest::Receive { .. } => SshBody::Rest(input),
                         _ => SshBody::None,
                     };
@@ -122,11 +153,11 @@ impl Remote {
         match sent {
             // If the pipe broke, the target knows why.
             Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(BackupFault::of_sender(error)),
-            _ => answered.map_err(of_target),
+            _ => answered.map_err(|fault| self.named(fault)),
         }
     }
-}
 
-fn of_target(fault: BackupFault) -> BackupFault {
-    BackupFault { message: format!("target: {}", fault.message), ..fault }
+    fn named(&self, fault: BackupFault) -> BackupFault {
+        BackupFault { message: format!("{}: {}", self.name, fault.message), ..fault }
+    }
 }

@@ -1,4 +1,4 @@
-//! The target's side of a backup into a cluster. Behind ssh, it is the command `pohmelfs backup-target`.
+//! The target's side of a backup or a mirror. Behind ssh, it is the command `pohmelfs backup-target`.
 //!
 //! A request is a line of JSON, which a stream may follow. The answer is a line with `Ok` or `Err`. Other
 //! releases read both, so a new field needs a default. Requests follow each other until the input ends.
@@ -19,6 +19,7 @@ use super::ssh::wanted_dir;
 use crate::cli::backup::common::warn_of_left_out;
 use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, text};
+use crate::client::backup::mirror::MirrorRequest;
 use crate::client::backup::{IfChanged, Input, Inventory, Nightly, Origin, Progress};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::types::snapshots::{Snapshot, Which};
@@ -46,6 +47,9 @@ pub(super) enum RemoteRequest {
         all_attributes: bool,
     },
     HasAllAttributes(String),
+    Mirror(MirrorRequest),
+    /// A request of a mirror that a stream follows, as for `ReceiveFrames`.
+    MirrorFrames(MirrorRequest),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -60,7 +64,9 @@ pub(in crate::cli) struct TargetArgs {
 pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<ExitCode, Failure> {
     // Any other caller would wait for ever, or take the answer for the output of its command.
     if std::env::var("SSH_ORIGINAL_COMMAND").is_ok_and(|command| !command.contains("backup-target")) {
-        return Err(Failure::new("this ssh key only serves `pohmelfs backup`: use another key"));
+        return Err(Failure::new(
+            "this ssh key only serves `pohmelfs backup` and `pohmelfs mirror`: use another key",
+        ));
     }
     let mut input = BufReader::new(text::stdin()?);
     loop {
@@ -70,7 +76,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
         }
         let goes_on = match serde_json::from_slice(&line) {
             _ if line == b"\n" => true,
-            request @ Ok(RemoteRequest::ReceiveFrames { .. }) => {
+            request @ Ok(RemoteRequest::ReceiveFrames { .. } | RemoteRequest::MirrorFrames(_)) => {
                 let (output, mut stream) = tokio::io::duplex(PIPE_LEN);
                 let serving = async move { serve(global, args, request, &mut stream).await };
                 let (read, served) = join(frames::read(&mut input, output), serving).await;
@@ -143,6 +149,12 @@ pub(super) async fn answer(
         }
         RemoteRequest::HasAllAttributes(name) => {
             line(out, &Ok(client.has_all_attributes(&client.snapshot(dir, name).await?).await?))
+        }
+        RemoteRequest::Mirror(request) => {
+            line(out, &Ok(client.answer_mirror(dir, request.clone(), &mut tokio::io::empty()).await?))
+        }
+        RemoteRequest::MirrorFrames(request) => {
+            line(out, &Ok(client.answer_mirror(dir, request.clone(), input).await?))
         }
         RemoteRequest::Prune(expired) => line(out, &Ok(prune(client, dir, expired).await?)),
         RemoteRequest::Inspect(name) => {

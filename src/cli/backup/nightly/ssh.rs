@@ -25,7 +25,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// end of the remote program only when it writes.
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) struct Ssh {
+pub(in crate::cli::backup) struct Ssh {
     /// The login between two requests.
     idle: Mutex<Option<Login>>,
     shell: Shell,

@@ -1,4 +1,4 @@
-//! Keeps schedules from removing the snapshots that programs have open.
+//! Keeps schedules and mirrors from removing the snapshots that programs have open.
 //!
 //! Holds: a snapshot is in use before an open in it returns, and for a moment after the last close. So a
 //! program that reads one file after the other costs two updates in all.
@@ -16,7 +16,8 @@ use crate::client::backup::InUse;
 use crate::fs::convert::errno;
 use crate::fuse::Errno;
 use crate::runtime::{self, StopSignal};
-use crate::types::snapshots::Which;
+use crate::types::mirrors::MirrorEnd;
+use crate::types::snapshots::{Snapshot, Which};
 
 /// A use ends after one to two such periods without an opener.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ struct Use {
 struct Hold {
     /// The owner of the lock, which passes to the next program with the session.
     owner: u64,
-    /// `None` inside: no schedule removes this snapshot.
+    /// `None` inside: no schedule or mirror removes this snapshot.
     #[serde(skip)]
     taken: Arc<OnceCell<Option<InUse>>>,
 }
@@ -98,7 +99,10 @@ impl Snapshots {
         let client = &self.client;
         let take = || async {
             let found = client.list_snapshots(Which::Number(snapshot), None).await?.pop();
-            Ok(match found.filter(|found| found.period_secs.is_some()) {
+            let expires = |found: &Snapshot| {
+                found.period_secs.is_some() || found.name.starts_with(MirrorEnd::NAME_START)
+            };
+            Ok(match found.filter(expires) {
                 Some(found) => Some(client.use_snapshot_as(hold.owner, found.dir, snapshot).await),
                 None => None,
             })

@@ -1,0 +1,1 @@
+"""A mirror between two clusters behind a slow line. scripts/bench-mirror runs it."""

@@ -1,0 +1,66 @@
+//! The locks by which the commands of a source take turns.
+//!
+//! Holds: a lock that is lost costs only work, because the target admits one round at a time.
+
+use std::time::Duration;
+
+use crate::cli::connect::connect_as;
+use crate::cli::{Failure, Global};
+use crate::client::{Client, ClientError, ClientOptions};
+use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange};
+
+/// The locks of a killed command last this long.
+const TTL: Duration = Duration::from_secs(4);
+/// Lower offsets stand for snapshots that are in use, and for backups.
+const FIRST_OFFSET: u64 = 1 << 33;
+
+#[derive(Clone, Copy)]
+pub(super) enum Turn {
+    /// Of several `mirror run`, the holder works.
+    Worker = 0,
+    /// The holder sends a round, or switches.
+    Round = 1,
+}
+
+pub(super) struct Locks {
+    client: Client,
+    dir: InodeId,
+}
+
+impl Locks {
+    pub(super) async fn connect(global: &Global, dir: InodeId) -> Result<Self, Failure> {
+        let options = ClientOptions { session_ttl: TTL, ..ClientOptions::default() };
+        Ok(Self { client: connect_as(global, "mirror", options).await?, dir })
+    }
+
+    fn lock(&self, turn: Turn, wait: bool) -> Lock {
+        let at = FIRST_OFFSET + turn as u64;
+        let owner = LockOwner { kind: LockKind::Posix, id: turn as u64 };
+        let range = LockRange { first: at, last: at };
+        Lock { inode: self.dir, owner, pid: std::process::id(), range, write: true, wait }
+    }
+
+    /// False if another command has the turn.
+    pub(super) async fn try_take(&self, turn: Turn) -> Result<bool, ClientError> {
+        match Box::pin(self.client.lock(self.lock(turn, false))).await {
+            Err(error) if error.fs() == Some(FsError::WouldBlock) => Ok(false),
+            taken => taken.map(|()| true),
+        }
+    }
+
+    pub(super) async fn take(&self, turn: Turn) -> Result<(), ClientError> {
+        Box::pin(self.client.lock(self.lock(turn, true))).await
+    }
+
+    pub(super) async fn give_up(&self, turn: Turn) -> Result<(), ClientError> {
+        let owner = self.lock(turn, false).owner;
+        if self.client.has_locked(self.dir, owner) {
+            Box::pin(self.client.release_owner(self.dir, owner)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn close(self) {
+        self.client.close().await;
+    }
+}

@@ -1,0 +1,91 @@
+//! The calls that read and change one end of a mirror.
+//!
+//! Not here: the order of the steps (`backup/mirror`).
+
+use std::io;
+use std::time::Duration;
+
+use crate::coherence::claims::exchange;
+use crate::connection::unexpected;
+use crate::net::Capabilities;
+use crate::runtime;
+use crate::types::mirrors::{MirrorEnd, MirrorRefusal, MirrorStep, Unstored};
+use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::snapshots::SnapshotUpdate;
+use crate::types::{InodeId, UpdateReply};
+use crate::{Client, ClientError};
+
+/// The mounts have this long to give up all that they hold in a sealed tree.
+const RECALL_PATIENCE: Duration = Duration::from_secs(120);
+
+impl Client {
+    /// The ends of mirrors that the key may use.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn mirror_ends(&self) -> Result<Vec<MirrorEnd>, ClientError> {
+        self.ask_mirrors(None).await
+    }
+
+    /// The end that a directory is.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn mirror_end(&self, dir: InodeId) -> Result<Option<MirrorEnd>, ClientError> {
+        Ok(self.ask_mirrors(Some(dir)).await?.into_iter().find(|end| end.dir == dir))
+    }
+
+    async fn ask_mirrors(&self, containing: Option<InodeId>) -> Result<Vec<MirrorEnd>, ClientError> {
+        match self.ask_past(PastQuery::Mirrors(containing)).await.map_err(explain_age)? {
+            PastAnswer::Mirrors(ends) => Ok(ends),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns the end after the step.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn mirror_step(&self, dir: InodeId, step: MirrorStep) -> Result<MirrorEnd, ClientError> {
+        match self.update_snapshots(SnapshotUpdate::Mirror(dir, step)).await.map_err(explain_age)? {
+            UpdateReply::Mirror(ruling) => (*ruling).map_err(ClientError::from),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    #[macros::boxed]
+    pub(crate) async fn unstored_in(&self, end: InodeId) -> Result<Unstored, ClientError> {
+        match self.ask_past(PastQuery::Unstored(end)).await? {
+            PastAnswer::Unstored(unstored) => Ok(unstored),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Makes the mounts store and give up all that they hold in a sealed end. Names those that may have
+    /// changes nevertheless.
+    #[macros::boxed]
+    pub(crate) async fn recall_all_in(&self, end: InodeId) -> Result<Vec<String>, ClientError> {
+        let deadline = runtime::now() + RECALL_PATIENCE;
+        loop {
+            let Unstored { claims, doubtful } = self.unstored_in(end).await?;
+            if claims.is_empty() {
+                return Ok(doubtful);
+            }
+            exchange::recall(&self.core.connection, claims, deadline).await?;
+        }
+    }
+}
+
+fn explain_age(error: ClientError) -> ClientError {
+    if !Capabilities::is_lacking(&error) {
+        return error;
+    }
+    let left = "a mirror needs release 0.7 on all servers, and then `pohmelfs cluster upgrade`".into();
+    ClientError::Partial { left, source: Box::new(error) }
+}
+
+impl From<MirrorRefusal> for ClientError {
+    fn from(refusal: MirrorRefusal) -> Self {
+        // The round of an overtaken sender may still be resumed.
+        let is_overtaken = refusal == MirrorRefusal::Overtaken;
+        let kind = if is_overtaken { io::ErrorKind::ResourceBusy } else { io::ErrorKind::InvalidInput };
+        io::Error::new(kind, refusal).into()
+    }
+}
