@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use crate::net::Feature;
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
-use crate::types::sessions::SessionUpdate;
+use crate::types::sessions::{Resume, SessionUpdate};
 use crate::types::sites::{SiteState, Waiver};
 use crate::types::{Cred, InodeId, Level, Query, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, MetaReply, MetaRequest, Reading};
@@ -99,9 +99,12 @@ async fn introduce(core: Arc<Core>) {
             continue;
         }
         let Some(session) = connection.live_session() else { continue };
-        let resumed = connection.resumed.lock().clone();
+        let resumed = Vec::from_iter(connection.resumed.lock().iter().copied().take(Resume::EARLIER_MAX));
         let told = if resumed.is_empty() {
             Box::pin(introduce_in(&core, &session)).await
+        } else if !has_stored_all(&core).await {
+            // Only the lapsed sessions tell a mirror's switch that this client may have unstored changes.
+            continue;
         } else {
             let forget = Update::Session(Box::new(SessionUpdate::Forget(resumed.clone())));
             let sent = Box::pin(core.updates.send_for_sure(&session, &Cred::root(), forget)).await;
@@ -112,6 +115,12 @@ async fn introduce(core: Arc<Core>) {
             connection.capabilities.learn_lack(Feature::Introductions, &error);
         }
     }
+}
+
+/// Stores all buffered changes, or reports them as lost. False if some still wait.
+async fn has_stored_all(core: &Core) -> bool {
+    // The files come first, because a file of a holder publishes into the log.
+    core.claims.store_all().await && core.delegations.flush_log(Some(core.deadline())).await.is_ok()
 }
 
 pub(super) async fn introduce_in(core: &Core, session: &Arc<Session>) -> Result<(), ClientError> {

@@ -23,6 +23,7 @@ async fn run_script(transport: &str) {
         cluster.at_newest_level().await;
         script.arg(&cluster.meta()[0].address).arg(&cluster.meta()[0].http);
     }
+    script.arg(near.data()[0].process_id().to_string());
     assert!(mounts::blocking(move || script.status().unwrap()).await.success());
 }
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # The life of a mirror. mirrors.rs runs this as root, with the program, `ssh` or `direct`, and the address and
-# the HTTP address of the near cluster and of the far one.
+# the HTTP address of the near cluster and of the far one, and the process id of the near data server.
 set -Eeuo pipefail
 trap 'echo "mirrors.sh: line $LINENO (${BASH_LINENO[*]}) failed: $BASH_COMMAND" >&2; tail -n 5 ./*.said >&2' ERR
-trap 'jobs -p | xargs -r kill -9 2>/dev/null || true; umount -l near far 2>/dev/null || true' EXIT
+trap 'jobs -p | xargs -r kill -9 2>/dev/null || true; umount -l near far cut 2>/dev/null || true' EXIT
 export LC_ALL=C PATH=$PWD/bin:$PATH NEAR=$3 FAR=$5 POHMELFS_CLUSTER=$3
-transport=$2 near_http=$4 far_http=$6
+transport=$2 near_http=$4 far_http=$6 near_data=$7
 near() { pohmelfs "$@"; }
 far() { POHMELFS_CLUSTER=$FAR pohmelfs "$@"; }
 at() { # SIDE DIR
@@ -24,7 +24,7 @@ soon() {
         sleep 0.1
     done
 }
-mkdir bin near far
+mkdir bin near far cut
 ln -s "$1" bin/pohmelfs
 cat >bin/ssh <<'END'
 #!/usr/bin/env bash
@@ -201,6 +201,34 @@ echo 'the way back makes both sides equal, and a snapshot keeps the rest'
 soon brings forth
 is "$(cat far/home/promoted "far/home/.snapshot/$kept/never-sent" | xargs)" 'promoted lost'
 [ ! -e far/home/never-sent ]
+
+echo 'a switch waits for a mount that was cut off, until that has stored its changes'
+pohmelfs mount --foreground -o separate,writeback,session_ttl=3 cut >cut.said 2>&1 &
+cut=$!
+soon mkdir cut/home/cut
+for n in {1..20}; do echo "$n" >"cut/home/cut/$n"; done
+head -c 300K /dev/urandom >unstored
+kill -STOP "$near_data"
+# A close would wait for the data server.
+tail -c +1 -f unstored >cut/home/cut/unstored &
+writer=$!
+soon says 307200 stat -c %s cut/home/cut/unstored
+kill -STOP $cut
+soon fails 'is cut off' near mirror switch /home --to "$home"
+kill -CONT $cut
+soon grep 'under a new number' cut.said
+# The mount has time to make the cluster forget its old session, which it must not do yet.
+sleep 1
+fails 'is cut off' near mirror switch /home --to "$home"
+kill -CONT "$near_data"
+soon near mirror switch /home --to "$home"
+soon cmp unstored far/home/cut/unstored
+is "$(cat far/home/cut/{1..20})" "$(seq 20)"
+kill $writer
+wait $writer || true
+near umount cut
+soon brings back
+
 for side in near far; do
     lacks ALARM $side mirror status
     $side umount $side

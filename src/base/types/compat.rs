@@ -1,9 +1,9 @@
-//! Reads what released programs have put into the labels of sessions.
+//! Reads what released programs have said about their sessions.
 //!
 //! Holds: these functions never change, because they read stored labels, also in the replay of an old log.
 
 use super::KeySerial;
-use super::sessions::SessionKind;
+use super::sessions::{ClientInfo, SessionKind};
 
 /// The kind of a session that has declared none.
 #[must_use]
@@ -13,6 +13,12 @@ pub fn kind_by_label(label: &str) -> SessionKind {
     }
     let stated = split_key(label).map_or(label, |(_, stated)| stated);
     if stated.starts_with("mount ") { SessionKind::MountWithoutFlush } else { SessionKind::Program }
+}
+
+/// True if a client that returns from an outage may have its lapsed session forgotten before it has stored
+/// the changes of that session.
+pub(crate) fn forgets_early(client: Option<&ClientInfo>) -> bool {
+    client.is_none_or(|client| ["0.4.", "0.5.", "0.6."].iter().any(|old| client.version.starts_with(old)))
 }
 
 /// The key that a server has written before a label, and the label that the client has stated.

@@ -278,7 +278,7 @@ pub enum MirrorRefusal {
     OtherTarget(String),
     #[error("it is the source of another mirror ({0}): name another directory, or run `pohmelfs mirror end`")]
     OtherSource(String),
-    #[error("mirrors cannot be nested, and {0} is an end of one: name a directory beside it")]
+    #[error("mirrors cannot be nested, and {0} is an end of one: the two must lie side by side")]
     Nested(String),
     #[error("a cluster has at most 256 ends of mirrors: end some, or mirror a directory above several")]
     TooMany,

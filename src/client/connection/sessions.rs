@@ -182,7 +182,7 @@ impl Connection {
         attempts.clear();
         if reply.is_some() {
             next.is_introduced.store(true, Ordering::Relaxed);
-            *self.resumed.lock() = earlier;
+            self.resumed.lock().extend(earlier);
             self.has_resumed.notify_one();
         }
         let resumed = reply.flatten();

@@ -168,18 +168,22 @@ fn require_source(end: &MirrorEnd) -> Result<(), Halt> {
 /// Fails unless `dir` may become an end.
 fn require_free(txn: &mut Txn<'_>, dir: InodeId, is_target: bool) -> Result<(), Halt> {
     let is_empty = txn.dir(dir)?.size == 0;
-    let others = mirror_ends::all(&txn.records)?;
-    require(others.len() < MirrorEnd::COUNT_MAX, MirrorRefusal::TooMany)?;
-    let above = with_all_above(txn, vec![dir])?;
-    for other in others {
-        let is_nested = above.contains(&other.dir) || with_all_above(txn, vec![other.dir])?.contains(&dir);
-        require(!is_nested, MirrorRefusal::Nested(other.path))?;
-    }
+    require(mirror_ends::all(&txn.records)?.len() < MirrorEnd::COUNT_MAX, MirrorRefusal::TooMany)?;
+    require_not_nested(txn, dir)?;
     let is_taken = of_dir(&txn.records, dir)?.iter().any(|snapshot| snapshot.name == MirrorEnd::LATEST);
     require(!is_taken, MirrorRefusal::NameTaken)?;
     if is_target {
         require(is_empty, MirrorRefusal::NotEmpty)?;
         require_no_versions(txn, dir)?;
+    }
+    Ok(())
+}
+
+fn require_not_nested(txn: &mut Txn<'_>, dir: InodeId) -> Result<(), Halt> {
+    let above = with_all_above(txn, vec![dir])?;
+    for other in mirror_ends::all(&txn.records)?.into_iter().filter(|other| other.dir != dir) {
+        let is_nested = above.contains(&other.dir) || with_all_above(txn, vec![other.dir])?.contains(&dir);
+        require(!is_nested, MirrorRefusal::Nested(other.path))?;
     }
     Ok(())
 }
@@ -233,6 +237,8 @@ fn leave(txn: &mut Txn<'_>, caller: &Caller<'_>, end: &mut MirrorEnd) -> Result<
     require(end.role.sends(), MirrorRefusal::NotSource)?;
     txn.dir(end.dir)?;
     require_no_versions(txn, end.dir)?;
+    // A rename may have put one end into another since their set-up.
+    require_not_nested(txn, end.dir)?;
     if end.role == MirrorRole::Source {
         end.role = MirrorRole::Leaving(caller.at);
     }

@@ -443,17 +443,38 @@ fn no_snapshot_hides_the_latest_round() {
     assert_refusal(&mut bench, other, set_up(ID + 1, false), MirrorRefusal::NameTaken);
 }
 
+#[test]
+fn a_source_into_which_another_end_has_moved_is_not_sealed() {
+    let (mut bench, [top, end, d, _]) = tree(false);
+    let other = make(&mut bench, top, "other");
+    step(&mut bench, other, set_up(ID + 1, false)).unwrap();
+    bench.update(rename((top, "other"), (d, "other"))).unwrap();
+    for refused in [Leave, Retire] {
+        assert_refusal(&mut bench, end, refused, MirrorRefusal::Nested("/top/other".into()));
+    }
+}
+
 /// A switch would lose what such a mount has not stored. With keys, its label begins with its key.
 #[test]
-fn a_lapsed_mount_is_doubtful_whatever_its_label_begins_with() {
-    for (label, is_doubtful) in
-        [("mount at /m on a", true), ("key 7: mount at /m on a", true), ("backup", false)]
-    {
+fn a_mount_is_doubtful_if_it_has_lapsed_or_is_too_old_to_tell() {
+    for (label, version, has_lapsed, is_doubtful) in [
+        ("mount at /m on a", "0.7.0", true, true),
+        ("key 7: mount at /m on a", "0.7.0", true, true),
+        ("mount at /m on a", "0.7.0", false, false),
+        ("mount at /m on a", "0.6.0", false, true),
+        ("backup", "0.6.0", true, false),
+    ] {
         let (mut bench, [_, end, ..]) = tree(false);
         let opened = bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: label.into() }));
         let Ok(UpdateReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
-        bench.command(Op::Sessions(sessions::SessionStep::Lapse { session, files: Vec::new() })).unwrap();
+        bench.session = session;
+        let client = sessions::ClientInfo { version: version.into(), ..Default::default() };
+        let resume = sessions::Resume { client, earlier: vec![], unanswered: vec![], open: vec![] };
+        bench.update(Update::Session(Box::new(sessions::SessionUpdate::Resume(resume)))).unwrap();
+        if has_lapsed {
+            bench.command(Op::Sessions(sessions::SessionStep::Lapse { session, files: vec![] })).unwrap();
+        }
         let PastAnswer::Unstored(found) = ask(&bench, &PastQuery::Unstored(end)) else { panic!("no answer") };
-        assert_eq!(found.doubtful.len(), usize::from(is_doubtful), "{label}");
+        assert_eq!(found.doubtful.len(), usize::from(is_doubtful), "{label} {version}");
     }
 }

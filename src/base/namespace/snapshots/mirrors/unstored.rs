@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::namespace::clients::ListedClient;
 use crate::namespace::holders::inode_lists::ListCursor;
 use crate::namespace::holders::writers::writers;
 use crate::namespace::inodes::backrefs;
 use crate::namespace::inodes::lookup::inode_of;
 use crate::namespace::inodes::mirror_seals::with_all_above;
 use crate::namespace::{Txn, View, ViewError, clients, delegation_on};
-use crate::types::compat::kind_by_label;
+use crate::types::compat::{forgets_early, kind_by_label};
 use crate::types::mirrors::Unstored;
 use crate::types::sessions::SessionKind;
 use crate::types::snapshots::Flush;
@@ -42,20 +43,27 @@ pub(in crate::namespace::snapshots) fn unstored(
         }
     }
     for (session, client) in clients::list(view)? {
-        // A lapsed session keeps its label, but not the kind that it has declared.
-        if client.lapsed.is_some()
-            && !client.is_evicted
-            && kind_by_label(&client.label) != SessionKind::Program
-        {
-            found.doubtful.push(format!(
-                "session {session} {} is cut off: wait for its return, or give it up with `pohmelfs clients evict`",
-                client.label
-            ));
-        }
+        found
+            .doubtful
+            .extend(doubt_about(&client).map(|why| format!("session {session} {} {why}", client.label)));
     }
     found.claims.truncate(CLAIMS_MAX);
     found.doubtful.truncate(Flush::SILENT_MAX);
     Ok(found)
+}
+
+/// Why a mount may have changes of which the cluster knows nothing.
+fn doubt_about(client: &ListedClient) -> Option<&'static str> {
+    // A lapsed session keeps its label, but not the kind that it has declared.
+    if client.is_evicted || kind_by_label(&client.label) == SessionKind::Program {
+        None
+    } else if client.lapsed.is_some() {
+        Some("is cut off: wait for its return, or give it up with `pohmelfs clients evict`")
+    } else if forgets_early(client.client.as_ref()) {
+        Some("is older than release 0.7: upgrade its program, and run `pohmelfs mount --replace`")
+    } else {
+        None
+    }
 }
 
 struct Search<'v> {
