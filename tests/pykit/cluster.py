@@ -21,7 +21,7 @@ class Cluster:
         self.program = program
         self.state = state
         self.logs = logs
-        self.variables = {"POHMELFS_THREADS": "1"}
+        self.variables: dict[str, str] = {}
         self.client_place: Sequence[str] = ()
         """The words that enter the namespace in which commands run by default."""
 

@@ -83,6 +83,16 @@ pub fn disk_bytes_read() -> f64 {
     counters.map(|text| number_after(&text, "read_bytes:").unwrap()).sum()
 }
 
+/// KiB that anybody has written to the disk of the suite, after a sync. NaN if that is no block device.
+pub fn disk_kib_written() -> f64 {
+    rustix::fs::sync();
+    let device = rustix::fs::stat(std::env::temp_dir()).unwrap().st_dev;
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
+    let counters = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).unwrap_or_default();
+    counters.split_whitespace().nth(6).map_or(f64::NAN, |sectors| sectors.parse::<f64>().unwrap() / 2.0)
+}
+
 /// Processor time of a process so far, in seconds: its own, and that of children that it has waited for.
 pub fn processor_time(pid: u32) -> [f64; 2] {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();

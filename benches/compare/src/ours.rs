@@ -29,11 +29,6 @@ pub struct Ours {
     key_files: Option<[PathBuf; 2]>,
 }
 
-/// Threads of each server and of `pohmelfs bench meta`: as in `scripts/cluster`, since all share one machine.
-pub fn threads() -> String {
-    machine::cores().div_ceil(4).to_string()
-}
-
 impl Ours {
     pub fn start(plan: &Plan, build: &Build, meta: usize, data: usize) -> Self {
         Self::of(plan, build, Shape { meta, data, ..Shape::default() })
@@ -65,9 +60,7 @@ impl Ours {
             Shape { meta_keys: lines.clone(), data_keys: lines, meta_limits: plan.limit.join("\n"), ..shape };
         // The plan decides on keys, and each mount on its mode.
         let shape = Shape { has_keys: false, writes_back: false, ..shape };
-        let variables = vec![("POHMELFS_THREADS".into(), threads().into())];
-        let mut places =
-            vec![Place { ip: HOST.into(), variables, ..Place::default() }; shape.meta + shape.data];
+        let mut places = vec![Place { ip: HOST.into(), ..Place::default() }; shape.meta + shape.data];
         for (place, link) in places.iter_mut().rev().zip(links.iter().rev()) {
             place.ip = link.ip.clone();
             place.launcher = link.launcher().map(Into::into).into();
@@ -120,11 +113,7 @@ impl Ours {
     }
 
     pub fn bench_meta(&self, time: Duration, words: &str) -> Vec<Value> {
-        self.bench(&format!(
-            "meta --clients 1 --threads {} --seconds {}ms {words}",
-            threads(),
-            time.as_millis()
-        ))
+        self.bench(&format!("meta --clients 1 --seconds {}ms {words}", time.as_millis()))
     }
 
     /// A client that sends every call to the servers, and uses all of them.

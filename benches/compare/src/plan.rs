@@ -15,7 +15,8 @@ use crate::machine::sh;
 #[command(bin_name = "scripts/bench")]
 pub struct Plan {
     /// results, meta, pauses, power, cpu, data, scale, keys, s3, memory, servers, size, namespace, clients,
-    /// quotas, snapshots, compaction, backup, copy, everyday, databases, sites, mount, turns, link
+    /// quotas, snapshots, compaction, backup, copy, everyday, databases, nfs, neighbours, sites, mirror,
+    /// mount, turns, link
     #[arg(required = true)]
     pub suites: Vec<String>,
     /// One run at small sizes: shows that a suite works, not how fast the product is

@@ -16,22 +16,25 @@ use std::time::Duration;
 use clap::Parser;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::isolation;
 use crate::machine::{self, ROOT, output, sh, shell};
 use crate::plan::Plan;
-use crate::suites::scale;
+use crate::suites::{nfs, scale};
 use crate::table::{Table, median};
-use crate::{isolation, ours};
 
 /// Each part, with its suite, and with the sizes that `results.md.in` states.
-const PARTS: [(&str, &str, &str); 15] = [
+const PARTS: [(&str, &str, &str); 18] = [
     ("scale", "scale", "--millis 7000"),
     ("near", "everyday --only near", ""),
     ("cpu", "cpu", ""),
     ("far", "everyday --only far", ""),
     ("shared", "everyday --only shared", ""),
+    ("nfs", "nfs", ""),
+    ("neighbours", "neighbours", ""),
     ("databases", "databases --only near", ""),
     ("databases-far", "databases --only far", ""),
     ("sites", "sites", ""),
+    ("mirror", "mirror", ""),
     ("meta", "meta --callers 1,64", "--millis 2000"),
     ("pauses", "pauses", ""),
     ("power", "power", ""),
@@ -58,7 +61,8 @@ const TOOLS: [&str; 15] = [
     "pgrep",
 ];
 /// Each peer and database, with the command that prints its version.
-const PEERS: [(&str, &str); 7] = [
+const PEERS: [(&str, &str); 8] = [
+    ("NFS of Linux", "linux.uml --version"),
     ("MooseFS", "mfsmaster -v"),
     ("GlusterFS", "glusterfs --version"),
     ("etcd", "etcd --version"),
@@ -132,9 +136,10 @@ pub fn check_program(program: &Path) -> Result<(), String> {
 }
 
 fn check_setup(plan: &Plan) -> Result<(), String> {
+    let tools = TOOLS.into_iter().chain(nfs::TOOLS);
     let checks = [
         refusals::release("the load", env!("BUILT_AS")),
-        refusals::peers(&Vec::from_iter(TOOLS.into_iter().filter(|tool| !machine::is_installed(tool)))),
+        refusals::peers(&Vec::from_iter(tools.filter(|tool| !machine::is_installed(tool)))),
         refusals::variables(std::env::vars_os().map(|(name, _)| name.to_string_lossy().into())),
         refusals::disk(&filesystem(plan)),
     ];
@@ -151,12 +156,11 @@ fn setup(plan: &Plan) -> String {
         format!("{name} {}", sh(&format!("{command} 2>&1 | grep -oE '[0-9]+([.-][0-9]+)+' | head -n1")))
     };
     format!(
-        "- Machine: {}, {} GiB of memory, one disk with {}.\n- Programs: {} (`--threads {}` for servers), {}.",
+        "- Machine: {}, {} GiB of memory, one disk with {}.\n- Programs: {}, {}.",
         machine::describe(),
         sh("awk '/^MemTotal/ { printf \"%.0f\", $2 / 1048576 }' /proc/meminfo"),
         filesystem(plan),
         output(plan.builds()[0].command().arg("--version")),
-        ours::threads(),
         PEERS.map(version).join(", "),
     )
 }

@@ -12,7 +12,7 @@ use super::files::{noise, store};
 use crate::calls::rate;
 use crate::gluster::Gluster;
 use crate::link::Link;
-use crate::machine::{MIB, has, new_dir, number_after, output};
+use crate::machine::{MIB, disk_kib_written, has, new_dir, number_after, output};
 use crate::ours::Ours;
 use crate::plan::Plan;
 use crate::sides::Side;
@@ -20,6 +20,8 @@ use crate::table::Table;
 
 pub const PARTS: [&str; 2] = ["near", "far"];
 const PAGE: usize = 4096;
+/// pgbench runs so many times longer than the other loads, because its background work begins late.
+const PGBENCH_LONGER: u64 = 8;
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
     let gluster = Gluster::start();
@@ -56,10 +58,16 @@ struct Loads<'a> {
 
 impl Loads<'_> {
     fn row(&mut self, what: &str, measure: &dyn Fn(&Path) -> f64) {
+        self.rows([what], &|dir| [measure(dir)]);
+    }
+
+    fn rows<const N: usize>(&mut self, rows: [&str; N], measure: &dyn Fn(&Path) -> [f64; N]) {
         for _ in 0..self.plan.runs(3) {
             for side in &self.sides {
                 self.plan.sync();
-                self.table.add(what, &side.column, measure(&side.root.join(self.dir)));
+                for (row, figure) in rows.into_iter().zip(measure(&side.root.join(self.dir))) {
+                    self.table.add(row, &side.column, figure);
+                }
             }
             // Each side meets the background work of the one before it.
             self.sides.rotate_left(1);
@@ -107,16 +115,19 @@ impl Loads<'_> {
 
     fn pgbench(&mut self) {
         let original = new_dir();
-        let seconds = self.time.as_secs().max(1);
+        let seconds = (self.time.as_secs() * PGBENCH_LONGER).max(1);
         output(postgres(&original, "create").arg(self.plan.size("4", "1")));
         for side in &self.sides {
             output(postgres(&side.root.join(self.dir), "copy").arg(&original));
         }
         for clients in [1, 8] {
-            self.row(&format!("pgbench, {clients} at a time, 1/s"), &|dir| {
+            let rows = ["1/s", "disk KiB"].map(|unit| format!("pgbench, {clients} at a time, {unit}"));
+            self.rows(rows.each_ref().map(String::as_str), &|dir| {
+                let before = disk_kib_written();
                 let options = [format!("--client={clients}"), format!("--time={seconds}")];
                 let said = output(postgres(dir, "bench").args(options));
-                number_after(&said, "tps = ").unwrap_or_else(|| panic!("pgbench gives no figure: {said}"))
+                let figure = |label| number_after(&said, label).unwrap_or_else(|| panic!("pgbench: {said}"));
+                [figure("tps = "), (disk_kib_written() - before) / figure("actually processed: ")]
             });
         }
     }

@@ -12,13 +12,14 @@ mod files;
 mod meta;
 mod mounts;
 mod namespace;
+pub mod nfs;
 mod pauses;
 mod power;
 mod quotas;
 mod s3;
 pub mod scale;
+mod scripts;
 mod servers;
-mod sites;
 mod size;
 mod snapshots;
 mod turns;
@@ -60,7 +61,10 @@ pub const ALL: &[Suite] = &[
     Suite::new("copy", copy::measure, &[]).with_root(),
     Suite::new("everyday", everyday::measure, &everyday::PARTS).with_root(),
     Suite::new("databases", databases::measure, &databases::PARTS).with_root(),
-    Suite::new("sites", sites::measure, &[]).with_root(),
+    Suite::new("nfs", nfs::measure, &[]).with_root(),
+    Suite::new("neighbours", scripts::neighbours, &[]).with_root(),
+    Suite::new("sites", scripts::sites, &[]).with_root(),
+    Suite::new("mirror", scripts::mirror, &[]).with_root(),
     Suite::new("mount", mounts::mount, &files::PARTS).with_root(),
     Suite::new("turns", turns::measure, &[]).with_root(),
     Suite::new("link", mounts::link, &files::PARTS).with_root(),
