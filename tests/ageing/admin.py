@@ -7,7 +7,7 @@ from pathlib import Path
 from pykit.bridged import BridgedCluster
 from pykit.waiting import eventually
 
-from . import files
+from . import files, trees
 from .load import AREAS, QUOTA_FILE_SIZE, QUOTA_FILES, User
 from .timeline import DAY, Timeline
 
@@ -61,14 +61,14 @@ class Admin:
         if self.snapshot:
             name, expected = self.snapshot
             self._compare(self.root / "site/.snapshot" / name, expected)
-            eventually(lambda: self._remove_snapshots("audit-"))
+            eventually(lambda: self._remove_snapshots("compared-"))
             self.timeline.count("snapshots compared")
         with ExitStack() as paused:
             for mount in self.cluster.mounts:
                 paused.enter_context(mount.in_use)
             self.snapshot = eventually(self._take_snapshot), self._fsynced()
 
-    def audit(self) -> None:
+    def verify(self) -> None:
         """Compares all files in an old mount, in a new one and in a restored backup; checks all replicas."""
         self.cluster.mounts[1].crash()
         self.cluster.mounts[1].start()
@@ -79,6 +79,7 @@ class Admin:
         restored = self.cluster.state / "restored"
         self.cluster.run("receive --unpack", restored, *sorted(self.backups.glob(f"{chain}-*.stream")))
         self._compare(restored, self._fsynced())
+        self.timeline.count("names equal in the restored backup", trees.compare(self.root / "site", restored))
         eventually(self.cluster.expect_health)
         self.cluster.run("check --deep")
 
@@ -90,7 +91,7 @@ class Admin:
             shutil.rmtree(directory)
 
     def _take_snapshot(self) -> str:
-        name = f"audit-{self.timeline.day():.1f}"
+        name = f"compared-{self.timeline.day():.1f}"
         self.cluster.run("snapshot create /site", name)
         return name
 

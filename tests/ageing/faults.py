@@ -11,12 +11,13 @@ from collections.abc import Callable
 from pykit.bridged import BridgedCluster, Machine
 from pykit.waiting import eventually
 
+from .mirrors import Mirrors
 from .timeline import DAY, Timeline
 
 
 class Faults:
-    def __init__(self, cluster: BridgedCluster, timeline: Timeline, seed: int) -> None:
-        self.cluster, self.timeline = cluster, timeline
+    def __init__(self, cluster: BridgedCluster, mirrors: Mirrors, timeline: Timeline, seed: int) -> None:
+        self.cluster, self.mirrors, self.timeline = cluster, mirrors, timeline
         self.random = random.Random(seed)
         self.deck: list[Callable[[], None]] = []
 
@@ -32,6 +33,7 @@ class Faults:
                 self.crash_client,
                 self.replace_data_disk,
                 self.replace_metadata_disk,
+                self.mirrors.crash_far_side,
             ]
             self.random.shuffle(self.deck)
         fault = self.deck.pop()

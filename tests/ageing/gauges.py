@@ -5,7 +5,7 @@ import os
 import statistics
 import struct
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import lz4.block  # type: ignore[import-untyped]
@@ -16,7 +16,7 @@ from pykit.disks import sizes_below
 from .load import User
 from .shape import VETERANS
 from .timeline import DAY, Timeline
-from .verdict import FAULTS, PACE, Sample
+from .verdict import FAULTS, MACHINE, PACE, Sample
 
 # Prefixes of keys, from src/base/namespace/store/keys.rs.
 REPLY, ENDED_DELEGATION, LAPSED = b"\x09", b"\x22", b"\x3d\x01"
@@ -47,17 +47,31 @@ def keys_in(dump: Path) -> Iterator[bytes]:
                 at += 8 + key_size + value_size
 
 
+Source = Callable[[], Iterator[tuple[str, float]]]
+"""Gives values for a sample. Those with the same name are added up."""
+
+
 class Gauges:
-    def __init__(self, cluster: BridgedCluster, users: list[User], timeline: Timeline, out: Path) -> None:
+    def __init__(
+        self,
+        cluster: BridgedCluster,
+        users: list[User],
+        others: Sequence[Source],
+        timeline: Timeline,
+        out: Path,
+    ) -> None:
         self.cluster, self.users, self.timeline = cluster, users, timeline
+        self.sources = (self._processes, self._records, self._disks, self._latency, *others)
         self.file = out / "samples.jsonl"
         self.samples: list[Sample] = []
         self._cpu_before: dict[str, tuple[float, float]] = {}
 
     def step(self) -> None:
         values: defaultdict[str, float] = defaultdict(float)
-        for name, value in (*self._processes(), *self._records(), *self._disks(), *self._latency()):
-            values[name] += value
+        for source in self.sources:
+            for name, value in source():
+                values[name] += value
+        values[MACHINE] = os.getloadavg()[0]
         values[FAULTS] = len(self.timeline.fault_days)
         self.samples.append({"day": self.timeline.day(), **values})
         with self.file.open("a") as file:

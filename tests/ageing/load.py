@@ -18,6 +18,7 @@ from pykit.bridged import BridgedCluster, MachineMount
 from pykit.waiting import Failure
 
 from . import files
+from .audit import Audit
 from .timeline import Timeline
 
 KIB = 1024
@@ -30,8 +31,10 @@ STEPS_PER_SECOND = 2
 
 
 class User:
-    def __init__(self, cluster: BridgedCluster, mount: MachineMount, timeline: Timeline, seed: int) -> None:
-        self.cluster, self.mount, self.timeline = cluster, mount, timeline
+    def __init__(
+        self, cluster: BridgedCluster, mount: MachineMount, timeline: Timeline, audit: Audit, seed: int
+    ) -> None:
+        self.cluster, self.mount, self.timeline, self.audit = cluster, mount, timeline, audit
         self.root = mount.path / "site"
         self.random = random.Random(f"{seed} {mount.name}")
         self.serials = itertools.count()
@@ -69,6 +72,7 @@ class User:
         with (self.root / path).open("rb") as file:
             (self.root / path).unlink()
             files.compare(self.root / path, file.read(), data)
+        self._announce("removed", path)
         self._leave(path.parent)
         self._create(path.parts[0], len(data))
 
@@ -116,9 +120,12 @@ class User:
         new = self._new_path(old.parts[0])
         if self.random.random() < 0.5:
             os.rename(self.root / old, self.root / new)
+            self._announce("renamed", new)
         else:
             os.link(self.root / old, self.root / new)
             os.unlink(self.root / old)
+            self._announce("created", new)
+            self._announce("removed", old)
         owner = 1000 + next(self.serials)
         os.chown(self.root / new, owner, owner)
         os.setxattr(self.root / new, "user.origin", bytes(old))
@@ -144,6 +151,8 @@ class User:
         (self.root / path).unlink()
         files.sync(self.root / path.parent)
         self.cluster.insist(f"trash restore /site/{path}")
+        self._announce("removed", path)
+        self._announce("created", path)
         self._verify(path)
 
     def fill_quota(self) -> None:
@@ -194,7 +203,11 @@ class User:
         files.sync(self.root / path.parent)
         self.latencies.append(time.monotonic() - began)
         self.files[path] = data
+        self._announce("created", path)
         self.timeline.count("files made")
+
+    def _announce(self, kind: str, path: Path) -> None:
+        self.audit.expect(kind, f"/site/{path}")
 
     def _leave(self, directory: Path) -> None:
         """Makes a removal durable, and removes the directory after its last file."""

@@ -6,7 +6,7 @@ from pathlib import Path
 import matplotlib
 from matplotlib.figure import Figure
 
-from .verdict import Sample
+from .verdict import TIMES, Sample
 
 PANELS = {
     "Anonymous memory, MiB": ("memory",),
@@ -16,13 +16,15 @@ PANELS = {
     "Metadata records": ("records", "lapsed"),
     "Placement groups": ("groups",),
     "Latency of create and fsync, ms": ("latency",),
+    "Small calls, ms": ("call",),
+    "Lag of the mirrors, s": ("lag",),
     "CPU, % of a core": ("cpu",),
 }
 
 
 def draw(samples: Sequence[Sample], fault_days: Sequence[float], load_days: float, path: Path) -> None:
     matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "ageing", "font.size": 9})
-    figure = Figure(figsize=(10, 9), layout="constrained")
+    figure = Figure(figsize=(10, 11), layout="constrained")
     figure.supxlabel("Days of the test. Red ticks are faults; in the grey part, all files are removed.")
     names = sorted({name for sample in samples for name in sample})
     last_day = samples[-1]["day"]
@@ -31,13 +33,13 @@ def draw(samples: Sequence[Sample], fault_days: Sequence[float], load_days: floa
         for name in names:
             kind, _, label = name.partition("/")
             if kind in kinds:
-                shown = [sample for sample in samples if name in sample or kind != "latency"]
+                shown = [sample for sample in samples if name in sample or kind not in TIMES]
                 values = [sample.get(name, 0) for sample in shown]
                 axes.plot([sample["day"] for sample in shown], values, label=label, linewidth=1)
         if len(axes.lines) > 1:
             axes.legend(loc="upper left", ncols=4, frameon=False, fontsize=8, columnspacing=1)
         axes.margins(y=0.25)
-        if "latency" in kinds:
+        if kinds[0] in TIMES:
             axes.set_yscale("log")
             axes.vlines(
                 fault_days, 0, 0.04, colors="red", linewidth=0.7, transform=axes.get_xaxis_transform()

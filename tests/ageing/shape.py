@@ -20,7 +20,8 @@ SETTINGS = {
     "meta.limits.cache_bytes": "4MiB",
     "meta.limits.sled_cache_bytes": "4MiB",
     "meta.limits.snapshot_entries": "1000",
-    "meta.limits.keep_entries": "300",
+    # The log outlasts a cut. A snapshot would empty the backlog of meta-1, which would then grow again.
+    "meta.limits.keep_entries": "4000",
 }
 VETERANS = ("meta-1", "data-1", "fast-1", "mount-1")
 """These processes never restart, because a restart would hide a leak."""

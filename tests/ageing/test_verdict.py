@@ -1,5 +1,6 @@
 """Each part of the verdict can fail, and passes what a healthy cluster does."""
 
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
@@ -7,7 +8,7 @@ import pytest
 
 from pykit.waiting import Failure
 
-from . import files, verdict
+from . import audit, files, verdict
 
 
 def growth(name: str, value: Callable[[int], float]) -> list[str]:
@@ -33,8 +34,22 @@ def test_a_rising_load_excuses_a_fuller_trash_but_no_descriptors() -> None:
     assert [line.split()[0] for line in verdict.growth(samples)] == ["descriptors/x"]
 
 
+def is_quick(millis: Callable[[int], float], days: range = range(0, 360, 2)) -> bool:
+    samples = [{"call/x": millis(day)} if day in days else {} for day in range(360)]
+    [(_, holds)] = verdict.speeds(samples)
+    return holds
+
+
+def test_a_call_may_wait_for_faults_but_not_slow_down() -> None:
+    assert is_quick(lambda day: 9000 if day > 240 and day % 5 == 0 else 3)
+    assert is_quick(lambda day: 9 - day / 60)
+    assert not is_quick(lambda day: 3 + day / 100)
+    assert not is_quick(lambda day: 3, days=range(200)), "the calls have stopped"
+
+
 @pytest.mark.parametrize(
-    ("name", "sound", "leaking"), [("groups/x", 24, 35), ("quarantine/x", 48, 300), ("lapsed/x", 88, 360)]
+    ("name", "sound", "leaking"),
+    [("lag/x", 60, 400), ("groups/x", 24, 35), ("quarantine/x", 300, 1000), ("lapsed/x", 88, 360)],
 )
 def test_what_faults_leave_has_a_limit(name: str, sound: int, leaking: int) -> None:
     for value, count in ((sound, 0), (leaking, 1)):
@@ -70,3 +85,25 @@ def test_any_difference_of_a_tree_fails(tmp_path: Path, fsynced: dict[str, bytes
     assert files.compare_tree(tmp_path, {Path("a"): b"abc"}) == 3
     with pytest.raises(Failure, match=message):
         files.compare_tree(tmp_path, {Path(name): data for name, data in fsynced.items()})
+
+
+CREATED = {"event": "created", "kind": "file", "path": "/site/a"}
+ADDED = {"event": "version_added", "version_id": "1"}
+
+
+@pytest.mark.parametrize(
+    ("records", "message"),
+    [
+        ([CREATED], "lacks"),
+        ([ADDED], "lacks"),
+        ([CREATED, ADDED, ADDED], "surplus"),
+        ([CREATED, ADDED, CREATED | {"event": "removed"}], "surplus"),
+        ([CREATED, {"event": "gap"}, ADDED], "gap"),
+    ],
+)
+def test_the_audit_has_each_known_event_once(records: list[dict[str, str]], message: str) -> None:
+    expected = Counter([("created", "/site/a"), ("version_added", "1")])
+    unknown = [CREATED | {"path": "/scratch/a"}, CREATED | {"kind": "dir"}, ADDED | {"version_id": "2"}]
+    audit.compare([CREATED, ADDED, *unknown], expected)
+    with pytest.raises(Failure, match=message):
+        audit.compare(records, expected)

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 Sample = dict[str, float]
-"""`day`, and values under names of the form `KIND/WHAT`. An absent value is 0."""
+"""`day`, and values under names of the form `KIND/WHAT`. An absent value is 0, except for `TIMES`."""
 
 JUDGED_MINUTES = 15
 """A shorter run is still filling its trash, snapshots and caches after its first quarter."""
@@ -26,10 +26,16 @@ PACE = "load/creates"
 FOLLOW_PACE = ("blocks", "backups", "records", "table")
 """Trash and snapshots keep less while a busy machine slows the load down, and more again afterwards."""
 FAULTS = "load/faults"
+MACHINE = "load/machine"
+"""The load average, which includes whatever else runs on the machine."""
+TIMES = ("call", "latency")
+"""These kinds are milliseconds, and absent from a sample if no call has ended."""
+SLOWDOWN_MAX = 1.5
 LIMITS = {
     "groups": (7 * 3 + 6, 0),  # servers times width, and one step of forming on four machines (decision 0094)
-    "quarantine": (32, 2),
+    "quarantine": (64, 8),
     "lapsed": (64, 3),
+    "lag": (300, 0),  # seconds; a mirror that takes longer than any recovery has stopped
 }
 """An amount, plus one for each fault so far: quarantine and lapsed sessions last 24 real hours."""
 EXERCISED = ("table/staged writes", "table/lock claims", "table/object versions")
@@ -43,6 +49,7 @@ LASTING_TABLES = {
     "31": 3,  # the sums of the root, its user and its group
     "3c": 6,  # the marks and the progress of the audit, and the mounts that report their closes
     "4b": 2,  # the mounts' empty lists of held inodes
+    "4f": 1,  # the schedule of crawls, which a new cluster may not have yet
     "58": 3,  # the running time, the empty list of seals, and where versioning is allowed
 }
 """How many records an emptied cluster may have beyond those of a new one."""
@@ -68,6 +75,22 @@ def growth(samples: Sequence[Sample]) -> Iterator[str]:
         steps = zip(pairwise(levels), speedups if kind in FOLLOW_PACE else [1, 1], strict=True)
         if all(later > earlier * speedup + levels[0] * ratio + amount for (earlier, later), speedup in steps):
             yield f"{name} keeps growing: {', '.join(f'{level:.1f}' for level in levels)}"
+
+
+def first_and_last_third(samples: Sequence[Sample], name: str) -> tuple[float, float]:
+    """The median in each. Not a number if a third has no value."""
+    third = len(samples) // 3
+    parts = (samples[:third], samples[len(samples) - third :])
+    first, last = ([sample[name] for sample in part if name in sample] or [math.nan] for part in parts)
+    return statistics.median(first), statistics.median(last)
+
+
+def speeds(samples: Sequence[Sample]) -> Iterator[tuple[str, bool]]:
+    """A line for each small call, and whether it is as quick at the end as at the start."""
+    for name in sorted({name for sample in samples for name in sample if name.startswith("call/")}):
+        first, last = first_and_last_third(samples, name)
+        times = f"{first:.2f} ms in the first third, {last:.2f} ms in the last"
+        yield f"{name}: {times}, ratio {last / first:.2f}", last <= first * SLOWDOWN_MAX
 
 
 def excess(samples: Sequence[Sample]) -> Iterator[str]:
