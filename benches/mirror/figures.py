@@ -23,6 +23,7 @@ FILES_PER_DIR = 500
 PAGE = 4096
 IDLE_ROUNDS = 6
 IDLE_REQUESTS_MAX = 100
+CLONE_COUNTERS = 4096
 SLACK = {"snapshots": 1, "records": 100, "MiB": 8}
 """What the moment of a sample may add."""
 
@@ -218,6 +219,7 @@ def level(pair: Pair, given: Namespace) -> None:
         path.write_bytes(random.randbytes((100, 10_000, 100_000)[number % 3]))
         return path
 
+    _fill_clone_counters(pair.target)
     fill(root / "large", 16)
     files = [create(number) for number in range(300)]
     pair.set_up()
@@ -248,6 +250,18 @@ def level(pair: Pair, given: Namespace) -> None:
         if last > middle * 1.1 + SLACK[name]:
             growing.append(f"{role} {name}")
     require(not growing, f"these have not levelled off: {growing}")
+
+
+def _fill_clone_counters(side: Side) -> None:
+    """A target clones what it receives. Clones are counted in a fixed table, whose filling is no leak."""
+    original, copy = side.mount.path / "original", side.mount.path / "copy"
+    fill(original, 1)
+    with original.open("rb") as source:
+        for _ in range(CLONE_COUNTERS):
+            with copy.open("xb") as target:
+                os.copy_file_range(source.fileno(), target.fileno(), MIB, 0, 0)
+            copy.unlink()
+    original.unlink()
 
 
 def _holdings(side: Side) -> dict[str, float]:
