@@ -16,8 +16,11 @@ from . import database, trees
 from .gauges import keys_in
 from .shape import SETTINGS
 from .timeline import DAY, Timeline
+from .verdict import FAR_RECORDS
 
 SOURCES = ("site", database.DIRECTORY)
+CLONE_COUNT = b"\x1c\x01"
+"""A target clones what it receives, which slowly fills a table of 4,096 counters that stay."""
 
 
 class Mirrors:
@@ -61,7 +64,7 @@ class Mirrors:
             yield f"lag{end['path']}", end["lag_secs"]
         dump = self.far.state / "metadata.dump"
         self.far.insist("dump", dump)
-        yield "records/far cluster", sum(1 for _ in keys_in(dump))
+        yield FAR_RECORDS, sum(not key.startswith(CLONE_COUNT) for key in keys_in(dump))
         for path, size in sizes_below(self.far.state / "data-1"):
             if "/blocks/" in path:
                 yield "blocks/far cluster", size

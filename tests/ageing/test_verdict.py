@@ -69,6 +69,7 @@ def test_one_block_or_inode_is_a_leftover() -> None:
         "0.004 MiB of blocks in the fast tier",
         "2 records in table 02",
     ]
+    assert list(verdict.leftovers(new, {verdict.FAR_RECORDS: 360}))
 
 
 @pytest.mark.parametrize(

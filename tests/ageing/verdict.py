@@ -53,6 +53,9 @@ LASTING_TABLES = {
     "58": 3,  # the running time, the empty list of seals, and where versioning is allowed
 }
 """How many records an emptied cluster may have beyond those of a new one."""
+FAR_RECORDS = "records/far cluster"
+LASTING_FAR_RECORDS = 64
+"""The same for all tables of the far cluster. One record left by each round would exceed it."""
 
 
 def quarters(samples: Sequence[Sample], name: str) -> list[list[float]]:
@@ -118,3 +121,5 @@ def leftovers(new: Sample, emptied: Sample) -> Iterator[str]:
             yield f"{value:.3f} MiB of blocks in the {what}"
         elif kind == "table" and value > new.get(name, 0) + LASTING_TABLES.get(what, 0):
             yield f"{value:.0f} records in table {what}"
+        elif name == FAR_RECORDS and value > new.get(name, 0) + LASTING_FAR_RECORDS:
+            yield f"{value:.0f} records in the {what}"
