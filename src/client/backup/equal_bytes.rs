@@ -16,8 +16,8 @@ use crate::types::{Extent, ExtentSource, InodeId};
 
 /// Bytes are compared in pages of this length, which begin at its multiples.
 const PAGE_LEN: u64 = 4096;
-/// A shorter run is sent unread: a rewrite makes long ones, and each comparison costs two reads.
-const RUN_LEN_MIN: u64 = 32 << 10;
+/// A write that replaces fewer bytes is sent unread, because each comparison costs two reads.
+const SHARED_LEN_MIN: u64 = 32 << 10;
 /// So many writes are compared at a time. Each takes the memory of a few blocks.
 const WRITES_MAX: usize = 4;
 
@@ -43,28 +43,21 @@ impl Comparer {
         runs: &[Range<u64>],
         written: &[Extent],
     ) -> Result<Vec<(Action, Vec<Extent>)>, ClientError> {
-        let mut changed = Vec::new();
-        for run in runs {
-            let mut at = run.start;
-            for shared in covered(was, run).into_iter().filter(|one| one.end - one.start >= RUN_LEN_MIN) {
-                let _memory = self.0.acquire().await.map_err(|_| ClientError::Closed)?;
-                let [before, now] = [was, written].map(|extents| within(extents, &shared));
-                let reading = try_join(
-                    old.tree.read_extents(old.inode, &before),
-                    new.tree.read_extents(new.inode, &now),
-                );
-                let (before, now) = match Box::pin(reading).await {
-                    Err(ClientError::BlockLost { .. }) => continue,
-                    read => read?,
-                };
-                changed.push(at..shared.start);
-                changed.extend(differing(shared.start, &before.concat(), &now.concat()));
-                at = shared.end;
-            }
-            changed.push(at..run.end);
+        let shared = Vec::from_iter(runs.iter().flat_map(|run| covered(was, run)));
+        if shared.iter().map(|range| range.end - range.start).sum::<u64>() < SHARED_LEN_MIN {
+            return Ok(ranges::actions(&[], written, u64::MAX));
         }
-        let extents = Vec::from_iter(changed.iter().flat_map(|range| within(written, range)));
-        Ok(ranges::actions(&[], &extents, u64::MAX))
+        let _memory = self.0.acquire().await.map_err(|_| ClientError::Closed)?;
+        let [before, now] = [was, written].map(|extents| within_all(extents, &shared));
+        let reading =
+            try_join(old.tree.read_extents(old.inode, &before), new.tree.read_extents(new.inode, &now));
+        let equal = match Box::pin(reading).await {
+            Ok((before, now)) => equal_pages(&shared, &before.concat(), &now.concat()),
+            Err(ClientError::BlockLost { .. }) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        // The receiver in effect has the new extents already wherever the bytes are equal.
+        Ok(ranges::actions(&within_all(written, &equal), written, u64::MAX))
     }
 }
 
@@ -72,6 +65,10 @@ impl Comparer {
 fn within(extents: &[Extent], range: &Range<u64>) -> Vec<Extent> {
     let first = extents.partition_point(|extent| extent.end() <= range.start);
     extents[first..].iter().map_while(|extent| part(extent, range)).collect()
+}
+
+fn within_all(extents: &[Extent], ranges: &[Range<u64>]) -> Vec<Extent> {
+    ranges.iter().flat_map(|range| within(extents, range)).collect()
 }
 
 /// The longest parts of `range` in which the extents leave no hole. Reserved zeros count as a hole, because
@@ -84,19 +81,20 @@ fn covered(extents: &[Extent], range: &Range<u64>) -> Vec<Range<u64>> {
     all
 }
 
-/// The pages in which two states of the bytes from `start` on differ.
-fn differing(start: u64, mut before: &[u8], mut now: &[u8]) -> Vec<Range<u64>> {
+/// The pages of `ranges` in which two states are equal. Each state has the bytes of all ranges in a row.
+fn equal_pages(ranges: &[Range<u64>], mut before: &[u8], mut now: &[u8]) -> Vec<Range<u64>> {
     let mut all = Vec::new();
-    let mut at = start;
-    while !now.is_empty() {
-        let len = usize::try_from(PAGE_LEN - at % PAGE_LEN).unwrap_or(usize::MAX).min(now.len());
-        let (page, rest) = now.split_at(len);
-        if !before.starts_with(page) {
-            ranges::join(&mut all, at..at + len as u64);
+    for range in ranges {
+        let mut at = range.start;
+        while at < range.end {
+            let page = at..range.end.min((at + 1).next_multiple_of(PAGE_LEN));
+            at = page.end;
+            let len = usize::try_from(page.end - page.start).unwrap_or(usize::MAX);
+            let (old, new) = (before.split_off(..len), now.split_off(..len));
+            if old.is_some() && old == new {
+                ranges::join(&mut all, page);
+            }
         }
-        before = before.get(len..).unwrap_or_default();
-        now = rest;
-        at += len as u64;
     }
     all
 }
@@ -112,7 +110,8 @@ mod tests {
         for at in [0, 3095, 3096, 19_999] {
             now[at] = 1;
         }
-        assert_eq!(differing(1000, &before, &now), [1000..8192, 20_480..21_000]);
-        assert_eq!(differing(1000, &before, &before), []);
+        let ranges = [1000..20_000, 40_460..41_460];
+        assert_eq!(equal_pages(&ranges, &before, &now), [8192..20_000, 40_460..40_960]);
+        assert_eq!(equal_pages(&ranges, &before, &before), ranges);
     }
 }

@@ -180,6 +180,22 @@ async fn bytes_that_have_only_moved_do_not_travel() {
 }
 
 #[tokio::test]
+async fn moved_bytes_between_earlier_overwrites_do_not_travel() {
+    let [near, far] = pair().await;
+    let bytes = noise(600_000, 1);
+    near.write("a", bytes.clone()).await.unwrap();
+    near.round(&far).await.unwrap();
+    let file = near.client.open("/home/a", OpenOptions::writing()).await.unwrap();
+    for at in (0..580_000).step_by(16_384) {
+        file.write_at(at as u64, bytes[at..at + 12_288].to_vec().into()).await.unwrap();
+    }
+    file.write_at(577_536, vec![!bytes[577_536]].into()).await.and(file.close().await).unwrap();
+    near.round(&far).await.unwrap();
+    assert_eq!(far.tree().await, near.tree().await);
+    assert!((4096..5000).contains(&far.last_stream_len()), "{}", far.last_stream_len());
+}
+
+#[tokio::test]
 async fn a_cut_round_is_resumed() {
     let [near, far] = pair().await;
     for number in 0..6 {
