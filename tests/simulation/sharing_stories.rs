@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pohmelfs::client::{Client, File};
+use pohmelfs::client::{Client, ClientOptions, File, OpenOptions};
 use pohmelfs::config::DataConfig;
 use pohmelfs::data::DataServer;
 use pohmelfs::runtime;
@@ -171,10 +171,16 @@ fn writers_that_outlive_their_sessions_lose_only_ranges_that_another_has_written
     stage.run(async move { share(&sharing).await });
     stage.hosts[META].is_paused = true;
     stage.pass(13_000);
+    stage.run_on(META + 1, async {
+        let other =
+            Client::connect_with_key(&meta_addresses(), ClientOptions::default(), None).await.unwrap();
+        let file = other.open("/f", OpenOptions::writing()).await.unwrap();
+        file.write_at(2 * SEGMENT_LEN, vec![5; LONG].into()).await.unwrap();
+        file.close().await.unwrap();
+    });
     stage.hosts[META].is_paused = false;
     stage.run(async move {
         writers.iter().for_each(|writer| writer.file.note_closed());
-        Writer { start: 2 * SEGMENT_LEN, ..writers[0].clone() }.write(0, 5).await;
         for writer in &writers {
             writer.file.flush().await.unwrap();
         }

@@ -169,7 +169,15 @@ impl Stage {
 
     /// Runs `call` on the host of the clients.
     pub fn run<T: Send + 'static>(&mut self, call: impl Future<Output = T> + Send + 'static) -> T {
-        let runtime = self.hosts[META].ask(async { tokio::runtime::Handle::current() }).unwrap();
+        self.run_on(META, call)
+    }
+
+    pub fn run_on<T: Send + 'static>(
+        &mut self,
+        host: usize,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        let runtime = self.hosts[host].ask(async { tokio::runtime::Handle::current() }).unwrap();
         let mut task = runtime.spawn(call);
         self.until(|_| (&mut task).now_or_never()).unwrap()
     }
