@@ -90,7 +90,8 @@ fn equal_pages(ranges: &[Range<u64>], mut before: &[u8], mut now: &[u8]) -> Vec<
             let page = at..range.end.min((at + 1).next_multiple_of(PAGE_LEN));
             at = page.end;
             let len = usize::try_from(page.end - page.start).unwrap_or(usize::MAX);
-            let (old, new) = (before.split_off(..len), now.split_off(..len));
+            let old = before.split_off(..len);
+            let new = now.split_off(..len);
             if old.is_some() && old == new {
                 ranges::join(&mut all, page);
             }
