@@ -187,6 +187,7 @@ echo lost >far/home/never-sent
 sync far/home/never-sent
 says '"moment_ns": [1-9]' near mirror promote /home --json
 roles 'source source'
+parted=$(date +%s%N)
 echo promoted >near/home/promoted
 fails 'was promoted' back
 [ ! -e near/home/never-sent ]
@@ -196,6 +197,12 @@ is "$(grep -c '"path": ".*never-sent"' demote.said) $(grep -c '"path": ".*switch
 kept=$(sed -n 's/.*"kept": "\([^"]*\)".*/\1/p' demote.said)
 roles 'source target'
 fails 'Read-only file system' touch far/home/new
+
+echo 'a demoted side that is promoted before any round has only the moment at which the two have parted'
+far mirror promote /home --json >promote.said
+[ "$(sed -n 's/.*"moment_ns": \([0-9]*\).*/\1/p' promote.said)" -lt "$parted" ]
+far mirror demote /home --to "$(at near /home)" >/dev/null
+roles 'source target'
 
 echo 'the way back makes both sides equal, and a snapshot keeps the rest'
 soon brings forth

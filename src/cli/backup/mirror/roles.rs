@@ -108,14 +108,18 @@ pub(super) async fn promote(client: &Client, path: &Path) -> Result<Report, Fail
     let (false, Some(round)) = (before.role.sends(), end.complete()) else {
         return Ok(Report(vec![format!("{} is the source, and is writable", end.path)], json));
     };
-    json["moment_ns"] = round.at.0.into();
-    let age = runtime::wall_clock().secs().saturating_sub(round.at.secs()).max(0);
+    // The round of a demotion is this side's own tree, and newer than all that it has in common with the other.
+    let has_unsent = round.is_kept && end.as_of < round.at;
+    let at = if has_unsent { end.as_of } else { round.at };
+    json["moment_ns"] = at.0.into();
+    let age = runtime::wall_clock().secs().saturating_sub(at.secs()).max(0);
+    let state = if has_unsent {
+        "has its own unsent changes, but none of its source after"
+    } else {
+        "equals its source at"
+    };
     let lines = vec![
-        format!(
-            "promoted: {} is writable, and equals its source at {}, {age} s ago.",
-            end.path,
-            moment(round.at)
-        ),
+        format!("promoted: {} is writable, and {state} {}, {age} s ago.", end.path, moment(at)),
         "The old source stays writable if it lives: stop its users, and run `pohmelfs mirror demote` there."
             .into(),
         format!("These have not travelled: {STAYS_BEHIND}."),
