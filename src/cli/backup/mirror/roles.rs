@@ -108,7 +108,7 @@ pub(super) async fn promote(client: &Client, path: &Path) -> Result<Report, Fail
     let (false, Some(round)) = (before.role.sends(), end.complete()) else {
         return Ok(Report(vec![format!("{} is the source, and is writable", end.path)], json));
     };
-    // The round of a demotion is this side's own tree, and newer than all that it has in common with the other.
+    // The round of a demotion is this side's own tree, and is newer than the last common one.
     let has_unsent = round.is_kept && end.as_of < round.at;
     let at = if has_unsent { end.as_of } else { round.at };
     json["moment_ns"] = at.0.into();
