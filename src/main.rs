@@ -25,7 +25,15 @@ fn main() -> std::process::ExitCode {
     if cfg!(target_feature = "crt-static") {
         look_names_up_without_modules();
     }
+    allow_huge_pages_for_blocks();
     pohmelfs::cli::main()
+}
+
+/// For `no_thp`, mimalloc has turned huge pages off in the whole process, but the buffers of blocks need them
+/// (decision 0012). It still asks for none itself.
+fn allow_huge_pages_for_blocks() {
+    // If a sandbox refuses this call, it has refused that of mimalloc too.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
 }
 
 /// A static glibc loads the modules that /etc/nsswitch.conf names, and crashes in some, such as `systemd`.
