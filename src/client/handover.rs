@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
@@ -114,6 +115,8 @@ impl Client {
             Ok(_) | Err(ClientError::SessionExpired { .. }) => session.set_gone(),
             Err(error) => return Err(error),
         }
+        // The cluster has forgotten the client, so no worker opens a session beside the inherited one.
+        session.is_introduced.store(false, Ordering::Relaxed);
         Ok(())
     }
 

@@ -519,6 +519,7 @@ impl Client {
     #[macros::boxed]
     pub async fn close(self) {
         self.core.delegations.end_write_back(self.core.deadline()).await;
+        self.core.connection.resume_before_close(CLOSE_TIMEOUT).await;
         self.core.connection.set_closed();
         self.core.connection.tasks.stop_within(CLOSE_TIMEOUT).await;
     }

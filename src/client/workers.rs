@@ -18,7 +18,7 @@ use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
 use crate::types::sessions::{Resume, SessionUpdate};
 use crate::types::sites::{SiteState, Waiver};
-use crate::types::{Cred, InodeId, Level, Query, Update, codec};
+use crate::types::{Cred, InodeId, Level, Query, SessionId, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, MetaReply, MetaRequest, Reading};
 use crate::wire::sites::SitesRequest;
 
@@ -99,15 +99,14 @@ async fn introduce(core: Arc<Core>) {
             continue;
         }
         let Some(session) = connection.live_session() else { continue };
-        let resumed = Vec::from_iter(connection.resumed.lock().iter().copied().take(Resume::EARLIER_MAX));
+        let resumed = resumed_sessions(connection);
         let told = if resumed.is_empty() {
             Box::pin(introduce_in(&core, &session)).await
         } else if !has_stored_all(&core).await {
             // Only the lapsed sessions tell a mirror's switch that this client may have unstored changes.
             continue;
         } else {
-            let forget = Update::Session(Box::new(SessionUpdate::Forget(resumed.clone())));
-            let sent = Box::pin(core.updates.send_for_sure(&session, &Cred::root(), forget)).await;
+            let sent = Box::pin(core.updates.send_for_sure(&session, &Cred::root(), forget(&resumed))).await;
             sent.map(|_| connection.resumed.lock().retain(|id| !resumed.contains(id)))
         };
         if let Err(error) = told {
@@ -115,6 +114,14 @@ async fn introduce(core: Arc<Core>) {
             connection.capabilities.learn_lack(Feature::Introductions, &error);
         }
     }
+}
+
+fn resumed_sessions(connection: &Connection) -> Vec<SessionId> {
+    connection.resumed.lock().iter().copied().take(Resume::EARLIER_MAX).collect()
+}
+
+fn forget(sessions: &[SessionId]) -> Update {
+    Update::Session(Box::new(SessionUpdate::Forget(sessions.to_vec())))
 }
 
 /// Stores all buffered changes, or reports them as lost. False if some still wait.
@@ -133,8 +140,8 @@ pub(super) async fn introduce_in(core: &Core, session: &Arc<Session>) -> Result<
     Ok(())
 }
 
-/// Keeps the current session alive. If the client has open files or locks but no session, opens one. Closes
-/// the session at the stop signal.
+/// Keeps the current session alive. If the client lacks a session, opens one. Closes the session at the stop
+/// signal.
 async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
     let mut heard = true;
     let mut reporter = Reporter::default();
@@ -149,7 +156,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
                 opened = core.connection.session(core.deadline()) => if let Err(error) = opened
                     && let Some(failures) = opening.failed(&error)
                 {
-                    logs::warn!(%error, failures, "files are open, but no session can be opened");
+                    logs::warn!(%error, failures, "no session can be opened");
                 }
             }
         }
@@ -176,16 +183,23 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         }
     }
     if let Some(session) = core.connection.live_session() {
-        let mut pending =
-            PendingUpdate::take(&session, &Cred::root(), Update::CloseSession, &core.updates.settle).await;
-        let deadline = runtime::now() + CLOSE_TIMEOUT;
+        Box::pin(close(&core, &session)).await;
+    }
+}
+
+/// Ends the last session of the client, which will not come back for its lapsed ones either.
+async fn close(core: &Core, session: &Arc<Session>) {
+    let resumed = resumed_sessions(&core.connection);
+    let deadline = runtime::now() + CLOSE_TIMEOUT;
+    for update in (!resumed.is_empty()).then(|| forget(&resumed)).into_iter().chain([Update::CloseSession]) {
+        let mut pending = PendingUpdate::take(session, &Cred::root(), update, &core.updates.settle).await;
         if let Err(error) = core.updates.run(&mut pending, deadline).await {
             logs::debug!(session = session.id().0, %error, "cannot close the session: it will expire");
         }
-        // Give the session up even if the cluster did not answer. The client then makes no attempt to settle
-        // the `CloseSession` request.
-        session.set_gone();
     }
+    // Give the session up even if the cluster did not answer. The client then makes no attempt to settle
+    // the requests.
+    session.set_gone();
 }
 
 /// Sends a keep-alive and answers the cluster's questions. False if no server answered.

@@ -233,8 +233,17 @@ soon cmp unstored far/home/cut/unstored
 is "$(cat far/home/cut/{1..20})" "$(seq 20)"
 kill $writer
 wait $writer || true
-near umount cut
 soon brings back
+
+echo 'an idle mount that has slept stops no switch, also after its unmount'
+for ending in true 'near umount cut'; do
+    soon says 'mount at.*/cut' near clients
+    kill -STOP $cut
+    soon says 'lapsed.*mount at' near clients
+    kill -CONT $cut
+    $ending
+    soon lacks 'lapsed.*mount at' near clients
+done
 
 for side in near far; do
     lacks ALARM $side mirror status

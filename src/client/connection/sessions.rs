@@ -292,11 +292,27 @@ impl Connection {
     }
 
     /// True if the client has open files or locks, but no session. Other clients may take them meanwhile.
-    /// Watchers also hear of its closed files only in its next session.
+    /// Watchers also hear of its closed files only in its next session. A mount needs one even if it is idle.
     pub(crate) fn lacks_session(&self) -> bool {
         let needs_next = |last: &Arc<Session>| {
-            last.is_gone() && (last.is_holding() || self.closes.are_awaited() || !last.lockers().is_empty())
+            let is_awaited = || self.closes.are_awaited() || self.may_seem_cut_off(last);
+            last.is_gone() && (last.is_holding() || !last.lockers().is_empty() || is_awaited())
         };
         !self.is_session_final.load(Ordering::Relaxed) && self.session.read().as_ref().is_some_and(needs_next)
+    }
+
+    /// True if the cluster may list this client as a lapsed mount, which stops the switch of a mirror.
+    fn may_seem_cut_off(&self, last: &Session) -> bool {
+        self.kind == SessionKind::Mount && last.is_introduced.load(Ordering::Relaxed) && !last.surely_lives()
+    }
+
+    /// Resumes such a session, so that a close can make the cluster forget it.
+    pub(crate) async fn resume_before_close(&self, patience: Duration) {
+        if self.session.read().as_ref().is_some_and(|last| self.may_seem_cut_off(last)) {
+            let confirming = Box::pin(self.confirm_session(runtime::now() + patience));
+            if !matches!(runtime::timeout(patience, confirming).await, Ok(Ok(()))) {
+                logs::debug!("the cluster may list this mount as lapsed");
+            }
+        }
     }
 }
