@@ -10,7 +10,7 @@ use crate::types::{FsError, SetAttr};
 
 /// True for the error that an ordinary update gets in a bucket with versions. It has other causes too.
 pub(crate) fn may_be_sealed(error: &ClientError) -> bool {
-    matches!(error.fs(), Some(FsError::NotOwner))
+    matches!(error.fs(), Some(FsError::NotOwner)) && !error.is_sealed_by_mirror()
 }
 
 pub(crate) async fn send(client: &Client, amendment: Amendment) -> Result<(), ClientError> {

@@ -29,7 +29,7 @@ pub(crate) fn end() -> MirrorEnd {
 }
 
 fn new_round() -> NewRound {
-    NewRound { name: "a".into(), id: 1 << 100, silent: vec!["m".into()] }
+    NewRound { name: "a".into(), id: 1 << 100, silent: vec!["m".into()], is_forced: true }
 }
 
 fn steps() -> [MirrorStep; 14] {

@@ -6,7 +6,7 @@
 //!
 //! | subject | modules |
 //! |---|---|
-//! | keys, records and transactions | `store`, `txn` |
+//! | keys, records and transactions | `store`, `txn`, `halt` |
 //! | the filesystem | `dentry`, `inodes`, `contents`, `edits`, `locks`; `ops` changes them |
 //! | sessions and cache coherence | `clients`, `touched`, `holders`, `delegations`, `client_cache` |
 //! | what a key may do | `confined_keys`, `tenancy`, `key_limits` |
@@ -34,6 +34,7 @@ pub mod edits;
 pub mod feed;
 #[cfg(test)]
 mod golden;
+mod halt;
 mod holders;
 mod inline_writes;
 mod inodes;

@@ -189,6 +189,8 @@ pub struct NewRound {
     pub id: u128,
     /// The mounts that have not confirmed the flush.
     pub silent: Vec<String>,
+    /// The target does not equal the last round, as after its demotion. So an idle source takes one too.
+    pub is_forced: bool,
 }
 
 /// A change of one end. Only root may send it. New variants go to the end.
@@ -202,7 +204,7 @@ pub enum MirrorStep {
     Meet(MirrorEnd),
     /// Notes how the rounds of a source go.
     Report { interval_secs: u32, trouble: Option<String> },
-    /// Takes the snapshot of a round, unless the source is still equal to its complete round.
+    /// Takes the snapshot of a round, unless the source still equals its complete round and none is forced.
     Take(NewRound),
     /// As `Meet`, and lets the caller's session alone change the target, for the round with this number at
     /// the source.

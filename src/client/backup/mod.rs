@@ -32,6 +32,7 @@ mod model;
 mod offline;
 mod originals;
 mod origins;
+mod outer_links;
 mod path_map;
 mod plan;
 mod privacy;

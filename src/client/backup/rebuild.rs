@@ -61,6 +61,11 @@ impl Rebuilder {
         Self { client: self.client.clone(), stem, is_watched, is_sealed: self.is_sealed }
     }
 
+    /// A mirror leaves nothing out, because its target may take over.
+    pub(super) fn target<'a>(&'a self, top: InodeId, progress: &'a Progress) -> TargetTree<'a> {
+        TargetTree::new(&self.client, top, progress).needing_notes(self.is_sealed)
+    }
+
     /// False once the cluster has turned out to be below format level 5.
     pub(super) fn is_watched(&self) -> bool {
         self.is_watched.load(Ordering::Relaxed)
@@ -236,11 +241,15 @@ impl Rebuilder {
             privacy.guard_unchanged(progress).boxed().await?;
         }
         plan.only_kept = true;
-        run(&plan, &TargetTree::new(client, old.top, progress).preparing(), &Progress::default())
-            .boxed()
-            .await?;
+        let unseen = Progress::default();
+        if self.is_sealed {
+            let survey = self.target(old.top, progress).surveying();
+            run(&plan, &survey, &unseen).boxed().await?;
+            self.separate(old, survey.into_linked()).boxed().await?;
+        }
+        run(&plan, &self.target(old.top, progress).preparing(), &unseen).boxed().await?;
         plan.only_kept = false;
-        let target = TargetTree::new(client, old.top, progress).between(old.id(), new.id()).boxed().await?;
+        let target = self.target(old.top, progress).between(old.id(), new.id()).boxed().await?;
         run(&plan, &target.heeding(privacy), progress).boxed().await?;
         self.pass_settings_of(old, None).boxed().await?;
         self.pass_settings_of(new, plan.old.as_ref()).boxed().await

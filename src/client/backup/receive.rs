@@ -21,7 +21,6 @@ use super::progress::Progress;
 use super::rebuild::{self, Rebuilder, partial};
 use super::staging::{self, Staging};
 use super::stream::{Header, Input, Origin, Position, Reader, Resumption};
-use super::target::TargetTree;
 use crate::error::At;
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::{Cookie, FsError, InodeId, LockKind, LockRange, Name, ROOT_INODE, SetAttr, SetTime};
@@ -394,7 +393,7 @@ impl Receiver<'_> {
             }
             Fit::Ready | Fit::Done(_) => {}
         }
-        let mut target = TargetTree::new(client, dir, self.progress);
+        let mut target = rebuilder.target(dir, self.progress);
         let all_attributes = self.night.is_some_and(|night| night.all_attributes);
         if self.night.is_some() {
             target = target.for_backup(all_attributes);
@@ -403,7 +402,12 @@ impl Receiver<'_> {
             if began_with != *mark {
                 staging.foresee(&began_with).boxed().await?;
             }
-            staging.prepare(&TargetTree::new(client, dir, &unseen).preparing()).boxed().await?;
+            if rebuilder.is_sealed {
+                let survey = rebuilder.target(dir, &unseen).surveying();
+                staging.prepare(&survey).boxed().await?;
+                rebuilder.separate(&(&began_with).into(), survey.into_linked()).boxed().await?;
+            }
+            staging.prepare(&rebuilder.target(dir, &unseen).preparing()).boxed().await?;
             // Where the cluster watches, the inodes only improve a message: not worth those of a whole tree.
             if !all_attributes || !rebuilder.is_watched() {
                 target = target.collecting();

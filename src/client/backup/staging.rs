@@ -10,6 +10,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
@@ -28,15 +29,18 @@ use super::spool::Spool;
 use super::step::{Action, TreeStep};
 use super::stream::{Header, Position, Reader, Resumption, bad, encode};
 use super::target::{self, TargetTree, WriteSource};
+use crate::runtime::{self, Instant};
 use crate::types::snapshots::Snapshot;
 use crate::types::{
     Access, Attr, FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, ROOT_INODE, Unlock,
     XattrMode, codec,
 };
-use crate::{Client, ClientError, OpenOptions, runtime};
+use crate::{Client, ClientError, OpenOptions};
 
 /// A receiver that is killed loses at most this many bytes of the stream.
 const CHECKPOINT_DISTANCE: u64 = 128 << 20;
+/// On a slow line, it loses at most what has arrived in this time.
+const CHECKPOINT_PERIOD: Duration = Duration::from_secs(10);
 /// A batch of steps ends at about this many bytes.
 const BATCH_LEN: u64 = 512 << 10;
 /// Less than this is not kept after a failure: sending it again takes no time.
@@ -260,14 +264,17 @@ impl<'a> Staging<'a> {
             reader.gaps = attribute(self.client, steps.inode(), GAPS).await?;
             reader.gaps.retain(|number| *number < self.stored.position.step_count);
         }
-        let mut stored_at = 0;
+        let mut stored_at = (0, runtime::now());
+        let is_due = |offset, (stored, time): (u64, Instant)| {
+            offset >= stored + CHECKPOINT_DISTANCE || (offset > stored && time.elapsed() >= CHECKPOINT_PERIOD)
+        };
         self.steps.cut(self.stored.steps_len).await?;
         self.bytes.cut(self.stored.bytes_len).await?;
         loop {
             let mut batch = Vec::new();
             let mut batch_len = 0;
             let mut end = None;
-            while end.is_none() && batch_len < BATCH_LEN && reader.offset < stored_at + CHECKPOINT_DISTANCE {
+            while end.is_none() && batch_len < BATCH_LEN && !is_due(reader.offset, stored_at) {
                 let before = reader.offset;
                 match self.next(reader).await {
                     Ok(Some((step, data))) => {
@@ -282,9 +289,9 @@ impl<'a> Staging<'a> {
             }
             let batch = encode(&batch)?;
             self.steps.append(&[&(batch.len() as u64).to_le_bytes()[..], &batch].concat()).await?;
-            if end.is_some() || reader.offset >= stored_at + CHECKPOINT_DISTANCE {
+            if end.is_some() || is_due(reader.offset, stored_at) {
                 Box::pin(self.store(reader.position, &reader.gaps)).await?;
-                stored_at = reader.offset;
+                stored_at = (reader.offset, runtime::now());
             }
             if let Some(end) = end {
                 return Ok(end?);
@@ -382,7 +389,7 @@ impl<'a> Staging<'a> {
         forecast.judge().await
     }
 
-    /// Gives a [preparing](TargetTree::preparing) target its steps.
+    /// Gives a [preparing](TargetTree::preparing) or a surveying target its steps.
     pub(super) async fn prepare(&self, target: &TargetTree<'_>) -> Result<(), ClientError> {
         let mut origins = OldPaths::default();
         let mut at = 0;

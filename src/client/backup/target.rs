@@ -4,6 +4,7 @@
 //! copied. When a call returns, none of its updates is still being sent, unless the cluster does not answer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -41,6 +42,8 @@ use crate::{Client, ClientError, Spot};
 const UPDATES_IN_FLIGHT: usize = 256;
 /// Maximum number of resolved paths that are kept: some tens of MB.
 const KNOWN_MAX: usize = 50_000;
+const NOTES_NEED_A_KEY: &str = "the target's key is confined to a directory or to users, so it cannot store the \
+                                headers and tags of S3 objects: give the mirror a client's key for all files";
 
 /// Where the bytes of a write are.
 #[derive(Default)]
@@ -53,6 +56,14 @@ pub(super) enum WriteSource<'a> {
     Stream(&'a Spool, u64),
 }
 
+/// What a target does with its steps.
+enum Pass {
+    /// Notes the files with several names, each with the number of these, and changes nothing.
+    Survey(Mutex<BTreeMap<InodeId, u32>>),
+    Preparation,
+    Change,
+}
+
 /// A directory that is being changed.
 pub(super) struct TargetTree<'a> {
     client: &'a Client,
@@ -60,7 +71,9 @@ pub(super) struct TargetTree<'a> {
     caller: Cred,
     top: InodeId,
     progress: &'a Progress,
-    is_preparing: bool,
+    pass: Pass,
+    /// A step fails if it cannot store what S3 keeps with an object.
+    needs_notes: bool,
     records_originals: bool,
     /// Most steps set attributes that an inode has already.
     expects_repeats: bool,
@@ -83,7 +96,8 @@ impl<'a> TargetTree<'a> {
             caller,
             top,
             progress,
-            is_preparing: false,
+            pass: Pass::Change,
+            needs_notes: false,
             records_originals: false,
             expects_repeats: false,
             is_exact: AtomicBool::new(true),
@@ -99,7 +113,21 @@ impl<'a> TargetTree<'a> {
     /// at their old paths, before any step is done. Afterwards the use of each quota only falls and then only
     /// rises, so a result that fits is reached. And no old mode lets anybody read the new contents.
     pub(super) fn preparing(self) -> Self {
-        Self { is_preparing: true, ..self }
+        Self { pass: Pass::Preparation, ..self }
+    }
+
+    /// Makes the target only look at the inodes of the same steps, for [`TargetTree::into_linked`].
+    pub(super) fn surveying(self) -> Self {
+        Self { pass: Pass::Survey(Mutex::default()), ..self }
+    }
+
+    /// The files with several names that the steps would change, each with the number of its names.
+    pub(super) fn into_linked(self) -> BTreeMap<InodeId, u32> {
+        if let Pass::Survey(linked) = self.pass { linked.into_inner() } else { BTreeMap::new() }
+    }
+
+    pub(super) fn needing_notes(self, needs_notes: bool) -> Self {
+        Self { needs_notes, ..self }
     }
 
     /// Tells the target the ids of the two snapshots. Under a quota of inodes, whatever moves then waits at
@@ -195,11 +223,19 @@ impl<'a> TargetTree<'a> {
     async fn counted_step(&self, step: &TreeStep, source: &WriteSource<'_>) -> Result<(), ClientError> {
         self.progress.go_on()?;
         let named = |error: ClientError| error.at(relative(&step.path));
-        if self.is_preparing {
-            return Box::pin(self.prepare(step)).await.map_err(named);
+        match &self.pass {
+            // The steps of each inode end with its attributes.
+            Pass::Survey(linked) if matches!(step.action, Action::Set(_)) => {
+                let Attr { inode, kind, nlink, .. } = self.find(&step.path).await.map_err(named)?.attr;
+                linked.lock().extend((kind != FileKind::Dir && nlink > 1).then_some((inode, nlink)));
+            }
+            Pass::Survey(_) => {}
+            Pass::Preparation => Box::pin(self.prepare(step)).await.map_err(named)?,
+            Pass::Change => {
+                self.step(step, source).await.map_err(named)?;
+                self.progress.count_inode(step);
+            }
         }
-        self.step(step, source).await.map_err(named)?;
-        self.progress.count_inode(step);
         Ok(())
     }
 
@@ -329,7 +365,10 @@ impl<'a> TargetTree<'a> {
             }
             // Only a key for all files may change objects.
             Action::Note(..) if client.key().is_some_and(|key| key.info().is_confined()) => {
-                self.progress.leave_out()
+                if self.needs_notes {
+                    return Err(io::Error::new(io::ErrorKind::InvalidInput, NOTES_NEED_A_KEY).into());
+                }
+                self.progress.leave_out();
             }
             Action::Note(note, bytes) => Box::pin(self.note(path, *note, bytes)).await?,
             Action::Set(set) => {

@@ -12,7 +12,7 @@ use crate::runtime;
 use crate::types::mirrors::{MirrorEnd, MirrorRefusal, MirrorStep, Unstored};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::SnapshotUpdate;
-use crate::types::{InodeId, UpdateReply};
+use crate::types::{InodeId, Level, UpdateReply};
 use crate::{Client, ClientError};
 
 /// The mounts have this long to give up all that they hold in a sealed tree.
@@ -31,6 +31,21 @@ impl Client {
     #[macros::boxed]
     pub async fn mirror_end(&self, dir: InodeId) -> Result<Option<MirrorEnd>, ClientError> {
         Ok(self.ask_mirrors(Some(dir)).await?.into_iter().find(|end| end.dir == dir))
+    }
+
+    /// True if the inode lies in an end that follows another source. Outside all seals, the answer is cached.
+    #[doc(hidden)]
+    #[macros::boxed]
+    pub async fn is_in_mirror_target(&self, inode: InodeId) -> Result<bool, ClientError> {
+        if self.core.connection.capabilities.any_lacks(Level::MIRRORS) || !self.core.is_sealed(inode).await? {
+            return Ok(false);
+        }
+        match self.ask_past(PastQuery::Mirrors(Some(inode))).await {
+            Ok(PastAnswer::Mirrors(ends)) => Ok(ends.iter().any(|end| !end.role.sends())),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) if Capabilities::is_lacking(&error) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     async fn ask_mirrors(&self, containing: Option<InodeId>) -> Result<Vec<MirrorEnd>, ClientError> {

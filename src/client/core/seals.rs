@@ -17,8 +17,9 @@ use crate::namespace::Touched;
 use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::mirrors::MirrorRole;
+use crate::types::object_versions::VersionsUpdate;
 use crate::types::past::{PastAnswer, PastQuery};
-use crate::types::seals::SealInfo;
+use crate::types::seals::{SealInfo, SealUpdate};
 use crate::types::snapshots::SnapshotUpdate;
 use crate::types::{ClusterMap, Cred, Epoch, FileKind, FsError, InodeId, Level, Query, Update};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -193,8 +194,18 @@ impl Core {
             self.seals.is_free(self.connection.newest_epoch(), None)
                 || self.connection.capabilities.any_lacks(Level::VERSIONS)
         };
-        if matches!(update, Update::Versions(_)) || has_none() {
+        if has_none() {
             return Ok(());
+        }
+        if let Update::Versions(change) = update {
+            // These pass the seal of a bucket, but no bucket begins to keep versions in a mirror's.
+            let VersionsUpdate::Seal(SealUpdate::Step { dir, .. }) = **change else { return Ok(()) };
+            return self
+                .ask_seal(dir, true)
+                .await
+                .err()
+                .filter(ClientError::is_sealed_by_mirror)
+                .map_or(Ok(()), Err);
         }
         if let Update::Snapshot(update) = update
             && let SnapshotUpdate::BeginRebuild(new) = &**update

@@ -199,6 +199,6 @@ async fn remove(
 
 /// GetBucketLocation and HeadBucket.
 pub(super) async fn location(call: &Call<'_>) -> Result<Response> {
-    public::admit_listing(call, &call.subject(&[]).await?.0).await?;
+    public::admit_listing(call, &call.subject_look(&[]).await?.1).await?;
     Ok(Response::xml(&mut Xml::new("LocationConstraint")).with("x-amz-bucket-region", REGION))
 }

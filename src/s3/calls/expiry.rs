@@ -55,8 +55,8 @@ impl Expiry {
         let look = bucket.own_look(&[]).await?;
         let dir = look.bucket().clone();
         let Some(lifecycle) = settings::get::<Lifecycle>(root, &dir).await? else { return Ok(()) };
-        // A receive fails if anybody else changes its target.
-        if root.is_being_received(dir.inode).await? {
+        // A receive fails if anybody else changes its target. That of a mirror follows its source.
+        if root.is_being_received(dir.inode).await? || root.is_in_mirror_target(dir.inode).await? {
             return Ok(());
         }
         let mut ages = settings::get::<Ages>(root, &dir).await?.unwrap_or_default();

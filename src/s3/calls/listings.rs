@@ -104,7 +104,7 @@ pub(super) async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Resul
     let (above, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
     let key = if above.is_empty() { Some(ValidKey::default()) } else { ValidKey::new(above).ok() };
     let look = call.bucket()?.look(key.clone().unwrap_or_default(), &[], false).await?;
-    public::admit_listing(call, look.bucket()).await?;
+    public::admit_listing(call, &look).await?;
     let dir = look.end().filter(|end| key.is_some() && end.kind == FileKind::Dir);
     let mut items = Vec::new();
     let Some(dir) = dir else { return Ok(items) };

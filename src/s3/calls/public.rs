@@ -1,7 +1,8 @@
 //! What a request without a signature may read, and the policy of a bucket.
 //!
 //! Holds: such a request has the rights of a user who owns nothing, and also needs a policy or the ACL
-//! `public-read`. The look that is checked is the one that is served.
+//! `public-read`. The look that is checked is the one that is served. The target of a mirror serves none,
+//! because its settings may be those of an earlier time as the source.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::{Response, ResponseBody};
 use crate::settings::{self, Setting};
 use crate::types::objects::AccessKey;
-use crate::types::{Attr, Name};
+use crate::types::{Attr, Cred, Name};
 
 /// No file can belong to this user or group: to `chown`, it means "unchanged".
 const ANONYMOUS: u32 = u32::MAX;
@@ -53,27 +54,42 @@ pub(super) async fn is_listed(call: &Call<'_>, bucket: &Attr) -> Result<bool> {
 }
 
 /// Checks that the caller may know the keys of the bucket.
-pub(super) async fn admit_listing(call: &Call<'_>, bucket: &Attr) -> Result<()> {
-    if !call.is_anonymous || is_listed(call, bucket).await? { Ok(()) } else { Err(refusal()) }
+pub(super) async fn admit_listing(call: &Call<'_>, look: &Look) -> Result<()> {
+    if !call.is_anonymous {
+        return Ok(());
+    }
+    if is_listed(call, look.bucket()).await? { admit_side(call, look).await } else { Err(refusal()) }
+}
+
+async fn admit_side(call: &Call<'_>, look: &Look) -> Result<()> {
+    // No target has versions, and the client would ask the cluster about each such bucket.
+    if look.versioning.is_some() {
+        return Ok(());
+    }
+    let root = call.client.with_cred(Cred::root());
+    if root.is_in_mirror_target(look.bucket().inode).await? { Err(refusal()) } else { Ok(()) }
 }
 
 /// Checks that the caller may get an object, or learn that there is none.
 pub(super) async fn admit_read(call: &Call<'_>, look: &Look) -> Result<()> {
-    // Whoever replaces or deletes a public object means to withdraw it.
-    if call.is_anonymous && look.asked.is_some() {
-        return Err(refusal());
-    }
-    if !call.is_anonymous || look.is_public() {
+    if !call.is_anonymous {
         return Ok(());
     }
+    // Whoever replaces or deletes a public object means to withdraw it.
+    if look.asked.is_some() {
+        return Err(refusal());
+    }
+    if look.is_public() {
+        return admit_side(call, look).await;
+    }
     if look.existing().is_none() {
-        return admit_listing(call, look.bucket()).await;
+        return admit_listing(call, look).await;
     }
     let Policy(text) = settings::get(&call.client, look.bucket()).await?.ok_or_else(refusal)?;
     // A policy names its bucket, so it opens nothing after a mount has renamed that.
     let patterns = bucket_policy::patterns(&text, &call.request.bucket).map_err(|_| refusal())?;
     let is_open = patterns.iter().any(|pattern| bucket_policy::matches(pattern, &call.request.key));
-    if is_open { Ok(()) } else { Err(refusal()) }
+    if is_open { admit_side(call, look).await } else { Err(refusal()) }
 }
 
 pub(super) async fn get_policy(call: &Call<'_>) -> Result<Response> {

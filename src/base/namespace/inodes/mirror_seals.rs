@@ -36,11 +36,27 @@ pub(in crate::namespace) fn with_all_above(
 
 /// The directory of a seal that covers the inode.
 pub(in crate::namespace) fn covering(txn: &mut Txn<'_>, id: InodeId) -> Result<Option<InodeId>, ViewError> {
-    let MirrorSeals(seals) = all(&txn.records)?;
-    if seals.is_empty() {
-        return Ok(None);
-    }
-    Ok(with_all_above(txn, vec![id])?.into_iter().find(|dir| seals.contains_key(dir)))
+    let seals = all(&txn.records)?;
+    if seals.0.is_empty() { Ok(None) } else { first_above(txn, &seals, id) }
+}
+
+fn first_above(txn: &mut Txn<'_>, seals: &MirrorSeals, id: InodeId) -> Result<Option<InodeId>, ViewError> {
+    Ok(with_all_above(txn, vec![id])?.into_iter().find(|dir| seals.0.contains_key(dir)))
+}
+
+/// The directories of the seals over the names of an inode. `None` stands for the names outside all seals.
+pub(in crate::namespace) fn over_names(
+    txn: &mut Txn<'_>,
+    seals: &MirrorSeals,
+    id: InodeId,
+) -> Result<BTreeSet<Option<InodeId>>, ViewError> {
+    let places = match txn.any_inode(id)?.filter(|inode| backrefs::has_several(inode)).cloned() {
+        Some(file) => {
+            backrefs::of(&txn.records, id, &file, usize::MAX)?.iter().map(|(dir, _)| *dir).collect()
+        }
+        None => BTreeSet::from([id]),
+    };
+    places.into_iter().map(|place| first_above(txn, seals, place)).collect()
 }
 
 /// Seals a directory, or lifts its seal. A new seal raises the epoch, at which clients forget what they know

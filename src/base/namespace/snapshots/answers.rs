@@ -30,8 +30,6 @@ use crate::types::{
 const PAGE: usize = if cfg!(test) { 3 } else { PastQuery::PAGE };
 /// The first page of a list is short: each lookup of `.snapshot` asks whether there is any snapshot.
 const FIRST_PAGE: usize = if cfg!(test) { 2 } else { 4 };
-/// Most paths of one inode. An answer also ends when it has so many.
-const PATHS_MAX: usize = 1024;
 
 /// Answers one question for the holder of `key`.
 ///
@@ -283,10 +281,11 @@ fn paths(asker: Requester<'_>, top: Option<InodeId>, number: u32, inodes: &[Inod
     let mut all = Vec::new();
     let mut count = 0;
     for id in inodes.iter().take(PAGE) {
-        let paths = tree.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
+        let paths =
+            tree.reach(*id, asker.cred, PastQuery::PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
         count += paths.len();
         all.push(paths);
-        if count >= PATHS_MAX {
+        if count >= PastQuery::PATHS_MAX {
             break;
         }
     }
@@ -332,6 +331,7 @@ fn mirrors_of(asker: Requester<'_>, containing: Option<InodeId>) -> Step<PastAns
     };
     let mut found = Vec::new();
     for mut end in ends {
+        mirrors::follow_path(&mut Txn::new(asker.live), &mut end)?;
         // The trouble may name any file.
         if !asker.cred.is_root() {
             end.trouble = end.trouble.map(|_| "the last round has failed: root can see why".into());

@@ -3,9 +3,9 @@
 //!
 //! Holds: none of them changes the bytes or the headers of a version, or takes its name.
 
-use super::halt::Ruled;
 use super::sealing;
 use crate::namespace::command::Caller;
+use crate::namespace::halt::Ruled;
 use crate::namespace::inodes::object_notes;
 use crate::namespace::inodes::seals::SealTree;
 use crate::namespace::store::version_records;

@@ -5,11 +5,11 @@
 //! version is noncurrent.
 //! Holds: only [`destroy`] ends a version, and it asks the lock and the trash.
 
-use super::halt::Ruled;
 use super::history::{self, Addition};
 use super::paths::KeyPath;
 use super::{dates, locks};
 use crate::namespace::command::Caller;
+use crate::namespace::halt::Ruled;
 use crate::namespace::inodes::{access, object_notes};
 use crate::namespace::objects::{conditions, removals, updates};
 use crate::namespace::store::keys;

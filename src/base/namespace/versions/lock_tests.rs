@@ -1,8 +1,8 @@
 //! The rules of object lock, on one version.
 
-use super::halt::{Halt, Ruled};
 use super::locks;
 use crate::namespace::command::Caller;
+use crate::namespace::halt::{Halt, Ruled};
 use crate::namespace::ops::fixture::{Bench, T0};
 use crate::namespace::store::version_records::{self, VERSIONED, Versioned};
 use crate::namespace::{BackupStep, Op, Txn, has_locked_versions, versions_piece_ms};

@@ -5,8 +5,8 @@
 //! Holds: clocks that jump ahead shorten a retention by at most twice [`LAG_MS_MAX`].
 //! Not here: the redundancy of locked versions (`rewrite/rules`, `meta/jobs/recovery/locked_data`).
 
-use super::halt::Ruled;
 use crate::namespace::command::Caller;
+use crate::namespace::halt::Ruled;
 use crate::namespace::inodes::access;
 use crate::namespace::objects::access_keys;
 pub(super) use crate::namespace::store::object_locks::ran_ms;

@@ -8,7 +8,6 @@
 mod amendments;
 mod changes;
 mod dates;
-mod halt;
 mod history;
 #[cfg(test)]
 mod lock_tests;
@@ -21,13 +20,14 @@ mod sealing;
 #[cfg(test)]
 mod tests;
 
-use self::halt::{Halt, Ruled};
 use super::Txn;
 use super::command::Caller;
 use super::txn::Step;
+use crate::namespace::halt::{Ruled, ruling};
 use crate::types::UpdateReply;
 use crate::types::object_versions::{Outcome, VersionsUpdate};
 
+/// After an error or a refusal, all that the update has written is taken back.
 pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &VersionsUpdate) -> Step<UpdateReply> {
     let superblock = txn.founded()?.clone();
     let (result, before) = txn.noting_writes(|txn| run(txn, caller, update));
@@ -35,12 +35,7 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &VersionsUp
         txn.records.namings.get_mut().clear();
         txn.take_back(before, superblock)?;
     }
-    let ruling = match result {
-        Ok(outcome) => Ok(outcome),
-        Err(Halt::Refused(refusal)) => Err(refusal),
-        Err(Halt::Stop(stop)) => return Err(stop),
-    };
-    Ok(UpdateReply::Versions(Box::new(ruling)))
+    Ok(UpdateReply::Versions(Box::new(ruling(result)?)))
 }
 
 fn run(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &VersionsUpdate) -> Ruled<Outcome> {

@@ -12,9 +12,9 @@
 
 use bytes::Bytes;
 
-use super::halt::Ruled;
 use super::{history, locks};
 use crate::namespace::command::Caller;
+use crate::namespace::halt::Ruled;
 use crate::namespace::inodes::seals::{SealTree, is_uploads};
 use crate::namespace::inodes::{access, backrefs, lookup};
 use crate::namespace::ops::yielded_claims::yielded_claims;

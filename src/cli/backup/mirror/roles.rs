@@ -20,8 +20,12 @@ use crate::types::Timestamp;
 use crate::types::mirrors::{MirrorEnd, MirrorRole};
 
 /// What each cluster needs of its own.
-const STAYS_BEHIND: &str = "quotas, policies, the trash, snapshots and their schedules, keys, access keys, file \
-                            locks, and old versions and locks of S3 objects";
+const STAYS_BEHIND: &str = "quotas, storage policies, the trash, snapshots and their schedules, keys, file locks; \
+                            and of S3: access keys, bucket policies, public-read, lifecycle rules, old \
+                            versions, object locks";
+/// Nothing tells the new source that an owner has withdrawn one of them on the other side.
+const OWN_SETTINGS: &str =
+    "If the new source has bucket policies or lifecycle rules of its own, they apply now.";
 
 /// The result for people, and as JSON.
 pub(super) struct Report(Vec<String>, Value);
@@ -97,6 +101,7 @@ pub(super) async fn switch(
         format!("{start}: {} is the writable source, and {} its read-only target.", other.address, end.path),
         "`pohmelfs mirror run` on that side sends the changes back.".into(),
         format!("These have not travelled: {STAYS_BEHIND}."),
+        OWN_SETTINGS.into(),
     ];
     Ok(Report(lines, json_of_end(&end)))
 }
@@ -123,6 +128,7 @@ pub(super) async fn promote(client: &Client, path: &Path) -> Result<Report, Fail
         "The old source stays writable if it lives: stop its users, and run `pohmelfs mirror demote` there."
             .into(),
         format!("These have not travelled: {STAYS_BEHIND}."),
+        OWN_SETTINGS.into(),
     ];
     Ok(Report(lines, json))
 }
@@ -146,13 +152,13 @@ pub(super) async fn demote(
     }
     if other.is_none() && before.role == MirrorRole::Source && before.superseded_by.is_none() {
         text::complain(
-            "this side has heard of no promotion: if there was none, `pohmelfs mirror promote` here undoes this",
+            "unless the other side is a source, no side stays writable: `pohmelfs mirror promote` here undoes this",
         );
     }
     let (unsent, doubtful) = client.demote_mirror(before.dir).await.map_err(at_path)?;
     if !doubtful.is_empty() {
         text::complain(&format!(
-            "changes that these mounts have not stored are not kept: {}",
+            "the side is demoted without the changes that these mounts have not stored: {}",
             doubtful.join("; ")
         ));
     }

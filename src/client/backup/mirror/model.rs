@@ -1,10 +1,11 @@
 //! Random writes, rounds and changes of roles at both ends, with cut lines, killed commands, and requests
-//! that arrive late or twice. `SEEDS` sets the number of histories.
+//! that arrive late or twice. `SEEDS` sets the number of histories, and `SEED` the first one.
 //!
 //! The judges:
 //! - Exactly a source is writable. Both ends are sources only after a promotion.
 //! - After a round the trees are equal, and a switch keeps the tree of the source.
 //! - A promoted tree equals that of a source at the time that the promotion names.
+//! - A hard link outside the mirror changes only by the writes of its own side.
 //! - The number of snapshots is bounded, and from each state there is a way to a working mirror.
 
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ use crate::types::{RenameMode, Timestamp};
 use crate::{ClientError, OpenOptions, runtime};
 
 const NAMES: [&str; 6] = ["a", "b", "c", "a/a", "a/b", "b/c"];
+const OUTSIDE: &str = "/outside";
 /// Rounds that may arrive, the two last ones, and the marks of a killed receive and of its killed rollbacks.
 const SNAPSHOTS_MAX: usize = 8;
 
@@ -30,6 +32,8 @@ struct World {
     dice: StdRng,
     /// For each side, its trees while it was writable, each with the time from which it had it.
     histories: [Vec<(Timestamp, Tree)>; 2],
+    /// For each side, the links in [`OUTSIDE`] after its last writes.
+    outside: [Tree; 2],
     /// A promotion may have made a second source.
     may_be_split: bool,
     /// A promotion opens the target as it is.
@@ -80,6 +84,10 @@ impl World {
                 _ => client.unlink(&path).await.map(drop),
             };
             has_changed |= changed.is_ok();
+            if self.dice.random_bool(0.3) {
+                let link = Path::new(OUTSIDE).join(self.dice.random::<u8>().to_string());
+                has_changed |= client.link(&path, link).await.is_ok();
+            }
         }
         let probe = side.write("probe", began.0.to_le_bytes().to_vec()).await;
         let is_source = side.end().await.role == MirrorRole::Source;
@@ -88,6 +96,7 @@ impl World {
             (is_source, !is_source)
         );
         if is_source {
+            self.outside[at] = side.tree_at(OUTSIDE).await;
             self.note_tree(at, began).await;
         }
     }
@@ -190,6 +199,7 @@ impl World {
         for at in 0..2 {
             let side = &self.sides[at];
             assert_eq!(side.fake.violations(), [""; 0]);
+            assert_eq!(side.tree_at(OUTSIDE).await, self.outside[at]);
             let kept_count = side.end().await.rounds.iter().filter(|round| round.is_kept).count();
             let mut names = side.snapshot_names().await;
             let unsent_count = names.extract_if(.., |name| name.starts_with("unsent-")).count();
@@ -229,7 +239,11 @@ async fn history(seed: u64, is_broken: bool) -> BTreeSet<&'static str> {
     let histories = [vec![(Timestamp(0), Tree::new())], Vec::new()];
     let dice = StdRng::seed_from_u64(seed);
     let sides = pair().await;
-    let mut world = World { sides, dice, histories, may_be_split: false, is_broken, seen: BTreeSet::new() };
+    for side in &sides {
+        side.client.mkdir(OUTSIDE, 0o755).await.unwrap();
+    }
+    let (outside, seen) = Default::default();
+    let mut world = World { sides, dice, histories, outside, may_be_split: false, is_broken, seen };
     for _ in 0..4 {
         world.mend().boxed_local().await;
         for _ in 0..14 {
@@ -243,7 +257,9 @@ async fn history(seed: u64, is_broken: bool) -> BTreeSet<&'static str> {
 #[tokio::test]
 async fn a_mirror_keeps_its_promises_in_random_histories() {
     let mut seen = BTreeSet::new();
-    for seed in 0..std::env::var("SEEDS").map_or(5, |count| count.parse().unwrap()) {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first = number("SEED", 0);
+    for seed in first..first + number("SEEDS", 5) {
         seen.append(&mut history(seed, false).await);
     }
     assert_eq!(Vec::from_iter(seen), ["demotion", "promotion", "round", "switch"]);

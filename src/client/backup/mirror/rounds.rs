@@ -111,11 +111,14 @@ impl<'a> Mirror<'a> {
     ) -> Result<RoundReport, ClientError> {
         let (ours, mut theirs) = self.meet().await?;
         require_source_and_target(&ours, &theirs)?;
+        let last_id = ours.rounds.last().map(|last| last.id);
         if let Some(&lost) = ours.rounds.last().filter(|last| !has_copy(&theirs, last)) {
             theirs = Box::pin(self.resume(ours, lost, progress)).await?;
         }
         let silent = self.client.flush_mounts_within(Some(self.dir), flush_waits).await?;
-        let ours = self.step(MirrorStep::Take(new_round(MirrorEnd::NAME_START, silent.clone()))).await?;
+        let is_forced = last_id != theirs.complete_id;
+        let new = NewRound { is_forced, ..new_round(MirrorEnd::NAME_START, silent.clone()) };
+        let ours = self.step(MirrorStep::Take(new)).await?;
         let newest = *ours.rounds.last().ok_or(MirrorRefusal::Overtaken)?;
         if Some(newest.id) == theirs.complete_id {
             return Ok(RoundReport { end: self.meet_as(ours).await?.0, sent: None, lack: None, silent });
@@ -211,5 +214,5 @@ pub(super) fn new_round(start: &str, silent: Vec<String>) -> NewRound {
     let time = calendar::rfc3339(runtime::wall_clock());
     let to_the_second = time.get(..19).unwrap_or(&time).replace('T', "-").replace(':', "");
     let name = format!("{start}{to_the_second}-{:08x}", id >> 96);
-    NewRound { name, id, silent }
+    NewRound { name, id, silent, is_forced: false }
 }

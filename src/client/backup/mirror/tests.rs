@@ -16,13 +16,13 @@ use crate::backup::{Progress, Sending};
 use crate::testing::{Fake, Fault};
 use crate::types::mirrors::{MirrorEnd, MirrorRole};
 use crate::types::space::{Account, Limit};
-use crate::types::{FileKind, InodeId, Level};
+use crate::types::{FileKind, InodeId, Level, RenameMode};
 use crate::{Client, ClientError, OpenOptions};
 
 const HOME: &str = "/home";
 
-/// For each path its mode, the number of a file's names, and a hash of its bytes.
-pub(super) type Tree = BTreeMap<PathBuf, (u32, u32, u64)>;
+/// For each path its mode, the number of a file's names in the tree, and a hash of its bytes.
+pub(super) type Tree = BTreeMap<PathBuf, (u32, usize, u64)>;
 
 /// Where the line fails during a request.
 #[derive(Clone, Copy, Debug)]
@@ -114,8 +114,12 @@ impl Side {
     }
 
     pub(super) async fn tree(&self) -> Tree {
-        let mut tree = Tree::new();
-        let mut dirs = vec![PathBuf::from(HOME)];
+        self.tree_at(HOME).await
+    }
+
+    pub(super) async fn tree_at(&self, top: &str) -> Tree {
+        let mut found = Vec::new();
+        let mut dirs = vec![PathBuf::from(top)];
         while let Some(dir) = dirs.pop() {
             let mut entries = self.client.readdir(&dir, true).await.unwrap();
             while let Some((name, attr)) = entries.next_with_attr().await.unwrap() {
@@ -126,10 +130,11 @@ impl Side {
                 } else {
                     hash = xxh3_64(&self.client.read(&path).boxed().await.unwrap());
                 }
-                tree.insert(path, (attr.mode, attr.nlink, hash));
+                found.push((path, attr, hash));
             }
         }
-        tree
+        let names = |inode| found.iter().filter(|(_, other, _)| other.inode == inode).count();
+        found.iter().map(|(path, attr, hash)| (path.clone(), (attr.mode, names(attr.inode), *hash))).collect()
     }
 
     pub(super) async fn snapshot_names(&self) -> Vec<String> {
@@ -255,6 +260,43 @@ async fn a_full_target_raises_an_alarm_keeps_nothing_of_the_round_and_recovers()
         near.round(&far).await.unwrap();
         assert_eq!((far.tree().await, far.end().await.trouble), (near.tree().await, None));
     }
+}
+
+#[tokio::test]
+async fn a_round_leaves_the_links_outside_its_target_as_they_are() {
+    let [near, far] = pair().await;
+    near.client.mkdir("/out", 0o755).await.unwrap();
+    for name in ["written", "moved", "removed", "kept"] {
+        near.write(name, noise(90_000, 1)).await.unwrap();
+        near.client.link(format!("/home/{name}"), format!("/out/{name}")).await.unwrap();
+    }
+    near.client.link("/home/written", "/home/twin").await.unwrap();
+    let outside = near.tree_at("/out").await;
+    near.switch(&far).await.unwrap();
+    let file = far.client.open("/home/written", OpenOptions::writing()).await.unwrap();
+    file.write_at(9, noise(9, 2).into()).await.and(file.close().await).unwrap();
+    far.client.rename("/home/moved", "/home/there", RenameMode::Replace).await.unwrap();
+    far.client.unlink("/home/removed").await.unwrap();
+    far.round(&near).await.unwrap();
+    assert_eq!((near.tree().await, near.tree_at("/out").await), (far.tree().await, outside));
+    let file = near.client.open("/out/written", OpenOptions::writing()).await.unwrap();
+    file.write_at(0, noise(9, 3).into()).await.and(file.close().await).unwrap();
+    near.client.unlink("/out/kept").await.unwrap();
+    far.switch(&near).await.unwrap();
+    assert_eq!(near.tree().await, far.tree().await);
+}
+
+#[tokio::test]
+async fn an_idle_source_takes_back_the_changes_of_a_drill() {
+    let [near, far] = pair().await;
+    near.write("old", noise(9, 1)).await.unwrap();
+    near.round(&far).await.unwrap();
+    far.promote().await.unwrap();
+    far.write("drill", noise(9, 2)).await.unwrap();
+    far.client.demote_mirror(far.dir().await).await.unwrap();
+    near.round(&far).await.unwrap();
+    assert_eq!(far.tree().await, near.tree().await);
+    assert_eq!(near.round(&far).await.unwrap().sent, None);
 }
 
 #[tokio::test]

@@ -31,6 +31,17 @@ pub(super) fn store(txn: &mut Txn<'_>, end: &mut MirrorEnd, needed: &BTreeSet<u3
     expired.into_iter().try_for_each(|snapshot| updates::remove(&txn.records, snapshot))
 }
 
+/// Gives an end the present path of its directory. That of a removed source stays, to tell of that trouble.
+pub(in crate::namespace::snapshots) fn follow_path(
+    txn: &mut Txn<'_>,
+    end: &mut MirrorEnd,
+) -> Result<(), ViewError> {
+    if txn.any_inode(end.dir)?.is_some_and(|inode| inode.nlink > 0) {
+        end.path = updates::path_of(txn, end.dir)?;
+    }
+    Ok(())
+}
+
 /// Removes an end with its seal and its snapshots.
 pub(super) fn remove(txn: &mut Txn<'_>, end: &MirrorEnd) -> Step<()> {
     txn.records.delete(&keys::one(MIRROR, end.dir.0))?;

@@ -13,6 +13,7 @@ mod steps;
 mod tests;
 mod unstored;
 
+pub(super) use ends::follow_path;
 pub(super) use unstored::unstored;
 
 use super::updates;

@@ -13,34 +13,13 @@ use crate::namespace::snapshots::records::{COMMON, ENTRY, List, of_dir, snapshot
 use crate::namespace::snapshots::{mirror_ends, rebuilds, updates};
 use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::view::page;
-use crate::namespace::txn::{Step, Stop};
-use crate::namespace::{Txn, View, ViewError};
+use crate::namespace::txn::Step;
+use crate::namespace::{Txn, View, ViewError, halt};
 use crate::types::mirrors::{MirrorEnd, MirrorRefusal, MirrorRole, MirrorRound, MirrorStep, NewRound};
 use crate::types::snapshots::{NewSnapshot, Snapshot};
 use crate::types::{InodeId, UpdateReply};
 
-enum Halt {
-    Refused(MirrorRefusal),
-    Stopped(Stop),
-}
-
-impl From<MirrorRefusal> for Halt {
-    fn from(refusal: MirrorRefusal) -> Self {
-        Self::Refused(refusal)
-    }
-}
-
-impl From<Stop> for Halt {
-    fn from(stop: Stop) -> Self {
-        Self::Stopped(stop)
-    }
-}
-
-impl From<ViewError> for Halt {
-    fn from(error: ViewError) -> Self {
-        Self::Stopped(error.into())
-    }
-}
+type Halt = halt::Halt<MirrorRefusal>;
 
 fn require(holds: bool, refusal: MirrorRefusal) -> Result<(), Halt> {
     if holds { Ok(()) } else { Err(refusal.into()) }
@@ -52,11 +31,7 @@ pub(super) fn step(
     dir: InodeId,
     step: &MirrorStep,
 ) -> Step<UpdateReply> {
-    let ruling = match decide(txn, caller, dir, step) {
-        Ok(end) => Ok(end),
-        Err(Halt::Refused(refusal)) => Err(refusal),
-        Err(Halt::Stopped(stop)) => return Err(stop),
-    };
+    let ruling = halt::ruling(decide(txn, caller, dir, step))?;
     Ok(UpdateReply::Mirror(Box::new(ruling)))
 }
 
@@ -83,10 +58,7 @@ fn decide(
         ends::remove(txn, &end)?;
         return Ok(end);
     }
-    // The source of a mirror may be removed, and its end must still tell of that trouble.
-    if txn.any_inode(dir)?.is_some_and(|inode| inode.nlink > 0) {
-        end.path = updates::path_of(txn, dir)?;
-    }
+    ends::follow_path(txn, &mut end)?;
     let needed = change(txn, caller, &mut end, step)?;
     let needed = needed.unwrap_or_else(|| every_round(&end));
     ends::store(txn, &mut end, &needed)?;
@@ -198,6 +170,7 @@ fn require_no_versions(txn: &mut Txn<'_>, dir: InodeId) -> Result<(), Halt> {
 fn take(txn: &mut Txn<'_>, caller: &Caller<'_>, end: &mut MirrorEnd, new: &NewRound) -> Step<()> {
     txn.dir(end.dir)?;
     if let Some(newest) = end.rounds.last_mut().filter(|round| Some(round.id) == end.complete_id)
+        && !new.is_forced
         && is_unchanged(&txn.records, end.dir, newest.number)?
     {
         newest.at = caller.at;
@@ -213,7 +186,7 @@ fn add_round(
     new: &NewRound,
     is_kept: bool,
 ) -> Step<()> {
-    let NewRound { name, id, silent } = new.clone();
+    let NewRound { name, id, silent, .. } = new.clone();
     let new = NewSnapshot { dir: end.dir, name, id, received: None, silent };
     let Snapshot { number, id, taken: at, .. } = updates::create_for(txn, caller, &new)?;
     end.rounds.push(MirrorRound { number, id, at, is_kept });

@@ -66,7 +66,7 @@ fn id_of(round: u32) -> u128 {
 }
 
 fn new_round(round: u32) -> NewRound {
-    NewRound { name: format!("r{round}"), id: id_of(round), silent: Vec::new() }
+    NewRound { name: format!("r{round}"), id: id_of(round), silent: Vec::new(), is_forced: false }
 }
 
 fn new(dir: InodeId, round: u32) -> NewSnapshot {
@@ -238,9 +238,26 @@ fn a_seal_covers_a_file_under_its_name_outside_too() {
     let MirrorRole::Leaving(sealed) = step(&mut bench, end, Leave).unwrap().role else {
         panic!("not sealed")
     };
-    assert_all_refused(&mut bench, &[grow(f), unlink(top, "f2"), rename((top, "f2"), (top, "f3"))]);
+    assert_all_refused(&mut bench, &[grow(f)]);
+    bench.update(rename((top, "f2"), (top, "f3"))).unwrap();
     step(&mut bench, end, MirrorStep::Reopen(sealed)).unwrap();
+    bench.update(grow(f)).unwrap();
+    assert_clean(&bench);
+}
+
+#[test]
+fn the_admitted_session_changes_no_file_that_has_a_name_outside() {
+    let (mut bench, [top, end, d, f]) = tree(false);
+    bench.update(Update::Link(Link { inode: f, parent: top, name: name("f2") })).unwrap();
+    step(&mut bench, end, MirrorStep::Retire).unwrap();
+    step(&mut bench, end, MirrorStep::Demote(new_round(1))).unwrap();
+    step(&mut bench, end, Admit(peer(), 1)).unwrap();
+    assert_all_refused(&mut bench, &[grow(f)]);
+    bench.update(Update::Link(Link { inode: f, parent: d, name: name("f3") })).unwrap();
+    let admitted = reconnect(&mut bench);
     bench.update(unlink(top, "f2")).unwrap();
+    bench.session = admitted;
+    bench.update(grow(f)).unwrap();
     assert_clean(&bench);
 }
 
