@@ -15,7 +15,7 @@ ip link set lo up
 
 mount -t nfsd nfsd /proc/fs/nfsd
 mount -t tmpfs tmpfs /run/served
-exportfs --ignore -o rw,fsid=0,no_root_squash,no_subtree_check 127.0.0.1:/run/served
+exportfs -i -o rw,fsid=0,no_root_squash,no_subtree_check 127.0.0.1:/run/served
 rpc.mountd --no-nfs-version 3
 rpc.nfsd --no-nfs-version 3 --grace-time 10
 
