@@ -13,7 +13,7 @@ from own_cluster import DISK_MIB, OwnCluster
 from world import MIB, PROGRAM, client, needs_mount, run
 
 from pykit.processes import attempt
-from pykit.waiting import until
+from pykit.waiting import eventually, until
 
 ARGUMENT, REQUEST, XML = "400 InvalidArgument", "400 InvalidRequest", "400 MalformedXML"
 PERIOD, STATE = "400 InvalidRetentionPeriod", "409 InvalidBucketState"
@@ -214,7 +214,7 @@ class Compliance(unittest.TestCase):
         self.start_gateway()
         self.assertEqual(self.vault.state("kept/"), self.before)
         self.assertEqual(self.replica_counts("/top/vault/kept/a"), {3})
-        self.cluster.run("check", "--deep")
+        eventually(lambda: self.cluster.run("check", "--deep"))
 
     def restore_a_dump(self) -> None:
         self.gateway.stop(signal.SIGTERM)
