@@ -17,7 +17,7 @@ use super::connection::unexpected;
 pub use super::file::lost_writes::HandedTold;
 pub use super::losses::handed::Losses;
 use super::losses::handed::{HandedRecord, Untold};
-use super::{CLOSE_TIMEOUT, Client, ClientError};
+use super::{CLOSE_TIMEOUT, Client, ClientError, workers};
 use crate::runtime;
 use crate::types::{Cred, InodeId, Token, Update};
 use crate::wire::Applied;
@@ -98,6 +98,11 @@ impl Client {
         let session = self.core.connection.session(self.core.deadline()).await?;
         self.core.delegations.end_write_back(self.core.deadline()).await;
         self.core.lock_claims.end_where(|_, _| true).await;
+        // The next client will not know of the lapsed sessions.
+        let resumed = workers::resumed_sessions(&self.core.connection);
+        if !resumed.is_empty() && workers::has_stored_all(&self.core).await {
+            Box::pin(workers::forget_resumed(&self.core, &session, &resumed)).await?;
+        }
         session.freeze().await;
         Ok(Frozen { client: self.clone(), session })
     }

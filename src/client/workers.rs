@@ -106,8 +106,7 @@ async fn introduce(core: Arc<Core>) {
             // Only the lapsed sessions tell a mirror's switch that this client may have unstored changes.
             continue;
         } else {
-            let sent = Box::pin(core.updates.send_for_sure(&session, &Cred::root(), forget(&resumed))).await;
-            sent.map(|_| connection.resumed.lock().retain(|id| !resumed.contains(id)))
+            Box::pin(forget_resumed(&core, &session, &resumed)).await
         };
         if let Err(error) = told {
             logs::debug!(%error, "the cluster has not heard of this client's sessions");
@@ -116,7 +115,18 @@ async fn introduce(core: Arc<Core>) {
     }
 }
 
-fn resumed_sessions(connection: &Connection) -> Vec<SessionId> {
+/// Call this only when all changes are stored that the client has had in the `resumed` sessions.
+pub(super) async fn forget_resumed(
+    core: &Core,
+    session: &Arc<Session>,
+    resumed: &[SessionId],
+) -> Result<(), ClientError> {
+    core.updates.send_for_sure(session, &Cred::root(), forget(resumed)).await?;
+    core.connection.resumed.lock().retain(|id| !resumed.contains(id));
+    Ok(())
+}
+
+pub(super) fn resumed_sessions(connection: &Connection) -> Vec<SessionId> {
     connection.resumed.lock().iter().copied().take(Resume::EARLIER_MAX).collect()
 }
 
@@ -125,7 +135,7 @@ fn forget(sessions: &[SessionId]) -> Update {
 }
 
 /// Stores all buffered changes, or reports them as lost. False if some still wait.
-async fn has_stored_all(core: &Core) -> bool {
+pub(super) async fn has_stored_all(core: &Core) -> bool {
     // The files come first, because a file of a holder publishes into the log.
     core.claims.store_all().await && core.delegations.flush_log(Some(core.deadline())).await.is_ok()
 }
