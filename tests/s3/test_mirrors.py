@@ -8,6 +8,8 @@ from test_requests import code
 from test_web import Web, visit
 from world import PROGRAM, run
 
+TAG = {"Key": "state", "Value": "draft"}
+
 
 class Mirrors(Web):
     def setUp(self) -> None:
@@ -34,13 +36,15 @@ class Mirrors(Web):
     def test_a_target_serves_no_visitor_and_each_side_has_its_own_policy(self) -> None:
         self.put("pub/old")
         self.put("marked", ACL="public-read")
+        self.put("changed", ACL="public-read")
         self.s3.put_bucket_acl(Bucket=self.near, ACL="public-read")
         self.open("pub/*")
         self.succeeds("setup", self.near)
         self.succeeds("switch", self.near)
         self.s3.put_object(Bucket=self.far, Key="pub/new", Body=b"")
+        self.s3.put_object_tagging(Bucket=self.far, Key="changed", Tagging={"TagSet": [TAG]})
         self.succeeds("run", self.far, "--once")
-        self.assertEqual(self.keys(), ["marked", "pub/new", "pub/old"])
+        self.assertEqual(self.keys(), ["changed", "marked", "pub/new", "pub/old"])
         self.gives("AccessDenied", "pub/old", "pub/new", "marked", "missing", "")
         self.assertEqual(code(visit("GET", f"/{self.far}/pub/new")), "AccessDenied")
         with self.refused("AccessDenied"):
@@ -50,7 +54,22 @@ class Mirrors(Web):
         self.open("pub/old")
         self.succeeds("switch", self.far)
         self.gives("200", "pub/old", "marked", "")
-        self.gives("AccessDenied", "pub/new")
+        self.gives("AccessDenied", "pub/new", "changed")
+
+    def test_the_acls_of_a_target_neither_stick_nor_change_its_modes(self) -> None:
+        self.put("a")
+        self.succeeds("setup", self.near)
+        self.succeeds("run", self.near, "--once")
+        self.s3.put_bucket_acl(Bucket=self.far, ACL="public-read")
+        with self.refused("AccessDenied"):
+            self.s3.put_bucket_acl(Bucket=self.far, ACL="private")
+        run("mirror", "promote", f"/{self.far}")
+        self.assertEqual(code(visit("GET", f"/{self.far}/")), "AccessDenied")
+        self.s3.put_object_acl(Bucket=self.far, Key="a", ACL="private")
+        self.succeeds("demote", self.far)
+        self.succeeds("run", self.near, "--once")
+        near, far = (self.s3.get_object_acl(Bucket=side, Key="a")["Grants"] for side in (self.near, self.far))
+        self.assertEqual(near, far)
 
     def test_a_confined_key_loses_no_header(self) -> None:
         self.put("a", ContentType="image/png")
@@ -61,4 +80,7 @@ class Mirrors(Web):
         self.assertEqual(status, 1)
         self.assertIn("key for all files", said)
         self.succeeds("run", self.near, "--once")
+        self.assertEqual(self.s3.head_object(Bucket=self.far, Key="a")["ContentType"], "image/png")
+        self.put("a", ContentType="text/plain")
+        self.assertNotIn("partly", self.mirror("run", self.near, "--once", key=confined)[1])
         self.assertEqual(self.s3.head_object(Bucket=self.far, Key="a")["ContentType"], "image/png")

@@ -65,6 +65,14 @@ impl<'a> Forecast<'a> {
         }
     }
 
+    /// Notes that an old file stays, and that its owners get a clone of it.
+    pub(super) async fn follow_clone(&mut self, file: InodeId) -> Result<(), ClientError> {
+        let seen = self.old.seen(file).await?;
+        let more = [self.charge(&seen).await?, 1];
+        self.add(&[Account::User(seen.attr.uid), Account::Group(seen.attr.gid)], more);
+        Ok(())
+    }
+
     /// Fails with [`FsError::Quota`] if the steps would.
     pub(super) async fn judge(mut self) -> Result<(), ClientError> {
         let mut dir = self.old.top();

@@ -61,9 +61,8 @@ impl Rebuilder {
         Self { client: self.client.clone(), stem, is_watched, is_sealed: self.is_sealed }
     }
 
-    /// A mirror leaves nothing out, because its target may take over.
     pub(super) fn target<'a>(&'a self, top: InodeId, progress: &'a Progress) -> TargetTree<'a> {
-        TargetTree::new(&self.client, top, progress).needing_notes(self.is_sealed)
+        TargetTree::new(&self.client, top, progress).of_mirror(self.is_sealed)
     }
 
     /// False once the cluster has turned out to be below format level 5.
@@ -141,12 +140,18 @@ impl Rebuilder {
         let from = to.counterpart(&present);
         if let Err(error) = self.foresee(&from, to).boxed().await {
             self.client.remove_snapshot(&present).await?;
-            return Err(partial(error, "the rollback has not begun".into()));
+            let advice =
+                if self.is_sealed && error.fs() == Some(FsError::Quota) { ": raise the quota" } else { "" };
+            return Err(partial(error, format!("the rollback has not begun{advice}")));
         }
         let privacy = if heeds_privacy { Some(self.privacy(&from, to).boxed().await?) } else { None };
         let Err(error) = self.turn_part(&from, to, privacy.as_ref(), progress).boxed().await else {
             return Ok(present);
         };
+        // The next round or promotion goes on from here.
+        if self.is_sealed {
+            return Err(error);
+        }
         // Another attempt would meet the quota again, and what moves would stay in its temporary directory.
         if error.fs() == Some(FsError::Quota) {
             let undo = async {
@@ -169,6 +174,7 @@ impl Rebuilder {
             }
         }
         let first = match error.fs() {
+            _ if error.is_sealed_by_mirror() => "remove this hard link to a file of the mirror, and ",
             Some(FsError::Quota) => "raise the quota, and ",
             Some(FsError::Denied | FsError::NotOwner) => "as root, ",
             _ => "",

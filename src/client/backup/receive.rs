@@ -297,6 +297,9 @@ impl Receiver<'_> {
             return self.recover().boxed().await.map(|_| snapshot);
         }
         staging.fill(reader, self.progress).boxed().await?;
+        if self.rebuilder.is_sealed {
+            staging.require_key_for_notes().boxed().await?;
+        }
         // The transfer may have taken hours, and a stream that no longer fits must take nothing back.
         if may_not_fit && unfinished(&look(self.client, self.target).await?.1).is_some() {
             self.fit(staging).boxed().await?;

@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::rebuild::{self, busy};
 use super::room::{TargetRoom, is_refusal};
 use super::spool::Spool;
-use super::step::{Action, TreeStep};
+use super::step::{Action, TreeStep, relative};
 use super::stream::{Header, Position, Reader, Resumption, bad, encode};
 use super::target::{self, TargetTree, WriteSource};
 use crate::runtime::{self, Instant};
@@ -373,6 +373,19 @@ impl<'a> Staging<'a> {
             }
         }
         if room.bytes < bytes || room.inodes < inodes { self.remove_names().await } else { Ok(()) }
+    }
+
+    /// Fails if the key cannot store the notes of S3 objects, and the stream has one.
+    pub(super) async fn require_key_for_notes(&self) -> Result<(), ClientError> {
+        let mut at = 0;
+        while !target::may_store_notes(self.client)
+            && let Some(batch) = self.batch(&mut at).await?
+        {
+            if let Some(step) = batch.iter().find(|step| matches!(step.action, Action::Note(..))) {
+                return Err(target::notes_need_another_key().at(relative(&step.path)));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a quota will refuse the steps in a target that is equal to `old`.

@@ -42,8 +42,9 @@ use crate::{Client, ClientError, Spot};
 const UPDATES_IN_FLIGHT: usize = 256;
 /// Maximum number of resolved paths that are kept: some tens of MB.
 const KNOWN_MAX: usize = 50_000;
-const NOTES_NEED_A_KEY: &str = "the target's key is confined to a directory or to users, so it cannot store the \
-                                headers and tags of S3 objects: give the mirror a client's key for all files";
+/// A mark of `public-read` that holds nowhere. With the next change of its object, it travels back and
+/// replaces the real one.
+const VOID_MARK: &[u8] = &[0];
 
 /// Where the bytes of a write are.
 #[derive(Default)]
@@ -72,8 +73,8 @@ pub(super) struct TargetTree<'a> {
     top: InodeId,
     progress: &'a Progress,
     pass: Pass,
-    /// A step fails if it cannot store what S3 keeps with an object.
-    needs_notes: bool,
+    /// The directory follows the source of a mirror, and may take over from it.
+    is_mirror: bool,
     records_originals: bool,
     /// Most steps set attributes that an inode has already.
     expects_repeats: bool,
@@ -97,7 +98,7 @@ impl<'a> TargetTree<'a> {
             top,
             progress,
             pass: Pass::Change,
-            needs_notes: false,
+            is_mirror: false,
             records_originals: false,
             expects_repeats: false,
             is_exact: AtomicBool::new(true),
@@ -126,8 +127,10 @@ impl<'a> TargetTree<'a> {
         if let Pass::Survey(linked) = self.pass { linked.into_inner() } else { BTreeMap::new() }
     }
 
-    pub(super) fn needing_notes(self, needs_notes: bool) -> Self {
-        Self { needs_notes, ..self }
+    /// The target of a mirror leaves no note out, and gives each inode the mode of the source. An object that
+    /// it changes loses `public-read`, which the owner cannot see on the other side.
+    pub(super) fn of_mirror(self, is_mirror: bool) -> Self {
+        Self { is_mirror, ..self }
     }
 
     /// Tells the target the ids of the two snapshots. Under a quota of inodes, whatever moves then waits at
@@ -363,10 +366,9 @@ impl<'a> TargetTree<'a> {
                 let set = SetAttr { size: Some(*size), ..SetAttr::default() };
                 client.setattr_at(self.file(path).await?, set, true).await?;
             }
-            // Only a key for all files may change objects.
-            Action::Note(..) if client.key().is_some_and(|key| key.info().is_confined()) => {
-                if self.needs_notes {
-                    return Err(io::Error::new(io::ErrorKind::InvalidInput, NOTES_NEED_A_KEY).into());
+            Action::Note(..) if !may_store_notes(client) => {
+                if self.is_mirror {
+                    return Err(notes_need_another_key());
                 }
                 self.progress.leave_out();
             }
@@ -382,7 +384,10 @@ impl<'a> TargetTree<'a> {
     async fn note(&self, path: &[Name], note: Note, bytes: &Bytes) -> Result<(), ClientError> {
         let Seen { attr, bare, .. } = self.unlocked(path).await?;
         let mut bytes = bytes.clone();
-        if note == PUBLIC && attr.kind == FileKind::File && !bytes.is_empty() {
+        let is_mark = note == PUBLIC && attr.kind == FileKind::File && !bytes.is_empty();
+        if is_mark && self.is_mirror {
+            bytes = Bytes::from_static(VOID_MARK);
+        } else if is_mark {
             let mut is_private = !bare && self.is_private(&attr).await?;
             if let Some(privacy) = self.privacy {
                 is_private |= !privacy.may_publish(path, &bytes).await?;
@@ -406,7 +411,7 @@ impl<'a> TargetTree<'a> {
     /// True if the ACL `private` is in effect, as far as the key can tell. The inode then stays closed: its
     /// old mode would publish it again.
     async fn is_private(&self, attr: &Attr) -> Result<bool, ClientError> {
-        if attr.mode & 0o77 != 0 {
+        if self.is_mirror || attr.mode & 0o77 != 0 {
             return Ok(false);
         }
         let root = self.client.with_cred(Cred::root());
@@ -642,6 +647,17 @@ impl<'a> TargetTree<'a> {
             self.remember(&path[..len], seen);
         }
     }
+}
+
+/// Only a key for all files may change objects.
+pub(super) fn may_store_notes(client: &Client) -> bool {
+    client.key().is_none_or(|key| !key.info().is_confined())
+}
+
+pub(super) fn notes_need_another_key() -> ClientError {
+    let text = "the target's key is confined to a directory or to users, so it cannot store the headers and tags \
+                of S3 objects: give the mirror a client's key for all files";
+    io::Error::new(io::ErrorKind::InvalidInput, text).into()
 }
 
 fn require_dir(seen: &Seen) -> Result<(), ClientError> {

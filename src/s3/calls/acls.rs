@@ -116,7 +116,7 @@ pub(super) async fn set(call: &Call<'_>) -> Result<Response> {
     let acl = Acl::named(call.request.header(head::ACL));
     let (attr, look) = call.subject_look(&[head::PUBLIC]).await?;
     match acl {
-        Acl::Private => close(call, &attr).await?,
+        Acl::Private => return make_private(call, &attr, &look).await,
         Acl::Public => Code::AccessDenied.unless(
             Box::pin(reopen(call, &attr, &look.key, 0)).await?,
             "its mode, or that of a directory above, keeps others out: use chmod before `public-read`",
@@ -133,8 +133,7 @@ pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<R
     let (attr, look) = call.subject_look(&[head::PUBLIC]).await?;
     let wanted = Grants::parse(&document, attr.uid)?;
     if wanted == Grants::default() {
-        close(call, &attr).await?;
-        return set_public(call, &attr, &look, false).await;
+        return make_private(call, &attr, &look).await;
     }
     let shown = Box::pin(grants(call, &attr, &look)).await?;
     if wanted.readers == Readers::Public && shown.readers != Readers::Public {
@@ -154,6 +153,12 @@ pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<R
         return Err(Error::not_offered("this change of an ACL: use chmod or setfacl on a mount"));
     }
     set_public(call, &attr, &look, wanted.readers == Readers::Public).await
+}
+
+/// `public-read` ends first, because the target of a mirror refuses the new mode.
+async fn make_private(call: &Call<'_>, attr: &Attr, look: &Look) -> Result<Response> {
+    let response = set_public(call, attr, look, false).await?;
+    close(call, attr).await.map(|()| response)
 }
 
 /// Begins or ends `public-read`.

@@ -25,7 +25,7 @@ const STAYS_BEHIND: &str = "quotas, storage policies, the trash, snapshots and t
                             versions, object locks";
 /// Nothing tells the new source that an owner has withdrawn one of them on the other side.
 const OWN_SETTINGS: &str =
-    "If the new source has bucket policies or lifecycle rules of its own, they apply now.";
+    "If the new source has bucket policies, public-read or lifecycle rules of its own, they apply now.";
 
 /// The result for people, and as JSON.
 pub(super) struct Report(Vec<String>, Value);
@@ -176,6 +176,9 @@ pub(super) async fn demote(
     };
     lines.push(format!("The snapshot {}@{} keeps the tree as it is now.", end.path, kept.name));
     match &sent {
+        Some(sent) if differences.is_empty() => {
+            lines.push(format!("No file differs from the snapshot {}, which the other side has.", sent.name));
+        }
         Some(sent) => lines.push(format!("These changes since the snapshot {} were never sent:", sent.name)),
         None => lines.push("No round is known to have arrived, so all of it may be unsent.".into()),
     }

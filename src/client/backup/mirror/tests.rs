@@ -16,7 +16,7 @@ use crate::backup::{Progress, Sending};
 use crate::testing::{Fake, Fault};
 use crate::types::mirrors::{MirrorEnd, MirrorRole};
 use crate::types::space::{Account, Limit};
-use crate::types::{FileKind, InodeId, Level, RenameMode};
+use crate::types::{FileKind, InodeId, Level, RenameMode, SetAttr};
 use crate::{Client, ClientError, OpenOptions};
 
 const HOME: &str = "/home";
@@ -284,6 +284,23 @@ async fn a_round_leaves_the_links_outside_its_target_as_they_are() {
     near.client.unlink("/out/kept").await.unwrap();
     far.switch(&near).await.unwrap();
     assert_eq!(near.tree().await, far.tree().await);
+}
+
+#[tokio::test]
+async fn an_outer_link_at_a_full_quota_stops_the_round_but_no_promotion() {
+    let [near, far] = pair().await;
+    near.write("f", noise(90_000, 1)).await.unwrap();
+    let file = near.client.link("/home/f", "/outside").await.unwrap().inode;
+    near.client.setattr_at(file, SetAttr { uid: Some(7), ..SetAttr::default() }, false).await.unwrap();
+    near.client.set_quota(Account::User(7), Limit::new(Some(120_000), None), true).await.unwrap();
+    near.switch(&far).await.unwrap();
+    let before = near.tree().await;
+    let file = far.client.open("/home/f", OpenOptions::writing()).await.unwrap();
+    file.write_at(0, noise(9, 2).into()).await.and(file.close().await).unwrap();
+    assert!(far.round(&near).await.unwrap_err().to_string().contains("raise the quotas of their owners"));
+    assert_eq!(near.tree().await, before);
+    near.promote().await.unwrap();
+    assert_eq!(near.tree().await, before);
 }
 
 #[tokio::test]
