@@ -9,12 +9,14 @@ use super::frozen;
 use super::wire::{again, encoded};
 use crate::namespace::{self, Command, MemoryView, Op, Reply, Txn};
 use crate::types::feed::FeedUpdate;
+use crate::types::mirrors::MirrorStep;
 use crate::types::object_versions::{
     Delete, FindKey, LockChange, LockMode, ObjectKey, ObjectLock, PutVersion, Retention, SeenPath, VersionId,
     VersionListing, VersionsQuery, VersionsUpdate,
 };
 use crate::types::objects::{Body, Expect, Put};
 use crate::types::seals::SealUpdate;
+use crate::types::snapshots::SnapshotUpdate;
 use crate::types::*;
 use crate::wire::message::{KeepAlive, MetaRequest, PeerRequest, Reading, UpdateRequest};
 
@@ -24,6 +26,9 @@ const T0: i64 = 1_700_000_000_000_000_000;
 const SESSION: SessionId = SessionId(1);
 /// The directory that [`newest_story`] seals.
 const BUCKET: InodeId = InodeId(5);
+/// The directories that [`newest_story`] makes ends of mirrors.
+const SOURCE: InodeId = InodeId(6);
+const TARGET: InodeId = InodeId(7);
 
 fn do_all(view: &mut MemoryView, commands: &[Command]) -> Vec<Reply> {
     let mut txn = Txn::new(&*view);
@@ -169,10 +174,26 @@ fn newest_story() -> Vec<Update> {
     ];
     let inline = Publish { inode: InodeId(2), extents, grow_to: None, append: false, mtime: None };
     let mut all = Vec::from_iter(story().into_iter().take(4).map(|(_, update)| update));
-    all.push(make(ROOT_INODE, "bucket", FileKind::Dir, b""));
+    all.extend(["bucket", "source", "target"].map(|dir| make(ROOT_INODE, dir, FileKind::Dir, b"")));
+    // The frozen steps name the target's mirror.
+    for (dir, id) in [(SOURCE, 1), (TARGET, 1 << 100)] {
+        all.push(mirror_step(dir, MirrorStep::SetUp { id, peer: "p".into(), is_target: dir == TARGET }));
+    }
     all.extend([Update::Feed(FeedUpdate::Audit(ROOT_INODE)), Update::PublishInline(inline)]);
     all.extend(versions.map(|update| Update::Versions(Box::new(update))));
     all
+}
+
+fn mirror_step(dir: InodeId, step: MirrorStep) -> Update {
+    Update::Snapshot(Box::new(SnapshotUpdate::Mirror(dir, step)))
+}
+
+/// Each step of a mirror at an end, with an attempt to change the end after each.
+fn mirror_story(dir: InodeId) -> Vec<(Cred, Update)> {
+    let steps = frozen::values("mirrors", "MirrorStep").into_iter().enumerate();
+    let all = steps
+        .flat_map(|(at, step)| [mirror_step(dir, step), make(dir, &at.to_string(), FileKind::File, b"x")]);
+    all.map(|update| (Cred::root(), update)).collect()
 }
 
 /// An update of each variant, and those that fit the newest namespace.
@@ -245,6 +266,9 @@ fn worlds() -> &'static [MemoryView; 3] {
         let replies = do_all(&mut newest, &commands);
         let has_locks = namespace::has_locked_versions(&newest).expect("a view in memory can be read");
         assert!(has_locks && replies.iter().all(Result::is_ok), "{replies:?}");
+        let ends =
+            replies.iter().filter(|reply| matches!(reply, Ok(UpdateReply::Mirror(end)) if end.is_ok()));
+        assert_eq!(ends.count(), 2, "{replies:?}");
         [empty, full, newest]
     })
 }
@@ -350,7 +374,8 @@ pub(super) fn updates(input: &[u8]) {
 pub(super) fn updates_seeds() -> Vec<Vec<u8>> {
     let story = story();
     let windows = story.windows(3).map(<[_]>::to_vec).collect::<Vec<_>>();
-    [encoded([story]), encoded(windows), encoded(further_updates().chunks(3))].concat()
+    let stories = [story, mirror_story(SOURCE), mirror_story(TARGET)];
+    [encoded(stories), encoded(windows), encoded(further_updates().chunks(3))].concat()
 }
 
 /// Records of a damaged or foreign view: reading them may give errors, but must not panic.
