@@ -28,7 +28,7 @@ use crate::wire::status::states::RaftState;
 use crate::wire::status::{
     ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus, StatusError, report_in,
 };
-use crate::wire::{Class, Hello, Role};
+use crate::wire::{Class, Hello, Role, RpcError};
 
 /// Longest wait for one server. Before it answers, that server asks all other servers, with a shorter
 /// timeout.
@@ -109,11 +109,23 @@ pub(super) async fn report<T: serde::de::DeserializeOwned>(
     let ask = async |channel: &Channel| {
         let reply =
             channel.call_patiently(kind::META, request.clone(), Bytes::new(), None, ANSWER_TIMEOUT).await;
-        let reply = reply.map_err(|e| Failure::new(StatusError::no_report(&e)))?;
-        report_in(codec::decode(&reply.meta).map_err(Failure::new)?).map_err(Failure::new)
+        let is_silent = matches!(reply, Err(RpcError::Unreachable { .. } | RpcError::TimedOut { .. }));
+        let report = reply.map_err(|e| Failure::new(StatusError::no_report(&e))).and_then(|reply| {
+            report_in(codec::decode(&reply.meta).map_err(Failure::new)?).map_err(Failure::new)
+        });
+        (report, is_silent)
     };
-    let (json, _) =
-        futures::future::select_ok(channels.iter().map(|(_, channel)| Box::pin(ask(channel)))).await?;
+    let mut answers: FuturesUnordered<_> = channels.iter().map(|(_, channel)| ask(channel)).collect();
+    let mut failure = None;
+    let json = loop {
+        match answers.next().await {
+            Some((Ok(json), _)) => break json,
+            // The reason of a server that answers tells more than the silence of another.
+            Some((Err(_), true)) if failure.is_some() => {}
+            Some((Err(error), _)) => failure = Some(error),
+            None => return Err(failure.unwrap_or_else(|| Failure::usage("give --cluster"))),
+        }
+    };
     // A report does not name the members. All addresses count as such, or each dead one would cost a second.
     let (members, given): (Vec<NodeAddress>, Vec<Channel>) = channels.iter().cloned().unzip();
     crate::net::require_one_cluster(given, members).await.map_err(Failure::new)?;

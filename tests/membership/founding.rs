@@ -116,6 +116,15 @@ async fn clients_and_commands_refuse_addresses_that_lead_to_two_clusters() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_refusal_of_one_server_is_not_hidden_by_the_silence_of_another() {
+    let cluster = Cluster::keyless(1, 1).await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let servers = format!("{},{}", cluster.meta()[0].address, silent.local_addr().unwrap());
+    let complaint = run(&cluster, &format!("locks /missing --cluster {servers}")).unwrap_err();
+    assert!(complaint.contains("no such file"), "{complaint}");
+}
+
 const SET_SITES: &str =
     "cluster sites set --site a=meta-1,data-1 --site b=meta-2,data-2 --tie-breaker meta-3";
 
