@@ -5,6 +5,8 @@
 //! the quotas that the caller may not see, and those of subdirectories that a rename or a link may relieve.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 use super::frozen::FrozenTree;
 use super::origins::OldPaths;
@@ -107,7 +109,8 @@ impl<'a> Forecast<'a> {
             change.grows[at] && max.is_some_and(|max| i128::from(used) + change.net[at] > i128::from(max))
         };
         if exceeds(0, quota.limit.bytes, usage.used) || exceeds(1, quota.limit.inodes, usage.inodes()) {
-            return Err(FsError::Quota.into());
+            let error = ClientError::from(FsError::Quota);
+            return Err(if quota.path.is_empty() { error } else { error.at(OsStr::from_bytes(&quota.path)) });
         }
         Ok(())
     }

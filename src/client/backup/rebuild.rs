@@ -150,7 +150,12 @@ impl Rebuilder {
         };
         // The next round or promotion goes on from here.
         if self.is_sealed {
-            return Err(error);
+            let is_full = error.fs() == Some(FsError::Quota);
+            return Err(if is_full {
+                partial(error, "raise the quota, and try again".into())
+            } else {
+                error
+            });
         }
         // Another attempt would meet the quota again, and what moves would stay in its temporary directory.
         if error.fs() == Some(FsError::Quota) {

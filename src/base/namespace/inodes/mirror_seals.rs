@@ -87,6 +87,16 @@ pub(in crate::namespace) fn admit_writer(
     records.put(MIRROR_SEALS, &seals)
 }
 
+/// True if `session` writes for a mirror, and both directories lie in its end.
+pub(in crate::namespace) fn is_writer_of_both(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    [one, other]: [InodeId; 2],
+) -> Result<bool, ViewError> {
+    let Some(end) = covering(txn, one)? else { return Ok(false) };
+    Ok(is_writer(&txn.records, end, session)? && covering(txn, other)? == Some(end))
+}
+
 pub(in crate::namespace) fn is_writer(
     view: &dyn View,
     dir: InodeId,

@@ -74,7 +74,9 @@ pub(super) fn accounted(
         let (moves, followed) = txn.noting_writes(|txn| sums::Moves::of(txn, &before, &state));
         let moves = moves?;
         let refusal = match author {
-            Author::Waiting(caller, update) if state.has_limits() && !quotas::is_exempt(&before, update) => {
+            Author::Waiting(caller, update)
+                if state.has_limits() && !quotas::is_exempt(txn, &before, caller, update)? =>
+            {
                 quotas::refusal(&txn.records, &moves, caller, update)?
             }
             Author::Checked(caller, _) if state.has_limits() => {

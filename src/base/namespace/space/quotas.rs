@@ -12,6 +12,7 @@ use super::records::{
 use super::sums::{self, Moves};
 use super::{charges, cross_quota_links};
 use crate::namespace::command::Caller;
+use crate::namespace::inodes::mirror_seals;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::read;
 use crate::namespace::txn::{Before, Overlay, Step};
@@ -127,12 +128,27 @@ fn overdraft_after(
     Ok(open.and_then(|open| Some(Overdraft { bytes: open.bytes.checked_sub(bytes)?, ..open })))
 }
 
-/// True for the deletion of an object or a version, which must work at a full quota although it may add a
-/// marker, or the directories of the previous version. A marker that hides nothing needs room, because there
-/// is no end to those.
-pub(super) fn is_exempt(before: &Before, update: &Update) -> bool {
-    let Update::Versions(update) = update else { return false };
-    let (VersionsUpdate::Delete(delete) | VersionsUpdate::WriteOff(delete)) = &**update else { return false };
+/// True for an update that must work at a full quota.
+pub(super) fn is_exempt(
+    txn: &mut Txn<'_>,
+    before: &Before,
+    caller: &Caller<'_>,
+    update: &Update,
+) -> Result<bool, ViewError> {
+    match update {
+        Update::Versions(update) => Ok(is_deletion(before, update)),
+        // A mirror parks what moves at the top of its end, and must get it back into an overfull directory.
+        Update::Rename(rename) => {
+            mirror_seals::is_writer_of_both(txn, caller.session, [rename.from_parent, rename.to_parent])
+        }
+        _ => Ok(false),
+    }
+}
+
+/// True for the deletion of an object or a version, although it may add a marker, or the directories of the
+/// previous version. A marker that hides nothing needs room, because there is no end to those.
+fn is_deletion(before: &Before, update: &VersionsUpdate) -> bool {
+    let (VersionsUpdate::Delete(delete) | VersionsUpdate::WriteOff(delete)) = update else { return false };
     // An object is a name, or the notes of a directory.
     let mut changed = before.records.iter().filter(|(_, old)| old.is_some());
     delete.version.is_some() || changed.any(|(key, _)| matches!(key[0], keys::DENTRY | keys::XATTR))

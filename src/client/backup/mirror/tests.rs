@@ -263,6 +263,35 @@ async fn a_full_target_raises_an_alarm_keeps_nothing_of_the_round_and_recovers()
 }
 
 #[tokio::test]
+async fn renames_travel_into_an_overfull_directory_but_new_bytes_do_not() {
+    for limit in [Limit::new(Some(1000), None), Limit::new(None, Some(1))] {
+        let [near, far] = pair().await;
+        for dir in ["/home/team", "/home/team/dir"] {
+            near.client.mkdir(dir, 0o755).await.unwrap();
+        }
+        for file in ["team/file", "team/dir/inner"] {
+            near.write(file, noise(9000, 1)).await.unwrap();
+        }
+        near.round(&far).await.unwrap();
+        let team = far.client.stat("/home/team").await.unwrap().inode;
+        far.client.set_quota(Account::Dir(team), limit, true).await.unwrap();
+        for name in ["file", "dir"] {
+            let from = format!("/home/team/{name}");
+            near.client.rename(&from, format!("{from}-2"), RenameMode::Replace).await.unwrap();
+        }
+        near.round(&far).await.unwrap();
+        let renamed = near.tree().await;
+        assert_eq!(far.tree().await, renamed);
+        near.client.rename("/home/team/file-2", "/home/team/file-3", RenameMode::Replace).await.unwrap();
+        near.write("team/new", noise(9000, 2)).await.unwrap();
+        let refusal = near.round(&far).await.unwrap_err().to_string();
+        assert!(refusal.contains("/home/team: quota"), "{refusal}");
+        far.promote().await.unwrap();
+        assert_eq!(far.tree().await, renamed);
+    }
+}
+
+#[tokio::test]
 async fn a_round_leaves_the_links_outside_its_target_as_they_are() {
     let [near, far] = pair().await;
     near.client.mkdir("/out", 0o755).await.unwrap();
