@@ -172,5 +172,7 @@ impl Client {
         self.core.reservations.inherit(&inherited.reservations);
         // The cluster may recall claims of the other client. Their writes are published, so they end at once.
         self.core.claims.listen();
+        // The cluster still lists the process and the release of the other client.
+        self.core.connection.has_resumed.notify_one();
     }
 }

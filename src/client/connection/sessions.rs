@@ -303,7 +303,8 @@ impl Connection {
 
     /// True if the cluster may list this client as a lapsed mount, which stops the switch of a mirror.
     fn may_seem_cut_off(&self, last: &Session) -> bool {
-        self.kind == SessionKind::Mount && last.is_introduced.load(Ordering::Relaxed) && !last.surely_lives()
+        let is_known = last.is_inherited || last.is_introduced.load(Ordering::Relaxed);
+        self.kind == SessionKind::Mount && is_known && !last.surely_lives()
     }
 
     /// Resumes such a session, so that a close can make the cluster forget it.

@@ -151,6 +151,8 @@ pub(crate) struct Session {
     confirmed: Mutex<Option<(Instant, Timestamp)>>,
     /// True once the cluster knows who the client is.
     pub(crate) is_introduced: AtomicBool,
+    /// True if another program has had the session, and may have introduced itself in it.
+    pub(crate) is_inherited: bool,
     ending: Mutex<Ending>,
     /// True if the client had an older session.
     renewed: bool,
@@ -180,6 +182,7 @@ impl Session {
             gone: AtomicBool::new(false),
             confirmed: Mutex::default(),
             is_introduced: AtomicBool::new(false),
+            is_inherited: false,
             ending: Mutex::default(),
             renewed: last.is_some(),
             before,
@@ -513,6 +516,7 @@ impl Session {
             handles: Mutex::new(Handles { denied, is_surveyed: true, ..Handles::default() }),
             lockers: Lockers::holding(handed.id, handed.locks),
             renewed: handed.renewed,
+            is_inherited: true,
             ..Self::new(handed.id, handed.ttl, None)
         }
     }
