@@ -244,6 +244,25 @@ for ending in true 'near umount cut'; do
     $ending
     soon lacks 'lapsed.*mount at' near clients
 done
+pohmelfs mount -o separate,session_ttl=3 --log-file "$PWD/cut.log" cut
+cut=$(pohmelfs mount --replace cut | grep -oP 'process \K\d+')
+kill -STOP "$cut"
+soon says 'lapsed.*mount at' near clients
+kill -CONT "$cut"
+near umount cut
+soon lacks 'lapsed.*mount at' near clients
+
+echo 'the mirror of a removed source says so, and ends before that of a new directory with its path'
+near fs mkdir /again
+near mirror setup /again --to "$(at far /first)" >/dev/null
+near mirror run /again --to "$(at far /first)" --once
+rmdir near/again
+fails 'source of this mirror was removed' near mirror run /again --to "$(at far /first)" --once
+near fs mkdir /again
+fails 'source of this mirror was removed' near mirror switch /again --to "$(at far /first)"
+near mirror setup /again --to "$(at far /second)" >/dev/null
+says 'Another mirror with that path goes on' near mirror end /again
+near mirror run /again --to "$(at far /second)" --once
 
 for side in near far; do
     lacks ALARM $side mirror status

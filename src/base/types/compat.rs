@@ -15,10 +15,10 @@ pub fn kind_by_label(label: &str) -> SessionKind {
     if stated.starts_with("mount ") { SessionKind::MountWithoutFlush } else { SessionKind::Program }
 }
 
-/// True if a client that returns from an outage may have its lapsed session forgotten before it has stored
-/// the changes of that session.
-pub(crate) fn forgets_early(client: Option<&ClientInfo>) -> bool {
-    client.is_none_or(|client| ["0.4.", "0.5.", "0.6."].iter().any(|old| client.version.starts_with(old)))
+/// True for a release without mirrors. Its mount may have a lapsed session forgotten before it has stored the
+/// changes of that session. Its gateway serves anonymous readers from a target.
+pub(crate) fn predates_mirrors(client: &ClientInfo) -> bool {
+    ["0.4.", "0.5.", "0.6."].iter().any(|old| client.version.starts_with(old))
 }
 
 /// The key that a server has written before a label, and the label that the client has stated.

@@ -158,7 +158,8 @@ impl MirrorEnd {
     pub fn alarm(&self, now: Timestamp) -> Option<String> {
         let words = match (self.role, &self.trouble) {
             (MirrorRole::Source, _) if self.superseded_by.is_some() => {
-                "the other side was promoted, and changes here no longer reach it: run `pohmelfs mirror demote` here"
+                "the other side was promoted, and changes here no longer reach it: run `pohmelfs mirror demote` \
+                 here, or there if that was only a drill"
             }
             (MirrorRole::Leaving(_), _) => {
                 "it is read-only for a switch or a demotion: if that command has ended, repeat it"
@@ -290,7 +291,9 @@ pub enum MirrorRefusal {
     NotSource,
     #[error("it is no target any more, and takes no rounds: see `pohmelfs mirror status` on both sides")]
     NotTarget,
-    #[error("the other side was promoted: run `pohmelfs mirror demote` here")]
+    #[error(
+        "the other side was promoted: run `pohmelfs mirror demote` here, or there if that was only a drill"
+    )]
     Superseded,
     #[error("another command has changed the mirror meanwhile: try again")]
     Overtaken,
@@ -307,6 +310,6 @@ pub enum MirrorRefusal {
 pub struct Unstored {
     /// Some of the claims and delegations there.
     pub claims: Vec<Claim>,
-    /// Some of the mounts of which the cluster cannot tell, in words.
+    /// Some of the clients that make a switch unsafe, in words.
     pub doubtful: Vec<String>,
 }

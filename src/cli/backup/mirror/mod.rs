@@ -8,6 +8,7 @@ mod other_side;
 mod roles;
 mod run;
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -176,22 +177,39 @@ async fn dispatch(
     report.print(*json)
 }
 
-/// The end at `path`. That of a removed source is found by the path that it had.
-async fn find_end(client: &Client, path: &Path) -> Result<MirrorEnd, ClientError> {
-    let found = client.stat(path).await;
-    if let Ok(dir) = &found
-        && let Some(end) = client.mirror_end(dir.inode).await?
-    {
-        return Ok(end);
-    }
+/// The ends at `path`: those of removed sources that had the path, and then that of the present directory.
+/// Fails if there is none.
+async fn ends_at(client: &Client, path: &Path) -> Result<Vec<FoundEnd>, ClientError> {
     let whole = Path::new("/").join(path);
-    let former = client.mirror_ends().await?.into_iter().find(|end| Path::new(&end.path) == whole);
-    match former {
-        Some(end)
-            if client.getattr(end.dir).await.map_or_else(|e| e.fs().is_some(), |dir| dir.nlink == 0) =>
-        {
-            Ok(end)
-        }
-        _ => found.and_then(|_| Err(ClientError::from(MirrorRefusal::Unknown).at(path))),
+    let mut found = Vec::new();
+    for end in client.mirror_ends().await?.into_iter().filter(|end| Path::new(&end.path) == whole) {
+        let is_removed = match client.getattr(end.dir).await {
+            Err(error) if error.fs().is_none() => return Err(error),
+            dir => dir.map_or(true, |dir| dir.nlink == 0),
+        };
+        found.extend(is_removed.then_some(FoundEnd { end, is_removed }));
     }
+    match client.stat(path).await {
+        Ok(dir) => {
+            found.extend(client.mirror_end(dir.inode).await?.map(|end| FoundEnd { end, is_removed: false }));
+        }
+        Err(error) if found.is_empty() || error.fs().is_none() => return Err(error),
+        Err(_) => {}
+    }
+    if found.is_empty() { Err(ClientError::from(MirrorRefusal::Unknown).at(path)) } else { Ok(found) }
+}
+
+struct FoundEnd {
+    end: MirrorEnd,
+    is_removed: bool,
+}
+
+/// The end of the present directory at `path`.
+async fn find_end(client: &Client, path: &Path) -> Result<MirrorEnd, ClientError> {
+    let present = ends_at(client, path).await?.into_iter().find(|found| !found.is_removed);
+    present.map(|found| found.end).ok_or_else(|| {
+        let words =
+            "the source of this mirror was removed: run `pohmelfs mirror end`, and set up another one";
+        ClientError::from(io::Error::new(io::ErrorKind::InvalidInput, words)).at(path)
+    })
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::locks::{Locks, Turn};
 use super::other_side::OtherSide;
-use super::{SwitchArgs, find_end};
+use super::{SwitchArgs, ends_at, find_end};
 use crate::cli::backup::common::{showing, warn_of_versions};
 use crate::cli::backup::trees::{json_of, line_of};
 use crate::cli::{Failure, Global, text};
@@ -127,6 +127,7 @@ pub(super) async fn promote(client: &Client, path: &Path) -> Result<Report, Fail
         format!("promoted: {} is writable, and {state} {}, {age} s ago.", end.path, moment(at)),
         "The old source stays writable if it lives: stop its users, and run `pohmelfs mirror demote` there."
             .into(),
+        "If this is only a drill, demote this side instead.".into(),
         format!("These have not travelled: {STAYS_BEHIND}."),
         OWN_SETTINGS.into(),
     ];
@@ -158,7 +159,7 @@ pub(super) async fn demote(
     let (unsent, doubtful) = client.demote_mirror(before.dir).await.map_err(at_path)?;
     if !doubtful.is_empty() {
         text::complain(&format!(
-            "the side is demoted without the changes that these mounts have not stored: {}",
+            "the side is demoted without what its mounts have not stored, and in spite of these clients: {}",
             doubtful.join("; ")
         ));
     }
@@ -191,7 +192,7 @@ pub(super) async fn demote(
 
 pub(super) async fn status(client: &Client, path: Option<&Path>) -> Result<Report, Failure> {
     let ends = match path {
-        Some(path) => vec![find_end(client, path).await?],
+        Some(path) => ends_at(client, path).await?.into_iter().map(|found| found.end).collect(),
         None => client.mirror_ends().await?,
     };
     let now = runtime::wall_clock();
@@ -213,11 +214,20 @@ pub(super) async fn status(client: &Client, path: Option<&Path>) -> Result<Repor
 }
 
 pub(super) async fn end(client: &Client, path: &Path) -> Result<Report, Failure> {
-    let dir = find_end(client, path).await?.dir;
-    let end = client.end_mirror(dir, path).await.map_err(|error| error.at(path))?;
+    // The mirror of a removed source comes first, because it protects nothing.
+    let found = ends_at(client, path).await?;
+    let end = client.end_mirror(found[0].end.dir, path).await.map_err(|error| error.at(path))?;
     let shown = text::shown(path.as_os_str().as_bytes());
-    let mut lines =
-        vec![format!("{shown} is no side of a mirror any more. End the other side too: {}", end.peer)];
+    let mut lines = vec![
+        match found.len() {
+            1 => format!("{shown} is no side of a mirror any more."),
+            _ => format!("The mirror of a removed {shown} has ended. Another mirror with that path goes on."),
+        },
+        format!(
+            "At the set-up, the other side was {}. End it too, unless it is in another mirror now.",
+            end.peer
+        ),
+    ];
     if end.role != MirrorRole::Source {
         lines.push("No round was complete, so the directory may have any part of the source.".into());
     }

@@ -100,7 +100,7 @@ impl Mirror<'_> {
     /// Sends all that has returned on any mount before this call. Returns the id of that round.
     async fn whole_round(&mut self, progress: &Progress) -> Result<u128, ClientError> {
         let RoundReport { end, lack, silent, .. } = Box::pin(self.send_round(u32::MAX, progress)).await?;
-        require_none(&silent)?;
+        require_none(&unflushed(&silent))?;
         match lack {
             Some(lack) => Err(refusal(lack)),
             None => Ok(end.complete_id.ok_or(MirrorRefusal::Overtaken)?),
@@ -108,13 +108,17 @@ impl Mirror<'_> {
     }
 }
 
-fn require_none(mounts: &[String]) -> Result<(), ClientError> {
-    if mounts.is_empty() {
+fn unflushed(mounts: &[String]) -> Vec<String> {
+    mounts.iter().map(|mount| format!("{mount} has not flushed")).collect()
+}
+
+fn require_none(doubts: &[String]) -> Result<(), ClientError> {
+    if doubts.is_empty() {
         return Ok(());
     }
     Err(refusal(format!(
-        "a switch could lose the changes of mounts that have not flushed (see `pohmelfs clients`): {}",
-        mounts.join("; ")
+        "a switch is not safe beside these clients (see `pohmelfs clients`): {}",
+        doubts.join("; ")
     )))
 }
 
@@ -126,7 +130,7 @@ fn stays_sealed(error: ClientError) -> ClientError {
 
 impl Client {
     /// Makes a source a target, unless it is one. Returns what it has never sent, as long as no round has
-    /// arrived, and the mounts that may have changes that it has never stored.
+    /// arrived, and the clients that would have prevented a switch.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn demote_mirror(&self, dir: InodeId) -> Result<(Option<Unsent>, Vec<String>), ClientError> {
@@ -136,7 +140,7 @@ impl Client {
             self.mirror_step(dir, MirrorStep::Retire).await?;
             doubtful = self.recall_all_in(dir).await?;
             let silent = self.flush_mounts(Some(dir)).await?;
-            doubtful.extend(silent.iter().cloned());
+            doubtful.extend(unflushed(&silent));
             end = self.mirror_step(dir, MirrorStep::Demote(new_round("unsent-", silent))).await?;
         }
         let Some(last) = end.complete().filter(|round| round.is_kept) else { return Ok((None, doubtful)) };

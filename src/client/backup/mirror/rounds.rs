@@ -187,7 +187,8 @@ fn require_source_and_target(ours: &MirrorEnd, theirs: &MirrorEnd) -> Result<(),
         Err(MirrorRefusal::Superseded.into())
     } else if theirs.role != MirrorRole::Target {
         Err(refusal(
-            "the other side is the old source, and takes no rounds: run `pohmelfs mirror demote` there",
+            "the other side is the old source, and takes no rounds: run `pohmelfs mirror demote` there, or \
+             here if the promotion was only a drill",
         ))
     } else if !theirs.rounds.is_empty() && ours.common(theirs).is_none() {
         Err(refusal(

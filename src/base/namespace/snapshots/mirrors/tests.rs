@@ -471,15 +471,19 @@ fn a_source_into_which_another_end_has_moved_is_not_sealed() {
     }
 }
 
-/// A switch would lose what such a mount has not stored. With keys, its label begins with its key.
+/// A switch would lose what such a mount has not stored, and such a gateway would publish the new target.
+/// With keys, a label begins with its key.
 #[test]
-fn a_mount_is_doubtful_if_it_has_lapsed_or_is_too_old_to_tell() {
+fn a_lapsed_mount_and_any_old_client_are_doubtful() {
     for (label, version, has_lapsed, is_doubtful) in [
         ("mount at /m on a", "0.7.0", true, true),
         ("key 7: mount at /m on a", "0.7.0", true, true),
         ("mount at /m on a", "0.7.0", false, false),
         ("mount at /m on a", "0.6.0", false, true),
         ("backup", "0.6.0", true, false),
+        ("pohmelfs s3 17 on a", "0.6.0", false, true),
+        ("key 7: pohmelfs 17 on a", "0.5.0", false, true),
+        ("pohmelfs s3 17 on a", "0.7.0", false, false),
     ] {
         let (mut bench, [_, end, ..]) = tree(false);
         let opened = bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: label.into() }));
