@@ -47,6 +47,12 @@ def keys_in(dump: Path) -> Iterator[bytes]:
                 at += 8 + key_size + value_size
 
 
+def prefixes_of_lapsed(keys: Sequence[bytes]) -> tuple[bytes, ...]:
+    """The records that lapsed sessions keep for 24 real hours, even after an eviction."""
+    sessions = [key.removeprefix(LAPSED) for key in keys if key.startswith(LAPSED)]
+    return (LAPSED, ENDED_DELEGATION, *(REPLY + session for session in sessions))
+
+
 Source = Callable[[], Iterator[tuple[str, float]]]
 """Gives values for a sample. Those with the same name are added up."""
 
@@ -95,8 +101,7 @@ class Gauges:
         dump = self.cluster.state / "metadata.dump"
         self.cluster.insist("dump", dump)
         keys = list(keys_in(dump))
-        sessions = [key.removeprefix(LAPSED) for key in keys if key.startswith(LAPSED)]
-        of_lapsed = (LAPSED, ENDED_DELEGATION, *(REPLY + session for session in sessions))
+        of_lapsed = prefixes_of_lapsed(keys)
         for key in keys:
             if key.startswith(GROUP):
                 yield f"groups/class {key[1]:02x}", 1

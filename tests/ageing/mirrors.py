@@ -13,7 +13,7 @@ from pykit.processes import Process, Word
 from pykit.waiting import eventually
 
 from . import database, trees
-from .gauges import keys_in
+from .gauges import keys_in, prefixes_of_lapsed
 from .shape import SETTINGS
 from .timeline import DAY, Timeline
 from .verdict import FAR_RECORDS
@@ -64,7 +64,10 @@ class Mirrors:
             yield f"lag{end['path']}", end["lag_secs"]
         dump = self.far.state / "metadata.dump"
         self.far.insist("dump", dump)
-        yield FAR_RECORDS, sum(not key.startswith(CLONE_COUNT) for key in keys_in(dump))
+        keys = [key for key in keys_in(dump) if not key.startswith(CLONE_COUNT)]
+        of_lapsed = prefixes_of_lapsed(keys)
+        for key in keys:
+            yield "lapsed/far cluster" if key.startswith(of_lapsed) else FAR_RECORDS, 1
         for path, size in sizes_below(self.far.state / "data-1"):
             if "/blocks/" in path:
                 yield "blocks/far cluster", size
