@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::answers::LOOK_PERIOD;
 use super::{Inotify, Interceptor};
 use crate::fs::caller::SystemCall;
-use crate::fs::kernel::MoveAttempt;
+use crate::fs::kernel::{Arrival, MoveAttempt};
 use crate::fuse::{Answer, Errno, Inside, Interrupt, Op, Request};
 use crate::runtime;
 
@@ -48,23 +48,25 @@ impl Interceptor<'_> {
         let thread = request.caller.pid;
         let dir = request.inode;
         let is_lookup = matches!(request.op, Op::Lookup { .. });
-        let has_move = |wanted| {
-            is_lookup
-                && kernel.is_moving(|lookup, attempt| {
-                    (lookup.thread, lookup.node, attempt) == (thread, dir, wanted)
-                })
-        };
+        // The kernel repeats the whole path. Its earlier steps are the best place to wait, because the last
+        // one holds a lock that the echo may need.
+        let is_crossed =
+            |lookup: Arrival, attempt| (lookup.thread, attempt) == (thread, MoveAttempt::Crossed);
         // A rename holds the locks itself.
         let can_move = |call: SystemCall| !call.is_of_worker && !RENAMES.contains(&call.number);
-        if has_move(MoveAttempt::Crossed)
+        if is_lookup
+            && kernel.is_moving(is_crossed)
             && Box::pin(SystemCall::of(thread)).await.is_some_and(can_move)
             && self.echo_returns(MOVE_MAX / 2).await
         {
-            kernel.mark_moves(thread, dir, MoveAttempt::Excused);
+            kernel.mark_moves(is_crossed, MoveAttempt::Excused);
         }
         let answer = self.next.serve(request, interrupt).await;
-        if has_move(MoveAttempt::Free) && !self.echo_returns(CALL_MAX).await {
-            kernel.mark_moves(thread, dir, MoveAttempt::Crossed);
+        let is_free = |lookup: Arrival, attempt| {
+            (lookup.thread, lookup.node, attempt) == (thread, dir, MoveAttempt::Free)
+        };
+        if is_lookup && kernel.is_moving(is_free) && !self.echo_returns(CALL_MAX).await {
+            kernel.mark_moves(is_free, MoveAttempt::Crossed);
         }
         answer
     }

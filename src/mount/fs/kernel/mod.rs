@@ -390,12 +390,11 @@ impl KernelCache {
         self.state.write().nodes.open_moves().any(|(lookup, attempt)| is_wanted(lookup, *attempt))
     }
 
-    /// Marks the open moves of `thread` into `dir`.
-    pub(super) fn mark_moves(&self, thread: u32, dir: u64, mark: MoveAttempt) {
+    /// Marks the open moves that are wanted.
+    pub(super) fn mark_moves(&self, is_wanted: impl Fn(Arrival, MoveAttempt) -> bool, mark: MoveAttempt) {
         let mut state = self.state.write();
-        let own =
-            state.nodes.open_moves().filter(|(lookup, _)| (lookup.thread, lookup.node) == (thread, dir));
-        own.for_each(|(_, attempt)| *attempt = mark);
+        let wanted = state.nodes.open_moves().filter(|(lookup, attempt)| is_wanted(*lookup, **attempt));
+        wanted.for_each(|(_, attempt)| *attempt = mark);
     }
 
     /// See [`Nodes::is_at`].
