@@ -136,9 +136,8 @@ fn a_refused_open_truncates_nothing(a: &Mount) {
 }
 
 fn a_log_that_is_emptied_elsewhere_stays_below_its_limit(a: &Mount, b: &Mount) {
-    // The limit is 2,048 bytes.
-    let script =
-        r#"ulimit -f 4; exec >>"$0"; for _ in 1 2 3 4 5 6; do printf %900s || exit 1; : >"$1"; done"#;
+    // The limit is 2,048 bytes. It has room for some appends, because these can overtake a correction.
+    let script = r#"ulimit -f 4; exec >>"$0"; for _ in $(seq 60); do printf %90s || exit 1; : >"$1"; done"#;
     assert!(
         Command::new("sh")
             .args(["-c", script])

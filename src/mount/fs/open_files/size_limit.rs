@@ -1,7 +1,8 @@
 //! Corrects the kernel's size of a file for a program that appends under a limit on file sizes (`ulimit -f`).
 //!
 //! When an append lands below the kernel's offset, a thread of the mount makes the kernel ask for the size.
-//! That thread waits for the lock of the inode, which the append holds: so it runs before the next append.
+//! That thread waits for the lock of the inode, which the append holds. It usually runs before the next
+//! append, but the kernel lets a running writer take the lock ahead of one that has waited only briefly.
 //!
 //! Holds: at most one such thread exists, and none for programs without a limit.
 
