@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output};
@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
+use pohmelfs_kit::cluster::{Turn, free_ports};
 use serde_json::Value;
 
 /// Longest wait for any step: several times as long as a slow machine needs.
@@ -140,11 +141,8 @@ impl Project {
             tell("making the image");
             done(script.to_str().unwrap(), &["--program", program, &image]);
         }
-        // All ports are held at the same time, so that they differ, and are released before the containers
-        // take them.
-        let held = [(); 2].map(|()| NODES.map(|node| (node, TcpListener::bind("127.0.0.1:0").unwrap())));
         let [ports, client_ports] =
-            held.map(|all| all.map(|(node, held)| (node, held.local_addr().unwrap().port())).into());
+            [(); 2].map(|()| NODES.into_iter().zip(free_ports(NODES.len())).collect());
         let project = Self { compose, name, image, own_image, ports, client_ports };
         tell("bringing it up");
         project.compose(&["up", "-d"]);
@@ -295,8 +293,9 @@ struct Progress {
     failures: Vec<String>,
 }
 
-#[test]
-fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
+#[tokio::test]
+async fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
+    let _turn = Turn::take().await;
     let compose = match compose_command() {
         Ok(compose) => compose,
         Err(why) => {

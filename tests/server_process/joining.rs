@@ -60,6 +60,8 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
     // With rare heartbeats, the data server learns of the new voter only after the retirement is ordered.
     let second = folder.start(&format!("{} --set data.timers.heartbeat_ms=1000", steps[0]));
     folder.wait_until(|| is_ready(new + 50));
+    // The data server can be ready before the new metadata server listens.
+    folder.wait_until(|| std::net::TcpStream::connect(at(new)).is_ok());
     for step in &steps[1..] {
         folder.done(&admin(&format!("{step} --timeout 120")));
     }
