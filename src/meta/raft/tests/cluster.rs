@@ -108,6 +108,14 @@ impl Cluster {
         node.runtime.shutdown_background();
     }
 
+    /// Removes the directory of a killed node, whose threads may still be making files.
+    pub(super) async fn wipe(&self, id: u64) {
+        let dir = self.dir(id);
+        let lock = std::fs::File::open(dir.join("log/lock")).unwrap();
+        until("the killed node to release its log", || lock.try_lock().ok()).await;
+        until("the directory to be removed", || std::fs::remove_dir_all(&dir).ok()).await;
+    }
+
     pub(super) fn with<T>(&self, id: u64, f: impl FnOnce(&Node) -> T) -> T {
         f(&self.nodes.lock()[&id])
     }

@@ -148,7 +148,7 @@ async fn a_wiped_server_gives_no_vote_before_it_has_caught_up_by_snapshot() {
     };
     cluster.kill(wiped);
     cluster.kill(other);
-    std::fs::remove_dir_all(cluster.dir(wiped)).unwrap();
+    cluster.wipe(wiped).await;
     cluster.start(wiped).await;
     // The leader alone is no majority, and the wiped node must not complete one. Otherwise these two could
     // commit without `other`, which may be the only node that remembers the promises of the wiped node.
@@ -185,7 +185,7 @@ async fn a_server_that_joins_gives_no_vote() {
     for id in 1..=3 {
         cluster.kill(id);
     }
-    std::fs::remove_dir_all(cluster.dir(1)).unwrap();
+    cluster.wipe(1).await;
     // With these long election timeouts, no node becomes leader. So the wiped node cannot catch up.
     cluster.configure = patient;
     for id in 1..=3 {
@@ -214,7 +214,7 @@ async fn a_wiped_leader_comes_back_as_a_follower() {
     }
     let leader = cluster.leader().await;
     cluster.kill(leader);
-    std::fs::remove_dir_all(cluster.dir(leader)).unwrap();
+    cluster.wipe(leader).await;
     cluster.start(leader).await;
     until("the wiped one to take part again", || {
         let state = cluster.consensus(leader).status().state;
