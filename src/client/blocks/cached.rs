@@ -141,7 +141,7 @@ impl Transfers {
             let _home = self.connection.home.enter();
             let task = runtime::spawn("client-read-ahead", async move {
                 let _turn = turns.acquire().await;
-                fetching.await
+                fetching.await.map(detached)
             });
             let bytes = task.map(|ended| ended.unwrap_or_else(|| Err(Unread::default()))).boxed().shared();
             Some(Fetch { range, bytes, driver })
@@ -307,6 +307,12 @@ impl Transfers {
             task.detach();
         }
     }
+}
+
+/// `bytes` in memory of about their length, which is what the read-ahead budget counts. A short reply is a
+/// slice of its connection's read buffer, and would keep all of that alive.
+fn detached(bytes: Bytes) -> Bytes {
+    if bytes.len() < SECTOR_LEN as usize { Bytes::copy_from_slice(&bytes) } else { bytes }
 }
 
 /// Joins the parts that lie near each other in a block, in the order of their first use. `waste_max` says

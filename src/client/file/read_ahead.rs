@@ -173,3 +173,38 @@ fn end_of_blocks(pieces: &[ReadPiece], end: u64) -> u64 {
     let last = pieces.iter().rfind(|piece| block(piece).is_some_and(|id| begun.contains(&id)));
     last.map_or(end, |piece| piece.end().max(end))
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::OpenOptions;
+    use crate::testing::Fake;
+    use crate::types::{Cred, SECTOR_LEN};
+
+    #[tokio::test]
+    async fn a_short_fetch_keeps_no_more_memory_than_the_budget_counts() {
+        let fake = Fake::start(1, 3).await;
+        let writer = fake.client().await;
+        let written = writer.open("/f", OpenOptions::writing()).await.unwrap();
+        written.write_at(0, Bytes::from(vec![7; 1 << 20])).await.unwrap();
+        written.flush().await.unwrap();
+        let client = fake.client().await;
+        let file = client.open("/f", OpenOptions::reading()).await.unwrap();
+        let page = file.core().plan_page(&Cred::root(), file.inode(), 0, 1 << 20).await.unwrap();
+        let (block, _) = page.pieces[0].part().unwrap();
+
+        let transfers = &file.core().transfers;
+        let manner = Manner::once(Urgency::Ahead);
+        for len in [1, 2 * PAGE_LEN, SECTOR_LEN - 1] {
+            let parts = [(block, 0..len)];
+            let held = transfers.fetch_ahead(&parts, manner, &Semaphore::new(1).into());
+            assert_eq!(held.concat().len(), 1);
+            let found = transfers.gather(&parts, manner).remove(0).bytes().await.unwrap().remove(0);
+            drop(held);
+            let memory = found.try_into_mut().expect("nothing else lies in its memory");
+            assert_eq!((memory.capacity(), &*memory), (len as usize, &*vec![7; len as usize]));
+        }
+    }
+}
