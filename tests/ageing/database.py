@@ -22,8 +22,6 @@ SETTINGS = (
     "--min_wal_size=32MB",
     "--max_wal_size=48MB",
 )
-SMALL_SEGMENTS = "--wal-segsize=1"
-"""The mount's memory rises and falls with each segment. One of 16 MiB lasts up to a quarter of the run."""
 
 
 class Database:
@@ -38,7 +36,7 @@ class Database:
         (mount.path / DIRECTORY).mkdir()
         PLACE.mkdir()
         self._bind(mount)
-        self.postgres.create(SMALL_SEGMENTS)
+        self.postgres.create()
 
     def begin_load(self) -> None:
         self.postgres.write()

@@ -51,9 +51,8 @@ class Postgres(Load):
     def directory(self) -> Path:
         return self.mount / self.name
 
-    def create(self, *options: str) -> None:
-        """The options are those of initdb."""
-        initialise(self.directory(), *options)
+    def create(self) -> None:
+        initialise(self.directory())
         self._serve()
         run("pgbench", "--initialize", f"--scale={self.scale}")
         query("create extension amcheck")
