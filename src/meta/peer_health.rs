@@ -32,6 +32,8 @@ const PERIOD_TIGHT: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_millis(500);
 /// After this time without a new answer, the last one no longer counts.
 const FRESH: Duration = Duration::from_secs(5);
+/// Time between two hand-overs for lack of room, in case they fail.
+const HAND_OVER_REST: Duration = Duration::from_secs(10);
 /// A clock is reported if it is off by more than this. Clocks that are set over the network differ by
 /// milliseconds. At a second or more, programs that compare the times of files begin to notice.
 const CLOCK_SLACK: i64 = Timestamp::NANOS;
@@ -303,6 +305,8 @@ impl PeerHealth {
                 );
             }
         }
+        let refuses = |node: &NodeId| if *node == self.own.node { are_full } else { self.says_full(*node) };
+        consensus.set_refusing_voters(consensus.members().voters.iter().copied().filter(refuses).collect());
         if let Some((_, _, reserve)) = disks.rooms().find(|(node, ..)| *node == self.own.node) {
             consensus.share_disk(reserve);
         }
@@ -379,6 +383,22 @@ pub(super) async fn run(health: Arc<PeerHealth>, consensus: Consensus, peers: Ar
         let Some(()) = stop.until(runtime::sleep(pause)).await else {
             return;
         };
+    }
+}
+
+/// While this server leads and refuses updates for lack of room, looks for a successor that would not. Runs
+/// until the future is dropped.
+pub(super) async fn seek_room(health: Arc<PeerHealth>, consensus: Consensus) {
+    loop {
+        runtime::sleep(PERIOD).await;
+        if !health.is_full() || consensus.leader().is_none_or(|leader| leader.node != health.own.node) {
+            continue;
+        }
+        let full: BTreeSet<NodeId> = health.disks(&consensus).full(true).collect();
+        let with_room = &consensus.members().voters - &full;
+        if consensus.pass_lead_towards_room(&with_room).await {
+            runtime::sleep(HAND_OVER_REST).await;
+        }
     }
 }
 

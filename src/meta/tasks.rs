@@ -50,6 +50,7 @@ pub(super) fn start_tasks(
     let peer_health = service.peer_health.clone();
     let consensus = service.consensus.clone();
     let peers = service.peers.clone();
+    tasks.spawn_until_stop("seek-room", peer_health::seek_room(peer_health.clone(), consensus.clone()));
     tasks.spawn("peer-health", peer_health::run(peer_health, consensus, peers, tasks.stopping()));
     if let Some(key) = service.peers.key() {
         let trustee = service.trustee.clone();

@@ -203,6 +203,8 @@ struct Shared {
     /// Set while this node leads a cluster with sites.
     acknowledgements: Mutex<Option<acknowledgements::Acknowledgements>>,
     fitter_site: Mutex<FitterSite>,
+    /// The voters that would refuse updates for lack of room if they led.
+    refusing_voters: Mutex<BTreeSet<NodeId>>,
     /// When this node last gave up the lead because its side of a cut could not commit.
     yielded_at: Mutex<Option<Instant>>,
     restart_delay: RestartDelay,

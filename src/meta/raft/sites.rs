@@ -77,6 +77,12 @@ impl Consensus {
         Ok(())
     }
 
+    /// On the leader: true if `node` has on its disk all that is applied here.
+    pub(super) fn has_all_applied(&self, node: NodeId) -> bool {
+        let index = self.applied();
+        self.raft().is_ok_and(|raft| matched(&raft.metrics().borrow_watched(), node.0) >= index)
+    }
+
     /// True if the cluster has sites, or if the state does not tell.
     pub(crate) fn may_have_sites(&self) -> bool {
         !matches!(self.shared.members.sites().current(), Ok(None))

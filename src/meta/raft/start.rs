@@ -125,6 +125,7 @@ impl Consensus {
             heard: Heard::default(),
             acknowledgements: Mutex::default(),
             fitter_site: Mutex::default(),
+            refusing_voters: Mutex::default(),
             yielded_at: Mutex::default(),
             restart_delay,
             state_hashes: StateHashes::default(),

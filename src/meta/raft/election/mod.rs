@@ -15,6 +15,7 @@
 //! | A leader without a majority stops its heartbeats. | `check_quorum` |
 //! | So does a leader whose entries do not arrive. | `commit_stall` |
 //! | A leader hands over on request, and when its own disk hangs. | `transfer`, `disk_stall` |
+//! | So does a leader that reaches no majority with room, if another voter does. | `room_lead` |
 //! | With two sites, the lead moves to the right one, and the tie-breaker campaigns last. | `site_lead` |
 //!
 //! Not here: a node with an empty disk (`join`) or another history (`divergence`) gives or gets no vote.
@@ -25,6 +26,7 @@ mod disk_stall;
 mod early_campaign;
 pub(super) mod leader_lease;
 pub(super) mod restart_delay;
+mod room_lead;
 pub(super) mod site_lead;
 pub(super) mod tolerance;
 mod transfer;

@@ -90,7 +90,7 @@ impl Consensus {
     }
 
     /// The sites, with the fitter one as the preferred one.
-    fn sites_by_fitness(&self) -> Option<Arc<Sites>> {
+    pub(super) fn sites_by_fitness(&self) -> Option<Arc<Sites>> {
         let sites = self.sites()?;
         let Some(fitter) = self.fitter_site() else { return Some(sites) };
         Some(Arc::new(Sites { preferred: Some(fitter), ..(*sites).clone() }))
@@ -230,6 +230,10 @@ impl Consensus {
         let own = lead_rank(Some(sites), self.node());
         let mut fit: Vec<NodeId> = members.voters.iter().copied().collect();
         fit.retain(|node| lead_rank(Some(sites), *node) < own && self.keeps_up(*node));
+        // The tie-breaker passes the lead on in any case, because a site that is ahead must get it.
+        if !sites.is_tie_breaker(self.node()) && !self.would_refuse_updates(self.node()) {
+            fit.retain(|node| !self.would_refuse_updates(*node));
+        }
         fit.sort_by_key(|node| (lead_rank(Some(sites), *node), Some(*node) == tried));
         let mut among = members.voters.clone();
         if self.leading_site_lags(sites) {
@@ -257,7 +261,7 @@ impl Consensus {
     }
 
     /// Asks `node` for [`Consensus::reaches_majority`]. After a no it pauses, which limits the questions.
-    async fn finds_majority(&self, node: NodeId, among: &BTreeSet<NodeId>) -> bool {
+    pub(super) async fn finds_majority(&self, node: NodeId, among: &BTreeSet<NodeId>) -> bool {
         let Some(address) = self.address(node) else { return false };
         let channel = self.shared.network.control_channel(node, &address);
         let span = self.timers().election_max;

@@ -159,7 +159,7 @@ impl Trial {
     /// The running writers of a room must go on. New clients there must write under each policy, and read
     /// all that was acknowledged.
     #[track_caller]
-    fn demand_service(&mut self, reason: &str) {
+    pub fn demand_service(&mut self, reason: &str) {
         let world = &mut self.world;
         let since = world.at;
         let what = format!("writes with {:?}, although {reason}", self.faults);

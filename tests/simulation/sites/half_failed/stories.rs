@@ -144,6 +144,29 @@ fn a_full_room_refuses_writes_until_it_loses_a_cut() {
 }
 
 #[test]
+fn a_full_leader_without_a_route_to_the_tie_breaker_hands_over() {
+    let faults = [NoRouteToTieBreaker(A), MetaDisk(0, NearlyFull)];
+    assert_goes_on(Shape::THREE, &faults);
+}
+
+#[test]
+#[ignore = "variant of a_full_leader_without_a_route_to_the_tie_breaker_hands_over"]
+fn a_full_leader_that_loses_a_route_later_hands_over() {
+    assert_goes_on(Shape::THREE, &[MetaDisk(0, NearlyFull), NoRouteToTieBreaker(A)]);
+}
+
+#[test]
+#[ignore = "variant of a_full_leader_without_a_route_to_the_tie_breaker_hands_over"]
+fn without_sites_a_full_leader_that_misses_a_voter_hands_over() {
+    let mut trial = trial(PLAIN);
+    let leader = trial.world.leader;
+    trial.suffer(NoRoute(leader, (leader + 1) % 3));
+    trial.suffer(MetaDisk(leader, NearlyFull));
+    trial.demand_service("two voters have room, and reach each other");
+    assert_ne!(trial.world.leader, leader);
+}
+
+#[test]
 fn a_room_without_a_route_to_the_tie_breaker_needs_the_other_room() {
     assert_tells_apart(Shape::THREE, NoRouteToTieBreaker(B), Room(A), Room(B));
 }
