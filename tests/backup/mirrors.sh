@@ -177,8 +177,10 @@ is "$(sed 's|^|far/home/made/|' created | xargs cat)" "$(cat created)"
 soon same
 says 'nothing was changed' near mirror switch /home --to "$home"
 soon grep 'is the target: waiting' second.said
+says "mirror $second on" near clients
 kill $second
 wait $second || true
+lacks "mirror $second on" near clients
 echo switched >far/home/switched
 soon brings back
 

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use tokio::sync::OnceCell;
+
 use crate::cli::connect::connect_as;
 use crate::cli::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -22,17 +24,37 @@ pub(super) enum Turn {
     Round = 1,
 }
 
-pub(super) struct Locks {
-    client: Client,
+/// The session of the locks. It begins at its first use, and outlives work that a signal interrupts, so that
+/// it is closed then too.
+pub(super) struct LockSession<'a> {
+    global: &'a Global,
+    client: OnceCell<Client>,
+}
+
+impl<'a> LockSession<'a> {
+    pub(super) fn new(global: &'a Global) -> Self {
+        Self { global, client: OnceCell::new() }
+    }
+
+    pub(super) async fn locks_of(&self, dir: InodeId) -> Result<Locks<'_>, Failure> {
+        let options = ClientOptions { session_ttl: TTL, ..ClientOptions::default() };
+        let connect = || connect_as(self.global, "mirror", options);
+        Ok(Locks { client: self.client.get_or_try_init(connect).await?, dir })
+    }
+
+    pub(super) async fn close(self) {
+        if let Some(client) = self.client.into_inner() {
+            client.close().await;
+        }
+    }
+}
+
+pub(super) struct Locks<'a> {
+    client: &'a Client,
     dir: InodeId,
 }
 
-impl Locks {
-    pub(super) async fn connect(global: &Global, dir: InodeId) -> Result<Self, Failure> {
-        let options = ClientOptions { session_ttl: TTL, ..ClientOptions::default() };
-        Ok(Self { client: connect_as(global, "mirror", options).await?, dir })
-    }
-
+impl Locks<'_> {
     fn lock(&self, turn: Turn, wait: bool) -> Lock {
         let at = FIRST_OFFSET + turn as u64;
         let owner = LockOwner { kind: LockKind::Posix, id: turn as u64 };
@@ -58,9 +80,5 @@ impl Locks {
             Box::pin(self.client.release_owner(self.dir, owner)).await?;
         }
         Ok(())
-    }
-
-    pub(super) async fn close(self) {
-        self.client.close().await;
     }
 }

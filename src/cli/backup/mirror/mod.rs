@@ -14,6 +14,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+use self::locks::LockSession;
 use self::other_side::OtherSide;
 use self::run::RunArgs;
 use super::nightly::{Address, RemoteFlags};
@@ -150,7 +151,9 @@ pub(in crate::cli) async fn run(global: &Global, args: &MirrorArgs) -> Result<Ex
         _ => None,
     };
     let client = connect_as(global, "mirror", ClientOptions::default()).await?;
-    let done = unless_interrupted(Box::pin(dispatch(global, &client, other.as_ref(), args))).await;
+    let session = LockSession::new(global);
+    let done = unless_interrupted(Box::pin(dispatch(&session, &client, other.as_ref(), args))).await;
+    session.close().await;
     if let Some(other) = other {
         other.close().await;
     }
@@ -159,16 +162,16 @@ pub(in crate::cli) async fn run(global: &Global, args: &MirrorArgs) -> Result<Ex
 }
 
 async fn dispatch(
-    global: &Global,
+    session: &LockSession<'_>,
     client: &Client,
     other: Option<&OtherSide<'_>>,
     MirrorArgs { command, json }: &MirrorArgs,
 ) -> Result<ExitCode, Failure> {
     let required = || other.ok_or_else(|| Failure::usage("give --to"));
     let report = match command {
-        Command::Run(args) => return Box::pin(run::run(global, client, required()?, args, *json)).await,
+        Command::Run(args) => return Box::pin(run::run(session, client, required()?, args, *json)).await,
         Command::Setup(pair) => Box::pin(roles::set_up(client, &pair.dir, required()?)).await?,
-        Command::Switch(args) => Box::pin(roles::switch(global, client, args, required()?)).await?,
+        Command::Switch(args) => Box::pin(roles::switch(session, client, args, required()?)).await?,
         Command::Promote(Dir { dir }) => Box::pin(roles::promote(client, dir)).await?,
         Command::Demote(args) => Box::pin(roles::demote(client, &args.dir, other)).await?,
         Command::Status { dir } => Box::pin(roles::status(client, dir.as_deref())).await?,

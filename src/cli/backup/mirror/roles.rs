@@ -6,12 +6,12 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::locks::{Locks, Turn};
+use super::locks::{LockSession, Turn};
 use super::other_side::OtherSide;
 use super::{SwitchArgs, ends_at, find_end};
 use crate::cli::backup::common::{showing, warn_of_versions};
 use crate::cli::backup::trees::{json_of, line_of};
-use crate::cli::{Failure, Global, text};
+use crate::cli::{Failure, text};
 use crate::client::backup::Progress;
 use crate::client::backup::mirror::{Mirror, Unsent};
 use crate::client::{Client, ClientError};
@@ -78,7 +78,7 @@ pub(super) async fn set_up(client: &Client, path: &Path, other: &OtherSide<'_>) 
 }
 
 pub(super) async fn switch(
-    global: &Global,
+    session: &LockSession<'_>,
     client: &Client,
     args: &SwitchArgs,
     other: &OtherSide<'_>,
@@ -86,16 +86,14 @@ pub(super) async fn switch(
     args.rate.apply_to_sending(client);
     let path = &args.pair.dir;
     let before = find_end(client, path).await?;
-    let locks = Locks::connect(global, before.dir).await?;
+    let locks = session.locks_of(before.dir).await?;
     let progress = Progress::default();
     let mut mirror = Mirror::new(client, before.dir, other);
     let switching = async {
         locks.take(Turn::Round).await?;
         mirror.switch(&progress).await
     };
-    let switched = showing(&progress, Box::pin(switching)).await;
-    locks.close().await;
-    let end = switched.map_err(|error| error.at(path))?;
+    let end = showing(&progress, Box::pin(switching)).await.map_err(|error| error.at(path))?;
     let start = if before.role == MirrorRole::Target { "nothing was changed" } else { "switched" };
     let lines = vec![
         format!("{start}: {} is the writable source, and {} its read-only target.", other.address, end.path),

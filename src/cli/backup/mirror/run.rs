@@ -9,12 +9,12 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::locks::{Locks, Turn};
+use super::locks::{LockSession, Locks, Turn};
 use super::other_side::OtherSide;
 use super::{Pair, find_end};
 use crate::cli::backup::common::{INCOMPLETE, showing, summary};
 use crate::cli::connect::RateLimit;
-use crate::cli::{Failure, Global, text};
+use crate::cli::{Failure, text};
 use crate::client::backup::Progress;
 use crate::client::backup::mirror::{Mirror, RoundReport};
 use crate::client::{Client, ClientError};
@@ -61,13 +61,13 @@ struct Runner<'a> {
     client: &'a Client,
     dir: InodeId,
     mirror: Mirror<'a>,
-    locks: &'a Locks,
+    locks: &'a Locks<'a>,
     args: &'a RunArgs,
     json: bool,
 }
 
 pub(super) async fn run(
-    global: &Global,
+    session: &LockSession<'_>,
     client: &Client,
     other: &OtherSide<'_>,
     args: &RunArgs,
@@ -81,12 +81,10 @@ pub(super) async fn run(
         }
         found => found?.dir,
     };
-    let locks = Locks::connect(global, dir).await?;
+    let locks = session.locks_of(dir).await?;
     let mut runner =
         Runner { client, dir, mirror: Mirror::new(client, dir, other), locks: &locks, args, json };
-    let done = if args.once { Box::pin(runner.once()).await } else { Box::pin(runner.repeat()).await };
-    locks.close().await;
-    done
+    if args.once { Box::pin(runner.once()).await } else { Box::pin(runner.repeat()).await }
 }
 
 impl Runner<'_> {
