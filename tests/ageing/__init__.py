@@ -10,7 +10,7 @@ The run fails if:
   quarter of the run, by more than the tolerances in `verdict`;
 - a storage class has more than 27 placement groups;
 - the quarantine exceeds 64 MiB plus 8 MiB for each fault, or the records of timed-out (lapsed) sessions
-  exceed 64 plus 3 for each fault;
+  exceed 64 plus 6 for each fault;
 - no sample has a staged inline write, a claim on locks, or an object version;
 - the lifecycle rule does not empty its bucket after the locks have ended;
 - blocks or records of files remain after all files are removed and the lapsed sessions are evicted.

@@ -49,7 +49,7 @@ def test_a_call_may_wait_for_faults_but_not_slow_down() -> None:
 
 @pytest.mark.parametrize(
     ("name", "sound", "leaking"),
-    [("lag/x", 60, 400), ("groups/x", 24, 35), ("quarantine/x", 300, 1000), ("lapsed/x", 88, 360)],
+    [("lag/x", 60, 400), ("groups/x", 24, 35), ("quarantine/x", 300, 1000), ("lapsed/x", 283, 640)],
 )
 def test_what_faults_leave_has_a_limit(name: str, sound: int, leaking: int) -> None:
     for value, count in ((sound, 0), (leaking, 1)):

@@ -34,7 +34,7 @@ SLOWDOWN_MAX = 1.5
 LIMITS = {
     "groups": (7 * 3 + 6, 0),  # servers times width, and one step of forming on four machines (decision 0094)
     "quarantine": (64, 8),
-    "lapsed": (64, 3),
+    "lapsed": (64, 6),  # two of nine faults kill busy clients, whose last replies are up to 30 records
     "lag": (300, 0),  # seconds; a mirror that takes longer than any recovery has stopped
 }
 """An amount, plus one for each fault so far: quarantine and lapsed sessions last 24 real hours."""
