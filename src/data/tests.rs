@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::store::{BlockStore, Identity, StoreConfig};
 use super::testing::{Caller, Fake, block, config, damage, node};
 use super::{DataServer, catch_up, health_checks, reclaim, service};
 use crate::runtime::disk::MemoryDisk;
@@ -407,20 +408,20 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
 ///
 /// The first check that finds such a replica asks for a catch-up. Later checks do not ask again, because the
 /// server has no place for a new copy.
-#[tokio::test]
-async fn replicas_on_a_disk_that_takes_no_writes_count_as_corrupt_but_stay_readable() {
+#[test]
+fn replicas_on_a_disk_that_takes_no_writes_count_as_corrupt_but_stay_readable() {
+    // No server runs, because it would notice the failure first, and later take the directory back.
     let disk = Arc::new(MemoryDisk::new());
-    let config = config(101, Path::new("/"), &["127.0.0.1:1"]);
-    let server = DataServer::start_on(disk.clone(), config).await.unwrap();
-    let caller = Caller::new(&server);
+    let config = StoreConfig { reserve_bytes: 0, create: true, ..StoreConfig::new(vec!["/a".into()]) };
+    let who = Identity { cluster: None, node: Some(NodeId(101)), random: 1 };
+    let store = &BlockStore::open_on(disk.clone(), config, who).unwrap();
     let (kept, data) = block(1, 1000);
-    caller.put(kept, &data).await.unwrap();
-    disk.fail_below(Path::new("/data-101"), Some(rustix::io::Errno::ROFS));
+    store.put(kept.id, kept.checksum, &data).unwrap();
+    disk.fail_below(Path::new("/a"), Some(rustix::io::Errno::ROFS));
     let (refused, other) = block(2, 1000);
-    assert!(caller.put(refused, &other).await.is_err());
-    disk.fail_below(Path::new("/data-101"), None);
+    assert!(store.put(refused.id, refused.checksum, &other).is_err());
+    disk.fail_below(Path::new("/a"), None);
 
-    let store = &server.core().store;
     assert_eq!(service::look(store, &[kept], false), (vec![ReplicaState::Corrupt], true));
     for _ in 0..2 {
         assert_eq!(service::look(store, &[kept], false), (vec![ReplicaState::Corrupt], false), "no place");
@@ -430,10 +431,9 @@ async fn replicas_on_a_disk_that_takes_no_writes_count_as_corrupt_but_stay_reada
             "all of it is read"
         );
     }
-    assert_eq!(caller.get(kept, 0, 1000).await.unwrap(), data);
+    assert_eq!(store.get(kept.id, 0..1000).unwrap(), data);
     let missing = vec![ReplicaState::Missing];
     assert_eq!(service::look(store, &[refused], false), (missing, true), "others may have it");
-    server.stop().await;
 }
 
 #[tokio::test]
