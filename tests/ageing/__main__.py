@@ -11,7 +11,7 @@ from pykit.bridged import BridgedCluster
 from pykit.namespaces import become_init
 from pykit.waiting import Failure, eventually
 
-from . import chatter, plot, verdict
+from . import chatter, crowd, plot, verdict
 from .admin import Admin
 from .audit import Audit
 from .bucket import Bucket
@@ -54,6 +54,7 @@ class Run:
         self.cluster.start()
         self.mirrors.start_far_cluster()
         self.gauges.step()
+        crowd.fill_tables(self.cluster)
         self.admin.set_up()
         self.database.start()
         self.audit.start()

@@ -21,6 +21,9 @@ from .verdict import FAR_RECORDS
 SOURCES = ("site", database.DIRECTORY)
 CLONE_COUNT = b"\x1c\x01"
 """A target clones what it receives, which slowly fills a table of 4,096 counters that stay."""
+FREQUENT_FLUSHES = "limits.overlay_bytes = '1MiB'"
+"""A thread of sled frees its old write buffers only in sets of 64. If the server flushed once in 40 s, as it
+does by default under this load, the buffers would pile up for most of the run, and look like a leak."""
 
 
 class Mirrors:
@@ -38,7 +41,7 @@ class Mirrors:
             for key, value in SETTINGS.items()
             if key.startswith("meta.limits.")
         ]
-        self.far.start_meta(1, "replicas = 1", "durable_min = 1", *limits)
+        self.far.start_meta(1, "replicas = 1", "durable_min = 1", FREQUENT_FLUSHES, *limits)
         self.far.start_data(1)
         self.far.wait_for_data_servers()
         self.far.metas[1].name = "far-meta"
