@@ -25,6 +25,8 @@ SETTINGS = {
 }
 VETERANS = ("meta-1", "data-1", "fast-1", "mount-1")
 """These processes never restart, because a restart would hide a leak."""
+MEMORY_MIB = {"data-1": 256, "fast-1": 256}
+"""A data server's cache of often read data must fill early too. Only the memory sets its size."""
+MOUNT_OPTIONS = f"transport=dev,memory=32M,timeout={PATIENCE}"
 
-
-AGEING = Shape(4, ("disk1", "disk2"), "nvme", SETTINGS, f"transport=dev,memory=32M,timeout={PATIENCE}")
+AGEING = Shape(4, ("disk1", "disk2"), "nvme", SETTINGS, MOUNT_OPTIONS, MEMORY_MIB)

@@ -2,11 +2,11 @@
 
 import signal
 import threading
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from .cluster import Cluster, Mount
-from .namespaces import Switch, enter, ip
+from .namespaces import Switch, enter, ip, with_memory
 from .processes import Process
 from .waiting import eventually
 
@@ -18,6 +18,8 @@ class Shape:
     fast_disk: str | None
     settings: dict[str, str]
     mount_options: str
+    memory_mib: dict[str, int] = field(default_factory=dict)
+    """The memory by which the named servers size their caches. The others use that of the real machine."""
 
 
 class Machine:
@@ -99,7 +101,10 @@ class BridgedCluster(Cluster):
         # A Unix socket would bypass the cuts.
         settings = {"unix_socket": "false", **self.shape.settings}
         words += [f"--set={key}={value}" for key, value in settings.items() if not key.startswith(other)]
-        return self.process(f"{role}-{host.number}", *words, "--config", self.config(host), place=host.enter)
+        name, place = f"{role}-{host.number}", host.enter
+        if mib := self.shape.memory_mib.get(name):
+            place += with_memory(mib, self.state / f"{name}.meminfo")
+        return self.process(name, *words, "--config", self.config(host), place=place)
 
     def config(self, host: Machine) -> Path:
         return self.state / f"{host.address}.toml"

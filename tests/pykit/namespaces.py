@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+from pathlib import Path
 
 from .processes import run
 
@@ -25,6 +26,12 @@ def ip(arguments: str) -> None:
 
 def enter(namespace: str) -> tuple[str, ...]:
     return ("nsenter", f"--net=/run/netns/{namespace}")
+
+
+def with_memory(mib: int, meminfo: Path) -> tuple[str, ...]:
+    """The words that show a command a machine with this much memory. Nothing enforces the amount."""
+    meminfo.write_text(f"MemTotal: {mib * 1024} kB\n")
+    return ("unshare", "--mount", "sh", "-c", 'mount --bind "$0" /proc/meminfo && exec "$@"', str(meminfo))
 
 
 class Switch:
