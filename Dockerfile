@@ -1,6 +1,6 @@
 # Builds the binary in a container, which needs access to an image registry. Without a registry, use
 # scripts/image: it makes the same image from a binary built on this machine.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN RUSTFLAGS='-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"' \

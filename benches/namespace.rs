@@ -121,7 +121,7 @@ fn main() {
             let parent = dirs[usize::try_from(f / 256 % DIRS).unwrap_or(0)];
             let Ok(name) = Name::new(format!("file-{f}.dat")) else { panic!("a bad name") };
             let reply = query(&view, &cred, &Query::Lookup { parent, name });
-            assert!(matches!(reply, Ok(Ok(_))));
+            std::assert_matches!(reply, Ok(Ok(_)));
         }
     });
     println!(

@@ -135,15 +135,18 @@ mod tests {
         };
         assert!(run(|secs| Some(secs / 500)).await.is_ok());
         assert!(run(|secs| (secs % 50 == 0).then_some(secs)).await.is_ok());
-        assert!(matches!(run(|secs| Some(secs.min(700))).await, Err(Unanswered::Interrupted(_))));
-        assert!(matches!(run(|secs| (secs < 1700).then_some(secs)).await, Err(Unanswered::Interrupted(_))));
-        assert!(matches!(run(|_| None).await, Err(Unanswered::NotBegun(_))));
+        std::assert_matches!(run(|secs| Some(secs.min(700))).await, Err(Unanswered::Interrupted(_)));
+        std::assert_matches!(
+            run(|secs| (secs < 1700).then_some(secs)).await,
+            Err(Unanswered::Interrupted(_))
+        );
+        std::assert_matches!(run(|_| None).await, Err(Unanswered::NotBegun(_)));
     }
 
     #[tokio::test]
     async fn another_server_is_asked_only_if_the_first_has_not_begun() {
         let lost = watched(async { Err::<(), _>(RpcError::LeaderLost) }, async || Ok(0), "").await;
-        assert!(matches!(lost, Err(Unanswered::Interrupted(_))));
+        std::assert_matches!(lost, Err(Unanswered::Interrupted(_)));
 
         let fake = Fake::start(2, 0).await;
         let addresses = Vec::from_iter(fake.meta.iter().map(|server| server.address.clone()));
@@ -151,6 +154,6 @@ mod tests {
         fake.meta[0].set(Fault::Refuses);
         assert_eq!(check(&channels).await.unwrap().inode_count, 1);
         let told = call(&channels[1].1, &MetaRequest::Progress, STALL_MAX).await;
-        assert!(matches!(told, Ok(MetaReply::Progress(1..))), "{told:?}");
+        std::assert_matches!(told, Ok(MetaReply::Progress(1..)));
     }
 }

@@ -330,7 +330,6 @@ impl Global {
 }
 
 /// Runs the command line of this process and gives its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     interrupt::obey_as_first_process();
     // mount(8) may start this program as its helper, under a name such as `mount.pohmelfs`. The arguments

@@ -93,12 +93,20 @@ pub(super) fn print(text: &str) -> Result<(), Failure> {
 /// the result of the command's work. `code` is returned even if standard output was closed early.
 ///
 /// # Errors
-/// If printing failed, unless the only reason is that standard output was closed.
+/// As [`unless_closed`].
 pub(super) fn end(said: Result<(), Failure>, code: ExitCode) -> Result<ExitCode, Failure> {
+    unless_closed(said).map(|()| code)
+}
+
+/// Lets a command go on after it has printed. `said` is the result of printing.
+///
+/// # Errors
+/// If printing failed, unless the only reason is that standard output was closed.
+pub(super) fn unless_closed(said: Result<(), Failure>) -> Result<(), Failure> {
     match said {
         Err(failure) if failure.code > 0 => Err(failure),
         // The output was printed, or nobody reads it.
-        _ => Ok(code),
+        _ => Ok(()),
     }
 }
 

@@ -594,7 +594,7 @@ async fn a_failed_flush_keeps_the_bytes_for_the_next() {
     let data = pattern(100_000, 7);
     fake.data.values().for_each(|d| d.set(Fault::Refuses));
     file.write_at(0, data.clone()).await.unwrap();
-    assert!(matches!(file.flush().await, Err(ClientError::NotDurable { .. })));
+    std::assert_matches!(file.flush().await, Err(ClientError::NotDurable { .. }));
     assert_eq!(client.stat("/f").await.unwrap().size, 0);
     assert_eq!(file.read_at(0, 200_000).await.unwrap(), data);
     fake.data.values().for_each(|d| d.set(Fault::None));
@@ -638,7 +638,7 @@ async fn a_late_publish_does_not_overwrite_a_newer_one() {
     let file = client.open("/f", OpenOptions::writing()).await.unwrap();
     file.write_at(0, Bytes::from_static(b"old old")).await.unwrap();
     fake.meta.iter().for_each(|m| m.set(Fault::Silent));
-    assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
+    std::assert_matches!(file.flush().await, Err(ClientError::Unsettled { .. }));
     file.write_at(0, Bytes::from_static(b"new")).await.unwrap();
     assert_eq!(file.attr().await.map_err(|e| e.errno()), Err(110));
     fake.meta.iter().for_each(|m| m.set(Fault::None));

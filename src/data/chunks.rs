@@ -145,7 +145,7 @@ mod tests {
         };
         let count = u64::from(BLOCK_LEN_MAX / COUNTED_LEN_MIN);
         assert!((0..count).all(|index| put(index).is_ok()));
-        assert!(matches!(put(count), Err(RpcError::Busy { .. })));
+        std::assert_matches!(put(count), Err(RpcError::Busy { .. }));
         chunks.release(id(0));
         assert!(put(count).is_ok());
     }

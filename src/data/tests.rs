@@ -52,11 +52,12 @@ async fn a_data_server_serves_without_any_metadata_server() {
         "not what is meant"
     );
     assert_eq!(caller.get(two, 0, 1).await, Err(RpcError::BlockNotFound { block: two.id }));
-    assert!(matches!(caller.get(one, 0, 0).await, Err(RpcError::Refused { .. })));
-    assert!(matches!(caller.get(one, 199_999, 2).await, Err(RpcError::Refused { .. })));
-    assert!(matches!(caller.put(two, &data).await, Err(RpcError::BadFrame { .. })), "damaged on the way");
-    assert!(
-        matches!(caller.put(wrong, &block(1, 10).1).await, Err(RpcError::Refused { .. })),
+    std::assert_matches!(caller.get(one, 0, 0).await, Err(RpcError::Refused { .. }));
+    std::assert_matches!(caller.get(one, 199_999, 2).await, Err(RpcError::Refused { .. }));
+    std::assert_matches!(caller.put(two, &data).await, Err(RpcError::BadFrame { .. }), "damaged on the way");
+    std::assert_matches!(
+        caller.put(wrong, &block(1, 10).1).await,
+        Err(RpcError::Refused { .. }),
         "taken by other bytes"
     );
     assert_eq!(caller.get(one, 0, 200_000).await.unwrap(), data, "and what was there is untouched");
@@ -509,7 +510,7 @@ async fn an_unreachable_data_server_is_reported_by_the_others() {
     }
     assert_eq!(health_checks::call_others(first.core(), &mut failures).await, [], "it may just be starting");
     let said = health_checks::call_others(first.core(), &mut failures).await;
-    assert!(matches!(&said[..], [trouble] if trouble.nodes == [NodeId(102)]), "{said:?}");
+    std::assert_matches!(&said[..], [trouble] if trouble.nodes == [NodeId(102)], "{said:?}");
     first.stop().await;
     fake.tasks.stop().await;
 }

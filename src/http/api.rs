@@ -416,7 +416,7 @@ async fn status_page(State(app): Shared) -> Response {
     html(page::render(&app.source.server().await))
 }
 
-fn html(markup: maud::Markup) -> Response {
+fn html(markup: maud::Html) -> Response {
     let mut response = text(StatusCode::OK, "text/html; charset=utf-8", markup.into_string());
     // The page loads no scripts, styles or images from elsewhere. But it must be allowed to connect to any
     // address, because it learns the addresses of the other servers only after it has been loaded.

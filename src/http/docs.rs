@@ -1,13 +1,13 @@
 //! The OpenAPI document as a web page, rendered by the server: no scripts, and nothing loaded from other
 //! machines.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use serde_json::Value;
 
 use super::page::STYLE;
 
 /// The page for `document`.
-pub(super) fn render(document: &utoipa::openapi::OpenApi) -> Markup {
+pub(super) fn render(document: &utoipa::openapi::OpenApi) -> Html {
     let document = serde_json::to_value(document).unwrap_or_default();
     let text = |value: &Value, key: &str| value[key].as_str().unwrap_or_default().to_owned();
     let entries = |value: &Value| value.as_object().cloned().unwrap_or_default();
@@ -20,7 +20,7 @@ pub(super) fn render(document: &utoipa::openapi::OpenApi) -> Markup {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { "POHMELFS API" }
                 link rel="icon" href="data:,";
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 header { div {
@@ -54,7 +54,7 @@ pub(super) fn render(document: &utoipa::openapi::OpenApi) -> Markup {
     }
 }
 
-fn render_operation(path: &str, method: &str, operation: &Value) -> Markup {
+fn render_operation(path: &str, method: &str, operation: &Value) -> Html {
     let parameters = operation["parameters"].as_array().cloned().unwrap_or_default();
     let responses = operation["responses"].as_object().cloned().unwrap_or_default();
     let summary = operation["summary"].as_str().or(operation["description"].as_str()).unwrap_or_default();
@@ -83,7 +83,7 @@ fn render_operation(path: &str, method: &str, operation: &Value) -> Markup {
     }
 }
 
-fn render_schema(schema: &Value) -> Markup {
+fn render_schema(schema: &Value) -> Html {
     if let Some(parts) = schema["allOf"].as_array() {
         return html! { @for part in parts { (render_schema(part)) } };
     }
@@ -101,7 +101,7 @@ fn render_schema(schema: &Value) -> Markup {
 }
 
 /// The type of a value: a link to its schema, or the name of a plain type.
-fn render_type(schema: &Value) -> Markup {
+fn render_type(schema: &Value) -> Html {
     if let Some(name) = schema["$ref"].as_str().and_then(|r| r.rsplit('/').next()) {
         return html! { a href={ "#" (name) } { (name) } };
     }

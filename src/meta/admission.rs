@@ -55,7 +55,7 @@ mod tests {
         let [a, b] = [1, 2].map(ClusterId);
         assert!(belongs_here(None, || Some(a)).is_ok(), "a new client belongs to none");
         assert!(belongs_here(Some(a), || Some(a)).is_ok());
-        assert!(matches!(belongs_here(Some(a), || Some(b)), Err(RpcError::WrongCluster { .. })));
-        assert!(matches!(belongs_here(Some(a), || None), Err(RpcError::NotReady { .. })));
+        std::assert_matches!(belongs_here(Some(a), || Some(b)), Err(RpcError::WrongCluster { .. }));
+        std::assert_matches!(belongs_here(Some(a), || None), Err(RpcError::NotReady { .. }));
     }
 }

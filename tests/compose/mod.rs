@@ -363,7 +363,7 @@ async fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
         assert!(read.status.success(), "/load/{index}: {}", String::from_utf8_lossy(&read.stderr));
         assert!(read.stdout == contents(index), "/load/{index} reads back as something else");
     }
-    assert!(matches!(project.http("meta-1", "/lookup?path=/load/4"), Some((401 | 403, _))));
+    std::assert_matches!(project.http("meta-1", "/lookup?path=/load/4"), Some((401 | 403, _)));
     let found: Value =
         serde_json::from_slice(&project.tool(&["locate", "--json", "/load/4"], b"").stdout).unwrap();
     assert_eq!(found["size"], (4 << 20) + 1);

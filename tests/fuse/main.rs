@@ -522,7 +522,7 @@ fn a_second_mount_on_the_same_directory_is_refused() {
         let second =
             Mount::start(Arc::new(Memory::default()), Notifier::default(), fixture.dir.path(), options);
         let refused = fixture.runtime.block_on(second).unwrap_err();
-        assert!(matches!(refused, MountError::AlreadyMounted(_)), "{refused}");
+        std::assert_matches!(refused, MountError::AlreadyMounted(_));
         fs::write(fixture.path("file"), "the first one works on").unwrap();
     });
 }

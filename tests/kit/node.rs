@@ -33,9 +33,9 @@ pub fn program_path() -> PathBuf {
     if let Some(named) = ["POHMELFS_BIN", "CARGO_BIN_EXE_pohmelfs"].into_iter().find_map(std::env::var_os) {
         return named.into();
     }
-    // Cargo puts programs into the folder of their profile, and tests into `deps` below it.
+    // Cargo puts programs into the folder of their profile, and tests into `build/PACKAGE/HASH/out` below it.
     let this = std::env::current_exe().unwrap();
-    let built = this.ancestors().skip(1).take(2).map(|folder| folder.join("pohmelfs")).find(|p| p.is_file());
+    let built = this.ancestors().skip(1).take(5).map(|folder| folder.join("pohmelfs")).find(|p| p.is_file());
     built.unwrap_or_else(|| panic!("no pohmelfs near {}: build it, or set POHMELFS_BIN", this.display()))
 }
 

@@ -53,7 +53,7 @@ async fn an_impossible_mount_is_refused_with_advice() {
     ];
     for (arguments, wanted) in cases {
         let outcome = mount(arguments).await;
-        assert!(matches!(outcome.code, Some(1 | 2)), "{arguments:?}: {:?}", outcome.code);
+        std::assert_matches!(outcome.code, Some(1 | 2), "{arguments:?}: {:?}", outcome.code);
         assert!(outcome.text.contains(wanted), "{arguments:?}: {}", outcome.text);
         assert!(!is_mounted(&dir), "{arguments:?}");
     }

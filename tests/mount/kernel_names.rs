@@ -131,7 +131,7 @@ async fn a_race_for_a_name_is_decided_by_the_mode_of_the_file() {
                 Err(error) => assert_eq!((error, mode), (rustix::io::Errno::ACCESS, 0o400)),
             }
             let removed = unlinkat(&dir, "marker", AtFlags::empty());
-            assert!(matches!(removed, Ok(()) | Err(rustix::io::Errno::NOENT)), "{removed:?}");
+            std::assert_matches!(removed, Ok(()) | Err(rustix::io::Errno::NOENT));
         }
     };
     for mode in [0o444, 0o400] {

@@ -51,7 +51,7 @@ async fn calls_fail_by_their_deadline_in_an_outage_and_work_again_after_it() {
         })
         .await;
         let error = outcome.expect_err(call);
-        assert!(matches!(error.raw_os_error(), Some(EIO | ETIMEDOUT)), "{call}: {error}");
+        std::assert_matches!(error.raw_os_error(), Some(EIO | ETIMEDOUT), "{call}: {error}");
         if call == "write" {
             assert!(!patient.is_finished(), "a mount without `--timeout` waits longer");
         }

@@ -32,7 +32,7 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
     let opened = older.update(&request(SessionId(0), 0, 0, opening)).await;
     let Ok(UpdateReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
     let named = client.create_snapshot("/", "beside an older mount").await.unwrap().silent;
-    assert!(matches!(&named[..], [only] if only.ends_with(label)), "{named:?}");
+    std::assert_matches!(&named[..], [only] if only.ends_with(label), "{named:?}");
     older.update(&request(session, 1, 1, Update::CloseSession)).await.unwrap();
     a.terminate().await;
     b.pause();

@@ -160,7 +160,7 @@ async fn a_stranger_is_told_which_cluster_it_called() {
         }
     })
     .await;
-    assert!(matches!(error, RpcError::WrongCluster { caller: ClusterId(0xbad), .. }), "{error}");
+    std::assert_matches!(error, RpcError::WrongCluster { caller: ClusterId(0xbad), .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -239,7 +239,7 @@ async fn bad_names_are_refused_by_the_server_too() {
         let answer = raw.receive().await.unwrap();
         assert!(answer.header.flags.has(Flags::ERROR), "{name:?} was taken: {answer:?}");
         let error: RpcError = codec::decode(&answer.meta).unwrap();
-        assert!(matches!(error, RpcError::Refused { .. }), "{name:?}: {error}");
+        std::assert_matches!(error, RpcError::Refused { .. }, "{name:?}: {error}");
     }
     let client = cluster.client().await;
     assert_eq!(client.readdir("/", false).await.unwrap().all().await.unwrap(), vec![]);
@@ -264,7 +264,7 @@ async fn a_client_accepts_exactly_the_names_that_posix_allows() {
     let errno = async |name: &[u8]| client.mkdir(path(name), 0o755).await.unwrap_err().errno();
     assert_eq!(errno(b"a\0b").await, EINVAL);
     assert_eq!(errno(&[b'x'; 256]).await, ENAMETOOLONG);
-    assert!(matches!(Name::new("."), Err(NameError::Dots)));
+    std::assert_matches!(Name::new("."), Err(NameError::Dots));
     for dots in ["/.", "/.."] {
         client.mkdir(dots, 0o755).await.unwrap_err();
     }

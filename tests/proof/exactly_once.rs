@@ -132,7 +132,7 @@ async fn appends_under_leader_kills_add_up_exactly() {
                     link.cut();
                 }
                 let reply = link.update(&update).await;
-                assert!(matches!(reply, Ok(UpdateReply::Attr(_))), "append {id} of {writer}: {reply:?}");
+                std::assert_matches!(reply, Ok(UpdateReply::Attr(_)), "append {id} of {writer}: {reply:?}");
                 if id % 50 == 0
                     && let Ok(raw) = link.link().await
                 {

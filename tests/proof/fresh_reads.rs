@@ -55,7 +55,7 @@ async fn a_read_through_another_server_never_misses_a_write() {
         let name = format!("fresh-{attempt}");
         let link = links[writer].as_mut().unwrap();
         let made = link.update(request(session, id, id, make(&name))).await.unwrap();
-        assert!(matches!(made, Ok(UpdateReply::Made { created: true, .. })), "{made:?}");
+        std::assert_matches!(made, Ok(UpdateReply::Made { created: true, .. }));
         for reader in [(writer + 1) % 3, (writer + 2) % 3] {
             if !sees(&cluster, &mut links, reader, &name).await {
                 missed += 1;

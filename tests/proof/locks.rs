@@ -96,7 +96,7 @@ async fn round(cluster: &Cluster, through: usize, name: &str) -> Result<(), Stri
             assert_eq!(early, Ok(QueryReply::Waits(true)), "the lock is still held");
             return Err("a server was tired of waiting".into());
         }
-        assert!(matches!(answer(&frame)?, Ok(QueryReply::Found(_))), "{frame:?}");
+        std::assert_matches!(answer(&frame)?, Ok(QueryReply::Found(_)), "{frame:?}");
     }
 
     // All queries were answered while the clients still waited. Now release the lock.

@@ -84,7 +84,7 @@ async fn newer_flags_are_not_sent_to_a_peer_of_version_1() {
     assert_eq!(raw.read().await.expect("a hello").header.version, 1);
     let header = Header::over(1, ECHO, Flags::WAITS, 5, b"", b"").unwrap();
     raw.send_bytes(&header.encode()).await;
-    assert!(matches!(raw.read_error().await, (5, RpcError::BadFrame { .. })));
+    std::assert_matches!(raw.read_error().await, (5, RpcError::BadFrame { .. }));
 }
 
 /// A connection that sends as many requests as it can leaves room for others.

@@ -234,7 +234,7 @@ async fn payloads_arrive(setup: Setup) {
     }
     let too_long = Bytes::from(vec![0; PAYLOAD_LEN_MAX as usize + 1]);
     let refused = channel.call(ECHO, Vec::new(), too_long, LONG).await.unwrap_err();
-    assert!(matches!(refused, RpcError::Refused { .. }));
+    std::assert_matches!(refused, RpcError::Refused { .. });
 }
 
 #[tokio::test]
@@ -244,7 +244,7 @@ async fn errors_and_panics_of_a_handler_reach_its_caller_alone() {
     let refused = echo(&channel, REFUSE, "").await.unwrap_err();
     assert_eq!(refused, RpcError::NotReady { reason: "as asked".into() });
     for kind in [PANIC, PANIC_LATER, TOO_LONG] {
-        assert!(matches!(echo(&channel, kind, "").await, Err(RpcError::Internal { .. })));
+        std::assert_matches!(echo(&channel, kind, "").await, Err(RpcError::Internal { .. }));
     }
     assert!(echo(&channel, ECHO, "alive").await.is_ok());
     assert_eq!(setup.server.connection_count(), 1);
@@ -284,7 +284,7 @@ async fn calls_to_a_dead_peer_fail_fast_and_succeed_once_it_is_back() {
     setup.tasks.stop().await;
     until(|| !channel.is_connected()).await;
     let error = echo(&channel, ECHO, "dead").await.unwrap_err();
-    assert!(matches!(error, RpcError::Unreachable { .. }), "{error}");
+    std::assert_matches!(error, RpcError::Unreachable { .. });
     assert_eq!(error.applied(), Applied::No);
     let _back = serve_at(address, Limits::default()).await;
     timeout(LONG, async {
@@ -342,7 +342,7 @@ async fn a_dropped_call_is_cancelled_and_gives_its_slot_back() {
         setup.waiting(2).await;
         // Both slots are taken, so a third call waits, and reaches its deadline without being sent.
         let full = channel.call(ECHO, Vec::new(), Bytes::new(), Duration::from_millis(5)).await.unwrap_err();
-        assert!(matches!(full, RpcError::TimedOut { applied: Applied::No, .. }), "{full}");
+        std::assert_matches!(full, RpcError::TimedOut { applied: Applied::No, .. });
         drop((first, second));
         setup.waiting(0).await;
         assert!(echo(&channel, ECHO, "free again").await.is_ok());
@@ -358,7 +358,7 @@ async fn a_call_past_its_deadline_is_cancelled_at_the_server_too() {
     // applied.
     assert!(echo(&channel, ECHO, "").await.is_ok());
     let late = channel.call(GATED, Vec::new(), Bytes::new(), Duration::from_millis(20)).await.unwrap_err();
-    assert!(matches!(late, RpcError::TimedOut { applied: Applied::Maybe, .. }), "{late}");
+    std::assert_matches!(late, RpcError::TimedOut { applied: Applied::Maybe, .. });
     setup.waiting(0).await;
     assert!(echo(&channel, ECHO, "alive").await.is_ok());
 }
@@ -370,7 +370,7 @@ async fn a_peer_that_accepts_and_says_nothing_is_unreachable() {
     let options = ChannelOptions { connect_timeout: Duration::from_millis(50), ..ChannelOptions::default() };
     let channel = Channel::new(address, Hello::new(Role::Client, "t"), Class::Metadata, options);
     let error = timeout(LONG, echo(&channel, ECHO, "")).await.unwrap().unwrap_err();
-    assert!(matches!(error, RpcError::Unreachable { .. }), "{error}");
+    std::assert_matches!(error, RpcError::Unreachable { .. });
 }
 
 /// If a server greets and then never answers (a stopped process, for instance), its calls end at their
@@ -399,9 +399,9 @@ async fn a_peer_that_falls_silent_times_out_and_is_given_up() {
     });
     until(|| channel.in_flight() == 1).await;
     let error = channel.call(ECHO, Vec::new(), Bytes::new(), Duration::from_millis(50)).await.unwrap_err();
-    assert!(matches!(error, RpcError::TimedOut { .. }), "{error}");
+    std::assert_matches!(error, RpcError::TimedOut { .. });
     let error = timeout(LONG / 2, patient).await.unwrap().unwrap().unwrap_err();
-    assert!(matches!(error, RpcError::Disconnected { .. }), "{error}");
+    std::assert_matches!(error, RpcError::Disconnected { .. });
 }
 
 #[tokio::test]
@@ -414,7 +414,7 @@ async fn a_request_over_the_limit_is_refused_as_busy() {
     };
     let held = [start(), start(), start()];
     setup.waiting(3).await;
-    assert!(matches!(echo(&channel, GATED, "").await, Err(RpcError::Busy { .. })));
+    std::assert_matches!(echo(&channel, GATED, "").await, Err(RpcError::Busy { .. }));
     setup.rig.0.gate.add_permits(3);
     for call in held {
         assert!(call.await.unwrap().is_ok());
@@ -427,7 +427,7 @@ async fn a_connection_over_the_limit_is_refused_as_busy() {
     let setup = serve_at(any(), Limits { connections_max: 1, ..Limits::default() }).await;
     let first = setup.channel();
     assert!(echo(&first, ECHO, "").await.is_ok());
-    assert!(matches!(echo(&setup.channel(), ECHO, "").await, Err(RpcError::Busy { .. })));
+    std::assert_matches!(echo(&setup.channel(), ECHO, "").await, Err(RpcError::Busy { .. }));
     assert!(echo(&first, ECHO, "").await.is_ok());
 }
 
@@ -563,7 +563,7 @@ async fn a_malformed_frame_is_answered_and_ends_its_connection_only() {
         let mut raw = Raw::greeted(&setup).await;
         raw.send_bytes(bytes).await;
         let (found, error) = raw.read_error().await;
-        assert!(matches!(error, RpcError::BadFrame { .. }), "{what}: {error}");
+        std::assert_matches!(error, RpcError::BadFrame { .. }, "{what}: {error}");
         assert_eq!(found, *id, "{what}");
     }
     for (what, bytes, _) in &cases {
@@ -573,17 +573,17 @@ async fn a_malformed_frame_is_answered_and_ends_its_connection_only() {
         let mut raw = Raw::connect(&setup).await;
         raw.send_bytes(bytes).await;
         let (_, error) = raw.read_error().await;
-        assert!(matches!(error, RpcError::BadFrame { .. }), "{what} instead of a hello: {error}");
+        std::assert_matches!(error, RpcError::BadFrame { .. }, "{what} instead of a hello: {error}");
     }
     let mut raw = Raw::connect(&setup).await;
     raw.send(Flags::REQUEST, KIND_HELLO, 0, &hello[..20], &[]).await;
-    assert!(matches!(raw.read_error().await.1, RpcError::BadFrame { .. }));
+    std::assert_matches!(raw.read_error().await.1, RpcError::BadFrame { .. });
 
     // Requests before a bad frame are answered.
     let mut raw = Raw::greeted(&setup).await;
     raw.send_bytes(&[good.clone(), flipped(0)].concat()).await;
     assert_eq!(raw.read().await.map(|frame| frame.meta), Some(Bytes::from_static(b"meta")));
-    assert!(matches!(raw.read_error().await.1, RpcError::BadFrame { .. }));
+    std::assert_matches!(raw.read_error().await.1, RpcError::BadFrame { .. });
 
     setup.rig.0.gate.add_permits(1);
     assert_eq!(&held.await.unwrap().unwrap().meta[..], b"held");

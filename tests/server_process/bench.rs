@@ -41,7 +41,7 @@ async fn servers_probe_only_members() {
     for (from, to) in [(meta, data), (data, meta)] {
         let from = Target::new(&map, from, None).unwrap();
         let link = from.ask(Probe::Link(to)).await.unwrap();
-        assert!(matches!(link, Probed::Link(speed) if speed.send_rate > 0 && speed.receive_rate > 0));
+        std::assert_matches!(link, Probed::Link(speed) if speed.send_rate > 0 && speed.receive_rate > 0);
         let error = from.ask(Probe::Link(Member::Data(NodeId(9999)))).await.unwrap_err();
         assert!(error.to_string().contains("no member"), "{error}");
         let error =

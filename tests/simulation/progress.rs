@@ -166,7 +166,7 @@ mod tests {
     fn an_update_that_hangs_beside_a_majority_breaks_the_rule() {
         let prober = META + DATA + 1;
         let broken = without(&[0, prober]).broken;
-        assert!(matches!(&broken[..], [rule] if rule.contains("no update completes")), "{broken:?}");
+        std::assert_matches!(&broken[..], [rule] if rule.contains("no update completes"), "{broken:?}");
     }
 
     #[test]

@@ -60,8 +60,8 @@ fn readers_leave_a_slow_disk_and_the_status_names_it_until_it_recovers() {
         }
         let reading = async move {
             let _client = client;
-            for number in 0.. {
-                files[number % FILE_COUNT].read_at(64 << 10, 4096).await.unwrap();
+            for file in files.iter().cycle() {
+                file.read_at(64 << 10, 4096).await.unwrap();
                 runtime::sleep(Duration::from_millis(100)).await;
             }
         };

@@ -244,7 +244,7 @@ fn a_patient_call_takes_as_long_as_its_bytes_and_what_was_given_up_is_not_sent()
         let (first, behind) = futures::join!(first, behind);
         assert_eq!(first.unwrap().payload, payload);
         for error in behind.into_iter().map(Result::unwrap_err) {
-            assert!(matches!(error, RpcError::TimedOut { applied: Applied::No, .. }), "{error}");
+            std::assert_matches!(error, RpcError::TimedOut { applied: Applied::No, .. });
         }
         channel.call(0x100, vec![3], Bytes::new(), SECOND).await.unwrap();
         assert_eq!(channel.connection_count(), 1);
@@ -258,6 +258,6 @@ fn a_connect_that_is_late_goes_on() {
     let (channel, _) = far_channel(&mut stage, line(1000, 650));
     let connecting = channel.clone();
     let error = stage.run(async move { connecting.call(0x100, vec![1], Bytes::new(), SECOND * 9).await });
-    assert!(matches!(error, Err(RpcError::Unreachable { .. })), "{error:?}");
+    std::assert_matches!(error, Err(RpcError::Unreachable { .. }));
     stage.until(|_| channel.is_connected().then_some(()));
 }

@@ -245,9 +245,9 @@ fn files_whose_directory_has_left_a_stopped_tenant_are_saved() {
 fn a_new_leader_waits_for_a_tenant_that_it_has_not_heard() {
     let (mut stage, admin, dir) = with_dir("/home/ann/x/y");
     let (_ann, host) = stopped_tenant(&mut stage, vec![dir]);
-    for server in 0..META {
-        stage.hosts[server].kill();
-        stage.hosts[server].start();
+    for server in &mut stage.hosts[..META] {
+        server.kill();
+        server.start();
     }
     let runtime = stage.run(async { tokio::runtime::Handle::current() });
     let moving = runtime.spawn(async move {

@@ -315,7 +315,7 @@ fn leaders_that_keep_stalling_are_tolerated_until_all_is_calm_again() {
     let mut stage = Stage::new(1, [SHORT; META]);
     let elections =
         [(4, 600), (5, 600), (1, 1000), (5, 2000)].map(|(count, ms)| stage.stall_leaders(count, ms));
-    assert!(matches!(elections, [1 | 2, 0, 0, 0]), "{elections:?}");
+    std::assert_matches!(elections, [1 | 2, 0, 0, 0]);
     stage.pass(65_000);
     assert_eq!(stage.stall_leaders(1, 600), 1);
 }

@@ -213,7 +213,7 @@ fn a_removal_needs_few_requests_while_its_files_are_due_for_packing() {
             if n == 100 {
                 let order = MetaRequest::Background(BackgroundRequest::SetPacking(Some(0)));
                 let reply = admin.request(&order, Duration::from_secs(5)).await.unwrap();
-                assert!(matches!(reply, MetaReply::Ordered(Ordered::Done)), "{reply:?}");
+                std::assert_matches!(reply, MetaReply::Ordered(Ordered::Done));
             }
             let entry = name(&format!("{n}"));
             find(&client, dir, entry.clone()).await;
@@ -236,7 +236,7 @@ async fn change_map(client: &Client, dir: InodeId) {
     let new = Policy { block_len: Some(Policy::BLOCK_LEN_MIN), ..Policy::default() };
     let order = MetaRequest::Order(Order::Files(FilesOrder::Policy { dir, old: Policy::default(), new }));
     let reply = client.request(&order, Duration::from_secs(5)).await.unwrap();
-    assert!(matches!(reply, MetaReply::Ordered(Ordered::Done)), "{reply:?}");
+    std::assert_matches!(reply, MetaReply::Ordered(Ordered::Done));
     client.refresh_map().await.unwrap();
     while client.write_back_use().delegated > 0 {
         runtime::sleep(Duration::from_millis(10)).await;

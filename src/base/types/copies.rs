@@ -97,7 +97,8 @@ impl Original<'_> {
         let Some(entries) = list.get(4..).filter(|all| !all.is_empty() && all.len().is_multiple_of(8)) else {
             return self.mode & !0o77;
         };
-        entries.chunks_exact(8).fold(self.mode, |mode, entry| {
+        let (entries, _) = entries.as_chunks::<8>();
+        entries.iter().fold(self.mode, |mode, entry| {
             let denied = !(u32::from(entry[2]) & (self.mode >> 3)) & 7;
             match entry[0] {
                 USER => mode & !(denied * 0o11),

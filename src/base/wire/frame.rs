@@ -451,10 +451,10 @@ mod tests {
         let body = Bytes::from([meta, payload].concat());
         let mut decoder = Decoder::new(widest);
         let early = decoder.finish(body.clone());
-        assert!(matches!(early, Err(FrameError::OutOfPlace(_))), "{early:?}");
+        std::assert_matches!(early, Err(FrameError::OutOfPlace(_)));
         assert_eq!(decoder.next(&mut BytesMut::from(&header.encode()[..])), Ok(None));
         assert_eq!(decoder.header(), Some(&header));
-        assert!(matches!(decoder.finish(body.slice(1..)), Err(FrameError::OutOfPlace(_))));
+        std::assert_matches!(decoder.finish(body.slice(1..)), Err(FrameError::OutOfPlace(_)));
         let frame = decoder.finish(body).unwrap();
         assert_eq!((&frame.meta[..], &frame.payload[..]), (meta, payload));
         assert!(!decoder.is_amid(&BytesMut::new()));
@@ -504,19 +504,22 @@ mod tests {
         let (header, ..) = sample();
         let decode = |header: Header, limit| Header::decode(&header.encode(), limit);
         let long_meta = Header { meta_len: META_LEN_MAX + 1, ..header };
-        assert!(matches!(decode(long_meta, widest), Err(FrameError::MetaTooLong { .. })));
+        std::assert_matches!(decode(long_meta, widest), Err(FrameError::MetaTooLong { .. }));
         let long_payload = Header { payload_len: PAYLOAD_LEN_MAX + 1, ..header };
-        assert!(matches!(decode(long_payload, widest), Err(FrameError::PayloadTooLong { .. })));
+        std::assert_matches!(decode(long_payload, widest), Err(FrameError::PayloadTooLong { .. }));
         let edge = Header { meta_len: META_LEN_MAX, payload_len: PAYLOAD_LEN_MAX, ..header };
         assert!(decode(edge, widest).is_ok());
         assert!(decode(edge, |_| (u32::MAX, u32::MAX)).is_ok());
-        assert!(matches!(decode(header, |_| (3, 7)), Err(FrameError::MetaTooLong { .. })));
-        assert!(matches!(decode(header, |_| (4, 6)), Err(FrameError::PayloadTooLong { .. })));
-        assert!(matches!(decode(Header { flags: Flags(32), ..header }, widest), Err(FrameError::Flags(32))));
-        assert!(matches!(
+        std::assert_matches!(decode(header, |_| (3, 7)), Err(FrameError::MetaTooLong { .. }));
+        std::assert_matches!(decode(header, |_| (4, 6)), Err(FrameError::PayloadTooLong { .. }));
+        std::assert_matches!(
+            decode(Header { flags: Flags(32), ..header }, widest),
+            Err(FrameError::Flags(32))
+        );
+        std::assert_matches!(
             decode(Header { flags: Flags::ERROR, ..header }, widest),
             Err(FrameError::Flags(2))
-        ));
+        );
         assert!(Header::over(1, 1, Flags::REQUEST, 1, &[], &vec![0; PAYLOAD_LEN_MAX as usize + 1]).is_none());
     }
 

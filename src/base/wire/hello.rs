@@ -308,7 +308,7 @@ mod tests {
             Err(RpcError::WrongCluster { caller: ClusterId(5), server: ClusterId(0xabcd) })
         );
         for (first, last) in [(0, 0), (3, 9), (1, 0)] {
-            assert!(matches!(server.admit(&of(None, first, last)), Err(RpcError::WrongVersion { .. })));
+            std::assert_matches!(server.admit(&of(None, first, last)), Err(RpcError::WrongVersion { .. }));
         }
     }
 

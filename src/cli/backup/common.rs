@@ -99,9 +99,9 @@ pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> 
     format!("{json}\n")
 }
 
-/// Ends a command that has succeeded with its [`summary`].
-pub(super) fn done(json: Option<Value>, words: &str, progress: &Progress) -> Result<ExitCode, Failure> {
-    text::end(text::print(&summary(json, words, progress)), ExitCode::SUCCESS)
+/// Prints the [`summary`] of work that has succeeded.
+pub(super) fn print_summary(json: Option<Value>, words: &str, progress: &Progress) -> Result<(), Failure> {
+    text::unless_closed(text::print(&summary(json, words, progress)))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use tokio::fs::File;
 use super::super::connect::connect;
 use super::super::interrupt::unless_interrupted;
 use super::super::{Failure, Global, text};
-use super::common::{INCOMPLETE, done, outcome, showing};
+use super::common::{INCOMPLETE, outcome, print_summary, showing};
 use crate::client::backup::{self, Damage, IfChanged, Progress, Unpacker};
 use crate::client::{Client, ClientOptions};
 use crate::types::snapshots::Which;
@@ -88,7 +88,11 @@ async fn receive(
             let progress = Progress::default();
             let work = Box::pin(client.receive_snapshot(&mut input, target, if_changed, &progress));
             let name = &newest.insert(showing(&progress, work).await.map_err(|e| about(file, e))?).name;
-            done(args.json.then(|| json!({ "snapshot": name })), &format!("received {name}"), &progress)?;
+            print_summary(
+                args.json.then(|| json!({ "snapshot": name })),
+                &format!("received {name}"),
+                &progress,
+            )?;
         }
         return Ok(newest.map_or(ExitCode::SUCCESS, |copy| outcome(&(&copy).into())));
     }
@@ -127,7 +131,7 @@ async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
         let json =
             json.then(|| json!({ "snapshot": name, "taken": text::local(taken).to_rfc3339(), "base": base }));
         let kind = base.map_or("full".into(), |base| format!("since {base}"));
-        done(json, &format!("{name} of {}, {kind}, is whole", text::time(taken)), &progress)?;
+        print_summary(json, &format!("{name} of {}, {kind}, is whole", text::time(taken)), &progress)?;
     }
     if let Some(at) = backup::gap(&headers)
         && let Some(base) = &headers[at].base
@@ -158,7 +162,7 @@ async fn unpack(files: &[PathBuf], target: &Path, args: &ReceiveArgs) -> Result<
     let copy = unpacker.finish().await.map_err(|e| about(target, e))?;
     let json = args.json.then(|| json!({ "snapshot": copy.name, "damaged": damage.is_some() }));
     let extent = if damage.is_some() { " up to the damage" } else { "" };
-    done(json, &format!("unpacked {}{extent}", copy.name), &progress)?;
+    print_summary(json, &format!("unpacked {}{extent}", copy.name), &progress)?;
     Ok(if damage.is_some() { INCOMPLETE.into() } else { outcome(&copy) })
 }
 

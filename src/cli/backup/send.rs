@@ -13,7 +13,7 @@ use serde_json::json;
 use super::super::connect::{RateLimit, connect};
 use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, Global, text};
-use super::common::{done, showing, summary, warn_of_versions};
+use super::common::{print_summary, showing, summary, warn_of_versions};
 use super::stream_file::StreamFile;
 use crate::client::backup::{Position, Progress, SnapshotPart, good_part};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -83,7 +83,8 @@ async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
     let json = args.json.then(|| json!({ "snapshot": name, "base": base, "resumed": is_resumed }));
     let words = format!("sent {}{name}", if is_resumed { "the rest of " } else { "" });
     if args.to.is_some() {
-        return done(json, &words, &job.progress);
+        print_summary(json, &words, &job.progress)?;
+        return Ok(ExitCode::SUCCESS);
     }
     text::note(&summary(json, &words, &job.progress));
     Ok(ExitCode::SUCCESS)

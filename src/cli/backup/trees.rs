@@ -11,7 +11,7 @@ use serde_json::json;
 use super::super::interrupt::unless_interrupted;
 use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, progress, text};
-use super::common::{done, showing, warn_of_versions};
+use super::common::{print_summary, showing, warn_of_versions};
 use crate::client::backup::{Change, Difference, Progress};
 use crate::client::{Client, ClientError};
 use crate::types::FileKind;
@@ -126,7 +126,12 @@ pub(in super::super) async fn rollback(client: &Client, args: &RollbackArgs) -> 
     let to = to.snapshot();
     let json =
         args.json.then(|| json!({ "snapshot": to.name, "before": before.name, "before_path": before.path }));
-    done(json, &format!("took the snapshot {of}{}, and rolled back to {}", before.name, to.name), &progress)
+    print_summary(
+        json,
+        &format!("took the snapshot {of}{}, and rolled back to {}", before.name, to.name),
+        &progress,
+    )?;
+    Ok(ExitCode::SUCCESS)
 }
 
 #[derive(Clone, Debug, Args)]
@@ -163,7 +168,8 @@ pub(in super::super) async fn clone(client: &Client, args: &CloneArgs) -> Result
         client.clone_tree(&args.source, &args.target, &progress).await
     });
     tidily(&progress, showing(&progress, work)).await?;
-    done(args.json.then(|| json!({})), "cloned", &progress)
+    print_summary(args.json.then(|| json!({})), "cloned", &progress)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// After a first Ctrl-C, `work` may still remove its temporary snapshot and directory.

@@ -166,7 +166,7 @@ impl SitesArgs {
                 if matches!(command, Action::Affected { .. }) {
                     return text::end(listed, ExitCode::SUCCESS);
                 }
-                text::end(listed, ExitCode::FAILURE)?;
+                text::unless_closed(listed)?;
                 return Err(Failure::new(format!(
                     "nothing was changed: bring the other site back if you can, or let {site} go on alone with --yes"
                 )));

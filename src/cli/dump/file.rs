@@ -395,7 +395,7 @@ mod tests {
             for bit in 0..8 {
                 let mut flipped = bytes.clone();
                 flipped[at] ^= 1 << bit;
-                assert!(matches!(read_all(&flipped), Err(DumpFault::Damaged(_))), "byte {at}, bit {bit}");
+                std::assert_matches!(read_all(&flipped), Err(DumpFault::Damaged(_)), "byte {at}, bit {bit}");
             }
         }
     }
@@ -412,7 +412,7 @@ mod tests {
         let twice = [&bytes[..third], &bytes[second..]].concat();
         let swapped = [&bytes[..first], &other[first..block(&other, first)], &bytes[second..]].concat();
         for wrong in [without, twice, swapped] {
-            assert!(matches!(read_all(&wrong), Err(DumpFault::Damaged(_))));
+            std::assert_matches!(read_all(&wrong), Err(DumpFault::Damaged(_)));
         }
     }
 

@@ -31,7 +31,7 @@ pub(super) type Kept = Result<(), ClientError>;
 
 /// The attributes of a local file, or of a file in the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct FileAttributes {
+pub struct FileAttributes {
     pub(super) kind: FileKind,
     pub(super) mode: u32,
     pub(super) uid: u32,

@@ -370,7 +370,6 @@ impl Watch {
     }
 
     /// The results of [`Watch::next`] as a `Stream`. It ends after an error, unless that is an outage.
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<WatchItem, ClientError>> {
         Box::pin(stream::unfold(Some(self), |watch| async move {
             let mut watch = watch?;

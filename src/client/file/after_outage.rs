@@ -288,7 +288,7 @@ mod tests {
             let (client, file) = written(&fake).await;
             let mut first = Some(first);
             *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
-            assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
+            std::assert_matches!(file.flush().await, Err(ClientError::Unsettled { .. }));
             file.write_at(LEN as u64, vec![7; 10].into()).await.unwrap();
             fake.meta[0].set(Fault::Refuses);
             end_sessions(&fake);

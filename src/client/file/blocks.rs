@@ -149,8 +149,8 @@ impl File {
             return Ok(Some(end));
         }
         let mut first_error = None;
-        for index in 0..count {
-            if let Err(e) = state.pending[index].finish(&self.core().transfers.failed).await {
+        for pending in state.pending.range_mut(..count) {
+            if let Err(e) = pending.finish(&self.core().transfers.failed).await {
                 first_error = first_error.or(Some(e));
             }
         }
@@ -271,7 +271,7 @@ mod tests {
         let others = [NodeId(101), NodeId(102)].map(|node| &fake.data[&node]);
         others.iter().for_each(|server| server.set(Fault::Refuses));
         for _ in 0..2 {
-            assert!(matches!(file.flush().await, Err(ClientError::NotDurable { .. })));
+            std::assert_matches!(file.flush().await, Err(ClientError::NotDurable { .. }));
         }
         others.iter().for_each(|server| server.set(Fault::None));
         file.flush().await.unwrap();

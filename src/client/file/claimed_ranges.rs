@@ -114,7 +114,7 @@ mod tests {
     fn a_narrowed_claim_keeps_the_write_that_waits_for_its_range_and_takes_no_other() {
         let mut claimed = ClaimedRanges::new(1, 0..10);
         assert!(claimed.reserve(&(0..4)) && !claimed.reserve(&(8..12)));
-        assert!(matches!(claimed.next(&(8..12)), ClaimAction::Widen(_, 20)));
+        std::assert_matches!(claimed.next(&(8..12)), ClaimAction::Widen(_, 20));
         assert_eq!(claimed.narrow(), Some(vec![0..4, 8..12]));
         claimed.widened(&(0..20));
         assert!(!claimed.reserve(&(12..13)));

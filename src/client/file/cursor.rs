@@ -133,7 +133,6 @@ impl FileCursor {
 
     /// Returns the rest of the file as a `Stream` of pieces, without copying the bytes. The stream ends after
     /// the first error.
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, io::Result<Bytes>> {
         let pieces = stream::try_unfold(self, |mut cursor| async move {
             poll_fn(|cx| cursor.poll_buffered(cx, PART_MAX)).await?;

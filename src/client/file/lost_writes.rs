@@ -367,7 +367,7 @@ mod tests {
 
         file.write_at(0, "text".into()).await.unwrap();
         fake.meta[0].set(Fault::Silent);
-        assert!(matches!(file.flush_and_report(&two).await, Err(ClientError::Unsettled { .. })));
+        std::assert_matches!(file.flush_and_report(&two).await, Err(ClientError::Unsettled { .. }));
         fake.meta[0].set(Fault::None);
         while file.flush().await.is_err() {}
         assert!(expired(file.flush_and_report(&two).await), "an outage does not hide the loss");

@@ -197,7 +197,7 @@ mod tests {
         fake.data.values().for_each(|server| server.set(Fault::Refuses));
         let data = Bytes::from(vec![7; KEPT_MAX + BLOCK_LEN]);
         idle.write_at(0, data.clone()).await.unwrap();
-        assert!(matches!(busy.write_at(0, "text".into()).await, Err(ClientError::NotDurable { .. })));
+        std::assert_matches!(busy.write_at(0, "text".into()).await, Err(ClientError::NotDurable { .. }));
         assert!(busy.overlay().is_empty(), "the failed write has left nothing");
 
         fake.data.values().for_each(|server| server.set(Fault::None));

@@ -100,7 +100,7 @@ mod tests {
         let file = client.open("/a", OpenOptions::writing()).await.unwrap();
         file.write_at(0, "text".into()).await.unwrap();
         fake.meta[0].set(Fault::Silent);
-        assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
+        std::assert_matches!(file.flush().await, Err(ClientError::Unsettled { .. }));
         fake.meta[0].set(Fault::None);
         let time = Timestamp::from_parts(12, 34);
         let stamped = loop {

@@ -132,7 +132,7 @@ mod tests {
         let holder = file.on_lock(Some(file.locks_lost()));
         fake.expire_sessions();
         for _ in 0..2 {
-            assert!(matches!(holder.truncate(0).await, Err(ClientError::SessionExpired { .. })));
+            std::assert_matches!(holder.truncate(0).await, Err(ClientError::SessionExpired { .. }));
         }
         assert_eq!(client.getattr(inode).await.unwrap(), before);
     }

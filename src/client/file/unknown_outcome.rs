@@ -88,14 +88,14 @@ mod tests {
         let told = file.told();
         file.write_at(0, "one".into()).await.unwrap();
         lose_next_answer(&fake, Fault::Refuses);
-        assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
+        std::assert_matches!(file.flush().await, Err(ClientError::Unsettled { .. }));
         fake.expire_sessions();
         *fake.world.dice.lock() = None;
         let other = fake.client().await;
         assert_eq!(contents(&other).await, b"one");
         other.put(&b"two"[..], "/f", PutOptions::default()).await.unwrap();
 
-        assert!(matches!(flush(&file, &told).await, Err(ClientError::SessionExpired { .. })));
+        std::assert_matches!(flush(&file, &told).await, Err(ClientError::SessionExpired { .. }));
         flush(&file, &told).await.unwrap();
         assert_eq!(contents(&other).await, b"two");
     }
@@ -124,7 +124,7 @@ mod tests {
     /// Flushes while the servers do not answer for longer than a session lives.
     async fn flush_in_doubt(fake: &Fake, file: &File) {
         fake.meta[0].set(Fault::Silent);
-        assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
+        std::assert_matches!(file.flush().await, Err(ClientError::Unsettled { .. }));
         fake.expire_sessions();
         fake.meta[0].set(Fault::None);
     }

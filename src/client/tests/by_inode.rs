@@ -25,7 +25,7 @@ async fn a_seek_finds_data_and_holes() {
         assert_eq!(client.seek_at(inode, offset, what).await.unwrap(), found, "{what:?} from {offset}");
     }
     let at_end = client.seek_at(inode, 1_010_000, SeekFor::Hole).await;
-    assert!(matches!(at_end, Err(ClientError::Fs(FsError::NoSuchRange))), "{at_end:?}");
+    std::assert_matches!(at_end, Err(ClientError::Fs(FsError::NoSuchRange)));
 }
 
 /// The steps of a path end before the first missing name; only a missing first name is an error. A caller
@@ -47,7 +47,7 @@ async fn steps_end_before_the_first_missing_name() {
     let (rest, _) = client.steps_at(made[0], vec![name("b")], as_of).await.unwrap();
     assert_eq!(rest, steps[1..]);
     let missing = client.steps_at(ROOT_INODE, vec![name("missing")], None).await;
-    assert!(matches!(missing, Err(ClientError::Fs(FsError::NotFound))), "{missing:?}");
+    std::assert_matches!(missing, Err(ClientError::Fs(FsError::NotFound)));
 
     let (leased, lease) = client.leased_steps_at(ROOT_INODE, path, Duration::ZERO).await.unwrap();
     assert_eq!(leased, steps);

@@ -31,7 +31,7 @@ async fn an_append_that_was_given_up_does_not_take_effect_later() {
     let file = client.open("/f", OpenOptions::writing()).await.unwrap();
     fake.meta[0].set(Fault::Silent);
     let line = Bytes::from_static(b"line;");
-    assert!(matches!(file.append(line.clone()).await, Err(ClientError::GivenUp { .. })));
+    std::assert_matches!(file.append(line.clone()).await, Err(ClientError::GivenUp { .. }));
     fake.meta[0].set(Fault::None);
     file.append(line).await.unwrap();
     assert_eq!(contents(&client, "/f").await, "line;");
@@ -46,7 +46,7 @@ async fn after_a_late_answer_the_size_comes_from_the_cluster_again() {
     let file = client.open("/f", OpenOptions::writing()).await.unwrap();
     file.write_at(0, Bytes::from_static(b"0123456789")).await.unwrap();
     fake.meta[0].set(Fault::Silent);
-    assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
+    std::assert_matches!(file.flush().await, Err(ClientError::Unsettled { .. }));
     fake.meta[0].set(Fault::None);
     while file.flush().await.is_err() {}
     let cut = crate::types::SetAttr { size: Some(3), ..crate::types::SetAttr::default() };
@@ -62,10 +62,10 @@ async fn an_expired_session_is_reported_and_the_next_call_opens_another() {
     let before = client.session_id();
     file.write_at(0, pattern(10, 1)).await.unwrap();
     fake.expire_sessions();
-    assert!(matches!(file.flush().await, Err(ClientError::SessionExpired { .. })));
+    std::assert_matches!(file.flush().await, Err(ClientError::SessionExpired { .. }));
     client.mkdir("/d", 0o755).await.unwrap();
     assert_ne!(client.session_id(), before);
-    assert!(matches!(file.flush().await, Err(ClientError::SessionExpired { .. })));
+    std::assert_matches!(file.flush().await, Err(ClientError::SessionExpired { .. }));
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn keep_alives_answer_for_open_files_and_close_ends_the_session() {
     let clone = client.clone();
     client.close().await;
     assert!(crate::namespace::sessions(&fake.world.view()).unwrap().is_empty());
-    assert!(matches!(clone.mkdir("/x", 0o755).await, Err(ClientError::Closed | ClientError::At { .. })));
+    std::assert_matches!(clone.mkdir("/x", 0o755).await, Err(ClientError::Closed | ClientError::At { .. }));
 }
 
 /// A call that finds the session expired goes on in a new session, if the call had no effect in the old one.
@@ -140,7 +140,7 @@ async fn an_update_of_unknown_outcome_is_not_repeated_in_the_next_session() {
         Fault::None
     }));
     let made = client.mkdir_at(crate::types::ROOT_INODE, name("d"), 0o755).await;
-    assert!(matches!(made, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. })), "{made:?}");
+    std::assert_matches!(made, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. }));
     *fake.world.dice.lock() = None;
 }
 
@@ -220,7 +220,7 @@ async fn writes_to_a_file_that_is_gone_fail() {
     assert_eq!(errno(file.flush().await), Err(116));
     assert_eq!(errno(file.write_at(8, "and more".into()).await), Err(116));
     assert_eq!(errno(file.append("and more".into()).await.map(drop)), Err(116));
-    assert!(matches!(file.flush_and_report(&told).await, Err(ClientError::SessionExpired { .. })));
+    std::assert_matches!(file.flush_and_report(&told).await, Err(ClientError::SessionExpired { .. }));
     file.flush_and_report(&told).await.unwrap();
 }
 
@@ -267,7 +267,7 @@ async fn a_change_of_the_root_that_took_effect_is_not_reported_as_denied() {
     assert_eq!(client.setattr_at(dir, chmod(), false).await.unwrap().mode, 0o775);
     lose_then_deny();
     let error = client.setattr_at(root, chmod(), false).await.unwrap_err();
-    assert!(matches!(error, ClientError::GivenUp { .. }), "{error}");
+    std::assert_matches!(error, ClientError::GivenUp { .. });
     assert_eq!(client.stat("/").await.unwrap().mode, 0o775);
 }
 

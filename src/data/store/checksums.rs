@@ -18,15 +18,21 @@ pub(super) fn of(bytes: &[u8]) -> u32 {
     Checksum::of(bytes).0
 }
 
+/// Splits `bytes` into its full sectors and the rest.
+pub(super) fn split_sectors(bytes: &[u8]) -> (&[[u8; SECTOR_LEN as usize]], &[u8]) {
+    bytes.as_chunks()
+}
+
 /// The checksum of each page in the full sectors of `parts`.
 pub(super) fn of_pages(parts: &[impl AsRef<[u8]>]) -> Vec<u32> {
-    let sectors = parts.iter().flat_map(|part| part.as_ref().chunks_exact(SECTOR_LEN as usize));
+    let sectors = parts.iter().flat_map(|part| split_sectors(part.as_ref()).0);
     sectors.flat_map(|sector| sector.chunks(PAGE_LEN as usize)).map(of).collect()
 }
 
 /// Computes the checksum of each full sector from the page checksums in `pages`.
 pub(super) fn of_sectors(pages: &[u32]) -> impl Iterator<Item = u32> {
-    pages.chunks_exact(SECTOR_PAGES).map(|pages| BY_PAGE.join(pages))
+    let (sectors, _) = pages.as_chunks::<SECTOR_PAGES>();
+    sectors.iter().map(|pages| BY_PAGE.join(pages))
 }
 
 /// Computes the checksum of a block of `len` bytes from the sector checksums in `sectors`.

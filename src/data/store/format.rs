@@ -162,7 +162,7 @@ impl BlockHead {
         let total: usize = parts.iter().map(|part| part.as_ref().len()).sum();
         let len = u32::try_from(total).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?;
         let pages = checksums::of_pages(parts);
-        let rest = parts.last()?.as_ref().chunks_exact(SECTOR_LEN as usize).remainder();
+        let (_, rest) = checksums::split_sectors(parts.last()?.as_ref());
         if pages.len() * PAGE_LEN as usize + rest.len() != total {
             return None;
         }

@@ -28,8 +28,9 @@ async fn only_complete_and_intact_chunks_become_a_block_and_few_wait_in_memory()
     let long = BlockRef { len: u32::MAX, ..block(9, 1).0 };
     let other = block(1, 300_001).0;
     for (block, index) in [(one, 1), (one, 2), (one, u32::MAX), (long, 0), (other, 0)] {
-        assert!(
-            matches!(put(block, index, &front).await, Err(RpcError::Refused { .. })),
+        std::assert_matches!(
+            put(block, index, &front).await,
+            Err(RpcError::Refused { .. }),
             "{block:?} {index}"
         );
     }
@@ -38,7 +39,7 @@ async fn only_complete_and_intact_chunks_become_a_block_and_few_wait_in_memory()
     }
     ask(DataRequest::PutChunk { block: one, index: 0, from: Some(node(999)) }).await.unwrap_err();
     put(one, 0, &vec![0; front.len()].into()).await.unwrap();
-    assert!(matches!(assemble().await, Err(RpcError::BadFrame { .. })));
+    std::assert_matches!(assemble().await, Err(RpcError::BadFrame { .. }));
     assert_eq!(caller.get(one, 0, 1).await, Err(RpcError::BlockNotFound { block: one.id }));
     put(one, 0, &front).await.unwrap();
     assert_eq!(assemble().await.unwrap().0, DataReply::Stored);

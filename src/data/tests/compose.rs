@@ -26,7 +26,7 @@ async fn a_full_server_composes_valid_blocks_within_half_of_its_reserve() {
     let (old, bytes) = block(0, LEN as usize);
     for index in 0..16 {
         let stored = caller.put(BlockRef { id: block(index, 1).0.id, ..old }, &bytes).await;
-        assert!(matches!(stored, Ok(_) | Err(RpcError::NoSpace)), "{stored:?}");
+        std::assert_matches!(stored, Ok(_) | Err(RpcError::NoSpace));
     }
     let compose = |index, change: fn(&mut Composition)| {
         let mut order = Composition {
@@ -52,16 +52,16 @@ async fn a_full_server_composes_valid_blocks_within_half_of_its_reserve() {
         |order| order.destination.keepers.clear(),
     ];
     for mistake in mistakes {
-        assert!(matches!(compose(20, mistake).await, Err(RpcError::Refused { .. })));
+        std::assert_matches!(compose(20, mistake).await, Err(RpcError::Refused { .. }));
     }
     assert_eq!(compose(20, |order| order.destination.may_borrow = false).await, Err(RpcError::NoSpace));
     let half_stored = compose(20, |order| order.destination.keepers.push(node(999))).await;
-    assert!(matches!(half_stored, Err(RpcError::NotReady { .. })));
+    std::assert_matches!(half_stored, Err(RpcError::NotReady { .. }));
 
     let expected = [b"bc\0", &bytes[3..]].concat();
     let new = BlockRef { id: block(20, 1).0.id, checksum: Checksum::of(&expected), ..old };
     let (reply, _) = compose(20, |_| ()).await.unwrap();
-    assert!(matches!(reply, DataReply::Composed(composed) if composed.checksum == new.checksum));
+    std::assert_matches!(reply, DataReply::Composed(composed) if composed.checksum == new.checksum);
     assert!(caller.get(new, 0, LEN).await.unwrap() == expected);
     let mut borrowed = 1;
     while compose(20 + borrowed, |_| ()).await.is_ok() {

@@ -26,7 +26,7 @@ async fn a_relay_names_only_the_keepers_that_have_stored_the_block() {
         (coded, vec![Keeper { position: 4, ..own }]),
         (BlockRef { checksum: Checksum(7), ..coded }, vec![own]),
     ] {
-        assert!(matches!(relay(block, keepers).await, Err(RpcError::Refused { .. })), "{block:?}");
+        std::assert_matches!(relay(block, keepers).await, Err(RpcError::Refused { .. }), "{block:?}");
     }
     assert_eq!(caller.get(one, 0, 1).await, Err(RpcError::BlockNotFound { block: one.id }));
     assert_eq!(relay(one, vec![unknown, own]).await.unwrap().0, DataReply::Relayed(vec![own.node]));

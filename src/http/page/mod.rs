@@ -2,7 +2,7 @@
 //!
 //! Holds: the page loads nothing from other machines, so it works in a closed network.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::wire::status::ServerStatus;
 
@@ -27,7 +27,7 @@ const SCRIPT: &str = concat!(
 );
 
 /// The page of one server.
-pub(super) fn render(server: &ServerStatus) -> Markup {
+pub(super) fn render(server: &ServerStatus) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -36,7 +36,7 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { "POHMELFS" }
                 link rel="icon" href="data:,";
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body data-server=(server.name) {
                 header { div {
@@ -63,14 +63,14 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
                     a href="cluster" { "cluster" } " · " a href="status" { "this server" } " · "
                     a href="metrics" { "metrics" } " · " a href="docs" { "API" }
                 }
-                script { (PreEscaped(SCRIPT)) }
+                script { (Html::from_already_escaped_const(SCRIPT)) }
             }
         }
     }
 }
 
 /// The sections of the page. The part of the URL after `#` chooses which one is shown.
-fn views() -> Markup {
+fn views() -> Html {
     html! {
         section #view-overview {
             div .heading { h2 { "Machines" } span data-feed="activity" {} }

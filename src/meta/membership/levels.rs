@@ -261,7 +261,7 @@ mod tests {
         );
         assert!(!said.contains("meta-1") && said.contains("install a newer program"), "{said}");
         let silent = at(1, &[(1, Some(2)), (2, None), (3, Some(2))]);
-        assert!(matches!(silent, Err(Refusal::Unreachable { node: NodeId(2), .. })), "it may be older");
+        std::assert_matches!(silent, Err(Refusal::Unreachable { node: NodeId(2), .. }), "it may be older");
     }
 
     #[test]

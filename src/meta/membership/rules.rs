@@ -328,7 +328,7 @@ mod tests {
             "a server is often added because another one is dead"
         );
         let lost = silent(silent(three, 3), 2);
-        assert!(matches!(add(&lost, 4, 4), Err(Refusal::NoMajority { answering: 1, voters: 3, .. })));
+        std::assert_matches!(add(&lost, 4, 4), Err(Refusal::NoMajority { answering: 1, voters: 3, .. }));
     }
 
     #[test]
@@ -337,17 +337,20 @@ mod tests {
         let fit = |stranger: Stranger| is_fit(NodeId(4), &address(4), ours, Level(2), &stranger);
         let new = Stranger { node: NodeId(4), cluster: None, is_empty: true, program: Program::this() };
         assert_eq!(fit(new.clone()), Ok(()));
-        assert!(matches!(fit(Stranger { node: NodeId(7), ..new.clone() }), Err(Refusal::OtherNode { .. })));
-        assert!(matches!(
+        std::assert_matches!(
+            fit(Stranger { node: NodeId(7), ..new.clone() }),
+            Err(Refusal::OtherNode { .. })
+        );
+        std::assert_matches!(
             fit(Stranger { cluster: Some(ClusterId(6)), ..new.clone() }),
             Err(Refusal::OtherCluster { .. })
-        ));
-        assert!(matches!(
+        );
+        std::assert_matches!(
             fit(Stranger { is_empty: false, cluster: ours, ..new.clone() }),
             Err(Refusal::NotEmpty { .. })
-        ));
+        );
         let older = fit(Stranger { program: Program::default(), ..new }).unwrap_err();
-        assert!(matches!(older, Refusal::WrongProgram { active: Level(2), .. }), "{older}");
+        std::assert_matches!(older, Refusal::WrongProgram { active: Level(2), .. });
     }
 
     #[test]
@@ -362,7 +365,7 @@ mod tests {
         assert_eq!(promote(&behind, 4), Err(Refusal::Behind { node: NodeId(4), lag: 501 }));
         let joining = but(four.clone(), 4, |seen| seen.remembers = false);
         assert_eq!(promote(&joining, 4), Err(Refusal::Joining { node: NodeId(4) }));
-        assert!(matches!(promote(&silent(four.clone(), 4), 4), Err(Refusal::Unreachable { .. })));
+        std::assert_matches!(promote(&silent(four.clone(), 4), 4), Err(Refusal::Unreachable { .. }));
         assert_eq!(promote(&silent(four, 3), 4), Ok(MembershipStep::Go), "3 of 4 answer");
     }
 
@@ -382,9 +385,9 @@ mod tests {
         // only two of four voters would count, and nothing could be committed any more.
         let wiped = |view, node| but(view, node, |seen| seen.remembers = false);
         let five = wiped(silent(view(&[1, 2, 3, 4, 5], &[]), 4), 5);
-        assert!(matches!(remove(&five, 3), Err(Refusal::NoMajority { answering: 2, voters: 4, .. })));
+        std::assert_matches!(remove(&five, 3), Err(Refusal::NoMajority { answering: 2, voters: 4, .. }));
         assert_eq!(remove(&five, 4), Ok(MembershipStep::Go));
-        assert!(matches!(remove(&wiped(three, 3), 2), Err(Refusal::NoMajority { answering: 1, .. })));
+        std::assert_matches!(remove(&wiped(three, 3), 2), Err(Refusal::NoMajority { answering: 1, .. }));
     }
 
     #[test]
@@ -403,10 +406,11 @@ mod tests {
         );
         let behind = but(dead.clone(), 4, |seen| seen.lag = 9_000);
         assert_eq!(replace(&behind, 3, 4), Err(Refusal::Behind { node: NodeId(4), lag: 9_000 }));
-        assert!(matches!(replace(&silent(dead, 2), 3, 4), Err(Refusal::NoMajority { .. })));
+        std::assert_matches!(replace(&silent(dead, 2), 3, 4), Err(Refusal::NoMajority { .. }));
         assert_eq!(replace(&view(&[1, 2, 4], &[]), 9, 4), Ok(MembershipStep::Already));
-        assert!(
-            matches!(replace(&view(&[1, 2, 3], &[]), 3, 2), Err(Refusal::Present { .. })),
+        std::assert_matches!(
+            replace(&view(&[1, 2, 3], &[]), 3, 2),
+            Err(Refusal::Present { .. }),
             "two would be left"
         );
     }
@@ -421,6 +425,6 @@ mod tests {
         assert_eq!(to(&four, 1, Some(4)), Err(Refusal::NotVoter { node: NodeId(4) }));
         let behind = but(four.clone(), 2, |seen| seen.lag = 9);
         assert_eq!(to(&behind, 1, None), Ok(Some(NodeId(3))));
-        assert!(matches!(to(&silent(silent(four, 2), 3), 1, None), Err(Refusal::NoSuccessor { .. })));
+        std::assert_matches!(to(&silent(silent(four, 2), 3), 1, None), Err(Refusal::NoSuccessor { .. }));
     }
 }

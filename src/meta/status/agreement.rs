@@ -151,7 +151,7 @@ mod tests {
         };
         assert_eq!(of_states(&[&has(1, 7, "a"), &has(2, 7, "a"), &has(3, 8, "b")]), []);
         let said = of_states(&[&has(1, 7, "a"), &has(2, 8, "c"), &has(3, 7, "b")]);
-        assert!(matches!(&said[..], [reason] if reason.nodes == [1, 3].map(NodeId)), "{said:?}");
+        std::assert_matches!(&said[..], [reason] if reason.nodes == [1, 3].map(NodeId), "{said:?}");
     }
 
     #[test]

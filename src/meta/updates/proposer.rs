@@ -287,6 +287,6 @@ mod tests {
         assert!(check_level(&first, &Op::FreeOrphans(Vec::new())).is_ok());
         assert!(check_level(&first, &Op::RaiseLevel(Level::NEWEST)).is_ok());
         let refused = check_level(&first, &Op::EndClaims(Vec::new()));
-        assert!(matches!(refused, Err(RpcError::LevelTooLow { active: Level(1), needed: Level(3), .. })));
+        std::assert_matches!(refused, Err(RpcError::LevelTooLow { active: Level(1), needed: Level(3), .. }));
     }
 }

@@ -196,10 +196,10 @@ mod tests {
         let decide = |body: &[u8]| negotiate(body, &options, true, PAGE);
         let Init::Again(answer) = decide(&asked(8, 0, 0)) else { panic!("8 is not ours") };
         assert_eq!((answer.major, answer.minor), (7, 45));
-        assert!(matches!(decide(&asked(7, 30, 0)), Init::Refused(_)));
-        assert!(matches!(decide(&asked(6, 99, 0)), Init::Refused(_)));
-        assert!(matches!(decide(b"short"), Init::Refused(_)));
+        std::assert_matches!(decide(&asked(7, 30, 0)), Init::Refused(_));
+        std::assert_matches!(decide(&asked(6, 99, 0)), Init::Refused(_));
+        std::assert_matches!(decide(b"short"), Init::Refused(_));
         let unchecked = asked(7, 45, !cap::POSIX_ACL);
-        assert!(matches!(decide(&unchecked), Init::Refused(_)), "nothing would check permissions");
+        std::assert_matches!(decide(&unchecked), Init::Refused(_), "nothing would check permissions");
     }
 }

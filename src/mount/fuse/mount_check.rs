@@ -45,8 +45,8 @@ mod tests {
         let missing = check(&dir.path().join("missing")).unwrap_err().to_string();
         assert!(missing.contains("mkdir"), "{missing}");
         fs::write(dir.path().join("file"), "").unwrap();
-        assert!(matches!(check(&dir.path().join("file")), Err(MountError::NotDirectory(_))));
-        assert!(matches!(check(&dir.path().join("file/x")), Err(MountError::NotDirectory(_))));
+        std::assert_matches!(check(&dir.path().join("file")), Err(MountError::NotDirectory(_)));
+        std::assert_matches!(check(&dir.path().join("file/x")), Err(MountError::NotDirectory(_)));
         assert!(check(dir.path()).is_ok());
     }
 }

@@ -262,7 +262,7 @@ mod tests {
             memory.fill(7);
             assert!(memory[..len].iter().all(|byte| *byte == 7), "{len}");
         }
-        assert!(matches!(Memory::new(HUGE - 1), Memory::Heap(_)), "too short for a huge page");
+        std::assert_matches!(Memory::new(HUGE - 1), Memory::Heap(_), "too short for a huge page");
     }
 
     #[test]

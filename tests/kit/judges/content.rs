@@ -162,7 +162,7 @@ impl Piece {
     fn front(&self, len: u64) -> Self {
         match &self.bytes {
             Bytes::Zeros(_) => Self::zeros(len),
-            Bytes::Some(bytes) => Self::new(&bytes[..usize::try_from(len).map_or(bytes.len(), |l| l)]),
+            Bytes::Some(bytes) => Self::new(&bytes[..usize::try_from(len).unwrap_or(bytes.len())]),
         }
     }
 }

@@ -309,7 +309,7 @@ fn two_thousand_calls_are_judged_with_little_work() {
         let history = simulate(&mut dice, &load);
         let start = empty_root(&history, 0o755);
         let verdict = check(&history, &start);
-        assert!(matches!(verdict, Verdict::Linearizable { work } if work < WORK), "{verdict:?}");
+        std::assert_matches!(verdict, Verdict::Linearizable { work } if work < WORK);
         let (at, history) = lie(&mut dice, &history);
         // To rule out every order may take more work. Both verdicts fail a test, and must point at the lie.
         match check_within(&history, &start, WORK) {

@@ -118,7 +118,9 @@ mod tests {
         for writer in 0..4 {
             for sequence in 0..50 {
                 let bytes = record(RecordId { writer, sequence }, 4096);
-                assert!(bytes[HEADER_LEN..].chunks_exact(8).all(|word| words.insert(word.to_vec())));
+                assert!(
+                    bytes[HEADER_LEN..].as_chunks::<8>().0.iter().all(|word| words.insert(word.to_vec()))
+                );
             }
         }
     }

@@ -137,7 +137,7 @@ impl Work {
 
     fn take_call(&self) -> bool {
         let less = |left: usize| left.checked_sub(1);
-        self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     /// Runs one call, and records its start and its end in the history.

@@ -431,7 +431,7 @@ fn compare(world: &World, model: &Model) {
                 for (text, inode) in entries {
                     let lookup = Query::Lookup { parent: *id, name: name(text) };
                     let found = world.ask(&Cred::root(), &lookup);
-                    assert!(matches!(found, Ok(QueryReply::Found(f)) if f.attr.inode == *inode));
+                    std::assert_matches!(found, Ok(QueryReply::Found(f)) if f.attr.inode == *inode);
                 }
             }
             Node::File(bytes) => {

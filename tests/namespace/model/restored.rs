@@ -126,11 +126,11 @@ fn lives(world: &mut World, view: MemoryView) {
     let make = Update::Make(make);
     assert_eq!(world.update(&Cred::root(), make.clone()), Err(FsError::SessionExpired), "session {old}");
     let opened = world.command(open_session());
-    assert!(matches!(opened, Ok(UpdateReply::Session { session: SessionId(FLOOR), .. })), "{opened:?}");
+    std::assert_matches!(opened, Ok(UpdateReply::Session { session: SessionId(FLOOR), .. }));
     world.session = SessionId(FLOOR);
     let made = world.update(&Cred::root(), make);
     let first = InodeId(first_inode(FLOOR));
-    assert!(matches!(&made, Ok(UpdateReply::Made { attr, .. }) if attr.inode == first), "{made:?}");
+    std::assert_matches!(&made, Ok(UpdateReply::Made { attr, .. }) if attr.inode == first);
     assert_eq!(world.list(ROOT_INODE).unwrap().len(), listed + 1);
     assert_eq!(check(&world.view).unwrap(), Vec::<String>::new());
 }

@@ -90,10 +90,7 @@ async fn a_file_of_many_extents_is_never_seen_half_made() {
         while !is_done.get() {
             for path in ["/f", "/copy"] {
                 let seen = watcher.stat(path).await.map(|attr| (attr.size, attr.used)).map_err(|e| e.kind());
-                assert!(
-                    matches!(seen, Ok((8400, 4200) | (4200, 2100)) | Err(io::ErrorKind::NotFound)),
-                    "{seen:?}"
-                );
+                std::assert_matches!(seen, Ok((8400, 4200) | (4200, 2100)) | Err(io::ErrorKind::NotFound));
             }
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }

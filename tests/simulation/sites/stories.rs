@@ -427,6 +427,6 @@ fn a_client_of_an_older_release_reads_but_changes_nothing() {
         let lookup =
             MetaRequest::Query { cred: Cred::root(), query, epoch: Epoch(0), reading: Reading::Exact };
         let found = ask(&channel, lookup).await.unwrap();
-        assert!(matches!(found, MetaReply::Answered { result: Ok(_), .. }), "{found:?}");
+        std::assert_matches!(found, MetaReply::Answered { result: Ok(_), .. });
     });
 }

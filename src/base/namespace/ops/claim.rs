@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(bench.command(truncate.clone()), Err(FsError::TooManyInFlight));
         bench.write(inode, 0, b"written");
         bench.command(Op::EndClaims(vec![Claim { session: bench.session, number: 1, inode }])).unwrap();
-        assert!(matches!(bench.command(truncate), Ok(UpdateReply::Attr(attr)) if attr.size == 2));
+        std::assert_matches!(bench.command(truncate), Ok(UpdateReply::Attr(attr)) if attr.size == 2);
     }
 
     #[test]

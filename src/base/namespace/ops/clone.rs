@@ -125,7 +125,7 @@ mod tests {
         // Clone into another file twice, then clone within that file.
         for update in [clone(a, 5, b, 0, 50), clone(a, 0, b, 200, 0), clone(b, 0, b, 50, 50)] {
             let done = bench.update(update);
-            assert!(matches!(done, Ok(UpdateReply::Cloned { rest: 0, .. })), "{done:?}");
+            std::assert_matches!(done, Ok(UpdateReply::Cloned { rest: 0, .. }));
             sound(&bench);
         }
         assert_eq!((bench.attr(b).size, bench.attr(b).used), (310, 45 + 45 + 100));
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(refused(InodeId(99), 0, b, 0, 0), FsError::Stale);
         let nothing = CloneRange { from: a, from_offset: 10, to: b, to_offset: 5, len: 0 };
         let done = bench.update(Update::Clone(nothing));
-        assert!(matches!(done, Ok(UpdateReply::Cloned { len: 0, rest: 0, .. })), "{done:?}");
+        std::assert_matches!(done, Ok(UpdateReply::Cloned { len: 0, rest: 0, .. }));
         assert_eq!(bench.without_replies(), before);
     }
 

@@ -48,10 +48,10 @@ impl Bench {
         let layout = Layout::default();
         bench.command(Op::Found { cluster: ClusterId(1), hash_seed: 42, layout }).unwrap();
         let open = Update::OpenSession(OpenSession { ttl_ms: 9_000, label: "test".into() });
-        assert!(matches!(
+        std::assert_matches!(
             bench.update(open),
             Ok(UpdateReply::Session { session: SessionId(1), ttl_ms: 9_000 })
-        ));
+        );
         bench
     }
 

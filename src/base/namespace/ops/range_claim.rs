@@ -209,9 +209,7 @@ mod tests {
     #[test]
     fn a_range_claim_grows_up_to_the_next_one_and_never_waits() {
         let mut bench = shared();
-        assert!(
-            matches!(send(&mut bench, 1, change(10..21, 99)), Ok(UpdateReply::Claimed(_, got)) if got == (10..30))
-        );
+        std::assert_matches!(send(&mut bench, 1, change(10..21, 99)), Ok(UpdateReply::Claimed(_, got)) if got == (10..30));
         assert_eq!(send(&mut bench, 1, change(10..31, 0)), Err(FsError::Exists));
         assert_eq!(send(&mut bench, 1, change(35..35, 99)), Err(FsError::Invalid));
         assert_eq!(send(&mut bench, 3, change(0..1, 0)), Err(FsError::NotFound));

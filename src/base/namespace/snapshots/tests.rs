@@ -202,10 +202,8 @@ fn a_bound_key_sees_only_what_lay_below_its_directory() {
     for (which, count) in [(Which::All, 0), (Which::Of(b), 0), (Which::Showing(b), 0), (Which::Showing(a), 1)]
     {
         let listed = ask(&key, PastQuery::List { which, name: None, upto: 9 });
-        assert!(
-            matches!(&listed, Ok(PastAnswer::List(found, None)) if found.len() == count),
-            "{which:?}: {listed:?}"
-        );
+        std::assert_matches!(&listed, Ok(PastAnswer::List(found, None)) if found.len() == count,
+            "{which:?}: {listed:?}");
     }
     assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir: a, number: 1 }), Err(FsError::NotFound));
 }
@@ -484,7 +482,7 @@ fn cost_of_reading(bench: &Bench, catalog: &mut Catalog, dir: InodeId, night: u6
     let view = Counting(&bench.view, Cell::new(0));
     let mut ask = |query| answer_with(catalog, &view, None, &Cred::root(), &query).unwrap().unwrap();
     let list = |name| PastQuery::List { which: Which::Showing(dir), name, upto: u32::MAX };
-    assert!(matches!(ask(list(None)), PastAnswer::List(page, _) if !page.is_empty()));
+    std::assert_matches!(ask(list(None)), PastAnswer::List(page, _) if !page.is_empty());
     let PastAnswer::List(found, None) = ask(list(Some(night.to_string()))) else { panic!("several pages") };
     let mut at = |query| match ask(PastQuery::At { number: found[0].number, query, skipped: 0 }) {
         PastAnswer::At(reply) => reply,

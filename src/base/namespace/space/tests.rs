@@ -265,7 +265,7 @@ fn reserved_room_is_kept_for_its_holder_and_a_removed_file_is_no_way_around() {
     let payer = Payer { dir: Some(dir), owner: None };
     let need = Amount { bytes: 1, inodes: 0 };
     let reserve = |number| Update::Space(SpaceUpdate::Reserve { number, payer, need });
-    assert!(matches!(send(reserve(1)), Ok(UpdateReply::Lent(Some(reserved))) if reserved.bytes == 10 * MIB));
+    std::assert_matches!(send(reserve(1)), Ok(UpdateReply::Lent(Some(reserved))) if reserved.bytes == 10 * MIB);
     assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Ok(UpdateReply::RoomIsLent));
     assert_eq!(send(reserve(2)), Err(FsError::Quota), "the update that waits comes first");
     send(Update::Publish(write(file, 0, 70 * MIB))).unwrap();

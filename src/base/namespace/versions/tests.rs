@@ -409,7 +409,7 @@ fn a_write_off_needs_a_servers_key_and_passes_a_retention_but_no_hold() {
     bucket.change(lock(LockChange::Retention { retention, bypass: None })).unwrap().unwrap();
     bucket.change(lock(LockChange::Hold(true))).unwrap().unwrap();
     let order = VersionsUpdate::WriteOff(bucket.deleting("d/a", version));
-    assert!(matches!(Update::Versions(Box::new(order.clone())).describe().need, Need::Server));
+    std::assert_matches!(Update::Versions(Box::new(order.clone())).describe().need, Need::Server);
     assert_eq!(bucket.change(order.clone()), Ok(Err(Refusal::Locked)));
     bucket.change(lock(LockChange::Hold(false))).unwrap().unwrap();
     let unnamed = VersionsUpdate::WriteOff(bucket.deleting("d/a", None));

@@ -178,7 +178,7 @@ impl MajorityReads {
             return false;
         }
         // If two queries race to lower the count from 1 to 0, only the winner skips the majority read.
-        self.skipped.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+        self.skipped.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     fn note(&self, helped: bool) {

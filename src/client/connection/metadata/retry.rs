@@ -275,7 +275,7 @@ mod tests {
     fn servers_of_another_cluster_are_skipped_and_the_call_fails_if_none_is_left() {
         let error = RpcError::WrongCluster { caller: ClusterId(1), server: ClusterId(2) };
         assert_eq!(next(&error, 1, 1, 3), Step::Again(Duration::ZERO));
-        assert!(matches!(next(&error, 9, 1, 3), Step::Again(_)), "the others have no leader yet");
+        std::assert_matches!(next(&error, 9, 1, 3), Step::Again(_), "the others have no leader yet");
         assert_eq!(next(&error, 3, 3, 3), Step::GiveUp);
         assert_eq!(next(&error, 1, 1, 1), Step::GiveUp);
         // If the only address leads to another kind of service, the call fails at once, not at its deadline.

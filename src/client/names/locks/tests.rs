@@ -60,7 +60,7 @@ async fn bytes_written_under_a_lock_are_lost_with_the_lock() {
     other.write_at(0, "two".into()).await.unwrap();
     other.flush().await.unwrap();
 
-    assert!(matches!(file.flush_and_report(&told).await, Err(ClientError::SessionExpired { .. })));
+    std::assert_matches!(file.flush_and_report(&told).await, Err(ClientError::SessionExpired { .. }));
     assert_eq!(file.locks_lost(), 1);
     while file.flush_and_report(&told).await.is_err() {}
     assert_eq!(file.read_at(0, 9).await.unwrap(), "two");
@@ -271,7 +271,7 @@ async fn an_unlock_under_a_claim_makes_logged_changes_durable() {
         client.release_owner(inode, BOB).await.unwrap();
         let found =
             crate::namespace::query(&fake.world.view(), &Cred::root(), &Query::Lookup { parent, name });
-        assert!(matches!(found, Ok(Ok(_))), "{found:?}");
+        std::assert_matches!(found, Ok(Ok(_)));
     }
 }
 

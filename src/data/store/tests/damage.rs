@@ -16,7 +16,7 @@ fn no_changed_byte_of_a_file_reaches_a_reader() {
             disk.flip(&file, at, mask);
             for range in [0..300, 7..8, 299..300] {
                 let error = store.get(block, range).unwrap_err();
-                assert!(matches!(error, StoreError::BlockCorrupt { .. }), "byte {at}: {error}");
+                std::assert_matches!(error, StoreError::BlockCorrupt { .. }, "byte {at}: {error}");
             }
             assert!(store.get_all(block).is_err(), "byte {at}");
             assert!(store.verify(block).is_err(), "byte {at}");
@@ -57,8 +57,9 @@ fn a_read_verifies_the_sectors_it_needs_and_no_others() {
     assert_eq!(store.get(block, 140_000..140_001).unwrap(), data[140_000..140_001]);
     for range in [65_535..65_537, 70_000..70_001, 131_071..131_073, 0..200_000] {
         let error = store.get(block, range.clone()).unwrap_err();
-        assert!(
-            matches!(error, StoreError::BlockCorrupt { fault: CopyFault::Checksum, .. }),
+        std::assert_matches!(
+            error,
+            StoreError::BlockCorrupt { fault: CopyFault::Checksum, .. },
             "{range:?}: {error}"
         );
     }
@@ -81,7 +82,7 @@ fn a_small_read_of_a_large_block_verifies_its_pages_and_no_others() {
         }
         for range in [start - 1..start + 1, start..end, end - 1..end + 1] {
             let error = store.get(block, range).unwrap_err();
-            assert!(matches!(error, StoreError::BlockCorrupt { fault: CopyFault::Checksum, .. }), "{error}");
+            std::assert_matches!(error, StoreError::BlockCorrupt { fault: CopyFault::Checksum, .. });
         }
         disk.flip(&file, 512 + start as usize + 9, 4);
     }
@@ -156,8 +157,9 @@ fn a_block_damaged_everywhere_is_reported_and_replaced_by_a_put() {
     assert!(store.get_all(block).is_err());
     assert_eq!(store.corrupt(10), [block]);
     let other = bytes_of(id(1, 2), 300);
-    assert!(
-        matches!(put(&store, block, &other), Err(StoreError::Conflict { .. })),
+    std::assert_matches!(
+        put(&store, block, &other),
+        Err(StoreError::Conflict { .. }),
         "a damaged block is not replaced by other bytes"
     );
     assert_eq!(put(&store, block, &data).unwrap(), crate::store::Put::Stored);

@@ -11,18 +11,18 @@ fn bytes_that_do_not_match_are_refused_and_leave_nothing() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
     let data = bytes_of(id(1, 1), 100);
-    assert!(matches!(store.put(id(1, 1), Checksum(7), &data), Err(StoreError::BadChecksum { .. })));
+    std::assert_matches!(store.put(id(1, 1), Checksum(7), &data), Err(StoreError::BadChecksum { .. }));
     for len in [0, crate::types::BLOCK_LEN_MAX as usize + 1] {
         let data = Bytes::from(vec![0; len]);
-        assert!(matches!(put(&store, id(1, 1), &data), Err(StoreError::BadLen { .. })), "{len} bytes");
+        std::assert_matches!(put(&store, id(1, 1), &data), Err(StoreError::BadLen { .. }), "{len} bytes");
     }
     assert!(disk.files_below(Path::new("/a/blocks")).is_empty());
     put(&store, id(1, 1), &data).unwrap();
     assert_eq!(put(&store, id(1, 1), &data).unwrap(), Put::AlreadyStored);
     let other = bytes_of(id(1, 2), 100);
-    assert!(matches!(put(&store, id(1, 1), &other), Err(StoreError::Conflict { .. })));
-    assert!(matches!(store.get(id(1, 1), 0..101), Err(StoreError::BadRange { .. })));
-    assert!(matches!(store.get(id(9, 9), 0..1), Err(StoreError::NotFound(_))));
+    std::assert_matches!(put(&store, id(1, 1), &other), Err(StoreError::Conflict { .. }));
+    std::assert_matches!(store.get(id(1, 1), 0..101), Err(StoreError::BadRange { .. }));
+    std::assert_matches!(store.get(id(9, 9), 0..1), Err(StoreError::NotFound(_)));
     assert_eq!(store.get(id(1, 1), 5..5).unwrap(), Bytes::new());
 }
 
@@ -42,7 +42,7 @@ fn a_failed_call_fails_the_put_and_leaves_no_debris() {
             let result = put(&store, block, &data);
             assert!(result.is_err(), "{what}: {result:?}");
             assert_eq!(disk.files_below(Path::new("/a/blocks")).len(), 1, "{what}: debris");
-            assert!(matches!(store.stat(block), Err(StoreError::NotFound(_))), "{what}");
+            std::assert_matches!(store.stat(block), Err(StoreError::NotFound(_)), "{what}");
             assert_eq!(store.get_all(id(1, 1)).unwrap().1, bytes_of(id(1, 1), 10), "{what}: the other block");
             let state = store.usage()[0].state;
             let folder_sync = n == 5;
@@ -74,7 +74,7 @@ fn the_reserve_stays_free() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(full, StoreError::NoSpace { .. }), "{full}");
+    std::assert_matches!(full, StoreError::NoSpace { .. });
     assert_eq!(stored, 5);
     assert!(store.capacity().free < 100_512 && store.capacity().block_count == 5, "{:?}", store.capacity());
     assert_eq!(store.usage()[0].state, DirectoryState::Healthy);
@@ -109,7 +109,7 @@ fn a_failed_directory_takes_no_blocks_and_the_others_go_on() {
     disk.fail_below(Path::new("/a"), Some(Errno::IO));
     disk.fail_below(Path::new("/c"), Some(Errno::IO));
     assert!(put(&store, id(1, 30), &bytes_of(id(1, 30), 1000)).is_err());
-    assert!(matches!(put(&store, id(1, 31), &bytes_of(id(1, 31), 1000)), Err(StoreError::NoDirectory)));
+    std::assert_matches!(put(&store, id(1, 31), &bytes_of(id(1, 31), 1000)), Err(StoreError::NoDirectory));
     disk.fail_below(Path::new("/b"), None);
     let still_read = (0..9).filter(|&index| store.get_all(id(1, index)).is_ok()).count();
     assert_eq!(still_read, 3, "a failed directory is still read from");
@@ -243,7 +243,7 @@ fn the_index_has_a_limit() {
     for index in 0..2 {
         put(&store, id(1, index), &bytes_of(id(1, index), 10)).unwrap();
     }
-    assert!(matches!(put(&store, id(1, 2), &bytes_of(id(1, 2), 10)), Err(StoreError::TooManyBlocks(2))));
+    std::assert_matches!(put(&store, id(1, 2), &bytes_of(id(1, 2), 10)), Err(StoreError::TooManyBlocks(2)));
     assert_eq!(put(&store, id(1, 1), &bytes_of(id(1, 1), 10)).unwrap(), Put::AlreadyStored);
     assert_eq!(store.capacity().free, 0, "writers must not choose this server for new blocks");
     assert_eq!(store.capacity().total, 0, "the trash must not take its disks for full");
@@ -251,7 +251,7 @@ fn the_index_has_a_limit() {
     // A store with more than `block_count_max` blocks still opens, so that blocks can be deleted.
     let store = open(&disk, StoreConfig { block_count_max: 1, ..config(Spread::Spread, 1) }).unwrap();
     assert_eq!(store.capacity().block_count, 2);
-    assert!(matches!(put(&store, id(1, 3), &bytes_of(id(1, 3), 10)), Err(StoreError::TooManyBlocks(1))));
+    std::assert_matches!(put(&store, id(1, 3), &bytes_of(id(1, 3), 10)), Err(StoreError::TooManyBlocks(1)));
     assert!(store.delete(id(1, 0)).unwrap() && store.delete(id(1, 1)).unwrap());
     put(&store, id(1, 3), &bytes_of(id(1, 3), 10)).unwrap();
     assert!(store.capacity().free == 0);

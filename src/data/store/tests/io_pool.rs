@@ -82,6 +82,6 @@ fn a_disk_that_only_trickles_falls_silent() {
         }
         Some(())
     });
-    assert!(matches!(pool.wait(trickling), Err(Silent) | Ok(None)));
+    std::assert_matches!(pool.wait(trickling), Err(Silent) | Ok(None));
     assert!(pool.is_silent());
 }

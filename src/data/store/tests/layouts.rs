@@ -88,7 +88,7 @@ fn an_aligned_file_that_ends_too_early_is_an_error() {
         disk.cut(&block_file(&disk, "/a"), len);
         for range in [0..4096, 65_536..65_537, 0..300_000] {
             let error = store.get(id(1, 1), range).unwrap_err();
-            assert!(matches!(error, StoreError::BlockCorrupt { fault: CopyFault::Short, .. }), "{error}");
+            std::assert_matches!(error, StoreError::BlockCorrupt { fault: CopyFault::Short, .. });
         }
     }
 }

@@ -219,5 +219,5 @@ fn a_real_directory_is_locked_scanned_and_cleaned() {
     assert_eq!(store.get(id(1, 1), 65_000..66_000).unwrap(), bytes_of(id(1, 1), 70_000)[65_000..66_000]);
     assert!(store.capacity().total > 0 && RealDisk.space(&dir).unwrap().free > 0);
     store.delete(id(1, 1)).unwrap();
-    assert!(matches!(store.get_all(id(1, 1)), Err(StoreError::NotFound(_))));
+    std::assert_matches!(store.get_all(id(1, 1)), Err(StoreError::NotFound(_)));
 }

@@ -38,8 +38,8 @@ fn a_silent_directory_stops_no_other_and_comes_back_with_its_blocks() {
         assert_eq!(store.get_all(id(1, *index)).unwrap().1, data(*index));
     }
     for index in &there {
-        assert!(matches!(store.get_all(id(1, *index)), Err(StoreError::Silent { .. })));
-        assert!(matches!(store.verify(id(1, *index)), Err(StoreError::Silent { .. })));
+        std::assert_matches!(store.get_all(id(1, *index)), Err(StoreError::Silent { .. }));
+        std::assert_matches!(store.verify(id(1, *index)), Err(StoreError::Silent { .. }));
     }
     for index in 10..14 {
         put(&store, id(1, index), &data(index)).unwrap();

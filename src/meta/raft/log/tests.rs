@@ -189,7 +189,7 @@ async fn a_read_of_purged_entries_fails() {
     log.purge(EntryId { term: 1, index: 49 }).unwrap();
     for (from, to) in [(0, 60), (0, 1), (49, 60)] {
         let error = log.read(from, to, usize::MAX).await.unwrap_err();
-        assert!(matches!(error, ReadError::Purged { first: 50, .. }), "{from}..{to}: {error}");
+        std::assert_matches!(error, ReadError::Purged { first: 50, .. }, "{from}..{to}: {error}");
     }
     assert_eq!(log.read(50, 60, usize::MAX).await.unwrap(), entries(50..60));
     assert_eq!(log.read(7, 7, usize::MAX).await.unwrap(), [], "nothing was asked for");

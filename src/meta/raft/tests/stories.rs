@@ -155,7 +155,7 @@ async fn a_wiped_server_gives_no_vote_before_it_has_caught_up_by_snapshot() {
     // Within one second, the wiped node has asked the leader several times.
     runtime::sleep(Duration::from_secs(1)).await;
     let refused = asks_for_vote(&cluster, wiped).await;
-    assert!(matches!(refused, Err(RpcError::NotReady { .. })), "{refused:?}");
+    std::assert_matches!(refused, Err(RpcError::NotReady { .. }));
     assert_eq!(cluster.consensus(wiped).status().state, RaftState::Blank);
 
     cluster.start(other).await;
@@ -483,7 +483,7 @@ async fn a_state_that_fails_stops_only_its_own_node() {
     cluster.with(leader, |node| node.machine.breaks.store(true, Ordering::Relaxed));
     let consensus = cluster.consensus(leader);
     let failed = consensus.propose(Bytes::from_static(b"never applied here")).await;
-    assert!(matches!(failed, Err(ConsensusError::Stopped { .. })), "{failed:?}");
+    std::assert_matches!(failed, Err(ConsensusError::Stopped { .. }));
     let mut failure = consensus.watch_failure();
     let failure = failure.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     assert!(failure.to_string().contains("the disk is broken"), "{failure}");
@@ -511,7 +511,7 @@ async fn leadership_is_handed_over_on_request() {
     // A node that was shut down in good order has released its log.
     let consensus = cluster.consensus(leader);
     consensus.shutdown().await;
-    assert!(matches!(consensus.propose(Bytes::new()).await, Err(ConsensusError::Stopped { .. })));
+    std::assert_matches!(consensus.propose(Bytes::new()).await, Err(ConsensusError::Stopped { .. }));
     cluster.kill(leader);
     cluster.start(leader).await;
     cluster.agreed().await;

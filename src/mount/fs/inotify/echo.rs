@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_retry_repeats_only_the_step_that_has_stalled() {
-        let mut echo = Echo { step: EchoStep::Remove((1, [b'f'].into())), ..Echo::nudge(2) };
+        let mut echo = Echo { step: EchoStep::Remove((1, b"f"[..].into())), ..Echo::nudge(2) };
         let mut results = [Some(EchoStep::Nudge), None, Some(EchoStep::Done)].into_iter();
         let mut taken = Vec::new();
         for _ in 0..3 {
@@ -180,6 +180,6 @@ mod tests {
                 results.next().unwrap()
             });
         }
-        assert!(matches!(taken[..], [EchoStep::Remove(_), EchoStep::Nudge, EchoStep::Nudge]), "{taken:?}");
+        std::assert_matches!(taken[..], [EchoStep::Remove(_), EchoStep::Nudge, EchoStep::Nudge], "{taken:?}");
     }
 }

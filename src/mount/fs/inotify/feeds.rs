@@ -471,7 +471,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_modify_that_was_put_off_passes_to_the_next_program() {
-        let at: EchoName = (1, [b'f'].into());
+        let at: EchoName = (1, b"f"[..].into());
         let echo = Echo { step: EchoStep::Touch(at.clone(), Touch::Modify), ..Echo::nudge(2) };
         let mut old = Progress::default();
         let mut new = Progress::default();

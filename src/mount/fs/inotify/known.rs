@@ -200,7 +200,7 @@ mod tests {
         let mut known = KnownNames { tops: [(0, top)].into(), ..KnownNames::default() };
         for dir in [top, inner, outside] {
             known.dirs.insert(dir, KnownListing::default());
-            known.add(dir, ([b'f'].into(), 9), FileKind::File);
+            known.add(dir, (b"f"[..].into(), 9), FileKind::File);
         }
         for lost in [[false, false, true], [false, true, true]] {
             known.shrink(known.len - 1, |dir| (dir == inner).then_some(top));

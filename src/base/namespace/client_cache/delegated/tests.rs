@@ -162,7 +162,7 @@ fn other_updates_wait_until_the_inode_is_released_or_the_delegation_ends() {
         }
         end(&mut bench, dir).unwrap();
         assert!(!is_done(&send(&mut bench, None, vec![step(&make)])), "the former holder is kept out");
-        assert!(matches!(bench.command(other(make)), Ok(UpdateReply::Made { created: true, .. })));
+        std::assert_matches!(bench.command(other(make)), Ok(UpdateReply::Made { created: true, .. }));
     }
 }
 
@@ -174,7 +174,7 @@ fn a_bad_step_ends_the_delegation_and_leaves_the_steps_before_it() {
     for (id_count, bad) in [(9, file(ROOT_INODE, "x")), (9, nested), (9, noise), (1, file(InodeId(2), "x"))] {
         let (mut bench, _, dir) = holder(id_count);
         let reply = send(&mut bench, Some(block(1)), vec![file(dir, "a"), bad, file(dir, "b")]);
-        assert!(matches!(reply, Ok(UpdateReply::Owner(OwnerOutcome::Stopped(_)))), "{reply:?}");
+        std::assert_matches!(reply, Ok(UpdateReply::Owner(OwnerOutcome::Stopped(_))));
         assert_eq!((bench.attr(dir).size, delegation_on(&bench.view, dir).unwrap()), (1, None));
         assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
     }
@@ -299,7 +299,7 @@ fn a_clone_on_a_batch_changes_only_a_delegated_file_and_brings_its_records_if_th
 
     (0..3).for_each(|page| bench.write(from, page * 4096, &[7; 4096]));
     let reply = ride(&mut bench, Vec::new(), to);
-    assert!(matches!(&reply, Ok(UpdateReply::ClonedOwned { records, .. }) if records.single.is_empty()));
+    std::assert_matches!(&reply, Ok(UpdateReply::ClonedOwned { records, .. }) if records.single.is_empty());
 
     bench.write(from, 0, b"later");
     assert!(is_done(&ride(&mut bench, Vec::new(), other)));

@@ -153,7 +153,7 @@ fn the_inline_writes_of_a_file_in_the_trash_are_counted_and_destaged() {
     assert_eq!((world.destage(), world.staged()), (vec![2 * 4096], 0));
     let mut kept = Vec::new();
     for extent in world.extents(file) {
-        assert!(matches!(extent.source, ExtentSource::Block { .. }));
+        std::assert_matches!(extent.source, ExtentSource::Block { .. });
         world.copy(&extent, extent.offset, &mut kept);
     }
     assert!(kept == written);
