@@ -46,13 +46,20 @@ if grep -q '^warning' <<<"$messages"; then echo "$messages" >&2; exit 1; fi
 cargo clippy --lib --no-default-features --locked --quiet -- -D warnings
 
 step "borders of the crates"
-# The body of an async function has a symbol that ends with {{closure}}.
+# The body of an async function has a symbol such as <CRATE::Type>::name::{closure#0}.
 for library in "${CARGO_TARGET_DIR:-target}"/debug/libpohmelfs*.rlib; do
     name=$(basename "$library" .rlib)
     nm --demangle --print-size --radix=d "$library" 2>/dev/null | awk -v own="${name#lib}" -v kb_max=350 '
-        $4 ~ /^pohmelfs/ && /closure[}][}]$/ { split($4, path, "::"); if (path[1] != own) kb[path[1]] += $2 / 1000 }
+        $4 ~ /^<?pohmelfs/ && $5 != "as" && /[{]closure#[0-9]+[}]$/ {
+            match($4, /pohmelfs[a-z0-9_]*/)
+            kb[substr($4, RSTART, RLENGTH)] += $2 / 1000
+        }
         END {
-            for (other in kb) if (kb[other] > kb_max) {
+            if (own == "pohmelfs_client" && !(own in kb)) {
+                print "nm shows no async code in the client: adapt this check to the symbols of the compiler"
+                exit 1
+            }
+            for (other in kb) if (other != own && kb[other] > kb_max) {
                 printf "%s compiles %d KB of async code of %s: mark its entries #[macros::boxed]\n", own, kb[other], other
                 exit 1
             }

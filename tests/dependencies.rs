@@ -142,6 +142,15 @@ fn the_python_module_shares_the_development_build() {
     assert_eq!(&without - &crates(tree), BTreeSet::new());
 }
 
+/// The wrapper of the compiler knows a test by cargo's folders. If they change, no lint would run.
+#[test]
+fn the_development_build_lints_the_tests() {
+    let has_clippy =
+        Command::new("clippy-driver").arg("--version").output().is_ok_and(|o| o.status.success());
+    let is_unlinted = has_clippy && cfg!(debug_assertions) && !cfg!(clippy);
+    assert!(!is_unlinted, "clippy has not compiled this test: see scripts/helpers/rustc-for-tests");
+}
+
 #[test]
 fn all_dependencies_are_allowed() {
     let rules = rules();
