@@ -6,8 +6,8 @@ The run fails if:
 - a user fails its check: see `database`, `bucket`, `audit` and `mirrors`;
 - the median of a small call is over 1.5 times as long in the last third of the run as in the first;
 - a mirror lags by more than five minutes;
-- memory, descriptors, threads, disk space or a metadata table rises in both the third and the fourth
-  quarter of the run, by more than the tolerances in `verdict`;
+- the live heap, memory, descriptors, threads, disk space or a metadata table rises in both the third and
+  the fourth quarter of the run, by more than the tolerances in `verdict`;
 - a storage class has more than 27 placement groups;
 - the quarantine exceeds 64 MiB plus 8 MiB for each fault, or the records of timed-out (lapsed) sessions
   exceed 64 plus 6 for each fault;

@@ -13,6 +13,7 @@ import lz4.block  # type: ignore[import-untyped]
 from pykit.bridged import BridgedCluster
 from pykit.disks import sizes_below
 
+from . import heap
 from .load import User
 from .shape import VETERANS
 from .timeline import DAY, Timeline
@@ -89,6 +90,7 @@ class Gauges:
             proc = Path(f"/proc/{pids[name]}")
             status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
             yield f"memory/{name}", sum(int(status[key].split()[0]) for key in ("RssAnon", "VmSwap")) / 1024
+            yield f"heap/{name}", heap.live_mib(proc)
             yield f"threads/{name}", int(status["Threads"])
             yield f"descriptors/{name}", len(os.listdir(proc / "fd"))
             ticks = (proc / "stat").read_text().rpartition(")")[2].split()[11:13]

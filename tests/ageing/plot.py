@@ -10,7 +10,9 @@ from .verdict import TIMES, Sample
 
 PANELS = {
     "Anonymous memory, MiB": ("memory",),
+    "Live heap, MiB": ("heap",),
     "File descriptors": ("descriptors",),
+    "Threads": ("threads",),
     "Blocks on all disks, MiB": ("blocks", "quarantine"),
     "Other disk space, MiB": ("disk",),
     "Metadata records": ("records", "lapsed"),
@@ -24,7 +26,7 @@ PANELS = {
 
 def draw(samples: Sequence[Sample], fault_days: Sequence[float], load_days: float, path: Path) -> None:
     matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "ageing", "font.size": 9})
-    figure = Figure(figsize=(10, 11), layout="constrained")
+    figure = Figure(figsize=(10, 13), layout="constrained")
     figure.supxlabel("Days of the test. Red ticks are faults; in the grey part, all files are removed.")
     names = sorted({name for sample in samples for name in sample})
     last_day = samples[-1]["day"]

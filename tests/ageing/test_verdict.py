@@ -19,7 +19,8 @@ def test_a_slow_leak_is_growth_even_below_a_sawtooth() -> None:
     assert growth("descriptors/x", lambda day: 40 + day // 30) == [
         "descriptors/x keeps growing: 43.0, 46.0, 49.0"
     ]
-    assert growth("memory/x", lambda day: 30 + day % 10 + day / 30)
+    assert growth("heap/x", lambda day: 30 + day % 10 + day / 30)
+    assert growth("memory/x", lambda day: 30 + day % 10 + day / 8)
     assert growth("table/31", lambda day: day // 3)
 
 

@@ -11,7 +11,8 @@ Sample = dict[str, float]
 JUDGED_MINUTES = 15
 """A shorter run is still filling its trash, snapshots and caches after its first quarter."""
 NOISE = {
-    "memory": (0.03, 1),
+    "heap": (0.03, 1),
+    "memory": (0.1, 4),  # also has the free room of the allocator, which levels off slowly
     "descriptors": (0.0, 2),
     "threads": (0.0, 8),  # under steady load, a pool keeps the threads of its highest peak
     "files": (0.1, 3),
