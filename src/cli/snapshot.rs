@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use chrono::DateTime;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -17,6 +16,7 @@ use super::snapshot_path::SnapshotPath;
 use super::text::{self, Out};
 use super::{Failure, Global, control, progress};
 use crate::client::{Client, ClientOptions};
+use crate::meta::calendar;
 use crate::mount::control::ControlOp;
 use crate::runtime;
 use crate::types::Timestamp;
@@ -230,8 +230,8 @@ async fn create(
             SnapshotPath::parse(dir.as_os_str()).map_err(Failure::new)?
         }
         None => {
-            let now = DateTime::from_timestamp_nanos(runtime::wall_clock().0);
-            SnapshotPath { dir: dir.into(), name: now.format("%Y-%m-%d-%H%M%S").to_string() }
+            let now = calendar::utc(runtime::wall_clock());
+            SnapshotPath { dir: dir.into(), name: now.strftime("%Y-%m-%d-%H%M%S").to_string() }
         }
     };
     let snapshot =

@@ -7,17 +7,20 @@
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::os::fd::AsFd;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::HumanBytes;
+use jiff::ZonedDateTime;
+use jiff::tz::TimeZone;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::{Failure, progress};
 use crate::client::ClientError;
 use crate::config::units;
+use crate::meta::calendar;
 use crate::runtime;
 use crate::types::{FileKind, Timestamp};
 
@@ -219,13 +222,15 @@ pub(super) fn mode(kind: FileKind, mode: u32) -> String {
 }
 
 /// A moment in the time zone of this machine, or in that of the variable `TZ`.
-pub(super) fn local(at: Timestamp) -> DateTime<Local> {
-    DateTime::from_timestamp_nanos(at.0).into()
+pub(super) fn local(at: Timestamp) -> ZonedDateTime {
+    // On a machine without a zone, jiff would search for one at each call.
+    static ZONE: LazyLock<TimeZone> = LazyLock::new(TimeZone::system);
+    calendar::utc(at).to_zoned_datetime(ZONE.clone())
 }
 
 /// Local date and time to the second, with the offset from UTC.
 pub(super) fn time(at: Timestamp) -> String {
-    local(at).format("%F %T %z").to_string()
+    local(at).strftime("%F %T %z").to_string()
 }
 
 /// True if standard output is a file, or a device other than a terminal. A progress bar then cannot disturb

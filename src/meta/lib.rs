@@ -23,6 +23,8 @@ use pohmelfs_config as config;
 use pohmelfs_transport::{net, runtime};
 
 mod admission;
+#[doc(hidden)]
+pub mod calendar;
 mod check;
 mod coherence;
 mod compat;

@@ -128,8 +128,8 @@ async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
         let name = header.snapshot.name;
         let taken = header.snapshot.at;
         let base = header.base.map(|base| base.name);
-        let json =
-            json.then(|| json!({ "snapshot": name, "taken": text::local(taken).to_rfc3339(), "base": base }));
+        let exact = text::local(taken).strftime("%FT%T%.9f%:z").to_string();
+        let json = json.then(|| json!({ "snapshot": name, "taken": exact, "base": base }));
         let kind = base.map_or("full".into(), |base| format!("since {base}"));
         print_summary(json, &format!("{name} of {}, {kind}, is whole", text::time(taken)), &progress)?;
     }

@@ -9,14 +9,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chrono::DateTime;
-
 use super::contents::DumpContents;
 use super::file::{DumpFault, DumpReader};
 use crate::cli::backup::sync_dir;
 use crate::cli::{Failure, text};
+use crate::meta::calendar;
 use crate::runtime;
-use crate::types::{ClusterId, DumpStamp, LogIndex};
+use crate::types::{ClusterId, DumpStamp, LogIndex, Timestamp};
 
 const NAME_START: &str = "hourly-";
 const NAME_END: &str = "Z.dump";
@@ -30,7 +29,7 @@ pub(super) async fn next_in(dir: &Path) -> Result<PathBuf, Failure> {
     let now = runtime::wall_clock().0;
     let rest = SECOND_NS - now.rem_euclid(SECOND_NS);
     runtime::sleep(Duration::from_nanos(rest.unsigned_abs())).await;
-    let time = DateTime::from_timestamp_nanos(now + rest).format("%Y-%m-%dT%H%M%S");
+    let time = calendar::utc(Timestamp(now + rest)).strftime("%Y-%m-%dT%H%M%S");
     Ok(dir.join(format!("{NAME_START}{time}{NAME_END}")))
 }
 

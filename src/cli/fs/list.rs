@@ -68,7 +68,7 @@ pub(super) async fn stat(client: &Client, args: &StatArgs) -> Result<ExitCode, F
         for (label, at) in
             [("access", attr.atime), ("modify", attr.mtime), ("change", attr.ctime), (" birth", attr.btime)]
         {
-            writeln!(out, "{label}: {}", text::local(at).format("%F %T%.9f %z"))?;
+            writeln!(out, "{label}: {}", text::local(at).strftime("%F %T%.9f %z"))?;
         }
     }
     out.end()?;

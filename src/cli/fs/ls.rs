@@ -218,7 +218,7 @@ impl Listing<'_> {
                 FileKind::Dir => format!("{} item{}", attr.size, if attr.size == 1 { "" } else { "s" }),
                 _ => self.args.format.size(attr.size),
             };
-            let time = text::local(attr.mtime).format("%F %T").to_string();
+            let time = text::local(attr.mtime).strftime("%F %T").to_string();
             cells.extend([
                 text::mode(attr.kind, attr.mode),
                 format!("{:>3}", attr.nlink),

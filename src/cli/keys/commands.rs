@@ -312,7 +312,7 @@ fn list(entries: &[KeyEntry], limits: &Limits, json: bool) -> String {
     }
     let rows = entries.iter().map(|entry @ KeyEntry { key, .. }| {
         let files = path(key) + if key.read_only { " (read-only)" } else { "" };
-        let expires = text::local(key.expires).format("%Y-%m-%d").to_string();
+        let expires = text::local(key.expires).strftime("%Y-%m-%d").to_string();
         let role = key.role.to_string();
         let serial = key.serial.to_string();
         let cells =

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use chrono::DateTime;
-
 use super::runner::{NextStep, Worker};
 use super::status_board::{ANOTHER_ATTEMPT, JobLine};
+use crate::calendar;
 use crate::coherence::Coherence;
 use crate::namespace::{self, Op, Touched, snapshots};
 use crate::reads::reader::StateReader;
@@ -133,11 +132,7 @@ impl<'a> Schedules<'a> {
             flush = parts.coherence.claims.flush(flush, &dirs).await?;
         }
         for (dir, period, due) in wanted {
-            let name = format!(
-                "{}-{}",
-                period.word(),
-                DateTime::from_timestamp_nanos(now.0).format("%Y-%m-%d-%H%M%S")
-            );
+            let name = format!("{}-{}", period.word(), calendar::utc(now).strftime("%Y-%m-%d-%H%M%S"));
             let new = Box::new(NewSnapshot {
                 dir,
                 name,

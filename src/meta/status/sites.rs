@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use chrono::DateTime;
 use indicatif::{HumanBytes, HumanDuration};
 
+use crate::calendar;
 use crate::types::sites::{ServerPlace, Site, SiteState, Sites};
 use crate::types::{Job, NodeId};
 use crate::wire::health::{Finding, HealthCode};
@@ -149,7 +149,7 @@ fn unknown() -> Verdict {
 
 fn describe(status: &ClusterStatus, view: &SitesView, risks: &SiteRisks) -> Verdict {
     let sites = &view.sites;
-    let since = DateTime::from_timestamp_nanos(sites.since.0).format("%F %T UTC").to_string();
+    let since = calendar::utc(sites.since).strftime("%F %T UTC").to_string();
     if let Some(lost) = view.halted {
         let reason = cut_off(status, view, risks, lost).unwrap_or_else(|| halted(sites, lost, &since));
         return (SitesHealth::Halted, Some(reason));

@@ -3,8 +3,7 @@
 use std::num::IntErrorKind;
 use std::ops::Range;
 
-use chrono::{DateTime, NaiveDateTime};
-
+use super::dates;
 use super::error::{Code, Error, Result};
 use super::request::S3Request;
 use crate::types::Timestamp;
@@ -62,14 +61,8 @@ fn names(list: &str, etag: &str) -> bool {
     list.split(',').map(str::trim).any(|one| one == "*" || one.trim_matches('"') == etag.trim_matches('"'))
 }
 
-/// A date in one of the three forms of HTTP, or in that of S3's documents. The day of the week is not
-/// checked.
 fn seconds(date: &str) -> Option<i64> {
-    let rest = date.trim_start_matches(char::is_alphabetic).trim_start_matches([',', ' ']);
-    let with_zone = DateTime::parse_from_rfc2822(rest).or_else(|_| DateTime::parse_from_rfc3339(date));
-    let in_form = |form| NaiveDateTime::parse_from_str(rest, form).map(|time| time.and_utc().timestamp());
-    let seconds = with_zone.map(|time| time.timestamp()).or_else(|_| in_form("%d-%b-%y %H:%M:%S GMT"));
-    seconds.or_else(|_| in_form("%b %e %H:%M:%S %Y")).ok()
+    dates::parse_condition(date).map(|date| date.as_secs())
 }
 
 /// The bytes that a read asks for. As in S3, it gets the whole object if `Range` is not one valid range.
@@ -106,21 +99,4 @@ pub(crate) fn ends(text: &str) -> Option<(Option<u64>, Option<u64>)> {
         Err(_) => text.is_empty().then_some(None),
     };
     number(first).zip(number(last))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn all_forms_of_a_date_are_read() {
-        for date in [
-            "Sun, 06 Nov 1994 08:49:37 GMT",
-            "Mon, 06 Nov 1994 09:49:37 +0100",
-            "Sunday, 06-Nov-94 08:49:37 GMT",
-            "Sun Nov  6 08:49:37 1994",
-            "1994-11-06T08:49:37Z",
-        ] {
-            assert_eq!(super::seconds(date), Some(784_111_777), "{date}");
-        }
-        assert_eq!(super::seconds("yesterday"), None);
-    }
 }

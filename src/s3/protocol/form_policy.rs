@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-use chrono::DateTime;
 use data_encoding::BASE64;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::dates;
 use super::error::{Code, Error, Result};
 use super::form::Fields;
 
@@ -54,11 +54,11 @@ impl FormPolicy {
         let base64 = String::from_iter(base64.split_ascii_whitespace());
         let json = BASE64.decode(base64.as_bytes()).map_err(|_| invalid("it is not Base64"))?;
         let document: Document = serde_json::from_slice(&json).map_err(invalid)?;
-        let time = DateTime::parse_from_rfc3339(&document.expiration).ok();
+        let time = dates::parse_iso(&document.expiration);
         let time = if document.expiration.contains(' ') { None } else { time };
         let time = time.ok_or_else(|| invalid("the expiration must look like 2030-01-31T12:00:00Z"))?;
         let mut policy =
-            Self { expiration: time.timestamp(), conditions: BTreeMap::new(), lengths: 0..=u64::MAX };
+            Self { expiration: time.as_secs(), conditions: BTreeMap::new(), lengths: 0..=u64::MAX };
         for condition in &document.conditions {
             policy.add(condition).ok_or_else(|| invalid(format!("{condition} is no condition")))?;
         }

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, Datelike, SecondsFormat};
-
+use super::dates::{exact_time, parse_retention};
 use super::error::{Code, Result};
 use super::request::S3Request;
 use super::response::Response;
@@ -44,7 +43,7 @@ pub(crate) fn with_headers(response: Response, lock: &ObjectLock) -> Response {
     let [mode, date, hold] = HEADERS;
     response
         .with_some(mode, lock.retention.map(|retention| mode_name(retention.mode)))
-        .with_some(date, lock.retention.map(|retention| date_text(retention.until)))
+        .with_some(date, lock.retention.map(|retention| exact_time(retention.until)))
         .with_some(hold, lock.hold.map(hold_name))
 }
 
@@ -63,7 +62,7 @@ pub(crate) fn retention_in(document: &Element) -> Result<Option<Retention>> {
 
 pub(crate) fn retention_document(retention: Retention) -> Xml {
     let mut xml = Xml::new(RETENTION);
-    xml.add("Mode", mode_name(retention.mode)).add("RetainUntilDate", date_text(retention.until));
+    xml.add("Mode", mode_name(retention.mode)).add("RetainUntilDate", exact_time(retention.until));
     xml
 }
 
@@ -98,7 +97,7 @@ pub(crate) fn in_words(lock: ObjectLock, now: Timestamp) -> Option<String> {
         (false, true) => ", which ends only when the cluster has also run for its whole period",
         (false, false) => "",
     };
-    Some(format!("a retention in {} mode until {}{more}", mode_name(mode), date_text(until)))
+    Some(format!("a retention in {} mode until {}{more}", mode_name(mode), exact_time(until)))
 }
 
 pub(crate) fn hold_in(document: &Element) -> Result<bool> {
@@ -150,22 +149,12 @@ fn retention_of(mode: &str, date: &str, if_wrong: Code) -> Result<Option<Retenti
         return Ok(None);
     }
     let mode = mode_named(mode, if_wrong)?;
-    let date = DateTime::parse_from_rfc3339(date)
-        .or_else(|_| DateTime::parse_from_str(date, "%Y-%m-%dT%H:%M:%S%.f%#z"))
-        // A date without a zone is in UTC.
-        .or_else(|_| DateTime::parse_from_rfc3339(&format!("{date}Z")))
-        .map_err(|_| if_wrong.because("a retention needs a date such as 2030-01-31T12:00:00Z"))?;
-    let until = date.timestamp_nanos_opt().map(Timestamp).ok_or_else(|| {
-        Code::InvalidArgument
-            .because(format!("a retention cannot end in {}: give a year up to 2261", date.year()))
+    let until = parse_retention(date)
+        .ok_or_else(|| if_wrong.because("a retention needs a date such as 2030-01-31T12:00:00Z"))?;
+    let until = until.as_nanos().try_into().map(Timestamp).map_err(|_| {
+        Code::InvalidArgument.because(format!("a retention cannot end at {date}: give a year up to 2261"))
     })?;
     Ok(Some(Retention { mode, until }))
-}
-
-/// It has all digits, so that a client which puts the date back does not shorten the retention.
-fn date_text(time: Timestamp) -> String {
-    let digits = if time.nanos() == 0 { SecondsFormat::Millis } else { SecondsFormat::AutoSi };
-    DateTime::from_timestamp_nanos(time.0).to_rfc3339_opts(digits, true)
 }
 
 const fn mode_name(mode: LockMode) -> &'static str {

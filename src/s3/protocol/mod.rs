@@ -6,6 +6,7 @@ pub(crate) mod bucket_policy;
 pub(crate) mod checksum;
 pub(crate) mod chunks;
 pub(crate) mod conditions;
+pub(crate) mod dates;
 pub(crate) mod error;
 pub(crate) mod form;
 pub(crate) mod form_policy;

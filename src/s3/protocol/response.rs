@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use chrono::{DateTime, SecondsFormat};
 use hyper::body::{Frame, SizeHint};
 use hyper::{HeaderMap, StatusCode};
 use tokio::sync::mpsc;
@@ -13,7 +12,6 @@ use tokio::sync::mpsc;
 use super::error::{Error, Result};
 use super::request::header;
 use super::xml::Xml;
-use crate::types::Timestamp;
 
 #[derive(Default)]
 pub(crate) struct Response {
@@ -94,18 +92,4 @@ impl hyper::body::Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         if self.rest.is_some() { SizeHint::new() } else { SizeHint::with_exact(self.first.len() as u64) }
     }
-}
-
-/// A time in a document. It has whole seconds, because clients compare it with the time in a header.
-pub(crate) fn xml_time(at: Timestamp) -> String {
-    xml_time_with_millis(Timestamp::from_parts(at.secs(), 0))
-}
-
-/// A time in a listing of versions, which clients order by it.
-pub(crate) fn xml_time_with_millis(at: Timestamp) -> String {
-    DateTime::from_timestamp_nanos(at.0).to_rfc3339_opts(SecondsFormat::Millis, true)
-}
-
-pub(crate) fn header_time(at: Timestamp) -> impl Display {
-    DateTime::from_timestamp_nanos(at.0).format("%a, %d %b %Y %H:%M:%S GMT")
 }

@@ -3,17 +3,16 @@
 //! Holds: the host and all `x-amz-` headers are signed, and the request is within its time. Any region will
 //! do. Signatures are compared in constant time.
 
-use chrono::{DateTime, NaiveDateTime};
 use data_encoding::{BASE64, HEXLOWER};
 use ring::{digest, hmac};
 
+use super::dates;
 use super::error::{Code, Error, Result};
 use super::form::Fields;
 use super::request::{S3Request, decode, encode, encode_path};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SCOPE_FORM: &str = "the credential must be ID/DAY/REGION/s3/aws4_request";
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const CONTENT_HASH: &str = "x-amz-content-sha256";
 pub(crate) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 /// Both as in S3, in seconds.
@@ -180,11 +179,8 @@ pub(crate) fn content_hash(request: &S3Request) -> &str {
 }
 
 fn time_of(text: Option<&str>) -> Result<(String, i64)> {
-    let text = text.unwrap_or_default();
-    let time = NaiveDateTime::parse_from_str(text, TIME_FORMAT)
-        .or_else(|_| DateTime::parse_from_rfc2822(text).map(|time| time.naive_utc()))
-        .map_err(|_| Code::AccessDenied.because("the request lacks a valid X-Amz-Date"))?;
-    Ok((time.format(TIME_FORMAT).to_string(), time.and_utc().timestamp()))
+    let time = text.and_then(dates::parse_signed);
+    time.ok_or_else(|| Code::AccessDenied.because("the request lacks a valid X-Amz-Date"))
 }
 
 fn require_in_time(skew: i64) -> Result<()> {

@@ -54,7 +54,7 @@ fn json_of_end(end: &MirrorEnd) -> Value {
 
 /// To the millisecond, so that it can be compared with the log of a database.
 fn moment(at: Timestamp) -> String {
-    text::local(at).format("%F %T%.3f %z").to_string()
+    text::local(at).strftime("%F %T%.3f %z").to_string()
 }
 
 pub(super) async fn set_up(client: &Client, path: &Path, other: &OtherSide<'_>) -> Result<Report, Failure> {

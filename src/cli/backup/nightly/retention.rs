@@ -71,7 +71,8 @@ impl Keep {
         for (count, period) in self.rules() {
             let mut seen = BTreeSet::new();
             let last_ones = oldest_first.iter().rev().filter(|night| {
-                period.is_none_or(|period| seen.insert(text::local(clock(night)).format(period).to_string()))
+                period
+                    .is_none_or(|period| seen.insert(text::local(clock(night)).strftime(period).to_string()))
             });
             for night in last_ones.take(count) {
                 expired.remove(&night.id);
