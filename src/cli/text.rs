@@ -224,8 +224,21 @@ pub(super) fn mode(kind: FileKind, mode: u32) -> String {
 /// A moment in the time zone of this machine, or in that of the variable `TZ`.
 pub(super) fn local(at: Timestamp) -> ZonedDateTime {
     // On a machine without a zone, jiff would search for one at each call.
-    static ZONE: LazyLock<TimeZone> = LazyLock::new(TimeZone::system);
+    static ZONE: LazyLock<TimeZone> = LazyLock::new(local_zone);
     calendar::utc(at).to_zoned_datetime(ZONE.clone())
+}
+
+fn local_zone() -> TimeZone {
+    let variable = std::env::var("TZ").unwrap_or_default();
+    let original = original_zone(&variable).and_then(|name| TimeZone::get(name).ok());
+    original.unwrap_or_else(TimeZone::system)
+}
+
+/// The zone database has a copy of each zone below `posix/` and `right/`. jiff skips these folders, and would
+/// take UTC.
+fn original_zone(variable: &str) -> Option<&str> {
+    let (folder, name) = variable.trim_start_matches(':').split_once('/')?;
+    matches!(folder, "posix" | "right").then_some(name)
 }
 
 /// Local date and time to the second, with the offset from UTC.
@@ -279,6 +292,16 @@ pub(super) fn stdin() -> io::Result<tokio::fs::File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_of_a_zone_stands_for_that_zone() {
+        for variable in ["posix/Europe/Berlin", ":posix/Europe/Berlin", "right/Europe/Berlin"] {
+            assert_eq!(original_zone(variable), Some("Europe/Berlin"), "{variable}");
+        }
+        for variable in ["", "Europe/Berlin", "/etc/localtime", "CET-1CEST,M3.5.0,M10.5.0/3"] {
+            assert_eq!(original_zone(variable), None, "{variable}");
+        }
+    }
 
     #[test]
     fn a_path_in_json_keeps_every_byte() {

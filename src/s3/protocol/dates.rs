@@ -29,7 +29,10 @@ pub(crate) fn parse_iso(text: &str) -> Option<SignedDuration> {
 /// Reads the end of a retention. A date without an offset is in UTC.
 pub(crate) fn parse_retention(text: &str) -> Option<SignedDuration> {
     let text = text.trim();
-    parse_iso(text).or_else(|| parse_iso(&format!("{text}Z"))).or_else(|| parse_loose(text))
+    let date = parse_iso(text).or_else(|| parse_iso(&format!("{text}Z"))).or_else(|| parse_loose(text))?;
+    // jiff reads a leap second as the second before it, which would shorten the retention.
+    let is_leap_second = text.contains(":60");
+    Some(date + SignedDuration::from_secs(is_leap_second.into()))
 }
 
 /// Like `parse_iso`, but numbers may lack their leading zero, and a space may stand before the offset.
@@ -72,7 +75,7 @@ fn utc(at: Timestamp) -> DateTime {
 
 /// A time in a document. It has whole seconds, because clients compare it with the time in a header.
 pub(crate) fn xml_time(at: Timestamp) -> String {
-    xml_time_with_millis(Timestamp::from_parts(at.secs(), 0))
+    format!("{:.0}.000Z", utc(at))
 }
 
 /// A time in a listing of versions, which clients order by it.
@@ -129,6 +132,7 @@ mod tests {
         ] {
             assert_eq!(parse_retention(date), Some(SignedDuration::from_secs(784_111_777)), "{date}");
         }
+        assert_eq!(parse_retention("2030-06-30T23:59:60Z"), parse_retention("2030-07-01T00:00:00Z"));
         for text in ["1994-11-06", "1994-11-06T08:49:37[Asia/Tokyo]", "1994-11-06T08:49:37 CET"] {
             assert_eq!(parse_retention(text), None, "{text}");
         }
@@ -156,6 +160,7 @@ mod tests {
         assert_eq!(exact_time(Timestamp(i64::MAX)), "2262-04-11T23:47:16.854775807Z");
         assert_eq!(xml_time_with_millis(Timestamp(-1)), "1969-12-31T23:59:59.999Z");
         assert_eq!(xml_time(Timestamp(-1)), "1969-12-31T23:59:59.000Z");
+        assert_eq!(xml_time(Timestamp(i64::MIN)), "1677-09-21T00:12:43.000Z");
         assert_eq!(header_time(Timestamp(-1)).to_string(), "Wed, 31 Dec 1969 23:59:59 GMT");
     }
 }
