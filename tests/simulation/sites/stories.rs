@@ -201,6 +201,23 @@ fn the_site_that_is_behind_waits_for_an_operator_and_never_shows_old_bytes() {
 }
 
 #[test]
+fn the_site_that_is_ahead_gets_the_lead_across_a_cut_however_often_it_has_lost_it() {
+    let mut world = World::with_b_behind();
+    world.start_writers(&[Inline, Block]);
+    let [ahead, behind] = Site::BOTH.map(|site| world.shape.machines(site));
+    for senders in [&[A, B][..], &[A], &[B], &[A, B]] {
+        world.kill(&ahead);
+        world.until("site b to lead", |world| behind.contains(&world.leader).then_some(()));
+        world.cut(senders);
+        world.start(&ahead);
+        assert_eq!(world.await_winner(), A);
+        world.cut(&[]);
+        world.pass(2000);
+    }
+    world.verify(A);
+}
+
+#[test]
 fn a_block_from_an_outage_reaches_the_other_site_when_it_is_synced_much_later() {
     let mut world = World::new(1, Shape::THREE);
     world.cut(&Site::BOTH);

@@ -35,6 +35,9 @@ const LEASES_NEW: u32 = 8;
 const STEADY: Duration = Duration::from_secs(10);
 /// The pauses between hand-overs that do not succeed. Each leaves the leader's site time to go on alone.
 const RESTS: Backoff = Backoff::new(STEADY, Duration::from_secs(320));
+/// The pauses while the site that is ahead is out of reach. The leader's site cannot go on alone then, so
+/// longer ones would only prolong the halt.
+const RESTS_WHILE_HALTED: Backoff = Backoff::new(STEADY, STEADY);
 
 /// The order in which voters should lead: the lowest first.
 pub(crate) fn lead_rank(sites: Option<&Sites>, node: NodeId) -> u8 {
@@ -68,8 +71,8 @@ struct Attempts {
 
 impl Attempts {
     /// True if the next hand-over must wait, given that the first `free` ones need not.
-    fn rests(&self, free: u32) -> bool {
-        let rest = self.count.checked_sub(free).map(|failed| RESTS.nth(failed));
+    fn rests(&self, free: u32, pauses: Backoff) -> bool {
+        let rest = self.count.checked_sub(free).map(|failed| pauses.nth(failed));
         self.latest.zip(rest).is_some_and(|((_, at), rest)| at.elapsed() < rest)
     }
 }
@@ -163,17 +166,18 @@ impl Consensus {
         let tried = attempts.latest.map(|(node, _)| node);
         let unreached =
             sites.leading().filter(|site| self.site_silence(sites, *site) >= self.unreached_after());
+        let is_halted = unreached.is_some() && unreached == sites.ahead();
         // A data server that restarts must not move the lead to and fro.
         let is_for_cut_only = self.sites().and_then(|stored| stored.leading()) != sites.leading();
         let successor = if sites.is_tie_breaker(self.node()) {
             let free = u32::try_from(self.members().voters.len()).unwrap_or(u32::MAX);
-            if attempts.rests(free)
+            if attempts.rests(free, RESTS)
                 || (self.leading_site_lags(sites) && self.has_led_less_than(LEASES_AWAITED))
             {
                 return;
             }
             self.better_leader(sites, tried).await
-        } else if attempts.rests(1) {
+        } else if attempts.rests(1, if is_halted { RESTS_WHILE_HALTED } else { RESTS }) {
             None
         } else if let Some(site) = unreached {
             self.tie_breaker_towards(sites, site, false).await
