@@ -104,7 +104,7 @@ macro_rules! decoders {
 }
 
 decoders! {
-    frame hello key_file handshake login s3_request s3_chunks s3_xml
+    frame hello key_file handshake login s3_request s3_dates s3_chunks s3_xml
     s3_form s3_policy s3_rules s3_locks s3_ages s3_notes audit_log
     rpc_error meta_request meta_reply data_message tokens
     consensus commands updates namespace_records

@@ -39,6 +39,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "handshake", run: keys::handshake, seeds: keys::handshake_seeds },
     Target { name: "login", run: keys::login, seeds: keys::login_seeds },
     Target { name: "s3_request", run: s3::request, seeds: s3::request_seeds },
+    Target { name: "s3_dates", run: s3::dates, seeds: s3::dates_seeds },
     Target { name: "s3_chunks", run: s3::chunks, seeds: s3::chunks_seeds },
     Target { name: "s3_xml", run: s3::xml, seeds: s3::xml_seeds },
     Target { name: "s3_form", run: s3::form, seeds: s3::form_seeds },

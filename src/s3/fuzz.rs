@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use jiff::SignedDuration;
 
 use crate::bucket::ValidKey;
 use crate::calls::lifecycle::Lifecycle;
@@ -13,6 +14,9 @@ use crate::object_age::Ages;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::chunks::Chunks;
 use crate::protocol::conditions::{self, Conditions};
+use crate::protocol::dates::{
+    exact_time, header_time, parse_condition, parse_iso, parse_retention, parse_signed, xml_time,
+};
 use crate::protocol::form::{Fields, Form};
 use crate::protocol::form_policy::FormPolicy;
 use crate::protocol::request::S3Request;
@@ -71,6 +75,48 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
                   x-amz-object-lock-retain-until-date: 2100-01-31T12:00:00Z\n\
                   x-amz-bypass-governance-retention: true";
     vec![in_header.into(), in_query.into(), locked.into()]
+}
+
+/// A date means the same wherever it is accepted, and comes back from each form in which it is written.
+pub fn dates(input: &[u8]) {
+    const SECOND: SignedDuration = SignedDuration::from_secs(1);
+    let text = String::from_utf8_lossy(input);
+    let condition = parse_condition(&text);
+    let retention = parse_retention(&text);
+    if let Some(date) = parse_iso(&text) {
+        assert_eq!(condition, Some(date));
+        let may_be_leap_second = text.contains(":60");
+        assert!(retention == Some(date) || (may_be_leap_second && retention == Some(date + SECOND)));
+    }
+    // A request from before the epoch is refused as too old, so the form of its date does not matter.
+    if let Some(signed) = parse_signed(&text).filter(|(_, seconds)| *seconds >= 0) {
+        assert_eq!(parse_signed(&signed.0).as_ref(), Some(&signed));
+    }
+    for date in [condition, retention].into_iter().flatten() {
+        let Ok(at) = date.as_nanos().try_into().map(Timestamp) else { continue };
+        assert_eq!(parse_retention(&exact_time(at)), Some(date));
+        let whole_seconds = Some(SignedDuration::from_secs(at.0.div_euclid(1_000_000_000)));
+        assert_eq!(parse_condition(&header_time(at).to_string()), whole_seconds);
+        assert_eq!(parse_iso(&xml_time(at)), whole_seconds);
+    }
+}
+
+/// Inputs for [`dates`].
+#[must_use]
+pub fn dates_seeds() -> Vec<Vec<u8>> {
+    let all = [
+        "2100-01-31T12:00:00.123456789Z",
+        "1969-12-31T23:59:59.5Z",
+        "9999-12-31T23:59:59-01:00",
+        "2030-06-30T23:59:60Z",
+        "1994-11-6T8:49:37 +0100",
+        "1994-11-06 08:49:37",
+        "19941106T084937Z",
+        "Sun, 06 Nov 1994 09:49:37 +0100",
+        "Sunday, 06-Nov-94 08:49:37 GMT",
+        "Sun Nov  6 08:49:37 1994",
+    ];
+    all.map(Vec::from).into()
 }
 
 /// A chunked body means the same however the network cuts it.
