@@ -107,6 +107,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// - Snapshots missed the writes of a client that had begun before a new cluster raised its level.
 /// - The first leader was wiped before another founder had the first entry, and nobody campaigned.
 /// - A new server joined before its addition was committed, and the next leader refused it as not empty.
+/// - A judge expected progress from a client that had heard of none of the running voters.
 const BROKE_ONCE: &[(u64, &[Feature])] = &[
     (708_199_578, &[]),
     (708_200_553, &[Newcomers]),
@@ -157,6 +158,26 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
     ),
     (8_600_000_213, &[Delegations, UnequalTimers, Rewrites, SilentSublessee, Snapshots]),
     (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentSublessee]),
+    (
+        320_982_901_762,
+        &[
+            Newcomers,
+            Delegations,
+            AccessTimes,
+            UnequalTimers,
+            Rewrites,
+            SilentSublessee,
+            Snapshots,
+            Objects,
+            Progress,
+            Lockers,
+            LateReturn,
+            NewDisk,
+            TinyCaches,
+            Packs,
+            Versions,
+        ],
+    ),
 ];
 /// Number of new seeds in a normal test run; `scripts/suites/endurance` runs thousands before a release.
 const FRESH: u64 = 2;

@@ -2,7 +2,8 @@
 //!
 //! Most faults end within seconds, so a cluster that only waits for their end would pass. Therefore the plan
 //! stands still at a few moments: no fault begins or ends until a client has made a new update and read it
-//! back. That client may be behind a slow line, but nothing else strikes it.
+//! back. That client may be behind a slow line, but nothing else strikes it. It must know one voter of the
+//! majority: it cannot find servers that have joined just before all the others failed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,12 @@ use parking_lot::Mutex;
 use pohmelfs::client::{Client, ClientError};
 use pohmelfs::net::simulated::HostId;
 use pohmelfs::runtime;
-use pohmelfs::types::{InodeId, XattrMode};
+use pohmelfs::types::{InodeId, NodeAddress, XattrMode};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::cluster::{Cluster, META, meta_addresses};
+use super::cluster::{Cluster, META, address_of, meta_addresses};
 use super::faults::{Disturbance, Fault, Timed};
 use super::host::{Program, TICK};
 use super::roll::Standing;
@@ -46,6 +47,8 @@ struct Rounds {
     asked: u8,
     done: u8,
     last_error: Option<String>,
+    /// The metadata servers that the client knew after its last pause.
+    learned: Vec<NodeAddress>,
 }
 
 /// The client that makes an update when the judge asks for one.
@@ -73,11 +76,17 @@ impl Prober {
         self.0.lock().last_error.clone()
     }
 
+    /// True for a founder, and for a server that the client has heard of.
+    fn knows(&self, address: &NodeAddress) -> bool {
+        meta_addresses().contains(address) || self.0.lock().learned.contains(address)
+    }
+
     async fn run(self, work: Work) {
         let client = workload::connect("prober", &meta_addresses()).await;
         let dir = work.make_aside(&client, "progress").await;
         loop {
             runtime::sleep(PAUSE).await;
+            self.0.lock().learned = client.meta_addresses();
             if !self.is_done() {
                 let round = self.0.lock().asked;
                 match Box::pin(update(&client, dir, round)).await {
@@ -97,8 +106,9 @@ async fn update(client: &Client, dir: InodeId, round: u8) -> Result<(), ClientEr
     Ok(())
 }
 
-/// True if some voters work and all reach each other, and are a majority however the open orders end.
-pub fn has_majority(cluster: &Cluster) -> bool {
+/// True if some voters work and all reach each other, are a majority however the open orders end, and
+/// `prober` knows one of them.
+pub fn has_majority(cluster: &Cluster, prober: &Prober) -> bool {
     let hosts = |standing| cluster.roll.all(standing).into_iter().map(|node| cluster.roll.host(node));
     let voters: Vec<HostId> = hosts(Standing::Voter).collect();
     let unsure: Vec<HostId> = hosts(Standing::Coming).chain(hosts(Standing::Going)).collect();
@@ -110,16 +120,25 @@ pub fn has_majority(cluster: &Cluster) -> bool {
     if !cluster.roll.is_founded() {
         return (0..META).all(|from| (0..META).all(|to| reaches(from, to)));
     }
-    is_majority(&voters, &unsure, reaches)
+    let known = cluster.roll.all(Standing::Voter).into_iter().filter(|node| prober.knows(&address_of(*node)));
+    let known: Vec<HostId> = known.map(|node| cluster.roll.host(node)).collect();
+    is_majority(&voters, &unsure, &known, reaches)
 }
 
-/// In the worst case, those of `unsure` vote that are outside the connected set.
-fn is_majority(voters: &[HostId], unsure: &[HostId], reaches: impl Fn(HostId, HostId) -> bool) -> bool {
+/// In the worst case, those of `unsure` vote that are outside the connected set. The set must have one of
+/// `known`.
+fn is_majority(
+    voters: &[HostId],
+    unsure: &[HostId],
+    known: &[HostId],
+    reaches: impl Fn(HostId, HostId) -> bool,
+) -> bool {
     let all = [voters, unsure].concat();
     (1..1_u32 << all.len()).rev().any(|bits| {
         let set =
             || all.iter().enumerate().filter(|(index, _)| bits >> index & 1 == 1).map(|(_, host)| *host);
         set().filter(|host| voters.contains(host)).count() > all.len() - set().count()
+            && set().any(|host| known.contains(&host))
             && set().all(|from| set().all(|to| reaches(from, to)))
     })
 }
@@ -131,12 +150,21 @@ mod tests {
     use super::super::run::{self, Plan, Verdict};
     use super::*;
 
+    const FOUNDERS: [HostId; 3] = [0, 1, 2];
+
     #[test]
     fn a_majority_is_connected_both_ways_whoever_may_vote() {
-        assert!(is_majority(&[0, 1, 2], &[], |from, _| from != 0));
-        assert!(!is_majority(&[0, 1, 2], &[], |from, to| from <= to));
-        assert!(is_majority(&[0, 1, 2], &[3], |from, _| from != 0));
-        assert!(!is_majority(&[0, 1, 2], &[3], |from, _| from != 0 && from != 3), "two of four");
+        assert!(is_majority(&FOUNDERS, &[], &FOUNDERS, |from, _| from != 0));
+        assert!(!is_majority(&FOUNDERS, &[], &FOUNDERS, |from, to| from <= to));
+        assert!(is_majority(&FOUNDERS, &[3], &FOUNDERS, |from, _| from != 0));
+        assert!(!is_majority(&FOUNDERS, &[3], &FOUNDERS, |from, _| from != 0 && from != 3), "two of four");
+    }
+
+    #[test]
+    fn a_majority_of_newcomers_counts_once_the_client_knows_one() {
+        assert!(!is_majority(&[0, 3, 4], &[], &[0], |from, _| from != 0));
+        assert!(is_majority(&[0, 3, 4], &[], &[0, 4], |from, _| from != 0));
+        assert!(is_majority(&[0, 3, 4], &[], &[0], |from, _| from != 3));
     }
 
     /// The verdict if the plan stands still while these hosts are paused.

@@ -359,7 +359,7 @@ impl Running {
         let prober = self.prober.clone();
         let began = self.cluster.at;
         prober.ask();
-        while progress::has_majority(&self.cluster) {
+        while progress::has_majority(&self.cluster, &prober) {
             if self.go_on(LOOK_EVERY, || prober.is_done()) {
                 effects::note(Progress);
                 self.verdict.progress.push(self.cluster.at - began);
