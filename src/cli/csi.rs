@@ -17,7 +17,7 @@ use crate::types::Cred;
 
 /// How long the driver waits for a cluster that starts later. A pod that ended instead would be restarted
 /// with pauses of up to five minutes.
-const CLUSTER_WAIT: Duration = Duration::from_secs(86_400);
+const CLUSTER_WAIT: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

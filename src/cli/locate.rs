@@ -13,7 +13,7 @@ use super::connect::connect;
 use super::status::terminal_width;
 use super::text::{self, Out};
 use super::{Failure, Global};
-use crate::client::{Client, ClientOptions, Located, Place};
+use crate::client::{Client, ClientOptions, ExtentLocation, Located};
 use crate::types::object_versions::{FindKey, VersionId};
 use crate::types::{InodeId, Name, NodeState, StorageClass};
 
@@ -71,10 +71,10 @@ async fn show(client: &Client, args: &LocateArgs) -> Result<(), Failure> {
     }
     for part in &located {
         let (place, group, addresses) = match &part.place {
-            Place::Hole => ("hole".to_owned(), String::new(), String::new()),
-            Place::Zero => ("zeros, reserved".to_owned(), String::new(), String::new()),
-            Place::Inline => ("inline".to_owned(), String::new(), "in the namespace".to_owned()),
-            Place::Block { block, block_offset, replicas } => {
+            ExtentLocation::Hole => ("hole".to_owned(), String::new(), String::new()),
+            ExtentLocation::Zero => ("zeros, reserved".to_owned(), String::new(), String::new()),
+            ExtentLocation::Inline => ("inline".to_owned(), String::new(), "in the namespace".to_owned()),
+            ExtentLocation::Block { block, block_offset, replicas } => {
                 let each = replicas.iter().map(|r| match r.state {
                     NodeState::Up => format!("{}={}", r.name, r.address),
                     state => format!("{}={} ({state:?})", r.name, r.address),
@@ -117,10 +117,10 @@ async fn version_at(client: &Client, path: &Path, id: VersionId) -> Result<Inode
 fn as_json(part: &Located) -> serde_json::Value {
     let mut value = json!({"offset": part.offset, "len": part.len});
     match &part.place {
-        Place::Hole => value["kind"] = "hole".into(),
-        Place::Zero => value["kind"] = "zero".into(),
-        Place::Inline => value["kind"] = "inline".into(),
-        Place::Block { block, block_offset, replicas } => {
+        ExtentLocation::Hole => value["kind"] = "hole".into(),
+        ExtentLocation::Zero => value["kind"] = "zero".into(),
+        ExtentLocation::Inline => value["kind"] = "inline".into(),
+        ExtentLocation::Block { block, block_offset, replicas } => {
             value["kind"] = "block".into();
             value["block"] = block.id.to_string().into();
             value["block_offset"] = (*block_offset).into();

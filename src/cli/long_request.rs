@@ -15,14 +15,14 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::{Applied, RpcError};
 
 /// Longest wait for a server that answers, but makes no progress. Servers of release 0.4 report none.
-const STALL_MAX: Duration = Duration::from_secs(600);
+const STALL_MAX: Duration = Duration::from_mins(10);
 /// Longest wait for a server that has begun and does not answer; also for any server to begin.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Longest wait for one answer about progress.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// Every call needs a deadline. This one is about the longest that a frame can carry.
-const NO_DEADLINE: Duration = Duration::from_secs(40 * 86_400);
+const NO_DEADLINE: Duration = Duration::from_hours(40 * 24);
 
 /// Why a request has no reply.
 #[derive(Debug)]

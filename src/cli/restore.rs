@@ -35,7 +35,7 @@ use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::status::ClusterStatus;
 
 /// A step of the restore fails if no server has answered for this long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 /// Longest wait for one server: it may have to write received records to its disk first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for a new cluster to raise its own format level, which it does soon after it was founded.

@@ -79,7 +79,7 @@ impl Threads {
         builder.on_thread_park(trim_heap).enable_all();
         if self.are_scarce {
             // Others may take the place of a thread that ends, and tokio panics if it has none and gets none.
-            builder.thread_keep_alive(Duration::from_secs(365 * 86_400));
+            builder.thread_keep_alive(Duration::from_hours(365 * 24));
         }
         builder
     }

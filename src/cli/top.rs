@@ -70,7 +70,7 @@ enum Column {
 }
 
 fn pause(given: &str) -> Result<Duration, String> {
-    let range = Duration::from_millis(100)..=Duration::from_secs(3600);
+    let range = Duration::from_millis(100)..=Duration::from_hours(1);
     Some(text::seconds(given)?).filter(|t| range.contains(t)).ok_or_else(|| "give 0.1 to 3600 seconds".into())
 }
 

@@ -95,9 +95,9 @@ pub use self::connection::limits::exempt as exempt_from_limit;
 #[doc(hidden)]
 pub use self::consumer_meter::ConsumerMeter;
 pub use self::error::ClientError;
-pub use self::file::by_inode::{Held, Opened, SeekFor};
+pub use self::file::by_inode::{InodeHandle, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
-pub use self::file::extents::{Located, Place, Replica};
+pub use self::file::extents::{ExtentLocation, Located, Replica};
 #[doc(hidden)]
 pub use self::file::objects::{Draft, FileSurvey};
 pub use self::file::overlay::Overlay;
@@ -110,7 +110,7 @@ pub use self::file::{File, Told};
 pub use self::losses::SyncMark;
 pub use self::losses::handed::Untold;
 pub use self::names::by_inode::ExtentPage;
-pub use self::names::by_path::{Resolved, Spot};
+pub use self::names::by_path::{ParentAndName, Resolved};
 pub use self::names::directories::{DirStream, RemovedTree};
 #[allow(deprecated, reason = "it is released")]
 pub use self::names::leases::{Lease, Leased};
@@ -376,7 +376,7 @@ impl Client {
     /// Call this right after connecting: records that are cached already stay in use.
     pub fn pause_caching(&self, so_long: Duration) {
         // A longer time could overflow the clock.
-        const YEAR: Duration = Duration::from_secs(365 * 86_400);
+        const YEAR: Duration = Duration::from_hours(365 * 24);
         self.core.records.pause(so_long.min(YEAR));
     }
 
@@ -476,7 +476,7 @@ impl Client {
             // `Answered` as the reply to every query. So `query_since` recalls that client's claims or
             // delegations and repeats the query.
             (
-                MetaReply::Claimed { .. } | MetaReply::Owner(_),
+                MetaReply::Claimed { .. } | MetaReply::Delegation(_),
                 MetaRequest::Query { cred, query, epoch, .. },
             ) => {
                 let result = match self.core.query_since(cred, query.clone(), None, deadline).await {

@@ -59,7 +59,7 @@ pub(crate) struct Miss {
 
 /// What a miss may fetch.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct PrefetchWindow {
     dir: InodeId,
     /// The directories of the miss's path that a program seems to walk through; empty if it is no walk.
     walked: Vec<InodeId>,
@@ -67,7 +67,7 @@ pub(crate) struct Window {
     left: i64,
 }
 
-impl Window {
+impl PrefetchWindow {
     pub(crate) const fn is_walk(&self) -> bool {
         !self.walked.is_empty()
     }
@@ -158,7 +158,7 @@ impl Prefetcher {
         &self,
         Miss { mut path, listed_count, size, delay }: Miss,
         now: Instant,
-    ) -> Option<Window> {
+    ) -> Option<PrefetchWindow> {
         let mut run = self.run.lock();
         let dir = *path.first()?;
         if run.last.is_none_or(|last| now >= last + GAP_MAX + delay) {
@@ -186,12 +186,12 @@ impl Prefetcher {
         let top = path.iter().position(|above| run.common.contains(above)).unwrap_or(0);
         path.truncate(if here < run.miss_count { listed_count.min(top + 1) } else { 0 });
         let left = run.near_credit.min(WASTE_MAX - run.waste).min(WINDOW_MAX);
-        (left >= WINDOW_MIN).then_some(Window { dir, walked: path, is_listed, left })
+        (left >= WINDOW_MIN).then_some(PrefetchWindow { dir, walked: path, is_listed, left })
     }
 
     /// True if the window should include subdirectories: in a walk, and from the first miss on one. If they
     /// were passed over until then, the directory begins again.
-    pub(crate) fn includes_dirs(&self, window: &Window, misses_dir: bool) -> bool {
+    pub(crate) fn includes_dirs(&self, window: &PrefetchWindow, misses_dir: bool) -> bool {
         let mut run = self.run.lock();
         let progress = run.dirs.entry(window.dir).or_default();
         if misses_dir && progress.with_dirs.replace(true) == Some(false) {
@@ -203,7 +203,7 @@ impl Prefetcher {
 
     /// The pages to look at next: the rest of the miss's directory, then the directories that were seen
     /// below and beside it, then the rest of those above it.
-    pub(crate) fn pages(&self, window: &mut Window, now: Instant) -> Vec<PrefetchPage> {
+    pub(crate) fn pages(&self, window: &mut PrefetchWindow, now: Instant) -> Vec<PrefetchPage> {
         let run = &mut *self.run.lock();
         let own = run.rest_of(window.dir, now);
         if own.is_none() {
@@ -236,7 +236,7 @@ impl Prefetcher {
     }
 
     /// Pays for an entry, or for work that no use will pay back.
-    pub(crate) fn spend(&self, window: &mut Window, entry: Option<InodeId>, cost: u64) {
+    pub(crate) fn spend(&self, window: &mut PrefetchWindow, entry: Option<InodeId>, cost: u64) {
         let mut run = self.run.lock();
         let cost = i64::try_from(cost).unwrap_or(WINDOW_MAX).min(WINDOW_MAX);
         window.left -= cost;
@@ -262,7 +262,7 @@ impl Prefetcher {
     }
 
     /// The lost entries that fit into the window. They cost no credit, because they are paid for.
-    pub(crate) fn take_lost(&self, window: &mut Window) -> Vec<InodeId> {
+    pub(crate) fn take_lost(&self, window: &mut PrefetchWindow) -> Vec<InodeId> {
         let mut run = self.run.lock();
         let mut entries = Vec::new();
         while !window.is_spent()
@@ -277,7 +277,7 @@ impl Prefetcher {
     }
 
     /// Notes the directories that a walk would enter next, with their sizes.
-    pub(crate) fn expect(&self, window: &Window, dirs: Vec<(InodeId, u64)>) {
+    pub(crate) fn expect(&self, window: &PrefetchWindow, dirs: Vec<(InodeId, u64)>) {
         if window.is_listed {
             let coming = &mut self.run.lock().coming;
             dirs.into_iter().rev().for_each(|dir| coming.push_front(dir));
@@ -322,7 +322,7 @@ mod tests {
         listed_count: usize,
         size: u64,
         now: Instant,
-    ) -> Option<Window> {
+    ) -> Option<PrefetchWindow> {
         prefetcher.miss(
             Miss {
                 path: path.iter().copied().map(InodeId).collect(),

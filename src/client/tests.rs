@@ -211,7 +211,7 @@ async fn a_large_file_is_read_as_it_was_written_and_all_members_have_its_blocks(
     }
     let (_, located) = client.locate(client.stat("/big").await.unwrap().inode).await.unwrap();
     for part in located {
-        let Place::Block { block, replicas, .. } = part.place else { panic!("{part:?}") };
+        let ExtentLocation::Block { block, replicas, .. } = part.place else { panic!("{part:?}") };
         assert_eq!(replicas.len(), 3);
         assert!(replicas.iter().all(|r| fake.data[&r.node].blocks.lock().contains_key(&block.id)));
     }
@@ -277,8 +277,8 @@ async fn a_call_with_a_long_deadline_leaves_a_silent_server_soon() {
     for silent in &fake.meta {
         silent.set(Fault::Silent);
         for _ in 0..3 {
-            let check = client.request(&MetaRequest::Check, Duration::from_secs(3600));
-            runtime::timeout(Duration::from_secs(60), check).await.expect("another one is asked").unwrap();
+            let check = client.request(&MetaRequest::Check, Duration::from_hours(1));
+            runtime::timeout(Duration::from_mins(1), check).await.expect("another one is asked").unwrap();
         }
         silent.set(Fault::None);
     }
@@ -393,7 +393,7 @@ async fn a_block_goes_elsewhere_when_a_member_refuses_and_never_below_the_write_
     assert_eq!(contents(&client, "/b").await, data);
     let check = |located: Vec<Located>| {
         for part in located {
-            let Place::Block { block, replicas, .. } = part.place else { panic!("{part:?}") };
+            let ExtentLocation::Block { block, replicas, .. } = part.place else { panic!("{part:?}") };
             let held = replicas.iter().filter(|r| fake.data[&r.node].blocks.lock().contains_key(&block.id));
             assert!(held.count() >= 2, "{block:?}");
         }

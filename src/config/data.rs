@@ -137,7 +137,6 @@ impl Default for DataLimits {
 
 impl DataLimits {
     /// These limits for a server with `memory` bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(&self, memory: u64) -> Self {
         let blocks = u32::try_from(memory / 4 / u64::from(crate::types::BLOCK_LEN_MAX)).unwrap_or(u32::MAX);
@@ -148,7 +147,6 @@ impl DataLimits {
 
 impl DataConfig {
     /// The most directories of one server: more than the largest enclosures have bays.
-    #[doc(hidden)]
     pub const DIRECTORIES_MAX: usize = 120;
 
     const fn default_reserve_bytes() -> u64 {

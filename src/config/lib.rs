@@ -10,10 +10,8 @@
 use pohmelfs_base::{types, wire};
 
 mod data;
-#[doc(hidden)]
 pub mod draft;
 mod edit;
-#[doc(hidden)]
 pub mod fast;
 mod founding;
 mod keys;
@@ -24,25 +22,19 @@ mod mistakes;
 mod parts;
 mod plan;
 mod read;
-#[doc(hidden)]
 pub mod resources;
 mod s3;
 mod shared;
 mod site_table;
-#[doc(hidden)]
 pub mod sites;
-#[doc(hidden)]
 pub mod units;
 mod values;
 mod write;
 
 pub use data::{DataConfig, DataLimits, DataTimers, DirectoryMode};
-#[doc(hidden)]
 pub use edit::with_directory;
-#[doc(hidden)]
 pub use founding::Founding;
 pub use keys::{Key, Kind};
-#[doc(hidden)]
 pub use load::is_reserved;
 pub use load::{ENV_PREFIX, Source, load_data, load_meta};
 pub use machine::{MACHINE_FILE, Machine, Server};
@@ -50,7 +42,6 @@ pub use meta::{MetaConfig, MetaLimits, MetaTimers, Peer};
 pub use mistakes::ConfigError;
 pub use parts::{Part, data_keys, meta_keys};
 pub use plan::{Host, Plan, STATE_DIRECTORY};
-#[doc(hidden)]
 pub use s3::load_s3;
 pub use write::Detail;
 
@@ -60,7 +51,6 @@ use crate::types::{AddressError, NodeAddress};
 
 /// Checks that `value` is HOST:PORT. The host may be any name; it is resolved only when something connects to
 /// it. Port 0 is allowed if `port_0` is true.
-#[doc(hidden)]
 pub fn check_address(key: &str, value: &str, port_0: bool) -> Result<(), ConfigError> {
     let wanted = "HOST:PORT, for instance 127.0.0.1:7001 or meta-1:7001";
     match value.parse::<NodeAddress>() {

@@ -236,7 +236,6 @@ fn variable(path: &str) -> String {
 }
 
 /// True for a variable with the prefix that is never a key of a server's configuration.
-#[doc(hidden)]
 pub fn is_reserved(name: &str) -> bool {
     path_of(name).is_some_and(|path| ENV_RESERVED.contains(&path.as_str()))
 }

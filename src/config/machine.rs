@@ -64,7 +64,6 @@ impl Machine {
     ///
     /// # Errors
     /// The error has a line for each mistake.
-    #[doc(hidden)]
     pub fn load_with_fast(source: &Source) -> Result<(Self, Option<DataConfig>), ConfigError> {
         Self::of(source, &PartedFile::read(source.file.as_deref())?)
     }
@@ -143,7 +142,6 @@ impl Machine {
     }
 
     /// Its servers, and after them the data server `fast`.
-    #[doc(hidden)]
     #[must_use]
     pub fn servers_with(&self, fast: Option<&DataConfig>) -> Vec<Server> {
         self.servers().chain(Self { meta: None, data: fast.cloned() }.servers()).collect()

@@ -441,7 +441,6 @@ impl MetaTimers {
 impl MetaLimits {
     /// These limits for a server with `memory` bytes: each size of 0 becomes its part of the memory. The
     /// parts leave half of it free, because a batch for the database copies the overlay twice.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(&self, memory: u64) -> Self {
         let or = |given: u64, part: u64, least: u64, most: u64| match given {
@@ -458,7 +457,6 @@ impl MetaLimits {
     }
 
     /// The memory that a server with these limits may need for them, in bytes.
-    #[doc(hidden)]
     #[must_use]
     pub const fn memory_needed(&self) -> u64 {
         PROGRAM_BYTES + self.request_bytes + 3 * self.overlay_bytes + self.cache_bytes + self.sled_cache_bytes

@@ -95,14 +95,12 @@ impl Host {
     }
 
     /// Where the server of this kind is reached.
-    #[doc(hidden)]
     #[must_use]
     pub fn address_of(&self, kind: ServerKind) -> NodeAddress {
         NodeAddress(self.address(if kind == ServerKind::Meta { 0 } else { DATA }))
     }
 
     /// The host whose server of this kind is at `address`.
-    #[doc(hidden)]
     #[must_use]
     pub fn of(kind: ServerKind, address: &NodeAddress) -> Option<Self> {
         let port: u16 = address.0.rsplit_once(':')?.1.parse().ok()?;
@@ -111,7 +109,6 @@ impl Host {
     }
 
     /// True if one of the servers of this host has `address`, by the usual ports.
-    #[doc(hidden)]
     #[must_use]
     pub fn has(&self, address: &str) -> bool {
         [0, DATA, DATA + fast::PORT_STEP]
@@ -120,7 +117,6 @@ impl Host {
     }
 
     /// True if no other machine can reach this host.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_local(&self) -> bool {
         self.listen_ip().is_loopback()
@@ -237,7 +233,6 @@ impl Plan {
     }
 
     /// A metadata server on `host` that waits to be added to the cluster of `peers`.
-    #[doc(hidden)]
     #[must_use]
     pub fn joining_meta(&self, node: NodeId, name: String, host: &Host, peers: &[Peer]) -> MetaConfig {
         let own = Peer { node: node.0, name, address: host.address(0), http: String::new() };
@@ -252,7 +247,6 @@ impl Plan {
     }
 
     /// A data server on `host`, in the cluster of `peers`.
-    #[doc(hidden)]
     #[must_use]
     pub fn data(&self, node: NodeId, name: String, host: &Host, peers: &[Peer]) -> DataConfig {
         DataConfig {

@@ -38,7 +38,6 @@ pub fn fit(full: usize) -> usize {
 }
 
 /// As [`fit`], for a cache: it also grows with the memory.
-#[doc(hidden)]
 #[must_use]
 pub fn scale(roomy: usize) -> usize {
     usize::try_from(roomy as u128 * u128::from(memory()) / u128::from(ROOMY)).unwrap_or(usize::MAX).max(1)

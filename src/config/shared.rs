@@ -5,7 +5,6 @@ use crate::types::machines::{Setting, Settings};
 
 impl MetaConfig {
     /// This server's values of the settings that the cluster shares.
-    #[doc(hidden)]
     #[must_use]
     pub fn shared_settings(&self) -> Settings {
         Settings::from_fn(|setting| match setting {
@@ -20,7 +19,6 @@ impl MetaConfig {
     }
 
     /// Takes over the settings of a cluster.
-    #[doc(hidden)]
     pub fn share(&mut self, settings: Settings) {
         for setting in Setting::ALL {
             let value = settings[setting];

@@ -29,7 +29,6 @@ pub fn bytes(text: &str) -> Option<u64> {
 ///
 /// # Errors
 /// What to write instead.
-#[doc(hidden)]
 pub fn rate(text: &str) -> Result<u64, &'static str> {
     let last_letter = text.split('/').next().and_then(|amount| amount.trim_end().chars().next_back());
     let text = text.trim().to_ascii_lowercase();
@@ -77,7 +76,6 @@ pub fn period(text: &str) -> Option<Duration> {
 }
 
 /// Why a time such as `1M` is ambiguous. It is read as minutes, and other programs read it as months.
-#[doc(hidden)]
 #[must_use]
 pub fn ambiguity(text: &str) -> Option<String> {
     period(text)?;

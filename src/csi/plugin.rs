@@ -46,9 +46,9 @@ pub struct Plugin {
 }
 
 /// A call's turn on its subject.
-struct Turn<'p>(&'p Plugin, String);
+struct SubjectTurn<'p>(&'p Plugin, String);
 
-impl Drop for Turn<'_> {
+impl Drop for SubjectTurn<'_> {
     fn drop(&mut self) {
         self.0.busy.lock().remove(&self.1);
     }
@@ -124,10 +124,10 @@ impl Plugin {
         }
     }
 
-    fn turn(&self, kind: &str, id: &str) -> Result<Turn<'_>, Status> {
+    fn turn(&self, kind: &str, id: &str) -> Result<SubjectTurn<'_>, Status> {
         let subject = format!("{kind} {id}");
         if self.busy.lock().insert(subject.clone()) {
-            Ok(Turn(self, subject))
+            Ok(SubjectTurn(self, subject))
         } else {
             Err(Code::Aborted.because(format!("an earlier call still works on the {subject}")))
         }

@@ -17,7 +17,7 @@ use crate::wire::RpcError;
 
 /// A block is dropped if no chunk of it has come for this long. On the slowest supported link, a writer's
 /// chunks reach each of a dozen servers twice in that time.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_mins(1);
 /// The chunks of so many stored blocks stay for so long, for members that lag. Later they come from the disk.
 const STORED_MAX: usize = 8;
 const STORED_FOR: Duration = Duration::from_secs(3);

@@ -59,7 +59,6 @@ const GATHERS_MAX: usize = 16;
 const UNPUBLISHED_MAX: usize = 64 << 10;
 
 /// The message that explains why a removed server does not work.
-#[doc(hidden)]
 pub const REMOVED: &str = "this data server was removed from the cluster, and its directories can be wiped. To use it again, start it with a new node id and empty directories";
 
 /// State that all parts of the data server share.

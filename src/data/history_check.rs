@@ -24,7 +24,7 @@ use crate::wire::RpcError;
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::status::TroubleStatus;
+use crate::wire::status::HealthCheckStatus;
 
 /// Time between two looks, and shortest time between two signatures. Each signature costs a command and two
 /// fsyncs.
@@ -103,7 +103,7 @@ pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
     let index = (*core.alarm.lock())?;
     let what = format!(
         "{}: data server {} has seen a newer one (log index {index}), and neither deletes nor takes blocks",
-        TroubleStatus::WENT_BACK,
+        HealthCheckStatus::WENT_BACK,
         core.config.name
     );
     Some(Finding::new(HealthCode::MetadataWentBack, what, HINT).on([core.node]))

@@ -70,8 +70,6 @@ mod testing;
 mod tests;
 mod worker;
 
-#[doc(hidden)]
 pub use self::core::REMOVED;
-#[doc(hidden)]
 pub use replacement_id::succeeding_id;
 pub use server::{DataServer, StartError};

@@ -14,13 +14,13 @@ use crate::types::object_versions::VersionsQuery;
 use crate::types::objects::Answer;
 use crate::types::{Cred, Epoch, KeyInfo, KeyRole, KeySerial, Query, ROOT_INODE, SessionId};
 use crate::wire::RpcError;
+use crate::wire::delegations::DelegationReply;
 use crate::wire::disks::DiskOrder;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Reading};
-use crate::wire::owners::OwnerReply;
 use crate::wire::rights::Denial;
 
 /// An answer counts as long as a client's token does.
-const PROOF_MAX: Duration = Duration::from_secs(3600);
+const PROOF_MAX: Duration = Duration::from_hours(1);
 
 /// When each session was found to be a key's. `None` while nothing is locked.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl LockGuard {
             reason: format!("it cannot ask who has opened session {session}: {error}"),
         })?;
         let (MetaReply::Answered { result: Ok(answer), .. }
-        | MetaReply::Owner(OwnerReply::Met { result: Ok(answer), .. })) = &reply
+        | MetaReply::Delegation(DelegationReply::Met { result: Ok(answer), .. })) = &reply
         else {
             return Err(unexpected(&reply));
         };

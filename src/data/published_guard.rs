@@ -22,7 +22,7 @@ use crate::wire::message::{MetaReply, MetaRequest};
 const FRESH_MAX: Duration = Duration::from_secs(30);
 /// An answer counts this long if no newer one comes, so that uploads outlast a restart of all metadata
 /// servers.
-const LATE_MAX: Duration = Duration::from_secs(300);
+const LATE_MAX: Duration = Duration::from_mins(5);
 /// How long a put waits for a newer answer. A writer turns to another group after two seconds.
 const RENEWAL_PATIENCE: Duration = Duration::from_millis(500);
 /// So many answers take about a megabyte. A forgotten one only costs another question.

@@ -25,11 +25,11 @@ use crate::types::BlockId;
 use crate::wire::RpcError;
 
 /// A job compares its blocks with the metadata this often, unless an event wakes it earlier.
-pub(super) const PERIOD: Duration = Duration::from_secs(600);
+pub(super) const PERIOD: Duration = Duration::from_mins(10);
 /// A comparison that had to list many records is repeated later: after this time for each of them, which
 /// makes a day for a large server.
 const PERIOD_PER_RECORD: Duration = Duration::from_millis(3);
-const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
+const PERIOD_MAX: Duration = Duration::from_hours(24);
 /// A pass that has achieved nothing is retried after this time for each listed record. That is about ten
 /// times as long as the listing took.
 const RETRY_PER_RECORD: Duration = Duration::from_micros(50);

@@ -30,7 +30,7 @@ const SLACK_PARTS: u32 = 5;
 /// A pass lasts one of this many parts of the period, and at most [`PAUSE_MAX`]. A restart repeats one pass.
 const PASS_PARTS: u32 = 10;
 /// Longest pause between two blocks. So a directory with few blocks ends its round sooner.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 /// Shortest pause between two blocks. Without it, many tiny blocks would keep a thread busy.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// A shorter delay is not reported: a loaded machine may stall that long.

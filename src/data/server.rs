@@ -193,7 +193,6 @@ impl DataServer {
     }
 
     /// Names the configuration file, so that the commands in this server's advice name it too.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_config_file(self, file: PathBuf) -> Self {
         self.core.config_file.get_or_init(|| file);
@@ -201,7 +200,6 @@ impl DataServer {
     }
 
     /// The voters in this server's map, with their addresses.
-    #[doc(hidden)]
     #[must_use]
     pub fn voters(&self) -> std::collections::BTreeMap<crate::types::NodeId, NodeAddress> {
         self.core.map().meta.values().map(|voter| (voter.node, voter.address.clone())).collect()

@@ -13,7 +13,7 @@ use crate::wire::status::mirrors::MirrorStatus;
 use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
 use crate::wire::status::states::{DiskCondition, RaftState, WorkState};
 use crate::wire::status::{
-    ClusterStatus, DataStatus, Health, MetaStatus, ServerReport, ServerRole, ServerStatus, UpkeepStatus,
+    ClusterStatus, DataStatus, Health, MetaStatus, RecoveryStatus, ServerReport, ServerRole, ServerStatus,
     state_word,
 };
 use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
@@ -315,7 +315,7 @@ fn of_cluster(out: &mut Out, cluster: &ClusterStatus) {
     }
 }
 
-fn of_upkeep(out: &mut Out, upkeep: &UpkeepStatus) {
+fn of_upkeep(out: &mut Out, upkeep: &RecoveryStatus) {
     for work in &upkeep.work {
         out.value(metric::CLUSTER_WORK_BLOCKS, &[("work", &work.name)], work.blocks_left);
     }

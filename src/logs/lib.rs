@@ -5,7 +5,6 @@
 
 pub mod compat;
 
-#[doc(hidden)]
 pub use tracing;
 
 /// The start of a module's path, and the start of its target. The first row that fits counts.
@@ -31,7 +30,6 @@ const TARGETS: &[(&str, &str)] = &[
 ];
 
 /// The public path of a module, computed by the compiler. It has at most `N` bytes.
-#[doc(hidden)]
 pub struct Target<const N: usize> {
     bytes: [u8; N],
     len: usize,
@@ -73,7 +71,6 @@ const fn strip_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     }
 }
 
-#[doc(hidden)]
 #[macro_export]
 macro_rules! event {
     ($level:ident, $($fields:tt)+) => {{

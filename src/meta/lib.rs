@@ -23,7 +23,6 @@ use pohmelfs_config as config;
 use pohmelfs_transport::{net, runtime};
 
 mod admission;
-#[doc(hidden)]
 pub mod calendar;
 mod check;
 mod coherence;
@@ -34,7 +33,6 @@ mod dumps;
 mod errors;
 mod failover;
 mod full_disks;
-#[doc(hidden)]
 pub mod identity;
 mod jobs;
 mod leader;
@@ -48,7 +46,6 @@ mod peers;
 pub mod raft;
 mod reads;
 mod rights;
-#[doc(hidden)]
 pub mod salvage;
 mod server;
 mod service;
@@ -59,7 +56,6 @@ pub mod state;
 mod status;
 mod survival;
 mod tasks;
-#[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -104,7 +104,6 @@ impl Room {
 }
 
 /// The messages that bring a follower to a checkpoint. They depend on what the follower has.
-#[doc(hidden)]
 pub trait Difference: Send {
     /// The next message, given the answer to the last one. `None` once the follower has everything.
     fn next(&mut self, answer: &[u8]) -> Result<Option<Bytes>, StoreError>;
@@ -122,13 +121,11 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// The epoch of the map. `None` while the sites may change without it.
-    #[doc(hidden)]
     fn epoch(&self) -> Result<Option<Epoch>, StoreError> {
         Ok(None)
     }
 
     /// The sites of the cluster, if it has any.
-    #[doc(hidden)]
     fn sites(&self) -> Result<Option<Sites>, StoreError> {
         Ok(None)
     }
@@ -157,7 +154,6 @@ pub trait Machine: Send + Sync + 'static {
     fn delete_spare_files(&self) {}
 
     /// True if a snapshot would now store many bytes of inline writes that are about to leave the state.
-    #[doc(hidden)]
     fn awaits_destaging(&self) -> bool {
         false
     }
@@ -191,23 +187,19 @@ pub trait Machine: Send + Sync + 'static {
     fn incoming_path(&self, id: &str) -> Result<PathBuf, StoreError>;
 
     /// True if new snapshots are checkpoints, which cost only what has changed.
-    #[doc(hidden)]
     fn has_checkpoints(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
 
     /// Says whether the files of checkpoints must be stored twice, because no leader could replace them.
-    #[doc(hidden)]
     fn set_mirrored(&self, _is_mirrored: bool) {}
 
     /// Verifies files after a failed read, and frees the space of outdated records. Called every few seconds.
-    #[doc(hidden)]
     fn tend(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
     /// The messages for sending snapshot `id`. `None` if the file at `path` is to be sent as it is.
-    #[doc(hidden)]
     fn difference(
         &self,
         _id: &str,
@@ -217,13 +209,11 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// Answers a message of the leader's [`Difference`]. The state does not change.
-    #[doc(hidden)]
     fn receive(&self, id: &str, _message: Bytes) -> Result<Vec<u8>, StoreError> {
         Err(StoreError::new(format!("receiving snapshot {id:?}"), "this state has no checkpoints"))
     }
 
     /// The file to install, if snapshot `id` has come through [`Machine::receive`].
-    #[doc(hidden)]
     fn received(&self, _id: &str) -> Result<Option<PathBuf>, StoreError> {
         Ok(None)
     }

@@ -22,7 +22,7 @@ use super::raft::Consensus;
 use crate::runtime::{self, Instant, StopSignal};
 use crate::types::{NodeAddress, NodeId, Timestamp};
 use crate::wire::RpcError;
-use crate::wire::message::{DiskRoom, Process, Pulse};
+use crate::wire::message::{DiskRoom, HealthReply, Process};
 
 /// Time between two rounds of questions.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub(super) const DOUBLE: &str = "another server with the same id answers at the 
 /// The answer of another server.
 #[derive(Clone, Debug)]
 struct Answer {
-    pulse: Pulse,
+    pulse: HealthReply,
     at: Instant,
     /// Lower and upper bound of how many nanoseconds the other server's clock is ahead of ours. There are two
     /// bounds because that clock was read at an unknown moment between question and answer.
@@ -149,7 +149,7 @@ impl PeerHealth {
 
     /// Notes the answer of `node` at `now`. `clock` holds two readings of this server's wall clock: one from
     /// before the question, and one from after the answer.
-    fn answered(&self, node: NodeId, pulse: Pulse, clock: (Timestamp, Timestamp), now: Instant) {
+    fn answered(&self, node: NodeId, pulse: HealthReply, clock: (Timestamp, Timestamp), now: Instant) {
         let ahead = |of: Timestamp| pulse.clock.0.saturating_sub(of.0);
         let ahead = (ahead(clock.1), ahead(clock.0));
         let mut heard = self.heard.lock();
@@ -319,10 +319,10 @@ impl PeerHealth {
         from: IpAddr,
         consensus: &Consensus,
         peers: &Peers,
-    ) -> Pulse {
+    ) -> HealthReply {
         let calls = peers.address(process.node).unwrap_or_default();
         let is_double = self.asked(process, from, runtime::now());
-        Pulse {
+        HealthReply {
             process: self.own.clone(),
             clock: runtime::wall_clock(),
             disk: own_disk(consensus),
@@ -444,7 +444,7 @@ mod tests {
         let process = |life, at: &str| Process { node: NodeId(3), address: NodeAddress(at.into()), life };
         let health = PeerHealth::new(NodeId(1), NodeAddress("one:1".into()));
         let answers = |life, at: &str, millis| {
-            let pulse = Pulse {
+            let pulse = HealthReply {
                 process: process(life, at),
                 clock: Timestamp(0),
                 disk: None,

@@ -13,7 +13,9 @@ use parking_lot::RwLock;
 
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
-use crate::wire::message::{Introduction, MetaReply, MetaRequest, PeerRequest, Process, Pulse, Topic, kind};
+use crate::wire::message::{
+    HealthReply, Introduction, MetaReply, MetaRequest, PeerRequest, Process, Topic, kind,
+};
 use crate::wire::status::report_in;
 use crate::wire::status::sites::ClusterReport;
 use crate::wire::{Class, Hello, Program, RpcError};
@@ -161,8 +163,8 @@ impl Peers {
     ///
     /// # Errors
     /// When the exchange failed.
-    pub async fn pulse(&self, of: NodeId, own: Process, deadline: Duration) -> Result<Pulse, RpcError> {
-        let reply = self.call(of, &PeerRequest::Pulse(own), deadline).await?;
+    pub async fn pulse(&self, of: NodeId, own: Process, deadline: Duration) -> Result<HealthReply, RpcError> {
+        let reply = self.call(of, &PeerRequest::Health(own), deadline).await?;
         decode(&reply)
     }
 

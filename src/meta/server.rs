@@ -84,7 +84,6 @@ impl MetaServer {
     ///
     /// # Errors
     /// As [`MetaServer::start`].
-    #[doc(hidden)]
     pub async fn start_remembering(
         disk: Arc<dyn Disk>,
         mut config: MetaConfig,
@@ -204,7 +203,6 @@ impl MetaServer {
 
     /// The voters with their addresses. There are none while this server catches up after the loss of its
     /// disk, because it then passes through the members of the past.
-    #[doc(hidden)]
     #[must_use]
     pub fn voters(&self) -> BTreeMap<NodeId, NodeAddress> {
         let consensus = &self.service.consensus;
@@ -232,7 +230,6 @@ impl MetaServer {
     }
 
     /// Gives the cluster these settings when this server leads, unless the cluster has ever had its own.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_founding(self, founding: crate::config::Founding) -> Self {
         if let Some(plan) = founding.sites {

@@ -22,7 +22,7 @@ use crate::wire::{Class, Hello, Role};
 /// Longest wait for one server.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Time until a server is asked again, after an answer and after none.
-const AGAIN: Duration = Duration::from_secs(60);
+const AGAIN: Duration = Duration::from_mins(1);
 const RETRY: Duration = Duration::from_secs(10);
 
 struct Told {

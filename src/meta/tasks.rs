@@ -27,7 +27,7 @@ const CLUSTER_LOOK: Duration = Duration::from_millis(150);
 /// Time between two checks of the format level. The level rises rarely: about once in the life of a program.
 const LEVEL_LOOK: Duration = Duration::from_millis(500);
 /// Time between two verifications of the identity file.
-const IDENTITY_LOOK: Duration = Duration::from_secs(3600);
+const IDENTITY_LOOK: Duration = Duration::from_hours(1);
 
 /// Starts the tasks.
 pub(super) fn start_tasks(

@@ -12,14 +12,11 @@ use pohmelfs_base::{types, wire};
 use pohmelfs_client as client;
 use pohmelfs_transport::{net, runtime};
 
-#[doc(hidden)]
 pub mod caches;
 mod compat;
-#[doc(hidden)]
 pub mod control;
 pub mod fs;
 pub mod fuse;
-#[doc(hidden)]
 pub mod ipc;
 mod options;
 mod reachability;
@@ -27,5 +24,4 @@ pub mod service;
 mod shared_superblock;
 pub mod status;
 pub mod table;
-#[doc(hidden)]
 pub mod unmount;

@@ -9,14 +9,11 @@
 //! Holds: after a successful start the directory answers; after a failed start nothing is mounted and no
 //! session is left open; at the end everything that was written is durable, or the error names it.
 
-#[doc(hidden)]
 pub mod crash_recovery;
 mod figures;
-#[doc(hidden)]
 pub mod handover;
 mod notify;
 mod page_cache;
-#[doc(hidden)]
 pub mod submounts;
 
 use std::path::{Path, PathBuf};
@@ -30,7 +27,7 @@ use super::fs::{Atime, Echoes, FsOptions, MountFs, PageCacheDirs};
 use super::fuse::{self, Mount, MountError, Notifier};
 use super::ipc::IpcStream;
 pub use super::options::MountOptions;
-use super::shared_superblock::{self, DeviceSocket, Joined, Joiners, Others, Turn};
+use super::shared_superblock::{self, DeviceSocket, Joined, Joiners, Others, StartTurn};
 use super::status::StatusSocket;
 use super::table;
 use super::unmount::{self, NotStored, UnmountServer};
@@ -77,7 +74,6 @@ fn not_connected(error: &ClientError) -> String {
 }
 
 /// What was on the directory before this program.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub enum Predecessor {
     #[default]
@@ -89,7 +85,6 @@ pub enum Predecessor {
 }
 
 /// What a start needs besides the [`MountOptions`].
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Extras {
     pub predecessor: Predecessor,
@@ -136,7 +131,6 @@ impl Service {
     }
 
     /// Like [`Service::start`], with all that the command line offers.
-    #[doc(hidden)]
     #[macros::boxed(Self)]
     pub async fn start_with(dir: &Path, options: MountOptions, extras: Extras) -> Result<Self, StartError> {
         let memory = options.memory_max;
@@ -247,7 +241,7 @@ impl Service {
         let uncached = Box::pin(page_cache::warnings(client, dir, cached)).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
-        let _turn = if may_share { Turn::wait().await } else { None };
+        let _turn = if may_share { StartTurn::wait().await } else { None };
         let others = Others::find(client, options, notify, cached).await;
         if is_dead {
             // As late as possible, because programs could write into the bare directory.
@@ -279,7 +273,6 @@ impl Service {
     }
 
     /// Starts the caches of a new mount.
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn start_caches(&mut self, caches: Caches) {
         let warning = match &self.behind {
@@ -373,7 +366,6 @@ impl Service {
 
     /// Stores what was written so far. False if this process still has writes that the cluster does not take;
     /// the log names them.
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn store(&self) -> bool {
         let Behind::Own(server) = &self.behind else { return true };

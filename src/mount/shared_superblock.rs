@@ -43,15 +43,15 @@ const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
 /// the kernel hangs.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Pause between two attempts to lock the file that lets only one mount start at a time ([`Turn`]).
+/// Pause between two attempts to lock the file that lets only one mount start at a time ([`StartTurn`]).
 const TURN_PERIOD: Duration = Duration::from_millis(20);
 
 /// A mount's turn to start: a lock on a file. While the lock is held, other mounts that root starts on this
 /// machine wait.
 #[derive(Debug)]
-pub(super) struct Turn(#[expect(dead_code, reason = "holds the lock")] File);
+pub(super) struct StartTurn(#[expect(dead_code, reason = "holds the lock")] File);
 
-impl Turn {
+impl StartTurn {
     /// Waits until no other mount is starting. Returns `None` if the lock file cannot be created or the wait
     /// takes too long; the mount then starts anyway.
     pub(super) async fn wait() -> Option<Self> {

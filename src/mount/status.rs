@@ -42,7 +42,6 @@ pub struct OpStatus {
 }
 
 /// The whole document that a mount sends.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MountReport {
@@ -248,7 +247,6 @@ pub async fn ask(mounted: &MountEntry) -> Result<MountStatus, String> {
 ///
 /// # Errors
 /// A text that says what is wrong and what to do.
-#[doc(hidden)]
 #[macros::boxed]
 pub async fn report(mounted: &MountEntry) -> Result<MountReport, String> {
     let dir = mounted.dir.display();

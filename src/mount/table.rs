@@ -26,7 +26,6 @@ pub fn all_of(device: &str) -> Vec<MountEntry> {
 }
 
 /// All mounts of POHMELFS, in the order in which they were mounted.
-#[doc(hidden)]
 pub fn all() -> Vec<MountEntry> {
     mounts().unwrap_or_default().into_iter().filter(|entry| entry.fs_type == FS_TYPE).collect()
 }

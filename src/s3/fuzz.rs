@@ -299,7 +299,7 @@ pub fn locks_seeds() -> Vec<Vec<u8>> {
 /// Each byte is an hour, in which the cluster's clock may jump, and one of two gateways may restart and read
 /// that clock. No file gets older than it is, and without a fault none stays younger.
 pub fn ages(input: &[u8]) {
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
     let mut clock = Timestamp(0);
     let mut is_faultless = true;
     let mut ages = Ages::new(clock);

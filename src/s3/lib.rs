@@ -33,7 +33,6 @@ mod server;
 mod service;
 mod settings;
 
-#[doc(hidden)]
 pub use calls::audit_text::{audited_note, audited_setting};
 pub use credentials::new_access_key;
 pub use options::Options;

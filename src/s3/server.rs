@@ -46,9 +46,9 @@ const HEADERS_MAX: usize = 768;
 /// a slow reader would seem to pause for minutes.
 const UNSENT_MAX: u32 = 512 << 10;
 /// Longest wait for a handshake, for the head of a request, and for a peer that takes no bytes.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_mins(1);
 /// Time between two searches for abandoned uploads, and two readings of the certificate.
-const CHORES_PERIOD: Duration = Duration::from_secs(3600);
+const CHORES_PERIOD: Duration = Duration::from_hours(1);
 /// How often in a day the lifecycle rules are applied.
 const EXPIRY_ROUNDS: u32 = 24;
 

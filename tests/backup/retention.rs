@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use pohmelfs::client::Place;
+use pohmelfs::client::ExtentLocation;
 use pohmelfs::wire::health::HealthCode;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 
@@ -41,7 +41,9 @@ async fn classes(cluster: &Cluster, dir: &str) -> Vec<String> {
     let client = cluster.client().await;
     let (_, ranges) = client.locate(client.stat(format!("{dir}/f")).await.unwrap().inode).await.unwrap();
     client.close().await;
-    let class = |place| if let Place::Block { block, .. } = place { Some(block.group.class()) } else { None };
+    let class = |place| {
+        if let ExtentLocation::Block { block, .. } = place { Some(block.group.class()) } else { None }
+    };
     ranges.into_iter().filter_map(|range| Some(class(range.place)?.to_string())).collect()
 }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use pohmelfs::client::backup::{IfChanged, Progress, Unpacker};
-use pohmelfs::client::{Client, ClientError, OpenOptions, Place};
+use pohmelfs::client::{Client, ClientError, ExtentLocation, OpenOptions};
 use pohmelfs::types::snapshots::Snapshot;
 use pohmelfs::types::{Attr, FallocateMode, FileKind, RangeChange, RenameMode, SetAttr};
 use pohmelfs_kit::cluster::Turn;
@@ -41,8 +41,9 @@ pub(super) async fn listing(client: &Client, top: &str) -> Listing {
         if kind == FileKind::File {
             bytes = client.read(&path).await.unwrap();
             let located = client.locate(inode).await.unwrap().1.into_iter();
-            holes
-                .extend(located.filter(|part| part.place == Place::Hole).map(|part| (part.offset, part.len)));
+            holes.extend(
+                located.filter(|part| part.place == ExtentLocation::Hole).map(|part| (part.offset, part.len)),
+            );
         } else if kind == FileKind::Symlink {
             bytes = client.readlink_at(inode).await.unwrap().to_vec();
         }

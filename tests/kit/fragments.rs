@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pohmelfs_client::{Client, OpenOptions, Place};
+use pohmelfs_client::{Client, ExtentLocation, OpenOptions};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -56,7 +56,7 @@ pub async fn layout(client: &Client, path: &str) -> (usize, f64, f64) {
     let mut inline = 0;
     for range in &ranges {
         match range.place {
-            Place::Block { block, .. } => blocks.extend([(block.id, f64::from(block.len))]),
+            ExtentLocation::Block { block, .. } => blocks.extend([(block.id, f64::from(block.len))]),
             _ => inline += range.len,
         }
     }

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use pohmelfs::client::Place;
+use pohmelfs::client::ExtentLocation;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, Shape};
 
@@ -53,7 +53,7 @@ async fn a_small_synced_write_costs_one_commit_and_no_block() {
     let commits = async || cluster.meta_status(leader).await.unwrap().1.committed;
     let ends_inline = async |path: &str| {
         let inode = client.stat(format!("/{path}")).await.unwrap().inode;
-        client.locate(inode).await.unwrap().1.last().unwrap().place == Place::Inline
+        client.locate(inode).await.unwrap().1.last().unwrap().place == ExtentLocation::Inline
     };
     for (dir, options) in [("back", WRITE_BACK), ("through", WRITE_THROUGH)] {
         let mount = Mount::start(&cluster, dir, options).await;

@@ -109,8 +109,8 @@ impl Asker {
                 .iter()
                 .all(|id| self.users.iter().any(|user| user.uid == self.world.attr(*id).unwrap().uid))
         );
-        let take = OwnerUpdate::Take { grant: OwnerUpdate::CHECKED_MIN, inodes, id_count: 0 };
-        self.world.update(&Cred::root(), Update::Owner(take)).unwrap();
+        let take = DelegationUpdate::Take { grant: DelegationUpdate::CHECKED_MIN, inodes, id_count: 0 };
+        self.world.update(&Cred::root(), Update::Delegation(take)).unwrap();
         let mut held = delegated_records(&self.world.view, self.world.session, all, true).unwrap();
         Tenancy::new(&self.world.view, &self.key, &self.reached).unwrap().show_delegated(&mut held).unwrap();
         got.push(held);
@@ -175,8 +175,8 @@ fn records_show_users_neither_the_counters_of_the_cluster_nor_earlier_holders() 
         })
     };
     let before = shown(&world);
-    let take = OwnerUpdate::Take { grant: 1, inodes: all, id_count: 9 };
-    for update in [Update::Owner(take), Update::CloseSession] {
+    let take = DelegationUpdate::Take { grant: 1, inodes: all, id_count: 9 };
+    for update in [Update::Delegation(take), Update::CloseSession] {
         world.update(&Cred::root(), update).unwrap();
     }
     world.command(open_session()).unwrap();
@@ -187,7 +187,7 @@ fn records_show_users_neither_the_counters_of_the_cluster_nor_earlier_holders() 
 
 #[test]
 fn users_turn_no_ctime_back() {
-    const GRANT: u64 = OwnerUpdate::CHECKED_MIN;
+    const GRANT: u64 = DelegationUpdate::CHECKED_MIN;
     let users = KeyUsers::Only { uid: 1, gid: 1 };
     let key = KeyInfo { users, ..KeyInfo::new(KeySerial(1), String::new(), KeyRole::Client) };
     for (is_resent, renames) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -218,8 +218,8 @@ fn users_turn_no_ctime_back() {
         let dir = before[0].inode;
         let file = before[1].inode;
         let version = before[1].version;
-        let take = OwnerUpdate::Take { grant: GRANT, inodes: vec![dir, file], id_count: 0 };
-        world.update(&cred, Update::Owner(take)).unwrap();
+        let take = DelegationUpdate::Take { grant: GRANT, inodes: vec![dir, file], id_count: 0 };
+        world.update(&cred, Update::Delegation(take)).unwrap();
         let rename = |from, to| {
             let from_name = name(from);
             let to_name = name(to);
@@ -241,7 +241,7 @@ fn users_turn_no_ctime_back() {
             Update::Resend(Resend { session, delegation: GRANT, changes: changes.collect() })
         } else {
             let steps = steps.map(|update| Logged::Change { at, cred: cred.clone(), update }).into();
-            Update::Owner(OwnerUpdate::Batch { grant: GRANT, block: None, steps })
+            Update::Delegation(DelegationUpdate::Batch { grant: GRANT, block: None, steps })
         };
         assert!(
             Tenancy::new(&world.view, &key, &[file].into())

@@ -6,7 +6,7 @@ use pohmelfs_base::types::*;
 
 use crate::world::{World, name};
 
-const DELEGATION: u64 = OwnerUpdate::CHECKED_MIN;
+const DELEGATION: u64 = DelegationUpdate::CHECKED_MIN;
 const DIR: InodeId = InodeId(2);
 const FILE: InodeId = InodeId(3);
 
@@ -26,7 +26,10 @@ fn run(world: &mut World, update: Update) -> Reply {
 }
 
 fn take(world: &mut World, delegation: u64, inodes: &[InodeId]) -> Reply {
-    run(world, Update::Owner(OwnerUpdate::Take { grant: delegation, inodes: inodes.into(), id_count: 9 }))
+    run(
+        world,
+        Update::Delegation(DelegationUpdate::Take { grant: delegation, inodes: inodes.into(), id_count: 9 }),
+    )
 }
 
 /// A directory that has just got a quota of 1,000 bytes and two inodes, and has one file.
@@ -50,9 +53,11 @@ fn batch(world: &mut World, at: i64, updates: &[Update]) -> usize {
         update: codec::encode(update).unwrap().into(),
     };
     let steps = updates.iter().map(step).collect();
-    match run(world, Update::Owner(OwnerUpdate::Batch { grant: DELEGATION, block: None, steps })).unwrap() {
+    match run(world, Update::Delegation(DelegationUpdate::Batch { grant: DELEGATION, block: None, steps }))
+        .unwrap()
+    {
         UpdateReply::Resent { done, .. } => done.into(),
-        UpdateReply::Owner(OwnerOutcome::Done { .. }) => updates.len(),
+        UpdateReply::Delegation(DelegationOutcome::Done { .. }) => updates.len(),
         other => panic!("{other:?}"),
     }
 }

@@ -1,6 +1,6 @@
 //! Clients that write back keep the promises of keys and policies.
 
-use pohmelfs::client::Place;
+use pohmelfs::client::ExtentLocation;
 use pohmelfs::types::{KeyRole, ROOT_INODE};
 use pohmelfs::{Client, OpenOptions};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
@@ -47,7 +47,7 @@ async fn a_file_made_in_write_back_mode_follows_the_policy_of_its_directory() {
     assert!(set.status.success(), "{set:?}");
     let class_of = async |path: &str| {
         let (_, ranges) = holder.locate(holder.stat(path).await.unwrap().inode).await.unwrap();
-        let Place::Block { block, .. } = &ranges[0].place else { panic!("{path} has no block") };
+        let ExtentLocation::Block { block, .. } = &ranges[0].place else { panic!("{path} has no block") };
         block.group.class().to_string()
     };
     // The leader forms the groups of a new class within moments.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join, join_all, try_join_all};
-use pohmelfs::client::{OpenOptions, Place};
+use pohmelfs::client::{ExtentLocation, OpenOptions};
 use pohmelfs::net::{Channel, ChannelOptions};
 use pohmelfs::runtime::disk::{Disk, DiskSpeed};
 use pohmelfs::runtime::{self, Instant};
@@ -102,7 +102,7 @@ fn share_of(role: Role, count: usize) -> u32 {
     let client = stage.client(0);
     let (own, other) = stage.run(async move {
         let (_, parts) = client.locate(client.stat("/f").await.unwrap().inode).await.unwrap();
-        let Place::Block { block, .. } = parts[0].place else { panic!("{parts:?}") };
+        let ExtentLocation::Block { block, .. } = parts[0].place else { panic!("{parts:?}") };
         let own = streams(Hello::new(role, "own"), count, block);
         join(own, streams(Hello::new(Role::Client, "other"), 8, block)).await
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pohmelfs::client::{Client, OpenOptions, Place};
+use pohmelfs::client::{Client, ExtentLocation, OpenOptions};
 use pohmelfs::runtime;
 
 use super::cluster::META;
@@ -37,10 +37,10 @@ fn write_for_a_second(stage: &mut Stage, client: &Client, table: &mut [u8], seco
         located
     });
     let blocks = BTreeMap::from_iter(located.iter().filter_map(|range| match &range.place {
-        Place::Block { block, .. } => Some((block.id, u64::from(block.len))),
+        ExtentLocation::Block { block, .. } => Some((block.id, u64::from(block.len))),
         _ => None,
     }));
-    let inline = located.iter().filter(|range| range.place == Place::Inline).map(|range| range.len);
+    let inline = located.iter().filter(|range| range.place == ExtentLocation::Inline).map(|range| range.len);
     Footprint {
         inline: inline.sum::<u64>() / PAGE as u64,
         stored: blocks.values().sum::<u64>() / PAGE as u64,

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientError, OpenOptions, Place, Reader};
+use pohmelfs::client::{Client, ClientError, ExtentLocation, OpenOptions, Reader};
 use pohmelfs::runtime;
 use pohmelfs::types::Level;
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
@@ -81,7 +81,7 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
     loop {
         let (_, parts) = until_done(|| client.locate(inode)).await;
         // A single page waits for a minute.
-        if pages.len() < 2 || parts.iter().any(|part| matches!(part.place, Place::Block { .. })) {
+        if pages.len() < 2 || parts.iter().any(|part| matches!(part.place, ExtentLocation::Block { .. })) {
             break;
         }
         if now() > until + PATIENCE {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, Place};
+use pohmelfs::client::{Client, ExtentLocation};
 use pohmelfs::runtime::disk::{Disk, MemoryDisk};
 use pohmelfs::runtime::{self, random_below};
 use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, SetAttr, SetTime, StorageClass, Timestamp};
@@ -77,7 +77,7 @@ fn fail_dumps(cluster: &mut Cluster) -> Result<(), String> {
         // Only cold files are coded. After a leader's clock was ahead, new files have times in the future.
         let long_ago = SetAttr { mtime: Some(SetTime::At(Timestamp(0))), ..SetAttr::default() };
         client.setattr_at(inode, long_ago, false).await.map_err(|e| e.to_string())?;
-        let is_coded = |place: &Place| matches!(place, Place::Block { block, .. } if block.group.class().code().is_some());
+        let is_coded = |place: &ExtentLocation| matches!(place, ExtentLocation::Block { block, .. } if block.group.class().code().is_some());
         while !client
             .locate(inode)
             .await

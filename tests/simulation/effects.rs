@@ -13,7 +13,7 @@ use pohmelfs::types::objects::ObjectUpdate;
 use pohmelfs::types::snapshots::SnapshotUpdate;
 use pohmelfs::types::space::SpaceUpdate;
 use pohmelfs::types::{
-    BLOCK_LEN_MAX, BlockId, BlockRef, ExtentSource, InodeId, Level, NodeId, NodeState, OwnerUpdate,
+    BLOCK_LEN_MAX, BlockId, BlockRef, DelegationUpdate, ExtentSource, InodeId, Level, NodeId, NodeState,
     RecoveryStep, RewriteStep, RightsStep, Tier, Update,
 };
 
@@ -107,8 +107,8 @@ impl Record {
             Op::Client { update, .. } => self.updated(update),
             Op::PutMeta(server) if server.node >= node_of(META) => self.note(Newcomers),
             Op::Rights(RightsStep::Replace { after: 1.., .. }) => self.note(Keys),
-            Op::Upkeep(RecoveryStep::Remove { .. }) => self.note(Moves),
-            Op::Upkeep(RecoveryStep::Regroup { groups, .. }) => {
+            Op::Recovery(RecoveryStep::Remove { .. }) => self.note(Moves),
+            Op::Recovery(RecoveryStep::Regroup { groups, .. }) => {
                 let joined = moves::node_of(META + DATA);
                 if groups.iter().any(|group| group.members.contains(&joined)) {
                     self.note(Moves);
@@ -146,7 +146,9 @@ impl Record {
             },
             Update::Object(update) if matches!(**update, ObjectUpdate::Put(_)) => self.note(Objects),
             Update::PublishInline(_) => self.note_write(Kind::Inline),
-            Update::Owner(OwnerUpdate::Batch { block: Some(_), .. }) => self.note_write(Kind::Packed),
+            Update::Delegation(DelegationUpdate::Batch { block: Some(_), .. }) => {
+                self.note_write(Kind::Packed)
+            }
             Update::Publish(publish) => {
                 for extent in &publish.extents {
                     if let ExtentSource::Block { block, .. } = &extent.source {

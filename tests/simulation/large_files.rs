@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientError, OpenOptions, Place};
+use pohmelfs::client::{Client, ClientError, ExtentLocation, OpenOptions};
 use pohmelfs::runtime;
 use pohmelfs::types::{Erasure, FilesOrder, InodeId, KeyRole, Policy, StorageClass};
 use pohmelfs::wire::recovery::{Order, Ordered};
@@ -57,7 +57,7 @@ pub async fn code_on_write(dir: InodeId) -> bool {
 }
 
 pub async fn is_coded(client: &Client, file: InodeId) -> bool {
-    let is_coded = |place: &Place| matches!(place, Place::Block { block, .. } if block.code().is_some());
+    let is_coded = |place: &ExtentLocation| matches!(place, ExtentLocation::Block { block, .. } if block.code().is_some());
     client.locate(file).await.is_ok_and(|(_, parts)| parts.iter().all(|part| is_coded(&part.place)))
 }
 

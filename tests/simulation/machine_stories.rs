@@ -6,9 +6,9 @@ use pohmelfs::config::{DataConfig, MetaConfig};
 use pohmelfs::data::DataServer;
 use pohmelfs::types::machines::MachineRequest;
 use pohmelfs::types::{ClusterMap, Drain, Job, NodeId, NodeState};
+use pohmelfs::wire::delegations::{DelegationReply, DelegationRequest};
 use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::owners::{OwnerReply, OwnerRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
 
 use super::cluster::{META, meta_addresses, node_of, operator_at};
@@ -124,8 +124,8 @@ fn mounts_write_back_as_most_voters_say_whoever_leads() {
     for (edited, leader, wanted) in [(1, 1, false), (2, 0, true)] {
         story.restart(edited, |config| config.write_back = true);
         story.lead(leader);
-        let answer = story.ask(MetaRequest::Owner(OwnerRequest::WritesBack));
-        assert_eq!(answer, MetaReply::Owner(OwnerReply::WritesBack(wanted)));
+        let answer = story.ask(MetaRequest::Delegation(DelegationRequest::WritesBack));
+        assert_eq!(answer, MetaReply::Delegation(DelegationReply::WritesBack(wanted)));
         let note = story.stage.finding(leader, HealthCode::ConfigDiffers).unwrap();
         assert_eq!(note.subject, format!("write_back = {wanted}"));
     }

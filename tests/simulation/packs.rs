@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pohmelfs::client::{ClientError, OpenOptions, Place};
+use pohmelfs::client::{ClientError, ExtentLocation, OpenOptions};
 use pohmelfs::runtime;
 use pohmelfs::wire::background::BackgroundRequest;
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
@@ -56,7 +56,10 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
     let mut broken = Vec::new();
     for (inode, bytes) in files.values() {
         let is_packed = async || {
-            client.locate(*inode).await.is_ok_and(|(_, parts)| matches!(parts[0].place, Place::Block { .. }))
+            client
+                .locate(*inode)
+                .await
+                .is_ok_and(|(_, parts)| matches!(parts[0].place, ExtentLocation::Block { .. }))
         };
         while is_on && !is_packed().await {
             // The rewriter waits out a minute by which the leader's clock was ahead.

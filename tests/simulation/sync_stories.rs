@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use pohmelfs::client::backup::SnapshotReader;
-use pohmelfs::client::{Client, File, OpenOptions, Place};
+use pohmelfs::client::{Client, ExtentLocation, File, OpenOptions};
 use pohmelfs::types::{Cred, Level, Lock, LockKind, LockOwner, LockRange};
 use pohmelfs::wire::dump::{DumpReply, DumpRequest};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
@@ -44,7 +44,11 @@ fn write(stage: &mut Stage, round: usize) -> u64 {
         file.sync().await.unwrap();
         overwrite(&file, round).await;
         let (_, ranges) = client.locate(file.inode()).await.unwrap();
-        ranges.iter().filter(|range| range.place == Place::Inline).map(|range| range.len).sum::<u64>()
+        ranges
+            .iter()
+            .filter(|range| range.place == ExtentLocation::Inline)
+            .map(|range| range.len)
+            .sum::<u64>()
     })
 }
 

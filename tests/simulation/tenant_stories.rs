@@ -203,8 +203,10 @@ async fn move_by_batch(admin: &Client) {
     };
     let session = admin.session_id().unwrap();
     let steps = vec![step("x", ann, "w"), step("w", home, "gone"), Logged::End];
-    send(admin, session, 1, Update::Owner(OwnerUpdate::Take { grant: 1, inodes, id_count: 0 })).await;
-    send(admin, session, 2, Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps })).await;
+    send(admin, session, 1, Update::Delegation(DelegationUpdate::Take { grant: 1, inodes, id_count: 0 }))
+        .await;
+    send(admin, session, 2, Update::Delegation(DelegationUpdate::Batch { grant: 1, block: None, steps }))
+        .await;
 }
 
 #[test]
@@ -304,8 +306,9 @@ fn a_tenant_that_ignores_recalls_loses_its_session() {
         let UpdateReply::Session { session, .. } = send(&ann, SessionId(0), 0, open).await else {
             panic!("no session")
         };
-        let take = OwnerUpdate::Take { grant: OwnerUpdate::CHECKED_MIN, inodes: vec![dir], id_count: 0 };
-        send(&ann, session, 1, Update::Owner(take)).await;
+        let take =
+            DelegationUpdate::Take { grant: DelegationUpdate::CHECKED_MIN, inodes: vec![dir], id_count: 0 };
+        send(&ann, session, 1, Update::Delegation(take)).await;
         let living = async {
             let request = MetaRequest::KeepAlive(KeepAlive { session, handles: Vec::new() });
             while !matches!(ann.request(&request, STEP_MAX).await, Ok(MetaReply::SessionGone)) {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, OpenOptions, Place, Reader};
+use pohmelfs::client::{Client, ExtentLocation, OpenOptions, Reader};
 use pohmelfs::runtime;
 use pohmelfs::types::{
     Attr, Cookie, FileKind, FilesOrder, InodeId, Name, Policy, ROOT_INODE, Rename, RenameMode, SetAttr,
@@ -225,7 +225,7 @@ fn a_removal_needs_few_requests_while_its_files_are_due_for_packing() {
         let sent_singly = COUNT.saturating_sub(usage.changes);
         assert!(usage.recalled == 0 && sent_singly < 30, "{usage:?}");
         client.close().await;
-        while !matches!(admin.locate(kept).await.unwrap().1[0].place, Place::Block { .. }) {
+        while !matches!(admin.locate(kept).await.unwrap().1[0].place, ExtentLocation::Block { .. }) {
             runtime::sleep(Duration::from_millis(500)).await;
         }
     });

@@ -31,8 +31,8 @@ fn figures(cell: &str) -> Vec<u64> {
 fn value(expression: &str, file: &Source, all: &[Source]) -> Option<u64> {
     let expression = expression.trim();
     let of = |part| value(part, file, all);
-    for (call, unit) in [("Duration::from_secs(", 1000), ("Duration::from_millis(", 1)] {
-        if let Some(argument) = expression.strip_prefix(call) {
+    for (call, unit) in [("hours(", 3_600_000), ("mins(", 60_000), ("secs(", 1000), ("millis(", 1)] {
+        if let Some(argument) = expression.strip_prefix(&format!("Duration::from_{call}")) {
             return Some(of(argument.strip_suffix(')')?)? * unit);
         }
     }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use pohmelfs::types::snapshots::Period;
-use pohmelfs::wire::status::UpkeepStatus;
+use pohmelfs::wire::status::RecoveryStatus;
 use pohmelfs_kit::{Shape, until};
 
 use super::{cluster_of, restart_as, says, upgrade};
@@ -34,7 +34,7 @@ async fn workers_lists_every_job_and_the_error_of_a_schedule() {
     })
     .await;
 
-    let upkeep: UpkeepStatus = serde_json::from_str(&printed(&["workers", "--json"])).unwrap();
+    let upkeep: RecoveryStatus = serde_json::from_str(&printed(&["workers", "--json"])).unwrap();
     let own = cluster.nodes[0].status().await.unwrap().workers;
     for name in
         "leader retention revocations rewrite schedules signing snapshots sums trash upkeep".split(' ')

@@ -3,20 +3,24 @@
 use super::samples::claims;
 use crate::types::*;
 use crate::wire::claims::{Peek, Written};
+use crate::wire::delegations::{DelegationReply, DelegationRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::owners::{OwnerReply, OwnerRequest};
 
 pub(super) fn requests() -> Vec<MetaRequest> {
     let records =
-        OwnerRequest::Records { session: SessionId(300), inodes: vec![InodeId(3)], with_cluster: true };
-    [OwnerRequest::WritesBack, records].map(MetaRequest::Owner).into()
+        DelegationRequest::Records { session: SessionId(300), inodes: vec![InodeId(3)], with_cluster: true };
+    [DelegationRequest::WritesBack, records].map(MetaRequest::Delegation).into()
 }
 
 pub(super) fn replies() -> Vec<MetaReply> {
-    let met =
-        OwnerReply::Met { result: Err(FsError::NotFound), claims: claims(), epoch: Epoch(4), as_of: None };
-    [OwnerReply::WritesBack(true), OwnerReply::Records(Records::default(), Epoch(4)), met]
-        .map(MetaReply::Owner)
+    let met = DelegationReply::Met {
+        result: Err(FsError::NotFound),
+        claims: claims(),
+        epoch: Epoch(4),
+        as_of: None,
+    };
+    [DelegationReply::WritesBack(true), DelegationReply::Records(Records::default(), Epoch(4)), met]
+        .map(MetaReply::Delegation)
         .into()
 }
 
@@ -37,10 +41,12 @@ pub(super) fn range_claims(make: MakeNode) -> impl Iterator<Item = Update> {
         RangeClaim::CheckRanges { session: SessionId(300), number: 7, ranges: vec![1..2, 5..300] },
         RangeClaim::Yield { number: 7 },
     ];
-    let batch = Box::new(OwnerUpdate::Batch { grant: 7, block: None, steps: vec![Logged::End] });
+    let batch = Box::new(DelegationUpdate::Batch { grant: 7, block: None, steps: vec![Logged::End] });
     let claims = steps.map(|step| Update::ClaimRanges(InodeId(3), step));
     let clone = CloneRange { from: InodeId(3), from_offset: 1, to: InodeId(4), to_offset: 2, len: 300 };
-    let riders =
-        [Update::MakeOwned { batch: batch.clone(), make, number: 300 }, Update::CloneOwned { batch, clone }];
+    let riders = [
+        Update::MakeDelegated { batch: batch.clone(), make, number: 300 },
+        Update::CloneDelegated { batch, clone },
+    ];
     claims.into_iter().chain(riders)
 }

@@ -134,7 +134,10 @@ fn golden_meta_messages() {
         }),
         MetaRequest::Replaced { node, address: NodeAddress(ADDRESS.into()) },
         MetaRequest::FilesFree,
-        MetaRequest::Troubles { node, troubles: vec![Trouble { what: "bad".into(), hint: "mend".into() }] },
+        MetaRequest::Troubles {
+            node,
+            troubles: vec![HealthCheck { what: "bad".into(), hint: "mend".into() }],
+        },
         MetaRequest::Records(RecordsRequest { holder, cred: cred(), query: Query::StatFs, epoch: Epoch(4) }),
         MetaRequest::Watch { holder, wait_ms: 300, prolongs: true },
         MetaRequest::Change(ChangeRequest {
@@ -329,12 +332,12 @@ fn golden_peer_messages() {
         PeerRequest::Status,
         PeerRequest::Accepted,
         PeerRequest::Introduce,
-        PeerRequest::Pulse(process()),
+        PeerRequest::Health(process()),
     ];
     freeze("PeerRequest", "peer_request", "src/base/wire/message.rs", requests);
     let introduction = Introduction { server: meta_node(), cluster: Some(ClusterId(5)), is_empty: true };
     let mut replies = of("Introduction", [introduction]);
-    let pulse = Pulse {
+    let pulse = HealthReply {
         process: process(),
         clock: Timestamp(1 << 60),
         disk: Some(DiskRoom { disk: 5, free: 1 << 30, reserve: 1 << 20 }),
@@ -342,7 +345,7 @@ fn golden_peer_messages() {
         is_double: true,
         are_full: true,
     };
-    replies.extend(of("Pulse", [pulse]));
+    replies.extend(of("HealthReply", [pulse]));
     replies.extend(of("LogIndex", [LogIndex(300)]));
     check("peer_reply", replies);
 }
@@ -520,7 +523,7 @@ fn golden_status_keys() {
     use crate::wire::status::*;
     let kept = Some(KeptStatus::default());
     let server = ServerStatus {
-        troubles: vec![TroubleStatus::default()],
+        troubles: vec![HealthCheckStatus::default()],
         workers: vec![WorkerStatus::default()],
         meta: Some(MetaStatus {
             members: vec![MemberStatus::default()],
@@ -529,7 +532,7 @@ fn golden_status_keys() {
             programs: vec![ProgramStatus::default()],
             elsewhere: vec![ElsewhereStatus::default()],
             notes: vec![String::new()],
-            troubles: vec![TroubleStatus::default()],
+            troubles: vec![HealthCheckStatus::default()],
             ..MetaStatus::default()
         }),
         data: Some(DataStatus {
@@ -544,7 +547,7 @@ fn golden_status_keys() {
         meta: vec![MetaNodeStatus { levels: Some(LevelsStatus::default()), ..MetaNodeStatus::default() }],
         data: vec![DataNodeStatus { kept, ..DataNodeStatus::default() }],
         grace: Some(GraceStatus::default()),
-        upkeep: Some(UpkeepStatus { work: vec![WorkStatus::default()], ..UpkeepStatus::default() }),
+        upkeep: Some(RecoveryStatus { work: vec![WorkStatus::default()], ..RecoveryStatus::default() }),
         removed: vec![NodeId(1)],
         notes: vec![String::new()],
         ..ClusterStatus::default()

@@ -199,8 +199,8 @@ fn holder_updates() -> [Update; 2] {
         Logged::End,
         Logged::Abandon,
     ];
-    let take = OwnerUpdate::Take { grant: 7, inodes: vec![InodeId(3)], id_count: 300 };
-    [take, OwnerUpdate::Batch { grant: 7, block: Some(block()), steps }].map(Update::Owner)
+    let take = DelegationUpdate::Take { grant: 7, inodes: vec![InodeId(3)], id_count: 300 };
+    [take, DelegationUpdate::Batch { grant: 7, block: Some(block()), steps }].map(Update::Delegation)
 }
 
 pub(super) fn update_replies() -> Vec<UpdateReply> {
@@ -214,19 +214,23 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Locked,
         UpdateReply::LockQueued { request: RequestId(5) },
         UpdateReply::Cloned { attr: attr(), len: 300, rest: 70_000 },
-        UpdateReply::Owner(OwnerOutcome::Done { at: Timestamp(5), ids: 300..364 }),
-        UpdateReply::Owner(OwnerOutcome::Stopped(FsError::Exists)),
+        UpdateReply::Delegation(DelegationOutcome::Done { at: Timestamp(5), ids: 300..364 }),
+        UpdateReply::Delegation(DelegationOutcome::Stopped(FsError::Exists)),
         UpdateReply::Unlinked(vec![InodeId(300)]),
         UpdateReply::Resent { done: 2, unused: InodeId(300) },
-        UpdateReply::Lent(Some(super::space::AMOUNT)),
+        UpdateReply::Reserved(Some(super::space::AMOUNT)),
         UpdateReply::Snapshot(Box::new(super::snapshots::snapshot())),
-        UpdateReply::RoomIsLent,
+        UpdateReply::RoomIsReserved,
         UpdateReply::Claimed(attr(), 5..300),
-        UpdateReply::MadeOwned { attr: attr(), record: "r".into(), dir_version: crate::types::Version(2) },
+        UpdateReply::MadeDelegated {
+            attr: attr(),
+            record: "r".into(),
+            dir_version: crate::types::Version(2),
+        },
         super::sessions::reply(),
         UpdateReply::LocksClaimed(super::sessions::held()),
         super::object_versions::reply(),
-        UpdateReply::ClonedOwned { attr: attr(), len: 300, rest: 70_000, records: Box::default() },
+        UpdateReply::ClonedDelegated { attr: attr(), len: 300, rest: 70_000, records: Box::default() },
     ];
     all.extend(super::mirrors::rulings());
     all
@@ -269,7 +273,7 @@ pub(super) fn found() -> Found {
 }
 
 pub(super) fn query_replies() -> Vec<QueryReply> {
-    let seen = Seen { attr: attr(), bare: true, open: false };
+    let seen = NamedInode { attr: attr(), bare: true, open: false };
     let entry = |found| DirEntry {
         cookie: Cookie(1 << 62),
         name: name("a"),
@@ -372,7 +376,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(restore_steps().into_iter().map(Op::Restore));
     all.extend(super::rights::steps().map(Op::Rights));
     all.extend(super::policies::steps().map(Op::Rewrite));
-    all.extend(super::recovery::steps().map(Op::Upkeep));
+    all.extend(super::recovery::steps().map(Op::Recovery));
     all.extend(super::space::steps().map(Op::Space));
     all.extend(super::snapshots::steps().map(Op::Snapshots));
     all.push(Op::EndClaims(claims()));

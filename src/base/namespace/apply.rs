@@ -16,7 +16,7 @@ use super::touched::audit;
 use super::txn::{Step, Stop, for_caller};
 use super::{Command, Op, Reply, Txn, ViewError, clients, edits, feed, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
-use crate::types::{Cred, FsError, OwnerUpdate, Timestamp, Update, UpdateReply};
+use crate::types::{Cred, DelegationUpdate, FsError, Timestamp, Update, UpdateReply};
 
 /// The time of a checked step differs at most this much from that of its command. The trash counts from it,
 /// and backup programs rely on ctimes.
@@ -119,7 +119,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Backup(step) => ops::backup::backup(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
         Op::Pending(step) => pending::step(txn, at, step),
-        Op::Upkeep(step) => ops::recovery::recovery(txn, at, step),
+        Op::Recovery(step) => ops::recovery::recovery(txn, at, step),
         Op::EndClaims(claims) => ops::yielded_claims::end(txn, claims),
         &Op::LimitRate(limit) => rate_limit::set(txn, limit),
         &Op::Sign { node, from, to } => signatures::sign(txn, node, from, to),
@@ -187,7 +187,7 @@ fn runner(txn: &Txn<'_>, delegation: u64) -> Result<ops::delegation::Run, ViewEr
 fn after_batch(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
-    batch: &OwnerUpdate,
+    batch: &DelegationUpdate,
     rider: impl FnOnce(&mut Txn<'_>) -> Step<Option<UpdateReply>>,
 ) -> Step<UpdateReply> {
     let outcome = ops::delegation::update(txn, caller, batch, runner(txn, batch.delegation())?)?;
@@ -230,14 +230,14 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::AccessKey(update) => super::objects::access_keys::update(txn, update),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
-        Update::Owner(update) => {
+        Update::Delegation(update) => {
             ops::delegation::update(txn, caller, update, runner(txn, update.delegation())?)
         }
         Update::ClaimRanges(inode, step) => ops::claim_steps::update(txn, caller, *inode, step),
-        Update::MakeOwned { batch, make, number } => after_batch(txn, caller, batch, |txn| {
+        Update::MakeDelegated { batch, make, number } => after_batch(txn, caller, batch, |txn| {
             ops::delegation::make_delegated(txn, caller, make, *number, sent_update)
         }),
-        Update::CloneOwned { batch, clone } => after_batch(txn, caller, batch, |txn| {
+        Update::CloneDelegated { batch, clone } => after_batch(txn, caller, batch, |txn| {
             ops::delegation::clone_delegated(txn, caller, batch, *clone, sent_update)
         }),
         Update::Resend(resend) => ops::resend::resend(txn, caller, resend, runner(txn, resend.delegation)?),

@@ -79,7 +79,7 @@ pub enum Op {
     /// One step of filling an empty cluster with the state of a dump.
     Restore(RestoreStep),
     /// A step of the work that keeps blocks on the right data servers.
-    Upkeep(RecoveryStep),
+    Recovery(RecoveryStep),
     /// Claims that their clients have given back, or whose sessions have ended.
     EndClaims(Vec<Claim>),
     /// A key is revoked, or tokens get a new signing key.
@@ -100,37 +100,26 @@ pub enum Op {
     /// Blocks of failed uploads, which their writer will never publish: they enter the reclaim queue.
     Abandon(Vec<Unreferenced>),
     /// A step of the work for sums and the trash.
-    #[doc(hidden)]
     Space(SpaceStep),
     /// A step of the work for snapshots.
-    #[doc(hidden)]
     Snapshots(SnapshotStep),
     /// A session lapses, or loses what it has kept.
-    #[doc(hidden)]
     Sessions(SessionStep),
     /// Sets the tier of a data server or of a directory.
-    #[doc(hidden)]
     Tiers(crate::types::TierStep),
     /// Limits the bytes a second of each data server's background work. `None`: they follow its disks.
-    #[doc(hidden)]
     LimitRate(Option<u64>),
     /// A change of the shared settings, of maintenance, or of the reserved ids.
-    #[doc(hidden)]
     Machines(crate::types::machines::MachineStep),
     /// Sets the policy of packing, or records the rewriter's progress.
-    #[doc(hidden)]
     Pending(PendingStep),
     /// A step of the long edit of a file.
-    #[doc(hidden)]
     ContinueEdit(InodeId),
     /// A change of the two sites, or of a waiver.
-    #[doc(hidden)]
     Sites(crate::types::sites::SiteStep),
     /// Tells an audit who has sent an update or an order.
-    #[doc(hidden)]
     Audit(crate::types::audit::AuditStep),
     /// Begins a log entry whose commands have later times than the leader's wall clock.
-    #[doc(hidden)]
     Clock {
         /// What that clock shows.
         now: Timestamp,
@@ -138,14 +127,11 @@ pub enum Op {
         command_count: u64,
     },
     /// Replaces or lifts the limit of a key or of an access key.
-    #[doc(hidden)]
     LimitKey(crate::types::limits::KeyLimit),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum BackupStep {
     /// The cluster has run for `ms` more milliseconds.
     Ran { ms: u64 },
@@ -169,7 +155,6 @@ impl Op {
     }
 
     /// About how many bytes the operation takes in the log.
-    #[doc(hidden)]
     #[must_use]
     pub fn weight(&self) -> usize {
         128 + self.describe().1.weight()
@@ -202,7 +187,7 @@ impl Op {
             Self::Snapshots(SnapshotStep::Swap { pieces, .. }) => (Level::OLD_EXTENTS, 52 * pieces.len()),
             Self::Pending(_) => (Level::PACKS, 0),
             Self::ContinueEdit(_) => (Level::LONG_EDITS, 0),
-            Self::Upkeep(_) => (Level::UPKEEP, 0),
+            Self::Recovery(_) => (Level::RECOVERY, 0),
             Self::LimitRate(_) => (Level::AUTO_RATE, 0),
             Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),
             Self::Rights(_) => (Level::RIGHTS, 0),

@@ -256,7 +256,7 @@ pub fn told_by_answer(reply: &QueryReply) -> Vec<Scope> {
 #[must_use]
 pub fn told_by_update(reply: &UpdateReply) -> Vec<Scope> {
     let made = |reply: &UpdateReply| match reply {
-        UpdateReply::Made { attr, .. } | UpdateReply::MadeOwned { attr, .. } => file_of(attr),
+        UpdateReply::Made { attr, .. } | UpdateReply::MadeDelegated { attr, .. } => file_of(attr),
         _ => None,
     };
     match reply {

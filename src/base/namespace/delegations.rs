@@ -17,7 +17,7 @@ use super::store::keys;
 use super::store::records::{Delegation, Record, StoredInodeDelegated, read};
 use super::store::view::scan;
 use super::{Touched, View, ViewError};
-use crate::types::{Claim, Description, InodeId, OwnerUpdate, Payload, SessionId, Update};
+use crate::types::{Claim, DelegationUpdate, Description, InodeId, Payload, SessionId, Update};
 
 /// The delegation that covers an inode, as a `Claim`, because it is recalled like one.
 ///
@@ -34,7 +34,7 @@ fn in_record(view: &dyn View, inode: InodeId, record: Option<&Bytes>) -> Result<
         Some(record) if record.first() != Some(&StoredInodeDelegated::VERSION) => None,
         Some(record) => unless_ended(view, StoredInodeDelegated::decode(record)?.delegation)?,
     };
-    Ok(delegation.map(|(session, number)| Claim::of_grant(session, number, inode)))
+    Ok(delegation.map(|(session, number)| Claim::of_delegation(session, number, inode)))
 }
 
 /// The given delegation, or none if it has ended.
@@ -47,20 +47,20 @@ pub(super) fn unless_ended(
 }
 
 /// The delegation of a session, as the claim that recalls all of it.
-#[doc(hidden)]
 pub fn delegation_of(view: &dyn View, session: SessionId) -> Result<Option<Claim>, ViewError> {
     let delegation = read::<Delegation>(view, &keys::delegation(session))?;
-    Ok(delegation.map(|delegation| Claim::of_grant(session, delegation.number, Claim::ALL_INODES)))
+    Ok(delegation.map(|delegation| Claim::of_delegation(session, delegation.number, Claim::ALL_INODES)))
 }
 
 /// All checked delegations, each as the claim that recalls all of it.
-#[doc(hidden)]
 pub fn checked_delegations(view: &dyn View) -> Result<Vec<Claim>, ViewError> {
     let mut all = Vec::new();
     scan(view, &keys::all_delegations(), |key, value| {
         let number = Delegation::decode(value)?.number;
-        let session = if OwnerUpdate::is_checked(number) { keys::first(key) } else { None };
-        all.extend(session.map(|session| Claim::of_grant(SessionId(session), number, Claim::ALL_INODES)));
+        let session = if DelegationUpdate::is_checked(number) { keys::first(key) } else { None };
+        all.extend(
+            session.map(|session| Claim::of_delegation(SessionId(session), number, Claim::ALL_INODES)),
+        );
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(all)

@@ -21,16 +21,13 @@ mod background;
 mod bounded_check;
 mod check;
 mod client_cache;
-#[doc(hidden)]
 pub mod clients;
 mod command;
 mod confined_keys;
 mod contents;
 mod delegations;
 mod dentry;
-#[doc(hidden)]
 pub mod edits;
-#[doc(hidden)]
 pub mod feed;
 #[cfg(test)]
 mod golden;
@@ -38,7 +35,6 @@ mod halt;
 mod holders;
 mod inline_writes;
 mod inodes;
-#[doc(hidden)]
 pub mod key_limits;
 mod locks;
 mod mirror_seal;
@@ -49,9 +45,7 @@ mod restore;
 pub mod rewrite;
 mod servers;
 mod site_steps;
-#[doc(hidden)]
 pub mod snapshots;
-#[doc(hidden)]
 pub mod space;
 mod store;
 mod tenancy;
@@ -60,16 +54,11 @@ mod txn;
 mod versions;
 
 pub use apply::apply;
-#[doc(hidden)]
 pub use background::summaries;
-#[doc(hidden)]
 pub use background::trash_usage::{ShortGroups, TrashUsage, is_being_freed, trash_usage};
-#[doc(hidden)]
 pub use background::uploads::Published;
 pub use check::check;
-#[doc(hidden)]
 pub use check::check_with;
-#[doc(hidden)]
 pub use client_cache::delegated::Basis;
 pub use client_cache::delegated::{DelegatedRecords, delegated_records};
 pub use client_cache::leased::{
@@ -77,66 +66,44 @@ pub use client_cache::leased::{
 };
 pub use client_cache::recorder::Recorder;
 pub use command::{BackupStep, Command, Op, Reply};
-#[doc(hidden)]
 pub use confined_keys::lists_readable_names;
 pub use confined_keys::{Verdict, delegations_on_the_way, judge, told_by_answer, told_by_update};
-#[doc(hidden)]
 pub use contents::dump_history::{Backups, Completed};
-#[doc(hidden)]
 pub use contents::dump_retention::{is_only_retained, releasable};
-#[doc(hidden)]
 pub use contents::{pending, staged};
 pub use delegations::{DelegationFinder, checked_delegations, delegation_of, delegation_on, needed_by};
-#[doc(hidden)]
 pub use holders::inode_lists::idle_generation;
-#[doc(hidden)]
 pub use holders::writers::writers;
 pub use inodes::policies::{policies_in_use, policy_of, tiered_policy_of};
-#[doc(hidden)]
 pub use locks::claims as lock_claims;
 pub use locks::{lock_place, still_waits_at, waiting_at};
-#[doc(hidden)]
 pub use objects::access_keys::access_keys;
 pub use ops::claim::{claim_on, claims_in};
-#[doc(hidden)]
 pub use ops::claim::{claims_behind, claims_in_the_way};
-#[doc(hidden)]
 pub use ops::orphans::{is_freed, is_orphan};
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
-#[doc(hidden)]
 pub use ops::yielded_claims::yielded_claims;
-#[doc(hidden)]
 pub use query::holder_search::HoldingsSearch;
 pub use query::inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
     level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
 };
-#[doc(hidden)]
 pub use query::inspect::{data_nodes, sessions_after};
 pub use query::query;
-#[doc(hidden)]
 pub use query::room_for_files;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
-#[doc(hidden)]
 pub use restore::{dumped_block, dumped_lineage, dumped_retention, is_dumped_bucket, is_dumped_sites};
-#[doc(hidden)]
 pub use servers::machines;
-#[doc(hidden)]
 pub use servers::rate_limit::is_rate_auto;
-#[doc(hidden)]
 pub use servers::signatures::signature;
-#[doc(hidden)]
 pub use servers::sites;
-#[doc(hidden)]
 pub use servers::tiers;
 pub use store::key::Key;
 pub use store::keys::counting_key_len;
 pub use store::memory::MemoryView;
-#[doc(hidden)]
 pub use store::object_locks::{has_locked_versions, versions_piece_ms};
 pub use store::view::{Change, ChangeSet, View, ViewError};
 pub use tenancy::Tenancy;
-#[doc(hidden)]
 pub use tenancy::lost_directories::Departures;
 pub use touched::Touched;
 pub use txn::{Memo, Txn};

@@ -33,7 +33,6 @@ impl Demand {
     }
 
     /// What a writer asks for next if no group of this class takes its block.
-    #[doc(hidden)]
     #[must_use]
     pub fn fallback(self, map: &ClusterMap) -> Option<Self> {
         let keeps_rule = self.write_rule.is_none_or(|rule| rule <= map.layout.replica_count);

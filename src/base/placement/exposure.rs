@@ -9,14 +9,12 @@ use super::facts::by_domain;
 use crate::types::{ClusterMap, StorageClass};
 
 /// A code that does not survive the loss of some failure domain, in words for an operator.
-#[doc(hidden)]
 pub struct Exposure {
     pub what: String,
     pub hint: String,
 }
 
 /// The exposure of `class`, if one of its groups keeps more shards in a domain than the code can lose.
-#[doc(hidden)]
 pub fn exposure(map: &ClusterMap, class: StorageClass) -> Option<Exposure> {
     let spare = usize::from(class.code()?.parity_count);
     let width = map.width(class);

@@ -15,7 +15,6 @@ impl Facts {
     }
 
     /// [`Facts::jobs`] for a cluster that may have sites.
-    #[doc(hidden)]
     #[must_use]
     pub fn jobs_in<'m>(&self, map: &'m ClusterMap, sites: Option<&Sites>) -> Vec<(&'m Group, Job)> {
         let topology = Topology::new(map, sites);
@@ -70,7 +69,6 @@ impl Facts {
     }
 
     /// [`Facts::is_uneven`] for a cluster that may have sites.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_uneven_in(&self, sites: Option<&Sites>) -> bool {
         self.pools(sites).iter().any(|pool| {

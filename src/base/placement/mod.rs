@@ -25,28 +25,19 @@ mod tiers;
 mod topology;
 
 pub use choose::{Choice, Demand, choose, choose_in};
-#[doc(hidden)]
 pub use choose::{choose_by_load, choose_in_sites};
-#[doc(hidden)]
 pub use exposure::{Exposure, exposure};
 pub use facts::{Facts, Size, Space, domain_count};
-#[doc(hidden)]
 pub use form::form_groups_across;
 pub use form::{form_groups, form_groups_in};
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};
-#[doc(hidden)]
 pub use moves::{call_back_in, plan_in, thin_out_in};
 pub use older_clients::hide_classes;
-#[doc(hidden)]
 pub use quorum::{Quorum, has_spread_groups, is_in_site, spans_domains, survives_a_domain};
-#[doc(hidden)]
 pub use returned_servers::{Places, reinstate};
-#[doc(hidden)]
 pub use reuse::{Shortage, forms_at_once, trim_lack};
-#[doc(hidden)]
 pub use topology::{by_site, is_absent, places_by_site, site_of, survives_a_site};
 
-#[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #[cfg(any(test, feature = "testing"))]
 pub mod testing {

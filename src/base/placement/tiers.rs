@@ -59,7 +59,6 @@ impl Facts {
     }
 
     /// [`Facts::new_groups`] for a cluster that may have sites.
-    #[doc(hidden)]
     #[must_use]
     pub fn new_groups_in(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> Vec<Group> {
         self.lack(map, sites, class).groups

@@ -82,7 +82,6 @@ impl<'a> Topology<'a> {
 
 impl Facts {
     /// True if `server` is silent, and is expected back.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits(&self, server: &DataNode) -> bool {
         is_silent(server)

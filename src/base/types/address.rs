@@ -38,7 +38,6 @@ impl FromStr for NodeAddress {
 
 impl NodeAddress {
     /// The name or IP address, without port and brackets.
-    #[doc(hidden)]
     #[must_use]
     pub fn host(&self) -> &str {
         self.0.rsplit_once(':').map_or(&*self.0, |(host, _)| host).trim_matches(['[', ']'])

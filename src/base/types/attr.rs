@@ -92,7 +92,6 @@ pub struct Attr {
 impl Attr {
     /// The mtime and the ctime after a write at `at`. If the writer's clock is behind, both still move
     /// forward.
-    #[doc(hidden)]
     pub fn times_after_write(&self, at: Timestamp) -> (Timestamp, Timestamp) {
         // An mtime after the ctime was set by a program, and is no sign of a clock.
         let last = self.mtime.min(self.ctime);

@@ -96,14 +96,12 @@ pub struct BlockRef {
 
 impl BlockRef {
     /// The number of the block's chunks.
-    #[doc(hidden)]
     #[must_use]
     pub const fn chunk_count(&self) -> u32 {
         self.len.div_ceil(CHUNK_LEN)
     }
 
     /// The bytes of a chunk; none if the block has no such chunk, or is too long.
-    #[doc(hidden)]
     #[must_use]
     pub fn chunk(&self, index: u32) -> Option<Range<u32>> {
         (self.len <= BLOCK_LEN_MAX && index < self.chunk_count())

@@ -26,8 +26,7 @@ impl Claim {
     pub const BATCH_MAX: usize = 4096;
     /// A delegation is recalled like a claim on one of its inodes. This bit is set in `number` for a
     /// delegation, and clear for a claim.
-    #[doc(alias = "DELEGATION")]
-    pub const GRANT: u64 = 1 << 63;
+    pub const DELEGATION: u64 = 1 << 63;
     /// The inode id that stands for all inodes of a delegation in a recall.
     pub const ALL_INODES: InodeId = InodeId(0);
     pub(crate) const JOINT: SessionId = SessionId(u64::MAX);
@@ -38,24 +37,21 @@ impl Claim {
 
     /// The claim that represents a session's delegation on one inode.
     #[must_use]
-    #[doc(alias = "of_delegation")]
-    pub const fn of_grant(session: SessionId, number: u64, inode: InodeId) -> Self {
-        Self { session, number: number | Self::GRANT, inode }
+    pub const fn of_delegation(session: SessionId, number: u64, inode: InodeId) -> Self {
+        Self { session, number: number | Self::DELEGATION, inode }
     }
 
-    /// True if this `Claim` stands for a delegation (see [`Claim::GRANT`]), and not for a claim on a file.
+    /// True if this `Claim` stands for a delegation (see [`Claim::DELEGATION`]), and not for a claim on a file.
     #[must_use]
-    #[doc(alias = "is_delegation")]
-    pub const fn is_grant(&self) -> bool {
-        self.number & Self::GRANT != 0
+    pub const fn is_delegation(&self) -> bool {
+        self.number & Self::DELEGATION != 0
     }
 
     /// What this value stands for. The highest bit of `number` decides.
-    #[doc(hidden)]
     #[must_use]
     pub const fn kind(&self) -> ClaimKind {
         match self.number {
-            Self::GRANT.. => ClaimKind::Delegation { number: self.number - Self::GRANT },
+            Self::DELEGATION.. => ClaimKind::Delegation { number: self.number - Self::DELEGATION },
             Self::PEEK.. => ClaimKind::Peek,
             Self::FLUSH.. => ClaimKind::Flush { is_done: self.inode.0 == Self::FLUSHED.0 },
             Self::LOCKS.. => ClaimKind::Locks,
@@ -64,13 +60,11 @@ impl Claim {
     }
 
     /// A peek at the file under this claim. `random` tells it from other peeks.
-    #[doc(hidden)]
     #[must_use]
     pub const fn peek(self, random: u64) -> Self {
         Self { number: (random % Self::PEEK) | Self::PEEK, ..self }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn of_flush(session: SessionId, round: u64) -> Self {
         Self { session, number: (round % Self::FLUSH) | Self::FLUSH, inode: Self::ALL_INODES }
@@ -82,7 +76,6 @@ impl Claim {
     }
 
     /// The answer to this flush once it is done.
-    #[doc(hidden)]
     #[must_use]
     pub const fn flushed(self) -> Self {
         Self { inode: Self::FLUSHED, ..self }
@@ -90,7 +83,6 @@ impl Claim {
 
     /// Readers see the claims of several sessions on one file as one *joint* claim. It stands as long as one
     /// of these claims does.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_joint(&self) -> bool {
         self.session.0 == Self::JOINT.0
@@ -98,7 +90,6 @@ impl Claim {
 }
 
 /// What a recalled [`Claim`] stands for.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimKind {
     /// Unpublished writes to a file.
@@ -115,7 +106,6 @@ pub enum ClaimKind {
 
 /// A step in the life of a claim on ranges of a file (decision 0057). New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum RangeClaim {
     /// Begin a claim, in place of an earlier one of the session. Waits for the claims that overlap it.
     Begin {
@@ -179,8 +169,13 @@ mod tests {
             (flush.flushed(), (1 << 62) - 1, u64::MAX, ClaimKind::Flush { is_done: true }),
             (writes.peek(0), 1 << 62, 9, ClaimKind::Peek),
             (writes.peek(!0), (1 << 63) - 1, 9, ClaimKind::Peek),
-            (Claim::of_grant(session, 0, inode), 1 << 63, 9, ClaimKind::Delegation { number: 0 }),
-            (Claim::of_grant(session, 1 << 62, inode), 3 << 62, 9, ClaimKind::Delegation { number: 1 << 62 }),
+            (Claim::of_delegation(session, 0, inode), 1 << 63, 9, ClaimKind::Delegation { number: 0 }),
+            (
+                Claim::of_delegation(session, 1 << 62, inode),
+                3 << 62,
+                9,
+                ClaimKind::Delegation { number: 1 << 62 },
+            ),
         ] {
             assert_eq!((claim.number, claim.inode.0, claim.kind()), (number, inode, kind));
         }

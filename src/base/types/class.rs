@@ -28,7 +28,6 @@ const POSSIBLE: &str = "write `default`, 1 to 5 for replicas, or K+M for erasure
 pub struct StorageClass(u8);
 
 /// The kind of disks that a data server has.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -40,7 +39,6 @@ pub enum Tier {
     Fast,
 }
 
-#[doc(hidden)]
 impl Tier {
     pub const ALL: [Self; 2] = [Self::Standard, Self::Fast];
 
@@ -77,13 +75,11 @@ impl StorageClass {
     }
 
     /// As [`Self::replicas`], on the fast tier.
-    #[doc(hidden)]
     #[must_use]
     pub const fn fast(count: u8) -> Option<Self> {
         if Self::replicas(count).is_some() { Some(Self(FAST | count)) } else { None }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn tier(self) -> Tier {
         Tier::fast_if(self.0 & FAST != 0)

@@ -204,7 +204,6 @@ impl ClusterMap {
     }
 
     /// True once a directory has been given the fast tier.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_fast_groups(&self) -> bool {
         (1..).map_while(StorageClass::fast).any(|class| self.groups_of(class).next().is_some())

@@ -13,21 +13,17 @@ pub const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
 
 /// The prefix of the extended attributes in which a backup records what its receiver may not set. Unlike
 /// other names in `user.`, they exist on all kinds of inodes.
-#[doc(hidden)]
 pub const ORIGINAL_PREFIX: &[u8] = b"user.pohmelfs.original.";
 
 /// The prefix of the extended attributes that backups and rollbacks leave on a directory for their next run.
 /// No listing shows them, so no copy gets them.
-#[doc(hidden)]
 pub const MARK_PREFIX: &[u8] = b"user.pohmelfs.mark.";
 
 /// The names of the extended attributes with the policy and the rules of a bucket begin with this.
-#[doc(hidden)]
 pub const SEALED_PREFIX: &[u8] = b"trusted.pohmelfs.s3.";
 
 /// Such an attribute has an effect only if its value begins with these bytes. They tell an inode from all its
 /// copies, also from those in other clusters.
-#[doc(hidden)]
 #[must_use]
 pub fn seal(attr: &Attr) -> Vec<u8> {
     const VERSION: u8 = 1;
@@ -35,7 +31,6 @@ pub fn seal(attr: &Attr) -> Vec<u8> {
 }
 
 /// The length of a [`seal`].
-#[doc(hidden)]
 pub const SEAL_LEN: usize = 1 + 8 + 8;
 
 /// The rights of the file that is copied or replaced.

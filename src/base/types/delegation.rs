@@ -12,13 +12,12 @@ use super::{BlockRef, Cred, FsError, InodeId, Timestamp};
 
 /// An update of a holder. `grant` is the client's number for its delegation. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "DelegationUpdate")]
-pub enum OwnerUpdate {
+pub enum DelegationUpdate {
     /// Begin the delegation if it is new, and add inodes to it. Inodes that cannot be delegated are left out.
     Take {
         /// Which delegation.
         grant: u64,
-        /// The inodes to add, at most [`OwnerUpdate::TAKE_MAX`].
+        /// The inodes to add, at most [`DelegationUpdate::TAKE_MAX`].
         inodes: Vec<InodeId>,
         /// How many ids to reserve for new inodes, in place of the delegation's unused ids. With 0, the
         /// delegation keeps its unused ids.
@@ -30,33 +29,29 @@ pub enum OwnerUpdate {
         grant: u64,
         /// A new block with the contents of several files. No other batch refers to it.
         block: Option<BlockRef>,
-        /// The steps in order, at most [`OwnerUpdate::STEPS_MAX`].
+        /// The steps in order, at most [`DelegationUpdate::STEPS_MAX`].
         steps: Vec<Logged>,
     },
 }
 
-impl OwnerUpdate {
+impl DelegationUpdate {
     /// Maximum number of inodes that are taken at a time.
     pub const TAKE_MAX: usize = 512;
     /// Maximum number of steps in a batch: a server applies them within some milliseconds.
     pub const STEPS_MAX: usize = 2048;
     /// A directory with more names cannot be taken, because the holder has to fetch all names.
-    #[doc(hidden)]
     pub const NAMES_MAX: u64 = 32_768;
     /// From format level 5 on, a delegation with this number or a higher one is *checked*: the cluster
     /// believes neither that its steps fit into the quotas, nor their times. A tenant gets no others.
-    #[doc(hidden)]
     pub const CHECKED_MIN: u64 = 1 << 31;
 
-    /// See [`OwnerUpdate::CHECKED_MIN`].
-    #[doc(hidden)]
+    /// See [`DelegationUpdate::CHECKED_MIN`].
     #[must_use]
     pub const fn is_checked(number: u64) -> bool {
         number >= Self::CHECKED_MIN
     }
 
     /// The number of the delegation.
-    #[doc(hidden)]
     #[must_use]
     pub const fn delegation(&self) -> u64 {
         let (Self::Take { grant: delegation, .. } | Self::Batch { grant: delegation, .. }) = self;
@@ -77,7 +72,7 @@ impl OwnerUpdate {
     pub fn is_bounded(&self) -> bool {
         match self {
             Self::Take { grant: delegation, inodes, .. } => {
-                *delegation < super::Claim::GRANT && inodes.len() <= Self::TAKE_MAX
+                *delegation < super::Claim::DELEGATION && inodes.len() <= Self::TAKE_MAX
             }
             Self::Batch { steps, .. } => steps.len() <= Self::STEPS_MAX,
         }
@@ -128,10 +123,9 @@ impl Logged {
     }
 }
 
-/// Answer to an [`OwnerUpdate`]. New variants go to the end.
+/// Answer to an [`DelegationUpdate`]. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "DelegationOutcome")]
-pub enum OwnerOutcome {
+pub enum DelegationOutcome {
     /// The whole update took effect.
     Done {
         /// The time of the cluster. The holder uses it to set the clock from which its updates get their

@@ -15,7 +15,7 @@ pub const MARK_MS: u64 = 60 * 60_000 + RENEW_MS;
 /// The writer of an audit log reports its progress at least this often.
 pub const REPORT_MS: u64 = 60_000;
 /// The most files in one [`FeedUpdate::Closed`]: as many as a batch can write.
-pub const CLOSED_MAX: usize = super::OwnerUpdate::STEPS_MAX;
+pub const CLOSED_MAX: usize = super::DelegationUpdate::STEPS_MAX;
 
 /// What a client promises with the request id of its `OpenSession`. Older servers ignore that id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -38,168 +38,122 @@ impl Level {
     /// From this level on, the cluster revokes keys and signs tokens.
     pub const RIGHTS: Self = Self(3);
     /// From this level on, a session may own inodes, and one update may remove many names.
-    #[doc(alias = "DELEGATIONS")]
-    pub const OWNERS: Self = Self(3);
+    pub const DELEGATIONS: Self = Self(3);
     /// From this level on, the cluster trusts a client whose kernel has checked the rights of a caller. Also
     /// from this level on, a rename may leave a whiteout.
     pub const CALLERS: Self = Self(3);
     /// From this level on, directories have policies, and files are rewritten.
     pub const POLICIES: Self = Self(3);
     /// From this level on, blocks move between data servers.
-    pub const UPKEEP: Self = Self(3);
+    pub const RECOVERY: Self = Self(3);
     /// From this level on, reads on mounts set access times.
     pub const ACCESS_TIMES: Self = Self(3);
     /// From this level on, the state has the records that guard against the loss of acknowledged changes.
-    #[doc(hidden)]
     pub const SAFEGUARDS: Self = Self(4);
     /// From this level on, the cluster watches over receives and rollbacks, and snapshots share more of the
     /// blocks that a rewrite makes.
-    #[doc(hidden)]
     pub const REBUILDS: Self = Self(5);
     /// From this level on, data servers keep journals of short blocks.
-    #[doc(hidden)]
     pub const JOURNALS: Self = Self(5);
     /// From this level on, the pages of a large block are pages of its file.
-    #[doc(hidden)]
     pub const ALIGNED_BLOCKS: Self = Self(8);
     /// The raft log and the identity file of a metadata server may have mirrors.
-    #[doc(hidden)]
     pub const META_MIRRORS: Self = Self(7);
     /// From this level on, a key that is bound to a directory gets leases and delegations.
-    #[doc(hidden)]
     pub const TENANTS: Self = Self(5);
     /// From this level on, a key that is bound to users gets them too.
-    #[doc(hidden)]
     pub const USER_TENANTS: Self = Self(6);
     /// A data server whose program knows this level takes blocks in chunks, whatever the cluster's level is.
-    #[doc(hidden)]
     pub const CHUNKS: Self = Self(5);
     /// From this level on, a policy may ask writers to code their blocks.
-    #[doc(hidden)]
     pub const CODED_WRITES: Self = Self(5);
     /// From this level on, an object keeps the rights of the file that it replaces or copies, and a directory
     /// that loses its last key keeps its settings.
-    #[doc(hidden)]
     pub const OBJECTS_KEEP: Self = Self(5);
     /// From this level on, the trash knows who has removed a name and why, and quotas count links and
     /// extended attributes.
-    #[doc(hidden)]
     pub const ACCOUNTS: Self = Self(5);
     /// From this level on, several sessions may claim ranges of one file, and a create may carry a batch.
-    #[doc(hidden)]
     pub const SHARING: Self = Self(5);
     /// From this level on, directories can be watched.
-    #[doc(hidden)]
     pub const FEED: Self = Self(5);
     /// From this level on, a directory that a watcher, a key or a mount depends on outlives its last object,
     /// and a mount may watch for all users of its key.
-    #[doc(hidden)]
     pub const DEPENDENTS: Self = Self(6);
     /// From this level on, data servers and directories have tiers.
-    #[doc(hidden)]
     pub const TIERS: Self = Self(6);
     /// From this level on, the copy of a symlink or special file can record its original owner.
-    #[doc(hidden)]
     pub const ORIGINALS: Self = Self(6);
     /// From this level on, the value of an extended attribute may be as long as Linux allows.
-    #[doc(hidden)]
     pub const LONG_XATTRS: Self = Self(7);
     /// From this level on, a publish may carry a small synchronous write, whose bytes move to a block later.
-    #[doc(hidden)]
     pub const INLINE_WRITES: Self = Self(7);
     /// From this level on, a cluster may have two sites. A client that knows it writes to both.
-    #[doc(hidden)]
     pub const SITES: Self = Self(7);
     /// Buckets keep versions of their objects, and lock them.
-    #[doc(hidden)]
     pub const VERSIONS: Self = Self(7);
     /// From this level on, new versions and audit lines are dated by the leader's wall clock.
-    #[doc(hidden)]
     pub const PRESENT_TIME: Self = Self(8);
     /// From this level on, deleted versions pass through the trash, default retentions count calendar years,
     /// access keys may be bound to keep locks, and a bucket with versions can change its owner.
-    #[doc(hidden)]
     pub const VERSION_SAFEGUARDS: Self = Self(8);
     /// From this level on, small files may be packed, and the state has the rewriter's pending work.
-    #[doc(hidden)]
     pub const PACKS: Self = Self(6);
     /// Data servers that know this level compose blocks for the rewriter, whatever the cluster's level is.
-    #[doc(hidden)]
     pub const COMPOSING: Self = Self(6);
     /// From this level on, a silent session lapses: its client may take its locks, replies and open files
     /// into its next session. Operators may evict clients.
-    #[doc(hidden)]
     pub const LAPSES: Self = Self(6);
     /// From this level on, a lapse grants no lock and closes no file, and the state knows which bytes of an
     /// ended session's claims are unchanged.
-    #[doc(hidden)]
     pub const GRACE: Self = Self(7);
     /// From this level on, the feed of changes can name their authors.
-    #[doc(hidden)]
     pub const AUDIT: Self = Self(7);
     /// From this level on, audits learn how orders end, and their logs report their progress.
-    #[doc(hidden)]
     pub const AUDIT_OUTCOMES: Self = Self(8);
     /// Programs that know this level answer the probes of `pohmelfs bench`, at any level of their cluster.
-    #[doc(hidden)]
     pub const PROBES: Self = Self(7);
     /// From this level on, mounts report their fences.
-    #[doc(hidden)]
     pub const FENCES: Self = Self(7);
     /// From this level on, a session may claim the locks of a file.
-    #[doc(hidden)]
     pub const LOCK_CLAIMS: Self = Self(7);
     /// From this level on, a session may retain locks that keep out only other sessions.
-    #[doc(hidden)]
     pub const RETAINED_LOCKS: Self = Self(8);
     /// From this level on, a change of very many extents takes several commands.
-    #[doc(hidden)]
     pub const LONG_EDITS: Self = Self(6);
     /// From this level on, the state lists what each session has claimed or taken, and the leader asks
     /// clients about ranges of orphans.
-    #[doc(hidden)]
     pub const MANY_CLIENTS: Self = Self(6);
     /// From this level on, the rate of background work follows the disks, unless an operator limits it.
-    #[doc(hidden)]
     pub const AUTO_RATE: Self = Self(6);
     /// A leader whose program knows this level evicts leases when its table is full.
-    #[doc(hidden)]
     pub const LEASE_EVICTION: Self = Self(6);
     /// A leader whose program knows this level leases the list of snapshots.
-    #[doc(hidden)]
     pub const SNAPSHOT_LEASES: Self = Self(8);
     /// A leader whose program knows this level leases the permissions of directories.
-    #[doc(hidden)]
     pub const PERMISSION_LEASES: Self = Self(6);
     /// From this level on, the state has the shared settings, maintenance, and reserved ids.
-    #[doc(hidden)]
     pub const MACHINES: Self = Self(6);
     /// From this level on, a restore keeps the two sites of its dump if they fit the new voters.
-    #[doc(hidden)]
     pub const RESTORED_SITES: Self = Self(8);
     /// From this level on, a session may declare its kind.
-    #[doc(hidden)]
     pub const SESSION_KINDS: Self = Self(8);
     /// From this level on, all staged extents are counted, and the extents of snapshots can be rewritten.
-    #[doc(hidden)]
     pub const OLD_EXTENTS: Self = Self(8);
     /// From this level on, keys and access keys may have limits. A client that knows it keeps to them itself.
-    #[doc(hidden)]
     pub const KEY_LIMITS: Self = Self(8);
     /// From this level on, a clone may travel with the batch of a holder.
-    #[doc(hidden)]
-    pub const OWNED_CLONES: Self = Self(8);
+    pub const DELEGATED_CLONES: Self = Self(8);
     /// A program that knows this level takes reports on consumers, at any level of the cluster.
-    #[doc(hidden)]
     pub const CONSUMERS: Self = Self(8);
     /// From this level on, segments of the raft log may reuse the files of purged ones.
-    #[doc(hidden)]
     pub const LOG_REUSE: Self = Self(8);
     /// From this level on, a directory may be an end of a mirror.
-    #[doc(hidden)]
     pub const MIRRORS: Self = Self(8);
+    /// The oldest level at which a cluster serves clients. Below it, a cluster only migrates.
+    pub const SERVED: Self = Self(8);
     /// The newest level that this program knows.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
 }
 
 impl Default for Level {

@@ -6,69 +6,50 @@
 
 mod address;
 mod attr;
-#[doc(hidden)]
 pub mod audit;
 mod block;
-#[doc(hidden)]
 pub mod calendar;
 mod capacity;
 mod claim;
 mod class;
 mod cluster;
 pub mod codec;
-#[doc(hidden)]
 pub mod compat;
-#[doc(hidden)]
 pub mod consumers;
-#[doc(hidden)]
 pub mod copies;
 mod cred;
 mod delegation;
 mod dump;
 mod error;
 mod extent;
-#[doc(hidden)]
 pub mod feed;
 mod ids;
 mod key;
 mod level;
-#[doc(hidden)]
 pub mod limits;
 mod lock;
-#[doc(hidden)]
 pub mod machines;
-#[doc(hidden)]
 pub mod mirrors;
 mod name;
-#[doc(hidden)]
 pub mod object_versions;
-#[doc(hidden)]
 pub mod objects;
 pub(crate) mod order_text;
 mod params;
-#[doc(hidden)]
 pub mod past;
-#[doc(hidden)]
 pub mod pending;
 mod policy;
 mod records;
 mod recovery;
 mod resend;
-#[doc(hidden)]
 pub mod seals;
-#[doc(hidden)]
 pub mod sessions;
 mod shard;
-#[doc(hidden)]
 pub mod sites;
 pub mod snapshots;
-#[doc(hidden)]
 pub mod sorter;
 pub mod space;
 mod state_hash;
-#[doc(hidden)]
 pub mod summary;
-#[doc(hidden)]
 mod tier;
 mod time;
 mod token;
@@ -81,16 +62,14 @@ pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
 pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
 pub use capacity::{Storage, fitting};
 pub use claim::Claim;
-#[doc(hidden)]
 pub use claim::{ClaimKind, RangeClaim, overlap};
-#[doc(hidden)]
 pub use class::Tier;
 pub use class::{Code, StorageClass};
 pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,
 };
 pub use cred::{Access, Cred};
-pub use delegation::{Logged, OwnerOutcome, OwnerUpdate};
+pub use delegation::{DelegationOutcome, DelegationUpdate, Logged};
 pub use dump::{
     DUMP_BLOCK_LEN_MAX, DumpStamp, FLOOR_MAX, RestoreStep, first_inode, floor_at, floor_secs, pack_record,
     unpack_records,
@@ -103,7 +82,6 @@ pub use ids::{
 pub use key::{KeyInfo, KeyRole, KeySerial, KeyUsers, Need};
 pub use level::{Level, LevelRange};
 pub use lock::{CancelLock, HeldLock, Lock, LockKind, LockOwner, LockRange, Unlock};
-#[doc(hidden)]
 pub use name::XATTR_SHORT_LEN_MAX;
 pub use name::{
     NAME_LEN_MAX, Name, NameError, SYMLINK_LEN_MAX, SYMLINKS_MAX, XATTR_NAME_LEN_MAX, XATTR_TOTAL_LEN_MAX,
@@ -114,26 +92,20 @@ pub use params::{
     OpenSession, Publish, RangeChange, RemoveXattr, Rename, RenameMode, Replace, SetAttrs, SetLabel,
     SetXattr, Unlink, XattrMode,
 };
-#[doc(hidden)]
 pub use policy::CodingTime;
 pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};
 pub use recovery::{Drain, Job, Orders, RecoveryStep};
-#[doc(hidden)]
 pub use resend::Resend;
-#[doc(hidden)]
 pub use resend::{Expected, Resent};
-#[doc(hidden)]
 pub use shard::RUN_LEN;
 pub use state_hash::{StateHash, Tally};
-#[doc(hidden)]
 pub use tier::{StoragePolicy, StoragePolicyOf, TierOrder, TierRule, TierStep};
 pub use time::Timestamp;
 pub use token::{RightsStep, Scope, Signing, SigningKey, Token};
 pub use update::{
-    DirEntry, Found, FsTotals, Listed, Query, QueryReply, Seen, Unreferenced, Update, UpdateReply,
+    DirEntry, Found, FsTotals, Listed, NamedInode, Query, QueryReply, Unreferenced, Update, UpdateReply,
     UpdateResult,
 };
-#[doc(hidden)]
 pub use update_properties::{Delivery, Description, Payload};
 pub use uses::Use;

@@ -16,7 +16,6 @@ pub const XATTR_NAME_LEN_MAX: usize = 255;
 /// below format level 7, has at most 3,840 bytes.
 pub const XATTR_VALUE_LEN_MAX: usize = 64 << 10;
 /// Longest value that every format level takes. Stored notes are cut at this length, so it never changes.
-#[doc(hidden)]
 pub const XATTR_SHORT_LEN_MAX: usize = 3840;
 /// Most bytes in the names and values of one inode's extended attributes. They travel together, in a lease
 /// or in a frame of a stream.
@@ -58,7 +57,6 @@ impl Name {
     }
 
     /// This name with its last number raised by one. `None` if it has no number, or would be too long.
-    #[doc(hidden)]
     #[must_use]
     pub fn successor(&self) -> Option<Self> {
         let mut bytes = self.as_bytes().to_vec();

@@ -171,12 +171,10 @@ pub struct Publish {
 
 impl Publish {
     /// The most inline bytes of an `Update::PublishInline`: a quarter of a log entry.
-    #[doc(hidden)]
     pub const INLINE_MAX: usize = 128 << 10;
 
     /// Marks `at` as the time of the last write, which is no time that a program has set. From format level 4
     /// on, it becomes the ctime too. The mark is a `grow_to` of 0, which means nothing to older servers.
-    #[doc(hidden)]
     pub fn written(self, at: Timestamp) -> Self {
         Self { grow_to: Some(0), mtime: Some(at), ..self }
     }
@@ -243,7 +241,6 @@ impl CloneRange {
 }
 
 /// Give a file new contents in one step. The caller may write the file.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replace {
     /// The file.
@@ -257,7 +254,6 @@ pub struct Replace {
 }
 
 /// The contents in a [`Replace`].
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewContents {
     /// These extents, and holes everywhere else.

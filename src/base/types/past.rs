@@ -38,7 +38,6 @@ impl PastQuery {
     /// Most snapshots, schedules, differences or inodes that one answer looks at.
     pub const PAGE: usize = 256;
     /// Most paths of one inode. An answer also ends when it has so many.
-    #[doc(hidden)]
     pub const PATHS_MAX: usize = 1024;
 }
 

@@ -37,10 +37,8 @@ impl Erasure {
     /// level 5. Older programs read it as a time that never comes, and write replicas.
     pub const ON_WRITE: u64 = 0xec << 56 | 1;
     /// Fewer bytes than this are not coded: each shard takes at least a page of a disk.
-    #[doc(hidden)]
     pub const LEN_MIN: u64 = 64 << 10;
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn on(class: StorageClass, time: CodingTime) -> Self {
         Self::On { class, cold_ms: if let CodingTime::AfterMs(ms) = time { ms } else { Self::ON_WRITE } }
@@ -48,7 +46,6 @@ impl Erasure {
 }
 
 /// When a file is erasure-coded: the meaning of `cold_ms`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CodingTime {
     OnWrite,
@@ -79,7 +76,6 @@ impl Policy {
     }
 
     /// The erasure code, and when files get it.
-    #[doc(hidden)]
     #[must_use]
     pub fn coding(self) -> Option<(StorageClass, CodingTime)> {
         let Erasure::On { class, cold_ms } = self.erasure? else { return None };

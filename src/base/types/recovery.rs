@@ -90,7 +90,6 @@ impl Orders {
     pub const RATE_MIN: u64 = 1 << 20;
     /// Without an operator's limit, the bytes a second for each disk of a server. A spinning disk reaches a
     /// quarter more with whole blocks, and twelve disks leave a third of a 10 Gbit link.
-    #[doc(hidden)]
     pub const RATE_PER_DISK: u64 = 64 << 20;
 }
 

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::{Attr, Cred, FileKind, InodeId, SessionId, Timestamp, Version};
 
 /// Changes of a delegation that has ended with its session. They run in order, up to the first conflict.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resend {
     /// The session that has ended.
@@ -19,13 +18,11 @@ pub struct Resend {
 
 impl Resend {
     /// Maximum number of changes. The leader recalls the leases for all of them at once.
-    #[doc(hidden)]
     pub const CHANGES_MAX: usize = 256;
 }
 
 /// One change of a [`Resend`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Resent {
     pub at: Timestamp,
     pub cred: Cred,
@@ -36,7 +33,6 @@ pub struct Resent {
 
 impl Resent {
     /// Maximum number of bytes that the change takes in a message.
-    #[doc(hidden)]
     pub fn weight(&self) -> usize {
         64 + 20 * self.expected.targets.len() + 5 * self.cred.groups.len() + self.update.len()
     }
@@ -44,7 +40,6 @@ impl Resent {
 
 /// What a holder found when it made a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Expected {
     /// The inode that the update names by its id. `None` accepts any version.
     pub subject: Option<(InodeId, Version)>,
@@ -56,14 +51,12 @@ pub struct Expected {
 
 impl Expected {
     /// True if the update may change its subject, which has the attributes `now`.
-    #[doc(hidden)]
     pub fn allows_subject(&self, now: &Attr) -> bool {
         self.subject.is_none_or(|subject| subject == (now.inode, now.version))
     }
 
     /// True if the update may move or remove the inode behind its name number `index`. A directory may have
     /// changed: a move keeps its names, and a removal fails unless it is empty.
-    #[doc(hidden)]
     pub fn allows_target(&self, index: usize, now: &Attr) -> bool {
         self.targets.get(index).copied().flatten().is_some_and(|(inode, version)| {
             inode == now.inode && (version == now.version || now.kind == FileKind::Dir)

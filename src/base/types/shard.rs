@@ -17,7 +17,6 @@ use super::{BlockId, BlockRef, Checksum, Code};
 const MARK: u8 = 0xec;
 pub(super) const INDEX_MASK: u64 = (1 << 48) - 1;
 /// The erasure code works on runs of this many bytes. Each run is coded independently of the others.
-#[doc(hidden)]
 pub const RUN_LEN: u32 = 64;
 const SEAL_LEN: u32 = 4;
 
@@ -72,7 +71,6 @@ impl BlockRef {
     }
 
     /// How many bytes of a coded block each data shard holds, with padding; at least 1.
-    #[doc(hidden)]
     pub fn piece_len(&self) -> u32 {
         let len = self.len.max(1);
         self.code().map_or(len, |code| len.div_ceil(code.data_count.into()).next_multiple_of(RUN_LEN))
@@ -80,7 +78,6 @@ impl BlockRef {
 
     /// Cuts a range of the block at the borders between its pieces. Gives the offset in the block and the
     /// length of each part.
-    #[doc(hidden)]
     pub fn cut(self, offset: u32, len: u32) -> impl Iterator<Item = (u32, u32)> {
         let piece_len = self.piece_len();
         let end = offset + len;

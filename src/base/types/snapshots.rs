@@ -58,27 +58,23 @@ impl Snapshot {
     pub const PATH_LEN_MAX: usize = 1024;
     /// The mark on a directory that was restored from its own backup: the number of the restored snapshot, as
     /// four big-endian bytes. Nothing else tells such a source from a target whose streams have stopped.
-    #[doc(hidden)]
     pub const RESTORED_MARK: &str = "user.pohmelfs.mark.restored";
     /// The running time of a received snapshot: this cluster has not taken it.
     pub(crate) const ELSEWHERE: u64 = u64::MAX;
 
     /// The id of a copy that lacks files of the snapshot `id`. Only the id of such a copy stays the same.
-    #[doc(hidden)]
     #[must_use]
     pub const fn incomplete_id(id: u128) -> u128 {
         copies::incomplete_id(id)
     }
 
     /// True if a stream has brought it, at format level 5 or later.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_received(&self) -> bool {
         self.ran_ms == Self::ELSEWHERE
     }
 
     /// True if it was received no later than the restore in its directory's [`Snapshot::RESTORED_MARK`].
-    #[doc(hidden)]
     #[must_use]
     pub fn is_restored(&self, mark: &[u8]) -> bool {
         let restored = <[u8; 4]>::try_from(mark).map(u32::from_be_bytes);
@@ -88,7 +84,6 @@ impl Snapshot {
     /// The time of each directory's last backup, from snapshots with the newest first. Where streams arrive,
     /// only they count: a copy that is sent on must not hide that they have stopped. Incomplete copies do
     /// not count; a directory that has no others has the time 0. The caller leaves restored snapshots out.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_backups(newest_first: &[Self]) -> BTreeMap<InodeId, Timestamp> {
         let oldest_first = || newest_first.iter().rev();
@@ -131,7 +126,6 @@ impl Period {
     /// Most periods of one schedule.
     pub const OF_DIR_MAX: usize = 8;
     /// The lengths that have a word.
-    #[doc(hidden)]
     pub const WORDS: [(&str, u32); 4] =
         [("hourly", 3600), ("daily", 86_400), ("weekly", 7 * 86_400), ("monthly", 30 * 86_400)];
 
@@ -142,7 +136,6 @@ impl Period {
     }
 
     /// The word with which the names of its snapshots begin.
-    #[doc(hidden)]
     #[must_use]
     pub fn word(self) -> String {
         match Self::WORDS.iter().find(|(_, secs)| *secs == self.secs) {
@@ -182,7 +175,6 @@ pub struct Schedule {
 }
 
 /// A snapshot to take.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSnapshot {
     pub dir: InodeId,
@@ -194,7 +186,6 @@ pub struct NewSnapshot {
 }
 
 /// What a client changes. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotUpdate {
     Create(NewSnapshot),
@@ -247,7 +238,6 @@ impl SnapshotUpdate {
 }
 
 /// What the leader does. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotStep {
     /// Tells some inodes of an older format level their names.
@@ -263,7 +253,6 @@ pub enum SnapshotStep {
 }
 
 /// Names an extent that only snapshots have.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldPlace {
     pub file: InodeId,
@@ -273,7 +262,6 @@ pub struct OldPlace {
 }
 
 /// Which snapshots to list.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Which {
     /// All for root, and their own for other users.
@@ -285,7 +273,6 @@ pub enum Which {
 }
 
 /// Something that may differ between two snapshots.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Touch {
     Inode(InodeId),
@@ -293,12 +280,10 @@ pub enum Touch {
 }
 
 /// A page of differences, and the cursor of the next page.
-#[doc(hidden)]
 pub type Touches = (Vec<Touch>, Option<Bytes>);
 
 /// A round in which the mounts store their writes. It travels between the leader and whoever takes the
 /// snapshot, so a new leader continues it.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flush {
     /// Drawn at random.

@@ -96,7 +96,6 @@ impl Quota {
 }
 
 /// Identifies an item of the trash: its old directory, and a number that grows with each removal.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ItemId {
     pub dir: InodeId,
@@ -121,7 +120,6 @@ pub struct Trashed {
     pub removed: Timestamp,
     /// When it will be freed, at the earliest.
     pub expires: Timestamp,
-    #[doc(hidden)]
     pub id: ItemId,
 }
 
@@ -134,7 +132,6 @@ impl Trashed {
 }
 
 /// Why a name was removed, as far as a mount or a server can tell.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// Somebody wanted it gone.
@@ -147,7 +144,6 @@ pub enum Cause {
 }
 
 /// What a mount knows about the caller that removes a name.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remover {
     /// The id of the process; 0 if the mount cannot see it.
@@ -156,7 +152,6 @@ pub struct Remover {
 }
 
 /// How an item came into the trash. Items of format level 4 lack this.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The session and the process that removed it. `None` for a request of S3.
@@ -167,7 +162,6 @@ pub struct Origin {
 }
 
 /// A page of the trash, with all that a restore needs to know.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removals {
     pub items: Vec<(Trashed, Option<Origin>)>,
@@ -195,7 +189,6 @@ pub struct TrashTotals {
 }
 
 /// Bytes and inodes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amount {
     pub bytes: u64,
@@ -214,7 +207,6 @@ impl Amount {
 }
 
 /// Stands for all quotas that an inode counts against. Inodes with the same payer share a reservation.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Payer {
     /// The nearest directory with a quota, or the file itself if it has names under several quotas.
@@ -224,7 +216,6 @@ pub struct Payer {
 }
 
 /// A client's update of quotas or the trash. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceUpdate {
     /// Without `force`, a new limit below the usage is refused.
@@ -251,7 +242,6 @@ impl SpaceUpdate {
 }
 
 /// A command of the leader. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceStep {
     /// Adds the next inodes to the sums.
@@ -276,7 +266,6 @@ impl SpaceStep {
 }
 
 /// A question about quotas or the trash. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceQuery {
     /// The payer of a file, or of what is made in a directory.
@@ -307,7 +296,6 @@ pub enum SpaceQuery {
 }
 
 /// The answer to the [`SpaceQuery`] of the same name.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceAnswer {
     /// The payer and the mode of the inode. `None` if the cluster has no quota at all.
@@ -332,7 +320,6 @@ pub enum SpaceAnswer {
 
 /// For bytes and for inodes: how many the nearest limited directory uses, and how many all quotas of
 /// directories leave.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Room {
     pub bytes: Option<(u64, u64)>,

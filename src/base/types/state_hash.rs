@@ -34,7 +34,6 @@ pub struct Tally {
 
 impl Tally {
     /// The last bytes of a dump or a snapshot file that has these records in `block_count` blocks.
-    #[doc(hidden)]
     #[must_use]
     pub fn trailer(&self, block_count: u32) -> Vec<u8> {
         let mut bytes = [[0; 4], block_count.to_le_bytes()].concat();

@@ -69,57 +69,43 @@ pub enum Update {
         number: u64,
     },
     /// Take inodes into a delegation, or write back changes of delegated inodes.
-    Owner(super::OwnerUpdate),
+    Delegation(super::DelegationUpdate),
     /// One step in the removal of a tree: at most [`Update::UNLINKS_MAX`] names, in order. The step ends
     /// before the first name that cannot be removed.
     UnlinkMany(Vec<Unlink>),
     /// Set the access times of at most [`Update::ACCESSED_MAX`] inodes that were read.
     Accessed(Vec<super::Accessed>),
     /// Send the changes again that were left in a holder's log when its session ended.
-    #[doc(hidden)]
     Resend(super::Resend),
     /// put: new contents and a new size, in one step.
-    #[doc(hidden)]
     Replace(super::Replace),
     /// Quotas and the trash.
-    #[doc(hidden)]
     Space(super::space::SpaceUpdate),
     /// Take, hold or remove a snapshot, or set a schedule.
-    #[doc(hidden)]
     Snapshot(Box<super::snapshots::SnapshotUpdate>),
     /// A change by an S3 gateway.
-    #[doc(hidden)]
     Object(Box<super::objects::ObjectUpdate>),
     /// Add or revoke an access key of S3.
-    #[doc(hidden)]
     AccessKey(super::objects::AccessKeyUpdate),
     /// Like `Unlink`, and tells the trash which process removes the name.
-    #[doc(hidden)]
     UnlinkBy(Unlink, super::space::Remover),
     /// Claim ranges of a file, beside other sessions.
-    #[doc(hidden)]
     ClaimRanges(InodeId, super::RangeClaim),
     /// A holder's batch, and then a `MakeClaimed` in an undelegated directory. The new file joins the
     /// delegation. The batch takes effect even if no file is made.
-    #[doc(hidden)]
-    MakeOwned { batch: Box<super::OwnerUpdate>, make: MakeNode, number: u64 },
+    MakeDelegated { batch: Box<super::DelegationUpdate>, make: MakeNode, number: u64 },
     /// Watch a directory, or tell its watchers of closed files.
-    #[doc(hidden)]
     Feed(super::feed::FeedUpdate),
     /// Resume a lapsed session, or evict a client.
-    #[doc(hidden)]
     Session(Box<super::sessions::SessionUpdate>),
     /// Like `Publish`, with up to [`Publish::INLINE_MAX`] inline bytes. EBUSY tells the writer to store them
     /// in a block instead.
-    #[doc(hidden)]
     PublishInline(Publish),
     /// Versions and locks of objects.
-    #[doc(hidden)]
     Versions(Box<super::object_versions::VersionsUpdate>),
     /// A holder's batch, and then a `Clone` into a file of its delegation. The batch takes effect even if
     /// nothing is cloned.
-    #[doc(hidden)]
-    CloneOwned { batch: Box<super::OwnerUpdate>, clone: CloneRange },
+    CloneDelegated { batch: Box<super::DelegationUpdate>, clone: CloneRange },
 }
 
 impl Update {
@@ -129,7 +115,6 @@ impl Update {
     pub const ACCESSED_MAX: usize = 256;
 
     /// The parameters of any kind of publish.
-    #[doc(hidden)]
     #[must_use]
     pub const fn publish(&self) -> Option<&Publish> {
         match self {
@@ -196,12 +181,11 @@ pub enum UpdateReply {
         /// Remaining bytes of the range, for another update.
         rest: u64,
     },
-    /// Answer to [`Update::Owner`].
-    Owner(super::OwnerOutcome),
+    /// Answer to [`Update::Delegation`].
+    Delegation(super::DelegationOutcome),
     /// UnlinkMany: for each name that was removed, the inode that had it.
     Unlinked(Vec<InodeId>),
     /// Answer to `Resend`, and to a checked batch that a quota has stopped.
-    #[doc(hidden)]
     Resent {
         /// How many changes took effect. The next one conflicts.
         done: u16,
@@ -209,21 +193,16 @@ pub enum UpdateReply {
         unused: InodeId,
     },
     /// The room that was reserved; `None` if no quota applies.
-    #[doc(hidden)]
-    Lent(Option<super::space::Amount>),
+    Reserved(Option<super::space::Amount>),
     /// The snapshot that was taken.
-    #[doc(hidden)]
     Snapshot(Box<super::snapshots::Snapshot>),
     /// The update has changed nothing: it fits into a quota only after mounts have released their
     /// reservations. The client sends it again, as a new request.
-    #[doc(hidden)]
-    RoomIsLent,
+    RoomIsReserved,
     /// Answer to `ClaimRanges`: the published attributes, and the last range of the claim.
-    #[doc(hidden)]
     Claimed(Attr, std::ops::Range<u64>),
-    /// Answer to a `MakeOwned` that has made its file. Any other one gets the answer to its batch.
-    #[doc(hidden)]
-    MadeOwned {
+    /// Answer to a `MakeDelegated` that has made its file. Any other one gets the answer to its batch.
+    MadeDelegated {
         /// Its `btime` is the time of the cluster.
         attr: Attr,
         /// The only record of the file.
@@ -232,17 +211,13 @@ pub enum UpdateReply {
         dir_version: super::Version,
     },
     /// Answer to a resume. `None` if the cluster has kept nothing of the earlier session.
-    #[doc(hidden)]
     Resumed(Option<super::sessions::Resumed>),
     /// Answer to a claim on the locks of a file: those that the session holds there.
-    #[doc(hidden)]
     LocksClaimed(Vec<super::HeldLock>),
     /// Answer to `Versions`. After a refusal, the update has changed nothing.
-    #[doc(hidden)]
     Versions(Box<super::object_versions::Ruling>),
-    /// Answer to a `CloneOwned` that has cloned bytes. Any other one gets the answer to its batch.
-    #[doc(hidden)]
-    ClonedOwned {
+    /// Answer to a `CloneDelegated` that has cloned bytes. Any other one gets the answer to its batch.
+    ClonedDelegated {
         /// Its `ctime` is the time of the cluster.
         attr: Attr,
         /// As in `Cloned`.
@@ -253,7 +228,6 @@ pub enum UpdateReply {
         records: Box<super::Records>,
     },
     /// Answer to a step of a mirror.
-    #[doc(hidden)]
     Mirror(Box<super::mirrors::MirrorRuling>),
 }
 
@@ -374,7 +348,7 @@ pub enum Query {
         /// Its names in order, at most [`Query::WALK_MAX`].
         names: Vec<super::Name>,
     },
-    /// As [`Query::ReadDir`] with attributes, but each entry has a [`Seen`] for a mount instead of data
+    /// As [`Query::ReadDir`] with attributes, but each entry has a [`NamedInode`] for a mount instead of data
     /// servers.
     List {
         /// Which directory.
@@ -403,7 +377,6 @@ pub enum Query {
     },
     /// Reads what a client will probably need soon. The answer is empty: the client wants the records behind
     /// it. Parts that fail, or exceed [`Query::AHEAD_MAX`], are left out.
-    #[doc(hidden)]
     Ahead {
         /// Pages with the attributes of their entries: directory, cookie before the page, number of entries.
         pages: Vec<(InodeId, super::Cookie, u32)>,
@@ -411,26 +384,20 @@ pub enum Query {
         files: Vec<InodeId>,
     },
     /// A question of an S3 gateway about what lies below a directory.
-    #[doc(hidden)]
     Object(InodeId, Box<super::objects::ObjectQuery>),
     /// All access keys of S3, encoded in a [`QueryReply::Xattr`].
-    #[doc(hidden)]
     AccessKeys,
     /// The inode under `name` in `start`, or else `start` itself, as [`QueryReply::Steps`]. Its lease
     /// outlives changes of names, so a cached answer may have old times, size and link count.
-    #[doc(hidden)]
     Permissions { start: InodeId, name: Option<super::Name> },
     /// A question about the versions of objects at or below a directory.
-    #[doc(hidden)]
     Versions(InodeId, Box<super::object_versions::VersionsQuery>),
     /// Whether the seal of a bucket covers an inode: a `SealInfo`, encoded in a [`QueryReply::Xattr`].
-    #[doc(hidden)]
     Seal { inode: InodeId, or_below: bool },
 }
 
 impl Query {
     /// Maximum number of entries, and of files, in one [`Query::Ahead`].
-    #[doc(hidden)]
     pub const AHEAD_MAX: u32 = 512;
     /// Maximum number of names of one [`Query::Walk`], [`Query::Steps`] or [`Query::Here`].
     pub const WALK_MAX: usize = 256;
@@ -473,8 +440,7 @@ pub struct DirEntry {
 
 /// The inode that a name leads to, with the facts that a mount needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias("Lookup", "DirEntryPlus"))]
-pub struct Seen {
+pub struct NamedInode {
     /// Attributes.
     pub attr: Attr,
     /// True if the inode has neither extended attributes nor an access list.
@@ -492,7 +458,7 @@ pub struct Listed {
     /// Name.
     pub name: super::Name,
     /// The inode under the name.
-    pub seen: Seen,
+    pub seen: NamedInode,
 }
 
 /// Totals of the filesystem (`statvfs(3)`), over the data servers in state `up`. The replicas of a block
@@ -539,7 +505,6 @@ impl Query {
     }
 
     /// Asks for as many extents as a small file usually has at most.
-    #[doc(hidden)]
     #[must_use]
     pub const fn first_extents(inode: InodeId) -> Self {
         Self::Extents { inode, offset: 0, len: u64::MAX, limit: 32 }
@@ -595,7 +560,7 @@ pub enum QueryReply {
     /// first name cannot be resolved, the query fails with that name's error. Answer to `Here`: the same
     /// list, with the inode where the path begins in front. `Here` does not fail on a name, not even on the
     /// first.
-    Steps(Vec<Seen>),
+    Steps(Vec<NamedInode>),
     /// Answer to [`Query::List`].
     Listed {
         /// Entries in cookie order.
@@ -613,7 +578,6 @@ pub enum QueryReply {
 }
 
 /// `QueryReply` cannot gain variants, so the answers for S3 travel encoded in [`QueryReply::Xattr`].
-#[doc(hidden)]
 impl QueryReply {
     pub fn of_objects(answer: &impl Serialize) -> Result<Self, CodecError> {
         Ok(Self::Xattr(codec::encode(answer)?.into()))
@@ -654,7 +618,6 @@ impl QueryReply {
 
 impl ClusterMap {
     /// Addresses of the data servers that an answer names.
-    #[doc(hidden)]
     pub fn addresses_in(&self, result: &FsResult<QueryReply>) -> Vec<(NodeId, NodeAddress)> {
         let mut nodes = BTreeSet::new();
         match result {

@@ -16,8 +16,8 @@ use super::sessions::SessionUpdate;
 use super::snapshots::SnapshotUpdate;
 use super::space::SpaceUpdate;
 use super::{
-    Accessed, Extent, ExtentSource, FallocateMode, InodeId, Level, LockKind, MakeNode, Name, Need,
-    NewContents, OwnerUpdate, ROOT_INODE, RangeClaim, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
+    Accessed, DelegationUpdate, Extent, ExtentSource, FallocateMode, InodeId, Level, LockKind, MakeNode,
+    Name, Need, NewContents, ROOT_INODE, RangeClaim, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
 };
 
 /// One row of the table.
@@ -86,7 +86,7 @@ pub enum Payload<'u> {
     /// Access times to set.
     Reads(&'u [Accessed]),
     /// Inodes that a holder takes, or steps of its log.
-    Delegation(&'u OwnerUpdate),
+    Delegation(&'u DelegationUpdate),
     /// Other updates.
     Resend(&'u Resend),
     /// Sessions and requests.
@@ -97,7 +97,6 @@ pub enum Payload<'u> {
 
 impl Update {
     /// The row of this update. It costs no allocation, and no pass over the payload.
-    #[doc(hidden)]
     #[must_use]
     pub const fn describe(&self) -> Description<'_> {
         use Delivery::{Insisted, Logged, Sent};
@@ -162,17 +161,17 @@ impl Update {
                 (3, Grows, Write, Logged, makes(make), Plain(make.content.len()))
             }
             Self::ClaimRanges(inode, step) => return of_claim(*inode, step),
-            Self::MakeOwned { batch, make, .. } => {
+            Self::MakeDelegated { batch, make, .. } => {
                 (5, Stays, WholeWrite, Sent, makes(make), Payload::Delegation(batch))
             }
-            Self::CloneOwned { batch, clone } => {
+            Self::CloneDelegated { batch, clone } => {
                 (8, Stays, WholeWrite, Sent, reads(clone.from, Use::Read), Payload::Delegation(batch))
             }
-            Self::Owner(update) => match update {
-                OwnerUpdate::Take { .. } => {
+            Self::Delegation(update) => match update {
+                DelegationUpdate::Take { .. } => {
                     (3, Grows, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
                 }
-                OwnerUpdate::Batch { .. } => {
+                DelegationUpdate::Batch { .. } => {
                     (3, Stays, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
                 }
             },
@@ -233,7 +232,6 @@ impl Update {
     }
 
     /// True if the update may change the contents of its subject, or claims them.
-    #[doc(hidden)]
     #[must_use]
     pub const fn writes(&self) -> bool {
         matches!(self.describe().reach.subject, Some((_, Use::Write)))
@@ -247,14 +245,12 @@ impl Update {
     }
 
     /// True if the update begins a claim on a file that exists.
-    #[doc(hidden)]
     #[must_use]
     pub const fn begins_claim(&self) -> bool {
         matches!(self, Self::Claim { .. } | Self::ClaimRanges(_, RangeClaim::Begin { .. }))
     }
 
     /// True if the update may end a claim or a part of one, for which other requests wait.
-    #[doc(hidden)]
     #[must_use]
     pub fn releases_claim(&self) -> bool {
         matches!(self, Self::ClaimRanges(_, RangeClaim::Change { .. } | RangeClaim::Yield { .. }))
@@ -262,9 +258,8 @@ impl Update {
     }
 
     /// The take or the batch in the update.
-    #[doc(hidden)]
     #[must_use]
-    pub const fn of_holder(&self) -> Option<&OwnerUpdate> {
+    pub const fn of_holder(&self) -> Option<&DelegationUpdate> {
         if let Payload::Delegation(update) = self.describe().payload { Some(update) } else { None }
     }
 

@@ -100,7 +100,6 @@ impl KeyInfo {
     }
 
     /// The format level from which this key, if it is confined, gets leases and delegations.
-    #[doc(hidden)]
     #[must_use]
     pub const fn tenant_level(&self) -> Level {
         if matches!(self.users, KeyUsers::Any) { Level::TENANTS } else { Level::USER_TENANTS }

@@ -28,7 +28,6 @@ impl ClaimsRequest {
 /// A *peek* gets the size and the time of a claimed file from its writer, while the bytes are on their way.
 ///
 /// The leader passes the question on in its answer to [`ClaimsRequest::Watch`], as a [`Claim::peek`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Peek {
     /// A reader asks about the file under this claim.
@@ -40,7 +39,6 @@ pub enum Peek {
 }
 
 /// The unpublished writes to a file.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     /// The offset after the last written byte.

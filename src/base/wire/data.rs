@@ -63,38 +63,27 @@ pub enum DataRequest {
     AcceptState,
     /// Hold a chunk of a block in memory: the payload, or else what the data server `from` gives. Answered by
     /// [`DataReply::Held`].
-    #[doc(hidden)]
     PutChunk { block: BlockRef, index: u32, from: Option<NodeId> },
     /// Pass a chunk on to another data server. Answered by [`DataReply::Bytes`] with the payload.
-    #[doc(hidden)]
     GetChunk { block: BlockRef, index: u32 },
     /// Like `Put`, with the chunks that the server holds in place of a payload.
-    #[doc(hidden)]
     Assemble { block: BlockRef },
     /// Make a new block from ranges of others, and store it on its keepers. Answered by
     /// [`DataReply::Composed`].
-    #[doc(hidden)]
     Compose(Box<Composition>),
     /// Like `Put`, for a replica or shard that another data server has composed.
-    #[doc(hidden)]
     PutComposed { block: BlockRef, may_borrow: bool },
     /// Change the directories of the running server. Answered by [`DataReply::Disk`].
-    #[doc(hidden)]
     Disk { path: String, order: DiskOrder },
     /// Like `Put`, on several servers of one site. Answered by [`DataReply::Relayed`].
-    #[doc(hidden)]
     Relay(Box<Relay>),
     /// Answered at once by [`DataReply::Pong`], which shows how far away the server is.
-    #[doc(hidden)]
     Ping,
     /// Fetch this published block unless it is here, for a neighbour in the same site. Answered by `Stored`.
-    #[doc(hidden)]
     Import { block: BlockRef },
     /// Compute a shard of a coded block, for its keeper in the other site. Answered by `Bytes`.
-    #[doc(hidden)]
     RebuildShard { block: BlockRef, shard: BlockRef },
     /// Measure something on the server that is asked.
-    #[doc(hidden)]
     Probe(super::probe::Probe),
 }
 
@@ -134,21 +123,15 @@ pub enum DataReply {
     /// To `AcceptState`: false if the server had seen no newer state.
     StateAccepted(bool),
     /// To `PutChunk`: the chunk is in memory, which promises nothing.
-    #[doc(hidden)]
     Held,
     /// To `Compose`.
-    #[doc(hidden)]
     Composed(Composed),
     /// To `Disk`.
-    #[doc(hidden)]
     Disk(DiskAnswer),
     /// To `Relay`: the keepers on which the block is durable.
-    #[doc(hidden)]
     Relayed(Vec<NodeId>),
     /// To `Ping`.
-    #[doc(hidden)]
     Pong,
     /// To `Probe`.
-    #[doc(hidden)]
     Probed(super::probe::Probed),
 }

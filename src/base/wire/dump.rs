@@ -34,9 +34,7 @@ pub enum DumpRequest {
 
 /// Tells the cluster that a dump was written. The answer is an error unless the cluster retains the blocks of
 /// that dump. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum BackupRequest {
     /// To the server that has the copy `dump`, before [`DumpRequest::End`]. Only a durable dump takes the
     /// place of older ones.

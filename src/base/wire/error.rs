@@ -231,49 +231,42 @@ impl RpcError {
     }
 
     /// The error of a caller whose addresses lead to different clusters.
-    #[doc(hidden)]
     #[must_use]
     pub const fn two_clusters(text: String) -> Self {
         Self::Other { code: TWO_CLUSTERS, text, retry: RetryClass::Never, applied: Applied::No }
     }
 
     /// The error for an evicted client that gets no new session yet.
-    #[doc(hidden)]
     #[must_use]
     pub const fn barred(text: String) -> Self {
         Self::Other { code: BARRED, text, retry: RetryClass::SameNode, applied: Applied::No }
     }
 
     /// True for an error of [`RpcError::barred`].
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_barred(&self) -> bool {
         self.code() == BARRED
     }
 
     /// The error for a request that must wait until a site answers again, or until an operator decides.
-    #[doc(hidden)]
     #[must_use]
     pub const fn site_unavailable(text: String, applied: Applied) -> Self {
         Self::Other { code: SITE_UNAVAILABLE, text, retry: RetryClass::OtherNode, applied }
     }
 
     /// True for an error of [`RpcError::site_unavailable`].
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_site_unavailable(&self) -> bool {
         self.code() == SITE_UNAVAILABLE
     }
 
     /// The error for a change of the voters that two sites or locked versions do not allow.
-    #[doc(hidden)]
     #[must_use]
     pub const fn unbalanced(text: String) -> Self {
         Self::Other { code: UNBALANCED, text, retry: RetryClass::Never, applied: Applied::No }
     }
 
     /// True for an error of [`RpcError::unbalanced`].
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_unbalanced(&self) -> bool {
         self.code() == UNBALANCED
@@ -292,28 +285,24 @@ impl RpcError {
     }
 
     /// True if the server's program is older than the request.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_unknown_request(&self) -> bool {
         matches!(self, Self::Refused { reason } if compat::is_unknown_request(reason))
     }
 
     /// The refusal of a server that cannot send its state to a peer, because its level has no checkpoints.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_checkpoints() -> Self {
         Self::Refused { reason: compat::NO_CHECKPOINTS.into() }
     }
 
     /// True for the refusal that [`Self::without_checkpoints`] makes.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_without_checkpoints(&self) -> bool {
         matches!(self, Self::Refused { reason } if compat::is_without_checkpoints(reason))
     }
 
     /// True if the server is not ready because its cluster is being restored.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_restoring(&self) -> bool {
         matches!(self, Self::NotReady { reason } if compat::is_restoring(reason))

@@ -39,7 +39,6 @@ pub const WAITS_MAX: u32 = 4096;
 pub const KIND_HELLO: u16 = 1;
 /// Kind of an empty reply with request id 0. It says that requests of the connection wait in a queue that
 /// moves.
-#[doc(hidden)]
 pub const KIND_PROGRESS: u16 = 2;
 
 /// The flags of a frame. Together with its kind they say what it is.

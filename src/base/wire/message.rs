@@ -18,7 +18,7 @@ use super::claims::ClaimsRequest;
 pub use super::data::{DataReply, DataRequest, ReplicaState};
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
-pub use super::peers::{DiskRoom, Introduction, Process, Pulse};
+pub use super::peers::{DiskRoom, HealthReply, Introduction, Process};
 use super::recovery::{Duties, Home, Order, Ordered, Report};
 #[doc(inline)]
 pub use super::renewal::KeepAlive;
@@ -143,7 +143,7 @@ pub enum MetaRequest {
         /// The data server that sends this.
         node: NodeId,
         /// The troubles, at most [`TROUBLES_MAX`].
-        troubles: Vec<Trouble>,
+        troubles: Vec<HealthCheck>,
     },
     /// Get the records from which the client can answer a query itself. Answered by [`MetaReply::Records`],
     /// from the leader.
@@ -176,109 +176,92 @@ pub enum MetaRequest {
     Claims(ClaimsRequest),
     /// Tokens and revoked keys. Answered by [`MetaReply::Trust`] or [`MetaReply::Done`].
     Rights(RightsRequest),
-    /// A question of a holder. Answered by [`MetaReply::Owner`], from the leader.
-    Owner(super::owners::OwnerRequest),
+    /// A question of a holder. Answered by [`MetaReply::Delegation`], from the leader.
+    Delegation(super::delegations::DelegationRequest),
     /// The policy of a file or directory. Answered by [`MetaReply::Policy`].
     Policy(InodeId),
     /// A dump was written. Answered by [`MetaReply::Done`].
     Backup(super::dump::BackupRequest),
     /// A data server follows the history of the state.
-    #[doc(hidden)]
     History(super::history::HistoryRequest),
     /// A client will never publish these blocks, at most [`BLOCKS_MAX`]. Answered by [`MetaReply::Done`].
-    #[doc(hidden)]
     Abandon(Vec<Unreferenced>),
     /// The size and the time of a claimed file. Answered by [`MetaReply::Peeked`], from the leader.
-    #[doc(hidden)]
     Peek(super::claims::Peek),
     /// A question about quotas or the trash. Any server answers.
-    #[doc(hidden)]
-    Space { cred: Cred, query: crate::types::space::SpaceQuery },
+    Space {
+        cred: Cred,
+        query: crate::types::space::SpaceQuery,
+    },
     /// Like `Show`, for quotas, the trash and snapshots.
-    #[doc(hidden)]
     Page(super::topic::PageTopic),
     /// A question about snapshots; any server answers.
-    #[doc(hidden)]
-    Past { cred: Cred, query: crate::types::past::PastQuery },
+    Past {
+        cred: Cred,
+        query: crate::types::past::PastQuery,
+    },
     /// Asks the mounts to store their changes, and waits a moment for them.
-    #[doc(hidden)]
     Flush(crate::types::snapshots::Flush),
     /// The format level, as far as the asked server has applied the log.
-    #[doc(hidden)]
     Level,
     /// The changes below a watched directory; any server answers.
-    #[doc(hidden)]
     Feed(crate::types::feed::FeedQuery),
     /// Like `Flush`, but waits for a silent mount only if it holds something in or below this directory.
-    #[doc(hidden)]
     FlushBelow(InodeId, crate::types::snapshots::Flush),
     /// Like `Policy`, with the tier.
-    #[doc(hidden)]
     TieredPolicy(InodeId),
     /// Answered like `Order`.
-    #[doc(hidden)]
     SetTier(crate::types::TierOrder),
     /// Like `Register`, for a data server of the fast tier.
-    #[doc(hidden)]
-    RegisterFast { spec: NodeSpec, cluster: Option<ClusterId> },
-    #[doc(hidden)]
+    RegisterFast {
+        spec: NodeSpec,
+        cluster: Option<ClusterId>,
+    },
     Background(super::background::BackgroundRequest),
     /// A writer has found the data servers full. Answered by [`MetaReply::MakingRoom`].
-    #[doc(hidden)]
     MakeRoom,
     /// An operator adds, maintains or retires a machine.
-    #[doc(hidden)]
     Machines(crate::types::machines::MachineRequest),
     /// The configuration of the metadata server `node` differs from the settings of the cluster.
-    #[doc(hidden)]
-    Configured { node: NodeId, settings: crate::types::machines::Settings },
+    Configured {
+        node: NodeId,
+        settings: crate::types::machines::Settings,
+    },
     /// Is this server still working on checks and dumps?
-    #[doc(hidden)]
     Progress,
     /// As `KeepAlive`. Answered by [`MetaReply::Renewed`].
-    #[doc(hidden)]
     Renew(super::renewal::Renewal),
     /// Like `Feed`, with the names that any user of the key may list.
-    #[doc(hidden)]
     FeedOfUsers(crate::types::feed::FeedQuery),
-    #[doc(hidden)]
     Sites(super::sites::SitesRequest),
     /// An encoded `Update` or `Change`, with its origin. A gateway may state only the `via`.
-    #[doc(hidden)]
     Attributed(std::sync::Arc<crate::types::audit::AuditOrigin>, bytes::Bytes),
     /// Like `Feed`, with actors and deeds.
-    #[doc(hidden)]
     Audit(crate::types::feed::FeedQuery),
     /// A server has received this order during an audit.
-    #[doc(hidden)]
     NoteOrder(std::sync::Arc<crate::types::audit::AuditOrigin>, String),
     /// Measure something on the server that is asked.
-    #[doc(hidden)]
     Probe(super::probe::Probe),
     /// As `Troubles`, with codes: a list of `health::Finding` in JSON.
-    #[doc(hidden)]
-    Findings { node: NodeId, json: String },
+    Findings {
+        node: NodeId,
+        json: String,
+    },
     /// The order of a `NoteOrder` has ended.
-    #[doc(hidden)]
     NoteOutcome(std::sync::Arc<crate::types::audit::AuditOrigin>, String, crate::types::audit::OrderOutcome),
     /// A dump is about to be restored: an empty server may found a cluster without its former voters.
-    #[doc(hidden)]
     ExpectRestore,
     /// The limits of keys and access keys.
-    #[doc(hidden)]
     Limits(super::limits::LimitsRequest),
     /// A client names its busiest users. Answered by [`MetaReply::Done`], from the leader.
-    #[doc(hidden)]
     Consumers(crate::types::consumers::ConsumerReport),
     /// Asks for a lease on the list of all snapshots. Answered by [`MetaReply::Watched`], whose terms have no
     /// span if the lease is refused.
-    #[doc(hidden)]
     LeaseSnapshots(Holder),
 }
 
 impl MetaRequest {
     /// True if the server holds its answer back until something happens.
-    #[doc(hidden)]
     #[must_use]
     pub const fn waits(&self) -> bool {
         use super::claims::{ClaimsRequest, Peek};
@@ -302,8 +285,7 @@ pub const TROUBLES_MAX: usize = 64;
 
 /// A problem of a server that still runs, worded for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "HealthCheck")]
-pub struct Trouble {
+pub struct HealthCheck {
     /// The problem; names the server.
     pub what: String,
     /// What an operator can do about it.
@@ -352,7 +334,6 @@ pub struct Recall {
 impl Recall {
     /// The id under which the list of all snapshots is leased and recalled. No inode has it, and only clients
     /// that have sent [`MetaRequest::LeaseSnapshots`] meet it.
-    #[doc(hidden)]
     pub const SNAPSHOTS: InodeId = InodeId(u64::MAX);
 }
 
@@ -417,7 +398,7 @@ pub struct ChangeRequest {
 
 impl ChangeRequest {
     /// Maximum number of inodes in `own`: as many as a holder takes at a time.
-    pub const OWN_MAX: usize = crate::types::OwnerUpdate::TAKE_MAX;
+    pub const OWN_MAX: usize = crate::types::DelegationUpdate::TAKE_MAX;
     /// Maximum number of queries in `then`.
     pub const THEN_MAX: usize = 4;
 }
@@ -592,73 +573,64 @@ pub enum MetaReply {
     },
     /// To `Rights`.
     Trust(Box<Trust>),
-    /// To `Owner`, and to a `Query` that meets delegated inodes.
-    Owner(super::owners::OwnerReply),
+    /// To `Delegation`, and to a `Query` that meets delegated inodes.
+    Delegation(super::delegations::DelegationReply),
     /// To `Policy`.
     Policy(PolicyOf),
     /// To `History`.
-    #[doc(hidden)]
     History(super::history::HistoryReply),
     /// To `Peek`: what the writer has told in time.
-    #[doc(hidden)]
     Peeked(Option<super::claims::Written>),
     /// Answer to `Space`.
-    #[doc(hidden)]
     Space(crate::types::FsResult<crate::types::space::SpaceAnswer>),
     /// The answer about snapshots.
-    #[doc(hidden)]
-    Past { result: crate::types::FsResult<crate::types::past::PastAnswer>, epoch: Epoch },
+    Past {
+        result: crate::types::FsResult<crate::types::past::PastAnswer>,
+        epoch: Epoch,
+    },
     /// How far the round has come.
-    #[doc(hidden)]
     Flush(crate::types::snapshots::Flush),
     /// To `Level`.
-    #[doc(hidden)]
     Level(Level),
     /// To `Feed`.
-    #[doc(hidden)]
     Feed(FsResult<crate::types::feed::FeedAnswer>),
     /// The encoded reply to an update or a keep-alive, with watched files whose close the session owes.
-    #[doc(hidden)]
-    Unclosed { files: Vec<InodeId>, reply: bytes::Bytes },
-    #[doc(hidden)]
+    Unclosed {
+        files: Vec<InodeId>,
+        reply: bytes::Bytes,
+    },
     TieredPolicy(crate::types::StoragePolicyOf),
-    #[doc(hidden)]
     Background(super::background::BackgroundReply),
     /// To `MakeRoom`: true if space may be freed soon, so that another attempt is worthwhile.
-    #[doc(hidden)]
     MakingRoom(bool),
     /// The id of a new server, and the settings of the cluster.
-    #[doc(hidden)]
-    Reserved { node: NodeId, settings: crate::types::machines::Settings },
+    Reserved {
+        node: NodeId,
+        settings: crate::types::machines::Settings,
+    },
     /// The bytes that this server has gone through for checks and dumps since it started.
-    #[doc(hidden)]
     Progress(u64),
     /// To `Renew`.
-    #[doc(hidden)]
     Renewed(super::renewal::Renewed),
-    #[doc(hidden)]
     Sites(super::sites::SitesReply),
     /// As `Trust`, for a data server, while versions of objects are locked.
-    #[doc(hidden)]
     TrustUnderLocks(Box<super::rights::Trust>),
     /// To `Probe`.
-    #[doc(hidden)]
     Probed(super::probe::Probed),
     /// To `Limits`: all limits.
-    #[doc(hidden)]
     Limits(Vec<crate::types::limits::KeyLimit>),
     /// To `Limits`: credit.
-    #[doc(hidden)]
     Drawn(super::limits::Drawn),
     /// An encoded reply, with the limits that its receiver has to enforce.
-    #[doc(hidden)]
-    Limited { limits: Vec<crate::types::limits::KeyLimit>, reply: bytes::Bytes },
+    Limited {
+        limits: Vec<crate::types::limits::KeyLimit>,
+        reply: bytes::Bytes,
+    },
 }
 
 impl MetaReply {
     /// Takes a reply out of its [`MetaReply::Limited`], if it is in one. A wrapper that cannot be opened
     /// stays, and the caller reports it as unexpected.
-    #[doc(hidden)]
     #[must_use]
     pub fn split_limits(self) -> (Self, Vec<crate::types::limits::KeyLimit>) {
         let Self::Limited { limits, reply } = self else { return (self, Vec::new()) };
@@ -727,6 +699,6 @@ pub enum PeerRequest {
     /// Identity of the asked server. Answered by an [`Introduction`]. A server answers even if it belongs to
     /// no cluster yet.
     Introduce,
-    /// The asked server's current condition. Answered by a [`Pulse`].
-    Pulse(Process),
+    /// The asked server's current condition. Answered by a [`HealthReply`].
+    HealthReply(Process),
 }

@@ -7,9 +7,9 @@
 
 use super::background::BackgroundRequest;
 use super::claims::{ClaimsRequest, Peek};
+use super::delegations::DelegationRequest;
 use super::limits::LimitsRequest;
 use super::message::{ChangeRequest, MetaRequest};
-use super::owners::OwnerRequest;
 use super::request_properties::Sessions;
 use super::rights::Denial;
 use super::{Role, RpcError};
@@ -59,24 +59,23 @@ impl Need {
 
     /// What a request about leases or delegations needs of a tenant's key, in place of [`Need::of_meta`]. The
     /// server must keep such a request within the key's bounds. `None` for all other requests.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_tenant(request: &MetaRequest) -> Option<Self> {
         match request {
             MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. })
                 if matches!(
                     request.update,
-                    Update::Owner(_) | Update::MakeOwned { .. } | Update::Resend(_)
+                    Update::Delegation(_) | Update::MakeDelegated { .. } | Update::Resend(_)
                 ) =>
             {
                 Some(Self::Write)
             }
             MetaRequest::Change(change) => Some(Self::of_update(&change.update.update)),
-            MetaRequest::Owner(OwnerRequest::Records { .. }) => Some(Self::Write),
+            MetaRequest::Delegation(DelegationRequest::Records { .. }) => Some(Self::Write),
             MetaRequest::Records(_)
             | MetaRequest::Watch { .. }
             | MetaRequest::LeaseSnapshots(_)
-            | MetaRequest::Owner(OwnerRequest::WritesBack) => Some(Self::Read),
+            | MetaRequest::Delegation(DelegationRequest::WritesBack) => Some(Self::Read),
             _ => None,
         }
     }
@@ -111,7 +110,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
             Some(request.update.uses())
         }
         MetaRequest::Records(asked) => Some(asked.query.all_uses()),
-        MetaRequest::Owner(OwnerRequest::Records { inodes, .. }) => {
+        MetaRequest::Delegation(DelegationRequest::Records { inodes, .. }) => {
             Some(inodes.iter().map(|inode| (*inode, Use::Checked)).collect())
         }
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
@@ -132,7 +131,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
             // An answer may name delegations on inodes that the key cannot use, such as the directories above
             // the key's own directory. So delegations are not checked: the recall of a delegation only makes
             // its holder send the changes that it has made.
-            let of_files = claims.iter().filter(|claim| !claim.is_grant());
+            let of_files = claims.iter().filter(|claim| !claim.is_delegation());
             Some(of_files.map(|claim| (claim.inode, Use::Checked)).collect())
         }
         MetaRequest::KeepAlive(_)

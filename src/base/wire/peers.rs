@@ -18,8 +18,7 @@ pub struct Process {
 
 /// The report that each metadata server gives the others about itself every second.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "PeerHealth")]
-pub struct Pulse {
+pub struct HealthReply {
     /// The process that answers.
     pub process: Process,
     /// Its wall clock.

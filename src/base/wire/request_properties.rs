@@ -13,13 +13,13 @@ use self::Sessions::{Nobody, OfBlocks, OfClaims, One};
 use self::TieBreaker::{Refuses, RefusesData, Serves};
 use super::background::BackgroundRequest;
 use super::claims::{ClaimsRequest, Peek};
+use super::delegations::DelegationRequest;
 use super::dump::{BackupRequest, DumpRequest};
 use super::history::HistoryRequest;
 use super::limits::LimitsRequest;
 use super::members::MembersRequest;
 use super::message::{ChangeRequest, DataRequest, MetaRequest, Reading, Topic, UpdateRequest};
 use super::order_text::{self, OrderText};
-use super::owners::OwnerRequest;
 use super::recovery::Order;
 use super::rights::RightsRequest;
 use super::sites::SitesRequest;
@@ -105,7 +105,6 @@ fn order(level: u16, answerer: Answerer, text: impl Into<OrderText>) -> RequestR
 
 impl MetaRequest {
     /// The row of this request.
-    #[doc(hidden)]
     #[must_use]
     pub fn describe(&self) -> RequestRow<'_> {
         match self {
@@ -126,7 +125,7 @@ impl MetaRequest {
             Self::Claims(request) => of_claims(request),
             Self::Peek(Peek::Ask(_) | Peek::Yielded(_)) => plain(1, Read, Leader, Refuses, Nobody),
             Self::Peek(Peek::Tell(claim, _)) => plain(1, Read, Leader, Refuses, One(claim.session)),
-            Self::Owner(request) => of_owner(request),
+            Self::Delegation(request) => of_delegation(request),
             Self::Accepted | Self::FilesFree => plain(1, Read, Any, RefusesData, Nobody),
             Self::Policy(_) | Self::TieredPolicy(_) => plain(1, Read, Any, RefusesData, Nobody),
             Self::Space { query, .. } if query.uses().is_some() => plain(1, Read, Any, RefusesData, Nobody),
@@ -187,7 +186,6 @@ impl MetaRequest {
     }
 
     /// See [`RequestRow::level`].
-    #[doc(hidden)]
     #[must_use]
     pub fn level(&self) -> Level {
         self.describe().level
@@ -229,10 +227,10 @@ fn of_claims(request: &ClaimsRequest) -> RequestRow<'_> {
     }
 }
 
-const fn of_owner(request: &OwnerRequest) -> RequestRow<'_> {
+const fn of_delegation(request: &DelegationRequest) -> RequestRow<'_> {
     match request {
-        OwnerRequest::WritesBack => plain(1, WholeRead, Leader, Refuses, Nobody),
-        OwnerRequest::Records { session, .. } => plain(1, WholeWrite, Leader, Refuses, One(*session)),
+        DelegationRequest::WritesBack => plain(1, WholeRead, Leader, Refuses, Nobody),
+        DelegationRequest::Records { session, .. } => plain(1, WholeWrite, Leader, Refuses, One(*session)),
     }
 }
 

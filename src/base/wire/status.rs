@@ -11,44 +11,34 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use self::states::{MemberRole, RaftState};
-use super::message::{Kept, Trouble};
+use super::message::{HealthCheck, Kept};
 use super::traffic::Traffic;
 use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
-#[doc(hidden)]
 pub mod clients;
-#[doc(hidden)]
 pub mod compat;
-#[doc(hidden)]
 pub mod consumers;
 mod findings;
-#[doc(hidden)]
 pub mod holdings;
 mod jobs;
 mod key;
-#[doc(hidden)]
 pub mod mirrors;
 mod path;
 mod reports;
-#[doc(hidden)]
 pub mod sites;
 mod source;
 mod space;
-#[doc(hidden)]
 pub mod states;
 
-#[doc(hidden)]
 pub use findings::ServerReport;
-pub use jobs::{UpkeepStatus, WorkStatus, WorkerStatus};
+pub use jobs::{RecoveryStatus, WorkStatus, WorkerStatus};
 pub use key::KeyStatus;
 pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, percent_encode};
 pub use reports::{
     Activity, EntryStatus, Files, History, HistoryPoint, LackingFile, ServerActivity, Share, Usage,
 };
-#[doc(hidden)]
 pub use reports::{ActivityReport, ServerLatency};
 pub use source::{StatusError, StatusSource, report_in, report_reply};
-#[doc(hidden)]
 pub use space::Disks;
 pub use space::{SpaceStatus, TierStatus};
 pub use states::state_word;
@@ -97,7 +87,7 @@ pub struct ServerStatus {
     /// Why it is not ready and what it waits for; empty if it is ready.
     pub reason: String,
     /// Problems that it has although it runs, each with what to do.
-    pub troubles: Vec<TroubleStatus>,
+    pub troubles: Vec<HealthCheckStatus>,
     /// Where it serves clients and other servers.
     pub address: String,
     /// Where it serves HTTP.
@@ -123,8 +113,7 @@ pub struct ServerStatus {
 /// A problem of a server that runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[doc(alias = "HealthCheck")]
-pub struct TroubleStatus {
+pub struct HealthCheckStatus {
     /// The server that reports it.
     #[schema(value_type = u64)]
     pub node: NodeId,
@@ -134,14 +123,13 @@ pub struct TroubleStatus {
     pub hint: String,
 }
 
-impl TroubleStatus {
+impl HealthCheckStatus {
     /// The first words by which releases up to 0.6 know the one trouble that makes a cluster `down`.
-    #[doc(hidden)]
     pub const WENT_BACK: &str = "the metadata went back to an older state";
 
     /// A problem that `node` reports.
     #[must_use]
-    pub fn new(node: NodeId, Trouble { what, hint }: Trouble) -> Self {
+    pub fn new(node: NodeId, HealthCheck { what, hint }: HealthCheck) -> Self {
         Self { node, what, hint }
     }
 }
@@ -257,9 +245,9 @@ pub struct MetaStatus {
     /// Remarks about its configuration.
     pub notes: Vec<String>,
     /// On the leader: problems that data servers report.
-    pub troubles: Vec<TroubleStatus>,
+    pub troubles: Vec<HealthCheckStatus>,
     /// On the leader: the policy and the background work of the cluster.
-    pub upkeep: Option<UpkeepStatus>,
+    pub upkeep: Option<RecoveryStatus>,
     /// On the leader: the used part of the table of leases. From 1 on, clients lose their oldest leases.
     pub lease_fill: f64,
 }
@@ -502,7 +490,7 @@ pub struct ClusterStatus {
     /// Remarks that need no action at once.
     pub notes: Vec<String>,
     /// The policy and the background work; absent if no leader has reported them.
-    pub upkeep: Option<UpkeepStatus>,
+    pub upkeep: Option<RecoveryStatus>,
 }
 
 /// A metadata server as the cluster sees it.

@@ -26,7 +26,6 @@ pub enum Topic {
 }
 
 /// What a report on quotas, the trash, snapshots or clients is about. New variants go to the end.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PageTopic {
     /// Answered by `status::holdings::Holdings`.

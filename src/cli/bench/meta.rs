@@ -65,7 +65,7 @@ pub(super) struct MetaArgs {
 }
 
 pub(super) fn length(word: &str) -> Result<Duration, &'static str> {
-    let allowed = Duration::from_millis(50)..=Duration::from_secs(600);
+    let allowed = Duration::from_millis(50)..=Duration::from_mins(10);
     text::seconds(word)
         .ok()
         .filter(|time| allowed.contains(time))
@@ -97,7 +97,7 @@ async fn measure(clients: &[Client], dir: &str, args: &MetaArgs) -> Result<Vec<R
     let trees = if args.no_lookups { Vec::new() } else { make_names(clients, dir, args).await? };
     let rest = if trees.is_empty() { Duration::ZERO } else { REST };
     let count = u32::try_from(trees.len() + args.callers.len()).unwrap_or(u32::MAX);
-    let progress = progress::timed(rest + (Window::warm_up(time) + time) * count).with_message("rest");
+    let progress = progress::timed(rest + (TimedWindow::warm_up(time) + time) * count).with_message("rest");
     runtime::sleep(rest).await;
     let mut lines = Vec::new();
     for (tree, each) in trees {
@@ -173,12 +173,12 @@ where
 }
 
 /// The time of one measurement, without the warm-up. An operation counts only if it lies within this time.
-struct Window {
+struct TimedWindow {
     begin: Instant,
     end: Instant,
 }
 
-impl Window {
+impl TimedWindow {
     fn warm_up(time: Duration) -> Duration {
         WARM_UP.min(time / 2)
     }
@@ -228,7 +228,7 @@ pub(super) async fn repeat<T, F>(time: Duration, call: impl Fn(u64) -> F) -> Res
 where
     F: Future<Output = Result<T, ClientError>>,
 {
-    let window = Window::of(time);
+    let window = TimedWindow::of(time);
     let mut samples = Samples::default();
     let mut number = 0;
     loop {

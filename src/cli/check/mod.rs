@@ -35,8 +35,8 @@ use crate::wire::status::Disks;
 
 /// Longest wait for a page of blocks from the metadata servers. `VERIFY_TIMEOUT` is the longest wait for a
 /// data server to read blocks.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(600);
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
+const PAGE_TIMEOUT: Duration = Duration::from_mins(10);
+const VERIFY_TIMEOUT: Duration = Duration::from_mins(2);
 /// The check lists the blocks page by page. `PAGE` is the number of blocks in a page, and in one request to a
 /// data server. With `--deep` a request has only `VERIFY_DEEP` blocks, because the server reads up to 4 MiB
 /// for each block.

@@ -25,7 +25,7 @@ pub(super) const TELL: Duration = Duration::from_secs(2);
 /// A drain counts as called off if the leader's status has not listed the drain for this long.
 const UNORDERED_MAX: Duration = Duration::from_secs(3);
 /// The command stops waiting if no metadata server has answered for this long.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
+pub(super) const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Waiting {

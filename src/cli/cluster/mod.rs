@@ -44,7 +44,7 @@ pub(super) use workers::{WorkersArgs, refuse, tell, workers};
 /// After a change, the list of members is read again until it shows the change, at most this many times.
 const LOOKS_MAX: usize = 30;
 /// How long `replace` waits for a new metadata server to catch up, unless `--timeout` is given.
-const CATCH_UP_MAX: Duration = Duration::from_secs(600);
+const CATCH_UP_MAX: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\

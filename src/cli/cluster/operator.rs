@@ -35,7 +35,7 @@ const LOOK: Duration = Duration::from_millis(500);
 /// Longest wait for a leader before the first request is sent. This is enough time for several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for the answer to an order. The leader may have to count all blocks before it can decide.
-const COUNT_MAX: Duration = Duration::from_secs(300);
+const COUNT_MAX: Duration = Duration::from_mins(5);
 /// Pause between two attempts while no server knows a leader.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 

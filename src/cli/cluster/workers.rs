@@ -21,7 +21,7 @@ use crate::wire::background::BackgroundRequest;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::{Order, Ordered};
 use crate::wire::status::states::WorkState;
-use crate::wire::status::{UpkeepStatus, WorkStatus};
+use crate::wire::status::{RecoveryStatus, WorkStatus};
 
 /// Longest wait for a leader that reports the background work. This is enough time for several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
@@ -115,12 +115,12 @@ pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Resu
     tell(&operator.order(order).await?, &effect, args.json)
 }
 
-async fn look(operator: &mut Operator) -> Result<UpkeepStatus, Failure> {
+async fn look(operator: &mut Operator) -> Result<RecoveryStatus, Failure> {
     let began = runtime::now();
     while began.elapsed() < LEADERLESS_MAX {
         // Wait until the status lists the repair job: a new leader lists it only after its first round.
         // If that round fails, show its error.
-        let is_told = |upkeep: &UpkeepStatus| {
+        let is_told = |upkeep: &RecoveryStatus| {
             upkeep.of(Job::Repair.name()).is_some()
                 || upkeep
                     .of("upkeep")
@@ -194,7 +194,7 @@ pub(super) fn progress(work: &WorkStatus) -> String {
     line
 }
 
-fn render(upkeep: &UpkeepStatus, width: Option<u16>) -> String {
+fn render(upkeep: &RecoveryStatus, width: Option<u16>) -> String {
     let header = ["work", "state", "blocks left", "bytes left", "rate", "ends in", "errors"];
     let size = |len: u64, unit| known((len > 0).then(|| text::size(len, false) + unit));
     let rows = upkeep.work.iter().map(|work| {

@@ -20,9 +20,9 @@ use crate::wire::{Class, Hello, Role, RpcError};
 /// Longest wait for an answer to a question, which may wait for a disk that hangs.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// The same for a change: the server may have to list a full disk.
-const CHANGE_MAX: Duration = Duration::from_secs(1800);
+const CHANGE_MAX: Duration = Duration::from_mins(30);
 /// `pohmelfs serve` starts a failed server again within half of this time.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_MAX: Duration = Duration::from_mins(1);
 
 pub(super) struct LocalServer {
     name: String,

@@ -21,7 +21,7 @@ use super::format::{Format, Owners};
 use super::histories::Histories;
 use super::tree::{self, TreeEntry};
 use super::{FILES_IN_FLIGHT, Failures};
-use crate::client::{Client, ClientError, Located, Place};
+use crate::client::{Client, ClientError, ExtentLocation, Located};
 use crate::net::Capabilities;
 use crate::types::space::{Account, Usage};
 use crate::types::{Attr, FileKind, FsError, InodeId, StorageClass};
@@ -204,7 +204,7 @@ async fn sum_up(
     while let Some((entry, ranges)) = located.next().await {
         let mut blocks = Vec::new();
         for range in failures.unless_refused(ranges)?.unwrap_or_default() {
-            if let Place::Block { block, replicas, .. } = range.place
+            if let ExtentLocation::Block { block, replicas, .. } = range.place
                 && seen.insert(block.id)
             {
                 let class = block.group.class();

@@ -21,7 +21,7 @@ use crate::types::NodeAddress;
 use crate::types::sites::SitePlan;
 
 /// The age at which a new cluster packs small files. Temporary files are gone by then.
-const PACK_AFTER: std::time::Duration = std::time::Duration::from_secs(600);
+const PACK_AFTER: std::time::Duration = std::time::Duration::from_mins(10);
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\

@@ -28,9 +28,9 @@ use crate::wire::status::ClusterStatus;
 use crate::{net, runtime};
 
 /// Longest wait for a started data server to register: several times a start with large disks.
-const REGISTER_MAX: Duration = Duration::from_secs(180);
+const REGISTER_MAX: Duration = Duration::from_mins(3);
 /// Longest wait for a new metadata server to fetch the state.
-const CATCH_UP_MAX: Duration = Duration::from_secs(600);
+const CATCH_UP_MAX: Duration = Duration::from_mins(10);
 /// After this time, the command says why a data server has not registered yet.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const LOOK_GAP: Duration = Duration::from_millis(300);

@@ -28,7 +28,7 @@ use crate::types::{Cred, NodeAddress, SetAttr};
 
 /// Longest wait for the cluster to become ready. A new cluster needs a second or two; an existing cluster may
 /// have to read a long log first.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The gateway has the last of the cluster's 60 ports.
 const S3_PORT: u16 = 59;

@@ -23,7 +23,7 @@ const MEMORY: usize = 256 << 20;
 /// A large machine has this much for each processor instead, so that each can keep a stream going.
 const MEMORY_OF_PROCESSOR: usize = 32 << 20;
 /// The largest value that is accepted for `list_ttl` and `call_window`. Neither option has an effect.
-const MILLISECONDS_MAX: Duration = Duration::from_secs(600);
+const MILLISECONDS_MAX: Duration = Duration::from_mins(10);
 
 /// Default limit for the cache on a local disk, in bytes.
 const CACHE_SIZE: u64 = 10 << 30;
@@ -316,7 +316,7 @@ pub(super) fn size(text: &str) -> Result<usize, String> {
 /// # Errors
 /// If the text is not a time in this range.
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
-    let allowed = Duration::from_secs(1)..=Duration::from_secs(86_400);
+    let allowed = Duration::from_secs(1)..=Duration::from_hours(24);
     let time = units::time(text, Duration::from_secs(1)).filter(|time| allowed.contains(time));
     time.ok_or_else(|| format!("{text:?}: give seconds, 1 to 86400"))
 }

@@ -33,7 +33,7 @@ use crate::runtime;
 /// How long the program waits for the request of a command that has connected.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the command waits. The program gives up earlier, unless it is stopped or has long timeouts.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
+const ANSWER_TIMEOUT: Duration = Duration::from_mins(5);
 
 fn socket_of(mounted: &MountEntry) -> PathBuf {
     status::socket_of(mounted).with_extension("replace")

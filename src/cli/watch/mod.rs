@@ -151,7 +151,7 @@ pub(super) async fn run(global: &Global, args: &WatchArgs) -> Result<ExitCode, F
 
 async fn until_unread() -> Result<ExitCode, Failure> {
     loop {
-        text::pause(Duration::from_secs(3600)).await?;
+        text::pause(Duration::from_hours(1)).await?;
     }
 }
 

@@ -18,16 +18,16 @@ use super::frozen::FrozenTree;
 use super::step::{Action, Names, TreeStep, temporary_dir};
 use super::walk::{TreeVisit, Walk};
 use crate::ClientError;
-use crate::types::{FileKind, InodeId, Name, Seen};
+use crate::types::{FileKind, InodeId, Name, NamedInode};
 
 /// One step, or an inode whose steps need more queries.
 pub(super) enum ArrangeJob {
     Step(TreeStep),
     /// An inode that only the new tree has. A directory was made already.
-    New(Names, Seen),
+    New(Names, NamedInode),
     CommonInode(CommonInode),
     /// An inode that only gets its attributes again.
-    Unchanged(Names, Seen),
+    Unchanged(Names, NamedInode),
 }
 
 struct Arranger<'a> {
@@ -144,7 +144,7 @@ impl Arranger<'_> {
     }
 
     /// How an inode gets the name `path`, if the target has the inode already.
-    async fn reuse(&mut self, path: &Names, seen: &Seen) -> Result<Option<Action>, ClientError> {
+    async fn reuse(&mut self, path: &Names, seen: &NamedInode) -> Result<Option<Action>, ClientError> {
         let inode = seen.attr.inode;
         let has_links = seen.attr.kind != FileKind::Dir && seen.attr.nlink > 1;
         if let Some(first) = self.linked.get(&inode) {

@@ -12,15 +12,15 @@ use super::frozen::{FrozenTree, QUERIES_IN_FLIGHT};
 use super::step::{Names, child};
 use super::walk::{TreeVisit, Walk};
 use crate::ClientError;
-use crate::types::{FileKind, FsError, InodeId, Name, Seen};
+use crate::types::{FileKind, FsError, InodeId, Name, NamedInode};
 
 /// The differences between an old and a new tree.
 #[derive(Debug, Default)]
 pub(super) struct TreeChanges {
     /// Names that only the old tree has, by their old paths.
-    pub(super) lost: BTreeMap<Names, Seen>,
+    pub(super) lost: BTreeMap<Names, NamedInode>,
     /// Names that directories of both trees have only in the new tree, by their new paths.
-    pub(super) gained: BTreeMap<Names, Seen>,
+    pub(super) gained: BTreeMap<Names, NamedInode>,
     /// Inodes of both trees that have changed or lost a name. The top is always among them.
     pub(super) kept: BTreeMap<InodeId, CommonInode>,
 }
@@ -30,8 +30,8 @@ pub(super) struct TreeChanges {
 pub(super) struct CommonInode {
     /// One of its new paths.
     pub(super) path: Names,
-    pub(super) old: Seen,
-    pub(super) new: Seen,
+    pub(super) old: NamedInode,
+    pub(super) new: NamedInode,
 }
 
 /// One old and one new path of inodes that both trees have.
@@ -62,7 +62,7 @@ impl TreeChanges {
             for ((dir, name), (was, is)) in names.iter().zip(found) {
                 let old_path = child(&places[dir].0, name);
                 let new_path = child(&places[dir].1, name);
-                let inode = |seen: &Option<Seen>| seen.as_ref().map(|seen| seen.attr.inode);
+                let inode = |seen: &Option<NamedInode>| seen.as_ref().map(|seen| seen.attr.inode);
                 let was = if old.hides(&old_path) { None } else { was };
                 let is = if new.hides(&new_path) { None } else { is };
                 if inode(&was) != inode(&is) {
@@ -87,7 +87,7 @@ impl TreeChanges {
     pub(super) async fn next_unchanged(
         &self,
         walk: &mut Walk<'_>,
-    ) -> Result<Option<(Names, Seen)>, ClientError> {
+    ) -> Result<Option<(Names, NamedInode)>, ClientError> {
         while let Some(visit) = walk.next().await? {
             let (TreeVisit::Entry(path, seen) | TreeVisit::Left(path, seen)) = &visit;
             let has_changed = self.kept.contains_key(&seen.attr.inode) || self.gained.contains_key(path);
@@ -116,7 +116,7 @@ impl TreeChanges {
         old: &FrozenTree,
         new: &FrozenTree,
         path: Names,
-        [was, is]: [Option<Seen>; 2],
+        [was, is]: [Option<NamedInode>; 2],
     ) -> Result<Self, ClientError> {
         let mut changes = Self::default();
         let tops = try_join(old.seen(old.top()), new.seen(new.top())).await?;
@@ -151,7 +151,11 @@ impl TreeChanges {
 }
 
 /// An inode in both trees, and whether it has changed. New tags of S3 do not raise the version.
-async fn compare(old: &FrozenTree, new: &FrozenTree, id: InodeId) -> Result<(Seen, Seen, bool), ClientError> {
+async fn compare(
+    old: &FrozenTree,
+    new: &FrozenTree,
+    id: InodeId,
+) -> Result<(NamedInode, NamedInode, bool), ClientError> {
     let (was, is) = try_join(old.seen(id), new.seen(id)).await?;
     let has_changed = was.attr.version != is.attr.version
         || old.has_gaps_in(id)

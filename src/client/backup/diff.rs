@@ -12,7 +12,7 @@ use super::step::{Action, CopiedAttributes, Names, relative};
 use super::walk::{TreeVisit, Walk};
 use crate::ClientError;
 use crate::types::objects::UPLOADS;
-use crate::types::{Attr, Extent, FileKind, INLINE_LEN_MAX, InodeId, Seen};
+use crate::types::{Attr, Extent, FileKind, INLINE_LEN_MAX, InodeId, NamedInode};
 
 /// One difference between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(super) async fn diff(old: &FrozenTree, new: &FrozenTree) -> Result<Vec<Diffe
     let mut removed = BTreeMap::new();
     let mut moved = HashMap::new();
     let mut all = Vec::new();
-    let mut note = |path: &Names, seen: &Seen, change| {
+    let mut note = |path: &Names, seen: &NamedInode, change| {
         all.push(Difference { path: relative(path), kind: seen.attr.kind, change });
     };
     for (path, seen) in lost {

@@ -15,7 +15,7 @@ use super::step::{Action, CopiedAttributes, Names, TreeStep};
 use super::walk::{TreeVisit, Walk};
 use crate::types::snapshots::Snapshot;
 use crate::types::space::{Account, SpaceAnswer, SpaceQuery};
-use crate::types::{FileKind, FsError, InodeId, Name, ROOT_INODE, Seen};
+use crate::types::{FileKind, FsError, InodeId, Name, NamedInode, ROOT_INODE};
 use crate::{Client, ClientError};
 
 /// The bytes of extended attributes that no quota counts.
@@ -36,7 +36,7 @@ pub(super) struct Forecast<'a> {
     old: FrozenTree,
     origins: OldPaths,
     /// The old inodes that were looked up, by directory and name. The top has neither.
-    known: HashMap<Option<(InodeId, Name)>, Seen>,
+    known: HashMap<Option<(InodeId, Name)>, NamedInode>,
     /// The steps of the present inode have written so many bytes, and added at least so many.
     written: i128,
     added: i128,
@@ -204,7 +204,7 @@ impl<'a> Forecast<'a> {
     }
 
     /// The most bytes that quotas count for an old inode.
-    async fn charge(&self, seen: &Seen) -> Result<i128, ClientError> {
+    async fn charge(&self, seen: &NamedInode) -> Result<i128, ClientError> {
         let xattrs = self.old.attributes(seen).await?.xattrs;
         let len: usize = xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
         Ok(i128::from(seen.attr.used) + (len as i128 - XATTRS_FREE).max(0))
@@ -227,12 +227,12 @@ impl<'a> Forecast<'a> {
     }
 
     /// The old inode that has a path after the steps so far.
-    async fn before(&mut self, path: &[Name]) -> Result<Option<Seen>, ClientError> {
+    async fn before(&mut self, path: &[Name]) -> Result<Option<NamedInode>, ClientError> {
         let Some(old) = self.origins.of(path) else { return Ok(None) };
         self.find(&old).await.map(Some)
     }
 
-    async fn find(&mut self, path: &[Name]) -> Result<Seen, ClientError> {
+    async fn find(&mut self, path: &[Name]) -> Result<NamedInode, ClientError> {
         let mut seen = self.look_up(None).await?;
         for name in path {
             seen = self.look_up(Some((seen.attr.inode, name.clone()))).await?;
@@ -240,7 +240,7 @@ impl<'a> Forecast<'a> {
         Ok(seen)
     }
 
-    async fn look_up(&mut self, place: Option<(InodeId, Name)>) -> Result<Seen, ClientError> {
+    async fn look_up(&mut self, place: Option<(InodeId, Name)>) -> Result<NamedInode, ClientError> {
         if let Some(seen) = self.known.get(&place) {
             return Ok(seen.clone());
         }

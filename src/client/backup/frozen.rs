@@ -19,7 +19,7 @@ use crate::types::copies::MARK_PREFIX;
 use crate::types::objects::Notes;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, Touch};
-use crate::types::{Access, Attr, FileKind, FsError, InodeId, Name, Query, Seen};
+use crate::types::{Access, Attr, FileKind, FsError, InodeId, Name, NamedInode, Query};
 use crate::{Client, ClientError};
 
 /// Queries that wait together share the round in which a server makes sure that it is up to date.
@@ -41,7 +41,7 @@ pub(super) struct FrozenTree {
     /// The top, unless it is the directory of the snapshot.
     below: Option<InodeId>,
     /// If set, the top has at most this entry.
-    only: Option<(Name, Option<Seen>)>,
+    only: Option<(Name, Option<NamedInode>)>,
     origin: Origin,
     /// The names at the top that are no part of the tree, because streams wait there.
     hidden: Vec<Name>,
@@ -156,7 +156,7 @@ impl FrozenTree {
     }
 
     /// The directories in which these paths end.
-    pub(super) async fn dirs_of(&self, paths: &[Names]) -> Result<BTreeMap<Names, Seen>, ClientError> {
+    pub(super) async fn dirs_of(&self, paths: &[Names]) -> Result<BTreeMap<Names, NamedInode>, ClientError> {
         let top = self.seen(self.top).await?;
         let mut dirs = BTreeMap::new();
         for path in paths {
@@ -194,7 +194,7 @@ impl FrozenTree {
     }
 
     /// The only name that the top can have, and what it leads to.
-    pub(super) const fn only(&self) -> Option<&(Name, Option<Seen>)> {
+    pub(super) const fn only(&self) -> Option<&(Name, Option<NamedInode>)> {
         self.only.as_ref()
     }
 
@@ -261,7 +261,7 @@ impl FrozenTree {
     }
 
     /// What S3 gateways keep with the inode.
-    pub(super) async fn notes(&self, seen: &Seen) -> Result<Notes, ClientError> {
+    pub(super) async fn notes(&self, seen: &NamedInode) -> Result<Notes, ClientError> {
         if seen.bare {
             return Ok(Notes::new());
         }
@@ -270,7 +270,7 @@ impl FrozenTree {
         if let PastAnswer::Notes(notes) = answer { Ok(notes) } else { Err(unexpected(&answer)) }
     }
 
-    pub(super) async fn attributes(&self, seen: &Seen) -> Result<CopiedAttributes, ClientError> {
+    pub(super) async fn attributes(&self, seen: &NamedInode) -> Result<CopiedAttributes, ClientError> {
         let Attr { inode, mode, uid, gid, atime, mtime, .. } = seen.attr;
         let mut names = if seen.bare { Vec::new() } else { self.xattr_names(inode).await? };
         // Servers of earlier releases list marks.

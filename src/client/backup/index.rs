@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::step::Names;
-use crate::types::{InodeId, Name, Seen};
+use crate::types::{InodeId, Name, NamedInode};
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    pub(super) inodes: BTreeMap<InodeId, (Seen, Vec<Names>)>,
+    pub(super) inodes: BTreeMap<InodeId, (NamedInode, Vec<Names>)>,
     /// Each name with its directory and its inode.
     pub(super) names: BTreeSet<(InodeId, Name, InodeId)>,
     /// The directories that the caller may not read.
@@ -27,7 +27,7 @@ impl Index {
         let mut inodes = BTreeSet::new();
         let mut names = BTreeSet::new();
         for (id, (was, _)) in &self.inodes {
-            let differs = |is: &Seen| was.attr.version != is.attr.version || !was.bare || !is.bare;
+            let differs = |is: &NamedInode| was.attr.version != is.attr.version || !was.bare || !is.bare;
             inodes.extend(other.inodes.get(id).is_some_and(|(is, _)| differs(is)).then_some(*id));
         }
         for (dir, name, inode) in self.names.symmetric_difference(&other.names) {

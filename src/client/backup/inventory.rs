@@ -22,7 +22,7 @@ use crate::runtime::{self, scratch};
 use crate::types::copies::SEALED_PREFIX;
 use crate::types::snapshots::Snapshot;
 use crate::types::sorter::{Sorted, Sorter};
-use crate::types::{Attr, FileKind, FsError, InodeId, Name, Seen};
+use crate::types::{Attr, FileKind, FsError, InodeId, Name, NamedInode};
 use crate::{Client, ClientError};
 
 /// So many files are read at a time, a block of each.
@@ -251,7 +251,7 @@ impl FrozenTree {
 }
 
 #[macros::boxed]
-async fn entry(tree: &FrozenTree, seen: &Seen) -> Result<InventoryEntry, ClientError> {
+async fn entry(tree: &FrozenTree, seen: &NamedInode) -> Result<InventoryEntry, ClientError> {
     let contents = match Box::pin(contents(tree, &seen.attr)).await {
         Err(ClientError::BlockLost { .. } | ClientError::Fs(FsError::Denied)) => None,
         read => Some(read?),

@@ -18,7 +18,7 @@ use super::ranges;
 use super::step::{Action, Names, TreeStep, relative};
 use crate::error::At;
 use crate::types::objects::Notes;
-use crate::types::{Attr, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, Seen};
+use crate::types::{Attr, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, NamedInode};
 use crate::{ClientError, runtime};
 
 /// Files are compared in windows of this length, which bounds the extents in memory.
@@ -53,8 +53,8 @@ pub(super) struct BackupPlan {
 /// An inode whose steps are not all planned.
 struct Rest {
     path: Names,
-    old: Option<Seen>,
-    new: Seen,
+    old: Option<NamedInode>,
+    new: NamedInode,
     /// Where the next window begins.
     from: u64,
     /// The size after the steps so far.

@@ -15,7 +15,7 @@ use super::walk::Walk;
 use crate::ClientError;
 use crate::types::copies::seal;
 use crate::types::objects::{Note, ObjectUpdate};
-use crate::types::{Attr, Cred, FileKind, FsError, Name, Seen, SetAttr};
+use crate::types::{Attr, Cred, FileKind, FsError, Name, NamedInode, SetAttr};
 
 /// The sealed attribute of a bucket or an object whose mode the ACL `private` of S3 has closed.
 pub const CLOSED_BY_ACL: &str = "trusted.pohmelfs.s3.closed";
@@ -37,7 +37,7 @@ enum Found<'a> {
     /// The caller may not look.
     Unknown,
     /// True if the modes of the whole path let everybody read it.
-    Inode(&'a FrozenTree, Box<Seen>, bool),
+    Inode(&'a FrozenTree, Box<NamedInode>, bool),
 }
 
 impl Privacy {
@@ -53,7 +53,7 @@ impl Privacy {
     }
 
     /// True if the live file `file` would become public at `path` with its restored mode.
-    pub(super) async fn must_close(&self, path: &[Name], file: &Seen) -> Result<bool, ClientError> {
+    pub(super) async fn must_close(&self, path: &[Name], file: &NamedInode) -> Result<bool, ClientError> {
         let was_closed = match self.find(path, FileKind::File).await? {
             Found::Nothing => return Ok(false),
             Found::Unknown => true,
@@ -69,7 +69,7 @@ impl Privacy {
         &self,
         tree: &FrozenTree,
         path: &[Name],
-        file: &Seen,
+        file: &NamedInode,
     ) -> Result<bool, ClientError> {
         match public_note(tree, file).await {
             Ok(Some(note)) => Ok(!self.may_publish(path, &note).await?),
@@ -126,7 +126,7 @@ impl Privacy {
     }
 
     /// True if the file had to be changed.
-    async fn guard(&self, path: &[Name], file: &Seen) -> Result<bool, ClientError> {
+    async fn guard(&self, path: &[Name], file: &NamedInode) -> Result<bool, ClientError> {
         let tree = &self.restored;
         let inode = file.attr.inode;
         let is_withdrawn = self.has_withdrawn_note(tree, path, file).await?;
@@ -162,12 +162,13 @@ async fn find_in<'a>(tree: &'a FrozenTree, path: &[Name]) -> Result<Found<'a>, C
         Err(error) if error.fs() == Some(FsError::Denied) => return Ok(Found::Unknown),
         trail => trail?,
     };
-    let is_open =
-        trail.iter().all(|Seen { attr, .. }| attr.mode & if attr.kind == FileKind::Dir { 1 } else { 4 } != 0);
+    let is_open = trail
+        .iter()
+        .all(|NamedInode { attr, .. }| attr.mode & if attr.kind == FileKind::Dir { 1 } else { 4 } != 0);
     Ok(trail.pop().map_or(Found::Nothing, |seen| Found::Inode(tree, Box::new(seen), is_open)))
 }
 
-async fn public_note(tree: &FrozenTree, seen: &Seen) -> Result<Option<Bytes>, ClientError> {
+async fn public_note(tree: &FrozenTree, seen: &NamedInode) -> Result<Option<Bytes>, ClientError> {
     if seen.attr.kind != FileKind::File {
         return Ok(None);
     }

@@ -33,10 +33,10 @@ use crate::types::objects::{Note, ObjectUpdate};
 use crate::types::space::{Cause, Remover};
 use crate::types::{
     Access, Attr, CloneRange, Cred, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name,
-    RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Unlink, Update, UpdateReply, XATTR_NAME_LEN_MAX,
-    XATTR_TOTAL_LEN_MAX, XATTR_VALUE_LEN_MAX, XattrMode,
+    NamedInode, RangeChange, Rename, RenameMode, SetAttr, SetTime, Unlink, Update, UpdateReply,
+    XATTR_NAME_LEN_MAX, XATTR_TOTAL_LEN_MAX, XATTR_VALUE_LEN_MAX, XattrMode,
 };
-use crate::{Client, ClientError, Spot};
+use crate::{Client, ClientError, ParentAndName};
 
 /// Updates that are sent together share a commit.
 const UPDATES_IN_FLIGHT: usize = 256;
@@ -82,7 +82,7 @@ pub(super) struct TargetTree<'a> {
     is_exact: AtomicBool,
     privacy: Option<&'a Privacy>,
     flat: Option<Mutex<Flat>>,
-    known: Mutex<PathMap<Option<Seen>>>,
+    known: Mutex<PathMap<Option<NamedInode>>>,
     /// The files that steps have begun to fill. They count as closed when they have their attributes.
     writing: Mutex<BTreeMap<InodeId, OpenForWriting>>,
     /// The inodes that steps have made, or had in their paths. `None` unless the target collects inodes.
@@ -168,7 +168,7 @@ impl<'a> TargetTree<'a> {
         self.reached.map(Mutex::into_inner)
     }
 
-    fn remember(&self, path: &[Name], seen: Seen) {
+    fn remember(&self, path: &[Name], seen: NamedInode) {
         if let Some(reached) = &self.reached {
             reached.lock().insert(seen.attr.inode);
         }
@@ -273,7 +273,7 @@ impl<'a> TargetTree<'a> {
 
     /// Long attributes count in quotas. Access lists and labels stay, because they keep users out.
     async fn drop_shrinking_xattrs(&self, path: &[Name], set: &CopiedAttributes) -> Result<(), ClientError> {
-        let Seen { attr: Attr { inode, .. }, bare: false, .. } = self.find(path).await? else {
+        let NamedInode { attr: Attr { inode, .. }, bare: false, .. } = self.find(path).await? else {
             return Ok(());
         };
         for name in self.client.listxattr_at(inode).await? {
@@ -323,7 +323,7 @@ impl<'a> TargetTree<'a> {
                     attr = client.setattr_at(attr.inode, set, false).await?;
                 }
                 // Only a directory with extended attributes can pass on an access list.
-                self.remember(path, Seen { attr, ..dir });
+                self.remember(path, NamedInode { attr, ..dir });
             }
             Action::MoveFrom(from) => {
                 let (from_dir, from_name) = self.spot(from).await?;
@@ -382,7 +382,7 @@ impl<'a> TargetTree<'a> {
     }
 
     async fn note(&self, path: &[Name], note: Note, bytes: &Bytes) -> Result<(), ClientError> {
-        let Seen { attr, bare, .. } = self.unlocked(path).await?;
+        let NamedInode { attr, bare, .. } = self.unlocked(path).await?;
         let mut bytes = bytes.clone();
         let is_mark = note == PUBLIC && attr.kind == FileKind::File && !bytes.is_empty();
         if is_mark && self.is_mirror {
@@ -491,7 +491,7 @@ impl<'a> TargetTree<'a> {
     async fn set_at(&self, path: &[Name], set: &CopiedAttributes) -> Result<(), ClientError> {
         if self.expects_repeats && set.xattrs.is_empty() && !self.records_originals {
             *self.known.lock().entry(path) = None;
-            let Seen { attr, bare, .. } = self.find(path).await?;
+            let NamedInode { attr, bare, .. } = self.find(path).await?;
             // An update would cost each snapshot an old record.
             if bare && (attr.mode, attr.uid, attr.gid, attr.mtime) == (set.mode, set.uid, set.gid, set.mtime)
             {
@@ -529,7 +529,11 @@ impl<'a> TargetTree<'a> {
     }
 
     /// The owner comes first, because a new owner costs the file its capabilities and its setuid bit.
-    async fn set(&self, Seen { attr, bare, .. }: &Seen, set: &CopiedAttributes) -> Result<(), ClientError> {
+    async fn set(
+        &self,
+        NamedInode { attr, bare, .. }: &NamedInode,
+        set: &CopiedAttributes,
+    ) -> Result<(), ClientError> {
         let client = self.client;
         let inode = attr.inode;
         let original = set.original(attr.kind);
@@ -613,7 +617,7 @@ impl<'a> TargetTree<'a> {
     }
 
     /// The directory of the last name of a path, and that name.
-    async fn spot(&self, path: &[Name]) -> Result<(Seen, Name), ClientError> {
+    async fn spot(&self, path: &[Name]) -> Result<(NamedInode, Name), ClientError> {
         let (name, way) = path.split_last().ok_or(FsError::Invalid)?;
         let dir = self.unlocked(way).await?;
         require_dir(&dir)?;
@@ -621,7 +625,7 @@ impl<'a> TargetTree<'a> {
     }
 
     /// Finds an inode, and lets its owner change it. A later step sets the mode again.
-    async fn unlocked(&self, path: &[Name]) -> Result<Seen, ClientError> {
+    async fn unlocked(&self, path: &[Name]) -> Result<NamedInode, ClientError> {
         let mut seen = self.find(path).await?;
         let mode = seen.attr.mode | 0o200;
         if mode != seen.attr.mode && !self.caller.is_root() && seen.attr.uid == self.caller.uid {
@@ -632,7 +636,7 @@ impl<'a> TargetTree<'a> {
         Ok(seen)
     }
 
-    async fn find(&self, path: &[Name]) -> Result<Seen, ClientError> {
+    async fn find(&self, path: &[Name]) -> Result<NamedInode, ClientError> {
         loop {
             let nearest = self.known.lock().nearest(path).map(|(seen, len)| (seen.clone(), len));
             let (mut found, len) = match nearest {
@@ -660,7 +664,7 @@ pub(super) fn notes_need_another_key() -> ClientError {
     io::Error::new(io::ErrorKind::InvalidInput, text).into()
 }
 
-fn require_dir(seen: &Seen) -> Result<(), ClientError> {
+fn require_dir(seen: &NamedInode) -> Result<(), ClientError> {
     match seen.attr.kind {
         FileKind::Dir => Ok(()),
         _ => Err(bad("the path leads through a file or a symlink").into()),
@@ -698,7 +702,7 @@ pub(super) async fn remove_temporary(
 /// Removes a name with everything below it, also the caller's own read-only directories.
 pub(super) async fn remove(client: &Client, parent: InodeId, name: Name) -> Result<(), ClientError> {
     let shown = relative(std::slice::from_ref(&name));
-    let spot = Spot { parent, name, must_be_dir: false };
+    let spot = ParentAndName { parent, name, must_be_dir: false };
     match Box::pin(client.remove_tree_at(spot.clone(), &shown, || {})).await {
         Err(error) if error.fs() == Some(FsError::Denied) => {}
         removed => return removed.map(drop),

@@ -327,7 +327,7 @@ async fn a_directory_that_comes_back_or_is_replaced_keeps_its_settings() {
     let (fake, client) = cluster(Level::NEWEST).await;
     write(&client, "/home/srv/db/rows", 9).await;
     limit(&client, dir(&client, "/home/srv/db").await, 99).await;
-    client.set_snapshot_schedule("/home/srv/db", &[Period::new(Duration::from_secs(60), 2)]).await.unwrap();
+    client.set_snapshot_schedule("/home/srv/db", &[Period::new(Duration::from_mins(1), 2)]).await.unwrap();
     let (mon, full) = night(&client, "mon", None).await;
     receive(&client, "/far", &full).await.unwrap();
     limit(&client, dir(&client, "/far/srv/db").await, 77).await;

@@ -16,8 +16,8 @@ use crate::blocks::stream::AnyWriter;
 use crate::coherence::leases::AnswerSource;
 use crate::connection::unexpected;
 use crate::types::{
-    Access, Attr, Cookie, DirEntry, Extent, ExtentSource, FileKind, FsError, InodeId, Listed, Name, Query,
-    QueryReply, Seen,
+    Access, Attr, Cookie, DirEntry, Extent, ExtentSource, FileKind, FsError, InodeId, Listed, Name,
+    NamedInode, Query, QueryReply,
 };
 use crate::{BlockWriter, Client, ClientError, SeekFor, Top, runtime};
 
@@ -108,7 +108,7 @@ impl SnapshotView {
         self.client.view_of(self.number)
     }
 
-    async fn one(&self, query: Query) -> Result<Seen, ClientError> {
+    async fn one(&self, query: Query) -> Result<NamedInode, ClientError> {
         match self.ask(query).await? {
             QueryReply::Steps(mut steps) if steps.len() == 1 => Ok(steps.remove(0)),
             other => Err(unexpected(&other)),
@@ -116,12 +116,12 @@ impl SnapshotView {
     }
 
     #[macros::boxed]
-    pub async fn seen(&self, inode: InodeId) -> Result<Seen, ClientError> {
+    pub async fn seen(&self, inode: InodeId) -> Result<NamedInode, ClientError> {
         self.one(Query::Here { start: inode, names: Vec::new() }).await
     }
 
     #[macros::boxed]
-    pub async fn child(&self, dir: InodeId, name: &Name) -> Result<Option<Seen>, ClientError> {
+    pub async fn child(&self, dir: InodeId, name: &Name) -> Result<Option<NamedInode>, ClientError> {
         match self.one(Query::Steps { start: dir, names: vec![name.clone()] }).await {
             Err(error) if error.is_not_found() => Ok(None),
             found => found.map(Some),
@@ -129,7 +129,7 @@ impl SnapshotView {
     }
 
     /// `start`, and the inode of each name of `path`. Empty if the path leads nowhere.
-    pub(super) async fn trail(&self, start: InodeId, path: &[Name]) -> Result<Vec<Seen>, ClientError> {
+    pub(super) async fn trail(&self, start: InodeId, path: &[Name]) -> Result<Vec<NamedInode>, ClientError> {
         let names = path[..path.len().min(Query::WALK_MAX)].to_vec();
         let reply = self.ask(Query::Here { start, names }).await?;
         let QueryReply::Steps(mut trail) = reply else { return Err(unexpected(&reply)) };

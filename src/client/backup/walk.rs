@@ -6,7 +6,7 @@ use super::frozen::FrozenTree;
 use super::step::{Names, child, relative};
 use crate::ClientError;
 use crate::error::At;
-use crate::types::{Cookie, Name, Seen};
+use crate::types::{Cookie, Name, NamedInode};
 
 pub(super) struct Walk<'a> {
     tree: &'a FrozenTree,
@@ -16,21 +16,21 @@ pub(super) struct Walk<'a> {
 
 pub(super) enum TreeVisit {
     /// A name. The walk goes into a directory only after [`Walk::enter`].
-    Entry(Names, Seen),
+    Entry(Names, NamedInode),
     /// A directory after all its entries.
-    Left(Names, Seen),
+    Left(Names, NamedInode),
 }
 
 struct OpenDir {
     path: Names,
-    dir: Seen,
-    page: VecDeque<(Name, Seen)>,
+    dir: NamedInode,
+    page: VecDeque<(Name, NamedInode)>,
     /// Where the next page begins, if there is one.
     after: Option<Cookie>,
 }
 
 impl<'a> Walk<'a> {
-    pub(super) const fn new(tree: &'a FrozenTree, path: Names, seen: Seen) -> Self {
+    pub(super) const fn new(tree: &'a FrozenTree, path: Names, seen: NamedInode) -> Self {
         Self { tree, first: Some(TreeVisit::Entry(path, seen)), open: Vec::new() }
     }
 
@@ -40,7 +40,7 @@ impl<'a> Walk<'a> {
     }
 
     #[macros::boxed]
-    pub(super) async fn enter(&mut self, path: Names, dir: Seen) -> Result<(), ClientError> {
+    pub(super) async fn enter(&mut self, path: Names, dir: NamedInode) -> Result<(), ClientError> {
         if let Some((name, entry)) = self.tree.only()
             && path.is_empty()
         {

@@ -28,7 +28,7 @@ const GAP_MAX: u32 = 32 << 10;
 /// The maximum number of simultaneous reads. Most reads are short.
 const READS_IN_FLIGHT: usize = 8;
 /// The longest wait for a data server that composes a block.
-const COMPOSE_MAX: Duration = Duration::from_secs(60);
+const COMPOSE_MAX: Duration = Duration::from_mins(1);
 /// How long a block that may borrow waits for the deletion of the blocks that earlier ones have replaced, and
 /// the pause between its attempts.
 const REPAYMENT_MAX: Duration = Duration::from_secs(5);

@@ -36,7 +36,7 @@ use crate::connection::{Connection, Observer};
 const AVOID: Duration = Duration::from_secs(5);
 /// The maximum duration of a call that transfers a block: enough for 4 MiB at about 10 kbit/s. The caller
 /// gives up much earlier if no bytes move.
-pub(super) const MOVING_MAX: Duration = Duration::from_secs(3600);
+pub(super) const MOVING_MAX: Duration = Duration::from_hours(1);
 /// The longest pause in a transfer that is merely slow. After a longer pause the transfer counts as stopped.
 pub(super) const MOVING_GAP: Duration = Duration::from_millis(500);
 /// How long a server may work on a request that it has received.

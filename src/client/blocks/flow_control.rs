@@ -73,7 +73,7 @@ pub(super) struct Flow {
 #[derive(Default)]
 struct State {
     owed_len: u64,
-    windows: [Window; 2],
+    windows: [UploadWindow; 2],
     /// Chunks that other servers are fetching from this one.
     serving: usize,
     arrived_count: usize,
@@ -85,7 +85,7 @@ struct State {
 }
 
 #[derive(Default)]
-struct Window {
+struct UploadWindow {
     /// Slots beyond [`WINDOW_MIN`], and slots in use.
     grown: usize,
     taken: usize,
@@ -106,7 +106,7 @@ struct WaitingBlocks {
     blocks: BTreeMap<BlockId, Waker>,
 }
 
-impl Window {
+impl UploadWindow {
     fn join(&mut self, lane: Lane, block: BlockId, waker: &Waker) {
         let waiting = self.lanes.entry(lane).or_insert_with(|| WaitingBlocks {
             turn: self.turns.push(lane.user, lane.is_full, SLOT_COST, lane),
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn users_take_turns_and_only_a_block_that_is_not_full_passes_the_older_ones_of_its_user() {
-        let mut window = Window::default();
+        let mut window = UploadWindow::default();
         let block = |index| BlockId { session: SessionId(1), index };
         let crowd = Lane { user: 1, is_full: true };
         (0..8).for_each(|index| window.join(crowd, block(index), Waker::noop()));

@@ -24,7 +24,7 @@ const SERVER_COUNT: usize = 2;
 const PING_COUNT: usize = 5;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a search with a result, and after one without.
-const FOUND_PAUSE: Duration = Duration::from_secs(60);
+const FOUND_PAUSE: Duration = Duration::from_mins(1);
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(2);
 /// How long the first reads wait for the result, and the pause between their looks.
 const PATIENCE: Duration = Duration::from_millis(200);

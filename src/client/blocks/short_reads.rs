@@ -167,6 +167,6 @@ mod tests {
                 runtime::sleep(PERIOD / 50).await;
             }
         });
-        Local::new().unwrap().run(runtime::timeout(Duration::from_secs(60), story)).unwrap();
+        Local::new().unwrap().run(runtime::timeout(Duration::from_mins(1), story)).unwrap();
     }
 }

@@ -16,7 +16,7 @@ use crate::types::{InodeId, Level, UpdateReply};
 use crate::{Client, ClientError};
 
 /// The mounts have this long to give up all that they hold in a sealed tree.
-const RECALL_PATIENCE: Duration = Duration::from_secs(120);
+const RECALL_PATIENCE: Duration = Duration::from_mins(2);
 
 impl Client {
     /// The ends of mirrors that the key may use.

@@ -6,9 +6,9 @@ use crate::coherence::delegations::{Unstored, WriteBackUse};
 use crate::connection::unexpected;
 use crate::net::Capabilities;
 use crate::types::InodeId;
+use crate::wire::delegations::{DelegationReply, DelegationRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
-use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{Client, ClientError, SyncMark};
 
 impl Client {
@@ -39,9 +39,9 @@ impl Client {
         if !self.may_own() || self.core.connection.tokens.maps_users() {
             return Ok(false);
         }
-        let request = MetaRequest::Owner(OwnerRequest::WritesBack);
+        let request = MetaRequest::Delegation(DelegationRequest::WritesBack);
         match self.core.connection.request(&request, self.core.deadline()).await {
-            Ok(MetaReply::Owner(OwnerReply::WritesBack(writes_back))) => Ok(writes_back),
+            Ok(MetaReply::Delegation(DelegationReply::WritesBack(writes_back))) => Ok(writes_back),
             Ok(other) => Err(unexpected(&other)),
             Err(e) if Capabilities::is_lacking(&e) || self.core.connection.is_out_of_bounds(&e) => Ok(false),
             Err(e) => Err(e),

@@ -3,7 +3,7 @@
 use crate::connection::unexpected;
 use crate::types::object_versions::{FindKey, FoundKey};
 use crate::types::space::{ItemId, Removals, SpaceAnswer, SpaceQuery};
-use crate::types::{InodeId, LogIndex, Query, QueryReply, ROOT_INODE, Seen};
+use crate::types::{InodeId, LogIndex, NamedInode, Query, QueryReply, ROOT_INODE};
 use crate::{Client, ClientError};
 
 impl Client {
@@ -11,12 +11,12 @@ impl Client {
     pub(crate) async fn here_by_getattr(
         &self,
         inode: InodeId,
-    ) -> Result<(Vec<Seen>, Option<LogIndex>), ClientError> {
+    ) -> Result<(Vec<NamedInode>, Option<LogIndex>), ClientError> {
         match self.core.query_since(&self.cred, Query::GetAttr { inode }, None, self.core.deadline()).await? {
             // This answer does not say whether the inode has extended attributes, so `bare` is false. When
             // the kernel asks for an extended attribute, the client must then ask the cluster.
             (QueryReply::Found(found), as_of) => {
-                Ok((vec![Seen { attr: found.attr, bare: false, open: false }], as_of))
+                Ok((vec![NamedInode { attr: found.attr, bare: false, open: false }], as_of))
             }
             (other, _) => Err(unexpected(&other)),
         }

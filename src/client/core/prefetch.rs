@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use super::Core;
 use crate::namespace::Touched;
 use crate::net::Feature;
-use crate::prefetch::{INODES_MAX, Miss, PrefetchPage, Prefetcher, Window};
+use crate::prefetch::{INODES_MAX, Miss, PrefetchPage, PrefetchWindow, Prefetcher};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Attr, BlockRef, Cookie, Cred, ExtentSource, FileKind, FsResult, InodeId, Name, OwnerUpdate, Query,
+    Attr, BlockRef, Cookie, Cred, DelegationUpdate, ExtentSource, FileKind, FsResult, InodeId, Name, Query,
     QueryReply, ROOT_INODE, Update,
 };
 
@@ -184,7 +184,7 @@ impl Core {
         })
     }
 
-    fn miss(&self, prefetcher: &Prefetcher, path: Vec<InodeId>) -> Option<Window> {
+    fn miss(&self, prefetcher: &Prefetcher, path: Vec<InodeId>) -> Option<PrefetchWindow> {
         let size = self.placed(*path.first()?)?.0.size;
         let now = runtime::now();
         let mut listed = self.prefetchers.listed.lock();
@@ -198,7 +198,7 @@ impl Core {
     async fn explore(
         &self,
         prefetcher: &Prefetcher,
-        mut window: Window,
+        mut window: PrefetchWindow,
         cost: impl Fn(&Attr, bool) -> Option<u64>,
     ) -> Vec<InodeId> {
         let mut wanted = Vec::new();
@@ -275,7 +275,7 @@ impl Core {
     /// True for a directory that the cluster would not delegate. The attempt would drop its cached names.
     pub(super) fn is_too_large_to_take(&self, dir: InodeId) -> bool {
         !self.delegations.has(dir)
-            && self.placed(dir).is_some_and(|(attr, _)| attr.size > OwnerUpdate::NAMES_MAX)
+            && self.placed(dir).is_some_and(|(attr, _)| attr.size > DelegationUpdate::NAMES_MAX)
     }
 
     /// A guess at the attributes and the directory of an inode.

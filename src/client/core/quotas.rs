@@ -207,7 +207,7 @@ impl Core {
         let reservation = self.reservations.begin(payer, session.id());
         let update = Update::Space(SpaceUpdate::Reserve { number: reservation.number, payer, need });
         let balance = match self.updates.send(session, &Cred::root(), update, self.deadline()).await {
-            Ok(UpdateReply::Lent(amount)) => {
+            Ok(UpdateReply::Reserved(amount)) => {
                 Some(amount.map_or(Balance::Unlimited, |amount| Balance::Reserved(reservation, amount)))
             }
             Ok(other) => return Err(unexpected(&other)),
@@ -234,8 +234,8 @@ impl Core {
                 None => self.updates.send_for_sure(session, cred, update.clone()).await,
             };
             match sent {
-                Ok(UpdateReply::RoomIsLent) if runtime::now() < until => runtime::sleep(PAUSE).await,
-                Ok(UpdateReply::RoomIsLent) => return Err(FsError::Quota.into()),
+                Ok(UpdateReply::RoomIsReserved) if runtime::now() < until => runtime::sleep(PAUSE).await,
+                Ok(UpdateReply::RoomIsReserved) => return Err(FsError::Quota.into()),
                 Err(ClientError::Fs(FsError::NotOwner)) => {
                     return Err(self.explain_refusal(cred, &update).await);
                 }

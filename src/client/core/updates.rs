@@ -9,7 +9,7 @@ use super::quotas::is_loggable;
 use crate::ClientError;
 use crate::blocks::waivers::blocks_in;
 use crate::coherence::delegations::PublishPacking;
-use crate::coherence::delegations::turns::Turn;
+use crate::coherence::delegations::turns::LogTurn;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime::{self, Instant};
@@ -213,7 +213,7 @@ impl Core {
         cred: &Cred,
         update: &Update,
         deadline: Option<Instant>,
-    ) -> Result<Option<Turn<'_>>, ClientError> {
+    ) -> Result<Option<LogTurn<'_>>, ClientError> {
         let first = namespace::needed_by(update).inodes.first().copied();
         match first {
             Some(inode) if is_loggable(update) && self.delegations.has(inode) => {
@@ -303,7 +303,7 @@ impl Core {
 
     /// Waits for the turn to log a publish together with its `len` bytes. `None` if the file must store its
     /// own block.
-    pub(crate) async fn turn_to_pack(&self, cred: &Cred, inode: InodeId, len: usize) -> Option<Turn<'_>> {
+    pub(crate) async fn turn_to_pack(&self, cred: &Cred, inode: InodeId, len: usize) -> Option<LogTurn<'_>> {
         if !self.may_pack(inode, len).await {
             return None;
         }

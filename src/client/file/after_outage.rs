@@ -328,7 +328,7 @@ mod tests {
             let (client, file) = written(&fake).await;
             let early = file.told();
             if has_pages {
-                file.write_pages(client.cred(), 0, "page".into(), Duration::from_secs(60)).await.unwrap();
+                file.write_pages(client.cred(), 0, "page".into(), Duration::from_mins(1)).await.unwrap();
             }
             end_sessions(&fake);
             fake.client().await.write("/f", b"other").await.unwrap();

@@ -18,13 +18,12 @@ use crate::{Client, ClientError, File, OpenOptions};
 /// Keeps an inode alive, even after its last name is removed. Used for an open directory or an `O_PATH`
 /// handle.
 #[derive(Debug)]
-#[doc(alias("InodeHandle", "O_PATH"))]
-pub struct Held {
+pub struct InodeHandle {
     attr: Attr,
     _handle: Handle,
 }
 
-impl Held {
+impl InodeHandle {
     /// The inode that is held.
     #[must_use]
     pub const fn inode(&self) -> InodeId {
@@ -94,10 +93,10 @@ impl Client {
     /// [`ClientError::Fs`]: EACCES; ESTALE when the inode is gone, or when it is an orphan and the handle may
     /// have come too late to keep it alive.
     #[macros::boxed]
-    pub async fn hold(&self, inode: InodeId, access: Access) -> Result<Held, ClientError> {
+    pub async fn hold(&self, inode: InodeId, access: Access) -> Result<InodeHandle, ClientError> {
         let query = if access.0 == 0 { Query::GetAttr { inode } } else { Query::Access { inode, access } };
         let (handle, attr) = self.hold_and(inode, query).await?;
-        Ok(Held { attr, _handle: handle })
+        Ok(InodeHandle { attr, _handle: handle })
     }
 
     /// Opens a regular file by inode, if the access that `options` need is permitted. Sends an update only if

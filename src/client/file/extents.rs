@@ -517,8 +517,7 @@ pub struct Replica {
 
 /// Where the bytes of a range are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(alias = "ExtentLocation")]
-pub enum Place {
+pub enum ExtentLocation {
     /// Nowhere: a hole, which reads as zeros and takes no space.
     Hole,
     /// Reserved space that was never written; reads as zeros.
@@ -544,7 +543,7 @@ pub struct Located {
     /// The length of the range in bytes.
     pub len: u64,
     /// Where the bytes of the range are.
-    pub place: Place,
+    pub place: ExtentLocation,
 }
 
 impl Client {
@@ -569,11 +568,15 @@ impl Client {
             }
             for extent in &page.extents {
                 if extent.offset > at {
-                    located.push(Located { offset: at, len: extent.offset - at, place: Place::Hole });
+                    located.push(Located {
+                        offset: at,
+                        len: extent.offset - at,
+                        place: ExtentLocation::Hole,
+                    });
                 }
                 let place = match &extent.source {
-                    ExtentSource::Zero => Place::Zero,
-                    ExtentSource::Inline(_) => Place::Inline,
+                    ExtentSource::Zero => ExtentLocation::Zero,
+                    ExtentSource::Inline(_) => ExtentLocation::Inline,
                     ExtentSource::Block { block, block_offset } => {
                         let replica = |n: &crate::types::DataNode| Replica {
                             node: n.node,
@@ -582,7 +585,7 @@ impl Client {
                             state: n.state,
                         };
                         let replicas = map.members(block.group).map(replica).collect();
-                        Place::Block { block: *block, block_offset: *block_offset, replicas }
+                        ExtentLocation::Block { block: *block, block_offset: *block_offset, replicas }
                     }
                 };
                 located.push(Located { offset: extent.offset, len: extent.len, place });
@@ -590,7 +593,11 @@ impl Client {
             }
             if page.end || page.extents.is_empty() {
                 if at < page.attr.size {
-                    located.push(Located { offset: at, len: page.attr.size - at, place: Place::Hole });
+                    located.push(Located {
+                        offset: at,
+                        len: page.attr.size - at,
+                        place: ExtentLocation::Hole,
+                    });
                 }
                 return Ok((page.attr, located));
             }

@@ -11,7 +11,7 @@ use super::File;
 use super::own_changes::OwnChanges;
 use super::unpublished::FileState;
 use crate::coherence::delegations::PublishPacking;
-use crate::coherence::delegations::turns::Turn;
+use crate::coherence::delegations::turns::LogTurn;
 use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Update, UpdateReply, UpdateResult};
 
 impl File {
@@ -62,7 +62,7 @@ impl File {
         self.pack(state, vec![(0, Bytes::copy_from_slice(data))], true)
     }
 
-    async fn turn_to_pack(&self, state: &FileState, len: usize) -> Option<Turn<'_>> {
+    async fn turn_to_pack(&self, state: &FileState, len: usize) -> Option<LogTurn<'_>> {
         if len <= INLINE_LEN_MAX {
             return None;
         }

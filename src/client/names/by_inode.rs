@@ -12,8 +12,8 @@ use bytes::Bytes;
 use crate::net::{Capabilities, Feature};
 use crate::types::{
     Access, Attr, Cookie, DirEntry, Extent, FileKind, Found, FsTotals, InodeId, Link, Listed, LogIndex,
-    MakeNode, Name, Query, QueryReply, RangeChange, RemoveXattr, Rename, Seen, SetAttr, SetAttrs, SetLabel,
-    SetXattr, Unlink, Update, UpdateReply, XattrMode,
+    MakeNode, Name, NamedInode, Query, QueryReply, RangeChange, RemoveXattr, Rename, SetAttr, SetAttrs,
+    SetLabel, SetXattr, Unlink, Update, UpdateReply, XattrMode,
 };
 
 use crate::connection::unexpected;
@@ -485,7 +485,7 @@ impl Client {
         start: InodeId,
         names: Vec<Name>,
         since: Option<LogIndex>,
-    ) -> Result<(Vec<Seen>, Option<LogIndex>), ClientError> {
+    ) -> Result<(Vec<NamedInode>, Option<LogIndex>), ClientError> {
         let query = Query::Steps { start, names };
         match self.core.query_since(&self.cred, query, since, self.core.deadline()).await? {
             (QueryReply::Steps(steps), as_of) => Ok((steps, as_of)),
@@ -504,7 +504,7 @@ impl Client {
         &self,
         start: InodeId,
         names: Vec<Name>,
-    ) -> Result<(Vec<Seen>, Option<LogIndex>), ClientError> {
+    ) -> Result<(Vec<NamedInode>, Option<LogIndex>), ClientError> {
         if self.capabilities().offers(Feature::Here) {
             let query = Query::Here { start, names };
             match self.core.query_since(&self.cred, query, None, self.core.deadline()).await {

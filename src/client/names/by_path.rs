@@ -37,8 +37,7 @@ pub struct Resolved {
 
 /// The directory that holds (or will hold) the last name of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(alias = "ParentAndName")]
-pub struct Spot {
+pub struct ParentAndName {
     /// The directory that holds `name`, or will hold it.
     pub parent: InodeId,
     /// The last name of the path.
@@ -167,12 +166,12 @@ impl Client {
     /// [`ClientError::Fs`] if the path before the last name cannot be resolved. EINVAL if the path does not
     /// end in a name, such as `/` or `a/..`.
     #[macros::boxed]
-    pub async fn spot(&self, path: impl AsRef<Path>) -> Result<Spot, ClientError> {
+    pub async fn spot(&self, path: impl AsRef<Path>) -> Result<ParentAndName, ClientError> {
         let path = path.as_ref();
         self.spot_of(path.as_os_str().as_bytes()).await.at(path)
     }
 
-    async fn spot_of(&self, path: &[u8]) -> Result<Spot, ClientError> {
+    async fn spot_of(&self, path: &[u8]) -> Result<ParentAndName, ClientError> {
         let (start, path) = self.start_of(path)?;
         let end = path.iter().rposition(|&b| b != b'/').map_or(0, |i| i + 1);
         let trimmed = &path[..end];
@@ -188,7 +187,7 @@ impl Client {
         } else {
             self.resolve_from(start, &trimmed[..cut], true).await?.found.attr.inode
         };
-        Ok(Spot { parent, name, must_be_dir })
+        Ok(ParentAndName { parent, name, must_be_dir })
     }
 
     /// The attributes of `path`, following symlinks.

@@ -174,7 +174,7 @@ impl Client {
     /// Like [`Client::remove_tree_with`], by directory and name. Errors show `path`.
     pub(crate) async fn remove_tree_at(
         &self,
-        spot: crate::Spot,
+        spot: crate::ParentAndName,
         path: &Path,
         on_removed: impl Fn(),
     ) -> Result<RemovedTree, ClientError> {

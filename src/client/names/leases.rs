@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::runtime::Instant;
-use crate::types::{Cookie, InodeId, Listed, Name, Query, QueryReply, Seen};
+use crate::types::{Cookie, InodeId, Listed, Name, NamedInode, Query, QueryReply};
 
 use crate::connection::unexpected;
 use crate::{Client, ClientError};
@@ -42,7 +42,7 @@ impl Client {
             && inode.is_none_or(|inode| records.read_unleased(|part| part.placed(None, inode).is_some()))
     }
 
-    /// A page of a directory, like [`Client::readdir_page`], with a [`Seen`] for each entry, and a flag that
+    /// A page of a directory, like [`Client::readdir_page`], with a [`NamedInode`] for each entry, and a flag that
     /// is true for the last page. The lease is always `None`.
     ///
     /// # Errors
@@ -71,7 +71,7 @@ impl Client {
         start: InodeId,
         names: Vec<Name>,
         _span: Duration,
-    ) -> Result<Leased<Vec<Seen>>, ClientError> {
+    ) -> Result<Leased<Vec<NamedInode>>, ClientError> {
         match self.core.query(&self.cred, Query::Steps { start, names }).await? {
             QueryReply::Steps(steps) => Ok((steps, None)),
             other => Err(unexpected(&other)),
@@ -83,7 +83,11 @@ impl Client {
     /// # Errors
     /// Those of [`Client::getattr`].
     #[macros::boxed]
-    pub async fn leased_here_at(&self, start: InodeId, _span: Duration) -> Result<Leased<Seen>, ClientError> {
+    pub async fn leased_here_at(
+        &self,
+        start: InodeId,
+        _span: Duration,
+    ) -> Result<Leased<NamedInode>, ClientError> {
         let (steps, _) = self.here_at(start, Vec::new()).await?;
         Ok((steps[0].clone(), None))
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{name, pattern};
 use crate::testing::Fake;
-use crate::types::{FsError, ROOT_INODE, Seen};
+use crate::types::{FsError, NamedInode, ROOT_INODE};
 use crate::{ClientError, OpenOptions, SeekFor};
 
 /// A seek finds the edges of the flushed data, and fails at the end of the file.
@@ -39,7 +39,7 @@ async fn steps_end_before_the_first_missing_name() {
         client.mkdir(path, 0o755).await.unwrap();
         made.push(client.stat(path).await.unwrap().inode);
     }
-    let inodes = |steps: &[Seen]| steps.iter().map(|seen| seen.attr.inode).collect::<Vec<_>>();
+    let inodes = |steps: &[NamedInode]| steps.iter().map(|seen| seen.attr.inode).collect::<Vec<_>>();
     let path = ["a", "b", "missing", "c"].map(name).to_vec();
 
     let (steps, as_of) = client.steps_at(ROOT_INODE, path.clone(), None).await.unwrap();

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use tokio::io::AsyncReadExt;
 
 use crate::testing::Fake;
-use crate::{Client, ClientOptions, OpenOptions, Place};
+use crate::{Client, ClientOptions, ExtentLocation, OpenOptions};
 
 pub(crate) async fn start() -> (Fake, Client) {
     let fake = Fake::start(1, 1).await;
@@ -66,7 +66,7 @@ async fn a_get_takes_no_newer_bytes_for_a_block_that_is_gone() {
     let last = 2 * u64::from(client.map().layout.block_len);
     client.write("/f", vec![b'a'; usize::try_from(last).unwrap() + 1]).await.unwrap();
     let (_, located) = client.locate(client.stat("/f").await.unwrap().inode).await.unwrap();
-    let Place::Block { block, .. } = located[2].place else { panic!("{located:?}") };
+    let ExtentLocation::Block { block, .. } = located[2].place else { panic!("{located:?}") };
     let change = Box::pin(async {
         replace_by_clone(&client, [last - 1, last]).await;
         fake.data.values().for_each(|server| drop(server.blocks.lock().remove(&block.id)));

@@ -304,7 +304,7 @@ async fn idle_clients_are_not_asked_about_each_removed_file() {
 async fn a_barred_client_is_told_so_and_does_not_wait_for_its_deadline() {
     assert!(ClientOptions::default().label.contains(&format!(" {} on ", std::process::id())));
     let fake = Fake::start(1, 0).await;
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let options = ClientOptions { label: "hog".into(), call_timeout: hour, ..ClientOptions::default() };
     let hog = fake.connect(options).await;
     let admin = fake.client().await;

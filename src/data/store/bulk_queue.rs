@@ -43,7 +43,7 @@ pub(super) struct BulkQueue<Item> {
     order: FairQueue<bool, Stream, u64>,
     waiting: BTreeMap<u64, Waiting<Item>>,
     /// The oldest first.
-    running: Vec<Turn>,
+    running: Vec<DiskTurn>,
     running_max: usize,
     windows: [DiskWindow; DiskAccess::COUNT],
     /// When the disk last ended a piece or a call.
@@ -60,7 +60,7 @@ struct Waiting<Item> {
 
 /// A call that has begun.
 #[derive(Debug)]
-struct Turn {
+struct DiskTurn {
     number: u64,
     demand: DiskDemand,
     /// The bytes that it has yet to move, with those of its piece.
@@ -91,7 +91,7 @@ pub(super) enum NextPiece {
     Stop,
 }
 
-impl Turn {
+impl DiskTurn {
     fn is_stalled(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.asked_at) >= STALL
     }
@@ -132,7 +132,7 @@ impl<Item> BulkQueue<Item> {
         }
         let number = self.order.pop()?;
         let left = if demand.is_short() { 0 } else { demand.len };
-        self.running.push(Turn { number, demand, left, piece: None, asked_at: now, is_cancelled: false });
+        self.running.push(DiskTurn { number, demand, left, piece: None, asked_at: now, is_cancelled: false });
         self.waiting.remove(&number).map(|waiting| waiting.item)
     }
 
@@ -146,18 +146,18 @@ impl<Item> BulkQueue<Item> {
         })
     }
 
-    const fn window_of(&self, turn: &Turn) -> &DiskWindow {
+    const fn window_of(&self, turn: &DiskTurn) -> &DiskWindow {
         &self.windows[turn.demand.access as usize]
     }
 
-    fn piece_len_of(&self, turn: &Turn, now: Instant) -> usize {
+    fn piece_len_of(&self, turn: &DiskTurn, now: Instant) -> usize {
         let most = if turn.demand.access == DiskAccess::DirectRead { DIRECT_READ_LEN } else { usize::MAX };
         self.window_of(turn).piece_len(now).min(most)
     }
 
     /// The part of the disk that `turns` take.
-    fn load_of(&self, turns: &[Turn], now: Instant) -> u64 {
-        let part = |turn: &Turn| {
+    fn load_of(&self, turns: &[DiskTurn], now: Instant) -> u64 {
+        let part = |turn: &DiskTurn| {
             let len = turn.left.min(self.piece_len_of(turn, now));
             (len as u64 * WHOLE).div_ceil(self.window_of(turn).allowed_len(now) as u64)
         };
@@ -184,7 +184,7 @@ impl<Item> BulkQueue<Item> {
             return NextPiece::Move(0);
         }
         let is_probe = self.window_of(turn).is_probing();
-        let is_in_flight = |other: &Turn| other.piece.is_some() && !other.is_stalled(now);
+        let is_in_flight = |other: &DiskTurn| other.piece.is_some() && !other.is_stalled(now);
         if self.load_of(&self.running[..index], now) >= WHOLE
             || (is_probe && self.running.iter().any(is_in_flight))
         {

@@ -81,7 +81,7 @@ pub(super) struct DiskDemand {
 
 impl DiskDemand {
     /// A call that opens, checks or tends a directory.
-    pub(super) const UPKEEP: Self = Self { user: DiskUser::Servers, access: DiskAccess::Other, len: 0 };
+    pub(super) const RECOVERY: Self = Self { user: DiskUser::Servers, access: DiskAccess::Other, len: 0 };
 
     /// A call of the current user.
     pub(super) fn new(access: DiskAccess, len: u32) -> Self {

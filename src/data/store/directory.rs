@@ -39,12 +39,12 @@ const SPACE_PATIENCE: Duration = Duration::from_secs(3);
 pub(super) const BLOCK_PATIENCE: Duration = Duration::from_secs(10);
 /// The timeout for one step of opening a directory. A step may read tens of thousands of names that are not
 /// cached, or create 256 folders.
-pub(super) const OPEN_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const OPEN_PATIENCE: Duration = Duration::from_mins(1);
 /// Once a directory has been silent for this long, its blocks get new copies elsewhere. The time is long
 /// enough for a restart of the machine or program that serves the directory's mount.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
+const GIVEN_UP_AFTER: Duration = Duration::from_mins(1);
 /// Time until a directory that is out of use is tried again. It grows if the directory soon fails again.
-const AGAIN: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(3600));
+const AGAIN: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_hours(1));
 
 /// One configured directory.
 #[derive(Debug)]

@@ -24,7 +24,6 @@ pub fn directory_owner(path: &Path) -> Option<NodeId> {
 }
 
 /// True if `path` is a data directory whose last name is the one with which it joined its server.
-#[doc(hidden)]
 #[must_use]
 pub fn has_first_name(path: &Path) -> bool {
     let Ok(Some(record)) = identity::read(&RealDisk, path) else { return false };

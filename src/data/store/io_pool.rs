@@ -297,7 +297,7 @@ impl IoPool {
         patience: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> IoTicket<T> {
-        self.begin_for(DiskDemand::UPKEEP, patience, move |_| work())
+        self.begin_for(DiskDemand::RECOVERY, patience, move |_| work())
     }
 
     /// As [`IoPool::begin`], but the call waits for its turn as its `demand` says. A long call gets a gate,

@@ -31,7 +31,7 @@ const UNWRITTEN_MAX: usize = 16 << 20;
 /// The history in a file may take this many bytes, and a quarter of what its names take.
 const HISTORY_LEN: u64 = 256 << 10;
 /// The pause after a failed compaction, which has read the whole file.
-const COMPACTION_PAUSE: Duration = Duration::from_secs(600);
+const COMPACTION_PAUSE: Duration = Duration::from_mins(10);
 /// The pause after the listing of a folder in doubt. On a full spinning disk, a listing takes 3 s.
 const DOUBT_PAUSE: Duration = Duration::from_secs(10);
 /// The pause between the listings of the other folders: all have had their turn after a day.

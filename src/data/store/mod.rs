@@ -87,17 +87,14 @@ pub(crate) use demand::{DiskAccess, DiskUser, SHORT_LEN};
 pub(crate) use directory::Outcomes;
 pub use disk_balancer::DiskMove;
 pub(crate) use disk_parts::metered;
-#[doc(hidden)]
 pub use disk_times::{DiskTimes, RecentTime};
 pub use error::{CopyFault, StoreError};
 pub(crate) use high_water_mark::HighWaterMark;
-#[doc(hidden)]
 pub use hot_swap::{directory_owner, has_first_name, is_drained_directory};
 pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub(crate) use open::CheckedDirectories;
 pub use read::Verified;
-#[doc(hidden)]
 pub use space::size_on;
 pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
 
@@ -490,7 +487,6 @@ impl BlockStore {
     }
 
     /// The recent times of each directory, with its path. Makes no call to a disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn disk_times(&self) -> Vec<(PathBuf, DiskTimes)> {
         let times =

@@ -14,7 +14,7 @@ use crate::types::{BLOCK_LEN_MAX, PAGE_LEN};
 use crate::wire::probe::Probed;
 
 /// The time between two probes of a directory in which no write fails.
-const PERIOD: Duration = Duration::from_secs(300);
+const PERIOD: Duration = Duration::from_mins(5);
 
 impl BlockStore {
     /// Probes a working directory in which new blocks may take `room` bytes, if that is due.

@@ -14,7 +14,7 @@ use crate::runtime::Instant;
 
 /// The timeout of a listing or a compaction, whose hundreds of reads queue behind those of clients. Other
 /// calls notice a disk that hangs.
-const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE: Duration = Duration::from_mins(10);
 
 impl BlockStore {
     /// Takes the next steps with the index file of a directory. True if blocks have appeared or vanished.

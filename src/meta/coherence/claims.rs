@@ -413,12 +413,12 @@ impl Claims {
             let mut living = Vec::new();
             let mut abandoned = Vec::new();
             for claim in claims {
-                let behind = if claim.is_grant() && claim.inode == Claim::ALL_INODES {
+                let behind = if claim.is_delegation() && claim.inode == Claim::ALL_INODES {
                     Vec::from_iter(
                         namespace::delegation_of(view, claim.session)?
                             .filter(|delegation| *delegation == claim),
                     )
-                } else if claim.is_grant() {
+                } else if claim.is_delegation() {
                     Vec::from_iter(
                         namespace::delegation_on(view, claim.inode)?
                             .filter(|delegation| *delegation == claim),

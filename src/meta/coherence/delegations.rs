@@ -13,18 +13,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::claims::Claims;
-use super::leases::Turn;
+use super::leases::UpdateTurn;
 use crate::namespace;
 use crate::peer_health::PeerHealth;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::machines::Setting;
-use crate::types::{Claim, NodeAddress, OwnerUpdate, Update};
+use crate::types::{Claim, DelegationUpdate, NodeAddress, Update};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
+use crate::wire::delegations::{DelegationReply, DelegationRequest};
 use crate::wire::message::UpdateRequest;
-use crate::wire::owners::{OwnerReply, OwnerRequest};
 
 /// The configuration that [`Delegations`] needs.
 pub(crate) struct DelegationSettings {
@@ -64,20 +64,22 @@ impl Delegations {
         self.has_holders.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) async fn answer(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
+    pub(crate) async fn answer(&self, request: DelegationRequest) -> Result<DelegationReply, RpcError> {
         match request {
-            OwnerRequest::WritesBack => {
+            DelegationRequest::WritesBack => {
                 let shared = self.reader.read(|view, _| namespace::machines::settings(view))?;
-                Ok(OwnerReply::WritesBack(
+                Ok(DelegationReply::WritesBack(
                     shared.map_or(self.settings.write_back, |s| s[Setting::WriteBack] != 0),
                 ))
             }
-            OwnerRequest::Records { inodes, .. } if inodes.len() > OwnerUpdate::TAKE_MAX => Err(too_much()),
-            OwnerRequest::Records { session, inodes, with_cluster } => {
+            DelegationRequest::Records { inodes, .. } if inodes.len() > DelegationUpdate::TAKE_MAX => {
+                Err(too_much())
+            }
+            DelegationRequest::Records { session, inodes, with_cluster } => {
                 // Catch up first: a deposed leader may lack the newest batches.
                 self.linearizer.linearize(runtime::now() + self.settings.wait_max).await?;
                 self.reader.read(|view, epoch| {
-                    Ok(OwnerReply::Records(
+                    Ok(DelegationReply::Records(
                         namespace::delegated_records(view, session, &inodes, with_cluster)?,
                         epoch,
                     ))
@@ -90,21 +92,21 @@ impl Delegations {
     pub(super) fn admit(&self, request: &mut UpdateRequest) {
         // A batch must pass even if its rider must not. The client then sends the rider by itself.
         let has_content =
-            matches!(&request.update, Update::MakeOwned { make, .. } if !make.content.is_empty());
-        if let Update::MakeOwned { batch, .. } | Update::CloneOwned { batch, .. } = &request.update
+            matches!(&request.update, Update::MakeDelegated { make, .. } if !make.content.is_empty());
+        if let Update::MakeDelegated { batch, .. } | Update::CloneDelegated { batch, .. } = &request.update
             && (self.peer_health.is_full() || has_content)
         {
-            request.update = Update::Owner((**batch).clone());
+            request.update = Update::Delegation((**batch).clone());
         }
         let Some(update) = request.update.of_holder() else { return };
         self.expect_delegations();
         // If the disks are full, do not refuse the batch: the holder has already told programs that these
         // changes are done. Accept the batch, and recall the whole delegation so that the holder stops making
         // changes by itself.
-        if let OwnerUpdate::Batch { grant: delegation, .. } = update
+        if let DelegationUpdate::Batch { grant: delegation, .. } = update
             && self.peer_health.is_full()
         {
-            self.claims.tell(Claim::of_grant(request.session, *delegation, Claim::ALL_INODES));
+            self.claims.tell(Claim::of_delegation(request.session, *delegation, Claim::ALL_INODES));
         }
     }
 
@@ -115,7 +117,7 @@ impl Delegations {
     pub(super) fn delegations_in_the_way(
         &self,
         update: &Update,
-        turn: Option<&Turn>,
+        turn: Option<&UpdateTurn>,
     ) -> Result<Option<Vec<Claim>>, RpcError> {
         if !self.has_holders.load(Ordering::SeqCst) {
             return Ok(None);

@@ -31,7 +31,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use self::claims::Claims;
 use self::delegations::{DelegationSettings, Delegations};
-use self::leases::{LeaseManager, Own, Turn};
+use self::leases::{LeaseManager, Own, UpdateTurn};
 use self::tenants::{Bound, Tenants};
 use crate::namespace::Touched;
 use crate::peer_health::PeerHealth;
@@ -60,7 +60,7 @@ pub(crate) struct Coherence {
 pub(crate) struct Clearance {
     /// Keeps other clients from new leases. The proposer takes it, because the caller may stop waiting before
     /// the update is applied.
-    pub(crate) turn: Option<Turn>,
+    pub(crate) turn: Option<UpdateTurn>,
     /// The tenants that lose a directory if the update succeeds.
     losers: Vec<Bound>,
     /// True if the update may release delegated inodes or claims, for which other requests wait.
@@ -169,8 +169,8 @@ impl Coherence {
     }
 
     /// Recalls the leases on what a command of a background job touches (step 2 alone).
-    pub(crate) async fn recall_for_job(&self, touched: Touched) -> Result<Option<Turn>, RpcError> {
-        Ok(self.leases.recall_touched(touched, None).await?.inspect(Turn::skip_cooling))
+    pub(crate) async fn recall_for_job(&self, touched: Touched) -> Result<Option<UpdateTurn>, RpcError> {
+        Ok(self.leases.recall_touched(touched, None).await?.inspect(UpdateTurn::skip_cooling))
     }
 
     /// Asks holders to release delegations, and does not wait. The job that needs them looks again later.

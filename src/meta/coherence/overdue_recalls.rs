@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::runtime::Instant;
-use crate::types::{Claim, ClaimKind, InodeId, OwnerUpdate, SessionId};
+use crate::types::{Claim, ClaimKind, DelegationUpdate, InodeId, SessionId};
 
 /// A holder has this long for a recall: several times what its log takes, also on a slow link.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// A wait that pauses for this long begins anew: the holder may have released the inode, and taken it again.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// An overdue delegation is remembered for this long, which no session survives without a keep-alive.
-const KEPT_FOR: Duration = Duration::from_secs(660);
+const KEPT_FOR: Duration = Duration::from_mins(11);
 
 /// When each wait began, and when it was last seen.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl OverdueRecalls {
         });
         let earlier = BTreeMap::from_iter(wanted.iter().filter_map(|claim| self.0.remove_entry(claim)));
         let is_checked = |kind| match kind {
-            ClaimKind::Delegation { number } => OwnerUpdate::is_checked(number),
+            ClaimKind::Delegation { number } => DelegationUpdate::is_checked(number),
             other => other == ClaimKind::Locks,
         };
         for delegation in standing.iter().filter(|claim| is_checked(claim.kind())) {

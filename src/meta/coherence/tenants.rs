@@ -18,14 +18,14 @@ use parking_lot::Mutex;
 use crate::namespace::{self, Departures};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, InodeId, KeyUsers, OwnerUpdate, SessionId, Update};
+use crate::types::{Claim, DelegationUpdate, InodeId, KeyUsers, SessionId, Update};
 use crate::wire::RpcError;
+use crate::wire::delegations::DelegationRequest;
 use crate::wire::message::{ChangeRequest, MetaRequest};
 use crate::wire::needs::sessions_of;
-use crate::wire::owners::OwnerRequest;
 
 /// A client that was silent for this long is forgotten. The table of leases has forgotten it before.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const SILENCE_MAX: Duration = Duration::from_mins(2);
 /// Maximum number of holders for one bound: clients choose these ids themselves.
 const HOLDERS_MAX: usize = 16_384;
 /// For this long after the check of a move, holders take nothing. Nor do they get records: their take may
@@ -155,12 +155,12 @@ impl Tenants {
     /// Leaves the inodes of starved updates out of a tenant's take.
     pub(super) fn spare_starved(&self, update: &mut Update) {
         let of_holder = match update {
-            Update::Owner(update) => update,
-            Update::MakeOwned { batch, .. } | Update::CloneOwned { batch, .. } => &mut **batch,
+            Update::Delegation(update) => update,
+            Update::MakeDelegated { batch, .. } | Update::CloneDelegated { batch, .. } => &mut **batch,
             _ => return,
         };
-        if let OwnerUpdate::Take { grant, inodes, .. } = of_holder
-            && OwnerUpdate::is_checked(*grant)
+        if let DelegationUpdate::Take { grant, inodes, .. } = of_holder
+            && DelegationUpdate::is_checked(*grant)
         {
             let table = self.table.lock();
             let now = runtime::now();
@@ -198,8 +198,8 @@ impl Tenants {
 const fn takes(request: &MetaRequest) -> bool {
     match request {
         MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
-            matches!(request.update.of_holder(), Some(OwnerUpdate::Take { .. }))
+            matches!(request.update.of_holder(), Some(DelegationUpdate::Take { .. }))
         }
-        other => matches!(other, MetaRequest::Owner(OwnerRequest::Records { .. })),
+        other => matches!(other, MetaRequest::Delegation(DelegationRequest::Records { .. })),
     }
 }

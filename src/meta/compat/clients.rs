@@ -43,11 +43,11 @@ pub(crate) fn as_known_to(caller: &PeerInfo, mut reply: MetaReply) -> MetaReply 
     match &mut reply {
         // The client cannot wait for reserved room, so for that client the quota is full.
         MetaReply::Updated { result, .. } | MetaReply::Changed { result, .. }
-            if matches!(result, Ok(UpdateReply::RoomIsLent)) && !knows(Level::SAFEGUARDS) =>
+            if matches!(result, Ok(UpdateReply::RoomIsReserved)) && !knows(Level::SAFEGUARDS) =>
         {
             *result = Err(FsError::Quota);
         }
-        MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } if !knows(Level::UPKEEP) => {
+        MetaReply::Answered { result: Ok(QueryReply::Map(Some(map))), .. } if !knows(Level::RECOVERY) => {
             placement::hide_classes(map);
         }
         _ => {}
@@ -60,7 +60,7 @@ pub(crate) fn as_known_to(caller: &PeerInfo, mut reply: MetaReply) -> MetaReply 
 pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
     match &caller.proof {
         Proof::Key(key) if key.is_confined() => caller.program.levels.has(key.tenant_level()),
-        _ => caller.program.levels.has(Level::OWNERS),
+        _ => caller.program.levels.has(Level::DELEGATIONS),
     }
 }
 

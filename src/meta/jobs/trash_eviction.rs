@@ -17,7 +17,7 @@ const SHORT_PARTS: u64 = 20;
 /// The threshold while a data server is away. Its room may come back, and freed items would not.
 const SHORT_PARTS_IN_OUTAGE: u64 = 100;
 /// A shortage that the restart of a server may explain must last this long before the trash gives way.
-const PATIENCE: Duration = Duration::from_secs(300);
+const PATIENCE: Duration = Duration::from_mins(5);
 /// Space will soon be short if the writes of this time would make it so. Freeing takes a part of it.
 const FORESIGHT: Duration = Duration::from_secs(15);
 /// Most shared blocks that a census tells apart. Further ones count as kept by a clone.

@@ -42,7 +42,7 @@ impl MapTable {
         }
         // Reuse needs the sizes of the groups, so it is left to `jobs/recovery`.
         if !placement::forms_at_once(&map, sites.as_ref(), &lacking)
-            && namespace::level(view)?.0 >= Level::UPKEEP
+            && namespace::level(view)?.0 >= Level::RECOVERY
         {
             lacking.clear();
         }

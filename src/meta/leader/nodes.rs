@@ -153,7 +153,7 @@ mod tests {
     fn a_server_that_registers_during_a_tick_stays_up() {
         let start = crate::runtime::now();
         let mut table = NodeTable::begin(start);
-        let now = start + Duration::from_secs(60);
+        let now = start + Duration::from_mins(1);
         table.seen(report(500), now);
         for map in [ClusterMap::default(), map()] {
             assert!(states(&table.decide(&map, NodeTimes::default(), now)).is_empty());

@@ -45,7 +45,7 @@ impl Default for Timers {
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(400),
             append: Duration::from_secs(10),
-            snapshot: Duration::from_secs(600),
+            snapshot: Duration::from_mins(10),
         }
     }
 }

@@ -31,7 +31,7 @@ const LOOK: Duration = Duration::from_secs(1);
 const LOOK_LOW: Duration = Duration::from_millis(100);
 /// Longest pause between snapshots on a nearly full disk, provided that entries were applied since the last
 /// snapshot. The pause is short because removed records take room until the next snapshot.
-const SNAPSHOT_LOW: Duration = Duration::from_secs(60);
+const SNAPSHOT_LOW: Duration = Duration::from_mins(1);
 /// Sets the pause between snapshots on a nearly full disk: one second for each `SNAPSHOT_PACE` bytes that a
 /// snapshot needs. So a smaller snapshot is built sooner.
 const SNAPSHOT_PACE: u64 = 1 << 20;

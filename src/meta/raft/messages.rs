@@ -47,13 +47,10 @@ pub mod kind {
     /// Asks whether the receiver has the same history as the sender.
     pub const COMPARE: u16 = RAFT_FIRST + 10;
     /// Compares or brings ranges of a checkpoint, in place of `SNAPSHOT_BEGIN` and `SNAPSHOT_PART`.
-    #[doc(hidden)]
     pub const SNAPSHOT_STEP: u16 = RAFT_FIRST + 11;
     /// Asks for the next step of a checkpoint, for a server that has lost its state but not its log.
-    #[doc(hidden)]
     pub const FETCH: u16 = RAFT_FIRST + 12;
     /// Asks whether the receiver has a majority with those of the named voters that answer it.
-    #[doc(hidden)]
     pub const REACH: u16 = RAFT_FIRST + 13;
 
     const _: () = assert!(REACH <= RAFT_LAST);

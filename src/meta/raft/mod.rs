@@ -18,7 +18,6 @@ mod former_voters;
 pub mod fuzz;
 mod join;
 mod links;
-#[doc(hidden)]
 pub mod log;
 mod log_compaction;
 mod machine;
@@ -480,7 +479,6 @@ impl Consensus {
     }
 
     /// The problems of consensus on this node that need an operator.
-    #[doc(hidden)]
     #[must_use]
     pub fn troubles(&self) -> Vec<Finding> {
         let shared = &self.shared;

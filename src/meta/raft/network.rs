@@ -55,7 +55,7 @@ pub(super) const RECONNECT_MAX: Duration = Duration::from_millis(50);
 /// it.
 const BEAT_MAX: Duration = Duration::from_secs(2);
 /// Time between two looks whether a snapshot moves.
-const TRANSFER_LOOK: Duration = Duration::from_secs(60);
+const TRANSFER_LOOK: Duration = Duration::from_mins(1);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;

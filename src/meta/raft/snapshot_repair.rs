@@ -17,7 +17,7 @@ use crate::{Machine, SnapshotFile, StoreError};
 /// Time between two looks at the names of the snapshots.
 const LOOK: Duration = Duration::from_secs(2);
 /// Time between two readings of the whole snapshot. A quiet cluster keeps the same one for weeks.
-const READ_AGAIN: Duration = Duration::from_secs(3600);
+const READ_AGAIN: Duration = Duration::from_hours(1);
 
 /// A server that has lost its log does not vote. Unless the others are a majority without it, no leader
 /// could replace a damaged file, so the server must keep a second copy.

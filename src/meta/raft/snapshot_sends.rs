@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::runtime::{self, Instant};
 
 /// Longest time that this node delays a new snapshot for older ones that do not move towards other servers.
-const HELD_MAX: Duration = Duration::from_secs(30 * 60);
+const HELD_MAX: Duration = Duration::from_mins(30);
 
 /// The snapshots on their way. Clones share them.
 #[derive(Clone, Debug, Default)]

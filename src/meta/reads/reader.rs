@@ -16,8 +16,8 @@ use crate::types::sites::Sites;
 use crate::types::summary::IdRange;
 use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query, QueryReply};
 use crate::wire::RpcError;
+use crate::wire::delegations::DelegationReply;
 use crate::wire::message::{MetaReply, UpdateRequest};
-use crate::wire::owners::OwnerReply;
 
 /// The reason that a server gives when it refuses a request during a restore.
 /// The words before the colon are part of the protocol (`wire/compat`).
@@ -214,7 +214,7 @@ impl StateReader {
             if let (true, Ok(reply)) = (with_claims, &result) {
                 claims.extend(namespace::claims_in(view, reply)?);
             }
-            return Ok(MetaReply::Owner(OwnerReply::Met { result, claims, epoch: now, as_of }));
+            return Ok(MetaReply::Delegation(DelegationReply::Met { result, claims, epoch: now, as_of }));
         }
         if let (true, Ok(reply)) = (with_claims, &result) {
             let claims = namespace::claims_in(view, reply)?;

@@ -21,15 +21,16 @@ use crate::types::limits::LimitedKey;
 use crate::types::past::PastAnswer;
 use crate::types::space::SpaceQuery;
 use crate::types::{
-    Cred, ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Logged, OwnerOutcome,
-    OwnerUpdate, Query, QueryReply, Records, Scope, SessionId, Signing, Token, Update, UpdateReply, Use,
+    Cred, DelegationOutcome, DelegationUpdate, ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial,
+    KeyUsers, Level, Logged, Query, QueryReply, Records, Scope, SessionId, Signing, Token, Update,
+    UpdateReply, Use,
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
+use crate::wire::delegations::{DelegationReply, DelegationRequest};
 use crate::wire::limits::LimitsRequest;
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, RecordsReply, UpdateRequest};
 use crate::wire::needs::{Need, sessions_of, uses_of};
-use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::wire::rights::{Denial, RightsRequest};
 
 /// The sums of users and groups include files beyond the bounds of a key.
@@ -258,7 +259,7 @@ impl RightsGuard {
             request,
             MetaRequest::Watch { .. }
                 | MetaRequest::LeaseSnapshots(_)
-                | MetaRequest::Owner(OwnerRequest::WritesBack)
+                | MetaRequest::Delegation(DelegationRequest::WritesBack)
         ) {
             return Ok(Admitted::Changed);
         }
@@ -268,8 +269,8 @@ impl RightsGuard {
         }
         let mut pass = self.pass(key, tokens, deadline).await?;
         match request {
-            MetaRequest::Owner(OwnerRequest::Records { inodes, .. }) => {
-                inodes.truncate(OwnerUpdate::TAKE_MAX);
+            MetaRequest::Delegation(DelegationRequest::Records { inodes, .. }) => {
+                inodes.truncate(DelegationUpdate::TAKE_MAX);
                 self.within(&pass, |tenancy| tenancy.narrow_inodes(inodes))?;
             }
             MetaRequest::Change(change) => {
@@ -280,7 +281,8 @@ impl RightsGuard {
             _ => {}
         }
         if let Some(update) = update_in(request) {
-            pass.reserves = matches!(update.update, Update::Owner(OwnerUpdate::Take { id_count: 1.., .. }));
+            pass.reserves =
+                matches!(update.update, Update::Delegation(DelegationUpdate::Take { id_count: 1.., .. }));
             if let Some(refusal) = self.narrow_update(&pass, update, tokens)?
                 && !self.is_answered(request)?
             {
@@ -376,13 +378,13 @@ impl RightsGuard {
                 // The key's directory was not found, but a holder has a delegation on the path to it, so the
                 // directory may exist at the holder. The client recalls these delegations and asks again.
                 (_, MetaRequest::Query { .. }) if !delegations.is_empty() => {
-                    let met = OwnerReply::Met {
+                    let met = DelegationReply::Met {
                         result: Err(FsError::Denied),
                         claims: delegations,
                         epoch,
                         as_of: None,
                     };
-                    Ok(Admitted::answered(MetaReply::Owner(met)))
+                    Ok(Admitted::answered(MetaReply::Delegation(met)))
                 }
                 _ => Err(objection(key, verdict)),
             };
@@ -437,7 +439,9 @@ impl RightsGuard {
         let mut scopes = match &reply {
             MetaReply::Answered { result: Ok(reply), .. }
             | MetaReply::Claimed { reply, .. }
-            | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => namespace::told_by_answer(reply),
+            | MetaReply::Delegation(DelegationReply::Met { result: Ok(reply), .. }) => {
+                namespace::told_by_answer(reply)
+            }
             // A token for a file of the past would open the live file too.
             MetaReply::Past { result: Ok(PastAnswer::At(reply @ QueryReply::Extents { .. })), .. } => {
                 namespace::told_by_answer(reply)
@@ -445,7 +449,7 @@ impl RightsGuard {
             MetaReply::Updated { result: Ok(reply), .. } | MetaReply::Changed { result: Ok(reply), .. } => {
                 match reply {
                     // The holder will make these files without asking.
-                    UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) if pass.reserves => {
+                    UpdateReply::Delegation(DelegationOutcome::Done { ids, .. }) if pass.reserves => {
                         ids.clone().map(InodeId).map(Scope::File).collect()
                     }
                     other => namespace::told_by_update(other),
@@ -455,7 +459,7 @@ impl RightsGuard {
         };
         match &mut reply {
             MetaReply::Records(brought) => scopes = self.show(pass, brought, deadline).await?,
-            MetaReply::Owner(OwnerReply::Records(records, _)) => {
+            MetaReply::Delegation(DelegationReply::Records(records, _)) => {
                 scopes = self.within(pass, |tenancy| tenancy.show_delegated(records))?;
             }
             MetaReply::Changed { then, .. } => {
@@ -512,12 +516,12 @@ fn map_users(users: KeyUsers, request: &mut MetaRequest) {
     let Some(UpdateRequest { cred, update, .. }) = update_in(request) else { return };
     map(cred);
     let of_holder = match update {
-        Update::Owner(update) => update,
-        Update::MakeOwned { batch, .. } | Update::CloneOwned { batch, .. } => &mut **batch,
+        Update::Delegation(update) => update,
+        Update::MakeDelegated { batch, .. } | Update::CloneDelegated { batch, .. } => &mut **batch,
         Update::Resend(resend) => return resend.changes.iter_mut().for_each(|change| map(&mut change.cred)),
         _ => return,
     };
-    if let OwnerUpdate::Batch { steps, .. } = of_holder {
+    if let DelegationUpdate::Batch { steps, .. } = of_holder {
         for step in steps {
             if let Logged::Change { cred, .. } = step {
                 map(cred);

@@ -32,7 +32,7 @@ const LOOK_PERIOD: Duration = Duration::from_millis(250);
 /// How long a signing key is used before it is replaced. The tokens of a replaced key stay valid for one more
 /// period. That period must be longer than the slowest upload, because a data server verifies a token only
 /// after the block has arrived.
-const SIGNING_PERIOD: Duration = Duration::from_secs(3600);
+const SIGNING_PERIOD: Duration = Duration::from_hours(1);
 
 /// Reads and changes the records that say which keys and tokens are valid.
 #[derive(Clone)]

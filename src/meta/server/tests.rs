@@ -35,7 +35,7 @@ fn configs(root: &Path) -> Vec<MetaConfig> {
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = runtime::now() + Duration::from_secs(60);
+    let deadline = runtime::now() + Duration::from_mins(1);
     while !holds() {
         assert!(runtime::now() < deadline, "waited in vain until {what}");
         runtime::sleep(Duration::from_millis(20)).await;
@@ -253,7 +253,7 @@ fn a_follower_whose_disk_hangs_is_named_in_a_quiet_cluster() {
         for hangs in [true, false] {
             disks[victim].hang_below(&configs[victim].directory.join("log"), hangs);
             let wanted = [crate::types::NodeId(configs[victim].node)];
-            let deadline = runtime::now() + Duration::from_secs(60);
+            let deadline = runtime::now() + Duration::from_mins(1);
             loop {
                 let reasons = asked.cluster_report().await.unwrap().findings;
                 if reasons.iter().any(|r| r.code() == HealthCode::MetaServerNotReady && r.nodes == wanted)

@@ -97,7 +97,7 @@ impl Service {
                 None => Err(RpcError::NotReady { reason: FORGETFUL.into() }),
             },
             PeerRequest::Status => encode(&MetaReply::Status(json(&self.status()?.for_peer())?)),
-            PeerRequest::Pulse(process) => {
+            PeerRequest::Health(process) => {
                 if from.cluster.is_some() {
                     self.consensus.note_caller(process.node, Some(&process.address));
                 }

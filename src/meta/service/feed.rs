@@ -44,9 +44,9 @@ impl Reminder {
             MetaRequest::Renew(renewal) => Some(Self::All(renewal.keep_alive.session)),
             MetaRequest::Update(sent) | MetaRequest::Change(ChangeRequest { update: sent, .. }) => {
                 Some(match &sent.update {
-                    Update::Owner(_)
-                    | Update::MakeOwned { .. }
-                    | Update::CloneOwned { .. }
+                    Update::Delegation(_)
+                    | Update::MakeDelegated { .. }
+                    | Update::CloneDelegated { .. }
                     | Update::Resend(_) => Self::All(sent.session),
                     update => Self::One(sent.session, update.subject()),
                 })

@@ -585,8 +585,8 @@ impl Service {
                 ))
                 .await
             }
-            MetaRequest::Owner(request) => {
-                self.coherence.delegations.answer(request).await.map(MetaReply::Owner)
+            MetaRequest::Delegation(request) => {
+                self.coherence.delegations.answer(request).await.map(MetaReply::Delegation)
             }
             MetaRequest::Troubles { node, troubles } => {
                 self.recovery()?.heard_from(node)?;
@@ -606,7 +606,7 @@ impl Service {
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
             MetaRequest::Report(report) => self.recovery()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
-                self.allowed(Level::UPKEEP)?;
+                self.allowed(Level::RECOVERY)?;
                 Box::pin(self.recovery()?.take_order(order)).await.map(MetaReply::Ordered)
             }
             other => Err(RpcError::Refused { reason: format!("{other:?} is not for the leader") }),

@@ -16,8 +16,8 @@ use crate::types::past::PastQuery;
 use crate::types::{Cred, Epoch, Level, Query, QueryReply, codec};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
+use crate::wire::delegations::DelegationReply;
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
-use crate::wire::owners::OwnerReply;
 
 impl Service {
     pub(super) async fn query(
@@ -57,7 +57,7 @@ impl Service {
         } else {
             self.reader.read_async(in_state).await?
         };
-        if matches!(reply, MetaReply::Owner(_)) && !recalls_by_itself(caller) {
+        if matches!(reply, MetaReply::Delegation(_)) && !recalls_by_itself(caller) {
             reply = Box::pin(self.answer_past_delegations(answer, deadline)).await?;
         }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
@@ -104,8 +104,10 @@ impl Service {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         loop {
             let reply = answer()?;
-            let MetaReply::Owner(OwnerReply::Met { mut claims, .. }) = reply else { return Ok(reply) };
-            claims.retain(|claim| claim.is_grant());
+            let MetaReply::Delegation(DelegationReply::Met { mut claims, .. }) = reply else {
+                return Ok(reply);
+            };
+            claims.retain(|claim| claim.is_delegation());
             let request = MetaRequest::Claims(self.coherence.delegations.recall_before(until, claims)?);
             let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
             self.through_leader(bytes.into(), request, deadline).await?;

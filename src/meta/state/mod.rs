@@ -58,7 +58,6 @@ mod memory;
 mod memtable;
 mod merge;
 #[cfg(feature = "testing")]
-#[doc(hidden)]
 pub mod observer;
 mod packing;
 mod page;

@@ -36,7 +36,7 @@ const STAGED_MIN: usize = 16;
 /// From this age on, such a batch is written right after a pass of the destager.
 const HOLD_DESTAGED: Duration = Duration::from_secs(30);
 /// At this age it is written in any case, because the destager may be unable to work.
-const HOLD_STAGED: Duration = Duration::from_secs(60);
+const HOLD_STAGED: Duration = Duration::from_mins(1);
 /// Pause between two checks of a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 

@@ -15,7 +15,7 @@ use crate::wire::traffic::Tallies;
 /// Time between two points of the series that covers the last hour.
 pub(super) const STEP: Duration = Duration::from_secs(10);
 /// Time between two points of the series that covers the last day.
-const DAY_STEP: Duration = Duration::from_secs(240);
+const DAY_STEP: Duration = Duration::from_mins(4);
 /// Points of a series: about one for each pixel of a chart.
 const POINTS_MAX: usize = 360;
 

@@ -31,7 +31,7 @@ const TRASH_PAGES_MAX: usize = 800;
 
 /// A long report of holdings is reused for so many times as long as it took, up to the age below.
 const REUSE_FACTOR: u32 = 200;
-const REUSE_MAX: Duration = Duration::from_secs(60);
+const REUSE_MAX: Duration = Duration::from_mins(1);
 
 /// The last report of holdings, and when it expires. So scrapes and open pages share one pass over many
 /// snapshots and quotas.

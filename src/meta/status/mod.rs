@@ -59,9 +59,9 @@ use crate::wire::health::{Finding, HealthCode};
 use crate::wire::message::Topic;
 use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
-    ClusterStatus, DataNodeStatus, ElsewhereStatus, GraceStatus, GroupTotals, HeardStatus, KeptStatus,
-    MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerReport, ServerRole,
-    ServerStatus, StatusError, StatusSource, Totals, TroubleStatus, WorkerStatus, cluster_word,
+    ClusterStatus, DataNodeStatus, ElsewhereStatus, GraceStatus, GroupTotals, HealthCheckStatus, HeardStatus,
+    KeptStatus, MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerReport,
+    ServerRole, ServerStatus, StatusError, StatusSource, Totals, WorkerStatus, cluster_word,
 };
 use crate::wire::{Program, RpcError};
 
@@ -332,7 +332,7 @@ impl MetaStatusSource {
                 leader
                     .troubles()
                     .into_iter()
-                    .map(|(node, told)| TroubleStatus::new(node, told.to_trouble()))
+                    .map(|(node, told)| HealthCheckStatus::new(node, told.to_trouble()))
                     .collect()
             }),
         };

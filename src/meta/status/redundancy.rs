@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use crate::types::{ClusterMap, Group, GroupId, Job, NodeId, StorageClass};
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::status::states::WorkState;
-use crate::wire::status::{GroupTotals, UpkeepStatus};
+use crate::wire::status::{GroupTotals, RecoveryStatus};
 
 const SEE_WORKERS: &str = "see `pohmelfs workers`";
 
 /// The map without the groups of storage classes that no file uses: if these groups lose their servers, no
 /// file is harmed.
-pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&UpkeepStatus>) -> Cow<'m, ClusterMap> {
+pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&RecoveryStatus>) -> Cow<'m, ClusterMap> {
     let mut map = Cow::Borrowed(map);
     for class in upkeep
         .iter()
@@ -62,7 +62,7 @@ pub(super) fn count_lost(
 
 /// The reasons that recovery adds to the health: groups that lack servers, unfinished repairs, and work that
 /// is paused or waits.
-pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<Finding> {
+pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&RecoveryStatus>) -> Vec<Finding> {
     let replica_count = map.layout.replica_count;
     let mut reasons = Vec::new();
     let short = map

@@ -19,7 +19,7 @@ use crate::types::{InodeId, LogIndex, NodeId, RequestId, SessionId, UpdateResult
 use crate::wire::Applied;
 
 /// Longest wait for something that the servers do by themselves. Only a broken cluster needs that long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Waits until `look` finds something.
 pub(super) async fn until<T>(what: &str, look: impl Fn() -> Option<T>) -> T {

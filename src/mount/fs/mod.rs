@@ -75,7 +75,6 @@ use self::control::Control;
 use self::dirs::Directories;
 use self::entries::Entries;
 use self::fence::Fence;
-#[doc(hidden)]
 pub use self::fence::FenceScope;
 use self::inotify::Inotify;
 pub(crate) use self::inotify::{EchoPosition, Echoes, Feed, HandedNames, OwedEchoes, Paused};
@@ -92,7 +91,6 @@ use self::open_files::writer::Writer;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::snapshots::Snapshots;
 use self::space::Space;
-#[doc(hidden)]
 pub use self::syncfs::Backlog;
 use self::syncfs::Syncer;
 use self::timeouts::Timeouts;
@@ -305,7 +303,6 @@ impl MountFs {
     }
 
     /// Chooses whose changes a lost lock stops.
-    #[doc(hidden)]
     pub fn set_fence(&self, scope: FenceScope) {
         self.shared.fence.set_scope(scope);
     }

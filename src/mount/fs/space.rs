@@ -118,7 +118,7 @@ mod tests {
         assert!(fs.client().start_write_back());
         assert_eq!(used().await, before + 1);
         other.write("/b", b"").await.unwrap();
-        expire_at(runtime::now() + Duration::from_secs(3600));
+        expire_at(runtime::now() + Duration::from_hours(1));
         assert_eq!(used().await, before + 1);
         expire_at(runtime::now());
         assert_eq!(used().await, before + 2);

@@ -30,7 +30,6 @@ const AT_A_TIME: usize = 64;
 
 /// How much of what was written is not durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Backlog {
     /// Changes in the write-back log.
     changes: u64,

@@ -24,7 +24,7 @@ const ENTRIES_MIN: usize = 16_384;
 const THREAD_TERM: Duration = Duration::from_secs(1);
 /// For how long a call tells something about a process without naming a file: ids of processes are used
 /// again.
-const PROCESS_TERM: Duration = Duration::from_secs(60);
+const PROCESS_TERM: Duration = Duration::from_mins(1);
 /// `O_RDWR`.
 const READ_WRITE: u32 = 0o2;
 

@@ -40,7 +40,6 @@ pub trait Filesystem: Send + Sync + 'static {
 
     /// True if the handler of a write with these open flags drops the data by the time it answers. A ring
     /// then lends its memory instead of copying it, and holds the answer back until the data is dropped.
-    #[doc(hidden)]
     fn borrows_writes(&self, flags: u32) -> bool {
         let _ = flags;
         false

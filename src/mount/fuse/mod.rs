@@ -66,7 +66,6 @@ pub(super) use notify::Next;
 pub use notify::{Notification, Notifier, QUEUE_MAX};
 pub use op::{Caller, Lock, LockCall, LockKind, Op, Request, Seek, SetAttr, XattrMode};
 pub(crate) use options::Shows;
-#[doc(hidden)]
 pub use options::Submount;
 pub use options::{Negotiated, Options, Transport};
 pub(crate) use private::{Inside, PrivateMount};

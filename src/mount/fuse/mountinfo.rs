@@ -43,7 +43,6 @@ impl MountEntry {
     }
 
     /// True if the filesystem has this option.
-    #[doc(hidden)]
     #[must_use]
     pub fn has(&self, option: &str) -> bool {
         self.options.split(',').any(|own| own == option)
@@ -81,7 +80,6 @@ pub fn mounts() -> Option<Vec<MountEntry>> {
 }
 
 /// An entry with what it takes to mount it again.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     pub entry: MountEntry,
@@ -119,7 +117,6 @@ impl Line {
 }
 
 /// All mounts, in the order of [`mounts`].
-#[doc(hidden)]
 #[must_use]
 pub fn lines() -> Vec<Line> {
     parse_lines(&std::fs::read(TABLE).unwrap_or_default())

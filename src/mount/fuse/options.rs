@@ -96,12 +96,10 @@ pub struct Options {
     /// all rings together. Default: 64 MiB.
     pub ring_memory_max: usize,
     /// The mounts inside this one, outer ones first. They appear in the same step as it. Only for root.
-    #[doc(hidden)]
     pub submounts: Vec<Submount>,
 }
 
 /// A mount inside another one.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Submount {
     /// Its path below the root of the outer mount.

@@ -324,7 +324,7 @@ mod tests {
         });
         tokio::select! {
             biased;
-            () = runtime::sleep(Duration::from_secs(60)) => panic!("nothing has woken the task"),
+            () = runtime::sleep(Duration::from_mins(1)) => panic!("nothing has woken the task"),
             completion = fetched => assert!(matches!(completion, Completion::Tick)),
         }
     }

@@ -197,7 +197,6 @@ pub(super) async fn detach(dir: &Path) -> Result<(), MountError> {
 
 impl Service {
     /// The filesystem, if this program serves it.
-    #[doc(hidden)]
     pub fn served(&self) -> Option<Served> {
         let Behind::Own(server) = &self.behind else { return None };
         let client = server.fs.client();
@@ -214,14 +213,12 @@ impl Service {
     }
 
     /// The addresses under which this program knows the metadata servers now.
-    #[doc(hidden)]
     pub fn servers(&self) -> Vec<String> {
         let Behind::Own(server) = &self.behind else { return Vec::new() };
         server.fs.client().meta_addresses().into_iter().map(|address| address.0).collect()
     }
 
     /// After [`Service::gone`]: true if nobody has unmounted, and the kernel has ended the connection.
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn is_aborted(&self) -> bool {
         let is_mounted = || self.served().is_some_and(|served| !served.mounts().is_empty());
@@ -233,7 +230,6 @@ impl Service {
     }
 
     /// Stores what was written, and leaves the dead directories to the supervisor. The process must then end.
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn abandon(self) -> Result<(), MountError> {
         let Behind::Own(server) = self.behind else { return Ok(()) };
@@ -250,7 +246,6 @@ impl Service {
     }
 
     /// What a crash of this program would cost now.
-    #[doc(hidden)]
     pub fn at_stake(&self, before: &AtStake) -> AtStake {
         let Behind::Own(server) = &self.behind else { return AtStake::default() };
         let fs = &server.fs;

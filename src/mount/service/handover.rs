@@ -30,7 +30,7 @@ use crate::fs::{Atime, EchoPosition, Feed, HandedNames, MountFs, OwedEchoes, Pag
 use crate::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, ReplyChannel};
 use crate::ipc::IpcStream;
 use crate::runtime::{self, Backoff};
-use crate::shared_superblock::{self, Turn};
+use crate::shared_superblock::{self, StartTurn};
 use crate::types::InodeId;
 
 /// The version of the messages, with all types in them. Raise it if an older program would misread them, and
@@ -44,7 +44,7 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 /// Longest silence of the new program while requests are held: enough for an election.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Once there is no way back, a slow successor is better than none.
-const LAST_STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const LAST_STEP_TIMEOUT: Duration = Duration::from_mins(2);
 const LOOK_PERIOD: Duration = Duration::from_millis(2);
 
 /// What never changes while a filesystem is mounted.
@@ -81,7 +81,7 @@ pub struct Offered {
     frozen: Frozen,
     calls: Vec<HeldCall>,
     paused: Paused,
-    _turn: Option<Turn>,
+    _turn: Option<StartTurn>,
 }
 
 impl Offered {
@@ -105,7 +105,6 @@ impl Offered {
 impl Service {
     /// Leads the program at `link` up to the last step. After an error, end that program, and then call
     /// [`Service::go_on`].
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn offer(&self, link: &IpcStream) -> io::Result<Offered> {
         let Behind::Own(server) = &self.behind else {
@@ -120,7 +119,7 @@ impl Service {
         link.receive::<()>().await?;
         // No mount may join while the sockets change hands.
         let turn = if rustix::process::geteuid().is_root() && !server.options.separate {
-            Turn::wait().await
+            StartTurn::wait().await
         } else {
             None
         };
@@ -142,7 +141,6 @@ impl Service {
     }
 
     /// Serves requests again after a failed offer.
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn go_on(&self) {
         if let Behind::Own(server) = &self.behind {

@@ -7,7 +7,7 @@ use crate::types::Timestamp;
 use crate::types::object_versions::ObjectVersion;
 
 /// The cluster records its running time once a minute, so an age by that time may be too low.
-const RUNNING_LAG: Duration = Duration::from_secs(120);
+const RUNNING_LAG: Duration = Duration::from_mins(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     fn on_day_ten(rule: &LifecycleRule, version: &ObjectVersion, kept_count: usize) -> Fate {
-        fate(rule, version, kept_count, Timestamp(10), Duration::from_secs(86_400), |time, days| {
+        fate(rule, version, kept_count, Timestamp(10), Duration::from_hours(24), |time, days| {
             days.is_some_and(|days| time.0 + i64::from(days) <= 10)
         })
     }

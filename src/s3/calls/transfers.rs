@@ -21,7 +21,7 @@ use crate::types::INLINE_LEN_MAX;
 /// Bytes move to and from a slow client in slices of this length.
 const SLICE_LEN: usize = 256 << 10;
 /// A reader must take a slice in this time.
-const SLICE_TIME: Duration = Duration::from_secs(120);
+const SLICE_TIME: Duration = Duration::from_mins(2);
 /// For how long fetched blocks wait for a reader. Each byte that it takes gives [`BYTE_TIME`] of it back.
 const READER_PATIENCE: Duration = Duration::from_millis(500);
 /// 8 MB a second.

@@ -134,7 +134,6 @@ impl Channel {
     ///
     /// # Errors
     /// Those of [`Channel::call`].
-    #[doc(hidden)]
     pub async fn call_patiently(
         &self,
         kind: u16,
@@ -149,7 +148,6 @@ impl Channel {
 
     /// Begins to connect, and waits until that has succeeded or failed. For a caller that makes a single
     /// call, whose time should go neither to a slow DNS server nor to the round trips of a connect.
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn settle(&self) {
         // The call that follows reports a failure.
@@ -312,7 +310,6 @@ impl Channel {
     }
 
     /// How often the channel has connected.
-    #[doc(hidden)]
     #[must_use]
     pub fn connection_count(&self) -> u64 {
         self.inner.shared.connection_count.load(Ordering::Relaxed)
@@ -359,7 +356,6 @@ impl Channel {
 
     /// True if bytes are on their way to the peer, and its kernel has acknowledged some within the last
     /// `moment`. Unlike [`Channel::is_sending`], this includes the bytes in the socket's buffer.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_delivering(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
@@ -370,7 +366,6 @@ impl Channel {
 
     /// True if the peer has said within the last `moment` that requests of this channel wait in a queue that
     /// moves.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_queued(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
@@ -380,14 +375,12 @@ impl Channel {
     }
 
     /// Bytes that the peer has acknowledged, over all connections to it.
-    #[doc(hidden)]
     #[must_use]
     pub fn delivered_len(&self) -> u64 {
         self.inner.shared.delivered.load(Ordering::Relaxed)
     }
 
     /// The round trip that the last connect has shown, but at most a second; zero before the first.
-    #[doc(hidden)]
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         *self.inner.shared.round_trip.lock()

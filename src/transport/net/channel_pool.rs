@@ -210,7 +210,7 @@ mod tests {
     use crate::types::NodeAddress;
     use crate::wire::{Class, Hello, Role, RpcError};
 
-    const LONG: Duration = Duration::from_secs(600);
+    const LONG: Duration = Duration::from_mins(10);
 
     struct Echo;
 

@@ -17,7 +17,7 @@ use crate::wire::measures::{LinkLoss, Sum};
 /// The most links in the table, which every status carries. Further ones wait for a free line.
 const LINKS_MAX: usize = 64;
 /// A link keeps its line this long without traffic.
-const LINGER: Duration = Duration::from_secs(60);
+const LINGER: Duration = Duration::from_mins(1);
 /// A round trip shows a long queue if it exceeds the shortest one by this many microseconds. Busy connections
 /// keep a shorter queue on any link, also on one that loses packets at random, and few buffers overflow at
 /// it.

@@ -32,7 +32,6 @@ mod one_cluster;
 mod outbox;
 mod pipe;
 #[cfg(feature = "server")]
-#[doc(hidden)]
 pub mod probe;
 mod progress;
 mod request_limits;
@@ -44,29 +43,21 @@ mod socket;
 mod stream;
 mod unix;
 
-#[doc(hidden)]
 pub use accept::next_connection;
-#[doc(hidden)]
 pub use allowances::{Allowance, Allowances, Bill, LeaderLink};
 pub use callers::{PeerInfo, Proof};
-#[doc(hidden)]
 pub use capabilities::{Capabilities, ExchangeError, Feature, Lack};
 pub use channel::Channel;
 pub use channel_options::ChannelOptions;
-#[doc(hidden)]
 pub use channel_pool::{ChannelPool, PooledChannel};
-#[doc(hidden)]
 pub use credit::Lane;
-#[doc(hidden)]
 pub use exposition::Exposition;
 pub use handshake::TLS_FIRST_BYTE;
 pub use handshake_limit::{HandshakeLimit, HandshakeSlot};
 #[cfg(feature = "server")]
 pub use keys::Authority;
 pub use keys::{Key, KeyError, read_secret};
-#[doc(hidden)]
 pub use one_cluster::require_one_cluster;
-#[doc(hidden)]
 pub use progress::send_progress;
 pub use server::{Handler, Limits, Request, Server};
 pub use socket::{is_free, is_this_machine, try_listen};

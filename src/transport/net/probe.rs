@@ -29,7 +29,7 @@ const LANES: usize = 32;
 /// Enough for a block on a link of 4 Mbit/s.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// For a probe of many steps. Enough for 100 directories.
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A server that is probed.
 pub struct Target {

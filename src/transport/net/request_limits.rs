@@ -191,7 +191,7 @@ mod tests {
         );
         let other = IpAddr::from([127, 0, 0, 2]);
         assert_eq!(origins.wait(other, 10, at, millis(0)), Some(Duration::ZERO));
-        let later = at + Duration::from_secs(60);
+        let later = at + Duration::from_mins(1);
         assert_eq!(
             origins.wait(address, 10, later, millis(0)),
             Some(Duration::ZERO),

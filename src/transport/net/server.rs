@@ -80,25 +80,21 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// What the request of an older client counts against the limit of its key. `None` if it must not wait.
-    #[doc(hidden)]
     fn cost(&self, _request: &Request) -> Option<Cost> {
         None
     }
 
     /// The bytes that a request brings, for the figures of traffic.
-    #[doc(hidden)]
     fn brought_len(&self, request: &Request) -> usize {
         request.payload.len()
     }
 
     /// The bytes that a request counts against [`Limits::in_flight_bytes_max`].
-    #[doc(hidden)]
     fn held_len(&self, request: &Request) -> usize {
         request.meta.len()
     }
 
     /// The runtime that serves the connections for consensus. `None`: that of all other connections.
-    #[doc(hidden)]
     fn consensus_runtime(&self) -> Option<Handle> {
         None
     }
@@ -281,7 +277,6 @@ impl Server {
 
     /// The limits that this server enforces on clients of older releases. Whoever sets them must also refill
     /// them.
-    #[doc(hidden)]
     #[must_use]
     pub fn allowances(&self) -> &Arc<Allowances> {
         &self.shared.allowances
@@ -294,7 +289,6 @@ impl Server {
     }
 
     /// As [`Server::key_notes`], with their codes.
-    #[doc(hidden)]
     #[must_use]
     pub fn key_findings(&self) -> Vec<Finding> {
         self.shared.callers.notes(self.key(), self.local)
@@ -302,13 +296,11 @@ impl Server {
 
     /// The key of this server, and the keys of its callers that expire first.
     #[cfg(feature = "server")]
-    #[doc(hidden)]
     pub fn keys_in_use(&self) -> Vec<crate::wire::status::KeyStatus> {
         self.key().map(|key| self.shared.callers.keys(key)).unwrap_or_default()
     }
 
     /// The loss on the links from the process of this server to other machines.
-    #[doc(hidden)]
     #[must_use]
     pub fn links(&self) -> Vec<LinkLoss> {
         LOSSES.links()
@@ -333,7 +325,6 @@ impl Server {
     }
 
     /// The bytes that these requests count against [`Limits::in_flight_bytes_max`].
-    #[doc(hidden)]
     #[must_use]
     pub fn in_flight_bytes(&self) -> usize {
         self.shared.in_flight_bytes.load(Ordering::Relaxed)

@@ -58,7 +58,6 @@ pub fn is_free(address: &str) -> bool {
 ///
 /// # Errors
 /// Those of [`super::Server::bind`].
-#[doc(hidden)]
 pub async fn try_listen(address: &NodeAddress) -> io::Result<()> {
     listen(address, false).await.map(drop)
 }

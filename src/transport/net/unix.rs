@@ -88,7 +88,6 @@ impl UnixSocket {
     }
 
     /// Like [`UnixSocket::accept`], but logs failures and waits until they are over.
-    #[doc(hidden)]
     #[macros::boxed]
     pub async fn next_connection(&self) -> UnixStream {
         static FAILURES: Failures = Failures::new();

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use super::Backoff;
 
 /// How long to wait for the next answer.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct AdaptiveTimeout {
     bounds: Backoff,

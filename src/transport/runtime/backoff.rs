@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::random_below;
 
 /// Waits that double from `min` up to `max`. If the two contradict each other, `max` holds.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     pub min: Duration,

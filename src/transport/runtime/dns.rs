@@ -46,7 +46,6 @@ struct Lookup {
 ///
 /// # Errors
 /// If the name cannot be resolved.
-#[doc(hidden)]
 #[macros::boxed]
 pub async fn look_up(address: &str, or_last: bool) -> io::Result<Vec<SocketAddr>> {
     if let Ok(numeric) = address.parse() {

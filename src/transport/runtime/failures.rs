@@ -14,15 +14,15 @@ use parking_lot::Mutex;
 use super::{Backoff, Instant, now};
 
 /// Time until the next reminder.
-const REMINDER: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
+const REMINDER: Backoff = Backoff::new(Duration::from_mins(1), Duration::from_hours(1));
 /// Maximum number of new reasons that are logged in quick succession. After that, only one new reason per
 /// [`CHANGE_PERIOD`] is logged. Without this limit, an operation could flood the log: it may fail and succeed
 /// in turns, or its error may name another file each time.
 const CHANGES_MAX: u32 = 8;
 /// The budget for logging new reasons grows by one reason in this time, up to [`CHANGES_MAX`].
-const CHANGE_PERIOD: Duration = Duration::from_secs(300);
+const CHANGE_PERIOD: Duration = Duration::from_mins(5);
 /// After this long without a failure the next one begins a new series, even if no success was noted.
-const QUIET: Duration = Duration::from_secs(120);
+const QUIET: Duration = Duration::from_mins(2);
 
 /// Failures of one thing that is tried again and again.
 #[derive(Debug, Default)]

@@ -97,15 +97,15 @@ struct Rotation<Key, Work> {
     /// The start of the turn that was served last. No member starts before it.
     last_start: u128,
     turn_count: u64,
-    members: BTreeMap<Key, (Turn, Work)>,
-    waiting: BTreeMap<Turn, Key>,
+    members: BTreeMap<Key, (QueueTurn, Work)>,
+    waiting: BTreeMap<QueueTurn, Key>,
     /// Members without work whose next turn has not come yet. If they were forgotten, one that sends
     /// a request at a time would always be first.
-    resting: BTreeMap<Turn, Key>,
+    resting: BTreeMap<QueueTurn, Key>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
+struct QueueTurn {
     start: u128,
     /// Breaks a tie in the order of arrival.
     number: u64,
@@ -133,9 +133,9 @@ impl<Key: Ord + Clone, Work: Default> Rotation<Key, Work> {
         work
     }
 
-    const fn turn_at(&mut self, start: u128) -> Turn {
+    const fn turn_at(&mut self, start: u128) -> QueueTurn {
         self.turn_count += 1;
-        Turn { start, number: self.turn_count }
+        QueueTurn { start, number: self.turn_count }
     }
 
     fn first(&self) -> Option<(&Key, &Work)> {

@@ -54,7 +54,7 @@ mod tests {
         let (there, inner, left) = local.run(async {
             let task = spawn("there", async { (std::thread::current().id(), current_runtime()) });
             let (there, inner) = task.await.unwrap();
-            let left = spawn("left", sleep(std::time::Duration::from_secs(3600)));
+            let left = spawn("left", sleep(std::time::Duration::from_hours(1)));
             (there, inner, left)
         });
         assert_eq!(there, here);

@@ -15,7 +15,6 @@ mod backoff;
 mod buffers;
 #[cfg(feature = "server")]
 pub(crate) mod busy;
-#[doc(hidden)]
 pub mod cache;
 mod consensus;
 pub mod disk;
@@ -30,7 +29,6 @@ mod pages;
 mod process;
 mod random;
 mod rounds;
-#[doc(hidden)]
 pub mod scratch;
 mod sharded;
 #[cfg(feature = "simulation")]
@@ -42,7 +40,6 @@ mod throughput;
 mod time;
 
 pub use tokio::runtime::Handle;
-#[doc(hidden)]
 pub use tokio::task_local;
 
 pub use local::{Local, RuntimeId, current_runtime};
@@ -51,32 +48,25 @@ pub use adaptive_timeout::AdaptiveTimeout;
 pub use addresses::connect_any;
 pub use backoff::Backoff;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
-#[doc(hidden)]
 pub use consensus::{consensus_runtime, for_consensus, set_consensus_runtime};
 pub use dns::look_up;
 pub use failures::Failures;
-#[doc(hidden)]
 pub use fair_queue::{FairQueue, QueueTicket};
 #[cfg(feature = "server")]
 pub use heap::trim_heap;
-#[doc(hidden)]
 pub use pace::Pace;
 pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;
-#[doc(hidden)]
 pub use sharded::{SHARD_COUNT, Sharded};
-#[doc(hidden)]
 pub use task::{Boxed, block_in_place};
 pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now};
-#[doc(hidden)]
 pub use throughput::Throughput;
 pub use time::{
     Elapsed, Instant, Interval, SeenTime, interval, now, sleep, sleep_until, timeout, timeout_at, wall_clock,
 };
 
 /// The id of this process. It is fixed in a simulation, whose runs must repeat.
-#[doc(hidden)]
 #[must_use]
 pub fn process_id() -> u32 {
     #[cfg(feature = "simulation")]

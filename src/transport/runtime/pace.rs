@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Instant;
 
 /// A debt never lasts longer than a year, so that no amount can overflow an [`Instant`].
-const DEBT_MAX: Duration = Duration::from_secs(365 * 86_400);
+const DEBT_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// A rate of units a second, and how much of it has been used.
 #[derive(Clone, Copy, Debug)]

@@ -37,7 +37,6 @@ pub fn processor_count() -> usize {
 ///
 /// # Errors
 /// That of the first thread that does not start.
-#[doc(hidden)]
 pub fn probe_threads(count: usize) -> io::Result<()> {
     let gate = parking_lot::RwLock::new(());
     std::thread::scope(|scope| {

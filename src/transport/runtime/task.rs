@@ -63,7 +63,6 @@ impl StopSignal {
     }
 
     /// The outcome of `work`, or `None` if the group stops first. `work` is then dropped where it waits.
-    #[doc(hidden)]
     pub async fn until<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -119,7 +118,6 @@ impl Tasks {
     }
 
     /// Starts a task that the stop signal cancels, wherever it waits.
-    #[doc(hidden)]
     pub fn spawn_until_stop(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed_until_stop(name, Box::pin(future));
     }

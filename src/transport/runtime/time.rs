@@ -104,7 +104,7 @@ mod tests {
             time.passed();
         }
         assert_eq!(time.passed(), Duration::from_secs(2));
-        sleep(Duration::from_secs(3600)).await;
+        sleep(Duration::from_hours(1)).await;
         assert_eq!(time.passed(), Duration::from_secs(3));
     }
 
@@ -118,6 +118,6 @@ mod tests {
     async fn a_timeout_drops_the_future() {
         let never = std::future::pending::<()>();
         assert!(timeout(Duration::from_millis(1), never).await.is_err());
-        assert!(timeout(Duration::from_secs(60), async { 7 }).await.is_ok_and(|n| n == 7));
+        assert!(timeout(Duration::from_mins(1), async { 7 }).await.is_ok_and(|n| n == 7));
     }
 }

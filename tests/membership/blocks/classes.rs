@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use pohmelfs::client::{Client, OpenOptions, Place};
+use pohmelfs::client::{Client, ExtentLocation, OpenOptions};
 use pohmelfs_kit::node::program;
 
 use super::*;
@@ -41,7 +41,7 @@ async fn settled(cluster: &Cluster, count: u64) {
 async fn keepers(cluster: &Cluster) -> Vec<usize> {
     let client = cluster.client().await;
     let (_, located) = client.locate(client.stat("/coded/f").await.unwrap().inode).await.unwrap();
-    let Place::Block { replicas, .. } = &located[0].place else { panic!("{located:?}") };
+    let ExtentLocation::Block { replicas, .. } = &located[0].place else { panic!("{located:?}") };
     replicas.iter().map(|r| cluster.nodes.iter().position(|node| node.name == r.name).unwrap()).collect()
 }
 

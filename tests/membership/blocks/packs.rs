@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use futures::future::try_join_all;
 use pohmelfs::client::backup::{Position, Progress};
-use pohmelfs::client::{Client, ClientOptions, OpenOptions, Place, Reader};
+use pohmelfs::client::{Client, ClientOptions, ExtentLocation, OpenOptions, Reader};
 use pohmelfs::types::BlockId;
 use pohmelfs_kit::keyed::{Keyed, key_for};
 use pohmelfs_kit::{Cluster, content_of, until};
@@ -31,7 +31,7 @@ async fn packed(client: &Client, paths: &[String], class: &str) {
         for path in paths {
             assert!(client.read(path).await.unwrap() == content_of(path, LEN), "{path} differs");
             match &client.locate(client.stat(path).await.unwrap().inode).await.unwrap().1[0].place {
-                Place::Block { block, .. } if block.group.class() == class.parse().unwrap() => {
+                ExtentLocation::Block { block, .. } if block.group.class() == class.parse().unwrap() => {
                     packs.insert((block.id, block.len as usize))
                 }
                 other => return Err(format!("{path}: {other:?}")),
@@ -153,7 +153,7 @@ async fn a_new_rewriter_finds_the_pending_work_without_a_crawl() {
     run(&cluster, "workers resume rewrite").unwrap();
     packed(&client, &all, "default").await;
     until("compaction", async || match &client.locate(file.inode()).await.unwrap().1[0].place {
-        Place::Block { block, .. } if block.len == 9000 => Ok(()),
+        ExtentLocation::Block { block, .. } if block.len == 9000 => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
@@ -187,7 +187,7 @@ async fn a_block_that_neighbours_share_is_compacted_without_a_crawl() {
     for (removed, len) in [(2..4, 2 * PART), (1..2, PART)] {
         try_join_all(all[removed].iter().map(|path| client.remove_tree(path))).await.unwrap();
         until("compaction", async || match &client.locate(first).await.unwrap().1[0].place {
-            Place::Block { block, .. } if u64::from(block.len) == len => Ok(()),
+            ExtentLocation::Block { block, .. } if u64::from(block.len) == len => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .await;

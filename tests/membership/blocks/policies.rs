@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pohmelfs::client::{Client, OpenOptions, Place, PutOptions};
+use pohmelfs::client::{Client, ExtentLocation, OpenOptions, PutOptions};
 use pohmelfs::types::{BlockRef, KeyRole, Level};
 use pohmelfs::wire::health::HealthCode;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
@@ -32,7 +32,7 @@ pub(super) async fn write(client: &Client, path: &str) {
 
 async fn blocks(client: &Client, path: &str) -> Vec<BlockRef> {
     let (_, ranges) = client.locate(client.stat(path).await.unwrap().inode).await.unwrap();
-    let block = |place| if let Place::Block { block, .. } = place { Some(block) } else { None };
+    let block = |place| if let ExtentLocation::Block { block, .. } = place { Some(block) } else { None };
     ranges.into_iter().filter_map(|range| block(range.place)).collect()
 }
 

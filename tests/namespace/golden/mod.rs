@@ -123,24 +123,25 @@ impl Script {
             UpdateReply::Done => "ok".into(),
             UpdateReply::Made { attr, created: true } => stat(&attr),
             UpdateReply::Made { attr, created: false } => format!("exists: {}", stat(&attr)),
-            UpdateReply::Attr(attr) | UpdateReply::Claimed(attr, _) | UpdateReply::MadeOwned { attr, .. } => {
-                stat(&attr)
-            }
+            UpdateReply::Attr(attr)
+            | UpdateReply::Claimed(attr, _)
+            | UpdateReply::MadeDelegated { attr, .. } => stat(&attr),
             UpdateReply::Removed(None) => "ok".into(),
             UpdateReply::Removed(Some(attr)) => format!("removed: {}", stat(&attr)),
             UpdateReply::Locked => "locked".into(),
-            UpdateReply::Owner(outcome) => format!("{outcome:?}"),
+            UpdateReply::Delegation(outcome) => format!("{outcome:?}"),
             UpdateReply::Resumed(resumed) => format!("{resumed:?}"),
             UpdateReply::LocksClaimed(held) => format!("{held:?}"),
             UpdateReply::Versions(ruling) => format!("{ruling:?}"),
             UpdateReply::Mirror(ruling) => format!("{ruling:?}"),
-            UpdateReply::RoomIsLent => "room is lent".into(),
-            UpdateReply::Lent(amount) => format!("{amount:?}"),
+            UpdateReply::RoomIsReserved => "room is lent".into(),
+            UpdateReply::Reserved(amount) => format!("{amount:?}"),
             UpdateReply::Snapshot(snapshot) => format!("snapshot {}", snapshot.number),
             UpdateReply::Resent { done, .. } => format!("{done} done"),
             UpdateReply::Unlinked(inodes) => format!("{inodes:?}"),
             UpdateReply::LockQueued { .. } => "waits".into(),
-            UpdateReply::Cloned { attr, len, rest } | UpdateReply::ClonedOwned { attr, len, rest, .. } => {
+            UpdateReply::Cloned { attr, len, rest }
+            | UpdateReply::ClonedDelegated { attr, len, rest, .. } => {
                 format!("{len} of {}: {}", len + rest, stat(&attr))
             }
             UpdateReply::Session { session, ttl_ms } => format!("session {session} ttl {ttl_ms}"),

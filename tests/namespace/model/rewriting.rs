@@ -304,7 +304,7 @@ fn a_swap_keeps_a_write_made_after_the_plan_and_folds_the_rest() {
 fn a_file_that_a_mount_owns_is_not_swapped() {
     let (mut world, _, file) = World::with_file();
     let plans = world.fill(file, 20, 8 * K, 8 * K).plans(9);
-    world.must(Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![file], id_count: 0 }));
+    world.must(Update::Delegation(DelegationUpdate::Take { grant: 1, inodes: vec![file], id_count: 0 }));
     world.carry_out(&plans);
     assert_eq!((plans.len(), world.plans(9)), (1, plans));
 }

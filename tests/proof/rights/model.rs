@@ -11,9 +11,9 @@ use pohmelfs::Client;
 use pohmelfs::namespace::subjects;
 use pohmelfs::types::*;
 use pohmelfs::wire::Role;
+use pohmelfs::wire::delegations::{DelegationReply, DelegationRequest};
 use pohmelfs::wire::message::*;
 use pohmelfs::wire::needs::uses_of;
-use pohmelfs::wire::owners::{OwnerReply, OwnerRequest};
 use pohmelfs::wire::rights::RightsRequest;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use rand::rngs::StdRng;
@@ -86,12 +86,12 @@ impl Ann {
                 self.holder.life = brought.terms.life;
                 ("leased records", Vec::from_iter(subjects(&brought.records)))
             }
-            MetaReply::Owner(OwnerReply::Records(records, _)) => {
+            MetaReply::Delegation(DelegationReply::Records(records, _)) => {
                 ("delegated records", subjects(records).collect())
             }
             MetaReply::Answered { result: Ok(reply), .. }
             | MetaReply::Claimed { reply, .. }
-            | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => {
+            | MetaReply::Delegation(DelegationReply::Met { result: Ok(reply), .. }) => {
                 ("answers", reply.attrs().iter().map(|attr| attr.inode).collect())
             }
             MetaReply::Updated {
@@ -132,9 +132,9 @@ impl Ann {
     /// Begins a delegation. The leader refuses that for a moment after a move.
     async fn take(&mut self, inodes: Vec<InodeId>) -> InodeId {
         self.delegation += 1;
-        let take = Update::Owner(OwnerUpdate::Take { grant: self.delegation, inodes, id_count: 4 });
+        let take = Update::Delegation(DelegationUpdate::Take { grant: self.delegation, inodes, id_count: 4 });
         pohmelfs_kit::until("a take", async || match self.change(take.clone()).await {
-            Some(UpdateReply::Owner(OwnerOutcome::Done { ids, .. })) => Ok(InodeId(ids.start)),
+            Some(UpdateReply::Delegation(DelegationOutcome::Done { ids, .. })) => Ok(InodeId(ids.start)),
             other => Err(format!("{other:?}")),
         })
         .await
@@ -142,15 +142,15 @@ impl Ann {
 
     /// Also tries to begin the delegation again, and one that is not checked.
     async fn end_delegation(&mut self) {
-        self.change(Update::Owner(OwnerUpdate::Batch {
+        self.change(Update::Delegation(DelegationUpdate::Batch {
             grant: self.delegation,
             block: None,
             steps: vec![Logged::End],
         }))
         .await;
         for delegation in [self.delegation, 1] {
-            let take = OwnerUpdate::Take { grant: delegation, inodes: Vec::new(), id_count: 0 };
-            assert_eq!(self.change(Update::Owner(take)).await, None);
+            let take = DelegationUpdate::Take { grant: delegation, inodes: Vec::new(), id_count: 0 };
+            assert_eq!(self.change(Update::Delegation(take)).await, None);
         }
     }
 
@@ -236,7 +236,7 @@ impl Ann {
         let piggybacked = self.dice.random_ratio(1, 5).then(|| self.a_create(FileKind::File));
         let inodes = [&self.dirs[..], &self.files].concat();
         self.take(inodes.clone()).await;
-        self.send(&MetaRequest::Owner(OwnerRequest::Records {
+        self.send(&MetaRequest::Delegation(DelegationRequest::Records {
             session: self.session,
             inodes,
             with_cluster: true,
@@ -244,21 +244,27 @@ impl Ann {
         .await;
         if let Some(make) = &piggybacked {
             let steps = vec![Logged::Release(make.parent)];
-            self.change(Update::Owner(OwnerUpdate::Batch { grant: self.delegation, block: None, steps }))
-                .await;
+            self.change(Update::Delegation(DelegationUpdate::Batch {
+                grant: self.delegation,
+                block: None,
+                steps,
+            }))
+            .await;
         }
         let step = |update| Logged::Change { at: Timestamp(1), cred: Cred::root(), update };
-        let batch = OwnerUpdate::Batch {
+        let batch = DelegationUpdate::Batch {
             grant: self.delegation,
             block: None,
             steps: self.steps().into_iter().map(step).collect(),
         };
         let update = match piggybacked {
-            Some(make) => Update::MakeOwned { batch: batch.into(), make, number: 1 },
-            None => Update::Owner(batch),
+            Some(make) => Update::MakeDelegated { batch: batch.into(), make, number: 1 },
+            None => Update::Delegation(batch),
         };
-        let is_done =
-            matches!(self.change(update).await, Some(UpdateReply::Owner(OwnerOutcome::Done { .. })));
+        let is_done = matches!(
+            self.change(update).await,
+            Some(UpdateReply::Delegation(DelegationOutcome::Done { .. }))
+        );
         *self.seen.entry("batches").or_default() += usize::from(is_done);
         self.end_delegation().await;
     }
@@ -450,7 +456,7 @@ async fn send_random_requests(users: KeyUsers, round_count: usize) {
         holder: HOLDER,
         session: SessionId(0),
         ended: SessionId(0),
-        delegation: OwnerUpdate::CHECKED_MIN,
+        delegation: DelegationUpdate::CHECKED_MIN,
         ended_delegation: 0,
         request: RequestId(0),
         tokens: BTreeMap::new(),

@@ -86,7 +86,7 @@ impl Attempts {
             all.add("metadata", name, kind::META, &request);
         }
         for mut request in samples::<PeerRequest>("peer_request") {
-            if let PeerRequest::Pulse(process) = &mut request {
+            if let PeerRequest::Health(process) = &mut request {
                 process.address = own.clone();
             }
             all.add("peer", variant(&request), kind::PEER, &request);

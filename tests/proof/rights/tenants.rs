@@ -62,15 +62,21 @@ async fn only_its_own_key_continues_an_ended_delegation() {
     let first = keyed.client(&keys[0]).await;
     let caller = Caller::new(&keyed, 0, &keys[0], Role::Client);
     let session = first.session_id().unwrap();
-    let take =
-        Update::Owner(OwnerUpdate::Take { grant: OwnerUpdate::CHECKED_MIN, inodes: Vec::new(), id_count: 4 });
+    let take = Update::Delegation(DelegationUpdate::Take {
+        grant: DelegationUpdate::CHECKED_MIN,
+        inodes: Vec::new(),
+        id_count: 4,
+    });
     caller.meta(&update(session, take), &[]).await.unwrap();
     let (_, tokens) = caller.meta(&MetaRequest::Rights(RightsRequest::Tokens(session)), &[]).await.unwrap();
     caller.meta(&update(session, Update::CloseSession), &[]).await.unwrap();
     for (key, may) in keys.iter().zip([true, false]) {
         let next = keyed.client(key).await;
-        let resend =
-            Update::Resend(Resend { session, delegation: OwnerUpdate::CHECKED_MIN, changes: Vec::new() });
+        let resend = Update::Resend(Resend {
+            session,
+            delegation: DelegationUpdate::CHECKED_MIN,
+            changes: Vec::new(),
+        });
         let request = update(next.session_id().unwrap(), resend);
         let (reply, _) = Caller::new(&keyed, 0, key, Role::Client).meta(&request, &tokens).await.unwrap();
         assert_eq!(matches!(reply, MetaReply::Updated { result: Ok(_), .. }), may, "{reply:?}");
@@ -123,7 +129,7 @@ async fn a_tenant_cannot_take_again_what_an_update_has_waited_for() {
     let callers =
         [key_for("/ann"), key(KeyRole::Admin)].map(|key| Caller::new(&keyed, 0, &key, Role::Client));
     let mut request = RequestId(0);
-    let mut number = OwnerUpdate::CHECKED_MIN;
+    let mut number = DelegationUpdate::CHECKED_MIN;
     let mut send = async |(caller, session): (usize, SessionId), update| {
         request.0 += 1;
         let sent = UpdateRequest { session, request, lowest_unanswered: request, cred: Cred::root(), update };
@@ -145,7 +151,7 @@ async fn a_tenant_cannot_take_again_what_an_update_has_waited_for() {
         number += 1;
         // The first take ends the earlier delegation.
         for inodes in [Vec::new(), vec![inode]] {
-            send(tenant, Update::Owner(OwnerUpdate::Take { grant: number, inodes, id_count: 0 }))
+            send(tenant, Update::Delegation(DelegationUpdate::Take { grant: number, inodes, id_count: 0 }))
                 .await
                 .unwrap();
         }

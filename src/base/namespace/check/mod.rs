@@ -52,7 +52,6 @@ pub fn check(view: &dyn View) -> Result<Vec<String>, ViewError> {
 ///
 /// # Errors
 /// Those of [`check`] and of `scratch`.
-#[doc(hidden)]
 pub fn check_with(view: &dyn View, scratch: Arc<dyn Scratch>) -> Result<(Vec<String>, u64), ViewError> {
     let view = ReadAhead::new(view);
     let check = Checker::new(&view, scratch);

@@ -115,7 +115,6 @@ fn read_inode(
 
 /// What an update of a holder rests on. The holder needs it if the update outlives the delegation.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Basis {
     /// The directories of the update's names, with their versions before it.
     pub dirs: Vec<(InodeId, Version)>,
@@ -142,13 +141,11 @@ impl Default for Basis {
 
 impl Basis {
     /// The inodes that the update changes, with their versions before it.
-    #[doc(hidden)]
     pub fn versions(&self) -> impl Iterator<Item = (InodeId, Version)> {
         self.dirs.iter().chain(&self.expected.subject).chain(self.expected.targets.iter().flatten()).copied()
     }
 
     /// The inodes that the update changes or makes.
-    #[doc(hidden)]
     pub fn inodes(&self) -> impl Iterator<Item = InodeId> {
         self.versions().map(|(inode, _)| inode).chain(self.expected.made)
     }
@@ -236,7 +233,6 @@ impl DelegatedRecords {
     }
 
     /// What an update finds if it runs now. `None` if it needs an inode that is not delegated.
-    #[doc(hidden)]
     pub fn basis(&self, update: &Update) -> Option<Basis> {
         let needed = delegations::needed_by(update);
         let mut basis = Basis::default();
@@ -292,7 +288,6 @@ impl DelegatedRecords {
     }
 
     /// Adds an empty file that the cluster has made for this delegation.
-    #[doc(hidden)]
     pub fn learn_made(&mut self, file: InodeId, record: Bytes) {
         self.set(keys::inode(file).into(), Some(record));
     }
@@ -311,7 +306,6 @@ impl DelegatedRecords {
 
     /// Keeps only the cookies of up to `limit` dentries whose inodes are not delegated, and returns their
     /// number. New names can still be made in their directories.
-    #[doc(hidden)]
     pub fn evict_names(&mut self, limit: usize) -> usize {
         let is_unused = |_: &Key, value: &mut Bytes| {
             DirSlot::decode(value)
@@ -357,7 +351,6 @@ impl DelegatedRecords {
     }
 
     /// The delegated inodes after `inode`, and then the others.
-    #[doc(hidden)]
     pub fn inodes_after(&self, inode: InodeId) -> impl Iterator<Item = InodeId> {
         self.inodes.range((Excluded(inode), Unbounded)).chain(self.inodes.range(..=inode)).copied()
     }

@@ -126,7 +126,6 @@ impl Partial {
     ///
     /// # Errors
     /// As [`Partial::answer`].
-    #[doc(hidden)]
     pub fn answer_or(
         &self,
         spare: Option<&Self>,
@@ -175,7 +174,6 @@ impl Partial {
     }
 
     /// The attributes of an inode, and the directory that probably holds it.
-    #[doc(hidden)]
     #[must_use]
     pub fn placed(
         &self,
@@ -187,7 +185,6 @@ impl Partial {
     }
 
     /// The inode of each known dentry, with its directory and name.
-    #[doc(hidden)]
     pub fn names(&self) -> impl Iterator<Item = (InodeId, (InodeId, Name))> {
         self.records.iter().filter(|(key, _)| key.first() == Some(&keys::DENTRY)).filter_map(
             |(key, known)| {
@@ -198,7 +195,6 @@ impl Partial {
     }
 
     /// The files in `records` that come with a name: the directory and the name, the file, and its version.
-    #[doc(hidden)]
     #[must_use]
     pub fn named_files(records: &Records) -> Vec<((InodeId, Name), InodeId, Version)> {
         let part = Self::for_one_answer(records.clone(), &Self::default());
@@ -226,7 +222,6 @@ impl Partial {
     }
 
     /// Bytes of all records so far. This is the clock by which records age.
-    #[doc(hidden)]
     #[must_use]
     pub const fn learnt_len(&self) -> u64 {
         self.learnt_len
@@ -408,7 +403,6 @@ pub fn subjects(records: &Records) -> impl Iterator<Item = InodeId> {
 }
 
 /// True if the records say that some inode does not exist.
-#[doc(hidden)]
 #[must_use]
 pub fn lacks_inode(records: &Records) -> bool {
     records.single.iter().any(|(key, value)| key.first() == Some(&keys::INODE) && value.is_none())

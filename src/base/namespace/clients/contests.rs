@@ -8,7 +8,7 @@ use super::records::{CONTESTED, LAPSED, LOCKS, Lapsed, key, numbers};
 use crate::namespace::locks::{self, LockTable, StoredLock, lapsed as lapsed_locks};
 use crate::namespace::store::records::read;
 use crate::namespace::{View, ViewError};
-use crate::types::{InodeId, Lock, Logged, OwnerUpdate, SessionId, Update, codec};
+use crate::types::{DelegationUpdate, InodeId, Lock, Logged, SessionId, Update, codec};
 
 /// Lapsed sessions, each with its ttl in milliseconds.
 pub type Holders = BTreeMap<SessionId, u32>;
@@ -61,14 +61,14 @@ pub fn holders_against_lock(view: &dyn View, session: SessionId, lock: &Lock) ->
 /// When the view cannot be read.
 pub fn holders_against_write(view: &dyn View, update: &Update) -> Result<Holders, ViewError> {
     let mut files = BTreeSet::from_iter(update.written_file());
-    if let Update::CloneOwned { clone, .. } = update {
+    if let Update::CloneDelegated { clone, .. } = update {
         files.insert(clone.to);
     }
     let mut own = None;
     if let Update::Resend(resend) = update {
         own = Some(resend.session);
         files.extend(resend.changes.iter().filter_map(|resent| resent.update()?.written_file()));
-    } else if let Some(OwnerUpdate::Batch { steps, .. }) = update.of_holder()
+    } else if let Some(DelegationUpdate::Batch { steps, .. }) = update.of_holder()
         // Batches are frequent, so they are decoded only while there are lapsed locks.
         && !numbers(view, LOCKS, 0, 1)?.is_empty()
     {

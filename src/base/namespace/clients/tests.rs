@@ -348,7 +348,7 @@ fn neither_a_change_of_session_nor_a_lapse_serves_a_waiter() {
 
 #[test]
 fn writes_in_batches_and_resends_meet_the_lapsed_locks_of_other_clients() {
-    use crate::types::{Cred, Expected, Logged, OwnerUpdate, Resend, Resent, SetAttr, SetAttrs, codec};
+    use crate::types::{Cred, DelegationUpdate, Expected, Logged, Resend, Resent, SetAttr, SetAttrs, codec};
 
     let (mut b, inode, [holder, other]) = contested();
     let_lapse(&mut b, holder, &[]);
@@ -362,7 +362,7 @@ fn writes_in_batches_and_resends_meet_the_lapsed_locks_of_other_clients() {
         Update::Resend(Resend { session, delegation: 1, changes })
     };
     let steps = vec![Logged::Change { at, cred: Cred::root(), update: encoded() }];
-    let batch = Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps });
+    let batch = Update::Delegation(DelegationUpdate::Batch { grant: 1, block: None, steps });
     for (update, waits) in [(batch, true), (again(other), true), (again(holder), false)] {
         assert_eq!(holders_against_write(&b.view, &update).unwrap().contains_key(&holder), waits);
     }

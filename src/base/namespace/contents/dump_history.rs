@@ -27,7 +27,6 @@ pub(in crate::namespace) fn expired_at(now: Timestamp) -> Timestamp {
 
 /// The last two dumps that were completed, each by the time of the newest command in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Completed {
     pub before: Timestamp,
     pub last: Timestamp,
@@ -35,7 +34,6 @@ pub struct Completed {
 
 impl Completed {
     /// Adds a dump. Dumps may be added twice, and in any order.
-    #[doc(hidden)]
     pub fn add(&mut self, dump: Timestamp) {
         if dump != self.last {
             *self = Self { before: self.before.max(self.last.min(dump)), last: self.last.max(dump) };
@@ -44,7 +42,6 @@ impl Completed {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Backups {
     /// Running time since this record was made.
     pub(in crate::namespace) ran_ms: u64,
@@ -62,7 +59,6 @@ pub struct Backups {
 records! { Backups = "backups"; }
 
 impl Backups {
-    #[doc(hidden)]
     pub fn read(view: &dyn View) -> Result<Option<Self>, ViewError> {
         read(view, keys::BACKUPS)
     }
@@ -80,7 +76,6 @@ impl Backups {
     }
 
     /// The running time since the restore; `None` if this record does not go back to one.
-    #[doc(hidden)]
     pub fn since_restore_ms(&self) -> Option<u64> {
         self.is_restored.then_some(self.ran_ms)
     }

@@ -156,7 +156,6 @@ pub(in crate::namespace) fn extent_count(view: &dyn View, id: BlockId) -> Result
 }
 
 /// True if the block is retained, and no file refers to it.
-#[doc(hidden)]
 pub fn is_only_retained(view: &dyn View, id: BlockId) -> Result<bool, ViewError> {
     Ok(view.get(&keys::retained_at(id))?.is_some() && extent_count(view, id)? == 0)
 }
@@ -211,7 +210,6 @@ pub fn release_due(view: &dyn View, now: Timestamp) -> Result<Option<RewriteStep
 
 /// No dump needs the blocks that were retained before the returned time; `None` if there are no such blocks.
 /// `heard` has completed dumps that the state may not know.
-#[doc(hidden)]
 pub fn releasable(view: &dyn View, now: Timestamp, heard: Completed) -> Result<Option<Timestamp>, ViewError> {
     let Some(superblock) = read::<Superblock>(view, keys::SUPERBLOCK)? else { return Ok(None) };
     let backups = Backups::read(view)?;

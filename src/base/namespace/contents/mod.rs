@@ -7,8 +7,6 @@
 pub(super) mod dump_history;
 pub(super) mod dump_retention;
 pub(super) mod extents;
-#[doc(hidden)]
 pub mod pending;
 pub(super) mod routes;
-#[doc(hidden)]
 pub mod staged;

@@ -241,7 +241,9 @@ fn nothing_changes_frees_or_keeps_the_files_of_a_long_edit() {
         assert_eq!(bench.update(update), Err(FsError::TooManyInFlight));
     }
     bench.update(snapshot(elsewhere)).unwrap();
-    bench.update(Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![a, b], id_count: 0 })).unwrap();
+    bench
+        .update(Update::Delegation(DelegationUpdate::Take { grant: 1, inodes: vec![a, b], id_count: 0 }))
+        .unwrap();
     bench.update(Update::Unlink(Unlink { parent: ROOT_INODE, name: name("b"), dir: false })).unwrap();
     while !in_progress(&bench.view).unwrap().is_empty() {
         bench.commands(&[Op::ContinueEdit(a), Op::FreeOrphans(vec![b])]);

@@ -43,7 +43,6 @@ pub fn policy_of(view: &dyn View, id: InodeId) -> Result<PolicyOf, ViewError> {
 }
 
 /// As [`policy_of`], with the tier.
-#[doc(hidden)]
 pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf, ViewError> {
     let mut policies = Policies::new(view)?;
     let inherited = match inode_of(view, id)? {
@@ -55,7 +54,6 @@ pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf,
 }
 
 /// The policies that apply in some directory, each once.
-#[doc(hidden)]
 pub fn policies_in_use(view: &dyn View) -> Result<Vec<StoragePolicy>, ViewError> {
     let mut policies = Policies::new(view)?;
     let mut dirs = Vec::new();

@@ -205,8 +205,11 @@ fn a_holder_changes_objects_in_a_sorted_directory_by_itself() {
     let mut bench = bench();
     let inode = Vec::from_iter((0..300).map(|n| put(&mut bench, &format!("d/{n}"))))[0].inode;
     let dir = find(&bench, "d").steps[1].inode;
-    send(&mut bench, Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![dir, inode], id_count: 0 }))
-        .unwrap();
+    send(
+        &mut bench,
+        Update::Delegation(DelegationUpdate::Take { grant: 1, inodes: vec![dir, inode], id_count: 0 }),
+    )
+    .unwrap();
     let mut delegated = DelegatedRecords::new(bench.session, 1);
     delegated.learn(delegated_records(&bench.view, bench.session, &[dir, inode], true).unwrap(), |_| true);
     let cut = SetAttrs { inode, set: SetAttr { size: Some(0), ..SetAttr::default() }, by_handle: true };
@@ -221,8 +224,11 @@ fn a_holder_changes_objects_in_a_sorted_directory_by_itself() {
         delegated.change(bench.now, &Cred::root(), &update).unwrap().unwrap();
         Logged::Change { at: bench.now, cred: Cred::root(), update: codec::encode(&update).unwrap().into() }
     });
-    send(&mut bench, Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps: steps.into() }))
-        .unwrap();
+    send(
+        &mut bench,
+        Update::Delegation(DelegationUpdate::Batch { grant: 1, block: None, steps: steps.into() }),
+    )
+    .unwrap();
     assert_eq!(listed(&bench, 100).last().unwrap(), "d/z");
     assert_eq!(find(&bench, "d/z").notes[0].1, "");
     assert_eq!(check(&bench.view).unwrap(), [""; 0]);

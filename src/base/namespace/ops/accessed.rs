@@ -29,7 +29,7 @@ pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -
 mod tests {
     use super::*;
     use crate::namespace::ops::fixture::Bench;
-    use crate::types::{Attr, FsError, InodeId, OwnerUpdate, Update};
+    use crate::types::{Attr, DelegationUpdate, FsError, InodeId, Update};
 
     #[test]
     fn a_read_moves_the_access_time_forward_and_changes_nothing_else() {
@@ -58,8 +58,8 @@ mod tests {
     fn a_delegated_inode_is_skipped_and_the_others_get_their_time() {
         let mut bench = Bench::new();
         let inodes = ["delegated", "free"].map(|name| bench.make_file(name));
-        let take = OwnerUpdate::Take { grant: 1, inodes: vec![inodes[0]], id_count: 0 };
-        bench.update(Update::Owner(take)).unwrap();
+        let take = DelegationUpdate::Take { grant: 1, inodes: vec![inodes[0]], id_count: 0 };
+        bench.update(Update::Delegation(take)).unwrap();
         let reads = inodes.map(|inode| {
             let before = bench.attr(inode).atime;
             Accessed { inode, before, at: Timestamp(before.0 + 1) }

@@ -22,8 +22,8 @@ use crate::namespace::store::view::scan;
 use crate::namespace::txn::{Step, Stop};
 use crate::namespace::{Txn, ViewError, delegations, edits, locks};
 use crate::types::{
-    BLOCK_LEN_MAX, BlockRef, Claim, CloneRange, FileKind, FsError, InodeId, Level, Logged, MakeNode,
-    OwnerOutcome, OwnerUpdate, ROOT_INODE, Records, SessionId, Update, UpdateReply, codec,
+    BLOCK_LEN_MAX, BlockRef, Claim, CloneRange, DelegationOutcome, DelegationUpdate, FileKind, FsError,
+    InodeId, Level, Logged, MakeNode, ROOT_INODE, Records, SessionId, Update, UpdateReply, codec,
 };
 
 /// The most bytes of records in the answer to a clone, which its session remembers. That is room for a file
@@ -41,9 +41,9 @@ enum Sequel {
     LacksRoom(u16),
 }
 
-/// See [`OwnerUpdate::CHECKED_MIN`].
+/// See [`DelegationUpdate::CHECKED_MIN`].
 pub(crate) fn is_checked(txn: &Txn<'_>, number: u64) -> Result<bool, ViewError> {
-    Ok(OwnerUpdate::is_checked(number) && super::level::is_reached(txn, Level::TENANTS)?)
+    Ok(DelegationUpdate::is_checked(number) && super::level::is_reached(txn, Level::TENANTS)?)
 }
 
 /// The session and the number of the delegation that covers an inode.
@@ -78,7 +78,7 @@ pub(crate) fn admit(txn: &mut Txn<'_>, update: &Update) -> Step<()> {
 pub(crate) fn update(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
-    update: &OwnerUpdate,
+    update: &DelegationUpdate,
     run: Run,
 ) -> Step<UpdateReply> {
     let number = update.delegation();
@@ -86,14 +86,16 @@ pub(crate) fn update(
     let stored = read::<Delegation>(&txn.records, &key)?.filter(|delegation| delegation.number == number);
     let mut delegation = stored.clone().unwrap_or(Delegation { number, ids: 0..0 });
     let sequel = match update {
-        OwnerUpdate::Take { inodes, id_count, .. } => {
+        DelegationUpdate::Take { inodes, id_count, .. } => {
             if stored.is_none() && is_checked(txn, number)? {
                 writers::use_up(&txn.records, caller.session, number)?;
             }
             take(txn, caller.session, &mut delegation, inodes, *id_count).map(|()| Sequel::GoesOn)
         }
-        OwnerUpdate::Batch { .. } if stored.is_none() => return Err(FsError::Stale.into()),
-        OwnerUpdate::Batch { block, steps, .. } => batch(txn, caller, &mut delegation, *block, steps, run),
+        DelegationUpdate::Batch { .. } if stored.is_none() => return Err(FsError::Stale.into()),
+        DelegationUpdate::Batch { block, steps, .. } => {
+            batch(txn, caller, &mut delegation, *block, steps, run)
+        }
     };
     match sequel {
         Ok(Sequel::GoesOn | Sequel::LacksRoom(_)) => {
@@ -108,8 +110,8 @@ pub(crate) fn update(
         Ok(Sequel::LacksRoom(done)) => {
             Ok(UpdateReply::Resent { done, unused: InodeId(delegation.ids.start) })
         }
-        Ok(_) => Ok(UpdateReply::Owner(OwnerOutcome::Done { at: caller.at, ids: delegation.ids })),
-        Err(Stop::Fs(error)) => Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))),
+        Ok(_) => Ok(UpdateReply::Delegation(DelegationOutcome::Done { at: caller.at, ids: delegation.ids })),
+        Err(Stop::Fs(error)) => Ok(UpdateReply::Delegation(DelegationOutcome::Stopped(error))),
         Err(unreadable) => Err(unreadable),
     }
 }
@@ -138,7 +140,7 @@ pub(crate) fn make_delegated(
     };
     delegate(txn, attr.inode, (caller.session, delegation.number))?;
     let record = txn.named(attr.inode)?.encode();
-    Ok(Some(UpdateReply::MadeOwned { attr, record, dir_version: txn.dir(make.parent)?.version }))
+    Ok(Some(UpdateReply::MadeDelegated { attr, record, dir_version: txn.dir(make.parent)?.version }))
 }
 
 /// Clones into a file of the delegation of `batch`, which has run. `None` if nothing was cloned: the client
@@ -146,11 +148,11 @@ pub(crate) fn make_delegated(
 pub(crate) fn clone_delegated(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
-    batch: &OwnerUpdate,
+    batch: &DelegationUpdate,
     clone: CloneRange,
     run: Run,
 ) -> Step<Option<UpdateReply>> {
-    let OwnerUpdate::Batch { grant: number, .. } = batch else { return Ok(None) };
+    let DelegationUpdate::Batch { grant: number, .. } = batch else { return Ok(None) };
     let own = (caller.session, *number);
     if standing(txn, clone.to)? != Some(own) || standing(txn, clone.from)?.is_some_and(|held| held != own) {
         return Ok(None);
@@ -160,7 +162,7 @@ pub(crate) fn clone_delegated(
     match admitted.and_then(|()| run(txn, caller, &update)) {
         Ok(UpdateReply::Cloned { attr, len, rest }) if len > 0 => {
             let records = Box::new(records_if_short(txn, clone.to)?);
-            Ok(Some(UpdateReply::ClonedOwned { attr, len, rest, records }))
+            Ok(Some(UpdateReply::ClonedDelegated { attr, len, rest, records }))
         }
         Ok(_) | Err(Stop::Fs(_)) => Ok(None),
         Err(unreadable) => Err(unreadable),
@@ -195,7 +197,7 @@ fn take(
     id_count: u16,
 ) -> Step<()> {
     let can_be_delegated = |inode: &Inode| {
-        let is_too_large = inode.is_dir() && inode.size > OwnerUpdate::NAMES_MAX;
+        let is_too_large = inode.is_dir() && inode.size > DelegationUpdate::NAMES_MAX;
         let has_range_claims = inode.standing_range_claims().next().is_some();
         inode.nlink > 0
             && !is_too_large

@@ -101,7 +101,7 @@ mod tests {
     const FIRST: GroupId = GroupId(1);
 
     fn step(bench: &mut Bench, step: RecoveryStep) -> Reply {
-        bench.command(Op::Upkeep(step))
+        bench.command(Op::Recovery(step))
     }
 
     /// Publishes one block for each of `indexes` as the contents of `inode`. Each block is one byte long and

@@ -126,14 +126,16 @@ mod tests {
     use crate::namespace::Op;
     use crate::namespace::ops::fixture::Bench;
     use crate::types::{
-        Cred, Expected, OpenSession, OwnerUpdate, SetAttr, SetAttrs, Timestamp, Update, codec,
+        Cred, DelegationUpdate, Expected, OpenSession, SetAttr, SetAttrs, Timestamp, Update, codec,
     };
 
     /// A bench in its second session. The first one has ended with a delegation that reserved the ids 2 to 5.
     fn after_outage(level: Level) -> Bench {
         let mut bench = Bench::new();
         bench.command(Op::RaiseLevel(level)).unwrap();
-        bench.update(Update::Owner(OwnerUpdate::Take { grant: 1, inodes: Vec::new(), id_count: 4 })).unwrap();
+        bench
+            .update(Update::Delegation(DelegationUpdate::Take { grant: 1, inodes: Vec::new(), id_count: 4 }))
+            .unwrap();
         bench.update(Update::CloseSession).unwrap();
         bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() })).unwrap();
         bench.session = SessionId(2);
@@ -175,7 +177,7 @@ mod tests {
     #[test]
     fn no_delegation_is_kept_at_an_older_level() {
         assert_eq!(
-            after_outage(Level::OWNERS).view.get(&keys::ended_delegation(SessionId(1))).unwrap(),
+            after_outage(Level::DELEGATIONS).view.get(&keys::ended_delegation(SessionId(1))).unwrap(),
             None
         );
     }

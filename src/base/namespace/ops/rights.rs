@@ -104,7 +104,6 @@ impl Opener {
     }
 
     /// The opener in a label, and the label that the client has stated.
-    #[doc(hidden)]
     #[must_use]
     pub fn split(label: &str) -> (Self, &str) {
         compat::split_key(label)

@@ -14,7 +14,6 @@ use crate::types::{Claim, InodeId, UpdateReply};
 ///
 /// # Errors
 /// When the view cannot be read.
-#[doc(hidden)]
 pub fn yielded_claims(view: &dyn View, inode: InodeId) -> Result<Vec<Claim>, ViewError> {
     lapsed_claims::yielded_among(view, inode, &lapsed_claims::load(view, inode)?)
 }

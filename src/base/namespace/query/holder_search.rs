@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{Op, Recorder, idle_generation};
-    use crate::types::{Claim, Cred, Level, Logged, OwnerUpdate, RangeClaim, Update, codec};
+    use crate::types::{Claim, Cred, DelegationUpdate, Level, Logged, RangeClaim, Update, codec};
 
     #[test]
     fn a_search_reads_only_what_a_session_holds() {
@@ -166,8 +166,10 @@ mod tests {
             assert_eq!(idle_generation(&bench.view, bench.session).unwrap().is_none(), holds);
             holds
         };
-        let take = || Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 });
-        let log = |step| Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps: vec![step] });
+        let take =
+            || Update::Delegation(DelegationUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 });
+        let log =
+            |step| Update::Delegation(DelegationUpdate::Batch { grant: 1, block: None, steps: vec![step] });
         let update = codec::encode(&Update::Claim { inode, number: 1 }).unwrap().into();
         for (update, expected) in [
             (take(), true),
@@ -200,9 +202,9 @@ mod tests {
             let mut search = HoldingsSearch::new(&bench.view, &[bench.session], &[ROOT_INODE]).unwrap();
             (0..9).find_map(|_| search.step(&bench.view).unwrap()).unwrap() == [bench.session]
         };
-        let take = OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
-        let end = OwnerUpdate::Batch { grant: 1, block: None, steps: vec![Logged::End] };
-        let updates = [Update::Owner(take), Update::Owner(end), Update::Claim { inode, number: 1 }];
+        let take = DelegationUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
+        let end = DelegationUpdate::Batch { grant: 1, block: None, steps: vec![Logged::End] };
+        let updates = [Update::Delegation(take), Update::Delegation(end), Update::Claim { inode, number: 1 }];
         let seen = updates.map(|update| bench.update(update).map(|_| is_idle(&bench)).unwrap());
         assert_eq!(seen, [false, true, false]);
     }

@@ -269,7 +269,6 @@ fn totals(view: &dyn View) -> Step<FsTotals> {
 
 /// The bytes of files that fit on the data servers `nodes` in all, and now. A server without a working
 /// directory counts as one that is down.
-#[doc(hidden)]
 #[must_use]
 pub fn room_for_files(
     mut nodes: Vec<DataNode>,

@@ -9,7 +9,7 @@ use crate::namespace::View;
 use crate::namespace::inodes::lookup::{dentries, hash_rule, named, step, usable, usable_dir};
 use crate::namespace::store::records::Inode;
 use crate::namespace::txn::{Step, Stop};
-use crate::types::{Cookie, Cred, FsError, InodeId, Listed, Name, Query, QueryReply, Seen};
+use crate::types::{Cookie, Cred, FsError, InodeId, Listed, Name, NamedInode, Query, QueryReply};
 
 /// Search permission for owner, group and others.
 const SEARCH_ALL: u32 = 0o111;
@@ -18,8 +18,8 @@ fn is_open(dir: &Inode) -> bool {
     dir.mode & SEARCH_ALL == SEARCH_ALL && dir.acl.is_none()
 }
 
-fn seen(id: InodeId, inode: &Inode, open: bool) -> Seen {
-    Seen { attr: inode.attr(id), bare: inode.xattr_count == 0 && inode.acl.is_none(), open }
+fn seen(id: InodeId, inode: &Inode, open: bool) -> NamedInode {
+    NamedInode { attr: inode.attr(id), bare: inode.xattr_count == 0 && inode.acl.is_none(), open }
 }
 
 /// The inodes along the path `names` from `start`, up to the first name that cannot be looked up.
@@ -28,7 +28,7 @@ pub(in crate::namespace) fn steps(
     cred: &Cred,
     start: InodeId,
     names: &[Name],
-) -> Step<Vec<Seen>> {
+) -> Step<Vec<NamedInode>> {
     if names.len() > Query::WALK_MAX {
         return Err(FsError::NameTooLong.into());
     }
@@ -58,7 +58,7 @@ pub(in crate::namespace) fn here(
     cred: &Cred,
     start: InodeId,
     names: &[Name],
-) -> Step<Vec<Seen>> {
+) -> Step<Vec<NamedInode>> {
     let mut all = vec![seen(start, &usable(view, start)?, false)];
     if !names.is_empty() {
         match steps(view, cred, start, names) {
@@ -106,7 +106,7 @@ mod tests {
     use crate::namespace::ops::fixture::{Bench, name};
     use crate::types::{FileKind, MakeNode, ROOT_INODE, SetAttr, SetAttrs, Update};
 
-    fn steps_of(bench: &Bench, names: &[&str]) -> Result<Vec<Seen>, FsError> {
+    fn steps_of(bench: &Bench, names: &[&str]) -> Result<Vec<NamedInode>, FsError> {
         let names = names.iter().map(|n| name(n)).collect();
         match bench.ask(&Query::Steps { start: ROOT_INODE, names })? {
             QueryReply::Steps(steps) => Ok(steps),

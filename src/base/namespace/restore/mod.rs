@@ -168,20 +168,17 @@ pub fn dump_record(key: &[u8], value: &Bytes) -> Result<DumpRecord, ViewError> {
 }
 
 /// The restores that led to a dump, if this is their record.
-#[doc(hidden)]
 pub fn dumped_lineage(key: &[u8], value: &Bytes) -> Result<Option<Vec<Restored>>, ViewError> {
     (key == keys::LINEAGE).then(|| Ok(Lineage::decode(value)?.restored)).transpose()
 }
 
 /// True for the record of a dump that has the two sites.
-#[doc(hidden)]
 #[must_use]
 pub fn is_dumped_sites(key: &[u8]) -> bool {
     key == super::store::site_records::SITES
 }
 
 /// True for the record of a bucket that keeps versions.
-#[doc(hidden)]
 #[must_use]
 pub fn is_dumped_bucket(key: &[u8]) -> bool {
     key.starts_with(&[keys::VERSIONS, super::store::version_records::BUCKET])
@@ -189,14 +186,12 @@ pub fn is_dumped_bucket(key: &[u8]) -> bool {
 
 /// The block that this record of a dump describes, with the number of its references. Its group has the right
 /// class, but may have been split.
-#[doc(hidden)]
 pub fn dumped_block(key: &[u8], value: &Bytes) -> Result<Option<(BlockRef, u64)>, ViewError> {
     let id = if key.first() == Some(&keys::BLOCK) { super::query::inspect::block_id(key) } else { None };
     id.map(|id| Block::decode(value).map(|block| (block.block_ref(id), block.refs))).transpose()
 }
 
 /// The block that this record of a dump retains for earlier dumps, which counts as one reference.
-#[doc(hidden)]
 pub fn dumped_retention(key: &[u8], value: &Bytes) -> Result<Option<BlockRef>, ViewError> {
     key.starts_with(keys::RETAINED).then(|| BlockRef::decode(value)).transpose()
 }

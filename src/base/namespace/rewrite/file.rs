@@ -72,7 +72,7 @@ pub enum Looked {
 
 /// The work that one window of a file needs.
 #[derive(Debug, Default)]
-pub struct Window {
+pub struct FileWindow {
     /// The block to write, if any.
     pub rewrite: Option<Rewrite>,
     /// The extents whose blocks are shared.
@@ -115,7 +115,6 @@ impl FileScan {
 
     /// Begins a scan for [`FileScan::shrink_step`]. A shrunk block keeps its class, so the file needs no
     /// policy, and no name: a program may overwrite a file that it has removed.
-    #[doc(hidden)]
     pub fn begin_shrinking(
         view: &dyn View,
         inode: InodeId,
@@ -163,7 +162,6 @@ impl FileScan {
     }
 
     /// Takes over the first pass of an `earlier` scan of this file, unless the file was cloned since.
-    #[doc(hidden)]
     pub fn resume(&mut self, earlier: Self) {
         if earlier.clone_count == self.clone_count {
             self.blocks = earlier.blocks;
@@ -173,7 +171,6 @@ impl FileScan {
 
     /// Adds `next` to the `plans` of this scan. A dead block of scattered pages leaves a few in each of many
     /// windows, and these go into one block again.
-    #[doc(hidden)]
     pub fn gather(&self, plans: &mut Vec<Rewrite>, next: Rewrite) {
         let block_len = self.target.block_len;
         let is_sparse = |plan: &Rewrite| {
@@ -200,22 +197,20 @@ impl FileScan {
     ///
     /// # Errors
     /// When the view cannot be read.
-    pub fn step(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
+    pub fn step(&mut self, view: &dyn View) -> Result<Option<FileWindow>, ViewError> {
         match self.counted {
-            Some(from) => self.count(view, from).map(|_| Some(Window::default())),
+            Some(from) => self.count(view, from).map(|_| Some(FileWindow::default())),
             None => self.window(view),
         }
     }
 
     /// Set if bytes of the file lie in a pack of the wrong class: true if they are less safe there.
-    #[doc(hidden)]
     #[must_use]
     pub const fn misplaced(&self) -> Option<bool> {
         self.misplaced
     }
 
     /// The worst waste so far in a block that only this file uses.
-    #[doc(hidden)]
     #[must_use]
     pub const fn waste(&self) -> Option<Waste> {
         self.waste
@@ -226,7 +221,6 @@ impl FileScan {
     ///
     /// # Errors
     /// When the view cannot be read.
-    #[doc(hidden)]
     pub fn shrink_step(&mut self, view: &dyn View) -> Result<Option<Vec<(Waste, Rewrite)>>, ViewError> {
         let Some(from) = self.counted else { return Ok(None) };
         let wasteful = self.count(view, from)?;
@@ -303,14 +297,14 @@ impl FileScan {
         Ok(())
     }
 
-    fn window(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
+    fn window(&mut self, view: &dyn View) -> Result<Option<FileWindow>, ViewError> {
         let Self { inode, target, .. } = *self;
         let Some(first) = extents::touching(&Edited(view), inode, self.offset, u64::MAX, 1)?.0.pop() else {
             return Ok(None);
         };
         if first.source == ExtentSource::Zero {
             self.offset = first.end();
-            return Ok(Some(Window::default()));
+            return Ok(Some(FileWindow::default()));
         }
         let start = first.offset.max(self.offset);
         let end = (start - start % u64::from(target.block_len)).saturating_add(target.block_len.into());
@@ -336,7 +330,7 @@ impl FileScan {
             }
         }
         let rewrite = choose(private, &target).map(|(reason, chosen)| self.plan(reason, chosen));
-        Ok(Some(Window { rewrite, shared }))
+        Ok(Some(FileWindow { rewrite, shared }))
     }
 
     fn plan(&self, reason: Reason, chosen: Vec<Extent>) -> Rewrite {

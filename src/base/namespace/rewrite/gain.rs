@@ -51,13 +51,11 @@ impl Waste {
 
 impl Rewrite {
     /// The blocks that are read, once for each part.
-    #[doc(hidden)]
     pub fn sources(&self) -> impl Iterator<Item = &BlockRef> {
         self.parts.iter().filter_map(|part| block_of(&part.extent))
     }
 
     /// The strictest write rule of the files. `None` for a locked version, which keeps all its replicas.
-    #[doc(hidden)]
     pub fn write_rule(&self, view: &dyn View) -> Result<Option<u8>, ViewError> {
         let mut policies = Policies::new(view)?;
         // Packed bytes were on a majority of the metadata servers.
@@ -77,7 +75,6 @@ impl Rewrite {
     ///
     /// # Errors
     /// When the view cannot be read.
-    #[doc(hidden)]
     pub fn freed(&self, view: &dyn View, now: Timestamp) -> Result<Vec<BlockRef>, ViewError> {
         let dumps = Dumps::read(view)?;
         let backups = Backups::read(view)?;

@@ -33,26 +33,18 @@ mod snapshot_bytes;
 mod tests;
 mod tier_and_class;
 
-#[doc(hidden)]
 pub use self::backfill::{Backfill, BackfillSteps};
-#[doc(hidden)]
 pub use self::class_holders::{ClassHolders, HolderScan};
-#[doc(hidden)]
 pub use self::destage::{Destaging, StagedScan};
-pub use self::file::{FileScan, Looked, Window};
+pub use self::file::{FileScan, FileWindow, Looked};
 pub(super) use self::follow::following;
-#[doc(hidden)]
 pub use self::gain::{Waste, has_pending_removals};
-#[doc(hidden)]
 pub use self::neighbours::Neighbours;
-#[doc(hidden)]
 pub use self::packs::{PackScan, replicas_for_packs};
 pub use self::plan::{Part, Rewrite};
 pub use self::rules::Reason;
-#[doc(hidden)]
 pub use self::sample::InlineSample;
 pub use self::search::{Changed, adoptions, files_after, have_same_policy};
 pub use self::shared::{SharedBlocks, SharedUse};
-#[doc(hidden)]
 pub use self::snapshot_bytes::RecodingScan;
 pub use super::contents::dump_retention::{release_due, retains_blocks};

@@ -11,14 +11,14 @@ use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{Record, StoredExtent};
 use crate::namespace::store::view::page;
 use crate::namespace::{View, ViewError};
-use crate::types::{BlockId, ExtentSource, InodeId, OwnerUpdate};
+use crate::types::{BlockId, DelegationUpdate, ExtentSource, InodeId};
 
 /// The longest new file that a holder puts into a shared block. Later extents are passed over.
 pub(super) const SHORT_MAX: u64 = 512 << 10;
 /// The inodes on each side that one call reads.
 const STRIDE: u64 = 32;
 /// A batch makes fewer files than this.
-pub(super) const DISTANCE_MAX: u64 = OwnerUpdate::STEPS_MAX as u64;
+pub(super) const DISTANCE_MAX: u64 = DelegationUpdate::STEPS_MAX as u64;
 /// The extents that are read at a time, and the number of such pages for one stride.
 const PAGE: usize = 64;
 const PAGES_MAX: u64 = STRIDE;

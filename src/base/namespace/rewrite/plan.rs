@@ -48,7 +48,6 @@ pub struct Rewrite {
     /// It is a pack. A clone of one of its many files does not make the plan useless.
     pub(super) is_pack: bool,
     /// Until it is done, some bytes are less safe than their policy says.
-    #[doc(hidden)]
     pub adds_safety: bool,
 }
 
@@ -93,7 +92,6 @@ impl Rewrite {
     ///
     /// # Errors
     /// When the view cannot be read.
-    #[doc(hidden)]
     pub fn source_group(&self, view: &dyn View) -> Result<Option<GroupId>, ViewError> {
         let sources = self.parts.iter().filter_map(|part| Some((part.extent.len, block_of(&part.extent)?)));
         let longest = sources.max_by_key(|(len, _)| *len);
@@ -129,14 +127,12 @@ impl Rewrite {
     }
 
     /// True if only snapshots have some of the bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_old_extents(&self) -> bool {
         self.parts.iter().any(|part| part.era.is_some())
     }
 
     /// As [`Rewrite::swaps`], for the extents that only snapshots have.
-    #[doc(hidden)]
     #[must_use]
     pub fn old_swaps(&self, block: BlockRef) -> Vec<SnapshotStep> {
         let pieces = Vec::from_iter(self.parts.iter().filter_map(|part| Some((part.era?, part.piece()?))));

@@ -30,7 +30,6 @@ pub struct SharedUse {
 
 impl SharedUse {
     /// Its block, if that has the right class, and may be shared with the files around this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn block_of_neighbours(&self) -> Option<BlockId> {
         let block = block_of(&self.extent)?;
@@ -41,7 +40,6 @@ impl SharedUse {
     }
 
     /// True if its bytes are less safe than the policy of its file says.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_exposed(&self) -> bool {
         self.target.exposes(&self.extent)
@@ -77,7 +75,6 @@ impl SharedBlocks {
 
     /// Ends the crawl. The references that are still missing belong to snapshots or to removed files, which
     /// keep their blocks anyway. So compaction would free nothing, but live bytes must get their class.
-    #[doc(hidden)]
     #[must_use]
     pub fn finish(self) -> Vec<Rewrite> {
         let all = self.open.into_values().filter_map(replacements).flatten();

@@ -4,11 +4,8 @@
 //!
 //! Not here: the cluster map, which `ops/nodes` changes.
 
-#[doc(hidden)]
 pub mod machines;
 pub(super) mod rate_limit;
 pub(super) mod signatures;
-#[doc(hidden)]
 pub mod sites;
-#[doc(hidden)]
 pub mod tiers;

@@ -160,7 +160,7 @@ impl World {
 
     /// Several changes in one command.
     fn batch(&mut self) {
-        self.update(Update::Owner(OwnerUpdate::Take {
+        self.update(Update::Delegation(DelegationUpdate::Take {
             grant: self.draws,
             inodes: self.ids(keys::INODE),
             id_count: 4,
@@ -177,7 +177,8 @@ impl World {
             update: codec::encode(&self.change()).unwrap().into(),
         });
         let steps = steps.chain([Logged::End]).collect();
-        self.update(Update::Owner(OwnerUpdate::Batch { grant: delegation, block: None, steps })).unwrap();
+        self.update(Update::Delegation(DelegationUpdate::Batch { grant: delegation, block: None, steps }))
+            .unwrap();
     }
 
     /// Compaction and erasure coding both move a range into a new block.

@@ -115,7 +115,7 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SpaceUpdat
     match update {
         SpaceUpdate::SetLimit { account, limit, force } => quotas::set(txn, *account, *limit, *force)?,
         SpaceUpdate::Reserve { number, payer, need } => {
-            return quotas::reserve(txn, caller, *number, *payer, *need).map(UpdateReply::Lent);
+            return quotas::reserve(txn, caller, *number, *payer, *need).map(UpdateReply::Reserved);
         }
         SpaceUpdate::Release(numbers) => {
             bounded(numbers.len())?;

@@ -192,7 +192,7 @@ pub(super) fn refusal(
             reserved.wanted_until = until
         })?;
     }
-    Ok(Some(Ok(UpdateReply::RoomIsLent)))
+    Ok(Some(Ok(UpdateReply::RoomIsReserved)))
 }
 
 /// True for a publish of writes that have returned under a reservation. Such a publish brings their time.

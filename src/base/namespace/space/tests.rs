@@ -265,8 +265,8 @@ fn reserved_room_is_kept_for_its_holder_and_a_removed_file_is_no_way_around() {
     let payer = Payer { dir: Some(dir), owner: None };
     let need = Amount { bytes: 1, inodes: 0 };
     let reserve = |number| Update::Space(SpaceUpdate::Reserve { number, payer, need });
-    std::assert_matches!(send(reserve(1)), Ok(UpdateReply::Lent(Some(reserved))) if reserved.bytes == 10 * MIB);
-    assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Ok(UpdateReply::RoomIsLent));
+    std::assert_matches!(send(reserve(1)), Ok(UpdateReply::Reserved(Some(reserved))) if reserved.bytes == 10 * MIB);
+    assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Ok(UpdateReply::RoomIsReserved));
     assert_eq!(send(reserve(2)), Err(FsError::Quota), "the update that waits comes first");
     send(Update::Publish(write(file, 0, 70 * MIB))).unwrap();
     send(Update::Publish(write(file, 0, 79 * MIB).written(Timestamp(1)))).unwrap();

@@ -37,7 +37,6 @@ impl MemoryView {
     ///
     /// # Errors
     /// When there is no superblock.
-    #[doc(hidden)]
     pub fn weaken_hash(&mut self, bits: u8) -> Result<(), ViewError> {
         let stored = self.records.get(keys::SUPERBLOCK).map_or(&[][..], |bytes| bytes);
         let superblock = Superblock { hash_bits: bits, ..Superblock::decode(stored)? };

@@ -115,7 +115,6 @@ pub(in crate::namespace) fn advanced(
 
 /// The next piece of running time, if versions need it: `usual_ms`, or less if a retention ends before. A
 /// leader's first piece is short, because new retentions take the time since the last one for running time.
-#[doc(hidden)]
 pub fn versions_piece_ms(view: &dyn View, usual_ms: u64, is_first: bool) -> Result<Option<u64>, ViewError> {
     let Some(Clock { ran_ms, .. }) = read(view, CLOCK)? else { return Ok(None) };
     let due_ms = if is_first || ran_ms == 0 { ran_ms } else { next_due_ms(view)?.unwrap_or(u64::MAX) };
@@ -129,7 +128,6 @@ fn next_due_ms(view: &dyn View) -> Result<Option<u64>, ViewError> {
 }
 
 /// True if any version has a legal hold, or a retention whose running time has not passed.
-#[doc(hidden)]
 pub fn has_locked_versions(view: &dyn View) -> Result<bool, ViewError> {
     Ok(next_due_ms(view)?.is_some() || view.get(HOLDS)?.is_some())
 }

@@ -19,11 +19,11 @@ const WINDOW_LEN: usize = if cfg!(test) { 400 } else { 32 << 10 };
 pub(in crate::namespace) struct ReadAhead<'v> {
     view: &'v dyn View,
     /// The most recently used comes first.
-    windows: RefCell<Vec<Rc<Window>>>,
+    windows: RefCell<Vec<Rc<RecordWindow>>>,
 }
 
 /// All records with `from <= key < to`.
-struct Window {
+struct RecordWindow {
     from: Key,
     to: Key,
     records: Vec<(Key, Bytes)>,
@@ -34,7 +34,7 @@ impl<'v> ReadAhead<'v> {
         Self { view, windows: RefCell::default() }
     }
 
-    fn window(&self, key: &Key) -> Result<Rc<Window>, ViewError> {
+    fn window(&self, key: &Key) -> Result<Rc<RecordWindow>, ViewError> {
         let mut windows = self.windows.borrow_mut();
         if let Some(at) = windows.iter().position(|window| (&window.from..&window.to).contains(&key)) {
             windows[..=at].rotate_right(1);
@@ -46,7 +46,7 @@ impl<'v> ReadAhead<'v> {
     }
 
     /// A window ends with its table at the latest.
-    fn read(&self, from: &Key) -> Result<Window, ViewError> {
+    fn read(&self, from: &Key) -> Result<RecordWindow, ViewError> {
         let next_table = from.first().map_or(Some(0), |tag| tag.checked_add(1));
         let end = next_table.map_or_else(|| vec![u8::MAX; from.len() + 1], |tag| vec![tag]);
         let mut to = Key::from(&end[..]);
@@ -61,7 +61,7 @@ impl<'v> ReadAhead<'v> {
             records.push((key.into(), value.clone()));
             ControlFlow::Continue(())
         })?;
-        Ok(Window { from: from.clone(), to, records })
+        Ok(RecordWindow { from: from.clone(), to, records })
     }
 }
 

@@ -16,8 +16,8 @@ use crate::namespace::store::records::Inode;
 use crate::namespace::txn::Step;
 use crate::namespace::{View, ViewError, dentry};
 use crate::types::{
-    Access, FileKind, InodeId, KeyUsers, Logged, Name, OwnerUpdate, ROOT_INODE, RenameMode, SetAttrs, Update,
-    Use, codec,
+    Access, DelegationUpdate, FileKind, InodeId, KeyUsers, Logged, Name, ROOT_INODE, RenameMode, SetAttrs,
+    Update, Use, codec,
 };
 
 /// The directories that an update moves, or whose permissions it changes.
@@ -48,7 +48,7 @@ impl Departures {
         let mut all = Self::default();
         let mut add = |update: &Update| found(all.add(view, update)).map(drop);
         match (update, update.of_holder()) {
-            (_, Some(OwnerUpdate::Batch { steps, .. })) => {
+            (_, Some(DelegationUpdate::Batch { steps, .. })) => {
                 for step in steps {
                     if let Logged::Change { update, .. } = step
                         && let Ok(update) = codec::decode(update)

@@ -28,8 +28,8 @@ use super::store::records::{DirSlot, Inode, Record, Superblock};
 use super::txn::{Step, for_caller};
 use super::{View, ViewError, delegation_on, needed_by};
 use crate::types::{
-    Access, ExtentSource, FileKind, InodeId, KeyInfo, KeyUsers, Logged, OwnerUpdate, Query, Records, Resend,
-    Scope, SessionId, Timestamp, Update, Use, codec,
+    Access, DelegationUpdate, ExtentSource, FileKind, InodeId, KeyInfo, KeyUsers, Logged, Query, Records,
+    Resend, Scope, SessionId, Timestamp, Update, Use, codec,
 };
 
 /// Maximum number of ids that a take reserves. Each comes with a token.
@@ -150,36 +150,40 @@ impl<'v> Tenancy<'v> {
     /// Narrows an update of a holder. False if it must not run. Other updates stay as they are.
     pub fn narrow_update(&mut self, session: SessionId, update: &mut Update) -> Result<bool, ViewError> {
         // The client then sends the create by itself, and learns the reason.
-        if let Update::MakeOwned { batch, make, .. } = update
+        if let Update::MakeDelegated { batch, make, .. } = update
             && !self.allows(&[(make.parent, Use::Checked)])?
         {
-            *update = Update::Owner((**batch).clone());
+            *update = Update::Delegation((**batch).clone());
         }
         match update {
-            Update::Owner(update) => self.narrow_holder(session, update),
-            Update::MakeOwned { batch, .. } => self.narrow_holder(session, batch),
+            Update::Delegation(update) => self.narrow_holder(session, update),
+            Update::MakeDelegated { batch, .. } => self.narrow_holder(session, batch),
             // Its answer has extents, without the tokens for their blocks.
-            Update::CloneOwned { .. } => Ok(false),
+            Update::CloneDelegated { .. } => Ok(false),
             Update::Resend(resend) => {
-                Ok(OwnerUpdate::is_checked(resend.delegation) && self.narrow_resend(session, resend)?)
+                Ok(DelegationUpdate::is_checked(resend.delegation) && self.narrow_resend(session, resend)?)
             }
             _ => Ok(true),
         }
     }
 
-    fn narrow_holder(&mut self, session: SessionId, update: &mut OwnerUpdate) -> Result<bool, ViewError> {
-        if !OwnerUpdate::is_checked(update.delegation()) {
+    fn narrow_holder(
+        &mut self,
+        session: SessionId,
+        update: &mut DelegationUpdate,
+    ) -> Result<bool, ViewError> {
+        if !DelegationUpdate::is_checked(update.delegation()) {
             return Ok(false);
         }
         let steps = match update {
-            OwnerUpdate::Take { inodes, id_count, .. } => {
+            DelegationUpdate::Take { inodes, id_count, .. } => {
                 *id_count = IDS_MAX.min(*id_count);
                 return self.narrow_inodes(inodes).map(|()| true);
             }
-            OwnerUpdate::Batch { block: Some(block), .. } if block.id.session != session => {
+            DelegationUpdate::Batch { block: Some(block), .. } if block.id.session != session => {
                 return Ok(false);
             }
-            OwnerUpdate::Batch { steps, .. } => steps,
+            DelegationUpdate::Batch { steps, .. } => steps,
         };
         let mut judged = BTreeSet::new();
         let mut earliest = Timestamp(i64::MIN);

@@ -12,7 +12,7 @@ use crate::namespace::store::keys;
 use crate::namespace::store::records::{DentryRecord, DirSlot, Inode, Record};
 use crate::namespace::txn::{Before, Step};
 use crate::namespace::{Touched, Txn, View, ViewError};
-use crate::types::{InodeId, Logged, OwnerUpdate, SessionId, Update, UpdateReply};
+use crate::types::{DelegationUpdate, InodeId, Logged, SessionId, Update, UpdateReply};
 
 /// Calls `run`, which carries out `update`. With debug assertions, panics after an undeclared change.
 pub(in crate::namespace) fn checked(
@@ -87,7 +87,7 @@ impl Audit<'_> {
     }
 
     fn holds(&self, inode: &Inode) -> bool {
-        let Some(OwnerUpdate::Batch { grant: delegation, .. }) = self.update.of_holder() else {
+        let Some(DelegationUpdate::Batch { grant: delegation, .. }) = self.update.of_holder() else {
             return false;
         };
         inode.delegation == Some((self.session, *delegation))
@@ -95,7 +95,7 @@ impl Audit<'_> {
 
     /// The end of a claim needs no recall: a client that still sees the claim asks the cluster.
     fn ends_claim(&self, id: InodeId) -> bool {
-        let Some(OwnerUpdate::Batch { steps, .. }) = self.update.of_holder() else { return false };
+        let Some(DelegationUpdate::Batch { steps, .. }) = self.update.of_holder() else { return false };
         steps.iter().any(|step| matches!(step, Logged::EndClaim(inode, _) if *inode == id))
     }
 }
@@ -118,7 +118,9 @@ mod tests {
         let mut bench = Bench::new();
         assert_eq!([bench.make_file("a"), bench.make_file("b")], [A, B]);
         bench.write(B, 0, b"some");
-        bench.update(Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![A], id_count: 0 })).unwrap();
+        bench
+            .update(Update::Delegation(DelegationUpdate::Take { grant: 1, inodes: vec![A], id_count: 0 }))
+            .unwrap();
         let run = |txn: &mut Txn<'_>| Ok(change(txn).map(|()| UpdateReply::Done)?);
         let check = || checked(&mut Txn::new(&bench.view), bench.session, update, run).unwrap();
         std::panic::catch_unwind(check).err().map(|panic| *panic.downcast().unwrap())
@@ -128,8 +130,11 @@ mod tests {
     #[cfg_attr(not(debug_assertions), ignore = "the check is a debug assertion")]
     fn an_undeclared_change_is_caught() {
         let unlink = Update::Unlink(Unlink { parent: ROOT_INODE, name: name("a"), dir: false });
-        let batch =
-            Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps: vec![Logged::EndClaim(B, 1)] });
+        let batch = Update::Delegation(DelegationUpdate::Batch {
+            grant: 1,
+            block: None,
+            steps: vec![Logged::EndClaim(B, 1)],
+        });
         for update in [&unlink, &batch] {
             assert_eq!(complaint(update, |txn| txn.with_inode(A, |a| a.uid = 7)), None);
             let is_caught = |what, change| complaint(update, change).is_some_and(|text| text.contains(what));

@@ -293,7 +293,6 @@ impl<'v> Txn<'v> {
     }
 
     /// The events of the commands since the last call.
-    #[doc(hidden)]
     pub fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events.made)
     }

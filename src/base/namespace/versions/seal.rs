@@ -65,9 +65,10 @@ pub(in crate::namespace) fn scope(update: &Update) -> Scope<'_> {
         // It keeps the history.
         Update::Versions(_) => Scope::Nothing,
         // Each of their steps comes here by itself, and a take leaves sealed inodes out.
-        Update::Owner(_) | Update::MakeOwned { .. } | Update::CloneOwned { .. } | Update::Resend(_) => {
-            Scope::Nothing
-        }
+        Update::Delegation(_)
+        | Update::MakeDelegated { .. }
+        | Update::CloneDelegated { .. }
+        | Update::Resend(_) => Scope::Nothing,
         // The draft of an object enters the bucket only when it gets its name.
         Update::MakeUnnamed(_) => Scope::Nothing,
         // Readers send these, or they concern no inode.

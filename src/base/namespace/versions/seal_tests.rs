@@ -158,7 +158,11 @@ fn no_ordinary_update_changes_a_sealed_bucket() {
     bench.write(part, 0, b"free");
     bench.update(rename((ROOT_INODE, "top"), (ROOT_INODE, "moved"))).unwrap();
     bench
-        .update(Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![top, b, d, f], id_count: 0 }))
+        .update(Update::Delegation(DelegationUpdate::Take {
+            grant: 1,
+            inodes: vec![top, b, d, f],
+            id_count: 0,
+        }))
         .unwrap();
     let taken = [top, b, d, f].map(|id| delegation_on(&bench.view, id).unwrap().is_some());
     assert_eq!(taken, [true, false, false, false]);
@@ -168,11 +172,13 @@ fn no_ordinary_update_changes_a_sealed_bucket() {
 fn a_sealing_stores_the_changes_under_claims_and_delegations_first() {
     let (mut bench, [_, b, d, f]) = tree();
     bench.update(Update::Claim { inode: f, number: 1 }).unwrap();
-    bench.update(Update::Owner(OwnerUpdate::Take { grant: 2, inodes: vec![d], id_count: 1 })).unwrap();
-    assert_eq!(seal(&mut bench, b), Walking(vec![Claim::of_grant(bench.session, 2, d)]));
+    bench
+        .update(Update::Delegation(DelegationUpdate::Take { grant: 2, inodes: vec![d], id_count: 1 }))
+        .unwrap();
+    assert_eq!(seal(&mut bench, b), Walking(vec![Claim::of_delegation(bench.session, 2, d)]));
     let update = codec::encode(&Update::Make(making(&bench, d, "late", FileKind::File))).unwrap().into();
     let steps = vec![Logged::Change { at: bench.now, cred: Cred::root(), update }, Logged::End];
-    bench.update(Update::Owner(OwnerUpdate::Batch { grant: 2, block: None, steps })).unwrap();
+    bench.update(Update::Delegation(DelegationUpdate::Batch { grant: 2, block: None, steps })).unwrap();
     let claim = Claim { session: bench.session, number: 1, inode: f };
     assert_eq!(seal(&mut bench, b), Walking(vec![claim]));
     bench.write(f, 0, b"accepted");

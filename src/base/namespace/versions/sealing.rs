@@ -225,7 +225,7 @@ fn advance(txn: &mut Txn<'_>, bucket: InodeId, walk: &mut SealWalk) -> Ruled<Vec
         for entry in entries.iter().filter(|entry| dir != bucket || !is_uploads(&entry.name)) {
             let id = entry.inode;
             let holder = ops::delegation::standing(txn, entry.inode)?;
-            claims.extend(holder.map(|(session, number)| Claim::of_grant(session, number, id)));
+            claims.extend(holder.map(|(session, number)| Claim::of_delegation(session, number, id)));
             claims.extend(txn.named(id)?.shown_claim(id));
             if !claims.is_empty() {
                 continue;

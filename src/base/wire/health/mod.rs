@@ -11,7 +11,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::code::{HealthCode, Severity};
-use super::message::Trouble;
+use super::message::HealthCheck;
 use crate::types::NodeId;
 
 /// A health reason or a note. It travels only as JSON, so it can gain fields.
@@ -87,19 +87,19 @@ impl Finding {
 
     /// Its form in the released types, which have no place for consequences but the hint.
     #[must_use]
-    pub fn to_trouble(&self) -> Trouble {
+    pub fn to_trouble(&self) -> HealthCheck {
         let mut hint = self.hint.clone();
         if !self.consequences.is_empty() {
             hint.extend([". Consequences: ", &self.consequences.join("; ")]);
         }
-        Trouble { what: self.what.clone(), hint }
+        HealthCheck { what: self.what.clone(), hint }
     }
 }
 
 /// One line, for logs and for the released lists of notes.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Trouble { what, hint } = self.to_trouble();
+        let HealthCheck { what, hint } = self.to_trouble();
         if hint.is_empty() { f.write_str(&what) } else { write!(f, "{what}: {hint}") }
     }
 }

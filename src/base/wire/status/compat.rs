@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::mirrors::MirrorStatus;
 use super::sites::{ClusterReport, SitesStatus};
-use super::{ClusterStatus, Health, HealthReason, ServerReport, ServerStatus, TroubleStatus};
+use super::{ClusterStatus, Health, HealthCheckStatus, HealthReason, ServerReport, ServerStatus};
 use crate::types::NodeId;
 use crate::wire::health::{Finding, HealthCode, Severity};
 use crate::wire::measures::{DiskLatency, LinkLoss};
@@ -143,7 +143,7 @@ fn of_reason(HealthReason { health, what, hint }: &HealthReason) -> Finding {
 #[must_use]
 pub fn of_trouble(sender: NodeId, what: &str, hint: &str) -> Finding {
     let severity =
-        if what.starts_with(TroubleStatus::WENT_BACK) { Severity::Down } else { Severity::Degraded };
+        if what.starts_with(HealthCheckStatus::WENT_BACK) { Severity::Down } else { Severity::Degraded };
     let finding = finding(severity, what, hint);
     match finding.code() {
         // Several servers may report the same one of these, and the reports must stay equal.

@@ -8,10 +8,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::sites::{ClusterReport, SitesStatus};
-use super::{ClusterStatus, Health, HealthReason, ServerStatus, TroubleStatus};
+use super::{ClusterStatus, Health, HealthCheckStatus, HealthReason, ServerStatus};
 use crate::wire::health::{Finding, HealthCode, Severity};
 use crate::wire::measures::{DiskLatency, LinkLoss};
-use crate::wire::message::Trouble;
+use crate::wire::message::HealthCheck;
 
 /// What one server says about itself, with its findings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
@@ -34,7 +34,7 @@ impl ServerReport {
     pub fn new(mut status: ServerStatus, findings: Vec<Finding>) -> Self {
         for finding in &findings {
             if finding.severity != Severity::Note {
-                status.troubles.push(TroubleStatus::new(status.node, finding.to_trouble()));
+                status.troubles.push(HealthCheckStatus::new(status.node, finding.to_trouble()));
             } else if finding.code().is_about_keys() {
                 status.key_notes.push(finding.to_string());
             } else if let Some(meta) = &mut status.meta {
@@ -59,7 +59,7 @@ impl ClusterReport {
         for finding in &findings {
             match (health_of(finding.severity), finding.code()) {
                 (Some(health), _) => {
-                    let Trouble { what, hint } = finding.to_trouble();
+                    let HealthCheck { what, hint } = finding.to_trouble();
                     status.reasons.push(HealthReason { health, what, hint });
                 }
                 (None, HealthCode::UpgradeUnfinished) => status.level_note = Some(finding.to_string()),

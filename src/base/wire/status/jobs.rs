@@ -18,8 +18,7 @@ pub struct WorkerStatus {
 /// The policy of the cluster, and the work that carries it out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[doc(alias("recovery", "jobs"))]
-pub struct UpkeepStatus {
+pub struct RecoveryStatus {
     /// Replicas of each block.
     pub replicas: u8,
     /// Replicas that must be durable before a write is acknowledged.
@@ -64,7 +63,7 @@ pub struct WorkStatus {
     pub last_error: String,
 }
 
-impl UpkeepStatus {
+impl RecoveryStatus {
     /// The line with this name.
     #[must_use]
     pub fn of(&self, name: &str) -> Option<&WorkStatus> {

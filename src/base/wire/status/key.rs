@@ -6,7 +6,6 @@ use utoipa::ToSchema;
 /// A key that a server or one of its callers uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct KeyStatus {
     /// Its name.
     pub name: String,

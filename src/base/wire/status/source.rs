@@ -96,31 +96,26 @@ pub trait StatusSource: Send + Sync + 'static {
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>>;
 
     /// As [`StatusSource::server`], with the findings.
-    #[doc(hidden)]
     fn server_report(&self) -> BoxFuture<'_, ServerReport> {
         Box::pin(async { self.server().await.into() })
     }
 
     /// As [`StatusSource::cluster`], with the sites and the findings.
-    #[doc(hidden)]
     fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
         Box::pin(async { Ok(self.cluster().await?.into()) })
     }
 
     /// Metrics that the status does not have, by their names.
-    #[doc(hidden)]
     fn counters(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
     /// The bytes that the parts of the server have written to disk, by the names of the parts.
-    #[doc(hidden)]
     fn written(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
     /// As [`StatusSource::report`], for quotas, the trash and snapshots.
-    #[doc(hidden)]
     fn page(&self, _topic: PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
         Box::pin(async { Err(crate::types::FsError::Unsupported.into()) })
     }

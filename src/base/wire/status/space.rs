@@ -24,7 +24,6 @@ impl From<Capacity> for SpaceStatus {
 }
 
 /// The filesystems of a data server. It tells them to other servers along with its status.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Disks {

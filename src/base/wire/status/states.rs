@@ -148,7 +148,6 @@ pub const fn state_word(state: NodeState) -> &'static str {
     }
 }
 
-#[doc(hidden)]
 impl DataNodeStatus {
     /// Its `state`.
     #[must_use]
@@ -164,7 +163,6 @@ impl DataNodeStatus {
     }
 }
 
-#[doc(hidden)]
 impl MetaNodeStatus {
     /// Its `role`.
     #[must_use]
@@ -185,7 +183,6 @@ impl MetaNodeStatus {
     }
 }
 
-#[doc(hidden)]
 impl MetaStatus {
     /// Its `raft_state`.
     #[must_use]
@@ -194,7 +191,6 @@ impl MetaStatus {
     }
 }
 
-#[doc(hidden)]
 impl WorkStatus {
     /// Its `state`.
     #[must_use]
@@ -203,7 +199,6 @@ impl WorkStatus {
     }
 }
 
-#[doc(hidden)]
 impl DirectoryStatus {
     /// Its `state`, without the reason that may follow.
     #[must_use]
@@ -212,7 +207,6 @@ impl DirectoryStatus {
     }
 }
 
-#[doc(hidden)]
 impl SessionStatus {
     /// Its `state`.
     #[must_use]
@@ -221,7 +215,6 @@ impl SessionStatus {
     }
 }
 
-#[doc(hidden)]
 impl LockStatus {
     /// Its `state`.
     #[must_use]

@@ -17,7 +17,7 @@ const TTL: Duration = Duration::from_secs(4);
 const FIRST_OFFSET: u64 = 1 << 33;
 
 #[derive(Clone, Copy)]
-pub(super) enum Turn {
+pub(super) enum MirrorTurn {
     /// Of several `mirror run`, the holder works.
     Worker = 0,
     /// The holder sends a round, or switches.
@@ -55,7 +55,7 @@ pub(super) struct Locks<'a> {
 }
 
 impl Locks<'_> {
-    fn lock(&self, turn: Turn, wait: bool) -> Lock {
+    fn lock(&self, turn: MirrorTurn, wait: bool) -> Lock {
         let at = FIRST_OFFSET + turn as u64;
         let owner = LockOwner { kind: LockKind::Posix, id: turn as u64 };
         let range = LockRange { first: at, last: at };
@@ -63,18 +63,18 @@ impl Locks<'_> {
     }
 
     /// False if another command has the turn.
-    pub(super) async fn try_take(&self, turn: Turn) -> Result<bool, ClientError> {
+    pub(super) async fn try_take(&self, turn: MirrorTurn) -> Result<bool, ClientError> {
         match Box::pin(self.client.lock(self.lock(turn, false))).await {
             Err(error) if error.fs() == Some(FsError::WouldBlock) => Ok(false),
             taken => taken.map(|()| true),
         }
     }
 
-    pub(super) async fn take(&self, turn: Turn) -> Result<(), ClientError> {
+    pub(super) async fn take(&self, turn: MirrorTurn) -> Result<(), ClientError> {
         Box::pin(self.client.lock(self.lock(turn, true))).await
     }
 
-    pub(super) async fn give_up(&self, turn: Turn) -> Result<(), ClientError> {
+    pub(super) async fn give_up(&self, turn: MirrorTurn) -> Result<(), ClientError> {
         let owner = self.lock(turn, false).owner;
         if self.client.has_locked(self.dir, owner) {
             Box::pin(self.client.release_owner(self.dir, owner)).await?;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::locks::{LockSession, Turn};
+use super::locks::{LockSession, MirrorTurn};
 use super::other_side::OtherSide;
 use super::{SwitchArgs, ends_at, find_end};
 use crate::cli::backup::common::{showing, warn_of_versions};
@@ -90,7 +90,7 @@ pub(super) async fn switch(
     let progress = Progress::default();
     let mut mirror = Mirror::new(client, before.dir, other);
     let switching = async {
-        locks.take(Turn::Round).await?;
+        locks.take(MirrorTurn::Round).await?;
         mirror.switch(&progress).await
     };
     let end = showing(&progress, Box::pin(switching)).await.map_err(|error| error.at(path))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::locks::{LockSession, Locks, Turn};
+use super::locks::{LockSession, Locks, MirrorTurn};
 use super::other_side::OtherSide;
 use super::{Pair, find_end};
 use crate::cli::backup::common::{INCOMPLETE, showing, summary};
@@ -22,13 +22,13 @@ use crate::runtime;
 use crate::types::InodeId;
 use crate::types::mirrors::{MirrorRefusal, MirrorRole, MirrorStep};
 
-const INTERVAL_MAX: Duration = Duration::from_secs(86_400);
+const INTERVAL_MAX: Duration = Duration::from_hours(24);
 /// A command that waits for its turn, or has failed, tries again after this long at most.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// After a refusal, the line and the target rest so many times as long as the attempt took, up to the time
 /// below. The same bytes may well be refused again.
 const REST_FACTOR: u32 = 4;
-const REST_MAX: Duration = Duration::from_secs(600);
+const REST_MAX: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct RunArgs {
@@ -89,7 +89,7 @@ pub(super) async fn run(
 
 impl Runner<'_> {
     async fn once(&mut self) -> Result<ExitCode, Failure> {
-        self.locks.take(Turn::Round).await?;
+        self.locks.take(MirrorTurn::Round).await?;
         let progress = Progress::default();
         let round = showing(&progress, Box::pin(self.mirror.round(self.args.interval, &progress))).await;
         let report = round.map_err(|error| error.at(&self.args.pair.dir))?;
@@ -122,7 +122,7 @@ impl Runner<'_> {
             };
             if !matches!(outcome, Ok(Outcome::Round(_))) {
                 // Another machine may have a better way to the target.
-                self.give_up(Turn::Worker).await;
+                self.give_up(MirrorTurn::Worker).await;
             }
             if words != said {
                 text::complain(&words);
@@ -146,10 +146,10 @@ impl Runner<'_> {
             return Ok(outcome);
         }
         self.require_same_dir().await?;
-        if !self.locks.try_take(Turn::Worker).await? {
+        if !self.locks.try_take(MirrorTurn::Worker).await? {
             return Ok(Outcome::Waiting("another `pohmelfs mirror run` works: waiting"));
         }
-        self.locks.take(Turn::Round).await?;
+        self.locks.take(MirrorTurn::Round).await?;
         let round = async {
             // A switch may have had the turn.
             if let Some(outcome) = self.unless_source().await? {
@@ -158,7 +158,7 @@ impl Runner<'_> {
             Ok(Outcome::Round(Box::new(self.mirror.round(self.args.interval, progress).await?)))
         };
         let outcome = Box::pin(round).await;
-        self.give_up(Turn::Round).await;
+        self.give_up(MirrorTurn::Round).await;
         outcome
     }
 
@@ -192,7 +192,7 @@ impl Runner<'_> {
         Ok((!end.role.sends()).then_some(Outcome::Waiting("this side is the target: waiting")))
     }
 
-    async fn give_up(&self, turn: Turn) {
+    async fn give_up(&self, turn: MirrorTurn) {
         if let Err(error) = self.locks.give_up(turn).await {
             logs::debug!(%error, "a lock of the mirror stays until the next round, or the end of its session");
         }

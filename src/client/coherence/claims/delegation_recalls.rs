@@ -34,7 +34,7 @@ impl<'q> DelegationRecalls<'q> {
     /// Takes the delegations out of the `claims` of an answer. Returns those that must be recalled, and
     /// whether the answer rests on this client's own delegation.
     pub(crate) fn due(&mut self, claims: &mut Vec<Claim>) -> (Vec<Claim>, bool) {
-        let mut delegations: Vec<_> = claims.extract_if(.., |claim| claim.is_grant()).collect();
+        let mut delegations: Vec<_> = claims.extract_if(.., |claim| claim.is_delegation()).collect();
         let is_listing = matches!(self.query, Query::List { .. } | Query::ReadDir { .. });
         if self.only_subject || (is_listing && self.rounds >= LISTING_ROUNDS_MAX) {
             delegations.retain(|delegation| Some(delegation.inode) == self.query.subject());

@@ -16,7 +16,7 @@ use crate::connection::link_speed::Uplink;
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off};
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, FileKind, InodeId, OwnerUpdate, Update, UpdateReply, UpdateResult};
+use crate::types::{Cred, DelegationUpdate, FileKind, InodeId, Update, UpdateReply, UpdateResult};
 use crate::wire::Applied;
 
 impl State {
@@ -158,7 +158,7 @@ impl Delegations {
         }
         inodes.extend(neighbours);
         inodes.retain(|inode| !state.holds(*inode) && state.may_have(*inode));
-        inodes.truncate(OwnerUpdate::TAKE_MAX);
+        inodes.truncate(DelegationUpdate::TAKE_MAX);
         Some(inodes)
     }
 

@@ -17,8 +17,8 @@ use crate::fencing::LockSet;
 use crate::namespace::DelegatedRecords;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Attr, Claim, Cred, Epoch, Extent, ExtentSource, FileKind, FsResult, INLINE_LEN_MAX, InodeId, Logged,
-    Name, OwnerUpdate, Query, QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
+    Attr, Claim, Cred, DelegationUpdate, Epoch, Extent, ExtentSource, FileKind, FsResult, INLINE_LEN_MAX,
+    InodeId, Logged, Name, Query, QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
 /// A delegation ends after this time without a change, so that nobody has to wait if an idle mount dies.
@@ -28,7 +28,7 @@ const MEMORY_MAX: usize = 64 << 20;
 /// Memory for an entry of [`Delegation::names`], roughly.
 const NAME_LEN: usize = 100;
 /// Maximum number of inodes that are evicted between two batches.
-const EVICTED_MAX: usize = OwnerUpdate::STEPS_MAX;
+const EVICTED_MAX: usize = DelegationUpdate::STEPS_MAX;
 /// The same for names. That takes a few milliseconds, and frees about 2 MiB.
 const EVICTED_NAMES_MAX: usize = 16_384;
 
@@ -101,7 +101,7 @@ impl Delegation {
     }
 
     pub(super) fn is_recalled_by(&self, claim: Claim) -> bool {
-        claim == Claim::of_grant(self.session.id(), self.number, claim.inode)
+        claim == Claim::of_delegation(self.session.id(), self.number, claim.inode)
     }
 
     /// True if the delegation is idle, or if its records are of a cluster map older than `epoch`.
@@ -212,7 +212,7 @@ impl Delegation {
         let encoded = codec::encode(update).ok().filter(|encoded| encoded.len() <= BATCH_LEN_MAX / 4)?;
         let mut at = later(self.clock.0, self.clock.1).max(Timestamp(self.changed.0.saturating_add(1)));
         // The servers may not let a tenant turn a ctime back, and both sides must get the same times.
-        if crate::types::OwnerUpdate::is_checked(self.number) {
+        if crate::types::DelegationUpdate::is_checked(self.number) {
             at = basis.inodes().filter_map(|id| self.attr_of(id)).fold(at, |at, attr| at.max(attr.ctime));
         }
         let result = self.records.change(at, cred, update)?;
@@ -333,7 +333,7 @@ mod tests {
     use super::*;
     use crate::coherence::delegations::packed_files::put_back;
     use crate::testing::Fake;
-    use crate::types::{BlockId, BlockRef, Checksum, GroupId, OwnerUpdate, Publish};
+    use crate::types::{BlockId, BlockRef, Checksum, DelegationUpdate, GroupId, Publish};
     use crate::{PutOptions, namespace};
 
     /// Blocks end with their session, so the log could not be sent again if it relied on one.
@@ -343,8 +343,8 @@ mod tests {
         let client = fake.client().await;
         let root = Cred::root();
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
-        let take = OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
-        client.core.update(&root, Update::Owner(take)).await.unwrap();
+        let take = DelegationUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
+        client.core.update(&root, Update::Delegation(take)).await.unwrap();
         let mut delegation = Delegation::new(client.core.connection.live_session().unwrap(), 1);
         let session = delegation.session.id();
         let mut log = ChangeLog::default();

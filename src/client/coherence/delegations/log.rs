@@ -17,7 +17,9 @@ use crate::ClientError;
 use crate::connection::link_speed::Uplink;
 use crate::namespace::Basis;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, CloneRange, Cred, InodeId, Logged, MakeNode, OwnerUpdate, Update, UpdateReply};
+use crate::types::{
+    Claim, CloneRange, Cred, DelegationUpdate, InodeId, Logged, MakeNode, Update, UpdateReply,
+};
 
 /// Steps are collected for at most this long before they are sent.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
@@ -64,13 +66,13 @@ impl Rider {
     }
 
     /// One update for `batch` and this rider.
-    pub(super) fn on(&self, batch: OwnerUpdate) -> Update {
+    pub(super) fn on(&self, batch: DelegationUpdate) -> Update {
         let batch = Box::new(batch);
         match &self.errand {
             Errand::Create { make, number } => {
-                Update::MakeOwned { batch, make: make.clone(), number: *number }
+                Update::MakeDelegated { batch, make: make.clone(), number: *number }
             }
-            Errand::Clone(clone) => Update::CloneOwned { batch, clone: *clone },
+            Errand::Clone(clone) => Update::CloneDelegated { batch, clone: *clone },
         }
     }
 
@@ -263,7 +265,7 @@ impl ChangeLog {
     }
 
     pub(super) fn fills_batch(&self) -> bool {
-        self.entries.len() >= OwnerUpdate::STEPS_MAX
+        self.entries.len() >= DelegationUpdate::STEPS_MAX
             || self.len >= BATCH_LEN_MAX
             || self.packed_len >= PACKED_LEN_MAX / 4
     }
@@ -301,7 +303,7 @@ impl ChangeLog {
         let mut len = 0;
         let mut packed_len = 0;
         let mut end = first;
-        for entry in self.range(first..self.end()).take(OwnerUpdate::STEPS_MAX) {
+        for entry in self.range(first..self.end()).take(DelegationUpdate::STEPS_MAX) {
             len += entry.weight();
             packed_len += entry.packed_len;
             let fits = len <= len_max && packed_len <= bounds.block_len.unwrap_or(len_max - len);

@@ -45,7 +45,7 @@ use self::log::ChangeLog;
 pub(crate) use self::packed_files::PublishPacking;
 use self::room::Room;
 pub use self::unstored::Unstored;
-use self::window::Window;
+use self::window::LogWindow;
 use crate::losses::{Loss, LossRecord};
 use crate::prefetch::Prefetcher;
 use crate::runtime;
@@ -105,7 +105,7 @@ struct State {
     lost_number: Option<u64>,
     /// The steps of `delegation` that are not durable yet.
     log: ChangeLog,
-    window: Window,
+    window: LogWindow,
     room: Room,
     /// A caller or another client waits until the steps before this position are durable.
     awaited_end: u64,
@@ -139,7 +139,7 @@ impl State {
         }
     }
 
-    /// See [`Window::part_len`].
+    /// See [`LogWindow::part_len`].
     fn part_len(&self) -> Option<usize> {
         let backlog = self.log.newest().map_or(0, |newest| newest.ahead + newest.cost());
         self.window.part_len(backlog, runtime::now())
@@ -382,7 +382,8 @@ mod tests {
             state.delegation = Some(Delegation::new(session.clone(), number));
             state.lose(&mut LossRecord::default(), &[], &"refused");
         }
-        let is_done = |number| delegations.recall(Claim::of_grant(session.id(), number, InodeId(9)), number);
+        let is_done =
+            |number| delegations.recall(Claim::of_delegation(session.id(), number, InodeId(9)), number);
         assert_eq!([1, 2, 3].map(is_done), [false, false, true]);
     }
 }

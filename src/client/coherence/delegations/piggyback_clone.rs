@@ -11,7 +11,7 @@ use super::{Delegations, State};
 use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime;
-use crate::types::{Cred, InodeId, Level, OwnerUpdate, Update, UpdateReply};
+use crate::types::{Cred, DelegationUpdate, InodeId, Level, Update, UpdateReply};
 
 impl Delegations {
     /// Does an update that could not be logged, if it clones into a delegated file.
@@ -42,9 +42,9 @@ impl State {
             .filter(|delegation| delegation.is_usable() && delegation.session.id() == session.id());
         let Some(delegation) = delegation else { return };
         if delegation.records.has(file)
-            && !OwnerUpdate::is_checked(delegation.number)
+            && !DelegationUpdate::is_checked(delegation.number)
             && !self.log.has_rider()
-            && namespace::level(&delegation.records).is_ok_and(|(level, _)| level >= Level::OWNED_CLONES)
+            && namespace::level(&delegation.records).is_ok_and(|(level, _)| level >= Level::DELEGATED_CLONES)
         {
             delegation.records.release(file);
             self.log.push_rider(clone);
@@ -54,7 +54,7 @@ impl State {
     /// Takes the reply to a clone into `file` whose batch has left the log, and answers the caller.
     pub(super) fn take_clone(&mut self, clone: &Rider, file: InodeId, reply: UpdateReply) {
         let (cloned, records) = match reply {
-            UpdateReply::ClonedOwned { attr, len, rest, records } => {
+            UpdateReply::ClonedDelegated { attr, len, rest, records } => {
                 (Some(UpdateReply::Cloned { attr, len, rest }), records)
             }
             _ => (None, Box::default()),

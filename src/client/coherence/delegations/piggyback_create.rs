@@ -70,7 +70,7 @@ impl State {
 
     /// Takes the reply to a create whose batch has left the log, and answers the caller.
     pub(super) fn adopt(&mut self, create: &Rider, make: &MakeNode, reply: UpdateReply) {
-        let UpdateReply::MadeOwned { attr, record, dir_version } = reply else {
+        let UpdateReply::MadeDelegated { attr, record, dir_version } = reply else {
             return create.answer(Ok(None));
         };
         self.heuristics.saw_version(make.parent, dir_version, runtime::now());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::log::ChangeLog;
-use super::window::{LEN_MIN, Window};
+use super::window::{LEN_MIN, LogWindow};
 use crate::runtime::{FairQueue, Instant, QueueTicket};
 use crate::types::InodeId;
 
@@ -132,7 +132,7 @@ impl Room {
     }
 
     /// Begins a pause for a create that has to wait for a congested log. False if that would not pay.
-    pub(super) fn begin_pause(&mut self, window: &Window, now: Instant) -> bool {
+    pub(super) fn begin_pause(&mut self, window: &LogWindow, now: Instant) -> bool {
         let is_over = |last: Pause| now >= last.until + (last.until - last.since) * OPEN_FACTOR;
         let pays = window.is_congested(now) && window.target(now) <= PAUSED_TARGET_MAX;
         let begins = pays && self.pause.is_none_or(is_over);
@@ -224,7 +224,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_lasts_from_a_create_to_the_next_flush_and_is_not_repeated_at_once() {
         let mut room = Room::default();
-        let mut window = Window::default();
+        let mut window = LogWindow::default();
         let log = log_of(&[]);
         let start = runtime::now();
         let ms = Duration::from_millis;

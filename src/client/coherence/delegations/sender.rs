@@ -26,12 +26,12 @@ use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, unexpected};
 use crate::runtime::{self, StopSignal};
 use crate::types::{
-    Attr, Claim, Cred, FsError, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
-    UpdateReply, codec,
+    Attr, Claim, Cred, DelegationOutcome, DelegationUpdate, FsError, InodeId, Level, Logged, RetryClass,
+    Update, UpdateReply, codec,
 };
 use crate::wire::Applied;
+use crate::wire::delegations::{DelegationReply, DelegationRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
 
 /// A delegation first reserves this many ids for new inodes, and then four times as many each time, up to
@@ -185,8 +185,9 @@ impl Sender {
         let len = steps.iter().map(Logged::weight).sum();
         let began = runtime::now();
         let rider = entries.last().and_then(|entry| entry.rider.as_deref());
-        let sent =
-            self.send_as_holder(&session, OwnerUpdate::Batch { grant: number, block, steps }, rider).await;
+        let sent = self
+            .send_as_holder(&session, DelegationUpdate::Batch { grant: number, block, steps }, rider)
+            .await;
         let sent = self.give_up_if_refused(&session, sent).await;
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
             if let Some(rider) = rider {
@@ -265,30 +266,30 @@ impl Sender {
         is_refused && self.delegations.state.read().log.change_count() > 0
     }
 
-    /// Sends an `OwnerUpdate`, perhaps with a rider, and repeats it until the cluster answers.
+    /// Sends an `DelegationUpdate`, perhaps with a rider, and repeats it until the cluster answers.
     async fn send_as_holder(
         &self,
         session: &Arc<Session>,
-        update: OwnerUpdate,
+        update: DelegationUpdate,
         rider: Option<&Rider>,
     ) -> Result<UpdateReply, ClientError> {
         let sent = runtime::now();
         loop {
             let (cred, update) = match rider.filter(|rider| rider.is_awaited()) {
                 Some(rider) => (&rider.cred, rider.on(update.clone())),
-                None => (&Cred::root(), Update::Owner(update.clone())),
+                None => (&Cred::root(), Update::Delegation(update.clone())),
             };
             match self.updates.send_for_sure(session, cred, update).await {
                 Ok(
-                    reply @ (UpdateReply::Owner(OwnerOutcome::Done { at, .. })
-                    | UpdateReply::MadeOwned { attr: Attr { btime: at, .. }, .. }
-                    | UpdateReply::ClonedOwned { attr: Attr { ctime: at, .. }, .. }),
+                    reply @ (UpdateReply::Delegation(DelegationOutcome::Done { at, .. })
+                    | UpdateReply::MadeDelegated { attr: Attr { btime: at, .. }, .. }
+                    | UpdateReply::ClonedDelegated { attr: Attr { ctime: at, .. }, .. }),
                 ) => {
                     self.with_delegation(|delegation| delegation.set_clock(at, sent));
                     return Ok(reply);
                 }
                 Ok(partly @ UpdateReply::Resent { .. }) => return Ok(partly),
-                Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
+                Ok(UpdateReply::Delegation(DelegationOutcome::Stopped(error))) => return Err(error.into()),
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to a holder"))),
                 // The update had no effect, so it may be sent again under another request id.
                 Err(ref error @ ClientError::Rpc { ref last, .. })
@@ -311,7 +312,7 @@ impl Sender {
             while state
                 .take_requests
                 .front()
-                .is_some_and(|(more, _)| inodes.len() + more.len() <= OwnerUpdate::TAKE_MAX)
+                .is_some_and(|(more, _)| inodes.len() + more.len() <= DelegationUpdate::TAKE_MAX)
                 && let Some((more, waker)) = state.take_requests.pop_front()
             {
                 inodes.extend(more);
@@ -340,7 +341,7 @@ impl Sender {
             if placement::choose(&self.connection.map(), ROOM_MIN, 0, &[]).is_none() {
                 heuristics.stop_packing(runtime::now());
             }
-            let first = if self.connection.tokens.is_confined() { OwnerUpdate::CHECKED_MIN } else { 1 };
+            let first = if self.connection.tokens.is_confined() { DelegationUpdate::CHECKED_MIN } else { 1 };
             *last_number = first.max(*last_number + 1);
             Delegation::new(session, *last_number)
         });
@@ -374,22 +375,26 @@ impl Sender {
                 return Ok(());
             }
             let id_count = if needs_ids { delegation.id_count } else { 0 };
-            let take = OwnerUpdate::Take { grant: delegation.number, inodes: inodes.clone(), id_count };
+            let take = DelegationUpdate::Take { grant: delegation.number, inodes: inodes.clone(), id_count };
             (delegation.session.clone(), take, delegation.epoch.is_none())
         };
         let began = runtime::now();
         let ids = match self.send_as_holder(&session, take, None).await? {
-            UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) => ids,
+            UpdateReply::Delegation(DelegationOutcome::Done { ids, .. }) => ids,
             other => return Err(unexpected(&other)),
         };
         self.delegations.state.write().window.note_commit(began.elapsed());
         self.records.forget(&inodes);
-        let request = OwnerRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
-        let (records, epoch) =
-            match self.connection.request(&MetaRequest::Owner(request), self.connection.deadline()).await? {
-                MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
-                other => return Err(unexpected(&other)),
-            };
+        let request =
+            DelegationRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
+        let (records, epoch) = match self
+            .connection
+            .request(&MetaRequest::Delegation(request), self.connection.deadline())
+            .await?
+        {
+            MetaReply::Delegation(DelegationReply::Records(records, epoch)) => (records, epoch),
+            other => return Err(unexpected(&other)),
+        };
         let state = &mut *self.delegations.state.write();
         let Some(delegation) = state.delegation.as_mut().filter(|delegation| !delegation.is_ending) else {
             return Ok(());
@@ -423,10 +428,10 @@ pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, reca
     // The cluster has refused a batch without ending the delegation, so only this client has lost it. The
     // kernel may still cache answers from that delegation, so wait for them to expire before ending it.
     runtime::sleep(CACHED_MAX).await;
-    let end = OwnerUpdate::Batch { grant: number, block: None, steps: vec![Logged::Abandon] };
+    let end = DelegationUpdate::Batch { grant: number, block: None, steps: vec![Logged::Abandon] };
     if let Some(session) =
         updates.connection.live_session().filter(|session| session.id() == recalled.session)
-        && let Err(error) = updates.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
+        && let Err(error) = updates.send_for_sure(&session, &Cred::root(), Update::Delegation(end)).await
     {
         logs::debug!(%error, "cannot end a lost delegation");
     }

@@ -1,6 +1,6 @@
 //! How calls wait for their turn at the holder's log, and how a create pauses the log.
 //!
-//! `core` calls this module. Holds: dropping a [`Turn`] or a [`LogPause`] lets the next callers in.
+//! `core` calls this module. Holds: dropping a [`LogTurn`] or a [`LogPause`] lets the next callers in.
 //! Not here: the rules (`room`).
 
 use super::log::AGE_MAX;
@@ -16,13 +16,13 @@ use crate::types::{FileKind, INLINE_LEN_MAX, InodeId, Update};
 const STEP_COST: usize = 128;
 
 /// The right to log a change although the window is full. Keep it until the change is logged.
-pub(crate) struct Turn<'d> {
+pub(crate) struct LogTurn<'d> {
     delegations: &'d Delegations,
     /// `None` if the caller did not have to wait.
     ticket: Option<RoomTicket>,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for LogTurn<'_> {
     fn drop(&mut self) {
         let Some(ticket) = self.ticket else { return };
         let mut state = self.delegations.state.write();
@@ -53,7 +53,7 @@ fn contents_len(update: &Update) -> usize {
 }
 
 impl Delegations {
-    /// True if `user` must not log this update without a [`Turn`]. A file gets its turn before it packs its
+    /// True if `user` must not log this update without a [`LogTurn`]. A file gets its turn before it packs its
     /// bytes. Bytes for which a sync waits need none, because their writer cannot run ahead.
     pub(crate) fn needs_turn(&self, user: u32, update: &Update, packing: PublishPacking) -> bool {
         if packing == PublishPacking::Inline || contents_len(update) > INLINE_LEN_MAX {
@@ -71,13 +71,13 @@ impl Delegations {
         inode: InodeId,
         update: &Update,
         deadline: Option<Instant>,
-    ) -> Result<Turn<'_>, ClientError> {
+    ) -> Result<LogTurn<'_>, ClientError> {
         self.turn(user, inode, STEP_COST + contents_len(update), deadline).await
     }
 
     /// Waits until `user` may pack `len` bytes of `file`. `None` if the log is stuck: the file then stores
     /// its own block, and its close can report a failure.
-    pub(crate) async fn turn_to_pack(&self, user: u32, file: InodeId, len: usize) -> Option<Turn<'_>> {
+    pub(crate) async fn turn_to_pack(&self, user: u32, file: InodeId, len: usize) -> Option<LogTurn<'_>> {
         let deadline = runtime::now() + AGE_MAX;
         self.turn(user, file, STEP_COST + len * Uplink::COPIES, Some(deadline)).await.ok()
     }
@@ -88,17 +88,17 @@ impl Delegations {
         inode: InodeId,
         cost: usize,
         deadline: Option<Instant>,
-    ) -> Result<Turn<'_>, ClientError> {
+    ) -> Result<LogTurn<'_>, ClientError> {
         let began = runtime::now();
         let (ticket, woken) = {
             let state = &mut *self.state.write();
             if state.room.is_open_to(user, &state.log, state.window.len(began), began) {
-                return Ok(Turn { delegations: self, ticket: None });
+                return Ok(LogTurn { delegations: self, ticket: None });
             }
             state.log.hurry();
             state.room.enter(user, inode, cost)
         };
-        let turn = Turn { delegations: self, ticket: Some(ticket) };
+        let turn = LogTurn { delegations: self, ticket: Some(ticket) };
         self.work.notify_one();
         // Nothing is ever sent on the channel: its end is the signal.
         let _ended = self.wait_in_time(woken, began, deadline).await?;

@@ -1,4 +1,4 @@
-//! [`Window`]: how much the holder's log may hold, so that the cluster stores it within a target time.
+//! [`LogWindow`]: how much the holder's log may hold, so that the cluster stores it within a target time.
 //!
 //! A sync waits for the whole log, so the log is bounded in time. As in delay-based congestion control, each
 //! batch tells how long a backlog took, and the window is the backlog that would take the target time. That
@@ -101,7 +101,7 @@ impl Until {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(super) struct LogWindow {
     /// The sample from which the window follows, and when it was taken.
     measured: Option<(Sample, Instant)>,
     upload: Latency,
@@ -115,7 +115,7 @@ pub(super) struct Window {
     was_probed: Until,
 }
 
-impl Window {
+impl LogWindow {
     /// The cost of the steps up to which the log takes another change.
     pub(super) fn len(&self, now: Instant) -> usize {
         if self.is_probing.holds(now) { LEN_MIN } else { self.measured_len(now) }
@@ -259,7 +259,7 @@ mod tests {
 
     /// A cluster that stores `rate` bytes a millisecond, and a program that always fills the window.
     struct Path {
-        window: Window,
+        window: LogWindow,
         now: Instant,
         rate: usize,
         upload: Duration,
@@ -269,7 +269,7 @@ mod tests {
 
     impl Path {
         fn new(rate: usize, upload: Duration, commit: Duration) -> Self {
-            let mut window = Window::default();
+            let mut window = LogWindow::default();
             window.note_commit(commit);
             Self { window, now: crate::runtime::now(), rate, upload, commit, is_awaited: false }
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::runtime;
-use crate::types::{InodeId, Logged, Name, OwnerUpdate, Update};
+use crate::types::{DelegationUpdate, InodeId, Logged, Name, Update};
 
 use super::{RecordCache, State};
 
@@ -82,7 +82,7 @@ impl State {
 
     /// Tells the kernel about the delegated inodes that `update` gives back.
     pub(super) fn give_up_released(&self, update: &Update) {
-        let Some(OwnerUpdate::Batch { steps, .. }) = update.of_holder() else { return };
+        let Some(DelegationUpdate::Batch { steps, .. }) = update.of_holder() else { return };
         let Some(kernel) = &self.kernel else { return };
         for step in steps {
             match step {

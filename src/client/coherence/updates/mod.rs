@@ -43,7 +43,7 @@ pub(crate) struct Updates {
 }
 
 impl Updates {
-    /// Sends an update in `session`. If a quota may refuse it, expect [`UpdateReply::RoomIsLent`].
+    /// Sends an update in `session`. If a quota may refuse it, expect [`UpdateReply::RoomIsReserved`].
     ///
     /// # Errors
     /// When the namespace refuses the update; when the session is gone; when `deadline` has passed.
@@ -211,7 +211,7 @@ fn conclude(
     began: Instant,
 ) -> Result<UpdateReply, ClientError> {
     pending.answered();
-    let is_refused = matches!(result, Ok(UpdateReply::RoomIsLent));
+    let is_refused = matches!(result, Ok(UpdateReply::RoomIsReserved));
     let refusal = Err(FsError::Quota);
     pending.learn(if is_refused { &refusal } else { &result }, then);
     Ok(pending.meaning(result).ok_or_else(|| ClientError::GivenUp { after: began.elapsed() })??)

@@ -131,7 +131,7 @@ mod tests {
         let fake = Fake::start(1, 0).await;
         let server = MetaServers::new(&fake.addresses(), &ClientOptions::default(), None).pick(0, 0);
         let request = codec::encode(&MetaRequest::Accepted).unwrap();
-        let long = Duration::from_secs(60);
+        let long = Duration::from_mins(1);
         let calls = async || {
             for _ in 0..50 {
                 server.call(request.clone(), long, runtime::now() + 2 * long).await.unwrap();

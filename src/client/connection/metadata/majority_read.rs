@@ -25,8 +25,8 @@ use futures::future::{join, try_join_all};
 use crate::runtime::Instant;
 use crate::types::{Claim, Cred, Epoch, FsResult, LogIndex, NodeId, Query, QueryReply, codec};
 use crate::wire::RpcError;
+use crate::wire::delegations::DelegationReply;
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
-use crate::wire::owners::OwnerReply;
 
 use super::liveness::unless_silent;
 use super::retry::{ATTEMPT_TIMEOUT, blames_server};
@@ -76,7 +76,7 @@ impl FreshAnswer {
             MetaReply::Claimed { reply, claims, epoch, as_of } => {
                 Ok(Self { result: Ok(reply), epoch, as_of, claims })
             }
-            MetaReply::Owner(OwnerReply::Met { result, claims, epoch, as_of }) => {
+            MetaReply::Delegation(DelegationReply::Met { result, claims, epoch, as_of }) => {
                 Ok(Self { result, epoch, as_of, claims })
             }
             other => Err(Box::new(other)),

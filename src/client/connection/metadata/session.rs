@@ -35,7 +35,7 @@ const WINDOW_MAX: u64 = 4096 - IN_FLIGHT_MAX as u64;
 
 /// Which requests were answered.
 #[derive(Debug)]
-struct Window {
+struct ReplyWindow {
     /// The lowest unanswered id; `answered[0]` belongs to it.
     base: u64,
     /// Whether each id from `base` on was answered. The first entry, if there is one, is false.
@@ -44,7 +44,7 @@ struct Window {
     given_up: usize,
 }
 
-impl Window {
+impl ReplyWindow {
     const fn new() -> Self {
         Self { base: 1, answered: VecDeque::new(), given_up: 0 }
     }
@@ -134,7 +134,7 @@ struct Ending {
 pub(crate) struct Session {
     id: SessionId,
     ttl: Duration,
-    window: Mutex<Window>,
+    window: Mutex<ReplyWindow>,
     slots: Semaphore,
     moved: Notify,
     next_block: AtomicU64,
@@ -170,7 +170,7 @@ impl Session {
         Self {
             id,
             ttl,
-            window: Mutex::new(Window::new()),
+            window: Mutex::new(ReplyWindow::new()),
             slots: Semaphore::new(IN_FLIGHT_MAX),
             moved: Notify::new(),
             next_block: AtomicU64::new(1),
@@ -511,7 +511,7 @@ impl Session {
     pub(crate) fn inherit(handed: HandedSession) -> Self {
         let denied = Denied { inodes: handed.denied.iter().copied().collect(), order: handed.denied };
         Self {
-            window: Mutex::new(Window { base: handed.next_request, ..Window::new() }),
+            window: Mutex::new(ReplyWindow { base: handed.next_request, ..ReplyWindow::new() }),
             next_block: AtomicU64::new(handed.next_block),
             handles: Mutex::new(Handles { denied, is_surveyed: true, ..Handles::default() }),
             lockers: Lockers::holding(handed.id, handed.locks),

@@ -11,7 +11,7 @@ use crate::runtime;
 use crate::testing::{Fake, Fault};
 use crate::types::{Cred, FsError, Job, Level, Name, Orders, Query, RecoveryStep, Timestamp};
 use crate::wire::claims::Written;
-use crate::{Client, File, OpenOptions, Place};
+use crate::{Client, ExtentLocation, File, OpenOptions};
 
 const PAGE: usize = 8192;
 
@@ -34,7 +34,8 @@ async fn table(fake: &Fake) -> (Client, File) {
 
 async fn is_inline(client: &Client, file: &File, page: u8) -> bool {
     let (_, ranges) = client.locate(file.inode()).await.unwrap();
-    ranges.iter().rfind(|range| range.offset <= u64::from(page) * PAGE as u64).unwrap().place == Place::Inline
+    ranges.iter().rfind(|range| range.offset <= u64::from(page) * PAGE as u64).unwrap().place
+        == ExtentLocation::Inline
 }
 
 fn updates(fake: &Fake) -> u64 {
@@ -67,7 +68,7 @@ async fn a_sync_stores_a_block_if_the_cluster_refuses_its_bytes_or_has_too_few_v
         let fake = Fake::at_level(level, 1, data_count).await;
         if let Some(job) = paused {
             let orders = Orders { paused: [job].into_iter().collect(), ..Orders::default() };
-            fake.world.apply(Op::Upkeep(RecoveryStep::Order(orders))).unwrap();
+            fake.world.apply(Op::Recovery(RecoveryStep::Order(orders))).unwrap();
         }
         let (client, file) = table(&fake).await;
         join_all((1..4).map(|page| put_synced(&file, page, 7))).await;
@@ -118,7 +119,7 @@ async fn a_journal_needs_no_block_from_its_second_life_on() {
 async fn logged_journals_soon_get_blocks_while_the_rewrite_is_paused() {
     let fake = Fake::start(1, 1).await;
     let orders = Orders { paused: [Job::Rewrite].into_iter().collect(), ..Orders::default() };
-    fake.world.apply(Op::Upkeep(RecoveryStep::Order(orders))).unwrap();
+    fake.world.apply(Op::Recovery(RecoveryStep::Order(orders))).unwrap();
     let client = fake.client().await;
     let name = Name::new("journal").unwrap();
     assert!(client.start_write_back());

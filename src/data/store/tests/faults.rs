@@ -297,7 +297,7 @@ fn a_directory_whose_writes_fail_has_no_room_until_they_succeed() {
         store.look_after(0);
         disk.fail_below(Path::new("/a/blocks"), Some(error));
         if is_idle {
-            store.probe(0, u64::MAX, crate::runtime::now() + std::time::Duration::from_secs(300));
+            store.probe(0, u64::MAX, crate::runtime::now() + std::time::Duration::from_mins(5));
         } else {
             put(&store, id(1, 1), &bytes_of(id(1, 1), 10)).unwrap_err();
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::store::demand::{DiskAccess, DiskDemand, DiskUser};
 use crate::store::io_pool::{IoPool, Silent, successor_count};
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 const READ: DiskDemand =
     DiskDemand { user: DiskUser::Client(1), access: DiskAccess::DirectRead, len: 4 << 20 };
 

@@ -73,12 +73,12 @@ pub(crate) struct LeaseManager {
 
 /// An update in flight. While this value exists, no other client gets a lease on the records that the update
 /// touches.
-pub(crate) struct Turn {
+pub(crate) struct UpdateTurn {
     leases: Arc<LeaseManager>,
     marks: Marks,
 }
 
-impl Turn {
+impl UpdateTurn {
     /// Lets clients lease the records again as soon as the turn ends. No program waits for a background job,
     /// so its next recall costs less than readers without a cache would.
     pub(super) fn skip_cooling(&self) {
@@ -91,7 +91,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for UpdateTurn {
     fn drop(&mut self) {
         if self.leases.table.lock().unmark(&mut self.marks) {
             self.leases.freed.notify_waiters();
@@ -119,14 +119,14 @@ impl LeaseManager {
     }
 
     /// Waits until no other update changes the same names, and marks what this one touches.
-    async fn take_turn(self: &Arc<Self>, touched: &Touched, own: Own<'_>) -> Turn {
+    async fn take_turn(self: &Arc<Self>, touched: &Touched, own: Own<'_>) -> UpdateTurn {
         loop {
             // Register for the signal before the check, so that no wake-up is lost.
             let freed = self.freed.notified();
             tokio::pin!(freed);
             freed.as_mut().enable();
             if let Some(marks) = self.table.lock().mark(touched, own) {
-                return Turn { leases: self.clone(), marks };
+                return UpdateTurn { leases: self.clone(), marks };
             }
             freed.await;
         }
@@ -299,7 +299,7 @@ impl LeaseManager {
         self: &Arc<Self>,
         update: &Update,
         own: Own<'_>,
-    ) -> Result<Option<Turn>, RpcError> {
+    ) -> Result<Option<UpdateTurn>, RpcError> {
         let mut touched = Touched::by(update);
         if matches!(update, Update::Snapshot(_)) {
             touched.inodes.push(Recall::SNAPSHOTS);
@@ -312,7 +312,7 @@ impl LeaseManager {
         self: &Arc<Self>,
         touched: Touched,
         own: Own<'_>,
-    ) -> Result<Option<Turn>, RpcError> {
+    ) -> Result<Option<UpdateTurn>, RpcError> {
         if touched == Touched::default() {
             return Ok(None);
         }

@@ -35,7 +35,7 @@ const EVICTIONS_MAX: usize = RECALLS_MAX / 2;
 /// Otherwise readers would take new leases at once, and every update of a writer would wait for a recall.
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// The longest silence of a client that exceeds its share of an overflowing table.
 const CROWDED_SILENCE_MAX: Duration = Duration::from_secs(1);
 

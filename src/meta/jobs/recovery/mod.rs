@@ -53,7 +53,7 @@ use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::recovery::{Duties, Order, Ordered, Report};
-use crate::wire::status::{UpkeepStatus, WorkStatus};
+use crate::wire::status::{RecoveryStatus, WorkStatus};
 
 type PlanningInput = (Arc<ClusterMap>, Option<Arc<Sites>>, Facts);
 
@@ -259,7 +259,7 @@ impl Recovery {
     }
 
     /// The status of the cluster's policy and of all background work. `None` while the state cannot be read.
-    pub(crate) fn status(&self, board: &Board) -> Option<UpkeepStatus> {
+    pub(crate) fn status(&self, board: &Board) -> Option<RecoveryStatus> {
         let (map, orders) = self.state().ok()?;
         let mut work = self.moves.lock().clone();
         work.extend(self.rewrite.lock().clone());
@@ -267,7 +267,7 @@ impl Recovery {
         // The line of the rewriter comes from the server that has that job.
         work.extend(board.work().into_iter().filter(|line| line.name != Job::Rewrite.name()));
         progress::mark_paused(&mut work, &orders.paused);
-        Some(UpkeepStatus {
+        Some(RecoveryStatus {
             replicas: map.layout.replica_count,
             write_rule: map.layout.durable_min,
             rate_max: orders.rate_max,
@@ -317,7 +317,7 @@ impl Recovery {
 
     /// Ends the moves that are complete, and begins the next ones. Returns the time that it took to decide.
     async fn round(&self, settled: &mut Option<Settled>) -> Result<Duration, RpcError> {
-        if self.reader.level()? < Level::UPKEEP {
+        if self.reader.level()? < Level::RECOVERY {
             *self.moves.lock() = progress::before_upgrade();
             return Ok(Duration::ZERO);
         }
@@ -483,7 +483,7 @@ impl Recovery {
 
     /// Commits a step. Returns false if the step was decided on an older map.
     async fn commit(&self, step: RecoveryStep) -> Result<bool, RpcError> {
-        match self.proposer.submit(Op::Upkeep(step)).await? {
+        match self.proposer.submit(Op::Recovery(step)).await? {
             Ok(_) => Ok(true),
             Err(FsError::Busy) => Ok(false),
             Err(error) => {

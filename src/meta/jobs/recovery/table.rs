@@ -352,7 +352,7 @@ mod tests {
     use crate::runtime;
     use crate::types::sites::{Site, SiteState};
 
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
 
     /// A table, and a map of epoch 7 in which a group moves from server 101 to 104.
     fn moving() -> (RecoveryTable, ClusterMap) {

@@ -30,7 +30,7 @@ use crate::work_division::RewriteRequest;
 const PROMPT_LEN: u64 = 2 << 20;
 /// After each of these times, the files with at least so many staged bytes get one. A single page waits
 /// longest, because the next write of a log probably replaces it.
-const SWEEPS: [(Duration, u64); 2] = [(Duration::from_secs(5), 5 << 10), (Duration::from_secs(60), 0)];
+const SWEEPS: [(Duration, u64); 2] = [(Duration::from_secs(5), 5 << 10), (Duration::from_mins(1), 0)];
 /// Each pass makes the readers of its files fetch all their extents again. So the next one that is no sweep
 /// waits for this time, or until [`GATHERED_LEN`] bytes are staged.
 const GATHERING: Duration = Duration::from_secs(2);

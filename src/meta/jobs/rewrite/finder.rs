@@ -47,7 +47,7 @@ const VISITS_MAX: usize = 128;
 /// The shared blocks of each queue whose files one round looks for.
 const SURVEYS_MAX: usize = 64;
 /// An inherited rest ends after this time at the latest, in case a clock was wrong.
-const INHERITED_REST_MAX: Duration = Duration::from_secs(24 * 3600);
+const INHERITED_REST_MAX: Duration = Duration::from_hours(24);
 
 /// A [`CrawlSchedule`] by this server's monotonic clock. `None` while a crawl is owed.
 type Schedule = Option<((Option<Instant>, Instant), (u64, u8))>;

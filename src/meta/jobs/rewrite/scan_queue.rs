@@ -16,7 +16,7 @@ const CHANGED_MAX: usize = 200_000;
 /// A file that keeps changing is due anyway once `delay` times this factor has passed since its first change.
 const RESTLESS: u32 = 10;
 /// It is due sooner if its scan is cheap: after this time, or `delay`, or the same pause as a crawl.
-const RESTLESS_MIN: Duration = Duration::from_secs(60);
+const RESTLESS_MIN: Duration = Duration::from_mins(1);
 /// The pause after a crawl is the time that the crawl spent reading the state, multiplied by this factor.
 const CRAWL_REST: u32 = 100;
 /// While space is short, a crawl waits no longer than this after the last one, apart from its rest.

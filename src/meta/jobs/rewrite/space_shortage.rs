@@ -66,6 +66,6 @@ mod tests {
                 shortage.ask(index.map(|index| BlockId { session: SessionId(1), index }), now)
             });
         assert_eq!(answers, [false, true, true, false, true]);
-        assert!(shortage.ask(None, start + Duration::from_secs(60)), "the search is out of date");
+        assert!(shortage.ask(None, start + Duration::from_mins(1)), "the search is out of date");
     }
 }

@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// How long the log may stand still: twice what an entry needs with syncs of 2 s. The time grows up to
 /// [`STALL_MAX`], because another leader would not help if the followers' disks are slower still.
 const STALL_MIN: Duration = Duration::from_secs(8);
-const STALL_MAX: Duration = Duration::from_secs(120);
+const STALL_MAX: Duration = Duration::from_mins(2);
 /// Fewer bytes are no progress: hellos and appends without entries pass where entries do not.
 const PROGRESS_LEN: u64 = 64 << 10;
 /// A follower counts as answering, and a backlog as moving, for this long after the last sign.

@@ -122,7 +122,6 @@ impl Consensus {
     }
 
     /// Facts about consensus on this node that an operator should know.
-    #[doc(hidden)]
     #[must_use]
     pub fn notes(&self) -> Vec<Finding> {
         let own = self.shared.config.timers.election_max;

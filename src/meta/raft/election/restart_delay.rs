@@ -18,7 +18,7 @@ use crate::runtime::{self, Instant};
 /// Without the file, that is the default.
 const FILE: &str = "election-ms";
 /// No configuration allows a longer `election_max`.
-const STORED_MAX: Duration = Duration::from_secs(120);
+const STORED_MAX: Duration = Duration::from_mins(2);
 
 /// The restart delay of this process.
 pub(crate) struct RestartDelay {

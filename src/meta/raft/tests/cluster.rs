@@ -17,7 +17,7 @@ use crate::types::{LogIndex, NodeAddress, NodeId};
 use crate::wire::{Applied, Hello, Role, RpcError};
 
 /// Only a bug reaches this deadline.
-const DEADLINE: Duration = Duration::from_secs(120);
+const DEADLINE: Duration = Duration::from_mins(2);
 
 struct Entrance(Consensus);
 

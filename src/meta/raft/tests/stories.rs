@@ -172,7 +172,7 @@ async fn a_wiped_server_gives_no_vote_before_it_has_caught_up_by_snapshot() {
 
 /// Election timeouts so long that no election happens during a test.
 fn patient(config: &mut RaftConfig) {
-    config.timers.election_min = Duration::from_secs(600);
+    config.timers.election_min = Duration::from_mins(10);
     config.timers.election_max = Duration::from_secs(601);
 }
 
@@ -359,7 +359,7 @@ async fn slow_disks_do_not_replace_the_leader() {
         async move { consensus.propose(Bytes::from_static(b"slow command")).await }
     });
     let mut reads = 0;
-    let deadline = runtime::now() + Duration::from_secs(60);
+    let deadline = runtime::now() + Duration::from_mins(1);
     while !proposed.is_finished() {
         assert!(runtime::now() < deadline, "the proposal is lost: the leader was replaced");
         reads += u32::from(consensus.read_index().await.is_ok());
@@ -384,7 +384,7 @@ async fn a_leader_whose_disk_hangs_hands_over() {
         let statuses = cluster.statuses();
         statuses.iter().any(|status| status.state == RaftState::Leader && status.node.0 != hung)
     };
-    let deadline = runtime::now() + Duration::from_secs(60);
+    let deadline = runtime::now() + Duration::from_mins(1);
     while !others_lead() {
         assert!(runtime::now() < deadline, "it still leads, although its disk does not answer");
         cluster.propose("on two disks").await;

@@ -31,7 +31,7 @@ const TEXT_LEN_MAX: usize = 64 << 10;
 /// A request waits this long before it says EAGAIN: less than the shortest deadline.
 const WAIT: Duration = Duration::from_millis(500);
 /// A request ends when its caller has not asked for so long, or has ended.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_mins(1);
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

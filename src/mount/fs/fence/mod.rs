@@ -52,7 +52,6 @@ use crate::types::sessions::FencedLock;
 use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange, SessionId, Unlock};
 
 /// Whose changes a lost exclusive lock stops, besides those of its own file.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FenceScope {

@@ -12,7 +12,7 @@ use crate::types::{FileKind, Timestamp};
 /// The dummy of everything but a directory. No inode id gets this far, and snapshots begin above the dummies.
 const FILE: u64 = 0xff << 55;
 /// The attributes of a dummy never change.
-const ATTR_TTL: Duration = Duration::from_secs(60);
+const ATTR_TTL: Duration = Duration::from_mins(1);
 
 /// The node of a dummy. A directory can have only one name, so each gets a new node.
 pub(super) fn new(kind: FileKind) -> u64 {

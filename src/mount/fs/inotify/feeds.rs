@@ -39,7 +39,7 @@ const MODIFY_PERIOD: Duration = Duration::from_secs(1);
 const FIND_MAX: Duration = Duration::from_millis(150);
 const SCAN_MAX: Duration = Duration::from_millis(500);
 /// Echoes that are this late wait for no watcher.
-const LATE: Duration = Duration::from_secs(60);
+const LATE: Duration = Duration::from_mins(1);
 /// A silent feed notes its cursor this often, so that the next program does not begin with a gap.
 const CURSOR_PERIOD: Duration = Duration::from_secs(15);
 /// A feed looks this often whether another directory has its path. No change below it says so.

@@ -16,7 +16,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{Attr, Cookie, FileKind, Query};
 
 /// How far a change time may lie before its commit, by write-back and by the difference of the clocks.
-const CLOCK_SLACK: Duration = Duration::from_secs(120);
+const CLOCK_SLACK: Duration = Duration::from_mins(2);
 
 enum Task {
     /// Compare a directory if it lies below the top.

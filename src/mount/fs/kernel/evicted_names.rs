@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::runtime::Instant;
 
 /// Longer than a mount takes for a full queue of echoes.
-const LATELY: Duration = Duration::from_secs(300);
+const LATELY: Duration = Duration::from_mins(5);
 /// Maximum number of evictions whose names are kept, at about 200 KiB each.
 const EVICTIONS_MAX: usize = 16;
 

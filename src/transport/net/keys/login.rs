@@ -76,7 +76,6 @@ impl Key {
     ///
     /// # Errors
     /// Also if the token's key is a client's.
-    #[doc(hidden)]
     pub fn check_admin_login(&self, token: &[u8]) -> Result<(), KeyError> {
         let info = self.signer_of(token)?;
         if info.role == KeyRole::Client {

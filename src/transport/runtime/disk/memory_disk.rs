@@ -34,7 +34,6 @@ pub enum CrashKeeps {
 }
 
 /// The speed of a disk that serves one request at a time, in the order of arrival.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpeed {
     /// The rate of reads and writes; above 0.
@@ -272,7 +271,6 @@ impl MemoryDisk {
     }
 
     /// From now on the blocks of a data server move at this speed; see [`super::Disk::book`].
-    #[doc(hidden)]
     pub fn set_speed(&self, speed: Option<DiskSpeed>) {
         let mut state = self.state.lock();
         state.speed = speed;
@@ -280,7 +278,6 @@ impl MemoryDisk {
     }
 
     /// The bytes that have moved at a set speed so far.
-    #[doc(hidden)]
     #[must_use]
     pub fn booked_len(&self) -> u64 {
         self.state.lock().booked_len
@@ -305,7 +302,6 @@ impl MemoryDisk {
     }
 
     /// Number of syncs of any kind so far. Each costs a real disk at least one flush.
-    #[doc(hidden)]
     #[must_use]
     pub fn syncs(&self) -> u64 {
         let state = self.state.lock();
@@ -325,21 +321,18 @@ impl MemoryDisk {
     }
 
     /// Number of names that listings have returned so far. A spinning disk seeks once for about 40 of them.
-    #[doc(hidden)]
     #[must_use]
     pub fn listed(&self) -> u64 {
         self.state.lock().listed
     }
 
     /// Number of pages of 4 KiB that each write has touched, summed over all writes so far.
-    #[doc(hidden)]
     #[must_use]
     pub fn pages_written(&self) -> usize {
         self.state.lock().pages_written
     }
 
     /// Removes a name as fsck does: the stamp of its directory stays.
-    #[doc(hidden)]
     pub fn lose_name(&self, path: &Path) {
         if let Ok((dir, name)) = self.state.lock().parent(path) {
             dir.live.remove(&name);
@@ -451,7 +444,6 @@ impl MemoryDisk {
     }
 
     /// Flips a synced byte behind the page cache: only direct reads see that, until the power fails.
-    #[doc(hidden)]
     pub fn rot(&self, path: &Path, at: usize) {
         let mut state = self.state.lock();
         let Ok(id) = state.file(path) else { return };

@@ -35,7 +35,6 @@ use super::Instant;
 
 #[cfg(any(test, feature = "testing"))]
 pub use memory_disk::{CrashKeeps, DiskSpeed, MemoryDisk};
-#[doc(hidden)]
 pub use metered::{DiskPart, MeteredDisk, WriteMeter};
 pub use real::RealDisk;
 pub use stream::FileStream;
@@ -51,14 +50,12 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 
     /// As [`DiskFile::write`], for one of several pieces. `offset` is the length of the earlier ones, which
     /// are whole pages. Returns when the device has the bytes, so that [`DiskFile::sync`] only has to flush.
-    #[doc(hidden)]
     fn write_piece(&mut self, parts: &[&[u8]], _offset: u64, _way: Way) -> io::Result<()> {
         self.write(parts)
     }
 
     /// Gives the device the changed pages among `len` bytes, and if it `waits`, returns when the device has
     /// them. That makes nothing durable. After an error the contents are unknown, as after a failed sync.
-    #[doc(hidden)]
     fn write_back(&self, _offset: u64, _len: usize, _waits: bool) -> io::Result<()> {
         Ok(())
     }
@@ -123,7 +120,6 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 
     /// As [`DiskFile::read_at`], but by [`Way::Direct`] at any offset and length. A verification reads in
     /// this way, because the page cache hides damage. No other thread may use this handle meanwhile.
-    #[doc(hidden)]
     fn read_uncached_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let head = usize::try_from(offset % direct::ALIGN as u64).map_err(io::Error::other)?;
         let pages_len = (head + len).next_multiple_of(direct::ALIGN);
@@ -145,22 +141,18 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// If any write to the filesystem has failed since this file was opened. A failure is reported once.
-    #[doc(hidden)]
     fn sync_filesystem(&self) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Asks the disk to fetch `len` bytes that will be read soon. Does not wait for them.
-    #[doc(hidden)]
     fn prefetch(&self, _offset: u64, _len: usize) {}
 
     /// Turns read-ahead off for this handle.
-    #[doc(hidden)]
     fn expect_random_reads(&self) {}
 
     /// As [`DiskFile::read_at`], but may fail with `WouldBlock` instead of waiting for the disk. The disk has
     /// then been asked for the bytes.
-    #[doc(hidden)]
     fn try_read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         self.read_at(offset, len)
     }
@@ -200,7 +192,6 @@ pub struct DiskEntry {
 }
 
 /// `bytes`, followed by so many zeros that a write at `offset` ends at a multiple of 4 KiB.
-#[doc(hidden)]
 #[must_use]
 pub fn padded(bytes: &[u8], offset: u64) -> Vec<u8> {
     const ZEROS: &[u8] = &[0; direct::ALIGN];
@@ -217,7 +208,6 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// True if an error may come from the sectors of one file, or from the filesystem's records of that file.
-#[doc(hidden)]
 #[must_use]
 pub fn is_damage(error: &io::Error) -> bool {
     let of_file = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
@@ -257,7 +247,6 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// Any I/O error.
-    #[doc(hidden)]
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         if self.is_the_systems() && std::fs::hard_link(from, to).is_ok() {
             return Ok(());
@@ -312,13 +301,11 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
     /// True if both directories lie on one filesystem, on which [`DiskFile::sync_filesystem`] is reliable.
-    #[doc(hidden)]
     fn syncs_together(&self, _one: &Path, _other: &Path) -> bool {
         false
     }
 
     /// True if [`Disk::stamp`] is reliable for the directories in `path`.
-    #[doc(hidden)]
     fn has_stamps(&self, _path: &Path) -> bool {
         false
     }
@@ -326,20 +313,17 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// A number that changes with the names in a directory, whichever program changes them, and that a crash
     /// keeps or loses together with them. Changes within one tick of the kernel's clock may share a stamp.
     /// `None` if the stamp cannot be read.
-    #[doc(hidden)]
     fn stamp(&self, _path: &Path) -> Option<u64> {
         None
     }
 
     /// The free inodes of the filesystem under `path`, and all its inodes, if it tells them.
-    #[doc(hidden)]
     fn inodes(&self, _path: &Path) -> Option<(u64, u64)> {
         None
     }
 
     /// Says what to do if `file` and its directory belong to another user. That user's server could not use
     /// the files that this process would make there.
-    #[doc(hidden)]
     fn foreign_owner(&self, _file: &Path) -> Option<String> {
         None
     }
@@ -399,20 +383,17 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     }
 
     /// True for a simulated disk that needs time for each byte.
-    #[doc(hidden)]
     fn has_speed(&self) -> bool {
         false
     }
 
     /// Queues a request of `len` bytes at such a disk, and returns when it will end. It needs a seek, unless
     /// the last request had the same `place`.
-    #[doc(hidden)]
     fn book(&self, _place: u64, _len: usize) -> Option<Instant> {
         None
     }
 
     /// The counts of written bytes, if this disk keeps them.
-    #[doc(hidden)]
     fn meter(&self) -> Option<&WriteMeter> {
         None
     }
@@ -428,7 +409,6 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     }
 
     /// All bytes of a file, by [`DiskFile::read_uncached_at`].
-    #[doc(hidden)]
     fn read_uncached(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.open(path)?;
         file.read_uncached_at(0, usize::try_from(file.length()?).map_err(io::Error::other)?)

@@ -23,7 +23,6 @@ impl FileStream {
     }
 
     /// The file from its start, for reads that bypass the page cache.
-    #[doc(hidden)]
     #[must_use]
     pub fn uncached(file: Box<dyn DiskFile>) -> Self {
         Self { file, at: 0, way: Way::Direct }

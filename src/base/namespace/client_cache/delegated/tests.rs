@@ -14,15 +14,15 @@ const DELEGATION: u64 = 7;
 fn holder(id_count: u16) -> (Bench, DelegatedRecords, InodeId) {
     let mut bench = Bench::new();
     bench.with_groups();
-    bench.command(Op::RaiseLevel(Level::OWNERS)).unwrap();
+    bench.command(Op::RaiseLevel(Level::DELEGATIONS)).unwrap();
     let dir = bench.made(MakeNode { kind: FileKind::Dir, mode: 0o777, ..bench.file("d") });
     let inodes = vec![ROOT_INODE, dir];
-    let taken = bench.update(Update::Owner(OwnerUpdate::Take {
+    let taken = bench.update(Update::Delegation(DelegationUpdate::Take {
         grant: DELEGATION,
         inodes: inodes.clone(),
         id_count,
     }));
-    let Ok(UpdateReply::Owner(OwnerOutcome::Done { ids, .. })) = taken else { panic!("{taken:?}") };
+    let Ok(UpdateReply::Delegation(DelegationOutcome::Done { ids, .. })) = taken else { panic!("{taken:?}") };
     let mut delegated = DelegatedRecords::new(bench.session, DELEGATION);
     delegated.learn(delegated_records(&bench.view, bench.session, &inodes, true).unwrap(), |_| true);
     delegated.set_ids(ids);
@@ -35,11 +35,11 @@ fn step(update: &Update) -> Logged {
 }
 
 fn send(bench: &mut Bench, block: Option<BlockRef>, steps: Vec<Logged>) -> Reply {
-    bench.update(Update::Owner(OwnerUpdate::Batch { grant: DELEGATION, block, steps }))
+    bench.update(Update::Delegation(DelegationUpdate::Batch { grant: DELEGATION, block, steps }))
 }
 
 fn is_done(reply: &Reply) -> bool {
-    matches!(reply, Ok(UpdateReply::Owner(OwnerOutcome::Done { .. })))
+    matches!(reply, Ok(UpdateReply::Delegation(DelegationOutcome::Done { .. })))
 }
 
 fn block(index: u64) -> BlockRef {
@@ -111,7 +111,7 @@ fn a_holder_computes_what_the_cluster_computes() {
                             send(&mut Bench { view: bench.view.clone(), ..bench }, None, vec![change]);
                         assert_eq!(
                             reply,
-                            Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))),
+                            Ok(UpdateReply::Delegation(DelegationOutcome::Stopped(error))),
                             "seed {seed}"
                         );
                     }
@@ -169,12 +169,13 @@ fn other_updates_wait_until_the_inode_is_released_or_the_delegation_ends() {
 #[test]
 fn a_bad_step_ends_the_delegation_and_leaves_the_steps_before_it() {
     let file = |parent, text| step(&Update::Make(MakeNode { parent, ..Bench::new().file(text) }));
-    let nested = step(&Update::Owner(OwnerUpdate::Batch { grant: DELEGATION, block: None, steps: vec![] }));
+    let nested =
+        step(&Update::Delegation(DelegationUpdate::Batch { grant: DELEGATION, block: None, steps: vec![] }));
     let noise = Logged::Change { at: Timestamp(0), cred: Cred::root(), update: Bytes::from_static(b"\xff") };
     for (id_count, bad) in [(9, file(ROOT_INODE, "x")), (9, nested), (9, noise), (1, file(InodeId(2), "x"))] {
         let (mut bench, _, dir) = holder(id_count);
         let reply = send(&mut bench, Some(block(1)), vec![file(dir, "a"), bad, file(dir, "b")]);
-        std::assert_matches!(reply, Ok(UpdateReply::Owner(OwnerOutcome::Stopped(_))));
+        std::assert_matches!(reply, Ok(UpdateReply::Delegation(DelegationOutcome::Stopped(_))));
         assert_eq!((bench.attr(dir).size, delegation_on(&bench.view, dir).unwrap()), (1, None));
         assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
     }
@@ -193,8 +194,8 @@ fn the_holder_of_a_long_log_appends_to_its_tail_and_knows_nothing_before_it() {
     for _ in 0..count {
         bench.update(write(4000, true)).unwrap();
     }
-    let take = OwnerUpdate::Take { grant: DELEGATION, inodes: vec![inode, next], id_count: 0 };
-    assert!(is_done(&bench.update(Update::Owner(take))));
+    let take = DelegationUpdate::Take { grant: DELEGATION, inodes: vec![inode, next], id_count: 0 };
+    assert!(is_done(&bench.update(Update::Delegation(take))));
     let records = delegated_records(&bench.view, bench.session, &[inode, next], false).unwrap();
     assert!(
         records.single.iter().all(|(key, _)| keys::subject(key) == Some(next)),
@@ -247,7 +248,9 @@ fn a_reserved_id_is_found_across_an_upgrade_without_reading_other_delegations() 
         assert_eq!(reserved(&bench), left);
     }
     for (grant, ids) in [(DELEGATION + 1, [3, 4]), (DELEGATION, [5, 6])] {
-        bench.update(Update::Owner(OwnerUpdate::Take { grant, inodes: Vec::new(), id_count: 2 })).unwrap();
+        bench
+            .update(Update::Delegation(DelegationUpdate::Take { grant, inodes: Vec::new(), id_count: 2 }))
+            .unwrap();
         assert_eq!(reserved(&bench), ids);
     }
     assert!(is_done(&send(&mut bench, None, vec![Logged::End])) && reserved(&bench).is_empty());
@@ -284,14 +287,16 @@ fn a_clone_on_a_batch_changes_only_a_delegated_file_and_brings_its_records_if_th
     let [from, other] = ["a", "b"].map(|text| bench.make_file(text));
     let to = dir.next();
     let ride = |bench: &mut Bench, steps, to| {
-        let batch = Box::new(OwnerUpdate::Batch { grant: DELEGATION, block: None, steps });
+        let batch = Box::new(DelegationUpdate::Batch { grant: DELEGATION, block: None, steps });
         let clone = CloneRange { from, from_offset: 0, to, to_offset: 0, len: 0 };
-        bench.update(Update::CloneOwned { batch, clone })
+        bench.update(Update::CloneDelegated { batch, clone })
     };
     bench.write(from, 0, b"bytes");
     let make = Update::Make(MakeNode { parent: dir, ..bench.file("copy") });
     let reply = ride(&mut bench, vec![step(&make)], to);
-    let Ok(UpdateReply::ClonedOwned { len: 5, rest: 0, records, .. }) = reply else { panic!("{reply:?}") };
+    let Ok(UpdateReply::ClonedDelegated { len: 5, rest: 0, records, .. }) = reply else {
+        panic!("{reply:?}")
+    };
     delegated.learn(*records, |_| true);
     let query = Query::first_extents(to);
     assert_eq!(delegated.answer(&root, &query), Some(bench.ask(&query)));
@@ -299,7 +304,7 @@ fn a_clone_on_a_batch_changes_only_a_delegated_file_and_brings_its_records_if_th
 
     (0..3).for_each(|page| bench.write(from, page * 4096, &[7; 4096]));
     let reply = ride(&mut bench, Vec::new(), to);
-    std::assert_matches!(&reply, Ok(UpdateReply::ClonedOwned { records, .. }) if records.single.is_empty());
+    std::assert_matches!(&reply, Ok(UpdateReply::ClonedDelegated { records, .. }) if records.single.is_empty());
 
     bench.write(from, 0, b"later");
     assert!(is_done(&ride(&mut bench, Vec::new(), other)));

@@ -18,7 +18,6 @@ const EVICTED_LEN_MAX: usize = 1 << 20;
 impl Partial {
     /// Forgets records that no query has used lately, if the cache takes more than `len_max` bytes. Returns
     /// how many. `used` gives the clock at the last use of an inode, or of one of its slots.
-    #[doc(hidden)]
     pub fn evict(&mut self, len_max: usize, used: impl Fn(InodeId, Option<Cookie>) -> u64) -> usize {
         let memory = |part: &Self| part.len + part.whole.len() * RANGES_OVERHEAD;
         if memory(self) <= len_max {

@@ -48,7 +48,6 @@ fn around(range: &RecordRange, bytes: &Range<u64>) -> RecordRange {
 
 impl Partial {
     /// Like [`Partial::for_one_answer`], without the extents of a page that `query` does not need.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_query(records: &Records, query: &Query, other: &Self) -> Self {
         let ranges = records.ranges.iter().map(|range| match query {
@@ -61,14 +60,12 @@ impl Partial {
     }
 
     /// True if the record of the inode itself is here.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_attrs(&self, inode: InodeId) -> bool {
         self.records.contains_key(&Key::from(keys::inode(inode)))
     }
 
     /// True if the extents of any of these bytes are known.
-    #[doc(hidden)]
     #[must_use]
     pub fn knows_extents(&self, inode: InodeId, bytes: &Range<u64>) -> bool {
         let (from, to) = keys_of(inode, bytes);
@@ -77,7 +74,6 @@ impl Partial {
     }
 
     /// Forgets the attributes and extended attributes of an inode that were read before `index`.
-    #[doc(hidden)]
     pub fn forget_attrs_before(&mut self, inode: InodeId, index: LogIndex) {
         let xattrs = keys::xattrs(inode);
         let cached = self.records.range(Key::from(&xattrs.from[..])..Key::from(&xattrs.to[..]));
@@ -93,7 +89,6 @@ impl Partial {
 
     /// Enters an extent that this client has published. Its block must be new, and the cached routes must be
     /// those of the publish. The extent is left out if nothing is known of its range, which nobody reads.
-    #[doc(hidden)]
     pub fn write_extent(&mut self, inode: InodeId, extent: &Extent, as_of: LogIndex) {
         let bytes = extent.offset..extent.end();
         match self.knows_extents(inode, &bytes).then(|| self.tagged(extent.clone())) {
@@ -116,7 +111,6 @@ impl Partial {
     }
 
     /// Forgets where these bytes of a file are.
-    #[doc(hidden)]
     pub fn forget_extents(&mut self, inode: InodeId, bytes: &Range<u64>) {
         self.cut_extents(inode, bytes);
         let (from, to) = keys_of(inode, bytes);
@@ -167,7 +161,6 @@ impl Partial {
 
     /// Widens a query for extents to the unknown part of an aligned page. `None` if no extent of the file is
     /// cached, or if all of them would take more than `room` bytes, and so evict each other.
-    #[doc(hidden)]
     #[must_use]
     pub fn page_around(&self, query: &Query, room: usize) -> Option<Query> {
         let &Query::Extents { inode, offset, len, limit } = query else { return None };

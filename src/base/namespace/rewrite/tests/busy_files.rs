@@ -89,7 +89,7 @@ fn inline_writes_are_refused_without_room_during_a_pause_and_at_the_bound() {
     assert_eq!(world.sync(file, 0..33), Err(FsError::Invalid));
     for (paused, result) in [(Some(Job::Rewrite), Err(FsError::Busy)), (None, Ok(()))] {
         let orders = Orders { paused: paused.into_iter().collect(), ..Orders::default() };
-        world.bench.command(Op::Upkeep(RecoveryStep::Order(orders))).unwrap();
+        world.bench.command(Op::Recovery(RecoveryStep::Order(orders))).unwrap();
         assert_eq!(world.sync(file, 1..3), result);
     }
     let refused = (3..999_u64).find(|page| world.sync(file, *page..page + 1) == Err(FsError::Busy));

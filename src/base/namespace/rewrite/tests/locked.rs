@@ -1,14 +1,16 @@
 //! The bytes of locked versions never move to a less safe class.
 
 use super::World;
-use crate::namespace::rewrite::{ClassHolders, FileScan, HolderScan, Looked, Rewrite, SharedBlocks, Window};
+use crate::namespace::rewrite::{
+    ClassHolders, FileScan, FileWindow, HolderScan, Looked, Rewrite, SharedBlocks,
+};
 use crate::namespace::store::records::Record;
 use crate::namespace::store::version_records::{StoredLock, VERSIONED, Versioned, key};
 use crate::namespace::{Op, blocks};
 use crate::types::object_versions::ObjectKey;
 use crate::types::*;
 
-fn windows(world: &World, file: InodeId) -> Vec<Window> {
+fn windows(world: &World, file: InodeId) -> Vec<FileWindow> {
     let view = &world.bench.view;
     let Ok(Looked::File(mut scan)) = FileScan::begin(view, file, world.bench.now) else { panic!("no scan") };
     std::iter::from_fn(|| scan.step(view).unwrap()).collect()

@@ -288,14 +288,16 @@ fn only_claims_and_delegations_from_before_the_seal_pass_it() {
     let [unclaimed, outside] = [end, top].map(|dir| make(&mut bench, dir, "f"));
     bench.update(Update::Claim { inode: f, number: 1 }).unwrap();
     bench.update(Update::Claim { inode: outside, number: 2 }).unwrap();
-    bench.update(Update::Owner(OwnerUpdate::Take { grant: 3, inodes: vec![d], id_count: 1 })).unwrap();
+    bench
+        .update(Update::Delegation(DelegationUpdate::Take { grant: 3, inodes: vec![d], id_count: 1 }))
+        .unwrap();
     step(&mut bench, end, Leave).unwrap();
     let claim = Claim { session: bench.session, number: 1, inode: f };
-    assert_eq!(unstored(&bench, end), [Claim::of_grant(bench.session, 3, d), claim]);
+    assert_eq!(unstored(&bench, end), [Claim::of_delegation(bench.session, 3, d), claim]);
 
     let update = codec::encode(&Update::Make(making(&bench, d, "f2"))).unwrap().into();
     let steps = vec![Logged::Change { at: bench.now, cred: Cred::root(), update }, Logged::End];
-    bench.update(Update::Owner(OwnerUpdate::Batch { grant: 3, block: None, steps })).unwrap();
+    bench.update(Update::Delegation(DelegationUpdate::Batch { grant: 3, block: None, steps })).unwrap();
     bench.write(f, 0, b"accepted");
     assert_eq!((bench.attr(d).size, bench.attr(f).size), (2, 8));
     assert_eq!(unstored(&bench, end), [claim]);
@@ -304,7 +306,7 @@ fn only_claims_and_delegations_from_before_the_seal_pass_it() {
     bench.command(Op::EndClaims(vec![claim])).unwrap();
     assert_all_refused(&mut bench, &[grow(f)]);
     let inodes = vec![top, end, d, f];
-    bench.update(Update::Owner(OwnerUpdate::Take { grant: 5, inodes, id_count: 0 })).unwrap();
+    bench.update(Update::Delegation(DelegationUpdate::Take { grant: 5, inodes, id_count: 0 })).unwrap();
     let delegated = [top, end, d, f].map(|id| delegation_on(&bench.view, id).unwrap().is_some());
     assert_eq!(delegated, [true, false, false, false]);
     assert_eq!(unstored(&bench, end), []);

@@ -35,7 +35,7 @@ use crate::namespace::Touched;
 use crate::net::Capabilities;
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{
-    Attr, Cred, Expected, FsError, InodeId, OwnerUpdate, Query, QueryReply, Resend, Resent, Update,
+    Attr, Cred, DelegationUpdate, Expected, FsError, InodeId, Query, QueryReply, Resend, Resent, Update,
     UpdateReply, codec,
 };
 use crate::wire::Applied;
@@ -184,7 +184,7 @@ impl<'c> Resender<'c> {
         self.redirects.diverted.extend(made);
         self.finish(done.min(count));
         // Only the first change of a request tells a conflict from a lack of room.
-        let may_lack_room = done > 0 && OwnerUpdate::is_checked(self.ended.1);
+        let may_lack_room = done > 0 && DelegationUpdate::is_checked(self.ended.1);
         if done < count && !may_lack_room { self.resolve_conflict().await } else { Ok(()) }
     }
 
@@ -271,7 +271,7 @@ impl<'c> Resender<'c> {
     async fn update(&self, cred: &Cred, update: Update) -> Result<Option<UpdateReply>, ClientError> {
         match Box::pin(self.updates.send_for_sure(&self.session, cred, update)).await {
             // The update is deferred, and the next round sends it again.
-            Ok(UpdateReply::RoomIsLent) => Err(FsError::TooManyInFlight.into()),
+            Ok(UpdateReply::RoomIsReserved) => Err(FsError::TooManyInFlight.into()),
             Err(error) if error.fs().is_some() && !passes(&error) => Ok(None),
             Err(error) if self.connection.is_out_of_bounds(&error) => Ok(None),
             other => other.map(Some),

@@ -262,7 +262,7 @@ async fn a_full_disk_is_waited_for() {
     disk.fail_below(Path::new(DIR), Some(Errno::NOSPC));
     let (tx, mut rx) = tokio::sync::oneshot::channel();
     log.append(entries(3..20), Box::new(|result| tx.send(result).unwrap())).unwrap();
-    runtime::sleep(Duration::from_secs(60)).await;
+    runtime::sleep(Duration::from_mins(1)).await;
     assert!(rx.try_recv().is_err(), "neither success nor failure is reported");
     disk.fail_below(Path::new(DIR), None);
     let vote = StoredVote { term: 9, node: 2, committed: false };

@@ -6,15 +6,14 @@ use crate::types::{Claim, Epoch, FsResult, InodeId, LogIndex, QueryReply, Record
 
 /// A question to the leader, which may be repeated. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "DelegationRequest")]
-pub enum OwnerRequest {
+pub enum DelegationRequest {
     /// Do mounts write back unless their options say otherwise?
     WritesBack,
     /// Asks for all records of each inode in `inodes` that the session holds. Very large inodes are left out.
     Records {
         /// The holder.
         session: SessionId,
-        /// The inodes, at most [`OwnerUpdate::TAKE_MAX`](crate::types::OwnerUpdate::TAKE_MAX).
+        /// The inodes, at most [`DelegationUpdate::TAKE_MAX`](crate::types::DelegationUpdate::TAKE_MAX).
         inodes: Vec<InodeId>,
         /// If true, the answer also has the cluster-wide records that updates and queries read.
         with_cluster: bool,
@@ -23,8 +22,7 @@ pub enum OwnerRequest {
 
 /// An answer about delegations. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "DelegationReply")]
-pub enum OwnerReply {
+pub enum DelegationReply {
     /// To `WritesBack`.
     WritesBack(bool),
     /// To `Records`, with the epoch of the cluster map.
