@@ -128,7 +128,7 @@ for commands in 'put small old; put small old:hidden; put small old:both' 'put s
     smb "$commands" root
 done
 remount
-configuration python old-releases | (cd served && python3 -)
+configuration python | (cd served && python3 -)
 rm -r served/.streams
 start_samba ''
 has_stream old:hidden small
