@@ -20,6 +20,8 @@
 //! On top are `workers` and the calls of [`Client`]: `names` (directories, attributes, locks), `file` (open
 //! files, whole files), `backup` (copies of snapshots), and the other `calls`.
 
+#![deny(missing_docs)]
+
 use pohmelfs_base::{namespace, placement, types, wire};
 use pohmelfs_transport::{net, runtime};
 

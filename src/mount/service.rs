@@ -52,7 +52,6 @@ const HOPELESS_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why mounting failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "each says what it is")]
 pub enum StartError {
     #[error("{0}")]
     Mount(#[from] MountError),

@@ -5,7 +5,6 @@
 //! deadline that is missed only if something is broken; only a few clusters run on a machine at a time,
 //! whatever runs the tests ([`cluster::Turn`]).
 //! Not here: what is promised. The tests say that.
-#![allow(missing_docs, reason = "only our own tests use this crate")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 pub mod clock;

@@ -19,7 +19,6 @@ macro_rules! layouts {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
         #[repr(C)]
-        #[allow(missing_docs, reason = "fields are named as the manual of the kernel explains them")]
         pub struct $name { $(pub $field: $type),* }
         impl Default for $name {
             fn default() -> Self {
@@ -175,7 +174,6 @@ layouts! {
 }
 
 /// The numbers of the operations.
-#[allow(missing_docs, reason = "named as in the manual of the kernel")]
 pub mod opcode {
     pub const LOOKUP: u32 = 1;
     pub const FORGET: u32 = 2;
@@ -226,7 +224,6 @@ pub mod opcode {
 }
 
 /// Capabilities, negotiated by INIT.
-#[allow(missing_docs, reason = "named as in the manual of the kernel")]
 pub mod cap {
     pub const ASYNC_READ: u64 = 1 << 0;
     pub const POSIX_LOCKS: u64 = 1 << 1;
@@ -254,7 +251,6 @@ pub mod cap {
 }
 
 /// Bits of [`SetattrIn::valid`].
-#[allow(missing_docs, reason = "named as in the manual of the kernel")]
 pub mod set {
     pub const MODE: u32 = 1 << 0;
     pub const UID: u32 = 1 << 1;
@@ -271,7 +267,6 @@ pub mod set {
 }
 
 /// Flags in the answer to open.
-#[allow(missing_docs, reason = "named as in the manual of the kernel")]
 pub mod open {
     pub const DIRECT_IO: u32 = 1 << 0;
     pub const KEEP_CACHE: u32 = 1 << 1;
@@ -282,7 +277,6 @@ pub mod open {
 }
 
 /// Flags of requests. Each name begins with the request that has the flag.
-#[allow(missing_docs, reason = "named as in the manual of the kernel")]
 pub mod flag {
     pub const GETATTR_HANDLE: u32 = 1 << 0;
     pub const OPEN_KILL_SUIDGID: u32 = 1 << 0;
@@ -298,7 +292,6 @@ pub mod flag {
 }
 
 /// The codes of notifications.
-#[allow(missing_docs, reason = "named as in the manual of the kernel")]
 pub mod notify {
     pub const INVAL_INODE: i32 = 2;
     pub const INVAL_ENTRY: i32 = 3;
@@ -308,7 +301,6 @@ pub mod notify {
 }
 
 /// The commands to a ring.
-#[allow(missing_docs, reason = "named as in the manual of the kernel")]
 pub mod ring {
     pub const REGISTER: u32 = 1;
     pub const COMMIT_AND_FETCH: u32 = 2;

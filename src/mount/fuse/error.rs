@@ -12,7 +12,6 @@ pub(super) const HELPER: &str = "fusermount3";
 
 /// Why mounting failed, and what to do.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "each says what it is")]
 pub enum MountError {
     #[error("{} does not exist: create it with mkdir", .0.display())]
     Missing(PathBuf),

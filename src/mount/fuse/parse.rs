@@ -21,7 +21,6 @@ const RENAME_FLAGS: u32 = 1 | 2 | 4;
 
 /// The kind of answer that a request expects, and the longest answer that the caller accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each is the answer of the same name")]
 pub enum Expected {
     Done,
     Entry,
