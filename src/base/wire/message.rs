@@ -700,5 +700,5 @@ pub enum PeerRequest {
     /// no cluster yet.
     Introduce,
     /// The asked server's current condition. Answered by a [`HealthReply`].
-    HealthReply(Process),
+    Health(Process),
 }
