@@ -8,7 +8,7 @@ Version: %{pohmelfs_version}
 Release: %{pohmelfs_revision}
 Summary: Distributed, parallel, highly available filesystem
 License: MIT OR Apache-2.0
-Requires(post): /usr/sbin/useradd, /usr/sbin/groupadd, coreutils
+Requires(post): /usr/sbin/useradd, /usr/sbin/groupadd, /usr/bin/setpriv, coreutils, sed
 Recommends: fuse3, logrotate, psmisc
 
 %description

@@ -11,7 +11,7 @@ usage: tests/package/run.sh [OLDER]
 Sets up clusters as a new user would, on machines that have only a package. Then upgrades, removes and
 purges the package, and checks that the files of the cluster stay.
 
-With OLDER, the program or the Debian package of an earlier release, it upgrades a running cluster of that
+With OLDER, the program or the Debian package of the last release, it upgrades a running cluster of that
 release instead, under writers and SQLite databases that hold locks.
 
 POHMELFS_BIN names the new program. Exit code 77 means that the test cannot run on this machine.
@@ -39,6 +39,7 @@ mount -t tmpfs -o mode=755 tmpfs "${work:?}"
 trap 'echo "FAILED in lines $LINENO ${BASH_LINENO[*]}"; for host in "${!init_of[@]}"; do on "$host" "journalctl -n 25" || true; done' ERR
 step() { printf '\n== %s (%d s so far)\n' "$*" "$SECONDS"; }
 fails() { ! on "$@"; }
+says() { [[ $(on "$1" "$2 2>&1 || true") == *"$3"* ]]; }
 is_healthy() { [[ $(on host2 'pohmelfs status --json') == *$'\n  "health": "ok"'* ]]; }
 
 # Reads the first code block below a heading of docs/reference/installation.md into `commands`. Fails unless
@@ -52,6 +53,8 @@ step "packages and machines"
 mkdir -m 755 "$work/packages"
 head -c 9000000 /dev/urandom >"$work/packages/file"
 for number in 1 2 3; do boot "$number"; done
+# shellcheck source=tests/package/old_level.sh
+. "$root/tests/package/old_level.sh"
 
 if [ $# != 0 ]; then
     "$root/scripts/package" --quick --out "$work/packages" deb
@@ -59,6 +62,7 @@ if [ $# != 0 ]; then
         *.deb) install -D -t "$work/packages/before" "$1" ;;
         *) POHMELFS_BIN=$1 "$root/scripts/package" --quick --out "$work/packages/before" --revision 0 deb ;;
     esac
+    waits_for_the_level 'before/*.deb' 'pohmelfs_*.deb'
     # shellcheck source=tests/package/upgrade.sh
     . "$root/tests/package/upgrade.sh"
     step "all held"
@@ -69,6 +73,7 @@ fi
 "$root/scripts/package" --quick --out "$work/packages/next" --revision 2 deb rpm
 # shellcheck source=tests/package/formats.sh
 . "$root/tests/package/formats.sh"
+waits_for_the_level 'pohmelfs_*.deb' 'next/*.deb'
 
 step "one machine: from the package to a mounted directory"
 on host1 'apt install ./pohmelfs_*.deb'
@@ -100,7 +105,6 @@ on host1 'cp file /mnt/'
 on host3 'cmp file /mnt/file'
 
 step "nobody gets in without a key, and servers keep theirs out of core files"
-says() { [[ $(on "$1" "$2 2>&1 || true") == *"$3"* ]]; }
 says host3 'pohmelfs fs ls / --cluster 10.0.0.1:7000' 'needs a key'
 says host3 'setpriv --reuid=nobody pohmelfs fs ls /' 'run this as root'
 says host3 'exec 3<>/dev/tcp/host1/7010; printf "GET /lookup?path=/ HTTP/1.0\r\n\r\n" >&3; cat <&3' 'only over TLS'
