@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_decoded_name_is_checked_too() {
-        let bytes = bincode::serialize(&b"a/b"[..]).unwrap();
-        assert!(bincode::deserialize::<Name>(&bytes).is_err());
+        assert!(crate::types::codec::decode::<Name>(b"\x03a-b").is_ok());
+        assert!(crate::types::codec::decode::<Name>(b"\x03a/b").is_err());
     }
 }
