@@ -1,7 +1,6 @@
-//! Reads a configuration file, in whichever encoding it was saved, into a table of TOML.
+//! Reads a configuration file into a table of TOML.
 //!
-//! Editors and systems save the same text in several encodings, and every encoding that can be detected is
-//! accepted. If something cannot be read, the error names the line and what to write instead.
+//! Holds: a file is UTF-8, unless a byte order mark says UTF-16. An error names the line and the cause.
 //! Not here: keys and values (`load`).
 
 use std::collections::BTreeMap;
@@ -13,20 +12,6 @@ use super::ConfigError;
 const ERRORS_MAX: usize = 20;
 /// An error quotes this many bytes of a line: more than a line that a person has typed.
 const QUOTED_LEN_MAX: usize = 200;
-
-/// Characters that word processors and web pages put in place of typed ones. Each entry has the characters, a
-/// description of them, and what to write instead.
-const REPLACED: &[(&[char], &str, &str)] = &[
-    (&['“', '”', '„', '‟', '«', '»', '″', '＂'], "a quotation mark of a word processor", "\""),
-    (&['‘', '’', '‚', '‛', '′', '´'], "a quotation mark of a word processor", "'"),
-    (&['\u{a0}', '\u{2007}', '\u{202f}', '\u{3000}'], "a special space", "a plain one"),
-    (
-        &['\u{200b}', '\u{200e}', '\u{200f}', '\u{2060}', '\u{feff}'],
-        "an invisible character",
-        "nothing there",
-    ),
-    (&['‐', '‑', '–', '—', '−'], "a dash of a word processor", "-"),
-];
 
 /// The tables and values in `file`.
 ///
@@ -51,10 +36,9 @@ pub(super) fn parse(text: &str, file: &Path) -> Result<toml::Table, ConfigError>
         let (_, all) = toml::de::DeTable::parse_recoverable(text);
         let mut lines = BTreeMap::new();
         for error in std::iter::once(&first).chain(all.iter().take(ERRORS_MAX)) {
-            let begin = text.floor_char_boundary(error.span().map_or(0, |span| span.start));
-            let line = 1 + text[..begin].matches('\n').count();
-            let why = || replaced(text, begin).unwrap_or_else(|| not_toml(text, line, error.message()));
-            lines.entry(line).or_insert_with(|| format!("{name}: {}", why()));
+            let line = line_at(text, error.span().map_or(0, |span| span.start));
+            let why = not_toml(text, line, error.message());
+            lines.entry(line).or_insert(format!("{name}: {why}"));
         }
         ConfigError::Read(lines.into_values().collect::<Vec<_>>().join("\n"))
     })
@@ -67,6 +51,7 @@ fn not_toml(text: &str, line: usize, why: &str) -> String {
     let pair = written.split('#').next().and_then(|code| code.split_once('='));
     let is_bare = |value: &str| {
         !value.is_empty()
+            && value.is_ascii()
             && !value.contains(['"', '\'', '[', '{', ',', ';'])
             && value.parse::<toml::Value>().is_err()
     };
@@ -78,47 +63,18 @@ fn not_toml(text: &str, line: usize, why: &str) -> String {
     }
 }
 
-/// The text of a file. The encoding is detected from the byte order mark or from zero bytes. Line ends are
-/// converted to those that TOML accepts.
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or_default()]));
-        char::decode_utf16(units)
-            .collect::<Result<String, _>>()
-            .map_err(|_| "it is neither UTF-8 nor UTF-16".to_owned())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err("it is UTF-32".to_owned()),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
-        _ => utf8(bytes),
-    };
-    let text = text.map_err(|why| format!("{why}: save it as UTF-8"))?;
-    // Old Macs ended lines with a carriage return alone.
-    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+    let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    // A zero is valid in both encodings, but no text has one. UTF-32 and unmarked UTF-16 have many.
+    let is_flaw = |found: char| found == '\0' || (has_errors && found == char::REPLACEMENT_CHARACTER);
+    let Some(flaw) = text.find(is_flaw) else { return Ok(text.into_owned()) };
+    let line = line_at(&text, flaw);
+    Err(format!("line {line} is not text in {}: save the file as UTF-8", encoding.name()))
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, String> {
-    let text = std::str::from_utf8(bytes).map_err(|e| {
-        let line = 1 + bytes[..e.valid_up_to()].iter().filter(|b| **b == b'\n').count();
-        format!("line {line} has a character that is not UTF-8")
-    })?;
-    Ok(text.to_owned())
-}
-
-/// Looks for a character of [`REPLACED`] between `begin`, the position of an error, and the end of that line.
-/// Describes the first such character, if there is one.
-fn replaced(text: &str, begin: usize) -> Option<String> {
-    let begin = text.floor_char_boundary(begin);
-    let line = 1 + text[..begin].matches('\n').count();
-    let rest = text[begin..].lines().next().unwrap_or_default();
-    rest.chars().find_map(|found| {
-        let (_, what, write) = REPLACED.iter().find(|(characters, ..)| characters.contains(&found))?;
-        Some(format!("line {line} has {what} (`{found}`, U+{:04X}): write {write}", u32::from(found)))
-    })
+/// The number of the line that has the byte at `offset`.
+fn line_at(text: &str, offset: usize) -> usize {
+    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
 #[cfg(test)]
@@ -143,9 +99,7 @@ mod tests {
             ("with a mark", format!("\u{feff}{TEXT}").into_bytes()),
             ("UTF-16", utf16(u16::to_le_bytes, &format!("\u{feff}{TEXT}"))),
             ("UTF-16, the other way round", utf16(u16::to_be_bytes, &format!("\u{feff}{TEXT}"))),
-            ("UTF-16 without a mark", utf16(u16::to_le_bytes, TEXT)),
             ("by Windows", TEXT.replace('\n', "\r\n").into_bytes()),
-            ("by an old Mac", TEXT.replace('\n', "\r").into_bytes()),
             ("with tabs and spaces", TEXT.replace(" = ", "\t=\t").replace('\n', " \t\n").into_bytes()),
         ] {
             assert_eq!(read(&bytes).as_ref(), Ok(&plain), "{how}");
@@ -155,16 +109,15 @@ mod tests {
     #[test]
     fn the_error_names_the_line_that_cannot_be_read() {
         for (bytes, wanted) in [
-            (&b"a = 1\n# Z\xfcrich\n"[..], "line 2 has a character that is not UTF-8: save it as UTF-8"),
-            (
-                "a = 1\nname = “meta-1”\n".as_bytes(),
-                "line 2 has a quotation mark of a word processor (`“`, U+201C): write \"",
-            ),
-            ("a\u{a0}= 1\n".as_bytes(), "line 1 has a special space"),
+            (&b"a = 1\n# Z\xfcrich\n"[..], "line 2 is not text in UTF-8: save the file as UTF-8"),
+            (b"a\0=\x001\0", "line 1 is not text in UTF-8"),
+            (b"\xff\xfe\n\0\0\xd8", "line 2 is not text in UTF-16LE"),
+            (b"\xff\xfe\0\0a\0\0\0", "line 1 is not text in UTF-16LE"),
+            ("a = 1\nname = “meta-1”\n".as_bytes(), "line 2 is not TOML"),
+            ("a\u{a0}= 1\n".as_bytes(), "line 1 is not TOML"),
             (b"a = 4GiB\nb = 10s # soon\n", "line 1 lacks quotes: write a = \"4GiB\""),
             (b"a = 4GiB\nb = 10s # soon\n", "line 2 lacks quotes: write b = \"10s\""),
             (b"a = 1\nnode = [\n", "line 2"),
-            (b"\xff\xfe\0\0a\0\0\0", "it is UTF-32: save it as UTF-8"),
         ] {
             let told = read(bytes).unwrap_err();
             assert!(told.contains(wanted), "{told}");
