@@ -6,6 +6,10 @@
 #[cfg(all(target_env = "gnu", target_feature = "crt-static", not(getrandom_backend = "linux_getrandom")))]
 compile_error!(r#"use scripts/static, or add --cfg getrandom_backend="linux_getrandom" to RUSTFLAGS"#);
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
 /// Servers allocate small records from several threads all the time: with the system's allocator, allocation
 /// took a fifth of their processor time (creates from 256 callers). Why without huge pages (`no_thp`):
 /// docs/decisions/0005-view.md.
@@ -29,11 +33,27 @@ fn main() -> std::process::ExitCode {
     pohmelfs::cli::main()
 }
 
+/// True if whoever has started this process has turned huge pages off for it.
+static INHERITS_HUGE_PAGE_BAN: AtomicBool = AtomicBool::new(false);
+
+/// Runs before the constructor of mimalloc, which has priority 101.
+#[allow(unsafe_code, reason = "`main` is too late to tell an inherited ban from that of mimalloc")]
+#[used]
+// SAFETY: the function makes one system call and sets an atomic, so it needs nothing to be initialised.
+#[unsafe(link_section = ".init_array.00100")]
+static BEFORE_THE_ALLOCATOR: extern "C" fn() = note_huge_page_ban;
+
+extern "C" fn note_huge_page_ban() {
+    INHERITS_HUGE_PAGE_BAN.store(transparent_huge_pages_are_disabled() == Ok(true), Ordering::Relaxed);
+}
+
 /// For `no_thp`, mimalloc has turned huge pages off in the whole process, but the buffers of blocks need them
 /// (decision 0012). It still asks for none itself.
 fn allow_huge_pages_for_blocks() {
-    // If a sandbox refuses this call, it has refused that of mimalloc too.
-    let _ = rustix::thread::disable_transparent_huge_pages(false);
+    if !INHERITS_HUGE_PAGE_BAN.load(Ordering::Relaxed) {
+        // If a sandbox refuses this call, it has refused that of mimalloc too.
+        let _ = disable_transparent_huge_pages(false);
+    }
 }
 
 /// A static glibc loads the modules that /etc/nsswitch.conf names, and crashes in some, such as `systemd`.
