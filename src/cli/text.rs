@@ -5,15 +5,15 @@
 //! gone, the command ends silently (`pohmelfs fs ls / | head`).
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use std::mem::MaybeUninit;
 use std::os::fd::AsFd;
 use std::process::ExitCode;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::HumanBytes;
 use jiff::ZonedDateTime;
-use jiff::tz::TimeZone;
+use jiff::tz::Offset;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -223,22 +223,18 @@ pub(super) fn mode(kind: FileKind, mode: u32) -> String {
 
 /// A moment in the time zone of this machine, or in that of the variable `TZ`.
 pub(super) fn local(at: Timestamp) -> ZonedDateTime {
-    // On a machine without a zone, jiff would search for one at each call.
-    static ZONE: LazyLock<TimeZone> = LazyLock::new(local_zone);
-    calendar::utc(at).to_zoned_datetime(ZONE.clone())
+    let offset = local_offset(at).unwrap_or(Offset::UTC);
+    calendar::utc(at).to_zoned_datetime(offset.to_time_zone())
 }
 
-fn local_zone() -> TimeZone {
-    let variable = std::env::var("TZ").unwrap_or_default();
-    let original = original_zone(&variable).and_then(|name| TimeZone::get(name).ok());
-    original.unwrap_or_else(TimeZone::system)
-}
-
-/// The zone database has a copy of each zone below `posix/` and `right/`. jiff skips these folders, and would
-/// take UTC.
-fn original_zone(variable: &str) -> Option<&str> {
-    let (folder, name) = variable.trim_start_matches(':').split_once('/')?;
-    matches!(folder, "posix" | "right").then_some(name)
+/// Asks the C library, so that each value of `TZ` means the same as for `date` and `ls`.
+#[allow(unsafe_code, reason = "jiff refuses values of `TZ` that the C library takes, such as `CET-1CEST`")]
+fn local_offset(at: Timestamp) -> Option<Offset> {
+    let mut fields = MaybeUninit::<libc::tm>::uninit();
+    // SAFETY: the call returns null, or a pointer to `fields`, which it has filled. It reads the environment,
+    // which this program never changes.
+    let filled = unsafe { libc::localtime_r(&at.secs(), fields.as_mut_ptr()).as_ref() }?;
+    Offset::from_seconds(filled.tm_gmtoff.try_into().ok()?).ok()
 }
 
 /// Local date and time to the second, with the offset from UTC.
@@ -292,16 +288,6 @@ pub(super) fn stdin() -> io::Result<tokio::fs::File> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_copy_of_a_zone_stands_for_that_zone() {
-        for variable in ["posix/Europe/Berlin", ":posix/Europe/Berlin", "right/Europe/Berlin"] {
-            assert_eq!(original_zone(variable), Some("Europe/Berlin"), "{variable}");
-        }
-        for variable in ["", "Europe/Berlin", "/etc/localtime", "CET-1CEST,M3.5.0,M10.5.0/3"] {
-            assert_eq!(original_zone(variable), None, "{variable}");
-        }
-    }
 
     #[test]
     fn a_path_in_json_keeps_every_byte() {

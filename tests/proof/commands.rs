@@ -54,6 +54,12 @@ async fn ls_du_and_df_describe_a_tree() {
     ];
     assert_eq!(piped("fs ls -lhtr /t"), by_time);
     assert_eq!(piped("fs stat /t/big | grep modify"), ["modify: 1970-01-01 09:00:03.000000000 +0900"]);
+    for zone in ["CET-1CEST", "AEST-10AEDT,M10.1.0,M4.1.0/3", "posix/Asia/Tokyo", ":America/Lima", ""] {
+        let times =
+            format!("export TZ={zone}; fs stat /t/big | grep modify; date -d @3 '+modify: %F %T.%N %z'");
+        let times = lines(&cluster, false, &times);
+        assert_eq!(times[0], times[1], "{zone}");
+    }
     assert_eq!(piped("fs ls -d /none /t 2>/dev/null; echo $?"), ["/t", "1"]);
     assert_eq!(lines(&cluster, true, "fs ls -a /t 2>/dev/null"), [". .. .dot big sub"]);
     assert!(lines(&cluster, true, "fs ls -l /t 2>/dev/null")[0].contains(" root root "));
