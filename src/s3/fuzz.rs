@@ -80,8 +80,9 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
 /// A date means the same wherever it is accepted, and comes back from each form in which it is written.
 pub fn dates(input: &[u8]) {
     const SECOND: SignedDuration = SignedDuration::from_secs(1);
+    const NOW: Timestamp = Timestamp(1_800_000_000 * Timestamp::NANOS);
     let text = String::from_utf8_lossy(input);
-    let condition = parse_condition(&text);
+    let condition = parse_condition(&text, NOW);
     let retention = parse_retention(&text);
     if let Some(date) = parse_iso(&text) {
         assert_eq!(condition, Some(date));
@@ -96,7 +97,7 @@ pub fn dates(input: &[u8]) {
         let Ok(at) = date.as_nanos().try_into().map(Timestamp) else { continue };
         assert_eq!(parse_retention(&exact_time(at)), Some(date));
         let whole_seconds = Some(SignedDuration::from_secs(at.0.div_euclid(1_000_000_000)));
-        assert_eq!(parse_condition(&header_time(at).to_string()), whole_seconds);
+        assert_eq!(parse_condition(&header_time(at).to_string(), NOW), whole_seconds);
         assert_eq!(parse_iso(&xml_time(at)), whole_seconds);
     }
 }

@@ -62,7 +62,7 @@ fn names(list: &str, etag: &str) -> bool {
 }
 
 fn seconds(date: &str) -> Option<i64> {
-    dates::parse_condition(date).map(|date| date.as_secs())
+    dates::parse_condition(date, crate::runtime::wall_clock()).map(|date| date.as_secs())
 }
 
 /// The bytes that a read asks for. As in S3, it gets the whole object if `Range` is not one valid range.

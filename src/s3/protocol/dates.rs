@@ -8,7 +8,6 @@ use std::fmt::Display;
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, date};
 use jiff::fmt::rfc2822::DateTimeParser;
-use jiff::fmt::strtime::BrokenDownTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 
@@ -16,8 +15,11 @@ use crate::types::Timestamp;
 
 const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
 const SIGNED_FORM: &str = "%Y%m%dT%H%M%SZ";
-/// The three forms of HTTP, without the day of the week.
-const HTTP_FORMS: [&str; 3] = ["%d %b %Y %H:%M:%S GMT", "%d-%b-%y %H:%M:%S GMT", "%b %e %H:%M:%S %Y"];
+/// The forms of HTTP, without the day of the week.
+const HTTP_FORMS: [&str; 2] = ["%d %b %Y %H:%M:%S GMT", "%b %e %H:%M:%S %Y"];
+const SHORT_YEAR_FORM: &str = "%d-%b-%y %H:%M:%S GMT";
+/// A year of two digits lies at most so many years ahead (RFC 9110, section 5.6.7).
+const YEARS_AHEAD_MAX: i16 = 50;
 
 /// Reads a date of ISO 8601, which must have a time and an offset.
 pub(crate) fn parse_iso(text: &str) -> Option<SignedDuration> {
@@ -29,29 +31,29 @@ pub(crate) fn parse_iso(text: &str) -> Option<SignedDuration> {
 /// Reads the end of a retention. A date without an offset is in UTC.
 pub(crate) fn parse_retention(text: &str) -> Option<SignedDuration> {
     let text = text.trim();
-    let date = parse_iso(text).or_else(|| parse_iso(&format!("{text}Z"))).or_else(|| parse_loose(text))?;
+    let date = parse_iso(text).or_else(|| parse_iso(&format!("{text}Z")))?;
     // jiff reads a leap second as the second before it, which would shorten the retention.
     let is_leap_second = text.contains(":60");
     Some(date + SignedDuration::from_secs(is_leap_second.into()))
 }
 
-/// Like `parse_iso`, but numbers may lack their leading zero, and a space may stand before the offset.
-fn parse_loose(text: &str) -> Option<SignedDuration> {
-    let text = text.replace(['Z', 'z'], "+00");
-    let parse = |offset| BrokenDownTime::parse(format!("%Y-%m-%dT%H:%M:%S%.f {offset}"), &text).ok();
-    let fields = parse("%:::z").or_else(|| parse("%z"))?;
-    Some(since_epoch(fields.to_datetime().ok()?, fields.offset()?))
-}
-
 /// Reads the date of a condition, in a form of HTTP, of mail or of ISO 8601. The day of the week is not
 /// checked.
-pub(crate) fn parse_condition(text: &str) -> Option<SignedDuration> {
+pub(crate) fn parse_condition(text: &str, now: Timestamp) -> Option<SignedDuration> {
     let rest = text.trim_start_matches(char::is_alphabetic).trim_start_matches([',', ' ']);
     if let Some(time) = parse_mail(rest) {
         return Some(time.as_duration());
     }
     let in_http_form = HTTP_FORMS.iter().find_map(|form| DateTime::strptime(form, rest).ok());
-    in_http_form.map(|time| since_epoch(time, Offset::UTC)).or_else(|| parse_iso(text))
+    let time = in_http_form.or_else(|| parse_short_year(rest, now));
+    time.map(|time| since_epoch(time, Offset::UTC)).or_else(|| parse_iso(text))
+}
+
+fn parse_short_year(text: &str, now: Timestamp) -> Option<DateTime> {
+    let time = DateTime::strptime(SHORT_YEAR_FORM, text).ok()?;
+    let latest = utc(now).year() + YEARS_AHEAD_MAX;
+    let year = latest - (latest - time.year()).rem_euclid(100);
+    time.with().year(year).build().ok()
 }
 
 /// Reads the date of a signed request. Returns it in the form that is signed, and in seconds.
@@ -103,6 +105,7 @@ mod tests {
     use super::*;
 
     const LAST_SECOND: i64 = 253_402_300_799;
+    const IN_2027: Timestamp = Timestamp(1_800_000_000 * Timestamp::NANOS);
 
     #[test]
     fn all_forms_of_a_condition_are_read() {
@@ -114,22 +117,28 @@ mod tests {
             "Sun Nov  6 08:49:37 1994",
             "1994-11-06T08:49:37Z",
         ] {
-            assert_eq!(parse_condition(date), Some(SignedDuration::from_secs(784_111_777)), "{date}");
+            assert_eq!(
+                parse_condition(date, IN_2027),
+                Some(SignedDuration::from_secs(784_111_777)),
+                "{date}"
+            );
         }
         for text in ["yesterday", "", "1994-11-06", "1994-11-06T08:49:37", "Sun, 31 Nov 1994 08:49:37 GMT"] {
-            assert_eq!(parse_condition(text), None, "{text}");
+            assert_eq!(parse_condition(text, IN_2027), None, "{text}");
         }
     }
 
     #[test]
-    fn a_retention_may_be_spelled_loosely() {
-        for date in [
-            " 1994-11-06T08:49:37Z",
-            "1994-11-06 08:49:37",
-            "1994-11-6T8:49:37Z",
-            "1994-11-06T09:49:37 +01:00",
-            "1994-11-06T09:49:37 +0100",
-        ] {
+    fn a_year_of_two_digits_lies_at_most_fifty_years_ahead() {
+        for (digits, year) in [("00", 2000), ("69", 2069), ("77", 2077), ("78", 1978)] {
+            let date = parse_condition(&format!("Monday, 01-Jan-{digits} 00:00:00 GMT"), IN_2027);
+            assert_eq!((EPOCH + date.unwrap()).year(), year);
+        }
+    }
+
+    #[test]
+    fn a_retention_without_an_offset_is_in_utc() {
+        for date in [" 1994-11-06T08:49:37Z", "1994-11-06 08:49:37", "1994-11-06T09:49:37+0100"] {
             assert_eq!(parse_retention(date), Some(SignedDuration::from_secs(784_111_777)), "{date}");
         }
         assert_eq!(parse_retention("2030-06-30T23:59:60Z"), parse_retention("2030-07-01T00:00:00Z"));
@@ -143,7 +152,7 @@ mod tests {
         let seconds = |date: Option<SignedDuration>| date.map(|date| date.as_secs());
         assert_eq!(seconds(parse_iso("9999-12-31T23:59:59.999Z")), Some(LAST_SECOND));
         assert_eq!(seconds(parse_iso("9999-12-31T23:59:59-01:00")), Some(LAST_SECOND + 3600));
-        assert_eq!(seconds(parse_condition("Fri, 31 Dec 9999 23:59:59 GMT")), Some(LAST_SECOND));
+        assert_eq!(seconds(parse_condition("Fri, 31 Dec 9999 23:59:59 GMT", IN_2027)), Some(LAST_SECOND));
     }
 
     #[test]
