@@ -220,7 +220,7 @@ pub struct Publish {
     pub context: BTreeMap<String, String>,
 }
 
-/// The request of `NodeUnpublishVolume` and of `NodeGetVolumeStats`.
+/// The request of `NodeUnpublishVolume`, `NodeGetVolumeStats` and `NodeGetVolumeHealth`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Published {
     #[prost(string, tag = "1")]
@@ -233,8 +233,6 @@ pub struct Published {
 pub struct VolumeStats {
     #[prost(message, repeated, tag = "1")]
     pub usage: Vec<VolumeUsage>,
-    #[prost(message, optional, tag = "2")]
-    pub condition: Option<Condition>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -250,10 +248,26 @@ pub struct VolumeUsage {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Condition {
-    #[prost(bool, tag = "1")]
-    pub abnormal: bool,
+pub struct OneHealth {
+    #[prost(message, optional, tag = "1")]
+    pub health: Option<VolumeHealth>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct VolumeHealth {
+    #[prost(string, tag = "1")]
+    pub volume_id: String,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: Vec<VolumeFault>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct VolumeFault {
+    #[prost(int32, tag = "1")]
+    pub status: i32,
     #[prost(string, tag = "2")]
+    pub reason: String,
+    #[prost(string, tag = "3")]
     pub message: String,
 }
 

@@ -17,7 +17,9 @@ use rustix::mount::{
 };
 
 use super::checks;
-use super::messages::{Condition, Publish, Published, VolumeStats, VolumeUsage, signed};
+use super::messages::{
+    OneHealth, Publish, Published, VolumeFault, VolumeHealth, VolumeStats, VolumeUsage, signed,
+};
 use super::status::{Code, Status};
 use crate::mount::fuse::mountinfo::{self, Line, MountEntry};
 use crate::mount::table;
@@ -27,6 +29,8 @@ use crate::runtime;
 /// The units of [`VolumeUsage`].
 const BYTES: i32 = 1;
 const INODES: i32 = 2;
+/// The status of a [`VolumeFault`].
+const INACCESSIBLE: i32 = 2;
 
 /// The node service.
 #[derive(Clone, Debug)]
@@ -170,6 +174,21 @@ impl NodeService {
         Ok(())
     }
 
+    /// The caller may also ask about a volume that it has failed to publish.
+    pub(crate) fn health(&self, request: &Published) -> Result<OneHealth, Status> {
+        let id = checks::volume_id(&request.volume_id)?;
+        let is_in_use = is_published(id, Path::new(&request.path));
+        let probed = if is_in_use { stats(request).map(drop) } else { self.open(id).map(drop) };
+        let faults = match probed {
+            Ok(()) => Vec::new(),
+            Err(Status { code: Code::Unavailable, message }) => {
+                vec![VolumeFault { status: INACCESSIBLE, reason: "MountDoesNotAnswer".into(), message }]
+            }
+            Err(other) => return Err(other),
+        };
+        Ok(OneHealth { health: Some(VolumeHealth { volume_id: id.to_owned(), faults }) })
+    }
+
     /// The binds of volumes, and of paths in them, that come from an earlier mount of this node.
     pub(crate) fn outdated(&self) -> Vec<Line> {
         let Some(live) = table::at(&self.mount) else { return Vec::new() };
@@ -282,15 +301,15 @@ pub fn stats(request: &Published) -> Result<VolumeStats, Status> {
             [total, free, total.saturating_sub(free)].map(|n| signed(n.saturating_mul(scale)));
         VolumeUsage { available, total, used, unit }
     };
-    let (usage, message) = match statvfs(path) {
-        Ok(s) => (
-            vec![usage(BYTES, s.f_blocks, s.f_bavail, s.f_frsize), usage(INODES, s.f_files, s.f_ffree, 1)],
-            "the mount answers".to_owned(),
-        ),
-        Err(Errno::NOTCONN | Errno::CONNABORTED) => {
-            (Vec::new(), "the mount has ended: restart the containers when the mount pod is ready".to_owned())
-        }
-        Err(errno) => (Vec::new(), format!("{errno}: see `pohmelfs status`")),
-    };
-    Ok(VolumeStats { condition: Some(Condition { abnormal: usage.is_empty(), message }), usage })
+    let figures = statvfs(path).map_err(|errno| {
+        Code::Unavailable.because(match errno {
+            Errno::NOTCONN | Errno::CONNABORTED => {
+                "the mount has ended: restart the containers when the mount pod is ready".to_owned()
+            }
+            errno => format!("{errno}: see `pohmelfs status`"),
+        })
+    })?;
+    let bytes = usage(BYTES, figures.f_blocks, figures.f_bavail, figures.f_frsize);
+    let inodes = usage(INODES, figures.f_files, figures.f_ffree, 1);
+    Ok(VolumeStats { usage: vec![bytes, inodes] })
 }

@@ -29,8 +29,8 @@ use crate::runtime::{self, Failures};
 
 /// CREATE_DELETE_VOLUME, GET_CAPACITY, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME.
 const OF_CONTROLLER: &[i32] = &[1, 4, 5, 6, 7, 9];
-/// GET_VOLUME_STATS, VOLUME_CONDITION.
-const OF_NODE: &[i32] = &[2, 4];
+/// GET_VOLUME_STATS, GET_VOLUME_HEALTH.
+const OF_NODE: &[i32] = &[2, 7];
 const CONTROLLER_SERVICE: i32 = 1;
 const ONLINE_EXPANSION: i32 = 1;
 /// Time between two looks for dead binds: less than the kubelet waits before it restarts a container.
@@ -197,6 +197,11 @@ impl Plugin {
                 let request: Published = decode(request)?;
                 let _turn = self.turn("figures of", &request.path)?;
                 encode(runtime::blocking("csi-stats", move || node::stats(&request)).await)
+            }
+            "NodeGetVolumeHealth" => {
+                let request: Published = decode(request)?;
+                let _turn = self.turn("health of", &format!("{} {}", request.volume_id, request.path))?;
+                encode(runtime::blocking("csi-health", move || node.health(&request)).await)
             }
             _ => Err(unknown(call)),
         }

@@ -23,6 +23,7 @@ Message = dict[int, Any]
 INVALID, NOT_FOUND, EXISTS, EXHAUSTED, PRECONDITION = 3, 5, 6, 8, 9
 ABORTED, OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 10, 11, 12, 13, 14
 MIB = 1 << 20
+INACCESSIBLE = 2
 SHARED: Message = {2: {}, 3: {1: 5}}
 CSI = [os.environ["P"], "csi"]
 COMMANDS = {
@@ -285,15 +286,21 @@ def is_live(path: str) -> bool:
     return os.path.exists(path) and os.stat(path).st_dev == os.stat("host/m").st_dev
 
 
+def faults(request: Message) -> list[int]:
+    return fields(call("NodeGetVolumeHealth", request), 1, 2, 1)
+
+
 def a_dead_mount_is_reported_and_replaced() -> None:
     # The kubelet binds a subPath itself.
     Path("host/part").touch()
     subprocess.run(["mount", "--bind", "host/one/file", "host/part"], check=True)
+    assert fields(call("NodeGetCapabilities", {}), 1, 1, 1) == [2, 7]
+    assert faults(published("a", "one")) == faults({1: "a"}) == []
+    call("NodeGetVolumeHealth", {1: "none"}, NOT_FOUND)
     running["mount"].kill()
-    until(
-        "the report of the dead mount",
-        lambda: fields(call("NodeGetVolumeStats", published("a", "one")), 2, 1),
-    )
+    until("the report of the dead mount", lambda: faults(published("a", "one")) == [INACCESSIBLE])
+    assert faults({1: "a"}) == [INACCESSIBLE]
+    call("NodeGetVolumeStats", published("a", "one"), UNAVAILABLE)
     call("NodePublishVolume", publish("a", "one"), UNAVAILABLE)
     restart("mount")
     assert Path("host/m/volumes/c/out/result").read_text() == "last"
