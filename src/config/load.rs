@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn values_allowed_in_released_versions_keep_their_meaning() {
+    fn a_value_may_be_written_in_another_type() {
         let text = META.replace("node = 1\n        name = \"meta-1\"\n        listen", "node = \"1\"\n        name = \"meta-1\"\n        join = 0\n        unix_socket = \"off\"\n        replicas = 2.0\n        listen");
         let config = meta(&format!("{text}\n[limits]\ncache_bytes = 1e9"), &[], &[]).unwrap();
         assert_eq!((config.node, config.join, config.unix_socket, config.replicas), (1, false, false, 2));

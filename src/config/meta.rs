@@ -180,8 +180,8 @@ pub struct MetaLimits {
     /// Log entries kept behind a snapshot, so that a briefly absent follower needs none.
     pub keep_entries: u64,
     /// Size at which the Raft log is compacted, with a new snapshot if necessary; at most an eighth of the
-    /// disk. Entries have up to 512 KiB, under load mostly 5 to 50. From format level 6 on, the log is also
-    /// cut to between 64 and 256 MiB, and less when idle.
+    /// disk. Entries have up to 512 KiB, under load mostly 5 to 50. The log is also cut to between 64 and
+    /// 256 MiB, and less when idle.
     pub log_bytes: u64,
 }
 
