@@ -1,23 +1,23 @@
 # Three metadata servers and three data servers. First run `scripts/image` (or `docker build -t pohmelfs:local
-# .`), then `docker-compose up -d`. The status page is at http://127.0.0.1:8001/. Any metadata server takes
+# .`), then `docker compose up -d`. The status page is at http://127.0.0.1:8001/. Any metadata server takes
 # any request.
 #
-#   docker-compose exec meta-1 pohmelfs status
-#   docker cp "$(docker-compose ps -q meta-1)":/keys/admin.key .
+#   docker compose exec meta-1 pohmelfs status
+#   docker cp "$(docker compose ps -q meta-1)":/keys/admin.key .
 #   pohmelfs mount --cluster 127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203 --key admin.key /mnt      # on the host
 #
-# `docker-compose --profile s3 up -d` adds an S3 gateway at http://127.0.0.1:9000, and
-# `docker-compose exec s3 pohmelfs keys s3 add NAME --uid 0` makes an access key for it.
+# `docker compose --profile s3 up -d` adds an S3 gateway at http://127.0.0.1:9000, and
+# `docker compose exec s3 pohmelfs keys s3 add NAME --uid 0` makes an access key for it.
 #
-# `POHMELFS_ALLOW_KEYLESS=true docker-compose up -d` also lets in clients without a key.
+# `POHMELFS_ALLOW_KEYLESS=true docker compose up -d` also lets in clients without a key.
 # With `POHMELFS_USER=1000:1000` from the first start on, nothing runs as root.
 #
 # Clients get the addresses of the data servers from the cluster, so each address must work both in the
 # containers and on the host. In the containers, a name such as data-1.localhost resolves to that server's
 # container. On the host it resolves to 127.0.0.1, where the same port is published.
 #
-# Accepted by docker-compose 1.29 and by Compose v2.
-version: "3.8"
+# Needs Docker's Compose plugin, docker-compose 1.29, or podman-compose from 1.5 on. Earlier versions of
+# podman-compose run health checks through a shell, which the image lacks.
 
 x-keys: &keys
   POHMELFS_KEY_FILE: /keys/servers.key
@@ -42,7 +42,7 @@ x-server: &server
     start_period: 60s
 
 services:
-  # Makes the keys at the first start, and ends. To make a key for a client, run `docker-compose run --rm keys
+  # Makes the keys at the first start, and ends. To make a key for a client, run `docker compose run --rm keys
   # keys client NAME`.
   keys:
     image: ${POHMELFS_IMAGE:-pohmelfs:local}

@@ -27,7 +27,7 @@ cargo fmt --all --check
 step scripts
 if has shellcheck; then
     find scripts -type f -exec shellcheck {} +
-    shellcheck .ci/run tests/kubernetes/*.sh tests/{guide,package}/*.sh benches/compare/src/suites/*.sh tests/shares/* packaging/*-generator packaging/{activate,rotate-dumps} packaging/debian/p*
+    shellcheck .ci/run tests/kubernetes/*.sh tests/{guide,package,tidy}/*.sh benches/compare/src/suites/*.sh tests/shares/* packaging/*-generator packaging/{activate,rotate-dumps} packaging/debian/p*
 else
     echo "skipped: no shellcheck" >&2
 fi

@@ -16,6 +16,8 @@ mod bounds;
 mod pages;
 #[path = "tidy/released.rs"]
 mod released;
+#[path = "tidy/setup.rs"]
+mod setup;
 #[path = "tidy/source.rs"]
 mod source;
 #[path = "tidy/statements.rs"]

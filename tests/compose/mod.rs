@@ -1,6 +1,6 @@
 //! Runs the cluster of `docker-compose.yml` under load, while containers are killed, paused and disconnected.
 //!
-//! Needs a Docker engine; without one, the test says why it is skipped. Holds: each file whose `put` was
+//! Needs Docker with Compose; without it, the test says why it is skipped. Holds: each file whose `put` was
 //! acknowledged can be read at the end, byte for byte. The test has its own project name and ports, and
 //! removes everything afterwards, volumes included.
 //!
@@ -99,27 +99,21 @@ fn done(program: &str, args: &[&str]) -> String {
     String::from_utf8(out.stdout).unwrap().trim().to_owned()
 }
 
-/// The command that reads compose files on this machine, or why there is none.
-fn compose_command() -> Result<Vec<&'static str>, &'static str> {
-    let answers = |args: &[&str]| {
-        // Through `env`, a missing program is an exit code.
-        run("env", args).status.success()
-    };
+/// Why this machine cannot run a compose file, if it cannot.
+fn obstacle() -> Option<&'static str> {
+    // Through `env`, a missing program is an exit code.
+    let answers = |args: &[&str]| run("env", args).status.success();
     if !answers(&["docker", "version"]) {
-        return Err("no Docker engine answers");
+        return Some("no Docker engine answers");
     }
-    if answers(&["docker", "compose", "version"]) {
-        return Ok(vec!["docker", "compose"]);
+    if !answers(&["docker", "compose", "version"]) {
+        return Some("Docker lacks its Compose plugin; see `scripts/helpers/setup --help`");
     }
-    if answers(&["docker-compose", "version"]) {
-        return Ok(vec!["docker-compose"]);
-    }
-    Err("neither `docker compose` nor docker-compose is installed")
+    None
 }
 
 /// A running compose project. Dropping it removes all that belongs to it.
 struct Project {
-    compose: Vec<&'static str>,
     name: String,
     image: String,
     own_image: bool,
@@ -129,7 +123,7 @@ struct Project {
 }
 
 impl Project {
-    fn up(compose: Vec<&'static str>) -> Self {
+    fn up() -> Self {
         let name = format!("pohmelfstest{}", std::process::id());
         let given = std::env::var("POHMELFS_TEST_IMAGE").ok();
         let own_image = given.is_none();
@@ -143,7 +137,7 @@ impl Project {
         }
         let [ports, client_ports] =
             [(); 2].map(|()| NODES.into_iter().zip(free_ports(NODES.len())).collect());
-        let project = Self { compose, name, image, own_image, ports, client_ports };
+        let project = Self { name, image, own_image, ports, client_ports };
         tell("bringing it up");
         project.compose(&["up", "-d"]);
         project
@@ -156,8 +150,8 @@ impl Project {
 
     fn command(&self, args: &[&str]) -> Command {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docker-compose.yml");
-        let mut command = Command::new(self.compose[0]);
-        command.args(&self.compose[1..]).arg("-p").arg(&self.name).arg("-f").arg(file).args(args);
+        let mut command = Command::new("docker");
+        command.args(["compose", "-p", &self.name, "-f"]).arg(file).args(args);
         command.env("POHMELFS_IMAGE", &self.image);
         for node in NODES {
             let prefix = format!("POHMELFS_{}", node.to_uppercase().replace('-', "_"));
@@ -296,14 +290,10 @@ struct Progress {
 #[tokio::test]
 async fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
     let _turn = Turn::take().await;
-    let compose = match compose_command() {
-        Ok(compose) => compose,
-        Err(why) => {
-            pohmelfs_kit::skip(why);
-            return;
-        }
-    };
-    let project = Project::up(compose);
+    if let Some(why) = obstacle() {
+        return pohmelfs_kit::skip(why);
+    }
+    let project = Project::up();
     project.await_all_well();
     for node in NODES {
         // A data server appears in the cluster status as soon as it has registered. But it is ready only

@@ -35,12 +35,15 @@ follow() { PYTHONPATH=$root/tests python3 -B -u -m guide "${flags[@]}" "$part" "
 . "$root/tests/package/apart.sh"
 
 if [ "$part" = readme ]; then
-    needs docker-compose curl jq python3
+    needs curl jq python3
+    docker compose version >/dev/null || skip "docker compose"
+    # The page leaves out the progress, whose order varies. Errors still show.
+    export COMPOSE_PROGRESS=quiet
     export COMPOSE_PROJECT_NAME=pohmelfs-readme-$$ POHMELFS_IMAGE=pohmelfs:readme-$$
     "$root/scripts/image" --program "$(realpath "${POHMELFS_BIN:-$("$root/scripts/static")}")" "$POHMELFS_IMAGE"
     cd "$root"
     work=$(mktemp -d)
-    trap 'docker-compose down --volumes; docker rmi "$POHMELFS_IMAGE"; rm -r "$work"' EXIT
+    trap 'docker compose down --volumes; docker rmi "$POHMELFS_IMAGE"; rm -r "$work"' EXIT
     follow "$work"
     exit
 fi
