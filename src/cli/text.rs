@@ -14,6 +14,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use indicatif::HumanBytes;
 use jiff::ZonedDateTime;
 use jiff::tz::Offset;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -23,6 +24,9 @@ use crate::config::units;
 use crate::meta::calendar;
 use crate::runtime;
 use crate::types::{FileKind, Timestamp};
+
+const ENCODED_IN_PATHS: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 impl From<ClientError> for Failure {
     fn from(e: ClientError) -> Self {
@@ -172,10 +176,8 @@ pub(super) fn put_path(object: &mut serde_json::Value, path: &[u8]) {
         object["path"] = text.into();
         return;
     }
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"/-_.~".contains(&b);
-    let encode = |b: &u8| if plain(*b) { char::from(*b).to_string() } else { format!("%{b:02X}") };
     object["path"] = shown(path).into();
-    object["path_encoded"] = path.iter().map(encode).collect::<String>().into();
+    object["path_encoded"] = percent_encode(path, ENCODED_IN_PATHS).to_string().into();
 }
 
 /// A number with its noun, such as `1 block` or `2 blocks`.

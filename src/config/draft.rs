@@ -26,7 +26,7 @@ impl Draft {
     /// # Errors
     /// When the file cannot be read.
     pub fn open(path: &Path, text: String) -> Result<Self, ConfigError> {
-        let stored = path.symlink_metadata().is_ok().then(|| read::text(path)).transpose()?;
+        let stored = path.symlink_metadata().is_ok().then(|| read::text_of(path)).transpose()?;
         Ok(Self { path: path.to_owned(), text: stored.clone().unwrap_or(text), stored })
     }
 

@@ -180,23 +180,7 @@ pub(super) fn nearest(path: &str, keys: &[Key]) -> Option<String> {
 /// The most similar candidate, if it is similar enough that it may have been meant.
 pub(super) fn nearest_of<'a>(key: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let near = (key.len() / 2).max(2);
-    candidates.map(|c| (distance(key, c), c)).filter(|(d, _)| *d <= near).min().map(|(_, c)| c)
-}
-
-/// Levenshtein's edit distance, computed one row at a time. Its quadratic time does no harm: keys are short,
-/// and the command line limits the length of a flag.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let change = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = change.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
+    candidates.map(|c| (strsim::levenshtein(key, c), c)).filter(|(d, _)| *d <= near).min().map(|(_, c)| c)
 }
 
 #[cfg(test)]

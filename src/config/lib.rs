@@ -42,6 +42,7 @@ pub use meta::{MetaConfig, MetaLimits, MetaTimers, Peer};
 pub use mistakes::ConfigError;
 pub use parts::{Part, data_keys, meta_keys};
 pub use plan::{Host, Plan, STATE_DIRECTORY};
+pub use read::text_of;
 pub use s3::load_s3;
 pub use write::Detail;
 

@@ -18,11 +18,14 @@ const QUOTED_LEN_MAX: usize = 200;
 /// # Errors
 /// The error names the file and the line, and says what is wrong there.
 pub(super) fn table(file: &Path) -> Result<toml::Table, ConfigError> {
-    parse(&text(file)?, file)
+    parse(&text_of(file)?, file)
 }
 
 /// The text of `file`.
-pub(super) fn text(file: &Path) -> Result<String, ConfigError> {
+///
+/// # Errors
+/// The file cannot be read or decoded.
+pub fn text_of(file: &Path) -> Result<String, ConfigError> {
     let name = file.display();
     let bytes = std::fs::read(file)
         .map_err(|e| ConfigError::Read(format!("cannot read the configuration {name}: {e}")))?;

@@ -53,6 +53,8 @@ rm bay2/photo
 for outcome in "done" "already so"; do [[ $(disk replace bay1 bay2) == "$outcome"* ]]; done
 umount bay1
 plug bay3
+# An editor saves the configuration in UTF-16.
+iconv -t UTF-16 "$file" >saved && cat saved >"$file"
 for outcome in "done" "already so"; do [[ $(disk add bay3) == "$outcome"* ]]; done
 pohmelfs workers pause shift
 

@@ -14,7 +14,7 @@ use rustix::fs::{FlockOperation, flock};
 use crate::cli::machine::disks;
 use crate::cli::machine::files::{self, cannot};
 use crate::cli::{Failure, text};
-use crate::config::{DataConfig, MACHINE_FILE, MetaConfig, Server, with_directory};
+use crate::config::{DataConfig, MACHINE_FILE, MetaConfig, Server, text_of, with_directory};
 use crate::types::Tier;
 
 pub(super) struct ConfigFile {
@@ -110,7 +110,7 @@ impl ConfigFile {
         let path = fs::canonicalize(&self.path).map_err(cannot("find", &self.path))?;
         let folder = File::open(path.with_file_name("")).map_err(cannot("open the directory of", &path))?;
         flock(&folder, FlockOperation::LockExclusive).map_err(|e| cannot("lock", &path)(e.into()))?;
-        let before = fs::read_to_string(&path).map_err(cannot("read", &path))?;
+        let before = text_of(&path).map_err(Failure::new)?;
         let elsewhere = || {
             Failure::new(format!(
                 "`directories` is not set by a list in {name}: change it where it is set, and restart the server"
