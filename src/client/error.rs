@@ -8,7 +8,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::net::{Capabilities, ExchangeError};
 use crate::types::{BlockId, FsError, NodeAddress, NodeId, RetryClass, SessionId};
 use crate::wire::rights::Denial;
 use crate::wire::{Applied, RpcError};
@@ -232,12 +231,15 @@ impl ClientError {
         self.fs() == Some(FsError::NotFound)
     }
 
-    /// True if the servers do not know the request, because one of them runs an older program or the cluster
-    /// works at a lower format level. Also true if they refuse it as too long or malformed. Nothing was
+    /// True if the servers have refused the request itself, for example as too long or malformed. Nothing was
     /// changed.
     #[must_use]
-    pub fn is_unknown_to_servers(&self) -> bool {
-        Capabilities::is_refusal(self)
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Self::Rpc { last, .. } => last.is_refusal(),
+            Self::At { source, .. } | Self::Partial { source, .. } => source.is_refusal(),
+            _ => false,
+        }
     }
 
     /// True if the servers or a quota are full.
@@ -281,16 +283,6 @@ impl ClientError {
     #[must_use]
     pub fn is_exists(&self) -> bool {
         self.fs() == Some(FsError::Exists)
-    }
-}
-
-impl ExchangeError for ClientError {
-    fn rpc_error(&self) -> Option<&RpcError> {
-        match self {
-            Self::Rpc { last, .. } => Some(last),
-            Self::At { source, .. } | Self::Partial { source, .. } => source.rpc_error(),
-            _ => None,
-        }
     }
 }
 

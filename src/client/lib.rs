@@ -29,7 +29,6 @@ pub mod backup;
 mod blocks;
 mod calls;
 mod coherence;
-mod compat;
 mod connection;
 mod consumer_meter;
 mod core;
@@ -60,7 +59,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::net::{Capabilities, Key};
+use crate::net::Key;
 use crate::types::sessions::SessionKind;
 use crate::types::{ClusterMap, Cred, InodeId, NodeAddress, NodeId, SessionId};
 use crate::wire::RpcError;
@@ -114,8 +113,6 @@ pub use self::losses::handed::Untold;
 pub use self::names::by_inode::ExtentPage;
 pub use self::names::by_path::{ParentAndName, Resolved};
 pub use self::names::directories::{DirStream, RemovedTree};
-#[allow(deprecated, reason = "it is released")]
-pub use self::names::leases::{Lease, Leased};
 pub use self::options::{ClientOptions, OpenOptions, Spread};
 pub use crate::types::SYMLINKS_MAX;
 #[doc(inline)]
@@ -211,13 +208,6 @@ impl Client {
         let client = Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0, top: None };
         Box::pin(client.pin_key_dir()).await;
         Ok(client)
-    }
-
-    /// What the metadata servers can do.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn capabilities(&self) -> &Capabilities {
-        &self.core.connection.capabilities
     }
 
     /// The client's key, if it has one.

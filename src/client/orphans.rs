@@ -5,7 +5,6 @@
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
 use crate::core::Core;
-use crate::net::{Capabilities, Feature};
 use crate::runtime::Instant;
 use crate::types::{InodeId, SessionId};
 use crate::wire::message::{KeepAlive, MetaReply, MetaRequest};
@@ -21,7 +20,7 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Sends one keep-alive. The reply is that to a plain one.
+    /// Sends one keep-alive, and takes the survey out of the reply.
     pub(crate) async fn send(
         &mut self,
         core: &Core,
@@ -29,21 +28,13 @@ impl Reporter {
         handles: &[(InodeId, bool)],
         deadline: Instant,
     ) -> Result<MetaReply, ClientError> {
-        let keep_alive = || KeepAlive { session: session.id(), handles: handles.to_vec() };
-        let capabilities = &core.connection.capabilities;
-        if capabilities.offers(Feature::Renewals) {
-            let renewal =
-                Renewal { keep_alive: keep_alive(), answer: self.answer(core, session), opened: None };
-            match core.connection.request(&MetaRequest::Renew(renewal), deadline).await {
-                Ok(MetaReply::Renewed(renewed)) => {
-                    self.survey = renewed.survey.map(|survey| (session.id(), session.next_making(), survey));
-                    return Ok(MetaReply::KeptAlive { ask: renewed.ask, epoch: renewed.epoch });
-                }
-                Err(error) if capabilities.learn_lack(Feature::Renewals, &error) => {}
-                other => return other,
-            }
+        let keep_alive = KeepAlive { session: session.id(), handles: handles.to_vec() };
+        let renewal = Renewal { keep_alive, answer: self.answer(core, session), opened: None };
+        let mut reply = core.connection.request(&MetaRequest::Renew(renewal), deadline).await?;
+        if let MetaReply::Renewed(renewed) = &mut reply {
+            self.survey = renewed.survey.take().map(|survey| (session.id(), session.next_making(), survey));
         }
-        core.connection.request(&MetaRequest::KeepAlive(keep_alive()), deadline).await
+        Ok(reply)
     }
 
     fn answer(&mut self, core: &Core, session: &Session) -> Option<OrphanSurvey> {
@@ -76,10 +67,6 @@ pub(crate) fn named(core: &Core, session: &Session) -> Vec<(InodeId, bool)> {
 pub(crate) async fn reopen(core: &Core, session: &Session, orphan: InodeId) -> Result<bool, ClientError> {
     let keep_alive = KeepAlive { session: session.id(), handles: named(core, session) };
     let request = MetaRequest::Renew(Renewal { keep_alive, answer: None, opened: Some(orphan) });
-    match core.connection.request(&request, core.deadline()).await {
-        Ok(reply) => Ok(matches!(reply, MetaReply::Renewed(renewed) if !renewed.is_too_late)),
-        // Such a cluster has made no survey.
-        Err(error) if Capabilities::is_lacking(&error) => Ok(true),
-        Err(error) => Err(error),
-    }
+    let reply = core.connection.request(&request, core.deadline()).await?;
+    Ok(matches!(reply, MetaReply::Renewed(renewed) if !renewed.is_too_late))
 }

@@ -9,13 +9,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use super::testing::{Fake, Fault};
 use super::*;
 use crate::runtime;
-use crate::types::{FileKind, FsError, Level, Name, NodeId, RenameMode};
+use crate::types::{FileKind, FsError, Name, NodeId, RenameMode};
 use crate::wire::Applied;
 use rand::{RngExt, SeedableRng};
 
 mod by_inode;
 mod coherence;
-mod compat;
 pub(crate) mod get;
 mod majority_reads;
 mod sessions;
@@ -670,4 +669,13 @@ async fn put_and_get_refuse_a_taken_name_a_directory_or_a_forbidden_file() {
         Some(FsError::Denied)
     );
     assert_eq!(contents(&client, "/f").await, "x");
+}
+
+#[tokio::test]
+async fn a_refusal_reaches_the_caller_with_its_reason() {
+    let fake = Fake::start(1, 0).await;
+    let client = fake.client().await;
+    fake.meta[0].set(Fault::Rejects("more than 1024 groups"));
+    let error = client.files_free().await.unwrap_err();
+    assert!(error.is_refusal() && error.to_string().contains("more than 1024 groups"), "{error}");
 }

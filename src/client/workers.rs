@@ -13,13 +13,13 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-use crate::net::Feature;
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
 use crate::types::sessions::{Resume, SessionUpdate};
 use crate::types::sites::{SiteState, Waiver};
-use crate::types::{Cred, InodeId, Level, Query, SessionId, Update, codec};
+use crate::types::{Cred, InodeId, Query, SessionId, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, MetaReply, MetaRequest, Reading};
+use crate::wire::renewal::Renewed;
 use crate::wire::sites::SitesRequest;
 
 use super::ClientError;
@@ -95,9 +95,6 @@ async fn introduce(core: Arc<Core>) {
     loop {
         // The result does not matter: both a wake-up and a timeout lead to a new look.
         let _ = runtime::timeout(INTRODUCTION_DELAY, connection.has_resumed.notified()).await;
-        if !connection.capabilities.offers(Feature::Introductions) {
-            continue;
-        }
         let Some(session) = connection.live_session() else { continue };
         let resumed = resumed_sessions(connection);
         let told = if resumed.is_empty() {
@@ -110,7 +107,6 @@ async fn introduce(core: Arc<Core>) {
         };
         if let Err(error) = told {
             logs::debug!(%error, "the cluster has not heard of this client's sessions");
-            connection.capabilities.learn_lack(Feature::Introductions, &error);
         }
     }
 }
@@ -145,7 +141,6 @@ pub(super) async fn introduce_in(core: &Core, session: &Arc<Session>) -> Result<
         let introduction = core.connection.introduction(Vec::new(), Vec::new(), Vec::new());
         core.updates.send(session, &Cred::root(), introduction, core.deadline()).await?;
         session.is_introduced.store(true, Ordering::Relaxed);
-        core.connection.capabilities.note_level(Level::LAPSES);
     }
     Ok(())
 }
@@ -219,7 +214,7 @@ async fn keep_once(core: &Core, session: &Session, reporter: &mut Reporter, fail
         let sent = runtime::now();
         let deadline = sent + keep_alive_period(session) + 2 * core.connection.servers.lag();
         match reporter.send(core, session, &handles, deadline).await {
-            Ok(MetaReply::KeptAlive { ask, epoch }) => {
+            Ok(MetaReply::Renewed(Renewed { ask, epoch, .. })) => {
                 session.confirm(sent);
                 if let Some((failures, lasted)) = failures.ended() {
                     logs::info!(

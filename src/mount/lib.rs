@@ -13,7 +13,6 @@ use pohmelfs_client as client;
 use pohmelfs_transport::{net, runtime};
 
 pub mod caches;
-mod compat;
 pub mod control;
 pub mod fs;
 pub mod fuse;

@@ -3,7 +3,6 @@
 //! The ordinary update goes first, so callers need not know the bucket, and ordinary buckets pay nothing.
 
 use crate::client::{Client, ClientError};
-use crate::net::Capabilities;
 use crate::types::object_versions::{Amendment, VersionsUpdate};
 use crate::types::objects::ObjectUpdate;
 use crate::types::{FsError, SetAttr};
@@ -18,10 +17,8 @@ pub(crate) async fn send(client: &Client, amendment: Amendment) -> Result<(), Cl
         Err(error) if may_be_sealed(&error) => error,
         sent => return sent,
     };
-    match client.change_versions(VersionsUpdate::Amend(amendment)).await {
-        Err(error) if Capabilities::is_lacking(&error) => Err(refusal),
-        ruling => ruling?.map(drop).map_err(|_| refusal),
-    }
+    let ruling = client.change_versions(VersionsUpdate::Amend(amendment)).await?;
+    ruling.map(drop).map_err(|_| refusal)
 }
 
 async fn send_ordinary(client: &Client, amendment: Amendment) -> Result<(), ClientError> {

@@ -12,7 +12,6 @@ use ring::digest::{Context, SHA256};
 
 use crate::amendments::{self, may_be_sealed};
 use crate::client::{Client, ClientError, Draft};
-use crate::compat::TakenRights;
 use crate::head::{self, ObjectHead};
 use crate::protocol::conditions::Conditions;
 use crate::protocol::dates::header_time;
@@ -457,9 +456,8 @@ impl Bucket {
         (mut draft, only_replaces): (Draft, bool),
         Described { mut notes, mut sources, acl, lock, upload }: Described,
     ) -> Result<Made> {
-        let is_private = acl == Acl::Private;
         notes.extend((acl == Acl::Public && !look.key.is_dir).then(|| (head::PUBLIC, look.public_note())));
-        if is_private {
+        if acl == Acl::Private {
             sources = vec![Source { mode: 0o600, uid: 0, gid: 0, list: None }];
         } else if sources.len() > SOURCES_MAX {
             // One source stands for all, with the rights that each of them gives to everybody.
@@ -497,13 +495,10 @@ impl Bucket {
                     if is_copy { ObjectUpdate::Copy(put, sources.clone()) } else { ObjectUpdate::Put(put) };
                 draft.send(&self.client, update).await.map(|attr| Ok((attr, VersionId::Null)))
             };
-            let is_ordinary_copy = is_copy && look.versioning.is_none();
-            let rights = TakenRights { only_replaces, is_private, is_ordinary_copy };
             match sent {
                 Ok(Ok((attr, version))) => return Ok(Made { attr, version }),
                 Ok(Err(Refusal::NotVersioned)) => {}
                 Ok(Err(refusal)) => return Err(refusal.into()),
-                Err(error) if rights.are_dropped_after(&error)? => sources.clear(),
                 Err(error) => self.require_outdated(&look, error).await?,
             }
             contest.lose(&look).await?;

@@ -3,7 +3,6 @@
 
 use crate::amendments;
 use crate::client::{Client, ClientError};
-use crate::net::Capabilities;
 use crate::protocol::error::Result;
 use crate::types::object_versions::Amendment;
 use crate::types::objects::{Clearing, Listing, UPLOADS};
@@ -63,9 +62,5 @@ async fn remove(
     name: Name,
     clearing: Clearing,
 ) -> std::result::Result<(), ClientError> {
-    match amendments::send(client, Amendment::Clear(Unlink { parent, name, dir: true }, clearing)).await {
-        // Below format level 5, no directory is an empty prefix.
-        Err(error) if Capabilities::is_lacking(&error) => Err(FsError::NotEmpty.into()),
-        removed => removed,
-    }
+    amendments::send(client, Amendment::Clear(Unlink { parent, name, dir: true }, clearing)).await
 }

@@ -39,8 +39,8 @@ pub(crate) const PUBLIC: Note = Note::Cors;
 const SEEN: &str = "seen/";
 /// In [`ObjectHead::upload`] of a [`ObjectHead::pinned`] that lacks [`SEEN`]. No id of an upload has a slash.
 const PINNED: &str = "pinned/";
-/// A stored note has a checksum that older gateways cannot decode under this header, so that they still serve
-/// the object. The value is the algorithm's name, and in a [`ObjectHead`] also a colon and the sum.
+/// A stored note has its checksum under this header, if the field for it cannot name the algorithm. The
+/// value is the algorithm's name, and in a [`ObjectHead`] also a colon and the sum.
 const NEWER_CHECKSUM: &str = "x-pohmelfs-checksum";
 
 /// Headers or tags.
@@ -79,7 +79,7 @@ pub(crate) struct Upload {
 impl Serialize for ObjectHead {
     fn serialize<S: Serializer>(&self, to: S) -> std::result::Result<S::Ok, S::Error> {
         let mut stored = self.clone();
-        if let Some((algorithm, sum)) = stored.checksum.take_if(|(one, _)| !one.is_known_to_all()) {
+        if let Some((algorithm, sum)) = stored.checksum.take_if(|(one, _)| !one.is_stored_in_field()) {
             let text = format!("{}:{}", algorithm.name(), BASE64.encode(&sum));
             stored.headers.insert(NEWER_CHECKSUM.into(), text);
         }
@@ -102,7 +102,7 @@ impl<'de> Deserialize<'de> for ObjectHead {
 impl Serialize for Upload {
     fn serialize<S: Serializer>(&self, to: S) -> std::result::Result<S::Ok, S::Error> {
         let mut stored = self.clone();
-        if let Some(algorithm) = stored.algorithm.take_if(|one| !one.is_known_to_all()) {
+        if let Some(algorithm) = stored.algorithm.take_if(|one| !one.is_stored_in_field()) {
             stored.headers.insert(NEWER_CHECKSUM.into(), algorithm.name().into());
         }
         Self::serialize(&stored, to)

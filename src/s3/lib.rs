@@ -15,7 +15,6 @@ use pohmelfs_transport::{net, runtime};
 mod amendments;
 mod bucket;
 mod calls;
-mod compat;
 mod consumers;
 mod credentials;
 mod deletions;
@@ -32,6 +31,7 @@ mod protocol;
 mod server;
 mod service;
 mod settings;
+mod stored_rules;
 
 pub use calls::audit_text::{audited_note, audited_setting};
 pub use credentials::new_access_key;

@@ -308,6 +308,12 @@ impl RpcError {
         matches!(self, Self::NotReady { reason } if compat::is_restoring(reason))
     }
 
+    /// True if the server has turned the request down as it is. Nothing was changed.
+    #[must_use]
+    pub const fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused { .. } | Self::LevelTooLow { .. })
+    }
+
     /// Error code on the wire and in JSON: 2xxx exchange, 3xxx metadata server, 4xxx data server.
     #[must_use]
     pub const fn code(&self) -> u16 {

@@ -109,8 +109,7 @@ pub(super) async fn diff(old: &FrozenTree, new: &FrozenTree) -> Result<Vec<Diffe
     Ok(all)
 }
 
-/// The path of some difference that concerns none of the `expected` inodes. Below format level 5, this is all
-/// that a receive can learn of the changes of others.
+/// The path of some difference that concerns none of the `expected` inodes.
 pub(super) async fn unexpected_change(
     old: &FrozenTree,
     new: &FrozenTree,

@@ -15,7 +15,6 @@ use super::step::{CopiedAttributes, Names};
 use super::stream::Origin;
 use super::view::SnapshotView;
 use crate::connection::unexpected;
-use crate::types::copies::MARK_PREFIX;
 use crate::types::objects::Notes;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, Touch};
@@ -24,7 +23,8 @@ use crate::{Client, ClientError};
 
 /// Queries that wait together share the round in which a server makes sure that it is up to date.
 pub(super) const QUERIES_IN_FLIGHT: usize = 128;
-/// The names of the directories in which streams wait begin so. Release 0.3 used it inside a target.
+/// The names of the directories in which streams wait begin so. A stored tree may have one with just
+/// this name at its top, where release 0.3 let streams wait.
 pub(super) const STAGING: &str = ".pohmelfs-receive";
 /// The attribute of the file `steps` in such a directory.
 pub(super) const CHECKPOINT: &str = "user.checkpoint";
@@ -272,9 +272,7 @@ impl FrozenTree {
 
     pub(super) async fn attributes(&self, seen: &NamedInode) -> Result<CopiedAttributes, ClientError> {
         let Attr { inode, mode, uid, gid, atime, mtime, .. } = seen.attr;
-        let mut names = if seen.bare { Vec::new() } else { self.xattr_names(inode).await? };
-        // Servers of earlier releases list marks.
-        names.retain(|name| !name.starts_with(MARK_PREFIX));
+        let names = if seen.bare { Vec::new() } else { self.xattr_names(inode).await? };
         let mut xattrs = Vec::new();
         for name in names {
             xattrs.push((name.clone(), self.xattr(inode, name).await?));

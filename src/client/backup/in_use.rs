@@ -1,7 +1,7 @@
 //! Keeps a schedule or a mirror from removing a snapshot that somebody reads.
 //!
 //! The reader holds a shared lock on the snapshot's directory, at the offset of the snapshot's number. So the
-//! use ends with the reader's session at the latest. Schedules heed such locks from format level 5 on.
+//! use ends with the reader's session at the latest. Schedules heed such locks.
 
 use std::time::Duration;
 

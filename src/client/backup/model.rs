@@ -346,7 +346,7 @@ async fn the_ways_back_keep_their_rules_in_random_histories() {
     let mut seen = BTreeSet::new();
     for seed in 0..std::env::var("SEEDS").map_or(4, |count| count.parse().unwrap()) {
         println!("seed {seed}");
-        let (fake, root) = cluster(Level::NEWEST).await;
+        let (fake, root) = cluster().await;
         set(&root, "/home", 0o777, 0, 0).await;
         root.mkdir("/tmp", 0o777).await.unwrap();
         root.set_trash("/", Some(Duration::from_secs(9999))).await.unwrap();

@@ -46,7 +46,7 @@ pub(super) fn actions(old: &[Extent], new: &[Extent], len_max: u64) -> Vec<(Acti
     let mut holes = Vec::new();
     let mut zeros = Vec::new();
     let mut written = Vec::new();
-    for range in edges.windows(2).map(|pair| pair[0]..pair[1]) {
+    for range in edges.array_windows().map(|&[start, end]| start..end) {
         let of = |all: &[Extent]| part(all.get(all.partition_point(|e| e.end() <= range.start))?, &range);
         match (of(old), of(new)) {
             (None, None) => {}

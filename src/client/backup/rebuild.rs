@@ -1,10 +1,9 @@
 //! Turns a live directory into another state: what a receive and a rollback have in common.
 //!
 //! Holds: a rebuild has a session of its own, and never opens another. So its updates end with its locks, and
-//! from format level 5 on the cluster tells them from those of all others (`namespace/snapshots/rebuilds`).
+//! the cluster tells them from those of all others (`namespace/snapshots/rebuilds`).
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +22,6 @@ use super::step::relative;
 use super::stream::Origin;
 use super::target::{TargetTree, WriteSource};
 use crate::connection::unexpected;
-use crate::net::Capabilities;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{NewSnapshot, Snapshot, SnapshotUpdate, Which};
 use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, Timestamp};
@@ -39,7 +37,6 @@ pub(super) struct Rebuilder {
     pub(super) client: Client,
     /// The name of the snapshots that its rollbacks take, without their number.
     stem: &'static str,
-    is_watched: AtomicBool,
     /// The directory is a sealed end of a mirror, so no change in it is somebody else's.
     pub(super) is_sealed: bool,
 }
@@ -47,7 +44,7 @@ pub(super) struct Rebuilder {
 impl Rebuilder {
     pub(super) async fn connect(like: &Client) -> Result<Self, ClientError> {
         let client = like.as_key_user().with_only_session().boxed().await?;
-        Ok(Self { client, stem: "before-rollback", is_watched: AtomicBool::new(true), is_sealed: false })
+        Ok(Self { client, stem: "before-rollback", is_sealed: false })
     }
 
     /// A rebuilder that the end of a mirror has yet to admit.
@@ -57,28 +54,19 @@ impl Rebuilder {
 
     /// The same session, with another name for the snapshots of its rollbacks.
     pub(super) fn with_stem(&self, stem: &'static str) -> Self {
-        let is_watched = AtomicBool::new(self.is_watched());
-        Self { client: self.client.clone(), stem, is_watched, is_sealed: self.is_sealed }
+        Self { client: self.client.clone(), stem, is_sealed: self.is_sealed }
     }
 
     pub(super) fn target<'a>(&'a self, top: InodeId, progress: &'a Progress) -> TargetTree<'a> {
         TargetTree::new(&self.client, top, progress).of_mirror(self.is_sealed)
     }
 
-    /// False once the cluster has turned out to be below format level 5.
-    pub(super) fn is_watched(&self) -> bool {
-        self.is_watched.load(Ordering::Relaxed)
-    }
-
     /// Takes the snapshot from which a rebuild begins.
     pub(super) async fn begin(&self, dir: InodeId, name: &str) -> Result<Snapshot, ClientError> {
         // The rebuild of a command that was killed ends with its session.
         let until = runtime::now() + self.client.core.connection.options.session_ttl * 2;
-        while self.is_watched() {
+        loop {
             match self.snapshot(SnapshotUpdate::BeginRebuild, dir, name, None).await {
-                Err(error) if Capabilities::is_lacking(&error) => {
-                    self.is_watched.store(false, Ordering::Relaxed)
-                }
                 Err(error) if error.fs() == Some(FsError::WouldBlock) && runtime::now() < until => {
                     runtime::sleep(BUSY_PAUSE).await;
                 }
@@ -86,7 +74,6 @@ impl Rebuilder {
                 begun => return begun,
             }
         }
-        self.client.create_snapshot_of(dir, name, None).boxed().await
     }
 
     /// No mount has anything to flush in a sealed tree.
@@ -102,8 +89,7 @@ impl Rebuilder {
 
     /// Takes the received snapshot. `None` if the cluster has seen somebody else change the directory.
     pub(super) async fn finish(&self, dir: InodeId, of: &Origin) -> Result<Option<Snapshot>, ClientError> {
-        let update = if self.is_watched() { SnapshotUpdate::FinishRebuild } else { SnapshotUpdate::Create };
-        match self.snapshot(update, dir, &of.name, Some((of.id, of.at))).await {
+        match self.snapshot(SnapshotUpdate::FinishRebuild, dir, &of.name, Some((of.id, of.at))).await {
             Err(error) if error.fs() == Some(FsError::WouldBlock) => Ok(None),
             made => made.map(Some),
         }
@@ -297,7 +283,7 @@ impl Rebuilder {
     ) -> Result<(), ClientError> {
         let dir = of.dir;
         let number = of.number;
-        let mut next = self.is_watched().then_some(InodeId(0));
+        let mut next = Some(InodeId(0));
         while let Some(after) = next {
             let answer = self.client.ask_past(PastQuery::Removed { number, after }).boxed().await?;
             let PastAnswer::Removed(page, rest) = answer else { return Err(unexpected(&answer)) };

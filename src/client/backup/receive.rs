@@ -23,7 +23,7 @@ use super::staging::{self, Staging};
 use super::stream::{Header, Input, Origin, Position, Reader, Resumption};
 use crate::error::At;
 use crate::types::snapshots::{Snapshot, Which};
-use crate::types::{Cookie, FsError, InodeId, LockKind, LockRange, Name, ROOT_INODE, SetAttr, SetTime};
+use crate::types::{Cookie, InodeId, LockKind, LockRange, Name, ROOT_INODE, SetAttr, SetTime};
 use crate::{Client, ClientError};
 
 /// The name of the snapshot that exists while a receive changes its target.
@@ -215,7 +215,8 @@ fn is_lack_of_room(error: &ClientError) -> bool {
 /// The state before a receive that has not got as far as its own snapshot.
 fn unfinished(all: &[Snapshot]) -> Option<&Snapshot> {
     let mark = all.iter().find(|one| one.name == UNFINISHED)?;
-    // Below format level 5, only its time tells a received snapshot from one that was taken here and sent.
+    // A snapshot that was stored below format level 5 does not say that it was received. Only its time tells
+    // it from one that was taken here and sent.
     let is_received = |one: &Snapshot| one.is_received() || (one.is_backup && one.taken < mark.taken);
     (!all.iter().any(|one| one.number > mark.number && is_received(one))).then_some(mark)
 }
@@ -277,9 +278,8 @@ impl Receiver<'_> {
         }
     }
 
-    /// A cluster without snapshots and a sealed target fail here, and not after the transfer.
+    /// A sealed target fails here, and not after the transfer.
     async fn refuse_early(&self) -> Result<(), ClientError> {
-        self.client.list_snapshots(Which::Number(0), None).await?;
         let (Some(dir), _) = look(self.client, self.target).await? else { return Ok(()) };
         self.client.core.ask_seal(dir, true).await.at(self.target)
     }
@@ -411,8 +411,8 @@ impl Receiver<'_> {
                 rebuilder.separate(&(&began_with).into(), survey.into_linked()).boxed().await?;
             }
             staging.prepare(&rebuilder.target(dir, &unseen).preparing()).boxed().await?;
-            // Where the cluster watches, the inodes only improve a message: not worth those of a whole tree.
-            if !all_attributes || !rebuilder.is_watched() {
+            // The inodes only improve a message: not worth those of a whole tree.
+            if !all_attributes {
                 target = target.collecting();
             }
             target = target.between(base.id, self.header.snapshot.id).boxed().await?;
@@ -456,28 +456,14 @@ impl Receiver<'_> {
         reached: Option<BTreeSet<InodeId>>,
     ) -> Result<Snapshot, ClientError> {
         let client = self.client;
-        let Some(made) = self.rebuilder.finish(old.dir, origin).await? else {
-            let Some(reached) = &reached else { return Err(self.disturbed(None)) };
-            // The cluster does not say where, but a comparison often does.
-            let present = client.temporary_snapshot(old.dir).await?;
-            let path = self.unexpected_change(old, &present, reached).boxed().await.ok().flatten();
-            return client.remove_snapshot(&present).await.and(Err(self.disturbed(path)));
-        };
-        let Some(reached) = reached else { return Ok(made) };
-        if self.rebuilder.is_watched() {
+        if let Some(made) = self.rebuilder.finish(old.dir, origin).await? {
             return Ok(made);
         }
-        let error = match self.unexpected_change(old, &made, &reached).boxed().await {
-            Ok(None) => return Ok(made),
-            Ok(path) => self.disturbed(path),
-            // The stream may have closed a directory to a receiver that is not root.
-            Err(error) if error.fs() == Some(FsError::Denied) => {
-                logs::warn!(%error, "cannot check whether others have changed the target meanwhile");
-                return Ok(made);
-            }
-            Err(error) => error,
-        };
-        client.remove_snapshot(&made).await.and(Err(error))
+        let Some(reached) = &reached else { return Err(self.disturbed(None)) };
+        // The cluster does not say where, but a comparison often does.
+        let present = client.temporary_snapshot(old.dir).await?;
+        let path = self.unexpected_change(old, &present, reached).boxed().await.ok().flatten();
+        client.remove_snapshot(&present).await.and(Err(self.disturbed(path)))
     }
 
     async fn unexpected_change(

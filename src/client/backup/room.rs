@@ -1,7 +1,6 @@
 //! What the quotas leave for the temporary files of a receive or a rollback.
 
 use crate::connection::unexpected;
-use crate::net::Capabilities;
 use crate::types::InodeId;
 use crate::types::space::{Account, SpaceAnswer, SpaceQuery};
 use crate::{Client, ClientError};
@@ -58,5 +57,5 @@ impl TargetRoom {
 }
 
 pub(super) fn is_refusal(error: &ClientError) -> bool {
-    error.fs().is_some() || error.is_about_key() || Capabilities::is_refusal(error)
+    error.fs().is_some() || error.is_about_key() || error.is_refusal()
 }

@@ -78,7 +78,7 @@ async fn place(client: &Client, target: &Path) -> Result<(InodeId, Name, bool), 
     };
     let top = client.stat(target).await.map_err(|_| error)?.inode;
     let older = Name::new(STAGING)?;
-    // Release 0.3 has left a stream under this name, or a user has chosen it.
+    // A stored stream may wait under this name (see `STAGING`), or a user has chosen it.
     let proof = async {
         let steps = client.lookup(client.lookup(top, &older).await?.attr.inode, &Name::new("steps")?).await?;
         client.getxattr_at(steps.attr.inode, CHECKPOINT).await

@@ -15,8 +15,8 @@ use crate::{Client, ClientError};
 
 const ANN: Cred = Cred { uid: 7, gid: 7, groups: Vec::new() };
 
-pub(super) async fn cluster(level: Level) -> (Fake, Client) {
-    let fake = Fake::at_level(level, 1, 1).await;
+pub(super) async fn cluster() -> (Fake, Client) {
+    let fake = Fake::start(1, 1).await;
     let client = fake.client().await;
     client.mkdir("/home", 0o755).await.unwrap();
     (fake, client)
@@ -92,34 +92,32 @@ fn end_sessions(world: &Arc<World>) {
 
 #[tokio::test]
 async fn a_receive_ends_with_its_lock_and_only_a_fitting_stream_takes_it_back() {
-    for level in [Level::SAFEGUARDS, Level::NEWEST] {
-        let (fake, client) = cluster(level).await;
-        let (mon, full) = night(&client, "mon", None).await;
-        write(&client, "/home/new/file", 9).await;
-        let (tue, step) = night(&client, "tue", Some(&mon)).await;
-        let (_, later) = night(&client, "wed", Some(&tue)).await;
-        receive(&client, "/far", &full).await.unwrap();
-        once_there(&fake, "/far/new", |world, _| end_sessions(world));
-        assert!(receive(&client, "/far", &step).await.unwrap_err().to_string().contains("has expired"));
-        assert_eq!(find(&fake.world, "/far/new/file"), None);
-        let client = fake.client().await;
-        assert!(client.is_being_received(find(&fake.world, "/far/new").unwrap()).await.unwrap());
-        write(&client, "/far/work", 9).await;
-        let own = client.create_snapshot("/far", "own").await.unwrap();
-        client.mark_snapshot_sent(&own, None).await.unwrap();
-        for refused in [&later[..], &step[..step.len() - 1]] {
-            receive(&client, "/far", refused).await.unwrap_err();
-            assert!(find(&fake.world, "/far/work").is_some());
-        }
-        receive(&client, "/far", &step).await.unwrap();
-        assert_same(&client, "new/file", "/far").await;
-        assert_eq!((find(&fake.world, "/far/work"), fake.violations()), (None, Vec::new()));
+    let (fake, client) = cluster().await;
+    let (mon, full) = night(&client, "mon", None).await;
+    write(&client, "/home/new/file", 9).await;
+    let (tue, step) = night(&client, "tue", Some(&mon)).await;
+    let (_, later) = night(&client, "wed", Some(&tue)).await;
+    receive(&client, "/far", &full).await.unwrap();
+    once_there(&fake, "/far/new", |world, _| end_sessions(world));
+    assert!(receive(&client, "/far", &step).await.unwrap_err().to_string().contains("has expired"));
+    assert_eq!(find(&fake.world, "/far/new/file"), None);
+    let client = fake.client().await;
+    assert!(client.is_being_received(find(&fake.world, "/far/new").unwrap()).await.unwrap());
+    write(&client, "/far/work", 9).await;
+    let own = client.create_snapshot("/far", "own").await.unwrap();
+    client.mark_snapshot_sent(&own, None).await.unwrap();
+    for refused in [&later[..], &step[..step.len() - 1]] {
+        receive(&client, "/far", refused).await.unwrap_err();
+        assert!(find(&fake.world, "/far/work").is_some());
     }
+    receive(&client, "/far", &step).await.unwrap();
+    assert_same(&client, "new/file", "/far").await;
+    assert_eq!((find(&fake.world, "/far/work"), fake.violations()), (None, Vec::new()));
 }
 
 #[tokio::test]
 async fn a_snapshot_with_the_bytes_of_another_writer_does_not_get_its_name() {
-    let (fake, client) = cluster(Level::NEWEST).await;
+    let (fake, client) = cluster().await;
     write(&client, "/home/new/file", 9).await;
     let (_, full) = night(&client, "mon", None).await;
     let session = fake.client().await;
@@ -139,7 +137,7 @@ async fn a_snapshot_with_the_bytes_of_another_writer_does_not_get_its_name() {
 
 #[tokio::test]
 async fn every_name_of_a_user_arrives_and_an_expired_upload_is_no_change() {
-    let (_fake, root) = cluster(Level::NEWEST).await;
+    let (_fake, root) = cluster().await;
     root.mkdir("/far", 0o755).await.unwrap();
     for top in ["/home", "/far"] {
         set(&root, top, 0o755, ANN.uid, ANN.gid).await;
@@ -162,7 +160,7 @@ async fn every_name_of_a_user_arrives_and_an_expired_upload_is_no_change() {
 #[tokio::test]
 async fn a_result_that_fits_the_quotas_is_reached() {
     const LEN: usize = 100_000;
-    let (fake, client) = cluster(Level::NEWEST).await;
+    let (fake, client) = cluster().await;
     let bytes = LEN as u64 * 3 / 2;
     let progress = Progress::default();
     write(&client, "/home/ann/a/log", LEN).await;
@@ -201,8 +199,8 @@ async fn a_result_that_fits_the_quotas_is_reached() {
 #[tokio::test]
 async fn a_users_quota_does_not_count_a_stream_beside_its_files() {
     // The stream finds no inode, too few of them, no byte, and room for a part.
-    for (level, bytes, inodes) in [(5, 0, 0), (5, 0, 2), (5, 0, 3), (5, 70_000, 9), (4, 70_000, 9)] {
-        let (fake, root) = cluster(Level(level)).await;
+    for (bytes, inodes) in [(0, 0), (0, 2), (0, 3), (70_000, 9)] {
+        let (fake, root) = cluster().await;
         let ann = root.with_cred(ANN);
         let limit = Limit::new(Some(200_000 + bytes), Some(3 + inodes));
         write(&root, "/home/one", 170_000).await;
@@ -227,7 +225,7 @@ async fn a_users_quota_does_not_count_a_stream_beside_its_files() {
 
 #[tokio::test]
 async fn a_result_that_cannot_fit_leaves_the_inodes_of_an_overfull_quota_alone() {
-    let (_fake, root) = cluster(Level::NEWEST).await;
+    let (_fake, root) = cluster().await;
     write(&root, "/home/q/old", 7000).await;
     let (mon, full) = night(&root, "mon", None).await;
     receive(&root, "/far", &full).await.unwrap();
@@ -248,7 +246,7 @@ async fn a_result_that_cannot_fit_leaves_the_inodes_of_an_overfull_quota_alone()
 
 #[tokio::test]
 async fn a_full_inode_keeps_its_long_attributes_in_streams_clones_and_rollbacks() {
-    let (fake, root) = cluster(Level::NEWEST).await;
+    let (fake, root) = cluster().await;
     write(&root, "/home/f", 9).await;
     let store = async |at: u8, len| {
         root.setxattr("/home/f", format!("security.{at:x}"), vec![at; len]).await.unwrap();
@@ -278,14 +276,11 @@ async fn a_full_inode_keeps_its_long_attributes_in_streams_clones_and_rollbacks(
     root.roll_back(&mon, &Progress::default()).await.unwrap();
     assert_long("/home/f", 1..16).await;
     assert_eq!(fake.violations(), Vec::<String>::new());
-
-    let (_fake, older) = cluster(Level(6)).await;
-    assert_eq!(receive(&older, "/far", &full).await.unwrap_err().fs(), Some(FsError::XattrTooBig));
 }
 
 #[tokio::test]
 async fn a_full_group_does_not_count_the_files_of_others_in_its_directory() {
-    let (_fake, root) = cluster(Level::NEWEST).await;
+    let (_fake, root) = cluster().await;
     write(&root, "/home/guest", 9000).await;
     set(&root, "/home", 0o2775, 0, 50).await;
     let (mon, _) = night(&root, "mon", None).await;
@@ -296,7 +291,7 @@ async fn a_full_group_does_not_count_the_files_of_others_in_its_directory() {
 
 #[tokio::test]
 async fn what_a_receive_or_a_rollback_removes_is_not_the_last_removal() {
-    let (_fake, root) = cluster(Level::NEWEST).await;
+    let (_fake, root) = cluster().await;
     root.set_trash("/", Some(Duration::from_secs(999))).await.unwrap();
     write(&root, "/home/text", 9).await;
     root.unlink("/home/text").await.unwrap();
@@ -311,7 +306,7 @@ async fn what_a_receive_or_a_rollback_removes_is_not_the_last_removal() {
 
 #[tokio::test]
 async fn a_rollback_closes_a_file_before_it_leaves_a_private_directory() {
-    let (fake, client) = cluster(Level::NEWEST).await;
+    let (fake, client) = cluster().await;
     write(&client, "/home/draft", 9).await;
     let (mon, _) = night(&client, "mon", None).await;
     client.mkdir("/home/private", 0o700).await.unwrap();
@@ -324,7 +319,7 @@ async fn a_rollback_closes_a_file_before_it_leaves_a_private_directory() {
 
 #[tokio::test]
 async fn a_directory_that_comes_back_or_is_replaced_keeps_its_settings() {
-    let (fake, client) = cluster(Level::NEWEST).await;
+    let (fake, client) = cluster().await;
     write(&client, "/home/srv/db/rows", 9).await;
     limit(&client, dir(&client, "/home/srv/db").await, 99).await;
     client.set_snapshot_schedule("/home/srv/db", &[Period::new(Duration::from_mins(1), 2)]).await.unwrap();
@@ -344,7 +339,7 @@ async fn a_directory_that_comes_back_or_is_replaced_keeps_its_settings() {
 
 #[tokio::test]
 async fn a_clone_keeps_the_group_or_its_rights_are_taken_away() {
-    let (_fake, root) = cluster(Level::NEWEST).await;
+    let (_fake, root) = cluster().await;
     root.mkdir("/tmp", 0o777).await.unwrap();
     let cases = [
         ("team", 0o640, 50, (0o640, 50)),
@@ -366,7 +361,7 @@ async fn a_clone_keeps_the_group_or_its_rights_are_taken_away() {
 
 #[tokio::test]
 async fn a_rollback_closes_a_directory_before_its_secrets_come_back() {
-    let (fake, client) = cluster(Level::NEWEST).await;
+    let (fake, client) = cluster().await;
     write(&client, "/home/private/secret", 9).await;
     set(&client, "/home/private", 0o700, 0, 0).await;
     let (mon, _) = night(&client, "mon", None).await;

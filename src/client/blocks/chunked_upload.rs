@@ -30,9 +30,8 @@ use super::backlog::Queued;
 use super::consumer::Consumer;
 use super::data_servers::{DataAnswer, DataServer, MOVING_MAX};
 use super::flow_control::{Flow, Flows, Lane, SlotTicket, Via};
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
-use crate::types::{BLOCK_LEN_MAX, BlockRef, Level, NodeId};
+use crate::types::{BLOCK_LEN_MAX, BlockRef, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
@@ -147,7 +146,7 @@ impl ChunkedUpload {
         }
         server.channel().settle().await;
         // Bytes for a server on this machine do not cross the link, but those that it forwards would.
-        if server.channel().is_local() || !Capabilities::peer_knows(server.channel(), Level::CHUNKS) {
+        if server.channel().is_local() || server.channel().peer_program().is_none() {
             return None;
         }
         *stage.lock() = Stage::Collecting;

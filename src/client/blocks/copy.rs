@@ -15,10 +15,9 @@ use super::upload::BlockIds;
 use super::waivers::note_stored;
 use crate::ClientError;
 use crate::namespace::rewrite::Rewrite;
-use crate::net::Capabilities;
 use crate::placement::Demand;
 use crate::runtime;
-use crate::types::{BlockRef, DataNode, ExtentSource, FsError, Level};
+use crate::types::{BlockRef, DataNode, ExtentSource, FsError};
 use crate::wire::RpcError;
 use crate::wire::compose::{Composed, Composition, Destination, Piece, Span, copy_pieces};
 use crate::wire::message::{DataReply, DataRequest};
@@ -35,11 +34,11 @@ const REPAYMENT_MAX: Duration = Duration::from_secs(5);
 const REPAYMENT_PAUSE: Duration = Duration::from_millis(500);
 
 impl Transfers {
-    /// True if `server` can be reached, and its program composes blocks.
-    pub(crate) async fn composes(&self, server: &DataNode) -> bool {
+    /// True if `server` has answered a hello.
+    pub(crate) async fn reaches(&self, server: &DataNode) -> bool {
         let server = self.data.get(&self.connection.map(), server);
         server.channel().settle().await;
-        Capabilities::peer_knows(server.channel(), Level::COMPOSING)
+        server.channel().peer_program().is_some()
     }
 
     /// Lets `server` write the block that `rewrite` describes.

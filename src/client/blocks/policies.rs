@@ -16,7 +16,6 @@ use super::upload::BlockIds;
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
 use crate::connection::unexpected;
-use crate::net::Capabilities;
 use crate::placement::Demand;
 use crate::runtime::{self, Instant};
 use crate::types::{
@@ -49,13 +48,9 @@ impl Transfers {
         inode: InodeId,
         deadline: Instant,
     ) -> Result<StoragePolicyOf, ClientError> {
-        match self.connection.request(&MetaRequest::TieredPolicy(inode), deadline).await {
-            Ok(MetaReply::TieredPolicy(policy)) => Ok(policy),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => {
-                Ok(self.ask_policy(inode, deadline).await?.into())
-            }
-            Err(error) => Err(error),
+        match self.connection.request(&MetaRequest::TieredPolicy(inode), deadline).await? {
+            MetaReply::TieredPolicy(policy) => Ok(policy),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -74,10 +69,6 @@ impl Transfers {
         };
         let policy = match Box::pin(self.ask_tiered_policy(inode, deadline)).await {
             Ok(policy) => policy,
-            // The server runs a program too old to know policies, so the cluster has none.
-            Err(error) if Capabilities::is_older_program(&error) => {
-                StoragePolicyOf { is_uniform: true, ..StoragePolicyOf::default() }
-            }
             Err(error) => return known.map(|(policy, _)| policy).ok_or(error),
         };
         self.policies.learn(inode, epoch, policy);

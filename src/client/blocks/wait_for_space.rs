@@ -55,7 +55,6 @@ impl Transfers {
     }
 
     async fn may_get_room(&self, deadline: Instant) -> bool {
-        // Older servers refuse the question.
         let answer = self.connection.request(&MetaRequest::MakeRoom, deadline).await;
         logs::debug!(?answer, "the data servers are full: asked for room");
         matches!(answer, Ok(MetaReply::MakingRoom(true)))

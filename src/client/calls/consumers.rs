@@ -1,13 +1,11 @@
 //! Tells the leader the busiest consumers of a mount or a gateway.
 //!
-//! Holds: an idle client sends nothing, and neither does a client of older servers. A client whose calls
-//! all wait for its limit is not idle.
+//! Holds: an idle client sends nothing. A client whose calls all wait for its limit is not idle.
 
 use std::time::Duration;
 
 use crate::consumer_meter::ConsumerMeter;
 use crate::runtime::Instant;
-use crate::types::Level;
 use crate::types::consumers::{ConsumerCounts, ConsumerName, ConsumerReport};
 use crate::wire::message::MetaRequest;
 use crate::{Client, runtime};
@@ -46,7 +44,7 @@ impl Client {
         loop {
             runtime::sleep(PERIOD).await;
             last.note(meter.take(), connection.is_delayed(PERIOD), runtime::now());
-            if last.rows.is_empty() || self.capabilities().any_connected_lacks(Level::CONSUMERS) {
+            if last.rows.is_empty() {
                 continue;
             }
             let Some(session) = connection.live_session().map(|session| session.id()) else { continue };

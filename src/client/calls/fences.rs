@@ -17,7 +17,7 @@ impl Client {
     /// Tells the cluster which fences stand. It shows them until the next report, or the end of the session.
     ///
     /// # Errors
-    /// If no server answers, or the cluster is below format level 7.
+    /// If no server answers.
     #[macros::boxed]
     pub async fn report_fences(&self, fences: Vec<FencedLock>) -> Result<(), ClientError> {
         let update = Update::Session(Box::new(SessionUpdate::Fences(fences)));

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use crate::connection::unexpected;
-use crate::net::{Allowances, Capabilities};
-use crate::types::Level;
+use crate::net::Allowances;
 use crate::types::limits::{KeyLimit, RateUnit};
 use crate::wire::limits::LimitsRequest;
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -15,7 +14,7 @@ impl Client {
     /// Replaces or lifts the limit of a key or of an access key. No limit delays this call.
     ///
     /// # Errors
-    /// If this client's key is not an admin's, or the cluster works below format level 8.
+    /// If this client's key is not an admin's, or no server answers.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn set_key_limit(&self, limit: KeyLimit) -> Result<Ordered, ClientError> {
@@ -26,22 +25,17 @@ impl Client {
         }
     }
 
-    /// The limits of all keys and access keys. Older clusters have none.
+    /// The limits of all keys and access keys.
     ///
     /// # Errors
     /// If this client's key is not an admin's, or no server answers.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn key_limits(&self) -> Result<Vec<KeyLimit>, ClientError> {
-        if self.capabilities().any_connected_lacks(Level::KEY_LIMITS) {
-            return Ok(Vec::new());
-        }
         let request = MetaRequest::Limits(LimitsRequest::List);
-        match self.core.connection.request(&request, self.core.deadline()).await {
-            Ok(MetaReply::Limits(limits)) => Ok(limits),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
-            Err(error) => Err(error),
+        match self.core.connection.request(&request, self.core.deadline()).await? {
+            MetaReply::Limits(limits) => Ok(limits),
+            other => Err(unexpected(&other)),
         }
     }
 

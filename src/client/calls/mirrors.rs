@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use crate::coherence::claims::exchange;
 use crate::connection::unexpected;
-use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::mirrors::{MirrorEnd, MirrorRefusal, MirrorStep, Unstored};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::SnapshotUpdate;
-use crate::types::{InodeId, Level, UpdateReply};
+use crate::types::{InodeId, UpdateReply};
 use crate::{Client, ClientError};
 
 /// The mounts have this long to give up all that they hold in a sealed tree.
@@ -37,19 +36,15 @@ impl Client {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn is_in_mirror_target(&self, inode: InodeId) -> Result<bool, ClientError> {
-        if self.core.connection.capabilities.any_lacks(Level::MIRRORS) || !self.core.is_sealed(inode).await? {
+        if !self.core.is_sealed(inode).await? {
             return Ok(false);
         }
-        match self.ask_past(PastQuery::Mirrors(Some(inode))).await {
-            Ok(PastAnswer::Mirrors(ends)) => Ok(ends.iter().any(|end| !end.role.sends())),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => Ok(false),
-            Err(error) => Err(error),
-        }
+        let ends = self.ask_mirrors(Some(inode)).await?;
+        Ok(ends.iter().any(|end| !end.role.sends()))
     }
 
     async fn ask_mirrors(&self, containing: Option<InodeId>) -> Result<Vec<MirrorEnd>, ClientError> {
-        match self.ask_past(PastQuery::Mirrors(containing)).await.map_err(explain_age)? {
+        match self.ask_past(PastQuery::Mirrors(containing)).await? {
             PastAnswer::Mirrors(ends) => Ok(ends),
             other => Err(unexpected(&other)),
         }
@@ -59,7 +54,7 @@ impl Client {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn mirror_step(&self, dir: InodeId, step: MirrorStep) -> Result<MirrorEnd, ClientError> {
-        match self.update_snapshots(SnapshotUpdate::Mirror(dir, step)).await.map_err(explain_age)? {
+        match self.update_snapshots(SnapshotUpdate::Mirror(dir, step)).await? {
             UpdateReply::Mirror(ruling) => (*ruling).map_err(ClientError::from),
             other => Err(unexpected(&other)),
         }
@@ -86,14 +81,6 @@ impl Client {
             exchange::recall(&self.core.connection, claims, deadline).await?;
         }
     }
-}
-
-fn explain_age(error: ClientError) -> ClientError {
-    if !Capabilities::is_lacking(&error) {
-        return error;
-    }
-    let left = "a mirror needs release 0.7 on all servers, and then `pohmelfs cluster upgrade`".into();
-    ClientError::Partial { left, source: Box::new(error) }
 }
 
 impl From<MirrorRefusal> for ClientError {

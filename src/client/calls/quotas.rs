@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::connection::unexpected;
-use crate::net::Capabilities;
 use crate::reservations::Charge;
 use crate::runtime;
 use crate::types::space::{Account, Limit, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate};
@@ -90,8 +89,7 @@ impl Client {
     }
 
     /// The quotas that limit the caller's new files in `dir`, beside its own: those of the directories above,
-    /// the nearest first, and then of user and group. None if the caller may not write there, or if the
-    /// servers are too old to tell.
+    /// the nearest first, and then of user and group. None if the caller may not write there.
     ///
     /// # Errors
     /// If the caller may not list the directory.
@@ -101,13 +99,11 @@ impl Client {
         if self.key().is_some_and(|key| key.info().read_only) {
             return Ok(Vec::new());
         }
-        match self.ask_space(SpaceQuery::QuotasAt(dir)).await {
-            Ok(SpaceAnswer::Quotas { quotas, .. }) => {
+        match self.ask_space(SpaceQuery::QuotasAt(dir)).await? {
+            SpaceAnswer::Quotas { quotas, .. } => {
                 Ok(quotas.into_iter().filter(|quota| quota.account != Account::Dir(dir)).collect())
             }
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
-            Err(error) => Err(error),
+            other => Err(unexpected(&other)),
         }
     }
 

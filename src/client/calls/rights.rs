@@ -45,7 +45,7 @@ impl Client {
     /// Revokes a key for good. Within a few seconds all servers refuse it and close its connections.
     ///
     /// # Errors
-    /// If this client's key is not an admin's, or the cluster works below format level 3.
+    /// If this client's key is not an admin's, or no server answers.
     #[macros::boxed]
     pub async fn revoke_key(&self, serial: KeySerial) -> Result<(), ClientError> {
         self.change_rights(RightsRequest::Revoke(serial)).await

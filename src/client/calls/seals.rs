@@ -19,7 +19,7 @@ use crate::types::{Cred, Epoch, InodeId, ROOT_INODE, Update};
 use crate::wire::Applied;
 use crate::{Client, ClientError};
 
-/// A mount hears of a sealing with its next keep-alive. One that misses two is cut off, or too old to answer.
+/// A mount hears of a sealing with its next keep-alive. One that misses two is cut off.
 const MOUNTS_PATIENCE: Duration = Duration::from_secs(10);
 /// Pause between two steps that only wait.
 const PAUSE: Duration = Duration::from_millis(100);

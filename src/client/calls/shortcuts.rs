@@ -6,7 +6,6 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
-use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::copies::{ACCESS_LIST, Original, for_any_group};
 use crate::types::{
@@ -143,11 +142,9 @@ impl Client {
         }
         let contents = NewContents::Of(source.inode());
         let replace = Replace { inode: target.inode(), contents, mode: None, mtime: None };
-        match self.core.update(&self.cred, Update::Replace(replace)).await {
-            Ok(UpdateReply::Attr(attr)) => Ok(attr.size),
-            Ok(other) => Err(ClientError::Protocol(format!("{other:?} to Replace"))),
-            Err(error) if Capabilities::is_lacking(&error) => target.copy_in_steps(&source).await.at(to),
-            Err(error) => Err(error.at(to)),
+        match self.core.update(&self.cred, Update::Replace(replace)).await.at(to)? {
+            UpdateReply::Attr(attr) => Ok(attr.size),
+            other => Err(ClientError::Protocol(format!("{other:?} to Replace"))),
         }
     }
 

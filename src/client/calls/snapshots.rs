@@ -8,7 +8,6 @@ use std::path::Path;
 use crate::coherence::leases::{AnswerSource, SnapshotQuestion};
 use crate::connection::unexpected;
 use crate::error::At;
-use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotUpdate, Touch, Which};
@@ -83,7 +82,7 @@ impl Client {
                 Ok(MetaReply::Flush(next)) => flush = next,
                 Ok(other) => return Err(unexpected(&other)),
                 // If the key may not use the directory, the update that follows reports why.
-                Err(e) if dir.is_some() && (Capabilities::is_lacking(&e) || e.is_about_key()) => dir = None,
+                Err(e) if dir.is_some() && e.is_about_key() => dir = None,
                 Err(e) => return Err(e),
             }
         }

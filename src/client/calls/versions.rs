@@ -3,13 +3,12 @@
 use serde::de::DeserializeOwned;
 
 use crate::file::objects::ruling_of;
-use crate::net::{Capabilities, Feature};
 use crate::types::object_versions::{
     FindKey, FoundKey, LockRules, Ruling, VersionListing, VersionPage, VersionedBuckets, VersionsQuery,
     VersionsUpdate,
 };
 use crate::types::objects::Credential;
-use crate::types::{InodeId, Level, Query, ROOT_INODE, Update};
+use crate::types::{InodeId, Query, ROOT_INODE, Update};
 use crate::{Client, ClientError};
 
 #[doc(hidden)]
@@ -20,18 +19,10 @@ impl Client {
         ruling_of(self.core.update(&self.cred, Update::Versions(Box::new(update))).await?)
     }
 
-    /// Looks at a key in a bucket of any kind, at any format level.
+    /// Looks at a key in a bucket of any kind.
     #[macros::boxed]
     pub async fn find_key(&self, find: FindKey) -> Result<FoundKey, ClientError> {
-        let capabilities = self.capabilities();
-        // A refusal counts only while an older server runs: afterwards a bucket may get versions.
-        if capabilities.offers(Feature::Versions) || !capabilities.any_connected_lacks(Level::VERSIONS) {
-            match self.ask_versions(ROOT_INODE, VersionsQuery::Find(find.clone())).await {
-                Err(error) if capabilities.learn_lack(Feature::Versions, &error) => {}
-                found => return found,
-            }
-        }
-        self.find_unversioned_key(find).await
+        self.ask_versions(ROOT_INODE, VersionsQuery::Find(find)).await
     }
 
     /// A page of a bucket's history that has an entry, or is the last.
@@ -55,8 +46,11 @@ impl Client {
     #[macros::boxed]
     pub async fn s3_credentials(&self) -> Result<Vec<Credential>, ClientError> {
         let keys = self.access_keys().await?;
-        let keepers =
-            if keys.iter().any(|key| key.read_only) { self.lock_keepers().await? } else { Vec::new() };
+        let keepers: Vec<String> = if keys.iter().any(|key| key.read_only) {
+            self.ask_versions(ROOT_INODE, VersionsQuery::LockKeepers).await?
+        } else {
+            Vec::new()
+        };
         let credentials = keys.into_iter().map(|mut key| {
             let keeps_locks = keepers.contains(&key.id);
             key.read_only &= !keeps_locks;
@@ -65,27 +59,13 @@ impl Client {
         Ok(credentials.collect())
     }
 
-    /// Older clusters have none.
-    async fn lock_keepers(&self) -> Result<Vec<String>, ClientError> {
-        if self.capabilities().any_connected_lacks(Level::VERSION_SAFEGUARDS) {
-            return Ok(Vec::new());
-        }
-        match self.ask_versions(ROOT_INODE, VersionsQuery::LockKeepers).await {
-            Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
-            ids => ids,
-        }
-    }
-
-    /// All buckets with versions at or below `dir`, in the order of their paths. Older clusters have none.
+    /// All buckets with versions at or below `dir`, in the order of their paths.
     #[macros::boxed]
     pub async fn versioned_buckets(&self, dir: InodeId) -> Result<VersionedBuckets, ClientError> {
         let mut all = VersionedBuckets::default();
         let mut cursor = Some(None);
         while let Some(after) = cursor {
-            let page = match self.ask_versions::<VersionedBuckets>(dir, VersionsQuery::Buckets(after)).await {
-                Err(error) if Capabilities::is_lacking(&error) => break,
-                page => page?,
-            };
+            let page: VersionedBuckets = self.ask_versions(dir, VersionsQuery::Buckets(after)).await?;
             all.is_inside |= page.is_inside;
             all.buckets.extend(page.buckets);
             cursor = page.next.map(Some);

@@ -18,16 +18,15 @@ use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 use crate::connection::metadata::retry::ATTEMPT_TIMEOUT;
 use crate::connection::unexpected;
 use crate::error::At;
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::feed::{
     AuditPage, ChangeKind, Cursor, FeedAnswer, FeedQuery, FeedUpdate, LogProgress, RENEW_MS, Reported,
     ReportedName,
 };
 use crate::types::objects::UPLOADS;
-use crate::types::{FileKind, FsError, InodeId, Level, Name, ROOT_INODE, SessionId, Update, codec};
+use crate::types::{FileKind, FsError, InodeId, Name, ROOT_INODE, SessionId, Update, codec};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::{Client, ClientError, compat};
+use crate::{Client, ClientError};
 
 /// The least time between two questions, so that the changes of a busy tree come in pages.
 const PACE: Duration = Duration::from_millis(25);
@@ -147,7 +146,7 @@ impl Client {
     /// earlier watch. It leaves out names that this client may not list.
     ///
     /// # Errors
-    /// Those of listing the directory; if the cluster is below format level 5.
+    /// Those of listing the directory.
     pub async fn watch(&self, path: impl AsRef<Path>, since: Option<Cursor>) -> Result<Watch, ClientError> {
         let path = path.as_ref();
         self.watch_inode(self.stat(path).await?.inode, since).await.at(path)
@@ -166,7 +165,7 @@ impl Client {
     /// Like [`Client::watch_inode`], with the names that any user of the key may list.
     ///
     /// # Errors
-    /// Those of [`Client::watch`]; if the cluster is below format level 6.
+    /// Those of [`Client::watch`].
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn watch_for_all_users(
@@ -180,7 +179,7 @@ impl Client {
     /// Like [`Client::watch`], for [`Watch::next_audited`].
     ///
     /// # Errors
-    /// Those of [`Client::watch`]; without an admin's key; if the cluster is below format level 7.
+    /// Those of [`Client::watch`]; without an admin's key.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn audit(&self, path: &Path, since: Option<Cursor>) -> Result<Watch, ClientError> {
@@ -188,20 +187,14 @@ impl Client {
         self.watch_with(question, self.stat(path).await?.inode, since).await.at(path)
     }
 
-    /// Tells the status how far an audit log has come. Does nothing below format level 8.
+    /// Tells the status how far an audit log has come.
     ///
     /// # Errors
     /// Without an admin's key; if no server answers.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn report_audit_log(&self, progress: LogProgress) -> Result<(), ClientError> {
-        if self.core.connection.capabilities.any_connected_lacks(Level::AUDIT_OUTCOMES) {
-            return Ok(());
-        }
-        match self.core.update(&self.cred, Update::Feed(FeedUpdate::Logged(Box::new(progress)))).await {
-            Err(error) if Capabilities::is_lacking(&error) => Ok(()),
-            other => other.map(drop),
-        }
+        self.core.update(&self.cred, Update::Feed(FeedUpdate::Logged(Box::new(progress)))).await.map(drop)
     }
 
     async fn watch_with(
@@ -229,8 +222,8 @@ impl Client {
         })
     }
 
-    /// Lets a directory outlive its last object. Does nothing below format level 6, or if the client may not
-    /// list the directory: such rights keep it anyway.
+    /// Lets a directory outlive its last object. Does nothing if the client may not list the directory: such
+    /// rights keep it anyway.
     ///
     /// # Errors
     /// If the directory is gone, or no server answers.
@@ -241,9 +234,7 @@ impl Client {
             return Ok(());
         }
         match self.core.update(&self.cred, Update::Feed(FeedUpdate::Pin(dir))).await {
-            Err(error) if Capabilities::is_lacking(&error) || matches!(error.fs(), Some(FsError::Denied)) => {
-                Ok(())
-            }
+            Err(error) if error.fs() == Some(FsError::Denied) => Ok(()),
             other => other.map(drop),
         }
     }
@@ -260,17 +251,12 @@ impl Client {
 
     async fn mark_watched(&self, question: Question, dir: InodeId) -> Result<(), ClientError> {
         let update = Update::Feed((question.mark)(dir));
-        let level = update.level();
         match self.core.update(&self.cred, update).await {
             Err(ClientError::Fs(FsError::Stale)) => Err(FsError::NotFound.into()),
             Err(ClientError::Fs(FsError::Busy)) => {
                 let text = "the cluster still indexes its names after an upgrade: try again later";
                 Err(io::Error::new(io::ErrorKind::ResourceBusy, text).into())
             }
-            Err(error) if Capabilities::is_lacking(&error) => Err(ClientError::Partial {
-                left: format!("watching needs format level {level}: see `pohmelfs cluster upgrade`"),
-                source: Box::new(error),
-            }),
             other => other.map(drop),
         }
     }
@@ -297,7 +283,7 @@ impl Client {
         let request =
             (question.ask)(FeedQuery { cred: self.cred().clone(), dir, since, waits: since.is_some() });
         match self.core.connection.request(&request, self.core.deadline()).await? {
-            MetaReply::Feed(answer) => Ok(compat::audits::as_page(answer?)),
+            MetaReply::Feed(answer) => Ok(answer?),
             other => Err(unexpected(&other)),
         }
     }
@@ -468,7 +454,7 @@ impl Watch {
             }
             while let Some(reply) = replies.next().await {
                 match reply.map(|reply| codec::decode(&reply.meta)) {
-                    Ok(Ok(MetaReply::Feed(answer))) => match compat::audits::as_page(answer?) {
+                    Ok(Ok(MetaReply::Feed(answer))) => match answer? {
                         FeedAnswer::Forgotten | FeedAnswer::Unmarked => {}
                         FeedAnswer::AuditPage(page) if page.gap.is_some() => pages.push(page),
                         whole => return Ok(whole),

@@ -4,7 +4,6 @@
 
 use crate::coherence::delegations::{Unstored, WriteBackUse};
 use crate::connection::unexpected;
-use crate::net::Capabilities;
 use crate::types::InodeId;
 use crate::wire::delegations::{DelegationReply, DelegationRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -43,7 +42,7 @@ impl Client {
         match self.core.connection.request(&request, self.core.deadline()).await {
             Ok(MetaReply::Delegation(DelegationReply::WritesBack(writes_back))) => Ok(writes_back),
             Ok(other) => Err(unexpected(&other)),
-            Err(e) if Capabilities::is_lacking(&e) || self.core.connection.is_out_of_bounds(&e) => Ok(false),
+            Err(e) if self.core.connection.is_out_of_bounds(&e) => Ok(false),
             Err(e) => Err(e),
         }
     }

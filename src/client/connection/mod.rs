@@ -20,7 +20,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use crate::net::{Allowance, Allowances, Capabilities, require_one_cluster};
+use crate::net::{Allowance, Allowances, require_one_cluster};
 use crate::runtime::{self, Boxed, Handle, Instant, Tasks};
 use crate::types::limits::LimitedKey;
 use crate::types::sessions::SessionKind;
@@ -59,7 +59,6 @@ pub(super) struct Connection {
     /// The runtime that the client was made in; calls may come from other runtimes.
     pub(super) home: Handle,
     pub(super) servers: MetaServers,
-    pub(super) capabilities: Arc<Capabilities>,
     pub(super) uplink: link_speed::Uplink,
     /// See `Client::limit_rate`.
     pub(super) inbound: Throttle,
@@ -141,7 +140,6 @@ impl Connection {
             home: Handle::current(),
             tokens: servers.tokens.clone(),
             closes: Arc::default(),
-            capabilities: Arc::new(servers.capabilities()),
             servers,
             uplink: link_speed::Uplink::default(),
             inbound: Throttle::default(),
@@ -284,7 +282,7 @@ impl Connection {
                 self.saw_epoch(answer.epoch);
                 return Ok(answer);
             }
-            // The server lags behind `since`, or runs an older version: ask again without `since`.
+            // The server lags behind `since`: ask again without `since`.
             if question.since.take().is_none() {
                 break;
             }
@@ -343,15 +341,13 @@ impl Connection {
 
     async fn ask_tokens(&self, session: &Session, deadline: Instant) -> Result<(), ClientError> {
         let request = MetaRequest::Rights(RightsRequest::Tokens(session.id()));
-        match self.request(&request, deadline).await {
-            Ok(MetaReply::Done) => {}
-            Ok(MetaReply::SessionGone) => {
+        match self.request(&request, deadline).await? {
+            MetaReply::Done => {}
+            MetaReply::SessionGone => {
                 session.set_gone();
                 return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
             }
-            Ok(other) => return Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => {}
-            Err(error) => return Err(error),
+            other => return Err(unexpected(&other)),
         }
         self.tokens.asked(session.id());
         Ok(())

@@ -13,13 +13,10 @@ use super::metadata::retry::{ATTEMPT_TIMEOUT, AttemptLimit};
 use super::metadata::session::Session;
 use super::{Connection, put_off, unexpected};
 use crate::error::ClientError;
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::feed::SessionPromise;
 use crate::types::sessions::{ClientInfo, Resume, Resumed, SessionKind, SessionUpdate};
-use crate::types::{
-    Cred, FsError, InodeId, Level, OpenSession, RequestId, SessionId, Update, UpdateReply, compat,
-};
+use crate::types::{Cred, FsError, InodeId, OpenSession, RequestId, SessionId, Update, UpdateReply, compat};
 use crate::wire::message::{MetaReply, MetaRequest, UpdateRequest};
 use crate::wire::{Applied, Program};
 
@@ -128,22 +125,17 @@ impl Connection {
         // Short commands save the update, because the cluster takes them for programs anyway.
         let is_assumed =
             self.kind == SessionKind::Program && compat::kind_by_label(&self.options.label) == self.kind;
-        if is_assumed || self.capabilities.any_connected_lacks(Level::SESSION_KINDS) {
+        if is_assumed {
             return Ok(());
         }
         let declaration = Update::Session(Box::new(SessionUpdate::DeclareKind(self.kind)));
         let ids = session.take(true).await;
-        match self.request(&update(session.id(), ids, declaration), deadline).await {
-            Ok(MetaReply::Updated { result: Ok(_), .. }) => {
-                self.capabilities.note_level(Level::SESSION_KINDS)
-            }
+        match self.request(&update(session.id(), ids, declaration), deadline).await? {
+            MetaReply::Updated { result: Ok(_), .. } => {}
             // The next request in the session finds that out too, and opens another.
-            Ok(MetaReply::SessionGone | MetaReply::Updated { result: Err(FsError::SessionExpired), .. }) => {}
-            Ok(MetaReply::Updated { result: Err(error), .. }) => return Err(error.into()),
-            Ok(other) => return Err(unexpected(&other)),
-            // Such a cluster goes by the label.
-            Err(error) if Capabilities::is_lacking(&error) => {}
-            Err(error) => return Err(error),
+            MetaReply::SessionGone | MetaReply::Updated { result: Err(FsError::SessionExpired), .. } => {}
+            MetaReply::Updated { result: Err(error), .. } => return Err(error.into()),
+            other => return Err(unexpected(&other)),
         }
         session.finish(ids.0, false);
         Ok(())
@@ -169,23 +161,18 @@ impl Connection {
         let unanswered = last.unanswered_requests(Resume::UNANSWERED_MAX);
         let resume = self.introduction(earlier.clone(), unanswered.clone(), self.open_files(last));
         let ids = next.take(true).await;
-        let reply = match self.request(&update(next.id(), ids, resume), deadline).await {
-            Ok(MetaReply::SessionGone | MetaReply::Updated { result: Err(FsError::SessionExpired), .. }) => {
+        let resumed = match self.request(&update(next.id(), ids, resume), deadline).await? {
+            MetaReply::SessionGone | MetaReply::Updated { result: Err(FsError::SessionExpired), .. } => {
                 return Ok(false);
             }
-            Ok(MetaReply::Updated { result: Ok(UpdateReply::Resumed(resumed)), .. }) => Some(resumed),
-            Ok(other) => return Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => None,
-            Err(error) => return Err(error),
+            MetaReply::Updated { result: Ok(UpdateReply::Resumed(resumed)), .. } => resumed,
+            other => return Err(unexpected(&other)),
         };
         next.finish(ids.0, false);
         attempts.clear();
-        if reply.is_some() {
-            next.is_introduced.store(true, Ordering::Relaxed);
-            self.resumed.lock().extend(earlier);
-            self.has_resumed.notify_one();
-        }
-        let resumed = reply.flatten();
+        next.is_introduced.store(true, Ordering::Relaxed);
+        self.resumed.lock().extend(earlier);
+        self.has_resumed.notify_one();
         let files = last.pass_on(Some(next.id()), resumed.as_ref(), &unanswered);
         let session = last.id().0;
         let next = next.id().0;
@@ -258,7 +245,7 @@ impl Connection {
         match self.session(self.deadline()).await {
             // A close would release the locks. A later call resumes the session.
             Err(error) if error.is_outage() => logs::debug!(%error, "cannot open the next session yet"),
-            // The session is still open if the servers are too old to resume it, or if none may follow it.
+            // The session is still open if none may follow it.
             _ => self.close(session).await,
         }
     }

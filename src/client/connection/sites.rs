@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use super::metadata::site_gaps::SiteGaps;
 use super::{Connection, unexpected};
 use crate::error::ClientError;
-use crate::net::Capabilities;
 use crate::runtime::Instant;
 use crate::types::sites::{Site, SiteState, Sites};
 use crate::types::{ClusterMap, Cred, Epoch, NodeState, Query, QueryReply};
@@ -58,11 +57,7 @@ impl Connection {
             other => return Err(ClientError::Protocol(format!("{other:?} to Map"))),
         };
         if map.epoch > known.epoch && may_have_sites(&map) {
-            match self.ask_map_and_sites(newer_than, deadline).await {
-                // A server is still too old for sites, so the cluster had none when the map was read.
-                Err(error) if Capabilities::is_lacking(&error) => {}
-                fetched => return fetched,
-            }
+            return self.ask_map_and_sites(newer_than, deadline).await;
         }
         Ok(Some((*map, None)))
     }

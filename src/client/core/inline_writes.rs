@@ -16,12 +16,10 @@ use parking_lot::Mutex;
 use super::Core;
 use crate::ClientError;
 use crate::blocks::budget::{CountedBytes, Tally};
-use crate::net::Feature;
 use crate::runtime::{self, Instant, cache};
 use crate::types::sites::Sites;
 use crate::types::{
-    Attr, Erasure, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, Layout, Level, Name, Policy, Publish,
-    Update,
+    Attr, Erasure, ExtentSource, FsError, INLINE_LEN_MAX, InodeId, Layout, Name, Policy, Publish, Update,
 };
 
 /// A sequential writer stores blocks if it syncs this many bytes at a time. It overwrites nothing, so the
@@ -228,10 +226,6 @@ impl Core {
         let pays = streak.journal_dir.is_some() || (streak.count > 1 && !stays_delegated);
         let len_max = self.connection.sites().map_or(Publish::INLINE_MAX, |_| Sites::INLINE_WRITE_LEN_MAX);
         if !pays || len > len_max {
-            return Ok(WriteRoute::Usual);
-        }
-        let capabilities = &self.connection.capabilities;
-        if capabilities.any_lacks(Level::INLINE_WRITES) || !capabilities.offers(Feature::InlineWrites) {
             return Ok(WriteRoute::Usual);
         }
         if let Some(route) = self.inline_writes.fallback(len) {

@@ -82,7 +82,7 @@ impl Core {
             seals,
             losses: delegations.losses.clone(),
             delegations,
-            claims: Arc::new(Claims::new(connection.capabilities.clone())),
+            claims: Arc::default(),
             lock_claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),
             records,

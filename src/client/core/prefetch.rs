@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 
 use super::Core;
 use crate::namespace::Touched;
-use crate::net::Feature;
 use crate::prefetch::{INODES_MAX, Miss, PrefetchPage, PrefetchWindow, Prefetcher};
 use crate::runtime::{self, Instant};
 use crate::types::{
@@ -249,16 +248,7 @@ impl Core {
 
     /// True if the records have arrived.
     async fn prefetch_records(&self, pages: Vec<PrefetchPage>, files: Vec<InodeId>) -> bool {
-        if !self.connection.capabilities.offers(Feature::Prefetch) {
-            return false;
-        }
-        self.records.prefetch_records(&self.connection, Query::Ahead { pages, files }).await.unwrap_or_else(
-            |error| {
-                logs::debug!(%error, "cannot fetch records ahead");
-                self.connection.capabilities.note_refusal(Feature::Prefetch, &error);
-                false
-            },
-        )
+        self.records.prefetch_records(&self.connection, Query::Ahead { pages, files }).await
     }
 
     fn has_page(&self, (inode, after, limit): PrefetchPage) -> bool {

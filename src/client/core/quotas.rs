@@ -11,7 +11,6 @@ use crate::ClientError;
 use crate::coherence::delegations::PublishPacking;
 use crate::connection::metadata::session::Session;
 use crate::connection::unexpected;
-use crate::net::Capabilities;
 use crate::reservations::{Balance, Charge, ChargeObstacle, Charged};
 use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, Payer, SpaceAnswer, SpaceQuery, SpaceUpdate};
@@ -192,11 +191,9 @@ impl Core {
 
     pub(crate) async fn learn_payer(&self, inode: InodeId, deadline: Instant) -> Result<(), ClientError> {
         let epoch = self.connection.newest_epoch();
-        let payer = match self.ask_space(&Cred::root(), SpaceQuery::Payer(inode), deadline).await {
-            Ok(SpaceAnswer::Payer(payer)) => payer,
-            Ok(other) => return Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => None,
-            Err(error) => return Err(error),
+        let payer = match self.ask_space(&Cred::root(), SpaceQuery::Payer(inode), deadline).await? {
+            SpaceAnswer::Payer(payer) => payer,
+            other => return Err(unexpected(&other)),
         };
         self.reservations.learn(epoch, inode, payer);
         Ok(())

@@ -14,14 +14,13 @@ use super::Core;
 use crate::ClientError;
 use crate::connection::Observer;
 use crate::namespace::Touched;
-use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::mirrors::MirrorRole;
 use crate::types::object_versions::VersionsUpdate;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::seals::{SealInfo, SealUpdate};
 use crate::types::snapshots::SnapshotUpdate;
-use crate::types::{ClusterMap, Cred, Epoch, FileKind, FsError, InodeId, Level, Query, Update};
+use crate::types::{ClusterMap, Cred, Epoch, FileKind, FsError, InodeId, Query, Update};
 use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Most directories that are remembered as free: about a megabyte.
@@ -132,16 +131,11 @@ impl Core {
     /// As [`Core::require_unsealed`], without the cache. With `or_below`, a seal below the inode counts too.
     #[macros::boxed]
     pub(crate) async fn ask_seal(&self, inode: InodeId, or_below: bool) -> Result<(), ClientError> {
-        if self.connection.capabilities.any_lacks(Level::VERSIONS) {
-            return Ok(());
-        }
         // No delegation on the way is recalled: a holder can neither make nor lift a seal.
         let query = Query::Seal { inode, or_below };
         let answer = match self.connection.query(&Cred::root(), &query, None, self.deadline()).await {
             // A key that cannot reach the inode cannot change it either.
-            Err(error) if Capabilities::is_lacking(&error) || self.connection.is_out_of_bounds(&error) => {
-                return Ok(());
-            }
+            Err(error) if self.connection.is_out_of_bounds(&error) => return Ok(()),
             other => other?,
         };
         let info: SealInfo = answer.result?.objects().map_err(ClientError::Protocol)?;
@@ -165,9 +159,6 @@ impl Core {
 
     /// The error for a seal at or above an inode, or else below it, if that may be the seal of a mirror.
     async fn explain_mirror(&self, inode: InodeId, is_below: bool) -> Option<ClientError> {
-        if self.connection.capabilities.any_lacks(Level::MIRRORS) {
-            return None;
-        }
         let query = PastQuery::Mirrors((!is_below).then_some(inode));
         let request = MetaRequest::Past { cred: Cred::root(), query };
         // Without an answer, the seal is still refused as that of a bucket.
@@ -190,10 +181,7 @@ impl Core {
     }
 
     async fn find_seal(&self, cred: &Cred, update: &Update) -> Result<(), ClientError> {
-        let has_none = || {
-            self.seals.is_free(self.connection.newest_epoch(), None)
-                || self.connection.capabilities.any_lacks(Level::VERSIONS)
-        };
+        let has_none = || self.seals.is_free(self.connection.newest_epoch(), None);
         if has_none() {
             return Ok(());
         }

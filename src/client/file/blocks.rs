@@ -184,17 +184,17 @@ impl Client {
     /// The policy of a file or directory.
     ///
     /// # Errors
-    /// When no server answers, or the servers run a program too old to know policies.
+    /// When no server answers.
     #[macros::boxed]
     pub async fn policy(&self, inode: InodeId) -> Result<PolicyOf, ClientError> {
         self.core.transfers.ask_policy(inode, self.core.deadline()).await
     }
 
-    /// True if `server` takes [`Client::compose_block`].
+    /// True if `server` can be reached, as [`Client::compose_block`] needs it.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn composes(&self, server: &DataNode) -> bool {
-        self.core.transfers.composes(server).await
+        self.core.transfers.reaches(server).await
     }
 
     /// Lets `server` write the block that `rewrite` describes. This needs a server's key.

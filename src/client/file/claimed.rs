@@ -20,7 +20,6 @@ use super::claimed_ranges::{ClaimAction, ClaimedRanges};
 use super::unpublished::FileState;
 use super::{File, Inner, SIZE_MAX, attr_of};
 use crate::coherence::claims::{Claimant, HeldClaim};
-use crate::net::Feature;
 use crate::runtime;
 use crate::types::{
     Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Publish,
@@ -59,29 +58,26 @@ impl Client {
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn make_claimed(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
-        let Some(mut claim) = self.core.claims.begin() else { return self.make_shared(make).await };
-        match self.make_held(Update::MakeClaimed { make: make.clone(), number: claim.number }).await {
-            Ok((attr, true, handle)) if attr.kind == FileKind::File => {
-                claim.grant(handle.session().clone(), attr.inode);
-                let file = self.shared_file(handle, Some(&attr));
-                let mut state = file.0.state.lock().await;
-                *file.0.claimed_ranges.lock() = ClaimedRanges::new(claim.number, RangeClaim::WHOLE);
-                state.yielded.none_beside = Some(claim.number);
-                state.claim.insert(claim).belongs_to(Arc::<Inner>::downgrade(&file.0));
-                drop(state);
-                Ok((attr, Some(file)))
-            }
-            Ok((attr, ..)) => Ok((attr, None)),
-            Err(e) if self.capabilities().learn_lack(Feature::Claims, &e) => self.make_shared(make).await,
-            Err(e) => Err(e),
+        let mut claim = self.core.claims.begin();
+        let (attr, is_new, handle) =
+            self.make_held(Update::MakeClaimed { make, number: claim.number }).await?;
+        if !is_new || attr.kind != FileKind::File {
+            return Ok((attr, None));
         }
+        claim.grant(handle.session().clone(), attr.inode);
+        let file = self.shared_file(handle, Some(&attr));
+        let mut state = file.0.state.lock().await;
+        *file.0.claimed_ranges.lock() = ClaimedRanges::new(claim.number, RangeClaim::WHOLE);
+        state.yielded.none_beside = Some(claim.number);
+        state.claim.insert(claim).belongs_to(Arc::<Inner>::downgrade(&file.0));
+        drop(state);
+        Ok((attr, Some(file)))
     }
 }
 
 impl File {
     /// Like [`File::write_at_as`], but other clients read the bytes as soon as the call has returned. The
-    /// bytes are durable only after a flush. At format level 2 there are no claims, so other clients see
-    /// the bytes only after a flush.
+    /// bytes are durable only after a flush.
     ///
     /// A client must write each inode through one `File` and its clones.
     ///
@@ -110,8 +106,6 @@ impl File {
             if claim.live_session().is_some_and(|session| session.surely_lives()) {
                 return Ok(());
             }
-        } else if !self.core().claims.is_cluster_new() {
-            return Ok(());
         }
         let last_loss = self.last_loss();
         let session = self.session().id();
@@ -173,7 +167,7 @@ impl File {
         }
     }
 
-    /// Makes sure that a claim covers `range`, if the cluster's format level allows claims.
+    /// Makes sure that a claim covers `range`.
     pub(super) async fn claim(&self, state: &mut FileState, range: &Range<u64>) -> Result<(), ClientError> {
         let mut takes_turns = false;
         while !state.has_live_claim() || !self.reserve(state, range) {
@@ -194,17 +188,11 @@ impl File {
             state.claim.take_if(|claim| claim.live_session().is_some());
             self.writable(state).await?;
             state.claim = None;
-            let Some(claim) = self.core().claims.begin() else { break };
-            let capabilities = &self.core().connection.capabilities;
-            let may_claim_range = !takes_turns
-                && !range.is_empty()
-                && state.is_published()
-                && capabilities.offers(Feature::RangeClaims);
-            let feature = if may_claim_range { Feature::RangeClaims } else { Feature::Claims };
+            let claim = self.core().claims.begin();
+            let may_claim_range = !takes_turns && !range.is_empty() && state.is_published();
             match self.begin_claim(state, claim, may_claim_range.then_some(range)).await {
                 // The next round of the loop moves the file to a new session, or fails.
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {}
-                Err(e) if capabilities.learn_lack(feature, &e) => {}
                 Err(e) => return Err(e),
             }
         }

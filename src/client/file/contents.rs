@@ -28,7 +28,7 @@ use crate::{Client, ClientError};
 
 /// The extents and the size of a file.
 #[derive(Default)]
-pub(crate) struct FileContents {
+pub(super) struct FileContents {
     pub(crate) extents: Vec<Extent>,
     pub(crate) size: u64,
     /// The session that owns the blocks; none if all bytes are inline.
@@ -79,12 +79,7 @@ impl FileContents {
 }
 
 /// The publishes that write `extents` into a file and make it at least `size` long. There is at least one.
-pub(crate) fn publishes(
-    inode: InodeId,
-    extents: &[Extent],
-    size: u64,
-    mtime: Option<Timestamp>,
-) -> Vec<Update> {
+fn publishes(inode: InodeId, extents: &[Extent], size: u64, mtime: Option<Timestamp>) -> Vec<Update> {
     let parts = extents.chunks(PUBLISH_EXTENTS_MAX).chain(extents.is_empty().then_some(extents));
     let publish = |part: &[Extent]| Publish {
         inode,
@@ -189,7 +184,7 @@ impl Client {
     }
 
     /// Sends an update of a file in the session that owns the blocks of `contents`.
-    pub(crate) async fn send_with(
+    pub(super) async fn send_with(
         &self,
         contents: &FileContents,
         update: Update,
@@ -234,7 +229,7 @@ impl Client {
 
     /// Keeps `contents` in a file that never gets a name. `None` if the client's key is bound to users who
     /// may not write `dir`.
-    pub(crate) async fn stage(
+    pub(super) async fn stage(
         &self,
         dir: InodeId,
         contents: &FileContents,

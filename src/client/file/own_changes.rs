@@ -4,8 +4,7 @@
 //! answered with the version that follows the last known one, no other client has changed the file in
 //! between. The mount uses this to decide whether pages that the kernel keeps are still right.
 //! Holds: a change by another client is never mistaken for a write through this file. A write through this
-//! file may be mistaken for a change by another client. Below format level 4 that is the rule, because the
-//! time of the write counts as a second change.
+//! file may be mistaken for a change by another client.
 
 use crate::types::Version;
 

@@ -22,7 +22,7 @@ const SLOW_PATIENCE: Duration = Duration::from_millis(20);
 /// A peek counts at once if the writer is this many bytes behind. Other writers of a checkpoint pass here on
 /// their way to the file, while their links rest.
 const BEHIND_LEN_MIN: u64 = 4 << 20;
-/// The wait before each peek. It grows, because older writers and servers never answer.
+/// The wait before each peek. It grows, because a writer that is cut off never answers.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 
 impl File {
@@ -59,7 +59,7 @@ impl File {
         let mut before = before?;
         before.claims.retain(|claim| !core.connection.is_own(claim.session));
         exchange::recall(&core.connection, before.claims.clone(), deadline).await?;
-        // A writer that has just failed to store its bytes is not awaited. An older one leaves no trace.
+        // A writer that has just failed to store its bytes is not awaited.
         for claim in before.claims.iter().filter(|claim| !claim.is_joint()) {
             let after = ask().await?;
             if after.claims.is_empty()

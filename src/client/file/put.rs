@@ -43,8 +43,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of the reader and of `open(2)`; [`ClientError::NotDurable`]. The file then has its old contents,
-    /// or the whole new ones. Below format level 4, replacing takes several steps, and
-    /// [`ClientError::Partial`] tells of a failure between them.
+    /// or the whole new ones.
     pub async fn put(
         &self,
         reader: impl BlockReader,

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use super::File;
 use super::unpublished::FileState;
 use crate::ClientError;
-use crate::net::Capabilities;
 use crate::reservations::Charge;
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Update};
@@ -61,10 +60,7 @@ impl File {
         self.core().reservations.forget_payers();
         let (extents, pending_count) = state.next_publish();
         let update = Update::Space(SpaceUpdate::PublishAccepted(self.stamped(state, extents, false)));
-        match self.update(state, update, pending_count).await {
-            Err(unknown) if Capabilities::is_lacking(&unknown) => Err(error),
-            other => other.map(drop),
-        }
+        self.update(state, update, pending_count).await.map(drop)
     }
 
     pub(super) async fn write_uncharged(

@@ -18,7 +18,6 @@ use super::File;
 use super::unpublished::FileState;
 use crate::ClientError;
 use crate::connection::unexpected;
-use crate::net::{Capabilities, Feature};
 use crate::runtime;
 use crate::types::{FsError, RangeClaim, Update, UpdateReply};
 
@@ -84,8 +83,7 @@ impl File {
     pub(super) async fn ranges_to_keep(&self, number: u64, turn: Duration) -> Vec<Range<u64>> {
         loop {
             runtime::sleep(LOOK_PERIOD).await;
-            let is_worth = self.overlay().written().is_some_and(|all| all.len >= RangeClaim::WORTH_LEN_MIN)
-                && self.core().connection.capabilities.offers(Feature::RangeClaims);
+            let is_worth = self.overlay().written().is_some_and(|all| all.len >= RangeClaim::WORTH_LEN_MIN);
             let mut claimed = self.0.claimed_ranges.lock();
             let is_over = claimed.began.elapsed() >= turn || claimed.last_used.elapsed() >= LOOK_PERIOD;
             if is_worth
@@ -100,10 +98,8 @@ impl File {
 
     /// Gives all other ranges up. After a failure, other writers wait for the end of the claim.
     pub(super) async fn narrow(&self, number: u64, ranges: Vec<Range<u64>>) {
-        match self.send_step(RangeClaim::Change { number, ranges, ahead_to: 0 }).await {
-            Ok(_) => {}
-            Err(error) if self.core().connection.capabilities.learn_lack(Feature::RangeClaims, &error) => {}
-            Err(error) => logs::debug!(inode = self.inode().0, %error, "cannot narrow a claim"),
+        if let Err(error) = self.send_step(RangeClaim::Change { number, ranges, ahead_to: 0 }).await {
+            logs::debug!(inode = self.inode().0, %error, "cannot narrow a claim");
         }
     }
 
@@ -121,26 +117,14 @@ impl File {
             return Ok(false);
         };
         for some in state.written_ranges().chunks(RangeClaim::CHECKED_MAX) {
-            match self.check_claim(RangeClaim::CheckRanges { session, number, ranges: some.to_vec() }).await?
-            {
-                Some(true) => {}
-                // Below format level 7, the cluster remembers only claims on ranges, and each as a whole.
-                None if self.has_other_writers() => {
-                    return Ok(self.check_claim(RangeClaim::Check { session, number }).await? == Some(true));
-                }
-                _ => return Ok(false),
+            let check = RangeClaim::CheckRanges { session, number, ranges: some.to_vec() };
+            match self.core().update(self.cred(), Update::ClaimRanges(self.inode(), check)).await {
+                Ok(_) => {}
+                // The bytes have changed, or the cluster cannot tell.
+                Err(error) if error.fs().is_some() => return Ok(false),
+                Err(error) => return Err(error),
             }
         }
         Ok(true)
-    }
-
-    /// Whether `check` succeeds. `None` if the cluster cannot tell.
-    async fn check_claim(&self, check: RangeClaim) -> Result<Option<bool>, ClientError> {
-        match self.core().update(self.cred(), Update::ClaimRanges(self.inode(), check)).await {
-            Ok(_) => Ok(Some(true)),
-            Err(ClientError::Fs(FsError::Exists)) => Ok(Some(false)),
-            Err(error) if error.fs().is_some() || Capabilities::is_refusal(&error) => Ok(None),
-            Err(error) => Err(error),
-        }
     }
 }

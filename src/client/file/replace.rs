@@ -1,9 +1,7 @@
 //! Gives an existing file new contents.
 //!
-//! Holds: from format level 4 on, that is one command for a file of any size.
-//! Not here: the steps that it takes below that level (`compat/replace`).
+//! Holds: that is one command for a file of any size.
 
-use crate::net::Capabilities;
 use crate::types::{Attr, InodeId, NewContents, Replace, Timestamp, Update};
 
 use super::contents::FileContents;
@@ -33,11 +31,6 @@ impl Client {
             None => NewContents::Extents { extents: contents.extents.clone(), size: contents.size },
         };
         let replace = Replace { inode: file.old.inode, contents: new, mode: file.mode, mtime: file.mtime };
-        match self.send_with(contents, Update::Replace(replace)).await {
-            Err(error) if Capabilities::is_lacking(&error) => {
-                self.replace_in_steps(file, contents, staged).await
-            }
-            done => done,
-        }
+        self.send_with(contents, Update::Replace(replace)).await
     }
 }

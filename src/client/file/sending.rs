@@ -13,7 +13,6 @@ use super::{File, attr_of};
 use crate::ClientError;
 use crate::coherence::delegations::PublishPacking;
 use crate::coherence::leases;
-use crate::net::Feature;
 use crate::runtime;
 use crate::types::{Attr, FsError, Update, UpdateReply};
 use crate::wire::Applied;
@@ -98,12 +97,6 @@ impl File {
         let job = FileJob::spawn("client-publish", async move {
             let sending = locks.over(core.update_file(&session, &cred, update, inode, version));
             match (leases::buffered(is_buffered, sending).await, inline) {
-                // `Busy` makes the caller send the bytes by another route.
-                (Err(error), Some(_))
-                    if core.connection.capabilities.learn_lack(Feature::InlineWrites, &error) =>
-                {
-                    Err(FsError::Busy.into())
-                }
                 (Err(error), Some(sent)) => Err(core.inline_writes.failed(&sent, error)),
                 (answer, _) => answer,
             }

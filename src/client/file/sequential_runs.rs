@@ -102,9 +102,7 @@ impl Runs {
         let len = read.end - read.start;
         let before = self.consumed;
         self.consumed += len;
-        while self.runs.back().is_some_and(|run| before - run.used_at > PATIENCE.end) {
-            self.runs.pop_back();
-        }
+        while self.runs.pop_back_if(|run| before - run.used_at > PATIENCE.end).is_some() {}
         let found = self.runs.iter().position(|run| run.expects(&read));
         let found = found.or_else(|| self.runs.iter().position(|run| run.may_skip_to(read.start)));
         let (run, request) = if let Some(mut run) = found.and_then(|at| self.runs.remove(at)) {
@@ -214,9 +212,7 @@ impl Run {
 
         let late = self.gaps.first().map_or(self.next, |gap| gap.start);
         let passed = late.max(self.next.saturating_sub(share / 2));
-        while self.held.front().is_some_and(|(end, _)| *end <= passed) {
-            self.held.pop_front();
-        }
+        while self.held.pop_front_if(|(end, _)| *end <= passed).is_some() {}
         let from = self.planned.max(self.next);
         if from >= (self.next + window).min(size) || self.held.len() >= HELD_MAX {
             return None;

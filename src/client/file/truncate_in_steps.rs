@@ -56,8 +56,7 @@ impl Client {
                 }
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Cuts"))),
                 Err(error) => {
-                    // Go on without steps. The server may be too old to know this query. If the error has
-                    // another cause, the truncate itself will report it.
+                    // Go on without steps. The truncate itself reports the cause, if that lasts.
                     logs::debug!(%error, inode = inode.0, "cannot plan steps: the file is truncated in one step");
                     return Ok(Vec::new());
                 }

@@ -10,7 +10,6 @@ use super::File;
 use super::unpublished::FileState;
 use crate::ClientError;
 use crate::coherence::claims::exchange;
-use crate::net::Capabilities;
 use crate::runtime::{self, Backoff};
 use crate::types::{RangeClaim, Version};
 
@@ -106,7 +105,7 @@ impl File {
         };
         logs::debug!(inode = self.inode().0, %error, "cannot yield a claim");
         // After a refusal the claim ends, so that readers go on. After an outage the next recall tries again.
-        if error.fs().is_some() || Capabilities::is_refusal(&error) || error.is_about_key() {
+        if error.fs().is_some() || error.is_refusal() || error.is_about_key() {
             state.yielded.own = None;
         }
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::net::{Capabilities, Feature};
 use crate::types::{
     Access, Attr, Cookie, DirEntry, Extent, FileKind, Found, FsTotals, InodeId, Link, Listed, LogIndex,
     MakeNode, Name, NamedInode, Query, QueryReply, RangeChange, RemoveXattr, Rename, SetAttr, SetAttrs,
@@ -68,12 +67,11 @@ impl Client {
         }
     }
 
-    /// Gives the cluster a name for people to read. An empty `label` removes the name. Needs format level 2.
+    /// Gives the cluster a name for people to read. An empty `label` removes the name.
     ///
     /// # Errors
     /// EPERM if the caller is not root. EINVAL if `label` has control characters, or more than
-    /// [`SetLabel::LEN_MAX`] bytes. EOPNOTSUPP if the cluster works at an older format level; this error
-    /// names the members that keep the cluster at the older level.
+    /// [`SetLabel::LEN_MAX`] bytes.
     #[macros::boxed]
     pub async fn set_label(&self, label: &str) -> Result<(), ClientError> {
         match self.change(Update::SetLabel(SetLabel { label: label.to_owned() })).await? {
@@ -147,7 +145,7 @@ impl Client {
     /// clients own are skipped.
     ///
     /// # Errors
-    /// If no server answers, or the cluster works below format level 3.
+    /// If no server answers.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
@@ -461,12 +459,9 @@ impl Client {
     /// If no server answers.
     #[macros::boxed]
     pub async fn files_free(&self) -> Result<Option<u64>, ClientError> {
-        let asked = self.core.connection.request(&MetaRequest::FilesFree, self.core.deadline()).await;
-        match asked {
-            Ok(MetaReply::FilesFree(count)) => Ok(count),
-            Ok(other) => Err(unexpected(&other)),
-            Err(e) if Capabilities::is_older_program(&e) => Ok(None),
-            Err(e) => Err(e),
+        match self.core.connection.request(&MetaRequest::FilesFree, self.core.deadline()).await? {
+            MetaReply::FilesFree(count) => Ok(count),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -505,16 +500,20 @@ impl Client {
         start: InodeId,
         names: Vec<Name>,
     ) -> Result<(Vec<NamedInode>, Option<LogIndex>), ClientError> {
-        if self.capabilities().offers(Feature::Here) {
-            let query = Query::Here { start, names };
-            match self.core.query_since(&self.cred, query, None, self.core.deadline()).await {
-                Ok((QueryReply::Steps(steps), as_of)) if !steps.is_empty() => return Ok((steps, as_of)),
-                Ok((other, _)) => return Err(unexpected(&other)),
-                Err(e) if self.capabilities().learn_lack(Feature::Here, &e) => {}
-                Err(e) => return Err(e),
-            }
+        let query = Query::Here { start, names };
+        match self.core.query_since(&self.cred, query, None, self.core.deadline()).await? {
+            (QueryReply::Steps(steps), as_of) if !steps.is_empty() => Ok((steps, as_of)),
+            (other, _) => Err(unexpected(&other)),
         }
-        self.here_by_getattr(start).await
+    }
+
+    /// True if the client's leases on records hold now, and cover `inode` if one is given.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lease(&self, inode: Option<InodeId>) -> bool {
+        let records = &self.core.records;
+        records.are_leased_for(Duration::ZERO)
+            && inode.is_none_or(|inode| records.read_unleased(|part| part.placed(None, inode).is_some()))
     }
 
     /// The attributes of the inode with this name, and how long a kernel may cache them. No other client
@@ -553,7 +552,6 @@ impl Client {
         let deadline = self.core.deadline();
         match self.core.answer_kernel_by_records(&self.cred, &here(inode)).await {
             Some((reply, ttl)) => Ok((one(reply?)?, ttl)),
-            // Use `GetAttr`, because older servers do not know `Query::Here`.
             None => {
                 Ok((Box::pin(self.stat_or_peek(&Query::GetAttr { inode }, deadline)).await?, Duration::ZERO))
             }

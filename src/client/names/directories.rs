@@ -11,7 +11,6 @@ use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
 use tokio::sync::Semaphore;
 
-use crate::net::Feature;
 use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name, Unlink, Update, UpdateReply};
 
 use crate::error::At;
@@ -304,13 +303,12 @@ impl Client {
     /// first names of `step`.
     #[macros::boxed]
     async fn unlink_many(&self, step: &[Unlink]) -> Result<usize, ClientError> {
-        if step.len() == 1 || !self.capabilities().offers(Feature::UnlinkMany) {
+        if step.len() == 1 {
             return Ok(0);
         }
         match self.core.update(&self.cred, Update::UnlinkMany(step.to_vec())).await {
             Ok(UpdateReply::Unlinked(inodes)) => Ok(inodes.len()),
             Ok(other) => Err(ClientError::Protocol(format!("{other:?} to UnlinkMany"))),
-            Err(e) if self.capabilities().learn_lack(Feature::UnlinkMany, &e) => Ok(0),
             // The names may be in several directories, and the refusal may concern only one directory. So let
             // the caller try each name by itself.
             Err(e) if e.fs().is_some() || e.is_about_key() => Ok(0),

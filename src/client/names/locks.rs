@@ -15,12 +15,11 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::fencing::FileLocks;
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::sessions::SessionUpdate;
 use crate::types::{
-    CancelLock, Cred, FsError, HeldLock, InodeId, Level, Lock, LockOwner, LockRange, Query, QueryReply,
-    RequestId, RetryClass, Unlock, Update, UpdateReply,
+    CancelLock, Cred, FsError, HeldLock, InodeId, Lock, LockOwner, LockRange, Query, QueryReply, RequestId,
+    RetryClass, Unlock, Update, UpdateReply,
 };
 use crate::wire::{Applied, RpcError};
 
@@ -441,17 +440,13 @@ impl Client {
     }
 
     /// Gives the owner with the id `keeper` copies of the locks that `unlock` would release. They keep out
-    /// only other clients. Unlock that owner later, even if this call fails. False if the cluster's format
-    /// level has no such locks.
+    /// only other clients. Unlock that owner later, even if this call fails.
     ///
     /// # Errors
     /// ENOLCK; if no server answers.
     #[doc(hidden)]
     #[macros::boxed]
-    pub async fn retain_locks(&self, unlock: Unlock, keeper: u64) -> Result<bool, ClientError> {
-        if self.core.connection.capabilities.any_lacks(Level::RETAINED_LOCKS) {
-            return Ok(false);
-        }
+    pub async fn retain_locks(&self, unlock: Unlock, keeper: u64) -> Result<(), ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         let asked =
             session.lockers().ask(unlock.inode, LockOwner { id: keeper, ..unlock.owner }, unlock.range);
@@ -463,10 +458,7 @@ impl Client {
         }
         let _pass = self.core.lock_claims.route(unlock.inode, |_, _| None::<()>).await;
         let update = Update::Session(Box::new(SessionUpdate::RetainLocks { unlock, keeper }));
-        match self.core.update(&self.cred, update).await {
-            Err(error) if Capabilities::is_lacking(&error) => Ok(false),
-            other => other.map(|_| true),
-        }
+        self.core.update(&self.cred, update).await.map(drop)
     }
 
     /// Releases all locks of an owner on a file. Call this when the owner, a process or an open file

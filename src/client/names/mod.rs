@@ -6,6 +6,5 @@
 pub(super) mod by_inode;
 pub(super) mod by_path;
 pub(super) mod directories;
-pub(super) mod leases;
 mod locks;
 mod shared_dirs;

@@ -4,7 +4,7 @@
 //! `None` always means that the caller must ask in the ordinary way, which also reports errors.
 
 use crate::Client;
-use crate::types::{Attr, InodeId, Level, Name, Query, QueryReply};
+use crate::types::{Attr, InodeId, Name, Query, QueryReply};
 
 impl Client {
     /// True if this client and others change names in `dir`, so that its attributes would take a request.
@@ -12,9 +12,7 @@ impl Client {
     #[must_use]
     pub fn shares_dir(&self, dir: InodeId) -> bool {
         let here = Query::Here { start: dir, names: Vec::new() };
-        self.core.records.is_shared(Some(dir))
-            && self.core.answer_from_here(&self.cred, &here).is_none()
-            && !self.core.connection.capabilities.any_lacks(Level::PERMISSION_LEASES)
+        self.core.records.is_shared(Some(dir)) && self.core.answer_from_here(&self.cred, &here).is_none()
     }
 
     /// The permissions of a directory, under a lease that outlives changes of its names.

@@ -42,17 +42,10 @@ async fn steps_end_before_the_first_missing_name() {
     let inodes = |steps: &[NamedInode]| steps.iter().map(|seen| seen.attr.inode).collect::<Vec<_>>();
     let path = ["a", "b", "missing", "c"].map(name).to_vec();
 
-    let (steps, as_of) = client.steps_at(ROOT_INODE, path.clone(), None).await.unwrap();
+    let (steps, as_of) = client.steps_at(ROOT_INODE, path, None).await.unwrap();
     assert_eq!(inodes(&steps), made);
     let (rest, _) = client.steps_at(made[0], vec![name("b")], as_of).await.unwrap();
     assert_eq!(rest, steps[1..]);
     let missing = client.steps_at(ROOT_INODE, vec![name("missing")], None).await;
     std::assert_matches!(missing, Err(ClientError::Fs(FsError::NotFound)));
-
-    let (leased, lease) = client.leased_steps_at(ROOT_INODE, path, Duration::ZERO).await.unwrap();
-    assert_eq!(leased, steps);
-    assert!(lease.is_none());
-    let (here, lease) = client.leased_here_at(made[1], Duration::ZERO).await.unwrap();
-    assert_eq!(here.attr, steps[1].attr);
-    assert!(lease.is_none());
 }

@@ -13,7 +13,7 @@ async fn leases_are_given_and_recalled() {
     let fake = Fake::start(3, 0).await;
     let reader = fake.client().await;
     let writer = fake.client().await;
-    assert_eq!(crate::namespace::level(&fake.world.view()).unwrap().0, Level::NEWEST);
+    assert_eq!(crate::namespace::level(&fake.world.view()).unwrap().0, crate::types::Level::NEWEST);
     for round in 0..ROUNDS_MAX {
         writer.write("/f", vec![round; round.into()]).await.unwrap();
         for _ in 0..2 {
@@ -64,24 +64,4 @@ async fn delegations_are_taken_and_recalled_if_a_client_writes_back() {
         }
     }
     panic!("{:?}", writer.write_back_use());
-}
-
-/// With servers that have none of the three, each query is sent, and a write is seen after its flush.
-#[tokio::test]
-async fn a_client_works_with_servers_of_the_first_levels() {
-    for level in [Level::FIRST, Level::PACKED] {
-        let fake = Fake::at_level(level, 1, 1).await;
-        let reader = fake.client().await;
-        let writer = fake.client().await;
-        writer.start_write_back();
-        writer.mkdir_all("/a/b/c/d/e", 0o755).await.unwrap();
-        let file = writer.open("/a/f", OpenOptions::writing()).await.unwrap();
-        let data = pattern(200_000, 1);
-        file.write_coherently(&Cred::root(), 0, data.clone()).await.unwrap();
-        assert_eq!((writer.claim_use().held, reader.stat("/a/f").await.unwrap().size), (0, 0));
-        file.flush().await.unwrap();
-        assert_eq!(contents(&reader, "/a/f").await, data);
-        assert_eq!((reader.record_use().answered, writer.write_back_use().changes), (0, 0));
-        assert_eq!(fake.violations(), Vec::<String>::new());
-    }
 }

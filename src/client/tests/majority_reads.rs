@@ -2,12 +2,18 @@
 
 use super::*;
 
-/// An answer from a server that lags behind is not accepted: the witnesses know of newer updates. At a
-/// level without leases, every query is such a majority read.
+/// A client for which every query is a majority read.
+async fn without_leases(fake: &Fake) -> Client {
+    let client = fake.client().await;
+    client.pause_caching(Duration::from_hours(1));
+    client
+}
+
+/// An answer from a server that lags behind is not accepted: the witnesses know of newer updates.
 #[tokio::test]
 async fn an_outdated_answer_is_not_accepted() {
-    let fake = Fake::at_level(Level::PACKED, 3, 0).await;
-    let client = fake.client().await;
+    let fake = Fake::start(3, 0).await;
+    let client = without_leases(&fake).await;
     for round in 0..3 {
         let lags = &fake.meta[round];
         lags.set(Fault::Lags);
@@ -29,16 +35,17 @@ async fn an_outdated_answer_is_not_accepted() {
 /// answer or used it as a witness.
 #[tokio::test]
 async fn reads_go_on_while_a_server_is_silent() {
-    read_while_a_server_is_silent(Fake::start(3, 0).await).await;
+    let fake = Fake::start(3, 0).await;
+    read_while_a_server_is_silent(&fake, fake.client().await).await;
 }
 
 #[tokio::test]
 async fn majority_reads_go_on_while_a_server_is_silent() {
-    read_while_a_server_is_silent(Fake::at_level(Level::PACKED, 3, 0).await).await;
+    let fake = Fake::start(3, 0).await;
+    read_while_a_server_is_silent(&fake, without_leases(&fake).await).await;
 }
 
-async fn read_while_a_server_is_silent(fake: Fake) {
-    let client = fake.client().await;
+async fn read_while_a_server_is_silent(fake: &Fake, client: Client) {
     client.mkdir("/there", 0o755).await.unwrap();
     for fault in [Fault::Silent, Fault::Refuses] {
         for server in &fake.meta {

@@ -316,3 +316,20 @@ async fn a_barred_client_is_told_so_and_does_not_wait_for_its_deadline() {
     admin.evict(session, Duration::ZERO).await.unwrap();
     hog.mkdir("/d", 0o755).await.unwrap();
 }
+
+#[tokio::test]
+async fn each_session_has_the_kind_of_its_client() {
+    use crate::types::sessions::SessionKind::{Mount, Program};
+    for (kind, label) in [(Mount, "reworded"), (Program, "the amount at stake")] {
+        let fake = Fake::start(1, 0).await;
+        let options = ClientOptions { label: label.into(), ..ClientOptions::default() };
+        let client = Client::connect_as(kind, &fake.addresses(), options, None).await.unwrap();
+        for _ in 0..2 {
+            let session = client.core.connection.live_session().unwrap();
+            let of_kind = crate::namespace::clients::sessions_of_kind(&fake.world.view(), kind).unwrap();
+            assert!(of_kind.contains_key(&session.id()), "{label}");
+            client.core.connection.give_up(&session).await;
+        }
+        assert_eq!(fake.violations(), Vec::<String>::new());
+    }
+}

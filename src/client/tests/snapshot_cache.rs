@@ -166,16 +166,3 @@ async fn a_scheduled_snapshot_is_seen_at_once() {
     }
     panic!("the schedule takes no snapshots");
 }
-
-#[tokio::test]
-async fn older_servers_are_asked_each_time() {
-    let fake = Fake::at_level(Level::VERSIONS, 1, 0).await;
-    let client = fake.client().await;
-    let dir = Box::pin(private_dir(&client)).await;
-    Box::pin(client.create_snapshot("/d", "s")).await.unwrap();
-    for _ in 0..3 {
-        let before = request_count(&fake);
-        assert_eq!(Box::pin(read(&client, dir)).await.unwrap(), b"one");
-        assert!(request_count(&fake) - before >= 6);
-    }
-}

@@ -16,9 +16,8 @@ use std::time::Duration;
 use super::Common;
 use super::kernel::{KernelCache, PageCache};
 use crate::client::{Client, ClientError};
-use crate::net::Feature;
 use crate::runtime::{self, SHARD_COUNT, Sharded, StopSignal};
-use crate::types::{Accessed, Attr, FileKind, InodeId, Level, Timestamp, Update};
+use crate::types::{Accessed, Attr, FileKind, InodeId, Timestamp, Update};
 
 /// Time between two reports to the cluster.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -148,15 +147,11 @@ impl AccessTimes {
     }
 
     fn keeps_access_time(&self, kind: FileKind) -> bool {
-        let is_wanted = match self.atime {
+        match self.atime {
             Atime::All => true,
             Atime::NoDirs => kind != FileKind::Dir,
             Atime::Off => false,
-        };
-        let capabilities = self.client.capabilities();
-        is_wanted
-            && capabilities.offers(Feature::AccessTimes)
-            && !capabilities.any_connected_lacks(Level::ACCESS_TIMES)
+        }
     }
 
     /// Notes a read of the inode that has these attributes.
@@ -184,12 +179,8 @@ impl AccessTimes {
         let reporting = async {
             loop {
                 runtime::sleep(PERIOD).await;
-                match self.report(false).await {
-                    Err(error) if self.client.capabilities().learn_lack(Feature::AccessTimes, &error) => {
-                        self.drop_access_times()
-                    }
-                    Err(error) => logs::debug!(%error, "some access times are not stored"),
-                    Ok(()) => {}
+                if let Err(error) = self.report(false).await {
+                    logs::debug!(%error, "some access times are not stored");
                 }
             }
         };
@@ -197,14 +188,6 @@ impl AccessTimes {
         if !matches!(runtime::timeout(LAST_PATIENCE, self.report(true)).await, Ok(Ok(()))) {
             logs::debug!("the last access times are not stored");
         }
-    }
-
-    fn drop_access_times(&self) {
-        logs::debug!(
-            level = %Level::ACCESS_TIMES,
-            "reads set no access times until the cluster has this format level"
-        );
-        self.pending.table.each().for_each(|shard| shard.lock().clear());
     }
 
     /// Sends the reads that are not reported yet. If an inode is delegated (write-back), reporting a read

@@ -6,7 +6,6 @@ use super::convert::{ACCESS_LIST, DEFAULT_LIST, errno};
 use super::kernel_inode::Owner;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File, SHORTEN_MIN};
-use crate::compat;
 use crate::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
 use crate::types::{
     Access, Attr, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttr, SetAttrs, SetTime, Timestamp, Update,
@@ -42,10 +41,6 @@ impl ForOwner<'_> {
     /// True if the cluster refused the change because the inode has another owner now. This call then
     /// switches to the caller's own rights, and the change should be sent once more.
     fn is_overtaken(&mut self, error: &ClientError) -> bool {
-        if self.cred.is_vouched() && compat::may_ignore_vouching(error) {
-            self.cred = Cred::root();
-            return true;
-        }
         let is_overtaken = self.is_owner && error.fs() == Some(FsError::NotOwner);
         if is_overtaken {
             self.cred = caller::cred(self.caller);

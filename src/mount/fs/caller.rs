@@ -1,11 +1,10 @@
 //! The process that sent a request: who owns the files it makes, and whether it is being killed.
 //!
 //! The kernel checks what the process may do before it sends a request (decision 0023). So the mount asks the
-//! cluster as root, and needs the caller only as an owner or an author. A cluster below format level 3 also
-//! checks whether the caller may make a file. For that check, the mount reads the caller's supplementary
-//! groups from `/proc`. It reads them each time, because a process may change them between two calls, as a
-//! file server does for each of its users. With a key that is bound to users, the mount asks with the
-//! caller's own rights instead.
+//! cluster as root, and needs the caller only as an owner or an author. With a key that is bound to users,
+//! the mount asks with the caller's own rights instead. For that, it reads the caller's supplementary groups
+//! from `/proc`. It reads them each time, because a process may change them between two calls, as a file
+//! server does for each of its users.
 //!
 //! Holds: a handler reads only `status` and `comm` of a process. Most other files in `/proc/PID` take a lock
 //! that the process may hold while it waits for the mount; [`look`] is for those.

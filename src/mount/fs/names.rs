@@ -5,10 +5,8 @@ use bytes::Bytes;
 use super::convert::errno;
 use super::kernel::check_link_source;
 use super::{MountFs, caller, name};
-use crate::client::{Client, ClientError};
-use crate::compat;
+use crate::client::Client;
 use crate::fuse::{Answer, Caller, Errno};
-use crate::net::{Capabilities, Feature};
 use crate::types::{Attr, Cred, FileKind, InodeId, Link, MakeNode, Rename, RenameMode, Unlink, Update};
 
 const RENAME_NOREPLACE: u32 = 1;
@@ -113,26 +111,18 @@ impl MountFs {
         let name = name(&of)?;
         check_link_source(&self.shared.client, self.acting.as_ref(), inode).await?;
         self.client().store_before(|| Update::Link(Link { inode, parent, name: name.clone() })).await;
-        let name = &name;
-        let link = |client: Client| async move { client.link_at(inode, parent, name.clone()).await };
-        let linked = self.as_caller(&caller, link).await;
+        let linked = self.client_of_author(&caller).link_at(inode, parent, name).await;
         let attr = linked.map_err(|e| errno(&e))?;
         Ok(Answer::Entry(self.shared.entries.entry(&self.shared.entries.with_own_writes(attr).await?)))
     }
 
-    /// Makes a call in the name of `caller`, so that the trash and an audit know who it was.
-    async fn as_caller<T, F: Future<Output = Result<T, ClientError>>>(
-        &self,
-        caller: &Caller,
-        call: impl Fn(Client) -> F,
-    ) -> Result<T, ClientError> {
+    /// The client for a change in the name of `caller`, so that the trash and an audit know who it was.
+    fn client_of_author(&self, caller: &Caller) -> Client {
         if self.acting.is_none() && caller.uid != 0 {
-            match call(self.client().with_cred(Cred::vouched(caller.uid, caller.gid, Vec::new()))).await {
-                Err(e) if compat::may_ignore_vouching(&e) => {}
-                other => return other,
-            }
+            self.client().with_cred(Cred::vouched(caller.uid, caller.gid, Vec::new()))
+        } else {
+            self.client().clone()
         }
-        call(self.client().clone()).await
     }
 
     /// `unlink`, or `rmdir` if `dir` is true.
@@ -143,26 +133,10 @@ impl MountFs {
         of: Bytes,
         dir: bool,
     ) -> Result<Answer, Errno> {
-        let name = &name(&of)?;
-        let removers = &self.shared.removers;
-        let by = &caller;
-        let remove = |client: Client| async move {
-            if client.capabilities().offers(Feature::Removers) {
-                let remover = removers.of(by, parent, name.as_bytes());
-                match client.unlink_by(Unlink { parent, name: name.clone(), dir }, remover).await {
-                    Err(e) if compat::takes_no_remover(&e) => {
-                        client.capabilities().note_refusal(Feature::Removers, &e)
-                    }
-                    other => return other,
-                }
-            }
-            if dir {
-                client.rmdir_at(parent, name.clone()).await
-            } else {
-                client.unlink_at(parent, name.clone()).await.map(drop)
-            }
-        };
-        self.as_caller(by, remove).await.map(|()| Answer::Done).map_err(|e| errno(&e))
+        let name = name(&of)?;
+        let remover = self.shared.removers.of(&caller, parent, name.as_bytes());
+        let removed = self.client_of_author(&caller).unlink_by(Unlink { parent, name, dir }, remover).await;
+        removed.map(|()| Answer::Done).map_err(|e| errno(&e))
     }
 
     pub(super) async fn rename(
@@ -187,16 +161,9 @@ impl MountFs {
             // The caller will own the new whiteout.
             self.client_of_maker(&caller).rename_with_whiteout_at(rename).await
         } else {
-            let rename = &rename;
-            self.as_caller(&caller, |client| async move { client.rename_at(rename.clone()).await }).await
+            self.client_of_author(&caller).rename_at(rename).await
         };
-        match renamed {
-            Ok(_) => Ok(Answer::Done),
-            // The servers are too old for whiteouts. EINVAL tells an overlay filesystem that whiteouts are
-            // not supported, and the overlay continues without them.
-            Err(e) if whiteout && Capabilities::is_lacking(&e) => Err(Errno::INVAL),
-            Err(e) => Err(errno(&e)),
-        }
+        renamed.map(|_| Answer::Done).map_err(|e| errno(&e))
     }
 }
 

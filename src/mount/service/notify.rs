@@ -44,7 +44,7 @@ impl Server {
             for (feed, path) in feeds.iter_mut().zip(notify) {
                 let refusal = |e| format!("-o notify: cannot watch {} of the cluster: {e}", path.display());
                 match feed.open(client).await {
-                    Ok(warning) => warnings.extend(warning.map(str::to_owned)),
+                    Ok(()) => {}
                     Err(error) if error.is_not_found() => warnings.push(format!(
                         "-o notify: the cluster has no directory {}; events begin when it is made",
                         path.display()

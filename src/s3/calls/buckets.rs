@@ -12,10 +12,11 @@ use crate::protocol::dates::xml_time;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::Xml;
+use crate::types::object_versions::Amendment;
 use crate::types::objects::{Clearing, Note};
 use crate::types::space::{Account, Limit};
 use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Unlink};
-use crate::{compat, empty_prefixes, head};
+use crate::{amendments, empty_prefixes, head};
 
 /// Most buckets in a page, as in S3.
 const PAGE_MAX: usize = 10_000;
@@ -195,7 +196,7 @@ async fn remove(
     if root.quota(Account::Dir(dir)).await?.limit != Limit::default() {
         return Err(FsError::Exists.into());
     }
-    compat::clear_bucket(&call.client, name, clearing).await
+    amendments::send(&call.client, Amendment::Clear(name, clearing)).await
 }
 
 /// GetBucketLocation and HeadBucket.

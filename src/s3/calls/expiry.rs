@@ -18,7 +18,6 @@ use crate::amendments;
 use crate::bucket::{Bucket, Look, ValidKey, is_outdated};
 use crate::client::ClientError;
 use crate::head::{self, ObjectHead, Pairs};
-use crate::net::Capabilities;
 use crate::object_age::{Ages, nanos};
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::lifecycle::LifecycleRule;
@@ -159,8 +158,8 @@ impl Round {
             Ok::<_, ClientError>(false)
         };
         match Box::pin(by_note).await {
-            // The directory has gone, or the format level is below 5.
-            Err(error) if is_outdated(&error) || Capabilities::is_lacking(&error) => Ok(false),
+            // The directory has gone.
+            Err(error) if is_outdated(&error) => Ok(false),
             outcome => Ok(outcome?),
         }
     }

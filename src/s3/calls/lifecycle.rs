@@ -5,7 +5,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::call::Call;
-use crate::compat::StoredRules;
 use crate::object_age::Ages;
 use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Result};
@@ -13,6 +12,7 @@ use crate::protocol::lifecycle::{self, LifecycleRule};
 use crate::protocol::response::Response;
 use crate::runtime;
 use crate::settings::{self, Setting};
+use crate::stored_rules::StoredRules;
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lifecycle {

@@ -21,7 +21,6 @@ pub(super) async fn put_configuration(call: &Call<'_>, body: &mut RequestBody<'_
     let look = call.bucket()?.own_look(&[]).await?;
     call.require_owner(look.bucket())?;
     let default = lock::default_in(&call.document(body, lock::CONFIGURATION).await?)?;
-    // A cluster of an older format level would not know the update.
     look.versioning.ok_or(Refusal::LockNeedsVersioning)?;
     let update =
         if call.keeps_locks { VersionsUpdate::StrengthenLock } else { VersionsUpdate::ConfigureLock };

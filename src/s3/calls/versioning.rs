@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::call::Call;
 use crate::bucket::Look;
 use crate::client::ClientError;
-use crate::net::Capabilities;
 use crate::protocol::body::RequestBody;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
@@ -71,12 +70,7 @@ pub(super) async fn put(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<R
 pub(super) fn outcome(
     change: std::result::Result<std::result::Result<(), String>, ClientError>,
 ) -> Result<()> {
-    match change {
-        Err(error) if Capabilities::is_lacking(&error) => {
-            Err(Error::not_offered("versioning below format level 7"))
-        }
-        change => change?.map_err(|why| Code::InvalidBucketState.because(why)),
-    }
+    change?.map_err(|why| Code::InvalidBucketState.because(why))
 }
 
 /// `None` for the document that an ordinary bucket shows.

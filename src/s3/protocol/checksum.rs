@@ -38,8 +38,8 @@ impl Algorithm {
         Self::Xxh128,
     ];
 
-    /// False if the gateways of releases up to 0.5 cannot decode this variant.
-    pub(crate) const fn is_known_to_all(self) -> bool {
+    /// False if a stored note names this variant in a header, and not in its field for the checksum.
+    pub(crate) const fn is_stored_in_field(self) -> bool {
         matches!(self, Self::Crc32 | Self::Crc32c | Self::Crc64Nvme | Self::Sha1 | Self::Sha256)
     }
 

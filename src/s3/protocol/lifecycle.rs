@@ -35,7 +35,7 @@ pub(crate) struct LifecycleRule {
     pub(crate) more: More,
 }
 
-/// The parts of a rule that gateways up to release 0.5 do not know. Its encoding is stored.
+/// The parts of a rule that are stored in a second list (`stored_rules`). Its encoding is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct More {
     pub(crate) tags: Vec<(String, String)>,

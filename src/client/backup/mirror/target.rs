@@ -69,8 +69,6 @@ impl Client {
     }
 
     async fn become_target(&self, path: &Path, id: u128, peer: String) -> Result<MirrorEnd, ClientError> {
-        // An older cluster fails here, before a directory is made.
-        self.mirror_ends().await?;
         let step = MirrorStep::SetUp { id, peer, is_target: true };
         match self.stat(path).await {
             Err(error) if error.is_not_found() => {}

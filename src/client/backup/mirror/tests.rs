@@ -16,7 +16,7 @@ use crate::backup::{Progress, Sending};
 use crate::testing::{Fake, Fault};
 use crate::types::mirrors::{MirrorEnd, MirrorRole};
 use crate::types::space::{Account, Limit};
-use crate::types::{FileKind, InodeId, Level, RenameMode, SetAttr};
+use crate::types::{FileKind, InodeId, RenameMode, SetAttr};
 use crate::{Client, ClientError, OpenOptions};
 
 const HOME: &str = "/home";
@@ -73,7 +73,7 @@ impl MirrorPeer for Side {
 
 impl Side {
     async fn start() -> Self {
-        let (fake, client) = cluster(Level::NEWEST).await;
+        let (fake, client) = cluster().await;
         Self { fake, client, cut: Cell::default(), asked: RefCell::default() }
     }
 

@@ -106,11 +106,8 @@ fn without_older_generations(mut items: Vec<&Removed>) -> Vec<&Removed> {
                 ends.entry(one.item.path()).or_insert(one.item.id.number);
                 continue;
             }
-            let clearest = neighbours[at..=next].windows(2).max_by_key(|pair| {
-                (
-                    pair[0].program() != pair[1].program(),
-                    pair[1].item.removed.0.abs_diff(pair[0].item.removed.0),
-                )
+            let clearest = neighbours[at..=next].array_windows().max_by_key(|[one, other]| {
+                (one.program() != other.program(), other.item.removed.0.abs_diff(one.item.removed.0))
             });
             let end = ends.entry(dir).or_default();
             *end = clearest.map_or(0, |pair| pair[0].item.id.number).max(*end);
@@ -183,7 +180,7 @@ mod tests {
     use crate::types::space::{ItemId, Origin, Trashed};
 
     /// Each removal is its second, its process, a letter for its cause, and its path. The process 0 stands
-    /// for S3, and `-` for format level 4.
+    /// for S3, and `-` for an item that was stored without its remover.
     fn items(history: &str) -> Vec<Removed> {
         let inode = |path: &Path| InodeId(path.as_os_str().len() as u64);
         let removed = |(number, line): (u64, &str)| {

@@ -16,7 +16,6 @@ use self::choice::Filter;
 use self::companions::Companions;
 use crate::connection::unexpected;
 use crate::error::At;
-use crate::net::Capabilities;
 use crate::runtime::{self, scratch};
 use crate::types::sorter::Sorter;
 use crate::types::space::{
@@ -219,8 +218,7 @@ impl Client {
     /// Removes a name as [`Client::unlink_at`] or [`Client::rmdir_at`] do, and tells the trash who does so.
     ///
     /// # Errors
-    /// Those of these calls; below format level 5 [`FsError::Unsupported`], or one that is unknown to the
-    /// servers.
+    /// Those of these calls.
     #[doc(hidden)]
     #[macros::boxed]
     pub async fn unlink_by(&self, unlink: Unlink, mut remover: Remover) -> Result<(), ClientError> {
@@ -335,13 +333,9 @@ impl Client {
     }
 
     async fn removals(&self, below: InodeId, path: Vec<u8>, after: ItemId) -> Result<Removals, ClientError> {
-        match self.ask_space(SpaceQuery::Removals { below, path: path.clone(), after }).await {
-            Ok(SpaceAnswer::Removals(page)) => Ok(page),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) if Capabilities::is_lacking(&error) => {
-                self.removals_without_removers(below, path, after).await
-            }
-            Err(error) => Err(error),
+        match self.ask_space(SpaceQuery::Removals { below, path, after }).await? {
+            SpaceAnswer::Removals(page) => Ok(page),
+            other => Err(unexpected(&other)),
         }
     }
 }

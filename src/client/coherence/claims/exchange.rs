@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use crate::ClientError;
 use crate::connection::{Connection, put_off, unexpected};
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, InodeId, Level};
+use crate::types::{Claim, InodeId};
 use crate::wire::Applied;
 use crate::wire::claims::{ClaimsRequest, Peek, Written};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -84,17 +83,12 @@ pub(crate) async fn recalled(connection: &Connection) -> Vec<Claim> {
 
 /// Recalls the claims on a file that other clients have yielded, and returns them without waiting.
 pub(crate) async fn yielded(connection: &Connection, inode: InodeId) -> Result<Vec<Claim>, ClientError> {
-    if connection.capabilities.any_lacks(Level::GRACE) {
-        return Ok(Vec::new());
-    }
-    match connection.request(&MetaRequest::Peek(Peek::Yielded(inode)), connection.deadline()).await {
-        Ok(MetaReply::Claims(mut claims)) => {
+    match connection.request(&MetaRequest::Peek(Peek::Yielded(inode)), connection.deadline()).await? {
+        MetaReply::Claims(mut claims) => {
             claims.retain(|claim| !connection.is_own(claim.session));
             Ok(claims)
         }
-        Ok(other) => Err(unexpected(&other)),
-        Err(error) if Capabilities::is_lacking(&error) => Ok(Vec::new()),
-        Err(error) => Err(error),
+        other => Err(unexpected(&other)),
     }
 }
 

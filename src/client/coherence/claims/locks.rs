@@ -23,10 +23,9 @@ use crate::coherence::updates::Updates;
 use crate::connection::metadata::lockers::Lockers;
 use crate::connection::metadata::session::Session;
 use crate::namespace::lock_claims::{CLAIMED_FILES_MAX, LocalLocks};
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::sessions::SessionUpdate;
-use crate::types::{Cred, HeldLock, InodeId, Level, Lock, LockOwner, SessionId, Update, UpdateReply};
+use crate::types::{Cred, HeldLock, InodeId, Lock, LockOwner, SessionId, Update, UpdateReply};
 use crate::wire::Applied;
 
 /// A claim ends after this time without a call: if the client fell silent, it would keep others waiting.
@@ -218,8 +217,7 @@ impl LockClaims {
                 .as_mut()
                 .is_some_and(|history| history.granted(file, lock.write, round_trip, used))
             && state.claims.len() < CLAIMED_FILES_MAX
-            && !state.waiters.keys().any(|owner| session.lockers().knows(file, *owner))
-            && !connection.capabilities.any_lacks(Level::LOCK_CLAIMS);
+            && !state.waiters.keys().any(|owner| session.lockers().knows(file, *owner));
         if is_due {
             let keeping = self.clone().keep(updates.clone(), session.clone(), cred.clone(), file);
             let claim =
@@ -286,7 +284,6 @@ impl LockClaims {
 /// if no session can follow.
 async fn end(updates: &Updates, file: InodeId, held: Option<Vec<HeldLock>>) {
     let connection = &updates.connection;
-    let has_begun = held.is_some();
     let update = Update::Session(Box::new(SessionUpdate::ReturnLocks { file, held }));
     while connection.check_open().is_ok() && connection.lockers().is_some() {
         let sending = async {
@@ -295,7 +292,6 @@ async fn end(updates: &Updates, file: InodeId, held: Option<Vec<HeldLock>>) {
         };
         match Box::pin(sending).await {
             Ok(_) => return,
-            Err(error) if !has_begun && Capabilities::is_refusal(&error) => return,
             Err(error) => {
                 logs::debug!(%error, inode = file.0, "cannot end a claim on locks yet; trying again")
             }

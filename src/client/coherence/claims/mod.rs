@@ -23,9 +23,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::connection::metadata::session::Session;
-use crate::net::{Capabilities, Feature, Lack};
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, InodeId, Level, SessionId};
+use crate::types::{Claim, InodeId, SessionId};
 use crate::wire::claims::Written;
 
 /// Dropped claims are collected for this long, so that one command ends many of them.
@@ -69,7 +68,6 @@ pub struct ClaimUse {
 /// The claims of one client.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
-    capabilities: Arc<Capabilities>,
     table: Mutex<Table>,
     /// Notified at the first claim: from then on, the client listens for recalls.
     used: Notify,
@@ -93,29 +91,14 @@ struct Table {
 }
 
 impl Claims {
-    pub(crate) fn new(capabilities: Arc<Capabilities>) -> Self {
-        Self { capabilities, ..Self::default() }
-    }
-
-    /// Makes a new claim. The caller must still send the update that requests the claim. Returns `None` while
-    /// the cluster's format level is too low for claims.
-    pub(crate) fn begin(self: &Arc<Self>) -> Option<HeldClaim> {
-        if !self.capabilities.offers(Feature::Claims) {
-            return None;
-        }
+    /// Makes a new claim. The caller must still send the update that requests the claim.
+    pub(crate) fn begin(self: &Arc<Self>) -> HeldClaim {
         let mut table = self.table.lock();
         table.last_number += 1;
         let number = table.last_number;
         table.held.insert(number, None);
         let now = runtime::now();
-        Some(HeldClaim {
-            claims: self.clone(),
-            number,
-            granted: None,
-            began: now,
-            written: now,
-            write_count: 0,
-        })
+        HeldClaim { claims: self.clone(), number, granted: None, began: now, written: now, write_count: 0 }
     }
 
     /// The number of the latest claim.
@@ -227,12 +210,6 @@ impl Claims {
         self.table.lock().range_count += 1;
     }
 
-    /// True if the last refusal came from a cluster at the first level. Such a cluster raises its level once
-    /// all founders answer. Readers and snapshots would then miss unpublished bytes that have no claim.
-    pub(crate) fn is_cluster_new(&self) -> bool {
-        matches!(self.capabilities.last_lack(Feature::Claims), Some(Lack::Level { active: Level::FIRST, .. }))
-    }
-
     pub(crate) fn usage(&self) -> ClaimUse {
         let table = self.table.lock();
         ClaimUse {
@@ -296,8 +273,7 @@ impl Drop for HeldClaim {
             }
             // The cluster may have granted the claim although the caller gave up, so the client must listen
             // for recalls.
-            None if self.claims.capabilities.offers(Feature::Claims) => self.claims.used.notify_one(),
-            None => {}
+            None => self.claims.used.notify_one(),
         }
     }
 }
@@ -313,7 +289,7 @@ mod tests {
             let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(10), None));
             let closes = async {
                 for number in 1..20 {
-                    claims.begin().unwrap().grant(session.clone(), InodeId(number));
+                    claims.begin().grant(session.clone(), InodeId(number));
                     if is_recalled {
                         claims.give_back(number).await;
                     }

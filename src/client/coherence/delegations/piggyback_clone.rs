@@ -9,9 +9,8 @@
 use super::log::{Errand, Rider, RiderOutcome};
 use super::{Delegations, State};
 use crate::connection::metadata::session::Session;
-use crate::namespace;
 use crate::runtime;
-use crate::types::{Cred, DelegationUpdate, InodeId, Level, Update, UpdateReply};
+use crate::types::{Cred, DelegationUpdate, InodeId, Update, UpdateReply};
 
 impl Delegations {
     /// Does an update that could not be logged, if it clones into a delegated file.
@@ -44,7 +43,6 @@ impl State {
         if delegation.records.has(file)
             && !DelegationUpdate::is_checked(delegation.number)
             && !self.log.has_rider()
-            && namespace::level(&delegation.records).is_ok_and(|(level, _)| level >= Level::DELEGATED_CLONES)
         {
             delegation.records.release(file);
             self.log.push_rider(clone);

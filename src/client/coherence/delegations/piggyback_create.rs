@@ -11,9 +11,8 @@ use super::log::{Errand, Rider, RiderOutcome};
 use super::{Delegations, State};
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
-use crate::namespace;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, FileKind, InodeId, Level, MakeNode, Update, UpdateReply};
+use crate::types::{Cred, FileKind, InodeId, MakeNode, Update, UpdateReply};
 
 /// If a piggybacked file has cost a command instead of saving one, creates go alone for this long.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -60,9 +59,7 @@ impl State {
         if self.log.has_rider() {
             delegation.piggyback_wasted = Some(runtime::now());
         }
-        if delegation.piggyback_wasted.is_none_or(|at| at.elapsed() >= PAUSE)
-            && !delegation.records.has(dir)
-            && namespace::level(&delegation.records).is_ok_and(|(level, _)| level >= Level::SHARING)
+        if delegation.piggyback_wasted.is_none_or(|at| at.elapsed() >= PAUSE) && !delegation.records.has(dir)
         {
             self.log.push_rider(create);
         }

@@ -9,18 +9,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::net::Capabilities;
 use crate::runtime::{self, StopSignal};
-use crate::types::{Cred, Epoch, Level, Query, codec};
+use crate::types::{Cred, Epoch, Query, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, RecordsReply, RecordsRequest, Terms, kind};
 
-use super::{Asked, DROPPED_MAX, RecordCache};
+use super::{Asked, RecordCache};
 use crate::connection::Connection;
 use crate::connection::metadata::liveness::unless_found_silent;
 
 /// If a request for records fails, the client asks for none for this long: an election may be under way.
 const SILENT_PAUSE: Duration = Duration::from_millis(500);
+/// After a refusal, the client does not ask for the same kind of records for this long.
+pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// A client asks for no records for this long if it is so far away that leases end on their way: they would
 /// only delay others.
 const DISTANT_PAUSE: Duration = Duration::from_secs(5);
@@ -68,7 +69,7 @@ impl RecordCache {
             .await
             .inspect_err(|error| {
                 if is_refusal(error) {
-                    self.pause(Capabilities::MEMORY);
+                    self.pause(REFUSED_PAUSE);
                 }
             })
             .ok()
@@ -115,9 +116,9 @@ impl RecordCache {
     }
 }
 
-/// True if the cluster gives this client no records: a server or the client is too old, or the key forbids.
+/// True if the cluster gives this client no records: it works at a newer level, or the key forbids.
 pub(super) fn is_refusal(error: &RpcError) -> bool {
-    Capabilities::is_refusal(error) || error.denial().is_some()
+    error.is_refusal() || error.denial().is_some()
 }
 
 /// Carries out recalls, and extends the leases for as long as the cached records are in use.
@@ -125,11 +126,6 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>
     let mut used = 0;
     let mut round_trip = None;
     loop {
-        if records.state.read().dropped > DROPPED_MAX
-            && connection.capabilities.any_lacks(Level::LEASE_EVICTION)
-        {
-            records.state.write().begin();
-        }
         let Some((asked, wait)) = records.leased() else {
             tokio::select! {
                 () = stop.stopped() => return,

@@ -69,9 +69,6 @@ const LEN_MAX: usize = 64 << 20;
 /// The client remembers the last change of each inode, to decide whether a reply that is still in flight may
 /// be cached. It does so for at most this many inodes. Beyond that, it caches no reply to an old request.
 const CHANGES_MAX: usize = 16_384;
-/// The leader keeps the leases on evicted, removed and taken inodes, and one of an older release never evicts
-/// them. With such servers, the client takes a new id after this many, so that the old leases can go.
-const DROPPED_MAX: usize = 32_768;
 /// The maximum clock drift: one clock may run faster than another by the fraction `1 / DRIFT`.
 const DRIFT: u32 = 64;
 
@@ -114,6 +111,8 @@ struct State {
     awaited_until: Option<Instant>,
     /// Until this moment, the leader is not asked for records.
     pause: Option<Instant>,
+    /// Until then, no records are fetched ahead, because the servers have refused that.
+    prefetch_pause: Option<Instant>,
     /// The number of the last event. This logical clock tells which of two events came first.
     clock: u64,
     /// By inode: the last event in which the leader recalled its records, or this client changed them.
@@ -127,8 +126,6 @@ struct State {
     evicted: u64,
     own: OwnUpdates,
     publishes: OwnPublishes,
-    /// See [`DROPPED_MAX`].
-    dropped: usize,
     /// The answers that kernels may still cache.
     in_kernel: Mutex<KernelAnswers>,
     /// Recalls that the client cannot confirm yet, because a kernel may still cache their records. Each entry
@@ -190,7 +187,6 @@ impl State {
 
     /// Forgets everything, and takes a new client id.
     fn begin(&mut self) {
-        self.dropped = 0;
         self.forget_all();
         self.holder = Holder { client: runtime::random_u64(), level: Level::NEWEST, ..Holder::default() };
     }
@@ -317,7 +313,6 @@ impl State {
         if evicted_count > 0 {
             self.clock += 1;
             self.evicted = self.clock;
-            self.dropped += evicted_count;
         }
     }
 }
@@ -429,7 +424,6 @@ impl RecordCache {
             state.shared.permissions.forget(*inode);
             state.note(*inode, false);
         }
-        state.dropped += inodes.len();
     }
 
     /// Forgets all records if the machine has slept since the last call: its leases then seem to hold,
@@ -612,9 +606,6 @@ impl Updating {
                 state.shared.note(*dir, runtime::now());
             }
             state.note(*dir, is_brought);
-        }
-        if !self.touching.slots.is_empty() {
-            state.dropped += self.touching.inodes.len();
         }
         if let Some((brought, cacheable)) = cacheable {
             state.learn(&self.asked, brought, &cacheable);

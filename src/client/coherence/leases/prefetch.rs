@@ -6,11 +6,11 @@
 use std::sync::atomic::Ordering;
 
 use super::RecordCache;
-use super::ask::is_refusal;
+use super::ask::{REFUSED_PAUSE, is_refusal};
 use crate::connection::Connection;
 use crate::namespace::Partial;
+use crate::runtime;
 use crate::types::{Cred, Query};
-use crate::wire::RpcError;
 use crate::wire::message::RecordsRequest;
 
 impl RecordCache {
@@ -19,22 +19,25 @@ impl RecordCache {
         read(&self.state.read().part)
     }
 
-    /// Fetches and keeps the records of a [`Query::Ahead`]. False if there are none now; an error if the
-    /// servers refuse the query.
-    pub(crate) async fn prefetch_records(
-        &self,
-        connection: &Connection,
-        query: Query,
-    ) -> Result<bool, RpcError> {
-        let asked = self.state.read().asked();
-        if self.state.read().pause.is_some_and(|until| asked.at < until) {
-            return Ok(false);
+    /// Fetches and keeps the records of a [`Query::Ahead`]. False if there are none now.
+    pub(crate) async fn prefetch_records(&self, connection: &Connection, query: Query) -> bool {
+        let (asked, pause) = {
+            let state = self.state.read();
+            (state.asked(), state.pause.max(state.prefetch_pause))
+        };
+        if pause.is_some_and(|until| asked.at < until) {
+            return false;
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
         let request = RecordsRequest { holder: asked.holder, cred: Cred::root(), query, epoch: asked.epoch };
         let brought = match self.request(connection, &asked, request).await {
             Ok(brought) => brought,
-            Err(error) => return if is_refusal(&error) { Err(error) } else { Ok(false) },
+            Err(error) => {
+                if is_refusal(&error) {
+                    self.state.write().prefetch_pause = Some(runtime::now() + REFUSED_PAUSE);
+                }
+                return false;
+            }
         };
         let mut state = self.state.write();
         if state.take_terms(&asked, &brought.terms) {
@@ -42,6 +45,6 @@ impl RecordCache {
             state.learn(&asked, brought, &cacheable);
         }
         self.wanted.notify_one();
-        Ok(true)
+        true
     }
 }

@@ -14,7 +14,7 @@ use super::{Asked, RecordCache, State, ask};
 use crate::connection::Connection;
 use crate::runtime::{self, Instant};
 use crate::types::past::{PastAnswer, PastQuery};
-use crate::types::{Cred, FsError, FsResult, Level, Query, QueryReply, codec};
+use crate::types::{Cred, FsError, FsResult, Query, QueryReply, codec};
 use crate::wire::message::{MetaRequest, Recall};
 
 /// After a request for the lease has brought none, the client does without it for this long. The leader
@@ -155,9 +155,6 @@ impl RecordCache {
             }
             asked
         };
-        if connection.capabilities.any_lacks(Level::SNAPSHOT_LEASES) {
-            return None;
-        }
         let request = MetaRequest::LeaseSnapshots(asked.holder);
         let patience = ask::WATCH_PATIENCE + self.sources.delay();
         let terms = Box::pin(ask::ask(connection, &request, patience)).await;

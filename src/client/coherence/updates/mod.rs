@@ -21,9 +21,8 @@ use crate::connection::metadata::retry::{AttemptLimit, Watch};
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off, unexpected};
 use crate::error::ClientError;
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, FsError, Level, Update, UpdateReply, UpdateResult};
+use crate::types::{Cred, FsError, Update, UpdateReply, UpdateResult};
 use crate::wire::message::{MetaReply, RecordsReply};
 use crate::wire::{Applied, RpcError};
 
@@ -107,25 +106,10 @@ impl Updates {
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
-        pending.origin.take_if(|_| self.connection.capabilities.any_connected_lacks(Level::AUDIT));
         let mut answer_by = deadline;
         loop {
             let reply = self.connection.exchange(answer_by, AttemptLimit::Short, pending).await;
             if reply.as_ref().is_err_and(|e| e.is_denial()) && pending.is_refused_in_doubt(FsError::Denied) {
-                continue;
-            }
-            let reply = reply.map_err(ClientError::from);
-            // An older server knows no origins, and so its cluster has no audit.
-            if reply.as_ref().is_err_and(Capabilities::is_lacking)
-                && pending.origin.take_if(|_| self.connection.capabilities.any_lacks(Level::AUDIT)).is_some()
-            {
-                continue;
-            }
-            // No further attempt could settle an earlier one that has no answer.
-            if reply.as_ref().is_err_and(Capabilities::is_refusal)
-                && pending.is_inline_publish()
-                && pending.is_refused_in_doubt(FsError::Busy)
-            {
                 continue;
             }
             let (result, epoch, then) = match reply? {

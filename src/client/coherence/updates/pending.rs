@@ -87,7 +87,7 @@ pub(crate) struct PendingUpdate {
     /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
     /// See [`on_behalf`].
-    pub(crate) origin: Option<Arc<AuditOrigin>>,
+    origin: Option<Arc<AuditOrigin>>,
     settle: mpsc::UnboundedSender<PendingUpdate>,
 }
 
@@ -187,13 +187,6 @@ impl PendingUpdate {
 
     pub(super) fn is_lock(&self) -> bool {
         matches!(&self.request, Some(MetaRequest::Update(UpdateRequest { update: Update::Lock(_), .. })))
-    }
-
-    pub(crate) fn is_inline_publish(&self) -> bool {
-        matches!(
-            &self.request,
-            Some(MetaRequest::Update(UpdateRequest { update: Update::PublishInline(_), .. }))
-        )
     }
 
     /// True if a caller needs the outcome. One that closes the session must not open the next.

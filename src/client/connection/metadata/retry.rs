@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use crate::net::Capabilities;
 use crate::runtime::{self, Backoff, Instant};
 use crate::types::{RetryClass, codec};
 use crate::wire::message::{META_REQUEST_LEN_MAX, MetaReply, kind};
@@ -246,7 +245,7 @@ pub(super) fn blames_server(error: &RpcError) -> bool {
         && !error.is_site_unavailable()
         && error.denial().is_none()
         && *error != RpcError::LeaderLost
-        && !Capabilities::is_refusal(error)
+        && !error.is_refusal()
 }
 
 #[cfg(test)]

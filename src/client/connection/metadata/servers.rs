@@ -14,10 +14,10 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::net::{Capabilities, Channel, ChannelOptions, Key, Reply};
+use crate::net::{Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Instant, Rounds, RuntimeId, current_runtime};
 use crate::types::sites::{Site, Sites};
-use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, codec};
+use crate::types::{ClusterId, ClusterMap, InodeId, LogIndex, MetaNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
@@ -345,11 +345,6 @@ impl MetaServer {
         self.of_peer(Channel::peer_node)
     }
 
-    /// True if the server's program can give records as a follower.
-    pub(super) fn knows_subleases(&self) -> bool {
-        self.of_peer(|channel| Capabilities::peer_knows(channel, Level::SAFEGUARDS).then_some(())).is_some()
-    }
-
     /// What the server has said about itself on any connection.
     fn of_peer<T>(&self, said: impl Fn(&Channel) -> Option<T>) -> Option<T> {
         let at_home = self.home.channels.iter().find_map(&said);
@@ -376,7 +371,7 @@ pub(crate) struct MetaServers {
     places: Places,
     /// The number of voters in the newest map; 0: not known.
     voter_count: AtomicUsize,
-    list: Arc<RwLock<Arc<Vec<Arc<MetaServer>>>>>,
+    list: RwLock<Arc<Vec<Arc<MetaServer>>>>,
     /// Given servers that no map has named. They are asked only for records (`sources`).
     pub(super) learners: RwLock<Vec<Arc<MetaServer>>>,
     turn: AtomicUsize,
@@ -417,7 +412,7 @@ impl MetaServers {
             given,
             places: Places::default(),
             voter_count: AtomicUsize::new(0),
-            list: Arc::new(RwLock::new(Arc::new(list))),
+            list: RwLock::new(Arc::new(list)),
             learners: RwLock::default(),
             turn: AtomicUsize::new(0),
             leader: AtomicU64::new(0),
@@ -493,15 +488,6 @@ impl MetaServers {
         let list = self.list.read();
         let channels = list.iter().flat_map(|server| &server.home.channels);
         channels.filter(|channel| channel.is_connected()).map(Channel::round_trip).min().unwrap_or_default()
-    }
-
-    /// New capabilities that follow the hellos of these servers.
-    pub(crate) fn capabilities(&self) -> Capabilities {
-        let list = self.list.clone();
-        Capabilities::of_servers(move |test| {
-            let servers = list.read().clone();
-            servers.iter().any(|server| server.of_peer(test) == Some(true))
-        })
     }
 
     /// The current list of servers.

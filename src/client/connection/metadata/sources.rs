@@ -220,11 +220,7 @@ impl Sources {
             None => servers.nearness(server) == Nearness::Near,
         };
         let learners = servers.learners.read();
-        let usable = list
-            .iter()
-            .filter(|server| !server.is_suspect())
-            .chain(&*learners)
-            .filter(|server| server.knows_subleases());
+        let usable = list.iter().filter(|server| !server.is_suspect()).chain(&*learners);
         let (nodes, usable): (Vec<_>, Vec<_>) =
             usable.filter_map(|server| Some((server.node()?, server))).filter(is_wanted).unzip();
         turns.next(&nodes, runtime::now()).map(|at| (nodes[at], usable[at].clone()))

@@ -9,7 +9,7 @@ use super::Overlay;
 use crate::namespace::{self, Op};
 use crate::runtime;
 use crate::testing::{Fake, Fault};
-use crate::types::{Cred, FsError, Job, Level, Name, Orders, Query, RecoveryStep, Timestamp};
+use crate::types::{Cred, FsError, Job, Name, Orders, Query, RecoveryStep, Timestamp};
 use crate::wire::claims::Written;
 use crate::{Client, ExtentLocation, File, OpenOptions};
 
@@ -62,10 +62,8 @@ async fn only_repeated_syncs_carry_their_bytes_and_each_is_one_update() {
 
 #[tokio::test]
 async fn a_sync_stores_a_block_if_the_cluster_refuses_its_bytes_or_has_too_few_voters() {
-    for (level, data_count, paused) in
-        [(Level::NEWEST, 1, Some(Job::Rewrite)), (Level::LAPSES, 1, None), (Level::NEWEST, 3, None)]
-    {
-        let fake = Fake::at_level(level, 1, data_count).await;
+    for (data_count, paused) in [(1, Some(Job::Rewrite)), (3, None)] {
+        let fake = Fake::start(1, data_count).await;
         if let Some(job) = paused {
             let orders = Orders { paused: [job].into_iter().collect(), ..Orders::default() };
             fake.world.apply(Op::Recovery(RecoveryStep::Order(orders))).unwrap();

@@ -276,21 +276,6 @@ async fn an_unlock_under_a_claim_makes_logged_changes_durable() {
 }
 
 #[tokio::test]
-async fn locks_stay_with_a_cluster_whose_level_has_no_claims() {
-    let fake = Fake::at_level(crate::types::Level::LAPSES, 1, 0).await;
-    let one = fake.client().await;
-    let two = fake.client().await;
-    one.claim_locks_after(1);
-    let inode = file(&one).await;
-    for _ in 0..2 {
-        one.lock(write(inode, false)).await.unwrap();
-        assert!(two.test_lock(write(inode, false)).await.unwrap().is_some());
-        one.release_owner(inode, BOB).await.unwrap();
-        assert_eq!(two.test_lock(write(inode, false)).await.unwrap(), None);
-    }
-}
-
-#[tokio::test]
 async fn a_deferred_lock_times_out_unless_it_may_wait() {
     let fake = Fake::start(1, 0).await;
     let inode = file(&fake.client().await).await;

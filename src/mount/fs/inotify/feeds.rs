@@ -20,7 +20,6 @@ use super::readers::{reader_of, squashes_root};
 use super::rescan::{Rescan, is_out_of_sight};
 use crate::client::{Change, ChangeKind, Client, ClientError, Cursor, Watch, WatchItem};
 use crate::fuse::{Device, Errno};
-use crate::net::Capabilities;
 use crate::runtime::{self, Failures, Instant, Tasks};
 use crate::types::{FileKind, InodeId};
 
@@ -44,9 +43,6 @@ const LATE: Duration = Duration::from_mins(1);
 const CURSOR_PERIOD: Duration = Duration::from_secs(15);
 /// A feed looks this often whether another directory has its path. No change below it says so.
 const PATH_PERIOD: Duration = Duration::from_secs(2);
-
-const ONE_USER: &str = "-o notify misses the changes in the private directories of users: with --squash-root, \
-    that needs format level 6; run `pohmelfs cluster upgrade`, and then `pohmelfs mount --replace`";
 
 /// How far the changes of a directory are echoed. The next program continues there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -112,26 +108,21 @@ impl Feed {
         Self { position, watch: None, rescan: None, next_look: runtime::now() + PATH_PERIOD }
     }
 
-    /// Opens the feed, so that no later change is missed. Returns a warning if some cannot be seen.
-    pub(crate) async fn open(&mut self, client: &Client) -> Result<Option<&'static str>, ClientError> {
+    /// Opens the feed, so that no later change is missed.
+    pub(crate) async fn open(&mut self, client: &Client) -> Result<(), ClientError> {
         let (dir, since) = match self.position.reached {
             Some((dir, cursor)) => (dir, Some(cursor)),
             None => (Box::pin(client.resolve(&self.position.path, true)).await?.found.attr.inode, None),
         };
         let reader = Box::pin(reader_of(client, dir)).await?;
-        let wide = if squashes_root(client) {
-            Some(Box::pin(reader.watch_for_all_users(dir, since)).await)
+        let watch = if squashes_root(client) {
+            Box::pin(reader.watch_for_all_users(dir, since)).await?
         } else {
-            None
-        };
-        let (watch, warning) = match wide {
-            Some(Err(error)) if !Capabilities::is_lacking(&error) => return Err(error),
-            Some(Ok(watch)) => (watch, None),
-            wide => (Box::pin(reader.watch_inode(dir, since)).await?, wide.map(|_| ONE_USER)),
+            Box::pin(reader.watch_inode(dir, since)).await?
         };
         self.position.reached = Some((dir, watch.cursor()));
         self.watch = Some(watch);
-        Ok(warning)
+        Ok(())
     }
 
     async fn next(&mut self, inotify: &Inotify) -> Result<Vec<Echo>, ClientError> {
@@ -142,9 +133,7 @@ impl Feed {
         }
         let (Some(watch), Some((dir, _))) = (&mut self.watch, self.position.reached) else {
             let has_missed = self.position.reached.is_none();
-            if let Some(warning) = self.open(&inotify.client).await? {
-                logs::warn!("{warning}");
-            }
+            self.open(&inotify.client).await?;
             if has_missed {
                 self.begin_rescan(inotify, true, None);
             }

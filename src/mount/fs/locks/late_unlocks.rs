@@ -81,10 +81,11 @@ impl LateUnlocker {
         let keeper = LockOwner { id: KEEPER, ..unlock.owner };
         pending.add(Unlock { inode: unlock.inode, owner: keeper, range: LockRange::WHOLE });
         pending.retained_count += 1;
-        self.client.retain_locks(unlock, KEEPER).await.unwrap_or_else(|error| {
+        let retained = self.client.retain_locks(unlock, KEEPER).await;
+        if let Err(error) = &retained {
             logs::debug!(inode = unlock.inode.0, %error, "cannot retain a lock: it stays with its owner");
-            false
-        })
+        }
+        retained.is_ok()
     }
 
     /// Starts the file's task, unless it runs.

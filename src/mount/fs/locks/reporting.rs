@@ -12,7 +12,6 @@ use crate::client::Client;
 use crate::fs::fence::{Fence, FenceScope, LockHolders};
 use crate::fs::open_files::OpenInodes;
 use crate::fs::{Common, caller};
-use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::sessions::FencedLock;
 
@@ -116,13 +115,9 @@ impl FenceReports {
                 if let Err(error) = &told {
                     logs::debug!(%error, "the cluster does not show the fences of this mount yet");
                 }
-                let is_done = match told {
-                    Ok(()) => true,
-                    Err(error) => Capabilities::is_lacking(&error) && standing.is_empty(),
-                };
                 // The report may have gone into the next session.
                 let now = self.client.session_id().unwrap_or(session);
-                shown = Some((now, (is_done && now == session).then_some(standing)));
+                shown = Some((now, (told.is_ok() && now == session).then_some(standing)));
             }
         }
     }

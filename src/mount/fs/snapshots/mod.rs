@@ -38,7 +38,6 @@ use crate::fuse::{
     Answer, Attr as KernelAttr, Caller, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op,
     OpenFlags, Opened, Request, Seek,
 };
-use crate::net::Capabilities;
 use crate::types::{Attr, Cookie, FileKind, Found, FsError, InodeId};
 
 const NAME: &[u8] = b".snapshot";
@@ -239,11 +238,10 @@ impl Snapshots {
                 if or_errno(self.client_for(acting).child(dir, &name(NAME)?).await)?.is_some() {
                     return Ok(None);
                 }
-                match self.client_for(acting).is_in_a_snapshot(dir).await {
-                    Ok(true) => self.look_up((None, dir)).await?,
-                    Err(error) if !Capabilities::is_lacking(&error) => return Err(errno(&error)),
-                    Ok(false) | Err(_) => return Err(Errno::NOENT),
+                if !or_errno(self.client_for(acting).is_in_a_snapshot(dir).await)? {
+                    return Err(Errno::NOENT);
                 }
+                self.look_up((None, dir)).await?
             }
             Op::Open { flags, .. } if flags & (flag::ACCESS_MODE | flag::TRUNCATE) != 0 => {
                 return Err(Errno::ROFS);
@@ -423,10 +421,7 @@ impl Snapshots {
         name: Option<&str>,
         caller: &Caller,
     ) -> Result<[Vec<(SnapshotTree, String)>; 2], Errno> {
-        let mut all = match self.client_for(acting).snapshots_showing(dir, name).await {
-            Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
-            listed => or_errno(listed)?,
-        };
+        let mut all = or_errno(self.client_for(acting).snapshots_showing(dir, name).await)?;
         all.sort_by_key(|snapshot| (snapshot.dir != dir, snapshot.number));
         let mut taken = BTreeSet::new();
         let mut named = Vec::new();

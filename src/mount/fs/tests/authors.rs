@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::client::on_behalf;
+use crate::types::SetTime;
 use crate::types::audit::Via;
 use crate::types::feed::{ChangeKind, Fact};
-use crate::types::{Level, SetTime};
 
 /// Root, 7, 8, 9, 10, the owner 5, root and 11 change a file, in this order. None is in the file's group.
 async fn change_in_turns(fake: &Fake) {
@@ -50,10 +50,4 @@ async fn an_audit_names_each_caller_of_a_mount_and_of_a_gateway() {
     };
     users.dedup();
     assert_eq!((users, via), (vec![0, 7, 8, 9, 10, 5, 0, 11], Some(Via::Lifecycle)));
-}
-
-#[tokio::test]
-async fn a_cluster_that_trusts_no_kernel_allows_the_same_changes() {
-    let fake = Fake::at_level(Level::FIRST, 1, 0).await;
-    Box::pin(change_in_turns(&fake)).await;
 }

@@ -32,7 +32,6 @@ use crate::connection::Connection;
 use crate::connection::metadata::majority_read::FreshAnswer;
 use crate::connection::metadata::session::Session;
 use crate::namespace::Touched;
-use crate::net::Capabilities;
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{
     Attr, Cred, DelegationUpdate, Expected, FsError, InodeId, Query, QueryReply, Resend, Resent, Update,
@@ -219,7 +218,7 @@ impl<'c> Resender<'c> {
         match self.updates.send_for_sure(&self.session, &Cred::root(), Update::Resend(resend)).await {
             Ok(UpdateReply::Resent { done, unused }) => Ok(Some((done.into(), unused))),
             Ok(other) => Err(ClientError::Protocol(format!("{other:?} to changes that are sent again"))),
-            Err(error) if Capabilities::is_refusal(&error) || error.fs() == Some(FsError::Stale) => {
+            Err(error) if error.is_refusal() || error.fs() == Some(FsError::Stale) => {
                 self.is_kept = false;
                 Ok(None)
             }
