@@ -236,11 +236,6 @@ const CIRCLES: &[(&str, &[&str], &str)] = &[
         "a page of a directory is encoded while it is filled",
     ),
     ("src/base/namespace", &["dentry", "txn"], "a run finds names among its own changes"),
-    (
-        "src/transport/net",
-        &["request_limits", "serve", "server"],
-        "a server, its connections, and their limits",
-    ),
 ];
 
 fn rule_order(source: &Source) -> Vec<String> {

@@ -89,7 +89,6 @@ mod tests {
             node: None,
             name: name.to_owned(),
             program: Hello::new(role, name).program,
-            version: PROTOCOL_VERSION,
             proof: Proof::Keyless,
         }
     }

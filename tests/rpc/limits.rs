@@ -6,12 +6,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use pohmelfs::net::{ChannelOptions, Limits};
 use pohmelfs::runtime::timeout;
-use pohmelfs::wire::frame::{Decoder, Flags, Header, KIND_HELLO, widest};
-use pohmelfs::wire::{Class, Greeting, Hello, Role, RpcError, VersionRange};
+use pohmelfs::wire::frame::{Decoder, Flags, widest};
+use pohmelfs::wire::{Hello, Role, RpcError};
 
 use super::{
-    ECHO, ECHO_LATER, GATED, LARGE, LARGE_LATER, LONG, Raw, any, echo, frame, serve, serve_as, serve_at,
-    until,
+    ECHO, ECHO_LATER, GATED, LARGE, LARGE_LATER, LONG, Raw, any, echo, frame, serve, serve_at, until,
 };
 
 /// The server does not make large replies faster than the caller reads them, however many small requests have
@@ -62,29 +61,6 @@ async fn calls_that_wait_take_no_place_from_others() {
     for waits in waiting {
         waits.await.unwrap().unwrap();
     }
-}
-
-/// Flags that came with version 2 are not sent to a peer of version 1, which would close the connection.
-#[tokio::test]
-async fn newer_flags_are_not_sent_to_a_peer_of_version_1() {
-    let first = VersionRange { first: 1, last: 1 };
-    let setup = serve_as(any(), Limits::default(), first).await;
-    let channel = setup.channel();
-    let reply = channel.call_waiting(ECHO_LATER, b"old".to_vec(), LONG).await.unwrap();
-    assert_eq!(&reply.meta[..], b"old");
-    assert!(channel.is_connected());
-    // A newer server serves a caller of version 1, but refuses the flag `WAITS` from that caller.
-    let setup = serve().await;
-    let hello = Hello { versions: first, ..Hello::new(Role::Client, "old") };
-    let channel = setup.channel_with(hello.clone(), ChannelOptions::default());
-    assert_eq!(&echo(&channel, ECHO_LATER, "hi").await.unwrap().meta[..], b"hi");
-    let mut raw = Raw::connect(&setup).await;
-    let greeting = Greeting { hello, class: Class::Metadata, credits: 8 };
-    raw.send(Flags::REQUEST, KIND_HELLO, 0, &greeting.encode(), &[]).await;
-    assert_eq!(raw.read().await.expect("a hello").header.version, 1);
-    let header = Header::over(1, ECHO, Flags::WAITS, 5, b"", b"").unwrap();
-    raw.send_bytes(&header.encode()).await;
-    std::assert_matches!(raw.read_error().await, (5, RpcError::BadFrame { .. }));
 }
 
 /// A connection that sends as many requests as it can leaves room for others.

@@ -112,22 +112,14 @@ fn any() -> NodeAddress {
 }
 
 async fn serve_at(address: NodeAddress, limits: Limits) -> Setup {
-    serve_as(address, limits, VersionRange::OURS).await
-}
-
-async fn serve_as(address: NodeAddress, limits: Limits, versions: VersionRange) -> Setup {
     let tasks = Tasks::new();
     let rig = Rig(Arc::new(Inside {
         gate: Semaphore::new(0),
         waiting: AtomicUsize::new(0),
         made: AtomicUsize::new(0),
     }));
-    let hello = Hello {
-        cluster: Some(ClusterId(7)),
-        node: Some(NodeId(1)),
-        versions,
-        ..Hello::new(Role::Meta, "meta-1")
-    };
+    let hello =
+        Hello { cluster: Some(ClusterId(7)), node: Some(NodeId(1)), ..Hello::new(Role::Meta, "meta-1") };
     let frame_limit = |kind| if kind == TINY { (1, 2) } else { widest(kind) };
     let limits = Limits { frame_limit, ..limits };
     let server = Server::bind(&address, hello, rig.clone(), limits, &tasks).await.unwrap();

@@ -19,7 +19,6 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Notify, oneshot};
 
 use super::credit::{Credit, Lane};
@@ -181,19 +180,6 @@ impl Allowance {
         self.with_credits(|unit, credit| {
             credit.charge(cost.amount(unit));
             cost.amount(unit) > 0
-        });
-    }
-
-    /// Ends the wait of work that goes on although `bill`, which is for `cost`, may not be paid. What is
-    /// lacking becomes a debt.
-    pub(super) fn overdraw(&self, mut bill: Bill, cost: Cost) {
-        self.with_credits(|unit, credit| {
-            let waiting = bill.part(unit).take();
-            let is_unpaid = waiting.is_some_and(|mut paid| paid.try_recv() == Err(TryRecvError::Empty));
-            if is_unpaid {
-                credit.overdraw(cost.amount(unit));
-            }
-            is_unpaid
         });
     }
 

@@ -171,17 +171,17 @@ async fn greet(
         return Err(bad("the first frame is not a hello".into()));
     }
     let answer = Greeting::decode(&frame.meta).map_err(|e| bad(e.into()))?;
-    let version = admit(shared, &answer.hello)?;
+    admit(shared, &answer.hello)?;
     link.decoder().set_limit(widest);
     let credits = answer.credits.clamp(1, shared.options.in_flight_max.max(1));
-    Ok((link, Arc::new(ChannelConnection::new(outbox, credits, version, is_local))))
+    Ok((link, Arc::new(ChannelConnection::new(outbox, credits, is_local))))
 }
 
 /// Checks the server's hello, by the same rules with which the server has checked our hello. Records the
-/// server's identity. Returns the agreed protocol version.
-fn admit(shared: &ChannelShared, server: &Hello) -> Result<u16, RpcError> {
+/// server's identity.
+fn admit(shared: &ChannelShared, server: &Hello) -> Result<(), RpcError> {
     let mut hello = shared.hello.lock();
-    let version = server.admit(&hello)?;
+    server.admit(&hello)?;
     if let (Some(expected), Some(found)) = (shared.options.node, server.node)
         && expected != found
     {
@@ -195,5 +195,5 @@ fn admit(shared: &ChannelShared, server: &Hello) -> Result<u16, RpcError> {
     // A client that knows no cluster yet stays with the cluster of the first server that it connects to.
     hello.cluster = hello.cluster.or(server.cluster);
     *shared.peer.lock() = (server.cluster, server.node, Some(server.program.clone()));
-    Ok(version)
+    Ok(())
 }

@@ -50,8 +50,6 @@ pub struct PeerInfo {
     pub name: String,
     /// Its program and version.
     pub program: Program,
-    /// The protocol version agreed with the peer. We send the peer nothing that later versions added.
-    pub version: u16,
     /// What the peer has proved. The fields above, except `remote`, are only what the peer states.
     pub proof: Proof,
 }

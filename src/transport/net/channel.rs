@@ -19,17 +19,13 @@ use tokio::sync::{Notify, TryAcquireError, watch};
 use crate::runtime::{Task, now, spawn, timeout_at};
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::frame::{Flags, Header};
-use crate::wire::{Applied, Class, Hello, Program, RpcError};
+use crate::wire::{Applied, Class, Hello, PROTOCOL_VERSION, Program, RpcError};
 
 use super::Reply;
 use super::calls::{CallAnswer, CallWait};
 use super::channel_options::ChannelOptions;
 use super::connection::{ChannelConnection, ChannelShared, ChannelState};
 use super::connector;
-
-/// The first protocol version with a flag for requests that wait. A peer with an older version would break
-/// the connection if it saw this flag. So such a peer gets these requests without the flag.
-pub(super) const WAITS_SINCE: u16 = 2;
 
 /// A connection to one peer that is made again whenever it breaks, with many requests in flight. Cheap to
 /// clone; closed when the last clone is dropped.
@@ -96,8 +92,8 @@ impl Channel {
         self.call_knowing(kind, meta, payload, None, deadline).await
     }
 
-    /// Like [`Channel::call`], for a request that the peer answers only after some event. If the peer's
-    /// protocol version supports such requests, they have their own window and do not block other calls.
+    /// Like [`Channel::call`], for a request that the peer answers only after some event. Such requests
+    /// have their own window, and do not block other calls.
     ///
     /// # Errors
     /// Those of [`Channel::call`].
@@ -183,7 +179,6 @@ impl Channel {
                 Some(outcome) => outcome?,
                 None => self.in_time(&mut wait, None, self.connected()).await??,
             };
-            let waits = waits && connection.version >= WAITS_SINCE;
             match connection.window(waits).try_acquire() {
                 Ok(credit) => credit.forget(),
                 Err(TryAcquireError::NoPermits) => {
@@ -204,7 +199,7 @@ impl Channel {
             let told_max = self.inner.shared.options.told_max;
             let left = wait.deadline.saturating_duration_since(now()).min(told_max).as_millis();
             let header = Header {
-                version: credit.connection.version,
+                version: PROTOCOL_VERSION,
                 flags: if waits { Flags::WAITS } else { Flags::REQUEST },
                 id: begun.id,
                 deadline_ms: u32::try_from(left).unwrap_or(u32::MAX).max(1),

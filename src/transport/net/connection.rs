@@ -13,7 +13,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use crate::runtime::{Instant, now};
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::frame::{Flags, Header, WAITS_MAX};
-use crate::wire::{Applied, Class, Hello, Program, RpcError};
+use crate::wire::{Applied, Class, Hello, PROTOCOL_VERSION, Program, RpcError};
 
 use super::ChannelOptions;
 use super::calls::Calls;
@@ -68,7 +68,6 @@ pub(super) struct ChannelConnection {
     /// Separate credits for the requests that the peer answers only after some event.
     pub(super) waits: Semaphore,
     pub(super) rearm: Notify,
-    pub(super) version: u16,
     /// True for a Unix socket.
     pub(super) is_local: bool,
     /// When the last bytes arrived.
@@ -82,14 +81,13 @@ pub(super) struct ChannelConnection {
 }
 
 impl ChannelConnection {
-    pub(super) fn new(outbox: Outbox, credits: u32, version: u16, is_local: bool) -> Self {
+    pub(super) fn new(outbox: Outbox, credits: u32, is_local: bool) -> Self {
         Self {
             outbox,
             calls: Calls::default(),
             credits: Semaphore::new(credits as usize),
             waits: Semaphore::new(WAITS_MAX as usize),
             rearm: Notify::new(),
-            version,
             is_local,
             heard: Mutex::new(now()),
             is_amid: AtomicBool::new(false),
@@ -124,7 +122,7 @@ impl ChannelConnection {
             return Applied::No;
         }
         let flags = Flags::CANCEL.and(Flags::ONE_WAY);
-        if let Some(header) = Header::over(self.version, 0, flags, id, &[], &[]) {
+        if let Some(header) = Header::over(PROTOCOL_VERSION, 0, flags, id, &[], &[]) {
             self.outbox.push(&header, Bytes::new(), Bytes::new());
         }
         Applied::Maybe

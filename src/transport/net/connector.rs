@@ -24,7 +24,7 @@ use futures::{FutureExt, StreamExt};
 use crate::runtime::{Backoff, now, sleep, sleep_until, timeout};
 use crate::types::codec;
 use crate::wire::frame::{Flags, Frame, FrameError, KIND_PROGRESS};
-use crate::wire::{Applied, Class, Role, RpcError};
+use crate::wire::{Applied, Class, PROTOCOL_VERSION, Role, RpcError};
 
 use super::Reply;
 use super::attempt::{ConnectAttempt, Established};
@@ -261,7 +261,7 @@ impl Side for Caller<'_> {
         if !header.flags.has(Flags::RESPONSE) {
             return Err(FrameError::OutOfPlace("a server sends replies only"));
         }
-        if header.version != self.connection.version {
+        if header.version != PROTOCOL_VERSION {
             return Err(FrameError::OutOfPlace("another protocol version than agreed"));
         }
         let answer = if header.flags.has(Flags::ERROR) {

@@ -10,9 +10,6 @@ use crate::runtime::FairQueue;
 /// A process draws this fraction of what it has drawn so far, beyond what it lacks. So a busy one needs few
 /// draws, and one that ends soon leaves little credit unused.
 const AHEAD_PARTS: u64 = 8;
-/// Work that was too impatient for its credit leaves a debt of up to so many seconds. That covers what a
-/// writer sends while its patience grows, and still ends soon after a writer that could not be slowed.
-const OVERDRAFT_SECS_MAX: i128 = 120;
 
 /// Users get equal shares of the credit. While a user's work waits in both lanes, each gets half of that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,16 +67,7 @@ impl Credit {
     /// Takes `amount` for work that must not wait. A debt beyond one second is forgiven, or else much of such
     /// work would stop all other work for long afterwards.
     pub(super) fn charge(&mut self, amount: u64) {
-        self.borrow(amount, 1);
-    }
-
-    /// Takes `amount` for work that has given up its wait, and goes on. Later work waits for it.
-    pub(super) fn overdraw(&mut self, amount: u64) {
-        self.borrow(amount, OVERDRAFT_SECS_MAX);
-    }
-
-    fn borrow(&mut self, amount: u64, secs_max: i128) {
-        self.balance = (self.balance - i128::from(amount)).max(-i128::from(self.rate) * secs_max);
+        self.balance = (self.balance - i128::from(amount)).max(-i128::from(self.rate));
     }
 
     pub(super) fn add(&mut self, amount: u64) {

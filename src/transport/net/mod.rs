@@ -8,6 +8,7 @@
 mod accept;
 mod allowances;
 mod attempt;
+mod caller_addresses;
 mod callers;
 mod calls;
 mod capabilities;
@@ -18,6 +19,7 @@ mod connection;
 mod connector;
 mod credit;
 mod exposition;
+mod handler;
 mod handshake;
 #[cfg(feature = "fuzz")]
 pub mod handshake_fuzz;
@@ -27,7 +29,6 @@ mod link;
 mod local;
 mod losses;
 mod meter;
-mod older_clients;
 mod one_cluster;
 mod outbox;
 mod pipe;
@@ -37,6 +38,8 @@ mod progress;
 mod request_limits;
 mod serve;
 mod server;
+mod server_limits;
+mod server_shared;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 mod socket;
@@ -52,6 +55,7 @@ pub use channel_options::ChannelOptions;
 pub use channel_pool::{ChannelPool, PooledChannel};
 pub use credit::Lane;
 pub use exposition::Exposition;
+pub use handler::{Handler, Request};
 pub use handshake::TLS_FIRST_BYTE;
 pub use handshake_limit::{HandshakeLimit, HandshakeSlot};
 #[cfg(feature = "server")]
@@ -59,7 +63,8 @@ pub use keys::Authority;
 pub use keys::{Key, KeyError, read_secret};
 pub use one_cluster::require_one_cluster;
 pub use progress::send_progress;
-pub use server::{Handler, Limits, Request, Server};
+pub use server::Server;
+pub use server_limits::Limits;
 pub use socket::{is_free, is_this_machine, try_listen};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};
 

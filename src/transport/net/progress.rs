@@ -10,28 +10,25 @@ use bytes::Bytes;
 
 use super::outbox::Outbox;
 use crate::runtime;
+use crate::wire::PROTOCOL_VERSION;
 use crate::wire::frame::{Flags, Header, KIND_PROGRESS};
 
 runtime::task_local! {
-    /// The outbox and the protocol version of the handler's connection.
-    static CALLER: (Arc<Outbox>, u16);
+    /// The outbox of the handler's connection.
+    static CALLER: Arc<Outbox>;
 }
 
-pub(super) fn scope<F: Future>(
-    outbox: Arc<Outbox>,
-    version: u16,
-    handler: F,
-) -> impl Future<Output = F::Output> {
-    CALLER.scope((outbox, version), handler)
+pub(super) fn scope<F: Future>(outbox: Arc<Outbox>, handler: F) -> impl Future<Output = F::Output> {
+    CALLER.scope(outbox, handler)
 }
 
 /// Sends a notice of progress to the caller of the running handler. Does nothing on other connections than
 /// bulk ones, or before the handler has waited once.
 pub fn send_progress() {
-    let Ok((outbox, version)) = CALLER.try_with(|(outbox, version)| (outbox.clone(), *version)) else {
+    let Ok(outbox) = CALLER.try_with(Arc::clone) else {
         return;
     };
-    if let Some(header) = Header::over(version, KIND_PROGRESS, Flags::RESPONSE, 0, &[], &[]) {
+    if let Some(header) = Header::over(PROTOCOL_VERSION, KIND_PROGRESS, Flags::RESPONSE, 0, &[], &[]) {
         outbox.push(&header, Bytes::new(), Bytes::new());
     }
 }

@@ -37,18 +37,17 @@ use crate::wire::{Class, Greeting, PROTOCOL_VERSION, Role, RpcError};
 
 use super::Reply;
 use super::callers::{PeerInfo, Proof};
-use super::channel::WAITS_SINCE;
+use super::handler::{Handler, Request};
 use super::handshake::{self, Failed, Shown};
 use super::handshake_limit::HandshakeSlot;
 use super::keys::Key;
 use super::link::{Broken, BufferedLink, Side};
 use super::losses::{LOSSES, TcpCounts};
 use super::meter::{Account, Stopwatch};
-use super::older_clients::{Hold, OlderClient};
 use super::outbox::Outbox;
 use super::pipe::Pipe;
 use super::request_limits::{RequestPermit, Seat};
-use super::server::{CountGuard, Handler, REFUSED_MAX, Request, ServerShared};
+use super::server_shared::{CountGuard, ServerShared};
 
 /// How long a stopping server waits for the handlers of a connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,6 +56,9 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The connection reads no further request while its unsent replies exceed this many bytes. That is four full
 /// blocks, enough to keep the link busy.
 const BACKLOG_MAX: usize = 16 << 20;
+/// The server answers surplus connections with Busy, but at most this many at a time, because each such
+/// refusal takes up to a second and some memory.
+const REFUSED_MAX: usize = 64;
 /// A longer request never waits in memory for a rate limit. It is handled at once, and its answer waits.
 const DELAYED_LEN_MAX: usize = 4 << 10;
 
@@ -71,7 +73,7 @@ pub(super) fn refuse(pipe: Pipe, shared: &Arc<ServerShared>) -> Option<impl Futu
 #[macros::boxed]
 async fn turn_away(pipe: Pipe, error: RpcError) {
     let mut link = BufferedLink::new(pipe, Decoder::new(|_| (0, 0)), BACKLOG_MAX, FAREWELL_TIMEOUT);
-    farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &error).await;
+    farewell(&mut link, &Outbox::default(), 0, &error).await;
 }
 
 /// Serves one accepted connection of a server that has a key. The connection gets a [`Seat`] only after the
@@ -156,14 +158,14 @@ pub(super) async fn connection<H: Handler>(
         () = stopping.stopped() => return,
         welcomed = timeout(stall, welcome(&mut link, &outbox, remote, proof, &shared)) => welcomed,
     };
-    let (peer, credits, version) = match welcomed {
+    let (peer, credits) = match welcomed {
         Ok(Ok(welcomed)) => welcomed,
         Ok(Err(None)) => return,
         Ok(Err(Some(error))) => {
             if let Some(failures) = shared.failures.failed(&error) {
                 logs::warn!(%remote, local = %shared.address, %error, failures, "connection refused");
             }
-            return farewell(&mut link, &outbox, PROTOCOL_VERSION, 0, &error).await;
+            return farewell(&mut link, &outbox, 0, &error).await;
         }
         Err(_) => {
             logs::debug!(%remote, local = %shared.address, "no hello in time");
@@ -179,7 +181,6 @@ pub(super) async fn connection<H: Handler>(
     let side = Callee {
         handler,
         account: account(&shared, &peer),
-        older: OlderClient::of(&peer, &shared.allowances),
         peer: shared.callers.enter(peer),
         outbox,
         running: Arc::default(),
@@ -189,7 +190,6 @@ pub(super) async fn connection<H: Handler>(
         held: Arc::default(),
         shared: shared.clone(),
         credits: credits as usize,
-        version,
         read_at: None,
         tcp_counts: TcpCounts::default(),
     };
@@ -226,7 +226,6 @@ async fn end<H: Handler>(mut link: BufferedLink, mut side: Callee<H>, broken: Op
     let outbox = side.outbox.clone();
     let shared = side.shared.clone();
     let remote = side.peer.remote;
-    let version = side.version;
     match broken {
         None => {
             link.stop_reading();
@@ -240,7 +239,7 @@ async fn end<H: Handler>(mut link: BufferedLink, mut side: Callee<H>, broken: Op
                 logs::warn!(%remote, local = %shared.address, %error, failures, "bad frame: connection closed");
             }
             let error = bad_frame(remote, error.to_string());
-            farewell(&mut link, &outbox, version, id.unwrap_or(0), &error).await;
+            farewell(&mut link, &outbox, id.unwrap_or(0), &error).await;
         }
         Some(broken) => {
             logs::debug!(%remote, local = %shared.address, reason = %broken, "connection ended");
@@ -261,8 +260,8 @@ fn bad_frame(remote: SocketAddr, reason: String) -> RpcError {
 
 /// Sends one last error and closes the connection.
 #[macros::boxed]
-async fn farewell(link: &mut BufferedLink, outbox: &Outbox, version: u16, id: u64, error: &RpcError) {
-    push_error(outbox, version, KIND_HELLO, id, error);
+async fn farewell(link: &mut BufferedLink, outbox: &Outbox, id: u64, error: &RpcError) {
+    push_error(outbox, KIND_HELLO, id, error);
     match timeout(FAREWELL_TIMEOUT, link.flush(outbox)).await {
         // The error could not be sent. The peer will see that the connection has ended, which is enough.
         Ok(Err(_)) | Err(_) => {}
@@ -278,7 +277,7 @@ async fn welcome(
     remote: SocketAddr,
     proof: Proof,
     shared: &ServerShared,
-) -> Result<(PeerInfo, u32, u16), Option<RpcError>> {
+) -> Result<(PeerInfo, u32), Option<RpcError>> {
     let bad = |reason: String| Some(bad_frame(remote, reason));
     let frame = link.read_frame().await.map_err(|broken| match broken {
         Broken::Frame { error, .. } => bad(error.to_string()),
@@ -289,14 +288,14 @@ async fn welcome(
     }
     let greeting = Greeting::decode(&frame.meta).map_err(|e| bad(e.into()))?;
     let ours = shared.hello.lock().clone();
-    let version = ours.admit(&greeting.hello)?;
+    ours.admit(&greeting.hello)?;
     let granted = match greeting.class {
         Class::Bulk => shared.limits.credits_bulk,
         Class::Consensus | Class::Metadata => shared.limits.credits_small,
     };
     let credits = granted.min(greeting.credits).max(1);
     let answer = Greeting { hello: ours, class: greeting.class, credits }.encode();
-    let header = Header::over(version, KIND_HELLO, Flags::RESPONSE, 0, &answer, &[])
+    let header = Header::over(PROTOCOL_VERSION, KIND_HELLO, Flags::RESPONSE, 0, &answer, &[])
         .expect("a greeting is shorter than any meta may be");
     outbox.push(&header, answer, Bytes::new());
     let hello = greeting.hello;
@@ -308,40 +307,39 @@ async fn welcome(
         node: hello.node,
         name: hello.name,
         program: hello.program,
-        version,
         proof,
     };
-    Ok((peer, credits, version))
+    Ok((peer, credits))
 }
 
-fn push_error(outbox: &Outbox, version: u16, kind: u16, id: u64, error: &RpcError) {
+fn push_error(outbox: &Outbox, kind: u16, id: u64, error: &RpcError) {
     let meta = codec::encode(error).unwrap_or_else(|e| {
         // Encoding fails only if the error is too long, which takes megabytes of text.
         logs::error!(reason = %e, code = error.code(), "an error was too long to be sent");
         Vec::new()
     });
     let flags = Flags::RESPONSE.and(Flags::ERROR);
-    if let Some(header) = Header::over(version, kind, flags, id, &meta, &[]) {
+    if let Some(header) = Header::over(PROTOCOL_VERSION, kind, flags, id, &meta, &[]) {
         outbox.push(&header, meta, Bytes::new());
     }
 }
 
 /// Queues the answer to request `id`.
-fn push_answer(outbox: &Outbox, version: u16, kind: u16, id: u64, answer: Result<Reply, RpcError>) {
+fn push_answer(outbox: &Outbox, kind: u16, id: u64, answer: Result<Reply, RpcError>) {
     match answer {
         Ok(Reply { meta, payload, payload_crc }) => {
-            match Header::knowing(version, kind, Flags::RESPONSE, id, &meta, &payload, payload_crc) {
+            match Header::knowing(PROTOCOL_VERSION, kind, Flags::RESPONSE, id, &meta, &payload, payload_crc) {
                 Some(header) => {
                     outbox.push(&header, meta, payload);
                 }
                 None => {
                     let reason = format!("a reply of {} + {} bytes is too long", meta.len(), payload.len());
                     logs::error!(kind, reason, "reply cannot be sent");
-                    push_error(outbox, version, kind, id, &RpcError::Internal { reason });
+                    push_error(outbox, kind, id, &RpcError::Internal { reason });
                 }
             }
         }
-        Err(error) => push_error(outbox, version, kind, id, &error),
+        Err(error) => push_error(outbox, kind, id, &error),
     }
 }
 
@@ -351,25 +349,6 @@ enum Admitted {
     Waits(#[expect(dead_code, reason = "counts while it lives")] CountGuard),
     /// It takes a permit only for the time in which its handler runs.
     Delayed,
-}
-
-/// What the rate limits demand of a request.
-struct Delay {
-    /// When the rate of the caller's address lets it pass.
-    turn: Instant,
-    /// The wait for the limit of the caller's key.
-    hold: Option<Hold>,
-}
-
-impl Delay {
-    async fn pass(self) {
-        if now() < self.turn {
-            sleep_until(self.turn).await;
-        }
-        if let Some(hold) = self.hold {
-            hold.pass().await;
-        }
-    }
 }
 
 /// A payload that holds the [`RequestPermit`] of its request until the payload is sent. So a client that
@@ -436,7 +415,6 @@ struct Callee<H> {
     handler: Arc<H>,
     peer: Arc<PeerInfo>,
     account: Option<Arc<Account>>,
-    older: Option<Arc<OlderClient>>,
     outbox: Arc<Outbox>,
     /// Handlers in tasks of their own.
     running: Arc<Running>,
@@ -451,7 +429,6 @@ struct Callee<H> {
     held: Arc<AtomicUsize>,
     shared: Arc<ServerShared>,
     credits: usize,
-    version: u16,
     /// When the frames of this batch were read: the clock is read once for all of them.
     read_at: Option<Instant>,
     /// What the kernel had counted at the last tick.
@@ -468,7 +445,7 @@ impl<H> Drop for Callee<H> {
 impl<H: Handler> Side for Callee<H> {
     fn frame(&mut self, frame: Frame) -> Result<(), FrameError> {
         let Frame { header, meta, payload } = frame;
-        if header.version != self.version {
+        if header.version != PROTOCOL_VERSION {
             return Err(FrameError::OutOfPlace("another protocol version than agreed"));
         }
         if header.flags.has(Flags::CANCEL) {
@@ -515,7 +492,7 @@ impl<H: Handler> Side for Callee<H> {
             if let Ok(outcome) = outcome
                 && answered
             {
-                push_answer(&self.outbox, self.version, kind, id, survive(outcome, kind));
+                push_answer(&self.outbox, kind, id, survive(outcome, kind));
                 pushed = Poll::Ready(());
             }
         }
@@ -537,9 +514,8 @@ impl<H: Handler> Callee<H> {
         self.waiting.len() + self.running.tasks.lock().len()
     }
 
-    /// Counts a request against the limits, or refuses it. Also returns its delay, if it has to wait for its
-    /// turn.
-    fn admit(&self, request: &Request, waits: bool) -> Result<(Admitted, Option<Delay>), RpcError> {
+    /// Counts a request against the limits, or refuses it. Also returns its turn, if it has to wait.
+    fn admit(&self, request: &Request, waits: bool) -> Result<(Admitted, Option<Instant>), RpcError> {
         let limits = &self.shared.limits;
         let busy = || RpcError::Busy { peer: self.shared.address.clone() };
         if waits {
@@ -552,10 +528,7 @@ impl<H: Handler> Callee<H> {
             return Err(busy());
         }
         let wait = self.wait_of_address(request)?;
-        let is_put = !request.payload.is_empty();
-        let cost = || self.handler.cost(request);
-        let hold = self.older.as_ref().and_then(|older| older.hold(cost, is_put, request.deadline));
-        if wait.is_zero() && hold.is_none() {
+        if wait.is_zero() {
             let is_consensus = self.peer.class == Class::Consensus;
             let len = self.handler.held_len(request);
             let place = RequestPermit::take(&self.shared, &self.held, len, is_consensus);
@@ -564,7 +537,7 @@ impl<H: Handler> Callee<H> {
         if self.in_flight() >= self.credits + self.waits {
             return Err(busy());
         }
-        Ok((Admitted::Delayed, Some(Delay { turn: now() + wait, hold })))
+        Ok((Admitted::Delayed, Some(now() + wait)))
     }
 
     /// Counts a request against the rate of its caller's address, and returns how long it has to wait.
@@ -596,9 +569,9 @@ impl<H: Handler> Callee<H> {
         })
     }
 
-    /// Answers a request after its delay. The stopwatch leaves the delay out, because that says nothing about
+    /// Answers a request at its `turn`. The stopwatch leaves the delay out, because that says nothing about
     /// the server.
-    fn answer_later(&self, mut request: Request, delay: Delay) -> Answering {
+    fn answer_later(&self, mut request: Request, turn: Instant) -> Answering {
         let is_long = request.meta.len() + request.payload.len() > DELAYED_LEN_MAX;
         if !is_long {
             // Without a copy, the request would keep the whole buffer into which it was read.
@@ -611,9 +584,8 @@ impl<H: Handler> Callee<H> {
         let shared = self.shared.clone();
         let held = self.held.clone();
         answering(async move {
-            let mut delay = Some(delay);
-            if !is_long && let Some(delay) = delay.take() {
-                delay.pass().await;
+            if !is_long {
+                sleep_until(turn).await;
             }
             let Some(place) = RequestPermit::take(&shared, &held, handler.held_len(&request), false) else {
                 return Err(RpcError::Busy { peer: shared.address.clone() });
@@ -624,8 +596,8 @@ impl<H: Handler> Callee<H> {
             let answer = handler.handle(&peer, request).await;
             stop(stopwatch, answer.as_ref().ok().map(|reply| received + reply.payload.len()));
             let answer = hold(answer, Admitted::Works(place));
-            if let Some(delay) = delay {
-                delay.pass().await;
+            if is_long {
+                sleep_until(turn).await;
             }
             answer
         })
@@ -644,33 +616,32 @@ impl<H: Handler> Callee<H> {
     fn start(&mut self, header: Header, request: Request) -> Result<(), FrameError> {
         let id = header.id;
         let kind = header.kind;
-        let version = self.version;
         let answered = !header.flags.has(Flags::ONE_WAY);
         if self.open.contains_key(&id) || self.running.tasks.lock().contains_key(&id) {
             return Err(FrameError::OutOfPlace("its request id is already in use"));
         }
         let waits = header.flags.has(Flags::WAITS);
-        if waits && (version < WAITS_SINCE || self.peer.class == Class::Bulk) {
+        if waits && self.peer.class == Class::Bulk {
             return Err(FrameError::Flags(header.flags.0));
         }
-        let (place, delay) = match self.admit(&request, waits) {
+        let (place, turn) = match self.admit(&request, waits) {
             Ok(admitted) => admitted,
             Err(error) => {
                 stop(self.stopwatch(&request, waits), None);
                 if answered {
-                    push_error(&self.outbox, version, kind, id, &error);
+                    push_error(&self.outbox, kind, id, &error);
                 }
                 return Ok(());
             }
         };
-        let mut answer = match delay {
+        let mut answer = match turn {
             None => self.answer_now(request, waits),
-            Some(delay) => self.answer_later(request, delay),
+            Some(turn) => self.answer_later(request, turn),
         };
         // A no-op waker is enough here: a handler that has to wait is polled again soon, with a real waker.
         if let Poll::Ready(outcome) = answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             if answered {
-                push_answer(&self.outbox, version, kind, id, hold(survive(outcome, kind), place));
+                push_answer(&self.outbox, kind, id, hold(survive(outcome, kind), place));
             }
             return Ok(());
         }
@@ -691,12 +662,12 @@ impl<H: Handler> Callee<H> {
         // lock until the task is in the map.
         let mut tasks = self.running.tasks.lock();
         let task = spawn("net-handler", async move {
-            let outcome = super::progress::scope(outbox.clone(), version, answer).await;
+            let outcome = super::progress::scope(outbox.clone(), answer).await;
             // A request that is no longer in the map was cancelled.
             let Some(this) = running.tasks.lock().remove(&id) else { return };
             this.detach();
             if answered {
-                push_answer(&outbox, version, kind, id, hold(survive(outcome, kind), place));
+                push_answer(&outbox, kind, id, hold(survive(outcome, kind), place));
             }
         });
         tasks.insert(id, task);

@@ -2,7 +2,7 @@
 //!
 //! Apple's systems refuse a server certificate that lasts more than 825 days, but a server whose key expires
 //! is cut off. So a long-lived key file also has a row of short certificates for the same private key.
-//! Holds: they have a PEM label of their own, which older programs skip; none outlasts the key.
+//! Holds: they have a PEM label of their own; none outlasts the key.
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
