@@ -52,13 +52,12 @@ pub enum ControlOp {
     Restore(Choice),
 }
 
-/// What `quota get` shows. Older programs know only the fields of `own`.
+/// What `quota get` shows.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct QuotaReport {
     #[serde(flatten)]
     pub own: Quota,
     /// For a directory, the other quotas that limit writes there. One above the mount point has no path.
-    #[serde(default)]
     pub others: Vec<Quota>,
 }
 
@@ -169,7 +168,7 @@ impl ControlRequest {
         let result = runtime::blocking("control", move || self.exchange(&text)).await;
         result.map_err(|errno| match errno {
             Errno::NODATA | Errno::NOTSUP => {
-                format!("the mount {mount} shows a snapshot, or is of an older release: give --key FILE")
+                format!("the mount {mount} shows a snapshot: give --key FILE")
             }
             Errno::ROFS => format!("the mount {mount} is read-only"),
             Errno::SRCH => {

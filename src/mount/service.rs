@@ -79,8 +79,8 @@ pub enum Predecessor {
     None,
     /// A program that hands its mount over.
     Running(IpcStream),
-    /// A mount whose program has died, and its supervisor, unless that is of release 0.3.
-    Dead(Served, Option<IpcStream>),
+    /// A mount whose program has died, and its supervisor.
+    Dead(Served, IpcStream),
 }
 
 /// What a start needs besides the [`MountOptions`].

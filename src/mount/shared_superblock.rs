@@ -11,7 +11,7 @@
 //! other.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::fs::{Atime, PageCacheDirs};
@@ -65,13 +64,13 @@ impl StartTurn {
         let file = open().map_err(given_up).ok()?;
         let deadline = runtime::now() + TURN_TIMEOUT;
         loop {
-            match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            match file.try_lock() {
                 Ok(()) => return Some(Self(file)),
-                Err(Errno::WOULDBLOCK | Errno::INTR) if runtime::now() < deadline => {
+                Err(TryLockError::WouldBlock) if runtime::now() < deadline => {
                     runtime::sleep(TURN_PERIOD).await;
                 }
-                Err(errno) => {
-                    given_up(errno.into());
+                Err(error) => {
+                    given_up(error.into());
                     return None;
                 }
             }
@@ -163,8 +162,7 @@ pub(super) fn notify_setting(dirs: &[PathBuf]) -> Option<(String, String)> {
 /// The entry in the `settings` that lists the directories of `-o pagecache=DIR`, separated by newlines.
 const PAGE_CACHE_DIRS: &str = "pagecache_dirs";
 
-/// The settings of `-o pagecache=DIR`. Older programs read only `pagecache`, and their coherent mounts must
-/// not join.
+/// The settings of `-o pagecache=DIR`. The entry `pagecache` keeps coherent mounts from joining.
 pub(super) fn page_cache_settings(cached: Option<&PageCacheDirs>) -> Vec<(String, String)> {
     let Some(cached) = cached else { return Vec::new() };
     vec![("pagecache".to_owned(), "yes".to_owned()), (PAGE_CACHE_DIRS.to_owned(), cached.shown.clone())]
@@ -216,7 +214,7 @@ impl Others {
             Some(Other { has_same_key, own_ttl: ttl_setting(client), notifies, caches_alike, entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
-        Self(found.filter(|other| other.is_of(cluster, options)).collect())
+        Self(found.filter(|other| other.is_of(cluster)).collect())
     }
 
     /// Mounts one of these filesystems on `dir`, if possible. Also returns a warning for each filesystem that
@@ -251,16 +249,9 @@ impl Others {
 }
 
 impl Other {
-    /// True if this filesystem shows `cluster`. Older programs report only the addresses of their metadata
-    /// servers.
-    fn is_of(&self, cluster: ClusterId, options: &MountOptions) -> bool {
-        if self.status.settings.contains_key(SNAPSHOT) {
-            return false;
-        }
-        if self.status.cluster_id.is_empty() {
-            return options.cluster.iter().any(|address| self.status.cluster.contains(&address.0));
-        }
-        self.status.cluster_id == cluster.to_string()
+    /// True if this filesystem shows `cluster`.
+    fn is_of(&self, cluster: ClusterId) -> bool {
+        !self.status.settings.contains_key(SNAPSHOT) && self.status.cluster_id == cluster.to_string()
     }
 
     /// Finds a mount of this filesystem that shows some or all of the files below `subdir`, a directory of
@@ -417,7 +408,7 @@ impl Joined {
         }
     }
 
-    /// A connection to the serving program. `None` if it has ended, or is of release 0.2 or older.
+    /// A connection to the serving program. `None` if it has ended.
     pub(super) async fn connect(&self) -> Option<Program> {
         Program::connect(&unmount::socket_of(&self.entry)).await.ok()
     }

@@ -51,15 +51,14 @@ pub struct MountReport {
     #[serde(default)]
     pub fences: Vec<FencedLock>,
     /// The rates to which the key of the mount is limited.
-    #[serde(default)]
     pub limit_bytes_per_second: Option<u64>,
     /// See `limit_bytes_per_second`.
-    #[serde(default)]
     pub limit_requests_per_second: Option<u64>,
 }
 
-/// The status of a mount.
+/// The status of a mount. Commands read that of any release, so a missing field has its default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MountStatus {
     /// The version of the program.
     pub version: String,
@@ -68,21 +67,16 @@ pub struct MountStatus {
     /// The directory on which it is mounted; the first if there are several.
     pub dir: String,
     /// All directories on which the process serves the cluster.
-    #[serde(default)]
     pub dirs: Vec<String>,
     /// The addresses of metadata servers that the mount was given.
     pub cluster: Vec<String>,
     /// The id of the cluster.
-    #[serde(default)]
     pub cluster_id: String,
     /// The directory of the cluster that is the root of the kernel's filesystem.
-    #[serde(default)]
     pub root: String,
     /// True if further mounts of the cluster can join this filesystem.
-    #[serde(default)]
     pub shares: bool,
     /// The options that all mounts of this filesystem share.
-    #[serde(default)]
     pub settings: BTreeMap<String, String>,
     /// The session with the cluster; 0 if there is none at the moment.
     pub session: u64,
@@ -111,48 +105,34 @@ pub struct MountStatus {
     /// Sectors that were not in the block cache.
     pub cache_misses: u64,
     /// Bytes of the records that the mount keeps to answer queries about names and attributes by itself.
-    #[serde(default)]
     pub record_bytes: u64,
     /// Files and directories on which the mount has a lease now. An idle mount lets its leases end.
-    #[serde(default)]
     pub leases: u64,
     /// Queries that were answered from the cached records.
-    #[serde(default)]
     pub record_hits: u64,
     /// Queries for which the mount asked the metadata leader for records.
-    #[serde(default)]
     pub record_misses: u64,
     /// Files and directories whose cached records were recalled, because other clients were about to change
     /// them.
-    #[serde(default)]
     pub record_recalls: u64,
     /// Files that this mount has claimed for writing.
-    #[serde(default)]
     pub claims: u64,
     /// Claims that were given back because another client needed the file.
-    #[serde(default)]
     pub claim_recalls: u64,
     /// Files and directories that are delegated to the mount.
-    #[serde(default)]
     pub owned_inodes: u64,
     /// Delegated inodes that the cluster has recalled.
-    #[serde(default)]
     pub owned_recalls: u64,
     /// Changes whose calls returned before the change was durable (write-back mode).
-    #[serde(default)]
     pub logged_changes: u64,
     /// The changes of `logged_changes` are sent in batches. This counts the batches that are durable.
-    #[serde(default)]
     pub batches: u64,
     /// Changes that are not durable yet.
-    #[serde(default)]
     pub unsent_changes: u64,
     /// Bytes of the changes that are not durable yet.
-    #[serde(default)]
     pub unsent_bytes: u64,
     /// Changes that may be lost, because the cluster never confirmed their write-back, and losses of
     /// written bytes.
-    #[serde(default)]
     pub lost_changes: u64,
     /// The option `memory` in bytes: the limit for the buffers of the client. Calls in progress need more.
     pub memory_max: u64,

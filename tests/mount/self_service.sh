@@ -242,7 +242,7 @@ def request(path: str, wish: object) -> str:
     return json.dumps({"mount_point": {"Unix": list(top.encode())}, "path": {"Unix": list(path.encode())}, "wish": wish})
 
 for expected, result in [
-    ("older release", send("{")),
+    ("another release", send("{")),
     ("not on the mount", send(request(f"{top}/../bob", "Trash"))),
     ("not on the mount", send(request("/home/bob", "Trash"))),
     ('"items":[]', send(request(f"{top}/bob/text", "Trash"))),

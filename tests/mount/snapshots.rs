@@ -25,15 +25,15 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
     assert!(blocking(move || script.status().unwrap()).await.success());
 
     let client = cluster.client().await;
-    // A mount of the first release opens a session with such a label, and declares no kind.
-    let label = "mount /old on host";
+    // A session that declares no kind counts as a mount by its label. This one never answers.
+    let label = "mount /silent on host";
     let opening = Update::OpenSession(OpenSession { ttl_ms: 60_000, label: label.into() });
-    let mut older = Stubborn::new(vec![cluster.addresses()[0].to_string()], 0);
-    let opened = older.update(&request(SessionId(0), 0, 0, opening)).await;
+    let mut silent = Stubborn::new(vec![cluster.addresses()[0].to_string()], 0);
+    let opened = silent.update(&request(SessionId(0), 0, 0, opening)).await;
     let Ok(UpdateReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
-    let named = client.create_snapshot("/", "beside an older mount").await.unwrap().silent;
+    let named = client.create_snapshot("/", "beside a silent mount").await.unwrap().silent;
     std::assert_matches!(&named[..], [only] if only.ends_with(label), "{named:?}");
-    older.update(&request(session, 1, 1, Update::CloseSession)).await.unwrap();
+    silent.update(&request(session, 1, 1, Update::CloseSession)).await.unwrap();
     a.terminate().await;
     b.pause();
     assert_eq!(

@@ -70,10 +70,9 @@ pub(crate) struct MountArgs {
     /// Fail a call after this many seconds without progress. A slow transfer may take longer [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = options::seconds)]
     timeout: Option<Duration>,
-    /// This flag has no effect since format level 3: names and attributes are kept for as long as nobody else
-    /// changes them
-    #[arg(long, hide_short_help = true, value_name = "MS", value_parser = options::milliseconds)]
-    list_attr_ttl: Option<Duration>,
+    /// This flag has no effect: names and attributes are kept for as long as nobody else changes them
+    #[arg(long, hide_short_help = true, value_name = "MS")]
+    list_attr_ttl: Option<String>,
     /// The log file [default: standard error in the foreground, otherwise a file under /var/log/pohmelfs]
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
@@ -145,11 +144,6 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
     fuse.source = given.fsname.or_else(|| args.source.clone()).unwrap_or_else(servers);
     let timeout = args.timeout.or(given.timeout);
     let memory = args.memory.or(given.memory);
-    if given.has_old_times || args.list_attr_ttl.is_some() {
-        logs::info!(
-            "list_ttl and call_window have no effect any more: names and attributes are kept while nobody else changes them"
-        );
-    }
     let options = MountOptions {
         cluster,
         key,
@@ -269,7 +263,9 @@ impl Manner<'_> {
     fn predecessor(self) -> Result<Predecessor, Failure> {
         Ok(match &self.launch.role {
             Some(MountRole::Successor) => Predecessor::Running(role::parent().map_err(Failure::new)?),
-            Some(MountRole::Reviver(served)) => Predecessor::Dead(served.clone(), role::parent().ok()),
+            Some(MountRole::Reviver(served)) => {
+                Predecessor::Dead(served.clone(), role::parent().map_err(Failure::new)?)
+            }
             _ => Predecessor::None,
         })
     }

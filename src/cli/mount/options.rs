@@ -22,8 +22,6 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const MEMORY: usize = 256 << 20;
 /// A large machine has this much for each processor instead, so that each can keep a stream going.
 const MEMORY_OF_PROCESSOR: usize = 32 << 20;
-/// The largest value that is accepted for `list_ttl` and `call_window`. Neither option has an effect.
-const MILLISECONDS_MAX: Duration = Duration::from_mins(10);
 
 /// Default limit for the cache on a local disk, in bytes.
 const CACHE_SIZE: u64 = 10 << 30;
@@ -53,8 +51,6 @@ pub(super) struct Given {
     /// The directories of `notify`, relative to the root of the mount.
     pub(super) notify: Vec<PathBuf>,
     pub(super) timeout: Option<Duration>,
-    /// True if `list_ttl` or `call_window` was given. These options had an effect only in release 0.1.
-    pub(super) has_old_times: bool,
     pub(super) session_ttl: Option<Duration>,
     pub(super) fence: Option<FenceScope>,
     pub(super) long_cookies: bool,
@@ -240,10 +236,8 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "connect_timeout" => given.connect_timeout = Some(seconds(value("seconds")?).map_err(named)?),
             "session_ttl" => given.session_ttl = Some(session_ttl(value("seconds")?).map_err(named)?),
             "fence" => given.fence = Some(value("file, process or mount")?.parse().map_err(named)?),
-            "list_ttl" | "call_window" => {
-                milliseconds(value("milliseconds")?).map_err(named)?;
-                given.has_old_times = true;
-            }
+            // Lines in /etc/fstab may have these. They have no effect.
+            "list_ttl" | "call_window" => {}
             "atime" | "relatime" | "strictatime" | "noatime" => given.no_atime = name == "noatime",
             "diratime" | "nodiratime" => given.no_dir_atime = name == "nodiratime",
             "direct_io" | "nodirect_io" | "writeback" | "nowriteback" | "nopagecache" if option != name => {
@@ -330,15 +324,6 @@ fn session_ttl(text: &str) -> Result<Duration, String> {
     time.ok_or_else(|| format!("{text:?}: give seconds, 1 to 600"))
 }
 
-/// Parses a time in milliseconds, from 0 to ten minutes.
-///
-/// # Errors
-/// If the text is not a time in this range.
-pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
-    let time = units::time(text, Duration::from_millis(1)).filter(|time| *time <= MILLISECONDS_MAX);
-    time.ok_or_else(|| format!("{text:?}: give milliseconds, 0 to {}", MILLISECONDS_MAX.as_millis()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -353,8 +338,7 @@ mod tests {
         assert_eq!(given.memory, Some(64 << 20));
         assert_eq!(given.subdir, Some(PathBuf::from("/a b")));
         assert_eq!(given.transport, Some(Transport::Dev));
-        let given = parse("list_ttl=0,call_window=2ms", false).unwrap();
-        assert!(given.has_old_times, "they are accepted, and have no effect");
+        assert!(parse("list_ttl=0,call_window=2ms", false).is_ok());
     }
 
     #[test]
@@ -433,15 +417,7 @@ mod tests {
         assert!(parse("ro,frobnicate", false).unwrap_err().contains("frobnicate"));
         assert!(parse("ro,frobnicate", true).unwrap().fuse.read_only);
         assert!(parse("timeout", false).unwrap_err().contains("timeout=..."));
-        for bad in [
-            "timeout=0",
-            "timeout=x",
-            "memory=1M",
-            "memory=lots",
-            "transport=pigeon",
-            "subdir=",
-            "list_ttl=1h",
-        ] {
+        for bad in ["timeout=0", "timeout=x", "memory=1M", "memory=lots", "transport=pigeon", "subdir="] {
             assert!(parse(bad, false).is_err(), "{bad}");
         }
         assert_eq!(size("1GiB"), Ok(1 << 30));

@@ -35,6 +35,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the command waits. The program gives up earlier, unless it is stopped or has long timeouts.
 const ANSWER_TIMEOUT: Duration = Duration::from_mins(5);
 
+/// The major and minor number of the oldest release whose state this program reads. An older one is not even
+/// asked, so that its mount holds no call back in vain.
+const OLDEST_PREDECESSOR: [u32; 2] = [0, 7];
+
 fn socket_of(mounted: &MountEntry) -> PathBuf {
     status::socket_of(mounted).with_extension("replace")
 }
@@ -71,8 +75,20 @@ pub(super) async fn run(dir: Option<&Path>) -> Result<ExitCode, Failure> {
     if failures.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(Failure::new(failures.join("\n"))) }
 }
 
+/// False if a program of `version` is older than [`OLDEST_PREDECESSOR`].
+fn hands_over(version: &str) -> bool {
+    let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
+    [numbers.next(), numbers.next()] >= OLDEST_PREDECESSOR.map(Some)
+}
+
 async fn ask(mounted: &MountEntry) -> io::Result<u32> {
     let running = status::ask(mounted).await.map_err(io::Error::other)?;
+    if !hands_over(&running.version) {
+        return Err(io::Error::other(format!(
+            "version {} cannot hand a mount over to this one, and goes on: unmount, and mount again",
+            running.version
+        )));
+    }
     let program = std::env::current_exe()?;
     if table::find(&program).is_some_and(|around| around.device == mounted.device) {
         return Err(io::Error::other("the new program lies on this mount: copy it to a local disk"));
@@ -82,10 +98,7 @@ async fn ask(mounted: &MountEntry) -> io::Result<u32> {
             io::ErrorKind::PermissionDenied => {
                 format!("run this command as user {}, or as root", mounted.owner)
             }
-            _ => format!(
-                "version {} cannot hand a mount over, and goes on: unmount, and mount again",
-                running.version
-            ),
+            _ => format!("it takes no such request ({error}), and goes on: unmount, and mount again"),
         })
     })?;
     let link = IpcStream::new(stream, Some(ANSWER_TIMEOUT))?;
@@ -206,6 +219,21 @@ pub(super) async fn stand_in(group: i32) -> Result<ExitCode, Failure> {
         }
         if let Err(error) = kill_process_group(group, Signal::TERM) {
             logs::debug!(%error, "the program of the mount has already ended");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_program_whose_state_is_readable_is_asked_for_its_mount() {
+        for version in ["0.7.0", "0.10.2", "1.0.0-rc.1", env!("CARGO_PKG_VERSION")] {
+            assert!(hands_over(version), "{version}");
+        }
+        for version in ["0.6.0", "0.1.0", ""] {
+            assert!(!hands_over(version), "{version}");
         }
     }
 }

@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn golden_roles_that_another_release_gives() {
-        let served = r#"{"connection":{"minor":50,"sys_inode":51},"root":{"Unix":[47]}}"#;
+        let served = r#"{"connection":{"minor":50,"sys_inode":51},"root":{"Unix":[47]},"live":LIVE}"#;
+        let served = served.replace("LIVE", r#"{"cluster":"c","root":1,"write_back":true}"#);
         let text =
             format!(r#"["Successor",{{"StandIn":7}},{{"Supervisor":{served}}},{{"Reviver":{served}}}]"#);
         let roles: Vec<MountRole> = serde_json::from_str(&text).unwrap();

@@ -165,8 +165,8 @@ fn show_progress(name: &str) -> impl FnMut(Backlog) {
     }
 }
 
-/// For a program that cannot be asked: it is dead, is of release 0.2 or older, or sees another `/run`. An
-/// fsync of the directory waits for its write-back log. `refusal` says why its socket did not connect.
+/// For a program that cannot be asked: it is dead, or sees another `/run`. An fsync of the directory waits
+/// for its write-back log. `refusal` says why its socket did not connect.
 async fn store_without_socket(mounted: &MountEntry, refusal: ErrorKind) -> Stored {
     let dead = || {
         let dir = mounted.dir.display();

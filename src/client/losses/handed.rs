@@ -14,7 +14,6 @@ pub(crate) struct HandedRecord {
     is_untold_at_root: bool,
     #[serde(rename = "is_untold_below")]
     has_unplaced: bool,
-    #[serde(default)]
     untold: BTreeSet<InodeId>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     incomplete: BTreeSet<InodeId>,
@@ -35,10 +34,8 @@ pub struct Losses {
     /// How often locks were lost.
     pub(crate) locks: u64,
     pub(crate) last: Option<SessionId>,
-    #[serde(default)]
     refusal: Option<i32>,
     /// The distance from the last loss that left a gap.
-    #[serde(default)]
     refused: u64,
 }
 

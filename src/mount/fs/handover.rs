@@ -31,16 +31,12 @@ pub(crate) struct HandedFs {
     dirs: HandedHandles<HandedDir>,
     owners: HandedOwners,
     past: HandedSnapshots,
-    #[serde(default)]
     past_opens: Opens,
     /// The files whose close the feed of changes waits for.
-    #[serde(default)]
     being_written: BTreeSet<InodeId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     fence: HandedFence,
-    /// Absent up to release 0.5.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    holders: Option<Evidence>,
+    holders: Evidence,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -116,7 +112,7 @@ impl MountFs {
             dirs: dirs.handed()?,
             owners,
             fence,
-            holders: Some(holders),
+            holders,
             past,
             past_opens,
             being_written: writers.map(|open| open.file.inode()).collect(),

@@ -211,7 +211,7 @@ pub enum Op {
     /// Open a file. → `Open`
     Open {
         /// `open(2)` flags, without O_CREAT and O_EXCL. O_TRUNC means: truncate the file now. It comes only
-        /// on a mount that a release before 0.4 has begun.
+        /// on an inherited mount whose first program has agreed on `ATOMIC_O_TRUNC`.
         flags: u32,
         /// Clear setuid and setgid if the file is truncated, because the caller may not keep these bits.
         kill_suid_sgid: bool,

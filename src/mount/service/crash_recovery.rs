@@ -35,9 +35,7 @@ pub struct Served {
     connection: Connection,
     /// The directory of the cluster that is its root.
     root: OsString,
-    /// Release 0.3 does not tell this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    live: Option<Live>,
+    live: Live,
 }
 
 /// What the command line does not say of a filesystem.
@@ -104,7 +102,7 @@ impl Plan<'_> {
             fuse.submounts.push(Submount { below: noted.below.clone().into(), shows });
         }
         fuse.submounts.sort_by_key(|submount| submount.below.components().count());
-        let write_back = self.dead.live.as_ref().map(|live| live.write_back).or(self.options.write_back);
+        let write_back = Some(self.dead.live.write_back);
         let subdir = std::mem::replace(&mut fuse.subdir, "/".into());
         Ok(MountOptions { subdir, fuse, write_back, ..self.options.clone() })
     }
@@ -125,19 +123,18 @@ impl Plan<'_> {
 
     async fn path_of(&self, shown: &Shown) -> Result<PathBuf, ClientError> {
         let root = Path::new("/").join(&self.dead.root);
-        let live = self.dead.live.as_ref();
+        let live = &self.dead.live;
         let below =
             |root: &Path| root.components().chain(Path::new(&shown.root).components().skip(1)).collect();
-        match live {
-            // The numbers of another cluster mean other directories.
-            Some(live) if live.cluster != self.client.map().cluster.to_string() => Ok(below(&root)),
-            // Nothing moves within a snapshot.
-            Some(live) if self.is_snapshot || shown.inode == Request::ROOT => {
-                Ok(below(&find(self.client, live.root, root).await?))
-            }
-            None if self.is_snapshot || shown.inode == Request::ROOT => Ok(below(&root)),
-            _ => find(self.client, InodeId(shown.inode), below(&root)).await,
+        // The numbers of another cluster mean other directories.
+        if live.cluster != self.client.map().cluster.to_string() {
+            return Ok(below(&root));
         }
+        // Nothing moves within a snapshot.
+        if self.is_snapshot || shown.inode == Request::ROOT {
+            return Ok(below(&find(self.client, live.root, root).await?));
+        }
+        find(self.client, InodeId(shown.inode), below(&root)).await
     }
 }
 
@@ -181,7 +178,6 @@ pub struct AtStake {
     pub names: Vec<String>,
     progress: u64,
     /// Not at stake, but needed afterwards: where the metadata servers are now.
-    #[serde(default)]
     pub servers: Vec<String>,
 }
 
@@ -205,11 +201,7 @@ impl Service {
             root: server.fs.root(),
             write_back: client.writes_back(),
         };
-        Some(Served {
-            connection: server.mount.connection(),
-            root: server.root_dir().into(),
-            live: Some(live),
-        })
+        Some(Served { connection: server.mount.connection(), root: server.root_dir().into(), live })
     }
 
     /// The addresses under which this program knows the metadata servers now.
@@ -265,15 +257,10 @@ impl Service {
         snapshot: Option<&str>,
         (own_dir, notify, cached): (&Path, &[PathBuf], &[PathBuf]),
         dead: &Served,
-        supervisor: Option<IpcStream>,
+        supervisor: IpcStream,
     ) -> Result<Self, StartError> {
-        let submounts = if let Some(link) = supervisor {
-            submounts::receive(&link).await.map_err(|e| MountError::system("hear the supervisor", e))?
-        } else {
-            let submounts = dead.submounts();
-            submounts.look(true).await;
-            submounts.noted().await
-        };
+        let submounts = submounts::receive(&supervisor).await;
+        let submounts = submounts.map_err(|e| MountError::system("hear the supervisor", e))?;
         let plan = Plan { client, options, is_snapshot: snapshot.is_some(), dead, submounts };
         let mut failure = StartError::from(MountError::Protocol("the dead mount is gone".into()));
         let mut fail = |dir: &Path, error: StartError| {

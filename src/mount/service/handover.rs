@@ -67,11 +67,8 @@ struct Outline {
 struct State {
     client: HandedClient,
     fs: HandedFs,
-    #[serde(default)]
     feeds: Vec<EchoPosition>,
-    #[serde(default)]
     owed_echoes: OwedEchoes,
-    #[serde(default)]
     known_names: HandedNames,
 }
 
@@ -319,7 +316,7 @@ mod tests {
         }
     }
 
-    /// An upgrade of the package hands each mount to another release. So the sample never changes.
+    /// An upgrade of the package hands each mount to another release. This is what 0.7 sends.
     #[test]
     fn golden_messages_of_a_handover_are_read_without_loss() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/handover/1.json");

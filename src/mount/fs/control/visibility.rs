@@ -33,8 +33,9 @@ pub(super) async fn admit(
     text: &[u8],
     may_write: bool,
 ) -> Result<Admitted, String> {
-    let request: ControlRequest = serde_json::from_slice(text)
-        .map_err(|error| format!("the mount may be of an older release: {error}"))?;
+    let request: ControlRequest = serde_json::from_slice(text).map_err(|error| {
+        format!("the mount cannot read the request, and may be of another release: {error}")
+    })?;
     let cred = caller::exact_cred(caller).await.map_err(|why| format!("{why}: give --key FILE"))?;
     if let Some(KeyUsers::Only { uid, gid }) = client.key().map(|key| key.info().users)
         && !(cred.is_root() || (cred.uid == uid && cred.in_group(gid)))

@@ -21,7 +21,7 @@ use crate::types::{InodeId, LockOwner};
 /// How a lock came to its first holder.
 #[derive(Clone, Debug, Default)]
 pub(in crate::fs) struct LockOrigin {
-    /// The process that has asked for it; 0 if the mount cannot see it, or has inherited the lock.
+    /// The process that has asked for it; 0 if the mount cannot see it.
     pub(in crate::fs) pid: u32,
     /// The user who has opened the file.
     pub(in crate::fs) uid: u32,
@@ -215,8 +215,6 @@ impl LockedFile {
 pub(in crate::fs) struct Evidence {
     pub(in crate::fs) family: Family,
     pub(in crate::fs) files: HashMap<InodeId, LockedFile>,
-    /// Absent up to release 0.6.
-    #[serde(default)]
     mappers: HashMap<InodeId, PossibleMappers>,
     #[serde(skip)]
     pub(super) changes: NumberedChanges,
@@ -232,10 +230,6 @@ pub(in crate::fs) struct Evidence {
 impl Evidence {
     pub(in crate::fs) fn is_empty(&self) -> bool {
         self.files.is_empty()
-    }
-
-    pub(in crate::fs) fn knows(&mut self, inode: InodeId, owner: LockOwner) -> bool {
-        self.files.get_mut(&inode).and_then(|file| file.current(owner)).is_some()
     }
 
     /// Notes a grant. [`Self::note_mode`] must follow.
@@ -326,10 +320,6 @@ impl Evidence {
         if let Some(mappers) = self.mappers.get_mut(&file) {
             mappers.processes.extend(self.family.identify(thread));
         }
-    }
-
-    pub(in crate::fs) fn knows_mappers(&self, file: InodeId) -> bool {
-        self.mappers.contains_key(&file)
     }
 
     /// See [`PossibleMappers::include`].

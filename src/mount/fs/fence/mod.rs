@@ -100,11 +100,10 @@ pub(super) enum Changer {
     Pages(InodeId),
 }
 
-/// Who has taken a lock. Release 0.5 knows nothing else of the holders, so a handover has this too.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Holder {
-    processes: Vec<u32>,
-    uid: Option<u32>,
+/// Always empty: [`Evidence`] has the holders. Release 0.7 reads a handover only if it has this.
+#[derive(Clone, Debug, Default, Serialize)]
+struct NoHolder {
+    processes: [u32; 0],
 }
 
 /// Locks of one owner on one file, which are kept or lost together.
@@ -112,7 +111,8 @@ struct Holder {
 pub(super) struct Holding {
     pub(super) owner: LockOwner,
     held: HeldLocks,
-    holder: Holder,
+    #[serde(skip_deserializing)]
+    holder: NoHolder,
     /// True once the log has reported the loss.
     is_reported: bool,
     #[serde(skip)]
@@ -189,10 +189,7 @@ impl Fence {
         } else {
             let mut held = HeldLocks::default();
             held.add(range, write);
-            let processes =
-                origin.earlier.iter().copied().chain([origin.pid]).filter(|pid| *pid != 0).collect();
-            let holder = Holder { processes, uid: Some(origin.uid) };
-            holdings.push(Holding { owner, held, holder, is_reported: false, locks });
+            holdings.push(Holding { owner, held, holder: NoHolder::default(), is_reported: false, locks });
         }
         holdings.retain(|holding| !holding.held.is_empty());
         let mut evidence = self.evidence.lock();
@@ -345,24 +342,11 @@ impl Fence {
         self.files.read().iter().flat_map(of_file).collect()
     }
 
-    /// Takes the holdings of the last program. The client must have its session. `origin_of` describes the
-    /// locks of which the evidence says nothing.
-    pub(super) fn inherit(
-        &self,
-        client: &Client,
-        (handed, mut evidence): (HandedFence, Evidence),
-        origin_of: impl Fn(InodeId, LockOwner) -> LockOrigin,
-    ) {
+    /// Takes the holdings of the last program. The client must have its session.
+    pub(super) fn inherit(&self, client: &Client, handed: HandedFence, mut evidence: Evidence) {
         let mut files = self.files.write();
         for (inode, holding, is_lost) in handed {
-            let owner = holding.owner;
-            if !evidence.knows(inode, owner) {
-                let mut origin = origin_of(inode, owner);
-                origin.uid = holding.holder.uid.unwrap_or(origin.uid);
-                origin.earlier.extend(&holding.holder.processes);
-                evidence.note_grant(inode, owner, &origin);
-            }
-            let locks = if is_lost { None } else { client.file_locks(inode, owner) };
+            let locks = if is_lost { None } else { client.file_locks(inode, holding.owner) };
             let locks = locks.unwrap_or_else(FileLocks::lost);
             files.entry(inode).or_default().push(Holding { locks, ..holding });
         }
@@ -384,13 +368,6 @@ impl Fence {
         let locks = self.of_file(file);
         // In this order: a loss is marked before the next session is confirmed.
         !locks.is_empty() && (!client.are_locks_confirmed() || locks.has_lost())
-    }
-}
-
-impl Holding {
-    /// Locks whose holder the last program has not noted.
-    pub(super) fn of_unknown_holder(owner: LockOwner, held: HeldLocks) -> Self {
-        Self { owner, held, holder: Holder::default(), is_reported: false, locks: FileLocks::default() }
     }
 }
 

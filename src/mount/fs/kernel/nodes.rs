@@ -81,7 +81,7 @@ impl Node {
     }
 }
 
-/// The fields of a node that the program of an earlier release does not hand over.
+/// The fields of a node that a handover has in an object of their own.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct More {
     /// Kind, size and change time in the last answer.
@@ -568,8 +568,7 @@ pub(in crate::fs) struct HandedNodes {
     nodes: Vec<HandedNode>,
     misses: BTreeSet<Dentry>,
     evicted_max: u64,
-    #[serde(default)]
-    has_lost_lists: Option<bool>,
+    has_lost_lists: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -578,7 +577,6 @@ struct HandedNode {
     reference_count: u64,
     is_file: bool,
     rights: [u32; 3],
-    #[serde(default)]
     more: More,
     parent: Option<u64>,
     names: Vec<Dentry>,
@@ -600,14 +598,14 @@ impl Nodes {
             }
         });
         let evicted_max = self.evicted_max;
-        let has_lost_lists = Some(self.has_lost_lists);
+        let has_lost_lists = self.has_lost_lists;
         HandedNodes { nodes: nodes.collect(), misses: self.misses.clone(), evicted_max, has_lost_lists }
     }
 
     pub(super) fn inherit(handed: HandedNodes, now: Instant) -> Self {
         let mut all = Self { misses: handed.misses, evicted_max: handed.evicted_max, ..Self::default() };
         all.evicted_names.unknown_at = all.has_evicted().then_some(now);
-        all.has_lost_lists = handed.has_lost_lists.unwrap_or(handed.evicted_max > 0);
+        all.has_lost_lists = handed.has_lost_lists;
         for HandedNode { id, reference_count, is_file, rights, more, parent, names } in handed.nodes {
             all.names.extend(names.iter().map(|name| (name.clone(), (id, Mutex::new(now)))));
             let uses = Mutex::new(Uses { reference_count, shown: now, is_cached: true });

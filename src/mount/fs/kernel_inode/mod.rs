@@ -67,7 +67,6 @@ pub(super) struct HandedKernelInode {
     writable: bool,
     since: Option<Version>,
     writers: BTreeSet<LockOwner>,
-    #[serde(default)]
     sizes: BTreeSet<u64>,
     #[serde(default, skip_serializing_if = "RefusedPages::is_empty")]
     refused: RefusedPages,

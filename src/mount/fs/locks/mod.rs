@@ -23,7 +23,6 @@ pub(super) mod owners;
 mod reporting;
 mod tracer;
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -36,9 +35,7 @@ pub(super) use self::tracer::Tracer;
 use super::caller::SystemCall;
 use super::convert::errno;
 use super::fence::evidence::{Evidence, LockOrigin};
-use super::fence::held::HeldLocks;
-use super::fence::proc::Moment;
-use super::fence::{Fence, HandedFence, Holding};
+use super::fence::{Fence, HandedFence};
 use super::kernel::{LostPages, Mappings};
 use super::open_files::closes::CloseGuard;
 use super::open_files::{Handles, OpenFile};
@@ -676,39 +673,10 @@ impl Locks {
         (self.owners.handed(), fence, self.fence.evidence().lock().clone())
     }
 
-    /// Takes the state of the last program. The client must have its session, and the files must be open.
-    ///
-    /// Older releases leave holders out, and even locks. Each lock is fenced all the same, by the user of its
-    /// open file, and as an exclusive one if its mode is unknown.
-    pub(super) fn inherit(&self, owners: HandedOwners, fence: HandedFence, evidence: Option<Evidence>) {
-        let mut fence = [self.owners.inherit(owners), fence].concat();
-        let listed: HashSet<_> = fence.iter().map(|(inode, holding, _)| (*inode, holding.owner)).collect();
-        let handles = self.files.select(|_| true).into_iter().map(|(handle, _)| handle);
-        let flocks = handles.map(|handle| (flock_owner(handle), handle, LockRange::WHOLE));
-        let mut origins = HashMap::new();
-        for (owner, handle, range) in flocks.chain(self.owners.requests()) {
-            let Some(open) = self.files.get(handle) else { continue };
-            let inode = open.file.inode();
-            let is_lost_flock = !open.keeps_locks() && open.lockers.lock().is_empty();
-            let is_left_out = !listed.contains(&(inode, owner)) && evidence.is_none();
-            if is_left_out && (is_lost_flock || self.client.has_locked(inode, owner)) {
-                let mut held = HeldLocks::default();
-                held.add(range, true);
-                fence.push((inode, Holding::of_unknown_holder(owner, held), false));
-            }
-            origins.insert(
-                (inode, owner),
-                LockOrigin { uid: open.cred.uid, handle: Some(handle), ..LockOrigin::default() },
-            );
-        }
-        let origin_of = |inode, owner| origins.get(&(inode, owner)).cloned().unwrap_or_default();
-        let mut evidence = evidence.unwrap_or_default();
-        for (_, open) in
-            self.files.select(|open| open.allows_stores() && !evidence.knows_mappers(open.file.inode()))
-        {
-            evidence.note_opener(open.file.inode(), (open.opener, open.cred.uid), Moment::default());
-        }
-        self.fence.inherit(&self.client, (fence, evidence), origin_of);
+    /// Takes the state of the last program. The client must have its session.
+    pub(super) fn inherit(&self, owners: HandedOwners, fence: HandedFence, evidence: Evidence) {
+        self.owners.inherit(owners);
+        self.fence.inherit(&self.client, fence, evidence);
     }
 
     #[cfg(test)]

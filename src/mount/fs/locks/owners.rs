@@ -20,8 +20,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::fs::caller::SystemCall;
-use crate::fs::fence::held::{HeldLocks, around};
-use crate::fs::fence::{HandedFence, Holding};
+use crate::fs::fence::held::around;
 use crate::types::{InodeId, LockKind, LockOwner, LockRange, Unlock};
 
 /// A lock owner to which the kernel has given a number.
@@ -31,9 +30,6 @@ struct OwnerLocks {
     /// Files on which the owner has requested locks since it opened them. Each handle that the owner used
     /// maps to a range that covers all its requests through that handle.
     files: HashMap<InodeId, BTreeMap<u64, LockRange>>,
-    /// The granted locks, as release 0.4 hands them over. The fence has them now.
-    #[serde(default, skip_serializing)]
-    held: HashMap<InodeId, HeldLocks>,
     /// Whether the owner is known to be a process, and not an open file. `None` before its first lock.
     #[serde(skip)]
     is_process: Option<bool>,
@@ -68,17 +64,9 @@ impl Owners {
         HandedOwners { last: self.last.load(Ordering::Relaxed), known: self.known.lock().clone() }
     }
 
-    /// Returns the locks that the last program has kept with their owners.
-    pub(super) fn inherit(&self, mut handed: HandedOwners) -> HandedFence {
-        let mut older = HandedFence::new();
-        for OwnerLocks { id, held, .. } in handed.known.values_mut() {
-            let owner = LockOwner { kind: LockKind::Posix, id: *id };
-            let held = held.drain().filter(|(_, held)| !held.is_empty());
-            older.extend(held.map(|(inode, held)| (inode, Holding::of_unknown_holder(owner, held), false)));
-        }
+    pub(super) fn inherit(&self, handed: HandedOwners) {
         self.last.store(handed.last, Ordering::Relaxed);
         *self.known.lock() = handed.known;
-        older
     }
 
     /// Learns the kind of an owner from the system call in which `thread` waits for a lock. FUSE omits it.
@@ -96,16 +84,6 @@ impl Owners {
 
     pub(super) fn is_process(&self, number: u64) -> bool {
         self.known.lock().get(&number).is_some_and(|owner| owner.is_process == Some(true))
-    }
-
-    /// Each owner with each handle through which it has requested locks, and a range that covers them.
-    pub(super) fn requests(&self) -> Vec<(LockOwner, u64, LockRange)> {
-        let mut all = Vec::new();
-        for OwnerLocks { id, files, .. } in self.known.lock().values() {
-            let owner = LockOwner { kind: LockKind::Posix, id: *id };
-            all.extend(files.values().flatten().map(|(handle, range)| (owner, *handle, *range)));
-        }
-        all
     }
 
     fn new_id(&self) -> u64 {

@@ -19,9 +19,8 @@ async fn a_lock_whose_request_was_given_up_is_given_back() {
     other.lock(Lock { wait: true, ..theirs(inode, 0, 9) }).await.unwrap();
 }
 
-/// Release 0.5 hands over no holders, and release 0.4 no fence.
 #[tokio::test]
-async fn an_inherited_lock_keeps_its_holders_or_else_fences_its_user() {
+async fn an_inherited_lock_keeps_its_holders() {
     let fake = Fake::start(1, 0).await;
     let own = std::process::id();
     let stranger = std::os::unix::process::parent_id();
@@ -34,15 +33,12 @@ async fn an_inherited_lock_keeps_its_holders_or_else_fences_its_user() {
         call.flock = flock;
         call.lock.pid = own;
         setlk(&fs, call).await.unwrap();
-        for absent in [&[][..], &["holders"], &["holders", "fence"]] {
-            let mut state = serde_json::to_value(fs.handed().unwrap()).unwrap();
-            state.as_object_mut().unwrap().retain(|key, _| !absent.contains(&key.as_str()));
-            let next = MountFs::new(fs.client().clone(), usual(), Notifier::default());
-            next.inherit(serde_json::from_str(&state.to_string()).unwrap()).await.unwrap();
-            let relies = |(pid, uid)| !next.shared.fence.of_changer(Changer::Thread(pid, uid)).is_empty();
-            let found = [(own, 7), (stranger, 7), (stranger, 8)].map(relies);
-            assert_eq!(found, [true, !absent.is_empty(), false], "{name} without {absent:?}");
-        }
+        let state = serde_json::to_string(&fs.handed().unwrap()).unwrap();
+        assert!(state.contains(r#""holder":{"processes":[]}"#), "a downgrade needs this field");
+        let next = MountFs::new(fs.client().clone(), usual(), Notifier::default());
+        next.inherit(serde_json::from_str(&state).unwrap()).await.unwrap();
+        let relies = |(pid, uid)| !next.shared.fence.of_changer(Changer::Thread(pid, uid)).is_empty();
+        assert_eq!([(own, 7), (stranger, 7), (stranger, 8)].map(relies), [true, false, false], "{name}");
     }
 }
 
