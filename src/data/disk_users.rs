@@ -78,7 +78,7 @@ mod tests {
     use crate::net::Proof;
     use crate::testing::block;
     use crate::types::BlockRef;
-    use crate::wire::{Class, Hello, PROTOCOL_VERSION};
+    use crate::wire::{Class, Hello};
 
     fn peer(role: Role, name: &str, remote: &str) -> PeerInfo {
         PeerInfo {

@@ -1,6 +1,4 @@
-//! Calls by inode that only users of the library make: seeks, the steps of a path, and leases.
-
-use std::time::Duration;
+//! Calls by inode that only users of the library make: seeks, and the steps of a path.
 
 use super::{name, pattern};
 use crate::testing::Fake;
