@@ -38,11 +38,11 @@ use crate::wire::status::ClusterStatus;
 const PATIENCE: Duration = Duration::from_mins(1);
 /// Longest wait for one server: it may have to write received records to its disk first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for a new cluster to raise its own format level, which it does soon after it was founded.
+/// Longest wait for a new cluster to be founded.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(15);
 /// The age that a dump is taken to have if its own time is wrong. A day of the floor has billions of ids.
 const UNKNOWN_AGE_SECS: i64 = 86_400;
-/// Pause between two looks at the format level.
+/// Pause between two looks at a cluster that is being founded.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
@@ -210,13 +210,10 @@ impl Cluster {
         let deadline = runtime::now() + FOUNDED_WITHIN;
         let status = loop {
             let status = status::ask(&self.channels).await?;
-            let is_founded = !status.cluster.is_empty();
-            if (is_founded && Level(status.level) >= contents.level) || runtime::now() >= deadline {
+            if !status.cluster.is_empty() || runtime::now() >= deadline {
                 break status;
             }
-            if !is_founded {
-                self.announce(&status).await?;
-            }
+            self.announce(&status).await?;
             runtime::sleep(PAUSE).await;
         };
         if Level(status.level) < contents.level {

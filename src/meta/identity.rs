@@ -22,9 +22,6 @@
 //!
 //! From [`Level::META_MIRRORS`] on, `DIR/pohmelfs-meta.mirror` stands in for a damaged or missing file. It is
 //! written first, so it never names a lower level.
-//!
-//! The empty file `DIR/founding` exists from the first start until the format level is raised. A leader that
-//! has this file raises the cluster from the first level without an operator (`membership/levels`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,7 +34,6 @@ use crate::types::{ClusterId, Level, LevelRange, NodeId};
 const FILE: &str = "pohmelfs-meta";
 const MIRROR: &str = "pohmelfs-meta.mirror";
 const TEMP: &str = "pohmelfs-meta.tmp";
-const FOUNDING: &str = "founding";
 const MAGIC: [u8; 8] = *b"PMFSMETA";
 const VERSION: u32 = 1;
 /// The version that the identity file has if it includes a format level.
@@ -124,40 +120,13 @@ impl Identity {
         self.told.level
     }
 
-    /// Makes the file `founding` if the directory has no cluster yet and this program knows a format level
-    /// above the first (`levels`). Returns true if that file exists and the directory is still at the first
-    /// level.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub(super) fn note_founding(&self, levels: LevelRange) -> Result<bool, StoreError> {
-        let path = self.dir.join(FOUNDING);
-        let noted = if self.told.cluster.is_none() && levels.last > Level::FIRST {
-            self.disk.replace(&path, &self.dir.join(TEMP), &[])
-        } else {
-            self.disk.open(&path).map(drop)
-        };
-        match noted {
-            Ok(()) => Ok(self.told.level == Level::FIRST),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(e) => Err(StoreError::new(format!("using {}", path.display()), e)),
-        }
-    }
-
     /// Stores the format level durably, after it was raised.
     ///
     /// # Errors
     /// When the disk fails.
     pub(super) fn keep_level(&mut self, level: Level) -> Result<(), StoreError> {
         self.told.level = level;
-        self.write()?;
-        // If the file `founding` cannot be deleted, it does no harm: it counts only at the first level.
-        if let Err(error) = self.disk.unlink(&self.dir.join(FOUNDING))
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            logs::warn!(dir = %self.dir.display(), file = FOUNDING, %error, "cannot delete a file");
-        }
-        Ok(())
+        self.write()
     }
 
     /// Stores the cluster durably, once it is known.
@@ -392,28 +361,6 @@ mod tests {
         later[8] = 3;
         fs::write(dir.path().join(FILE), [&later[..], b"and more"].concat()).unwrap();
         assert!(refusal(dir.path(), 1).contains("version 3"));
-    }
-
-    #[test]
-    fn a_founding_lasts_through_restarts_until_the_level_is_raised() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let mut ours = claim(dir.path(), NodeId(1)).unwrap();
-        assert!(ours.note_founding(LevelRange::OURS).unwrap());
-        ours.adopt(ClusterId(7)).unwrap();
-        let mut again = claim(dir.path(), NodeId(1)).unwrap();
-        assert!(again.note_founding(LevelRange::OURS).unwrap());
-        again.keep_level(Level(2)).unwrap();
-        assert!(!claim(dir.path(), NodeId(1)).unwrap().note_founding(LevelRange::OURS).unwrap());
-        assert!(!dir.path().join(FOUNDING).exists());
-    }
-
-    #[test]
-    fn a_directory_of_an_older_program_does_not_count_as_a_new_cluster() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let mut older = claim(dir.path(), NodeId(1)).unwrap();
-        assert!(!older.note_founding(LevelRange::BEFORE).unwrap());
-        older.adopt(ClusterId(7)).unwrap();
-        assert!(!claim(dir.path(), NodeId(1)).unwrap().note_founding(LevelRange::OURS).unwrap());
     }
 
     #[test]

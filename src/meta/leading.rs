@@ -2,7 +2,8 @@
 //!
 //! Holds: the leader's tables exist only after everything committed in earlier terms is applied here, and are
 //! dropped with the term; so no decision rests on an old state. Proposals of a lost term fail, and the next
-//! leader decides again.
+//! leader decides again. While the cluster only migrates, the leader watches servers and sites and nothing
+//! else, so no session, claim or retention ends.
 //! Not here: the tables from which a tick decides (`leader`), the tasks of every server (`tasks`).
 
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 
 use super::jobs::recovery::{Patience, Recovery};
 use super::jobs::schedules::{self, Chores, Schedules};
@@ -21,11 +22,10 @@ use super::leader::{Leader, NodeTimes};
 use super::operator_notes;
 use super::raft::{Consensus, Members};
 use super::service::Service;
-use super::state::State;
 use crate::namespace::{self, Op};
 use crate::runtime::{self, Failures, StopSignal};
 use crate::types::machines::{MachineStep, Setting, Settings};
-use crate::types::{ClusterId, Layout, Level, MetaNode, NodeId, SessionId};
+use crate::types::{Layout, MetaNode, NodeId, SessionId};
 use crate::wire::RpcError;
 
 /// Time between two ticks. This is a tenth of the shortest timeout that a tick checks: the default time after
@@ -50,10 +50,6 @@ pub struct LeaderConfig {
     pub layout: Layout,
     /// True if this server founds a cluster when there is none.
     pub founds: bool,
-    /// True if this server, when it leads, raises a new cluster from the first format level without an
-    /// operator. The server decides this at its start: its directory must have the file `founding`, and must
-    /// still be at the first level (see `identity`).
-    pub is_founding: bool,
     /// The metadata servers in the configuration. Their addresses there may be newer than those in the log.
     pub configured: Vec<MetaNode>,
 }
@@ -96,10 +92,6 @@ async fn lead(
     if !leads_in(&service.consensus, service.node, term) {
         return;
     }
-    if is_unused(&service.state) {
-        // The founder of the cluster may have failed before it raised the level.
-        service.membership.begin_to_raise();
-    }
     let (times, patience) = match service.settings() {
         Ok(settings) => timers(settings),
         Err(error) => return logs::warn!(term, %error, "the new leader cannot read the settings"),
@@ -115,15 +107,10 @@ async fn lead(
     if let Some(note) = newest.and_then(|newest| operator_notes::of_times(newest, runtime::wall_clock())) {
         logs::warn!(term, "{note}");
     }
-    let raising = async {
-        if config.is_founding {
-            service.membership.raise_when_all_answer().await;
-        }
-    };
     // If a step of recovery is dropped here, the next leader decides that step again.
     tokio::select! {
         () = tick_through(term, service, config, &leader, (times, patience), stop) => {}
-        ((), ()) = futures::future::join(run_jobs(service, &leader, &recovery), raising) => {}
+        ((), ()) = join(run_jobs(service, &recovery), service.watch_sites(&leader)) => {}
     }
     *service.recovery.write() = None;
     service.leader.send_replace(None);
@@ -136,8 +123,9 @@ fn timers(settings: Settings) -> (NodeTimes, Patience) {
     (NodeTimes { suspect_after, down_after }, Patience { down_after, repair_after })
 }
 
-/// Runs the leader's jobs until the future is dropped.
-async fn run_jobs(service: &Service, leader: &Leader, recovery: &Recovery) {
+/// Runs the leader's jobs, from when the cluster serves until the future is dropped.
+async fn run_jobs(service: &Service, recovery: &Recovery) {
+    service.membership.until_serving().await;
     let Service { reader, proposer, coherence, keeper, retention, board, .. } = service;
     let parts = schedules::Parts { reader, proposer, coherence };
     let jobs = [
@@ -147,7 +135,6 @@ async fn run_jobs(service: &Service, leader: &Leader, recovery: &Recovery) {
         runner::run(UsageCounter(keeper), board).boxed(),
         runner::run(Schedules::new(parts), board).boxed(),
         runner::run(Chores::new(parts), board).boxed(),
-        service.watch_sites(leader).boxed(),
     ];
     join_all(jobs).await;
 }
@@ -209,21 +196,11 @@ async fn tick(
     leader: &Leader,
     line: &JobLine,
 ) -> Result<(), RpcError> {
-    let founded = service.cluster().is_some();
-    if !founded {
-        let cluster = ClusterId(runtime::random_u128());
-        logs::info!(%cluster, "this server founds the cluster");
-        let op = Op::Found { cluster, hash_seed: runtime::random_u64(), layout: config.layout };
-        match service.proposer.submit(op).await? {
-            // Raise the format level now: the new cluster holds nothing yet that an older program would have
-            // to read.
-            Ok(_) => service.membership.begin_to_raise(),
-            // Another leader has founded the cluster first.
-            Err(refused) => logs::debug!(%refused, "another leader has founded the cluster"),
-        }
+    if service.cluster().is_none() {
+        service.membership.found(config.layout).await?;
     }
     service.membership.finish_change().await;
-    service.membership.raise_after_founding().await?;
+    let serves = service.membership.serves()?;
     let members = service.consensus.members();
     let now = runtime::now();
     let known = known(&service.own, &config.configured, &service.membership.introduced(), &members);
@@ -234,14 +211,18 @@ async fn tick(
         let (mut ops, unknown) = of_members(&map.meta, &members, &known);
         nameless = unknown;
         // During a restore, the leader decides nothing.
-        if namespace::superblock(view)?.is_some_and(|s| s.restoring.is_none()) {
-            if namespace::level(view)?.0 >= Level::MACHINES && namespace::machines::settings(view)?.is_none()
-            {
-                ops.push(Op::Machines(MachineStep::Configure(settings)));
-            }
-            let kept_below = service.data_servers.grace(view)?.map_or(SessionId(0), |grace| grace.below);
-            ops.extend(leader.decide(view, &map, kept_below, (now, runtime::wall_clock()))?);
+        if namespace::superblock(view)?.is_none_or(|s| s.restoring.is_some()) {
+            return Ok(ops);
         }
+        if !serves {
+            ops.extend(leader.decide_nodes(&map, now));
+            return Ok(ops);
+        }
+        if namespace::machines::settings(view)?.is_none() {
+            ops.push(Op::Machines(MachineStep::Configure(settings)));
+        }
+        let kept_below = service.data_servers.grace(view)?.map_or(SessionId(0), |grace| grace.below);
+        ops.extend(leader.decide(view, &map, kept_below, (now, runtime::wall_clock()))?);
         Ok(ops)
     });
     let ops = ops.map_err(|e: namespace::ViewError| RpcError::StoreFailed { reason: e.to_string() })?;
@@ -256,13 +237,6 @@ async fn tick(
         }
     }
     Ok(())
-}
-
-/// True if the cluster was founded and no client has come yet. Then the format level may be raised, because
-/// the cluster holds nothing that an older program would have to read.
-fn is_unused(state: &State) -> bool {
-    let superblock = state.read(namespace::superblock);
-    matches!(superblock, Ok(Some(s)) if s.next_session == SessionId(1) && s.restoring.is_none())
 }
 
 /// Names and addresses of the metadata servers. They come from `configured`, if the server is listed there.

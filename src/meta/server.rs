@@ -135,11 +135,8 @@ impl MetaServer {
         let claimed = disk.clone();
         let directory = config.directory.clone();
         let levels = config.program.levels;
-        let claim = move || {
-            let identity = Identity::claim(claimed, &directory, node, levels)?;
-            identity.note_founding(levels).map(|is_founding| (identity, is_founding))
-        };
-        let (mut identity, is_founding) = runtime::blocking("claim-directory", claim).await?;
+        let claim = move || Identity::claim(claimed, &directory, node, levels);
+        let mut identity = runtime::blocking("claim-directory", claim).await?;
         let mut hello = hello_of(&config);
         // Name the cluster in the hello from the beginning, so that a peer of another cluster neither takes
         // our log nor sends us its own.
@@ -183,7 +180,7 @@ impl MetaServer {
         let watched = source.clone();
         // `watch_lags` keeps only what it has seen, in memory.
         tasks.spawn_until_stop("watch-lags", async move { watched.watch_lags().await });
-        let leading = leader_config(&config, layout, configured, is_founding);
+        let leading = leader_config(&config, layout, configured);
         start_tasks(service.clone(), server, identity, leading, tasks);
         let founds = !config.join;
         tasks.spawn_until_stop("bootstrap", async move {
@@ -378,17 +375,11 @@ fn limits(config: &MetaConfig, key: Option<Key>) -> Limits {
 
 /// The settings that this server uses when it leads. `configured` lists the metadata servers that the
 /// configuration names.
-fn leader_config(
-    config: &MetaConfig,
-    layout: Layout,
-    configured: Vec<MetaNode>,
-    is_founding: bool,
-) -> LeaderConfig {
+fn leader_config(config: &MetaConfig, layout: Layout, configured: Vec<MetaNode>) -> LeaderConfig {
     LeaderConfig {
         rewrite_after: Duration::from_millis(config.timers.rewrite_ms),
         layout,
         founds: !config.join,
-        is_founding,
         // A server that joins an existing cluster uses its configuration only to find servers to ask. So as a
         // leader it takes no names or addresses from there.
         configured: if config.join { Vec::new() } else { configured },

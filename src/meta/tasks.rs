@@ -56,8 +56,10 @@ pub(super) fn start_tasks(
         let trustee = service.trustee.clone();
         let consensus = service.consensus.clone();
         tasks.spawn_until_stop("limits", allowances.refill(Arc::new(Entrance(service.clone()))));
-        start_job(Revocations::new(trustee.clone(), key.clone(), allowances), &service, tasks);
-        start_job(Signer::new(trustee, consensus), &service, tasks);
+        let revocations = Revocations::new(trustee.clone(), key.clone(), allowances);
+        tasks.spawn_until_stop(Revocations::NAME, job(revocations, service.clone()));
+        let signing = job(Signer::new(trustee, consensus), service.clone());
+        tasks.spawn_until_stop(Signer::NAME, once_serving(service.clone(), signing));
     }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
     tasks.spawn("forget-silent", leases::forget_silent(service.coherence.leases.clone(), tasks.stopping()));
@@ -72,26 +74,30 @@ pub(super) fn start_tasks(
         coordinator: service.coordinator(),
         arrears: service.arrears.clone(),
     };
-    tasks.spawn(
-        "offer-rewrites",
-        rewrite::offer(
-            tools,
-            service.board.clone(),
-            service.own.clone(),
-            config.rewrite_after,
-            tasks.stopping(),
-        ),
-    );
-    tasks.spawn_until_stop("offer-settings", service.clone().offer_settings());
+    let board = service.board.clone();
+    let offering = rewrite::offer(tools, board, service.own.clone(), config.rewrite_after, tasks.stopping());
+    let membership = service.membership.clone();
+    let stop = tasks.stopping();
+    // The offer ends its rewriter in order, so only the wait before it may be dropped.
+    tasks.spawn("offer-rewrites", async move {
+        if stop.until(membership.until_serving()).await.is_some() {
+            offering.await;
+        }
+    });
+    tasks.spawn_until_stop("offer-settings", once_serving(service.clone(), service.clone().offer_settings()));
     tasks.spawn_until_stop("site-fitness", service.clone().watch_site_fitness());
     tasks.spawn("leader-worker", leading::run(service, config, tasks.stopping()));
 }
 
-/// Runs a job until the server stops.
-fn start_job<W: Worker + 'static>(worker: W, service: &Service, tasks: &Tasks) {
-    let board = service.board.clone();
-    // A step may be dropped at any await.
-    tasks.spawn_until_stop(W::NAME, async move { runner::run(worker, &board).await });
+/// Runs a job until the future is dropped, which may interrupt a step at any await.
+async fn job<W: Worker>(worker: W, service: Arc<Service>) {
+    runner::run(worker, &service.board).await;
+}
+
+/// Holds `work` back while the cluster only migrates.
+async fn once_serving(service: Arc<Service>, work: impl Future<Output = ()>) {
+    service.membership.until_serving().await;
+    work.await;
 }
 
 /// Keeps the channels to the other servers in step with the membership.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use pohmelfs_kit::{Cluster, Load, Shape, content_of, until};
 
-use super::{is_led_by, label, upgrade};
+use super::{is_led_by, upgrade};
 
 /// Stops a server cleanly, and starts it again with the binary `program`. `None` means the binary under test.
 async fn restart_with(cluster: &mut Cluster, index: usize, program: Option<&Path>) {
@@ -47,8 +47,7 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
     // Snapshots are frequent, so that the old and the new program each install snapshots that the other has
     // made.
-    let mut cluster =
-        Cluster::prepare(Shape { writes_back: false, ..Shape::keyless() }.with_snapshots(200, 50)).await;
+    let mut cluster = Cluster::prepare(Shape::keyless().with_snapshots(200, 50)).await;
     for node in &mut cluster.nodes {
         node.program = Some(before.clone());
     }
@@ -92,7 +91,6 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     })
     .await;
     cluster.at_newest_level().await;
-    label(&cluster, "farm").unwrap();
 
     older_clients_see_what_a_holder_has_not_sent(&cluster, &before).await;
 
@@ -110,11 +108,15 @@ async fn two_releases_elect_each_other_and_install_each_others_snapshots() {
     let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
     for is_older in [[true, false, true], [false, true, false]] {
         let mut cluster = Cluster::prepare(Shape::default().meta_only().with_snapshots(200, 50)).await;
-        for (node, is_older) in cluster.nodes.iter_mut().zip(is_older) {
-            node.program = is_older.then(|| before.clone());
+        // The older program founds the cluster, so that both know its level.
+        for node in &mut cluster.nodes {
+            node.program = Some(before.clone());
         }
         cluster.start_all();
-        cluster.ready().await;
+        cluster.at_newest_level().await;
+        for index in cluster.meta_indexes().filter(|index| !is_older[*index]) {
+            restart_with(&mut cluster, index, None).await;
+        }
         let load = Load::creators(&cluster, "/load", 4).await;
 
         is_led_by(&cluster, 2).await;

@@ -3,25 +3,30 @@
 //!
 //! The failure is real: after an upgrade from format level 2, the cluster refuses snapshots for some seconds.
 
+use std::process::Command;
 use std::time::Duration;
 
 use pohmelfs::types::snapshots::Period;
 use pohmelfs::wire::status::RecoveryStatus;
-use pohmelfs_kit::{Shape, until};
+use pohmelfs_kit::{Cluster, Shape, until};
 
-use super::{cluster_of, restart_as, says, upgrade};
+use super::{says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_lists_every_job_and_the_error_of_a_schedule() {
-    let mut cluster = cluster_of(Shape { meta: 1, data: 1, ..Shape::default() }, "0.1.0,1-2,1-2").await;
-    cluster.at_level(2).await;
+    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 0, ..Shape::keyless() }).await;
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/level-2.tar.xz");
+    let stored = cluster.root().join("stored");
+    std::fs::create_dir(&stored).unwrap();
+    assert!(Command::new("tar").args(["-xJf", archive, "-C"]).arg(&stored).status().unwrap().success());
+    std::fs::rename(stored.join("METADIR"), &cluster.nodes[0].dir).unwrap();
+    cluster.start_all();
+    until("the upgrade", async || upgrade(&cluster)).await;
     let client = cluster.client().await;
     let dirs = ["/one", "/two"];
     for dir in dirs {
         client.mkdir(dir, 0o755).await.unwrap();
     }
-    restart_as(&mut cluster, 0, None).await;
-    until("the upgrade", async || upgrade(&cluster)).await;
     for dir in dirs {
         client.set_snapshot_schedule(dir, &[Period::new(Duration::from_secs(3600), 1)]).await.unwrap();
     }

@@ -8,17 +8,19 @@
 
 mod before;
 mod jobs;
-mod library;
+mod migration;
 mod rolling;
 mod strangers;
 
 use pohmelfs_kit::{Cluster, Shape, until};
 use serde_json::Value;
 
-/// An older program, with the first format level and the first version of the protocol.
-const OLDER: &str = "0.0.9,1-1,1-1";
-/// An imaginary future program, which knows format levels 1 to 9 and protocol versions 1 to 3.
-const NEWER: &str = "9.9.9,1-9,1-3";
+/// A program that does not know the served level. Such servers talk only to each other.
+const TOO_OLD: &str = "0.6.0,1-7,1-2";
+/// The last release.
+const OLDER: &str = "0.7.0,1-8,1-2";
+/// An imaginary future program, which knows format levels 1 to 99 and protocol versions 2 and 3.
+const NEWER: &str = "9.9.9,1-99,2-3";
 
 /// Runs `pohmelfs cluster upgrade`; returns the outcome ("done" or "already so"), or the complaint.
 fn upgrade(cluster: &Cluster) -> Result<String, String> {
@@ -29,12 +31,6 @@ fn upgrade(cluster: &Cluster) -> Result<String, String> {
         (false, Some("refused")) => Err(value["reason"].as_str().unwrap_or_default().to_owned()),
         _ => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
     }
-}
-
-/// Runs `pohmelfs cluster label TEXT`; returns the complaint, if any.
-fn label(cluster: &Cluster, text: &str) -> Result<(), String> {
-    let output = cluster.command(&["cluster", "label", text]);
-    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
 fn says(told: &str, words: &[&str]) {

@@ -4,16 +4,15 @@ use pohmelfs_kit::{Load, Shape, until};
 
 use pohmelfs::wire::health::HealthCode;
 
-use super::{OLDER, cluster_of, fails_as, is_led_by, label, restart_as, says, upgrade};
+use super::{OLDER, cluster_of, fails_as, is_led_by, restart_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     let mut cluster = cluster_of(Shape::keyless().with_snapshots(200, 50), OLDER).await;
-    cluster.at_level(1).await;
+    cluster.at_level(8).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let blocks = Load::writers(&cluster, "/blocks", 2, 300_000).await;
     load.progress(10).await;
-    says(&label(&cluster, "farm").unwrap_err(), &["works at format level 1", "needs level 2", "0.0.9"]);
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"), "no server knows a newer level");
 
     for (index, left) in [(0, "meta-2"), (1, "meta-3")] {
@@ -21,7 +20,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
         load.progress(10).await;
         says(
             &upgrade(&cluster).unwrap_err(),
-            &["stays at format level 1", left, "0.0.9", "install a newer program"],
+            &["stays at format level 8", left, "0.7.0", "install a newer program"],
         );
         // First a server with the new program leads, then a server with the old program. Each of these
         // leaders must serve all clients and servers.
@@ -29,12 +28,11 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
             is_led_by(&cluster, leader).await;
             load.progress(10).await;
             blocks.progress(1).await;
-            says(&label(&cluster, "farm").unwrap_err(), &["format level"]);
         }
         let status = cluster.cluster_status().await.unwrap();
         let programs: Vec<_> = status.meta.iter().map(|m| m.version.as_str()).collect();
         assert_eq!(programs[index], env!("CARGO_PKG_VERSION"));
-        assert_eq!((programs[2], status.level, status.level_possible), ("0.0.9", 1, Some(1)));
+        assert_eq!((programs[2], status.level, status.level_possible), ("0.7.0", 8, Some(8)));
         let left = cluster.finding(HealthCode::UpgradeUnfinished).await.nodes;
         assert!(status.level_note.is_some() && left.contains(&status.meta[2].node), "who is left is named");
         until("the programs of the data servers to be known", async || {
@@ -48,7 +46,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     restart_as(&mut cluster, 2, None).await;
     load.progress(10).await;
     let status = cluster.cluster_status().await.unwrap();
-    assert_eq!((status.level, status.level_possible), (1, Some(8)), "an operator says when");
+    assert_eq!((status.level, status.level_possible), (8, Some(9)), "an operator says when");
     // Until the level is raised, a server may go back to the older program.
     restart_as(&mut cluster, 1, Some(OLDER)).await;
     load.progress(10).await;
@@ -61,13 +59,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     })
     .await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
-    cluster.at_level(8).await;
-    label(&cluster, "farm").unwrap();
-    until("the label to be known", async || match cluster.cluster_status().await?.label {
-        label if label == "farm" => Ok(()),
-        label => Err(label),
-    })
-    .await;
+    cluster.at_level(9).await;
     load.progress(10).await;
 
     // A server that comes back with the older program says what to do, and leaves the files on its disk
@@ -75,7 +67,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 8", "knows level 1", "start the program that ran here before"]);
+    says(&told, &["format level 9", "knows level 1 to 8", "start the program that ran here before"]);
     load.progress(10).await;
     // If that server comes back with an empty disk, it learns the format level from the other servers.
     let kept = cluster.nodes[late].dir.with_extension("kept");
@@ -83,7 +75,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     // If the other servers are too busy to answer, the restarted server waits, and learns the format level
     // later.
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 8", "knows level 1"]);
+    says(&told, &["format level 9", "knows level 1 to 8"]);
     if cluster.nodes[late].dir.exists() {
         cluster.nodes[late].wipe();
     }

@@ -1,22 +1,21 @@
 //! Programs that do not fit into a cluster are told what to do, and the cluster goes on.
 
-use pohmelfs_kit::node::Node;
 use pohmelfs_kit::{Cluster, Load, Shape, until};
 
-use super::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
+use super::{NEWER, OLDER, TOO_OLD, cluster_of, fails_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut cluster = cluster_of(Shape::keyless().meta_only(), NEWER).await;
-    // A new cluster begins at the newest level that all its founders know.
-    cluster.at_level(9).await;
+    // A new cluster begins at the newest level that its founder knows.
+    cluster.at_level(99).await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
     let load = Load::creators(&cluster, "/load", 2).await;
     load.progress(10).await;
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, None).await;
-    says(&told, &["format level 9", "knows level 1 to 8", "start the program that ran here before"]);
+    says(&told, &["format level 99", "knows level 1 to 9", "start the program that ran here before"]);
     load.progress(10).await;
     cluster.nodes[late].pretend = Some(NEWER.into());
     cluster.nodes[late].start();
@@ -27,7 +26,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut node = cluster.dismiss(fourth);
     let status = until("the older server to give up", async || node.ended().ok_or("it runs".into())).await;
     assert!(!status.success());
-    says(&node.log_text(), &["the servers in `peers`", "format level 9"]);
+    says(&node.log_text(), &["the servers in `peers`", "format level 99"]);
     let output = cluster.command(&["cluster", "add", "4", &address]);
     assert!(!output.status.success());
     load.finish(&cluster).await.assert_clean("load beside programs that do not fit");
@@ -40,7 +39,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
 #[ignore = "variant of an_older_program_can_neither_start_in_nor_join_a_newer_cluster"]
 async fn an_older_program_is_not_added_to_a_newer_cluster() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
-    cluster.at_level(8).await;
+    cluster.at_level(9).await;
     let fourth = cluster.prepare_stranger(4);
     // Give the new server only a peer that does not exist. Otherwise its peers would tell it that its program
     // is too old.
@@ -61,8 +60,8 @@ async fn an_older_program_is_not_added_to_a_newer_cluster() {
     says(
         &told,
         &[
-            "metadata server 4 runs program 0.0.9",
-            "format level 8",
+            "metadata server 4 runs program 0.7.0",
+            "format level 9",
             "install the program of the other servers",
         ],
     );
@@ -78,7 +77,7 @@ async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
     // Pick a follower, but not server 0, because the test asks server 0 for the status.
     let odd = if cluster.leader().await == 2 { 1 } else { 2 };
     cluster.nodes[odd].kill();
-    cluster.nodes[odd].pretend = Some("9.9.9,1-8,7-9".into());
+    cluster.nodes[odd].pretend = Some("9.9.9,1-9,7-9".into());
     cluster.nodes[odd].start();
     let name = cluster.nodes[odd].name.clone();
     let reason = until("a word about it", async || {
@@ -87,7 +86,7 @@ async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
         if line.reason.contains("protocol version") { Ok(line.reason) } else { Err(line.reason) }
     })
     .await;
-    says(&reason, &["protocol version 1 to 2", "7 to 9", "upgrade the older one"]);
+    says(&reason, &["protocol version 2", "7 to 9", "upgrade the older one"]);
     load.progress(10).await;
     until("its own log to say so", async || {
         let text = cluster.nodes[odd].log_text();
@@ -102,39 +101,23 @@ async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
     cluster.same_state().await;
 }
 
-/// An unused cluster is raised to the newest format level by whichever server leads it. This cannot be left
-/// to the first leader, which may die too early.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
-    let mut cluster = cluster_of(Shape::keyless().meta_only(), OLDER).await;
-    cluster.at_level(1).await;
-    for node in &mut cluster.nodes {
-        node.kill();
-        node.pretend = None;
-    }
-    cluster.start_all();
-    cluster.at_level(8).await;
-}
-
-/// A new cluster gets the newest format level when its last founder is back, even if the cluster is already
-/// in use.
-///
-/// If a founder fails while the cluster forms, the cluster stays at level 1, where no block is repaired. A
-/// test cannot time a failure so exactly. Instead, the third founder at first pretends to be a program that
-/// knows only level 1.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of an_unused_cluster_gets_the_newest_level_from_any_leader"]
-async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_back() {
-    let mut cluster = Cluster::prepare(Shape::keyless().meta_only()).await;
-    cluster.nodes[2].pretend = Some(OLDER.into());
-    cluster.start_all();
-    cluster.client().await.mkdir("/used", 0o755).await.unwrap();
-    cluster.at_level(1).await;
-    cluster.kill_all();
-    cluster.nodes[..2].iter_mut().for_each(Node::start);
-    cluster.client().await.mkdir("/used/again", 0o755).await.unwrap();
-    assert_eq!(cluster.meta_status(0).await.unwrap().1.level, 1, "a silent founder may be older");
-    cluster.nodes[2].pretend = None;
-    cluster.nodes[2].start();
-    cluster.at_level(8).await;
+async fn a_program_without_the_served_level_is_refused_as_caller_and_as_server() {
+    let mut cluster = Cluster::of(Shape::default().meta_only()).await;
+    let old = cluster.follower().await;
+    cluster.nodes[old].kill();
+    cluster.nodes[old].wipe();
+    cluster.nodes[old].pretend = Some(TOO_OLD.into());
+    cluster.nodes[old].start();
+    let node = &cluster.nodes[old];
+    let refusal = format!("the metadata server {:?} runs pohmelfs 0.6.0, which is too old", node.name);
+    until("its own log to say so", async || {
+        node.log_text().contains(&refusal).then_some(()).ok_or("not a word".into())
+    })
+    .await;
+    let output = cluster.command(&["fs", "ls", "/", "--cluster", &node.address]);
+    assert!(!output.status.success());
+    says(&String::from_utf8_lossy(&output.stderr), &[&refusal, "upgrade the older program"]);
+    // A client that has the address of this server among the others passes it over.
+    cluster.client().await.mkdir("/served", 0o755).await.unwrap();
 }

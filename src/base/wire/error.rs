@@ -23,26 +23,16 @@ pub enum Applied {
     Maybe,
 }
 
-fn refusal(reason: &str) -> String {
-    if compat::is_unknown_request(reason) {
-        "the server does not know this request: upgrade the servers".into()
-    } else {
-        format!(
-            "the request was refused ({reason}): the caller made a mistake, or caller and server differ in version"
-        )
-    }
-}
-
 /// The errors that describe the state of a cluster need no number beside their sentence.
 fn other_text(code: u16, text: &str) -> String {
     match code {
-        TWO_CLUSTERS | SITE_UNAVAILABLE | UNBALANCED => text.to_owned(),
+        TWO_CLUSTERS | TOO_OLD | SITE_UNAVAILABLE | UNBALANCED => text.to_owned(),
         _ => format!("error {code}: {text}"),
     }
 }
 
-/// An exchange failed. Programs that use the released library may match on all variants, and a new variant
-/// would break them. So a new error is an [`RpcError::Other`] with a code of its own.
+/// An exchange failed. The position of a variant is its encoding. Some errors travel as [`RpcError::Other`]
+/// with a code of their own, and have a constructor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(remote = "Self")]
 pub enum RpcError {
@@ -108,7 +98,9 @@ pub enum RpcError {
         peer: NodeAddress,
     },
     /// The peer cannot make sense of the request.
-    #[error("{}", refusal(.reason))]
+    #[error(
+        "the request was refused ({reason}): the caller made a mistake, or caller and server differ in version"
+    )]
     Refused {
         /// The reason for the refusal.
         reason: String,
@@ -209,6 +201,8 @@ const BAD_KEY: u16 = 2014;
 const BARRED: u16 = 2018;
 /// The code of [`RpcError::two_clusters`].
 const TWO_CLUSTERS: u16 = 2020;
+/// The code of [`RpcError::too_old`].
+const TOO_OLD: u16 = 2021;
 /// The code of [`RpcError::site_unavailable`].
 const SITE_UNAVAILABLE: u16 = 3005;
 /// The code of [`RpcError::unbalanced`].
@@ -234,6 +228,13 @@ impl RpcError {
     #[must_use]
     pub const fn two_clusters(text: String) -> Self {
         Self::Other { code: TWO_CLUSTERS, text, retry: RetryClass::Never, applied: Applied::No }
+    }
+
+    /// The refusal of a hello whose program does not know [`Level::SERVED`]. No release knows a reason to try
+    /// again after this code, so the old program shows `text` at once.
+    #[must_use]
+    pub const fn too_old(text: String) -> Self {
+        Self::Other { code: TOO_OLD, text, retry: RetryClass::Never, applied: Applied::No }
     }
 
     /// The error for an evicted client that gets no new session yet.
@@ -348,12 +349,12 @@ impl RpcError {
         matches!(self, Self::Busy { .. } | Self::TooMany { .. }) || self.is_barred()
     }
 
-    /// True if a server belongs to another cluster, is the wrong kind of server, or has the wrong key. That
-    /// server is the peer itself, or a server to which the peer forwarded the request. Such an error shows
-    /// that one address is wrong; other addresses may be right.
+    /// True if a server belongs to another cluster, is the wrong kind of server, has the wrong key, or is too
+    /// old. That server is the peer itself, or a server to which the peer forwarded the request. Such an error
+    /// shows that one address is wrong; other addresses may be right.
     #[must_use]
     pub const fn is_by_stranger(&self) -> bool {
-        matches!(self, Self::WrongCluster { .. }) || self.is_wrong_service() || self.is_bad_key()
+        matches!(self, Self::WrongCluster { .. }) || matches!(self.code(), WRONG_SERVICE | BAD_KEY | TOO_OLD)
     }
 
     /// Where to try again.
@@ -518,12 +519,6 @@ pub(crate) mod tests {
             assert!(codes.insert(error.code()), "{error} shares its code");
             assert!(!error.to_string().is_empty());
         }
-    }
-
-    #[test]
-    fn a_request_that_cannot_be_decoded_asks_for_an_upgrade() {
-        let reason = codec::decode::<Applied>(&[9]).unwrap_err().to_string();
-        assert!(RpcError::Refused { reason }.to_string().ends_with("upgrade the servers"));
     }
 
     /// If a peer of a newer version answers with an error that this version does not have, the caller still

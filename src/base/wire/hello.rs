@@ -2,8 +2,8 @@
 //! protocol versions.
 //!
 //! `net` sends it on both sides; the server checks it with [`Hello::admit`]. Holds: a server answers no
-//! request before the hellos of both ends agree. A hello does not use the codec of the messages. Its layout
-//! is fixed by hand, because every future version must understand it:
+//! request before the hellos of both ends agree, and every peer knows [`Level::SERVED`]. A hello does not use
+//! the codec of the messages. Its layout is fixed by hand, because every future version must understand it:
 //!
 //! ```text
 //!    0      1       2       4      6       8         12         14   16        24        40
@@ -16,8 +16,7 @@
 //!    flags: 1 a cluster is given, 2 a node id is given     first, last: protocol versions
 //! ```
 //!
-//! If nothing follows the name, the program is older than format levels. Bytes after those in the drawing are
-//! ignored, so that a newer version can append more.
+//! Bytes after those in the drawing are ignored, so that a newer version can append more.
 
 use std::fmt;
 
@@ -123,8 +122,11 @@ impl Hello {
     /// Checks a caller and returns the protocol version that both will speak.
     ///
     /// # Errors
-    /// [`RpcError::WrongVersion`] and [`RpcError::WrongCluster`]; both name the two sides.
+    /// [`RpcError::too_old`], [`RpcError::WrongVersion`] and [`RpcError::WrongCluster`]; each names the two
+    /// sides.
     pub fn admit(&self, caller: &Self) -> Result<u16, RpcError> {
+        self.accept_program(caller)?;
+        caller.accept_program(self)?;
         let wrong_version = RpcError::WrongVersion { caller: caller.versions, server: self.versions };
         let version = self.versions.common(caller.versions).ok_or(wrong_version)?;
         match (caller.cluster, self.cluster) {
@@ -133,6 +135,25 @@ impl Hello {
             }
             _ => Ok(version),
         }
+    }
+
+    /// Fails if the program of `peer` is too old for the sender of this hello.
+    fn accept_program(&self, peer: &Self) -> Result<(), RpcError> {
+        let knows_served = |hello: &Self| hello.program.levels.last >= Level::SERVED;
+        if knows_served(peer) || !knows_served(self) {
+            return Ok(());
+        }
+        Err(RpcError::too_old(format!(
+            "the {} {:?} runs pohmelfs {}, which is too old for the {} {:?} with pohmelfs {}: upgrade the older \
+             program (it must know format level {})",
+            peer.role,
+            peer.name,
+            peer.program.version,
+            self.role,
+            self.name,
+            self.program.version,
+            Level::SERVED
+        )))
     }
 }
 
@@ -213,9 +234,6 @@ impl Greeting {
 /// Reads the part after the name.
 fn program(mut bytes: &[u8]) -> Result<Program, &'static str> {
     const SHORT: &str = "a hello that ends within the version of its program";
-    if bytes.is_empty() {
-        return Ok(Program::default());
-    }
     if bytes.len() < 5 {
         return Err(SHORT);
     }
@@ -239,6 +257,7 @@ mod tests {
         let hello = Hello {
             cluster: Some(ClusterId(0xabcd)),
             node: Some(NodeId(3)),
+            versions: VersionRange { first: 1, last: 2 },
             program: Program {
                 version: "1.2".into(),
                 levels: LevelRange { first: Level(1), last: Level(3) },
@@ -277,11 +296,9 @@ mod tests {
         assert_eq!(Greeting::decode(&bytes), Ok(sample()));
         let nobody = Greeting { hello: Hello::new(Role::Client, ""), class: Class::Metadata, credits: 0 };
         assert_eq!(Greeting::decode(&nobody.encode()), Ok(nobody));
-        let old = 40 + sample().hello.name.len();
-        let told = Greeting::decode(&sample().encode()[..old]).unwrap();
-        assert_eq!(told.hello.program, Program::default(), "a program older than format levels");
-        for cut in 1..=7 {
-            assert!(Greeting::decode(&sample().encode()[..old + cut]).is_err(), "{cut} bytes of it");
+        let name_end = 40 + sample().hello.name.len();
+        for cut in 0..=7 {
+            assert!(Greeting::decode(&sample().encode()[..name_end + cut]).is_err(), "{cut} bytes of it");
         }
     }
 
@@ -293,7 +310,7 @@ mod tests {
 
     #[test]
     fn only_the_same_cluster_and_a_common_version_are_admitted() {
-        let server = sample().hello;
+        let server = Hello { program: Program::this(), ..sample().hello };
         let of = |cluster, first, last| Hello {
             cluster,
             versions: VersionRange { first, last },
@@ -302,13 +319,30 @@ mod tests {
         assert_eq!(server.admit(&of(server.cluster, 1, 1)), Ok(1), "the older of two is spoken");
         assert_eq!(server.admit(&of(server.cluster, 1, 2)), Ok(2));
         assert_eq!(server.admit(&of(None, 0, 7)), Ok(2));
-        assert_eq!(Hello::new(Role::Meta, "new").admit(&of(Some(ClusterId(5)), 1, 1)), Ok(1));
+        assert_eq!(Hello::new(Role::Meta, "new").admit(&of(Some(ClusterId(5)), 1, 2)), Ok(2));
         assert_eq!(
             server.admit(&of(Some(ClusterId(5)), 1, 1)),
             Err(RpcError::WrongCluster { caller: ClusterId(5), server: ClusterId(0xabcd) })
         );
         for (first, last) in [(0, 0), (3, 9), (1, 0)] {
             std::assert_matches!(server.admit(&of(None, first, last)), Err(RpcError::WrongVersion { .. }));
+        }
+    }
+
+    #[test]
+    fn a_program_without_the_served_level_is_refused_at_either_end() {
+        let ours = Hello::new(Role::Meta, "meta-1");
+        for role in [Role::Client, Role::Meta, Role::Data, Role::Tool] {
+            let knowing = |last| {
+                let levels = LevelRange { first: Level::FIRST, last: Level(last) };
+                Hello { program: Program { version: "0.6.0".into(), levels }, ..Hello::new(role, "other") }
+            };
+            let refusal = ours.admit(&knowing(7)).unwrap_err();
+            let told = refusal.to_string();
+            assert!(told.starts_with(&format!("the {role} \"other\" runs pohmelfs 0.6.0")), "{told}");
+            assert_eq!(refusal.retry(), crate::types::RetryClass::Never);
+            assert_eq!(knowing(7).admit(&ours), Err(refusal));
+            assert_eq!((ours.admit(&knowing(8)), knowing(8).admit(&ours)), (Ok(2), Ok(2)));
         }
     }
 

@@ -1,7 +1,6 @@
 //! The program at one end of a connection: its version, for people, and the format levels that it knows.
 //!
 //! Every hello names the sender's program, so each end of a connection knows what the other end can do.
-//! Programs that are older than format levels omit this part; they know only the first level.
 
 use std::fmt;
 
@@ -15,7 +14,7 @@ pub const PROGRAM_VERSION_LEN_MAX: usize = 64;
 /// A program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// The program's version, for people. Empty if its hello names no version.
+    /// The program's version, for people.
     pub version: String,
     /// The format levels that it knows.
     pub levels: LevelRange,
@@ -31,11 +30,6 @@ impl Program {
 
 impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.version.is_empty() {
-            f.write_str("a program from before format levels")?;
-        } else {
-            write!(f, "program {}", self.version)?;
-        }
-        write!(f, ", which knows level {}", self.levels)
+        write!(f, "program {}, which knows level {}", self.version, self.levels)
     }
 }

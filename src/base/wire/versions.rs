@@ -6,9 +6,8 @@ use std::fmt;
 
 /// The newest protocol version this build speaks.
 pub const PROTOCOL_VERSION: u16 = 2;
-/// The oldest protocol version this build speaks. On a connection with this version, this build sends only
-/// the messages that the version has.
-pub const PROTOCOL_VERSION_FIRST: u16 = 1;
+/// The oldest protocol version this build speaks.
+pub const PROTOCOL_VERSION_FIRST: u16 = 2;
 
 /// The protocol versions that a program understands, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

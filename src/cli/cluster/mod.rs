@@ -8,12 +8,12 @@
 mod data_servers;
 mod directories;
 pub(super) mod hosts;
-mod older_clients;
 mod older_state;
 mod operator;
 mod policy;
 pub(super) mod site_view;
 pub(super) mod sites;
+mod upgrade;
 mod workers;
 
 use std::process::ExitCode;
@@ -206,7 +206,10 @@ Examples:
   pohmelfs cluster upgrade
 
 Before the switch, servers can go back to the older program. After it, a server whose program does not know the level \
-neither starts nor joins.")]
+neither starts nor joins.
+
+A cluster below format level 8 serves no client until this command has run. A majority of the metadata servers is \
+enough for that level.")]
     Upgrade,
     /// Accept metadata that went back to an older state, and lose the newer files
     #[command(after_help = "\
@@ -287,15 +290,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
         Command::Maintenance(maintenance) => return maintenance.run(operator, args.json).await,
         Command::Sites(sites) => return Box::pin(sites.run(global, operator, args.json)).await,
         Command::AcceptOlderState => return older_state::accept(global, args.json).await,
-        Command::Upgrade => {
-            let status = operator.look().await?;
-            if let Some(reason) = keeps_level(&status) {
-                return Err(Failure::new(reason));
-            }
-            tell_of_newer_level(&status);
-            older_clients::tell(operator).await;
-            (operator.change(&MembersRequest::RaiseLevel).await?, MembersRequest::RaiseLevel)
-        }
+        Command::Upgrade => return upgrade::run(printer).await,
         Command::Label { label: None } => {
             let label = operator.look().await?.label;
             print(&if printer.json { json!({ "label": label }).to_string() + "\n" } else { label + "\n" })?;
@@ -365,41 +360,6 @@ async fn replace(
         )));
     }
     printer.show_outcome(&outcome, &MembersRequest::Replace { old, new }).await
-}
-
-/// If `status` shows servers that prevent a higher format level, returns a message that names them. The
-/// command checks this itself before it asks the leader to raise the level. The reason: the leader may run a
-/// program that is too old to know format levels, and would not understand that request.
-fn keeps_level(status: &ClusterStatus) -> Option<String> {
-    if status.level == 0 {
-        return Some(format!(
-            "{} runs a program that is too old to know format levels: install the new program there, start it, and repeat this command",
-            status.answered_by
-        ));
-    }
-    let known = || status.meta.iter().filter_map(|m| Some((m, m.levels?)));
-    let is_newer = known().any(|(_, levels)| levels.last > status.level);
-    let older: Vec<String> = known()
-        .filter(|(_, levels)| is_newer && levels.last <= status.level)
-        .map(|(m, _)| format!("{} (program {})", m.name, m.version))
-        .collect();
-    (!older.is_empty()).then(|| {
-        format!(
-            "the cluster stays at format level {}, because of {}: install a newer program there, start it, and repeat this command",
-            status.level,
-            older.join(", ")
-        )
-    })
-}
-
-/// Servers that all run an older program are at their newest level, which is no error.
-fn tell_of_newer_level(status: &ClusterStatus) {
-    if status.meta.iter().filter_map(|m| m.levels).any(|known| known.last < Level::NEWEST.0) {
-        text::complain(&format!(
-            "this program knows format level {}, but the metadata servers do not: to reach it, install this program there, start it, and repeat this command",
-            Level::NEWEST.0
-        ));
-    }
 }
 
 fn checked(address: &str) -> Result<NodeAddress, Failure> {
@@ -495,7 +455,7 @@ fn shows(status: &ClusterStatus, wanted: &MembersRequest) -> bool {
         MembersRequest::Replace { old, new } => {
             status.removed.contains(&old) && role(new) == Some(MemberRole::Voter)
         }
-        MembersRequest::RaiseLevel => status.level_possible.is_none_or(|possible| status.level >= possible),
+        MembersRequest::RaiseLevel => status.level >= status.level_possible.unwrap_or(Level::SERVED.0),
         MembersRequest::TransferLeader { from, to } => {
             status.leader.is_some_and(|leader| to.map_or(leader != from, |to| leader == to))
         }
@@ -568,10 +528,6 @@ mod tests {
             ..ClusterStatus::default()
         };
         let page = render(&status, None);
-        assert_eq!(
-            keeps_level(&status).map(|told| told.contains("too old to know format levels")),
-            Some(true)
-        );
         for word in
             ["learner", "unreachable", "123", "never used again: 3", "in progress", "warning: 2 voters"]
         {
@@ -596,25 +552,5 @@ mod tests {
         assert!(told_of_data.contains("data-1") && !told_of_data.contains("cluster add"), "{told_of_data}");
         assert!(!told(NodeId(7), MembersRequest::Remove { node: NodeId(7) }).contains("cluster add"));
         assert!(told(NodeId(7), MembersRequest::Promote { node: NodeId(7) }).contains("cluster add 7"));
-    }
-
-    #[test]
-    fn servers_that_keep_the_level_down_are_named() {
-        let line = |i: u64, last: u16| MetaNodeStatus {
-            node: NodeId(i),
-            name: format!("meta-{i}"),
-            version: format!("0.{last}"),
-            levels: Some(crate::wire::status::LevelsStatus { first: 1, last }),
-            ..MetaNodeStatus::default()
-        };
-        let of = |lasts: [u16; 3]| ClusterStatus {
-            level: 1,
-            meta: (1..).zip(lasts).map(|(i, last)| line(i, last)).collect(),
-            ..ClusterStatus::default()
-        };
-        let told = keeps_level(&of([2, 1, 2])).unwrap();
-        assert!(told.contains("meta-2 (program 0.1)") && !told.contains("meta-1"), "{told}");
-        assert_eq!(keeps_level(&of([2, 2, 2])), None);
-        assert_eq!(keeps_level(&of([1, 1, 1])), None, "the leader answers that nothing changes");
     }
 }

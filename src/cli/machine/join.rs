@@ -21,7 +21,7 @@ use crate::config::draft::{Draft, are_on};
 use crate::config::{DataConfig, Host, MACHINE_FILE, Machine, MetaConfig, Peer, Plan};
 use crate::types::machines::{MachineRequest, ServerKind, Settings};
 use crate::types::sites::{ServerPlace, SiteOrder, Sites};
-use crate::types::{Cred, Epoch, Layout, Level, NodeAddress, NodeId, NodeState, Query, QueryReply, Tier};
+use crate::types::{Cred, Epoch, Layout, NodeAddress, NodeId, NodeState, Query, QueryReply, Tier};
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::recovery::Ordered;
 use crate::wire::status::ClusterStatus;
@@ -89,7 +89,7 @@ impl Join<'_> {
         let mut operator = Operator::with_key(&seeds, of_server(&key_now, false)?);
         let (status, sites) = survey(&mut operator).await?;
         let mut cluster = Cluster { operator, status: &status, sites, host: &host, plan: &self.plan };
-        cluster.check_host(self.fast_disks)?;
+        cluster.check_host()?;
         let old = self.replaced(&cluster, &had)?;
         let old_meta = || old.iter().flat_map(|old| &old.meta);
         let place = self.place(&cluster, &had, old.as_ref())?;
@@ -399,16 +399,11 @@ impl Cluster<'_> {
         Servers { meta: meta.collect(), data: data.collect() }
     }
 
-    fn check_host(&self, fast_disks: &[PathBuf]) -> Result<(), Failure> {
+    fn check_host(&self) -> Result<(), Failure> {
         Plan { hosts: vec![self.host.clone()], ..self.plan.clone() }.machines().map_err(Failure::usage)?;
         if self.status.leader.is_none() {
             return Err(Failure::new(
                 "no metadata leader is known: start a majority of the metadata servers first",
-            ));
-        }
-        if !fast_disks.is_empty() && self.status.level < Level::TIERS.0 {
-            return Err(Failure::new(
-                "--fast-dirs needs a newer format level: see `pohmelfs cluster upgrade`",
             ));
         }
         let mut others = self.status.meta.iter().filter_map(|meta| meta.address.parse::<Host>().ok());

@@ -16,6 +16,7 @@ use super::files::{cannot, quoted};
 use super::gateway;
 use super::process::{LOOK_GAP, ServerProcess, stop_all, this_program, why_not_ready};
 use super::trial_dir::TrialDir;
+use crate::cli::cluster::Operator;
 use crate::cli::compat::says_removed;
 use crate::cli::keys::own::of_server;
 use crate::cli::signals::Stop;
@@ -24,7 +25,7 @@ use crate::client::{Client, ClientOptions};
 use crate::config::Part;
 use crate::mount::table;
 use crate::runtime;
-use crate::types::{Cred, NodeAddress, SetAttr};
+use crate::types::{Cred, Level, NodeAddress, SetAttr};
 
 /// Longest wait for the cluster to become ready. A new cluster needs a second or two; an existing cluster may
 /// have to read a long log first.
@@ -100,6 +101,7 @@ impl Trial {
         }
         self.start_missing()?;
         self.await_ready().await?;
+        self.await_upgrade().await?;
         let replica_count = self.prepare().await?;
         let s3 = if args.s3 { Box::pin(self.start_gateway(global)).await? } else { String::new() };
         text::print(&self.welcome(replica_count, &s3))?;
@@ -163,6 +165,34 @@ impl Trial {
                 Some(_) => runtime::sleep(LOOK_GAP).await,
             }
         }
+    }
+
+    /// Waits while the cluster only migrates. An upgrade cannot be undone, so it is left to the user.
+    async fn await_upgrade(&self) -> Result<(), Failure> {
+        let first = &self.processes[0].server;
+        let key = of_server(&first.key_file, first.allow_keyless)?;
+        let admin = key.as_ref().map(|_| format!(" POHMELFS_KEY={}", quoted(&self.dir.admin_key())));
+        let mut operator = Operator::with_key(&self.cluster(), key);
+        let mut migrates = async || operator.look().await.map(|status| Level(status.level) < Level::SERVED);
+        if !migrates().await? {
+            return Ok(());
+        }
+        text::note(&format!(
+            "This cluster has an old format level. It starts once you have run, in another terminal:\n  \
+             POHMELFS_CLUSTER={}{} {} cluster upgrade\n",
+            self.addresses(),
+            admin.unwrap_or_default(),
+            program()
+        ));
+        while migrates().await? {
+            runtime::sleep(LOOK_GAP).await;
+        }
+        Ok(())
+    }
+
+    /// The value for `--cluster`.
+    fn addresses(&self) -> String {
+        Vec::from_iter(self.cluster().into_iter().map(|address| address.0)).join(",")
     }
 
     fn cluster(&self) -> Vec<NodeAddress> {
@@ -232,7 +262,7 @@ impl Trial {
     }
 
     fn welcome(&self, replica_count: u8, s3: &str) -> String {
-        let cluster = self.cluster().into_iter().map(|address| address.0).collect::<Vec<_>>().join(",");
+        let cluster = self.addresses();
         let replicas = match replica_count {
             1 => "one replica of each block".to_owned(),
             count => format!("{count} replicas of each block"),

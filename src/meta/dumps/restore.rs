@@ -5,11 +5,7 @@
 //! leader takes effect only once; during a restore, the cluster answers no other request.
 //! Not here: what a step does (`namespace/restore/steps.rs`).
 
-use std::sync::Arc;
-
-use crate::membership::execute::Membership;
 use crate::namespace::{self, Op, Reply, View, ViewError};
-use crate::reads::reader::StateReader;
 use crate::state::State;
 use crate::types::{FsError, RestoreStep};
 use crate::updates::proposer::Proposer;
@@ -19,19 +15,12 @@ use crate::wire::dump::{RestoreProgress, RestoreRefusal};
 /// The parts of the server that a restore uses.
 pub(crate) struct Restorer {
     state: State,
-    reader: Arc<StateReader>,
-    membership: Arc<Membership>,
     proposer: Proposer,
 }
 
 impl Restorer {
-    pub(crate) fn new(
-        state: State,
-        reader: Arc<StateReader>,
-        membership: Arc<Membership>,
-        proposer: Proposer,
-    ) -> Self {
-        Self { state, reader, membership, proposer }
+    pub(crate) const fn new(state: State, proposer: Proposer) -> Self {
+        Self { state, proposer }
     }
 
     /// Takes one step. `is_full`: the disks of the metadata servers have no room for more records.
@@ -40,20 +29,11 @@ impl Restorer {
         step: RestoreStep,
         is_full: bool,
     ) -> Result<Result<RestoreProgress, RestoreRefusal>, RpcError> {
-        // The server that founds a cluster raises the format level right after the founding. A restore must
-        // wait for that: the raise is refused during a restore, and the dump may need the higher level.
-        let is_new = self.reader.cluster().is_none() || self.membership.is_raising();
-        if is_new && matches!(step, RestoreStep::Begin { .. }) {
-            return Err(RpcError::NotReady { reason: "the cluster is being founded: wait a moment".into() });
-        }
         if matches!(step, RestoreStep::Part { .. }) && is_full {
             let reason = "the disks of the metadata servers are full: make room there; see `pohmelfs status`";
             return Err(RpcError::NotReady { reason: reason.into() });
         }
-        let op = Op::Restore(step.clone());
-        // Check the format level first: a server whose program does not know the command would stop.
-        self.membership.allowed(op.level())?;
-        let reply = self.proposer.submit(op).await?;
+        let reply = self.proposer.submit(Op::Restore(step.clone())).await?;
         match (&step, &reply) {
             (RestoreStep::Begin { dump, .. }, Ok(_)) => {
                 logs::warn!(cluster = %dump.cluster, index = %dump.index, records = dump.tally.records,

@@ -269,6 +269,11 @@ impl Leader {
         self.tables.lock().map.read(view)
     }
 
+    /// The part of [`Leader::decide`] that runs during a migration too: states and figures of data servers.
+    pub(crate) fn decide_nodes(&self, map: &ClusterMap, now: Instant) -> Vec<Op> {
+        self.tables.lock().nodes.decide(map, self.times, now)
+    }
+
     /// The commands to propose now: expired sessions, states and figures of data servers, new groups, orphans
     /// to free, and reclaimed blocks. During the grace after a restore, older orphans keep their blocks:
     /// those that lost their last name before session `kept_below` began. `clock` is the wall clock.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -55,8 +55,8 @@ pub(crate) struct Membership {
     introduced: Mutex<BTreeMap<NodeId, MetaNode>>,
     /// When this server made each of these a voter.
     promoted: Mutex<BTreeMap<NodeId, runtime::Instant>>,
-    /// The number of remaining ticks in which the leader of a new cluster tries to raise the format level.
-    pub(super) raises: AtomicU32,
+    /// Set once this server has seen the cluster at [`crate::types::Level::SERVED`] or above.
+    pub(super) has_served_level: AtomicBool,
 }
 
 /// The parts of the server that [`Membership`] uses.
@@ -84,7 +84,7 @@ impl Membership {
             now: Mutex::default(),
             introduced: Mutex::default(),
             promoted: Mutex::default(),
-            raises: AtomicU32::new(0),
+            has_served_level: AtomicBool::new(false),
         }
     }
 

@@ -1,12 +1,10 @@
-//! Version gating for rolling upgrades. Servers of two releases apply the same log, so a new command may be
-//! proposed only after the cluster's format level is raised. This file knows which levels the members have,
-//! and when that may happen.
+//! The cluster's format level: the first one, its raises, and the check before a request. Servers of two
+//! releases apply the same log, so a new command may be proposed only after the level is raised.
 //!
-//! `execute` raises the level for an operator. `leading` raises it in a new cluster: right after the
-//! founding, or when a failed founder is back. `service` checks the level here before a command goes to the
-//! leader, and the leader checks again.
-//! Holds: the level is raised only after every member has said that it knows the new level, and no server can
-//! join meanwhile; no command above the level is proposed.
+//! `leading` founds a cluster, and `execute` raises the level for an operator. `service` checks the level
+//! here before a request goes to the leader, and the leader checks again.
+//! Holds: the level rises above [`Level::SERVED`] only after every member has said that it knows the new
+//! level, and no server can join meanwhile; no command above the level is proposed.
 //! Not here: what a level brings (`types/level`), and its record (`namespace`).
 
 use std::sync::atomic::Ordering;
@@ -15,17 +13,14 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::execute::{ANSWER_MAX, Membership};
-use crate::namespace::Op;
-use crate::runtime::{self, Failures, Instant};
-use crate::types::{Level, MetaNode, NodeAddress, NodeId};
-use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
+use crate::namespace::{self, Command, Op};
+use crate::runtime::{self, Instant};
+use crate::types::{ClusterId, Layout, Level, MetaNode, NodeAddress, NodeId, codec};
+use crate::wire::members::{MembersOutcome, Refusal};
 use crate::wire::{Program, RpcError};
 
-/// The founder of a cluster tries to raise the level at most this many times, once in each tick. A restore
-/// cannot begin while the founder is still trying.
-const RAISES_MAX: u32 = 40;
-/// Pause between two checks whether all servers of a new cluster answer.
-const FOUNDERS_PAUSE: Duration = Duration::from_secs(1);
+/// Pause between two looks whether the cluster serves. The jobs begin at most this long after the founding.
+const SERVED_LOOK: Duration = Duration::from_millis(100);
 
 /// A member with the program that it runs, or with the reason why its program is not known.
 struct Told {
@@ -39,6 +34,8 @@ fn next(active: Level, members: &[Told]) -> Result<Option<Level>, Refusal> {
     for Told { server, program } in members {
         match program {
             Ok(program) => programs.push((server, program)),
+            // A member that does not know this level is refused at its hello, so it never sees the raise.
+            Err(_) if active < Level::SERVED => return Ok(Some(Level::SERVED)),
             Err(reason) => {
                 let node = server.node;
                 let address = server.address.clone();
@@ -66,6 +63,46 @@ fn describe(server: &MetaNode, program: &Program) -> String {
 }
 
 impl Membership {
+    /// Founds the cluster at the newest level of this program. Both commands are one log entry, so no server
+    /// ever sees the new cluster at a lower level.
+    pub(crate) async fn found(&self, layout: Layout) -> Result<(), RpcError> {
+        // The raise would take effect even if the founding is refused.
+        if self.reader.read(|view, _| namespace::superblock(view))?.is_some() {
+            return Ok(());
+        }
+        let cluster = ClusterId(runtime::random_u128());
+        let level = self.program.levels.last;
+        logs::info!(%cluster, %level, "this server founds the cluster");
+        let at = runtime::wall_clock();
+        let ops = [Op::Found { cluster, hash_seed: runtime::random_u64(), layout }, Op::RaiseLevel(level)];
+        let commands = Vec::from_iter(ops.map(|op| Command { at, op }));
+        let entry = codec::encode(&commands).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+        let replies = self.consensus.propose(entry.into()).await?;
+        match replies.into_iter().find_map(Result::err) {
+            Some(refused) => {
+                Err(RpcError::Internal { reason: format!("the founding is refused: {refused}") })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// False while the cluster only migrates or is not founded, as far as this server has applied the log.
+    pub(crate) fn serves(&self) -> Result<bool, RpcError> {
+        if self.has_served_level.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+        let serves = self.reader.level()? >= Level::SERVED;
+        self.has_served_level.fetch_or(serves, Ordering::Relaxed);
+        Ok(serves)
+    }
+
+    /// Returns once the cluster serves. A state that cannot be read stops the server elsewhere.
+    pub(crate) async fn until_serving(&self) {
+        while self.serves() != Ok(true) {
+            runtime::sleep(SERVED_LOOK).await;
+        }
+    }
+
     /// Raises the level to the newest one that all members know. Runs on the leader, while no other change of
     /// members can run.
     pub(super) async fn raise_level(&self) -> Result<Result<MembersOutcome, Refusal>, RpcError> {
@@ -115,7 +152,7 @@ impl Membership {
     /// Checks that the cluster's level allows commands of level `needed`. If the level in this server's state
     /// is too low, the server catches up before it decides.
     pub(crate) async fn allow(&self, needed: Level, deadline: Instant) -> Result<(), RpcError> {
-        if needed > Level::FIRST && needed > self.reader.level()? {
+        if needed > Level::SERVED && needed > self.reader.level()? {
             self.linearizer.linearize(deadline).await?;
         }
         self.allowed(needed)
@@ -124,7 +161,7 @@ impl Membership {
     /// Like `allow`, but without catching up: uses the level that this server has applied. On the leader,
     /// that is exact.
     pub(crate) fn allowed(&self, needed: Level) -> Result<(), RpcError> {
-        if needed <= Level::FIRST {
+        if needed <= Level::SERVED {
             return Ok(());
         }
         let active = self.reader.level()?;
@@ -154,70 +191,6 @@ impl Membership {
             older.join("; ")
         )
     }
-
-    /// Call this on the leader of a new cluster that has no clients yet. The leader then tries to raise the
-    /// level during the next ticks. That is safe, because the cluster holds nothing yet that an older program
-    /// would have to read.
-    pub(crate) fn begin_to_raise(&self) {
-        self.raises.store(RAISES_MAX, Ordering::Relaxed);
-    }
-
-    /// True while a new cluster may still get a newer level by itself.
-    pub(crate) fn is_raising(&self) -> bool {
-        self.raises.load(Ordering::Relaxed) > 0
-    }
-
-    /// Tries once to raise a new cluster to the newest level that its servers know. Does nothing if `raises`
-    /// has no attempts left.
-    pub(crate) async fn raise_after_founding(&self) -> Result<(), RpcError> {
-        let left = self.raises.load(Ordering::Relaxed);
-        if left == 0 {
-            return Ok(());
-        }
-        let tried = self.change_members(&MembersRequest::RaiseLevel).await?;
-        let left = match tried {
-            Err(Refusal::Unreachable { .. } | Refusal::Changing { .. }) => left - 1,
-            Err(refusal) => {
-                logs::warn!(%refusal, "the new cluster works at an older format level");
-                0
-            }
-            Ok(_) => 0,
-        };
-        self.raises.store(left, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Raises a new cluster from the first level as soon as all members answer, however long that takes.
-    /// Clients may use the cluster meanwhile. Returns when the level has risen, or when a member knows only
-    /// the first level.
-    pub(crate) async fn raise_when_all_answer(&self) {
-        let failures = Failures::new();
-        loop {
-            runtime::sleep(FOUNDERS_PAUSE).await;
-            match self.reader.level() {
-                Ok(Level::FIRST) => {}
-                Ok(_) => return,
-                // The level cannot be read. It may be above the first, and then only an operator may raise
-                // it.
-                Err(_) => continue,
-            }
-            // Start the raise only when all members answer. A raise is a membership change, and only one
-            // change runs at a time. So a raise that waits for a silent founder would keep an operator from
-            // removing that founder.
-            if self.is_raising() || self.told().await.iter().any(|told| told.program.is_err()) {
-                continue;
-            }
-            match self.change_members(&MembersRequest::RaiseLevel).await {
-                Ok(Ok(_) | Err(Refusal::OlderPrograms { .. })) => return,
-                Ok(Err(refusal)) => logs::debug!(%refusal, "the format level is not raised yet"),
-                Err(error) => {
-                    if let Some(failures) = failures.failed(&error) {
-                        logs::warn!(%error, failures, "the format level is not raised yet");
-                    }
-                }
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -246,22 +219,19 @@ mod tests {
             let members: Vec<Told> = members.iter().map(|(node, last)| told(*node, *last)).collect();
             next(Level(active), &members)
         };
-        assert_eq!(at(1, &[(1, Some(2)), (2, Some(2)), (3, Some(2))]), Ok(Some(Level(2))));
-        assert_eq!(at(2, &[(1, Some(2)), (2, Some(2)), (3, Some(2))]), Ok(None));
-        assert_eq!(
-            at(1, &[(1, Some(4)), (2, Some(3)), (3, Some(4))]),
-            Ok(Some(Level(3))),
-            "as far as all go"
-        );
-        let Err(refusal) = at(1, &[(1, Some(2)), (2, Some(1)), (3, Some(2))]) else { panic!("2 is older") };
+        assert_eq!(at(8, &[(1, Some(9)), (2, Some(9)), (3, Some(9))]), Ok(Some(Level(9))));
+        assert_eq!(at(9, &[(1, Some(9)), (2, Some(9)), (3, Some(9))]), Ok(None));
+        assert_eq!(at(2, &[(1, Some(10)), (2, Some(9))]), Ok(Some(Level(9))), "as far as all go");
+        let Err(refusal) = at(8, &[(1, Some(9)), (2, Some(8)), (3, Some(9))]) else { panic!("2 is older") };
         let said = refusal.to_string();
         assert!(
-            said.contains("stays at format level 1") && said.contains("meta-2 (node 2) is program 0.1"),
+            said.contains("stays at format level 8") && said.contains("meta-2 (node 2) is program 0.8"),
             "{said}"
         );
         assert!(!said.contains("meta-1") && said.contains("install a newer program"), "{said}");
-        let silent = at(1, &[(1, Some(2)), (2, None), (3, Some(2))]);
-        std::assert_matches!(silent, Err(Refusal::Unreachable { node: NodeId(2), .. }), "it may be older");
+        let one_silent = [(1, Some(9)), (2, None), (3, Some(9))];
+        std::assert_matches!(at(8, &one_silent), Err(Refusal::Unreachable { node: NodeId(2), .. }));
+        assert_eq!(at(2, &one_silent), Ok(Some(Level::SERVED)), "a migration needs only a majority");
     }
 
     #[test]

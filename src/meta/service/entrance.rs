@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{FORGETFUL, Service, encode, json};
 use crate::compat;
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
-use crate::runtime::{self, Handle};
+use crate::runtime::{self, Handle, Instant};
 use crate::types::codec;
 use crate::types::limits::Cost;
 use crate::wire::message::{Introduction, MetaReply, PeerRequest, kind};
@@ -54,9 +54,12 @@ impl Handler for Entrance {
                     reason: format!("a {} may not speak for a metadata server", from.role),
                 })
             }
-            kind::DIVISION => Box::pin(service.divide(&request.meta)).await,
+            kind::DIVISION => {
+                service.require_serving(request.deadline).await?;
+                Box::pin(service.divide(&request.meta)).await
+            }
             kind::PEER => {
-                let reply = service.peer(from, &request.meta).await?;
+                let reply = service.peer(from, &request.meta, request.deadline).await?;
                 Ok(Reply { meta: reply.into(), ..Reply::default() })
             }
             kind::RAFT_FIRST..=kind::RAFT_LAST => {
@@ -73,11 +76,18 @@ impl Handler for Entrance {
 }
 
 impl Service {
-    async fn peer(self: &Arc<Self>, from: &PeerInfo, bytes: &[u8]) -> Result<Vec<u8>, RpcError> {
+    async fn peer(
+        self: &Arc<Self>,
+        from: &PeerInfo,
+        bytes: &[u8],
+        deadline: Instant,
+    ) -> Result<Vec<u8>, RpcError> {
         let request = codec::decode(bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
         match request {
             PeerRequest::Forward(request) => {
                 let request = self.forwarded(&request)?;
+                // The sender may run a release that serves clients at a lower level.
+                self.admit_by_migration(from.role, &request, deadline).await?;
                 // Never forward a request a second time. Finding the leader is the job of the server that the
                 // client asked first.
                 match self.consensus.leader() {

@@ -39,6 +39,7 @@ impl Service {
             Admitted::Confined(pass) => (self.for_leader(caller, &request)?, Some(pass)),
             Admitted::Answered(reply, tokens) => return with_tokens(&reply, &tokens),
         };
+        self.admit_by_migration(caller.role, &request, deadline).await?;
         let RequestRow { level, answerer, audit, .. } = request.describe();
         // Check the format level here, even if the request will be forwarded: the leader may run an older
         // program that does not know the command.

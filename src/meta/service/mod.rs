@@ -18,6 +18,7 @@ mod feed;
 mod guarded;
 mod limits;
 mod machines;
+mod migration;
 mod queries;
 mod sessions;
 mod site_fitness;
@@ -185,7 +186,7 @@ impl Service {
             peer_health,
             data_servers: Arc::new(data_servers),
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
-            restorer: Restorer::new(state.clone(), reader.clone(), membership.clone(), proposer.clone()),
+            restorer: Restorer::new(state.clone(), proposer.clone()),
             retention: Retention::new(reader.clone(), proposer.clone(), grace_ms),
             guard: RightsGuard::new(reader.clone(), linearizer.clone(), membership.clone()),
             limiter: Limiter::new(reader.clone(), proposer.clone()),
@@ -646,6 +647,7 @@ fn worth_waiting(error: &RpcError) -> bool {
     !matches!(
         error,
         RpcError::Refused { .. }
+            | RpcError::LevelTooLow { .. }
             | RpcError::WrongCluster { .. }
             | RpcError::WrongVersion { .. }
             | RpcError::Stopping

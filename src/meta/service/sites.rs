@@ -11,7 +11,7 @@ use crate::sites::is_change;
 use crate::sites::orders::{self, Candidate};
 use crate::sites::transitions::{self, Contact};
 use crate::types::sites::{Site, SiteOrder, SiteStep};
-use crate::types::{ClusterId, Epoch, FsError, Level, NodeSpec};
+use crate::types::{ClusterId, Epoch, FsError, NodeSpec};
 use crate::wire::message::{MetaReply, UpdateRequest};
 use crate::wire::recovery::Ordered;
 use crate::wire::sites::{SitesReply, SitesRequest};
@@ -179,11 +179,6 @@ impl Service {
             && self.map()?.data.is_empty()
             && self.reader.sites()?.is_none()
         {
-            if self.level()? < Level::SITES {
-                return unavailable(
-                    "a cluster with two sites begins when all its metadata servers run".into(),
-                );
-            }
             if let Err(reason) = orders::judge_plan(plan, &self.consensus.members().voters) {
                 return unavailable(format!("[founding.sites] is wrong: {reason}"));
             }

@@ -1,7 +1,7 @@
 //! The lines of the metadata servers in the status of the cluster.
 
 use crate::raft::Members;
-use crate::types::{ClusterMap, NodeId};
+use crate::types::{ClusterMap, Level, NodeId};
 use crate::wire::RpcError;
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::status::states::{MemberRole, RaftState};
@@ -94,6 +94,12 @@ pub(super) fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, O
     let newest = known().map(|(_, last)| last).max().unwrap_or(active);
     let oldest = known().map(|(_, last)| last).min().unwrap_or(active);
     let possible = (known().count() == meta.len()).then_some(oldest);
+    if Level(active) < Level::SERVED {
+        let what =
+            format!("the cluster has format level {active}, so it only migrates, and serves no client");
+        let finding = Finding::new(HealthCode::UpgradeNeeded, what, "run `pohmelfs cluster upgrade`");
+        return (possible, Some(finding));
+    }
     if newest <= active {
         return (possible, None);
     }

@@ -89,6 +89,8 @@ codes! {
     MetadataWentBack = "metadata-went-back", Down;
     /// The cluster is being restored from a dump.
     RestoreRunning = "restore-running", Down;
+    /// The cluster has an old format level, and serves no client until `pohmelfs cluster upgrade` raises it.
+    UpgradeNeeded = "upgrade-needed", Down;
     /// A metadata server does not answer.
     MetaServerDown = "meta-server-down", Degraded;
     /// A voter has started with an empty disk, and has no vote yet.
