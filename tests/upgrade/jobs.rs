@@ -14,12 +14,12 @@ use super::{says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_lists_every_job_and_the_error_of_a_schedule() {
-    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 0, ..Shape::keyless() }).await;
+    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 0, ..Shape::default() }).await;
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/level-2.tar.xz");
     let stored = cluster.root().join("stored");
     std::fs::create_dir(&stored).unwrap();
     assert!(Command::new("tar").args(["-xJf", archive, "-C"]).arg(&stored).status().unwrap().success());
-    std::fs::rename(stored.join("METADIR"), &cluster.nodes[0].dir).unwrap();
+    std::fs::rename(stored.join("meta-1"), &cluster.nodes[0].dir).unwrap();
     cluster.start_all();
     until("the upgrade", async || upgrade(&cluster)).await;
     let client = cluster.client().await;
