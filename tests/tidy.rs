@@ -22,8 +22,6 @@ mod setup;
 mod source;
 #[path = "tidy/statements.rs"]
 mod statements;
-#[path = "tidy/targets.rs"]
-mod targets;
 #[path = "tidy/variants.rs"]
 mod variants;
 #[path = "tidy/wording.rs"]

@@ -140,7 +140,7 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
         Some(own) => own.clone(),
         None => format!("{level},{QUIET}"),
     };
-    let filter = parse_filter(&directives)?;
+    let filter = EnvFilter::try_new(&directives).map_err(|e| format!("--log {directives}: {e}"))?;
     let (mut output, ansi) = match file {
         None => (Output::new(super::progress::Stderr, global.log_format), io::stderr().is_terminal()),
         Some(path) => {
@@ -159,22 +159,12 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
         Format::Json => log.json().flatten_event(true).init(),
     }
     std::panic::set_hook(Box::new(|info| {
-        let payload = info.payload();
-        let message = payload
-            .downcast_ref::<&str>()
-            .copied()
-            .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-            .unwrap_or("(no message)");
+        let message = info.payload_as_str().unwrap_or("(no message)");
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let backtrace = std::backtrace::Backtrace::force_capture();
         logs::error!(%place, %backtrace, "panic: {message}");
     }));
     Ok(())
-}
-
-fn parse_filter(directives: &str) -> Result<EnvFilter, String> {
-    let complete = logs::compat::with_moved_targets(directives);
-    EnvFilter::try_new(complete).map_err(|e| format!("--log {directives}: {e}"))
 }
 
 /// Waits until the log has all its lines. False if its reader has not taken them within `patience`.
@@ -256,24 +246,6 @@ mod tests {
                     assert_eq!(told["lines"], 4, "{text}");
                 }
             }
-        }
-    }
-
-    #[test]
-    fn a_module_is_selected_by_its_released_name_and_by_its_present_one() {
-        const TARGET: &str = "pohmelfs::meta::coherence::leases::collector";
-        for (filter, is_selected) in [
-            ("pohmelfs::meta::recalls::lender=debug", true),
-            ("warn,pohmelfs::meta::recalls", true),
-            ("pohmelfs::meta::recalls::borrower=debug", false),
-            ("pohmelfs::meta::recalls::lender=warn,pohmelfs::meta::recalls=debug", false),
-            ("pohmelfs::meta::coherence=debug,pohmelfs::meta=warn", true),
-            ("debug,pohmelfs::meta::recalls=off", false),
-            ("pohmelfs::meta::coherence::leases::collector=debug,pohmelfs::meta::recalls=off", true),
-        ] {
-            let log = tracing_subscriber::fmt().with_env_filter(parse_filter(filter).unwrap()).finish();
-            let is_enabled = || tracing::enabled!(target: TARGET, tracing::Level::DEBUG);
-            assert_eq!(tracing::subscriber::with_default(log, is_enabled), is_selected, "{filter}");
         }
     }
 

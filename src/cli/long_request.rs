@@ -7,14 +7,14 @@
 use std::time::Duration;
 
 use super::sender::{RequestSender, RetryLimit, call};
-use super::{Failure, compat, progress};
+use super::{Failure, progress};
 use crate::net::Channel;
 use crate::runtime;
 use crate::types::NodeAddress;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::{Applied, RpcError};
 
-/// Longest wait for a server that answers, but makes no progress. Servers of release 0.4 report none.
+/// Longest wait for a server that answers, but makes no progress.
 const STALL_MAX: Duration = Duration::from_mins(10);
 /// Longest wait for a server that has begun and does not answer; also for any server to begin.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
@@ -73,12 +73,9 @@ pub(super) async fn ask(
     request: &MetaRequest,
     what: &'static str,
 ) -> Result<MetaReply, Unanswered> {
-    let poll = async || {
-        let answer = call(channel, &MetaRequest::Progress, POLL_TIMEOUT).await;
-        match answer.or_else(compat::or_no_progress)? {
-            MetaReply::Progress(bytes) => Ok(bytes),
-            other => Err(RpcError::Internal { reason: format!("unexpected answer {other:?}") }),
-        }
+    let poll = async || match call(channel, &MetaRequest::Progress, POLL_TIMEOUT).await? {
+        MetaReply::Progress(bytes) => Ok(bytes),
+        other => Err(RpcError::Internal { reason: format!("unexpected answer {other:?}") }),
     };
     watched(call(channel, request, NO_DEADLINE), poll, what).await
 }

@@ -23,7 +23,6 @@ mod check;
 mod clients;
 mod cluster;
 mod command_groups;
-mod compat;
 mod connect;
 mod control;
 mod csi;

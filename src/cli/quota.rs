@@ -174,7 +174,7 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Vec<QuotaReport>
         Ok(silent) => {
             for mount in silent {
                 let mount = text::shown(mount.as_bytes());
-                text::note(&format!("pohmelfs: {mount} has not confirmed the limit: it is away or older\n"));
+                text::note(&format!("pohmelfs: {mount} has not confirmed the limit: it is away\n"));
             }
             Ok(vec![client.quota(account).await?.into()])
         }

@@ -244,7 +244,7 @@ impl Cluster {
         for (_, channel) in self.channels.iter().chain(&others) {
             calls.push(call(channel, &request, status::ANSWER_TIMEOUT));
         }
-        // The next status shows any other failure. An older server waits for no former voters.
+        // The next status shows any other failure.
         let mut errors = join_all(calls).await.into_iter().filter_map(Result::err);
         errors.find(|error| error.denial().is_some()).map_or(Ok(()), |denial| Err(Failure::new(denial)))
     }
@@ -271,8 +271,7 @@ impl Cluster {
     fn look_for_conflicts(&self, data: &[DataNode], status: &ClusterStatus) -> Result<(), Failure> {
         let ids: BTreeSet<_> = status.meta.iter().map(|m| m.node).collect();
         let names: BTreeSet<&str> = status.meta.iter().map(|m| m.name.as_str()).collect();
-        let has_name =
-            |n: &DataNode| n.state != NodeState::Removed || Level(status.level) < Level::SAFEGUARDS;
+        let has_name = |n: &DataNode| n.state != NodeState::Removed;
         match data.iter().find(|n| ids.contains(&n.node) || (has_name(n) && names.contains(n.name.as_str())))
         {
             Some(node) => Err(Failure::new(format!(

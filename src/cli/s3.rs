@@ -13,7 +13,6 @@ use super::signals::Stop;
 use super::{Failure, Global, logging, run_to_end, status, text};
 use crate::client::ClientOptions;
 use crate::config::units;
-use crate::net::Capabilities;
 use crate::runtime::{self, Backoff};
 use crate::s3::{Gateway, Options};
 use crate::types::Name;
@@ -143,15 +142,12 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
     let client = connect_as(global, "s3", options).await?;
     client.let_blocks_in_flight_grow();
     let served = async {
-        let keys = client.access_keys().await.map_err(|error| match () {
-            () if error.is_about_key() => {
-                Failure::new(format!("a gateway needs an admin's or a server's key: {error}"))
+        let keys = match client.access_keys().await {
+            Err(error) if error.is_about_key() => {
+                return Err(Failure::new(format!("a gateway needs an admin's or a server's key: {error}")));
             }
-            () if Capabilities::is_lacking(&error) => {
-                Failure::new(format!("upgrade the metadata servers first: {error}"))
-            }
-            () => error.into(),
-        })?;
+            keys => keys?,
+        };
         if keys.is_empty() {
             logs::warn!("nobody can use the gateway yet: `pohmelfs keys s3 add NAME` makes an access key");
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Failure, compat};
+use super::Failure;
 use crate::net::{self, Channel};
 use crate::runtime::{self, Instant};
 use crate::types::{NodeAddress, RetryClass, codec};
@@ -78,7 +78,7 @@ impl RequestSender {
     /// Takes the error of an attempt. Returns when the next attempt is due, and fails if there is none.
     pub(super) async fn failed(&mut self, servers: &[Target], error: &RpcError) -> Result<(), Failure> {
         let (address, _) = self.target(servers)?;
-        let told = compat::advise_upgrade(address, error).unwrap_or_else(|| format!("{address}: {error}"));
+        let told = format!("{address}: {error}");
         if self.begins_round() {
             self.may_pass = false;
             self.last = None;
@@ -160,17 +160,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_final_error_ends_the_command_and_only_an_unknown_request_asks_for_an_upgrade() {
+    async fn a_final_error_ends_the_command() {
         let denied =
             Need::Admin.check(&KeyInfo::new(KeySerial(1), "k".to_owned(), KeyRole::Client)).unwrap_err();
         let too_long = RpcError::Refused { reason: "more than 4096 blocks".into() };
-        let unknown = crate::wire::rights::detach::<MetaRequest>(&[250]).unwrap_err();
-        for (error, is_older) in [(denied, false), (too_long, false), (unknown, true)] {
+        for error in [denied, too_long] {
             let errors = [RpcError::NoLeader, error.clone(), RpcError::NoLeader];
             let (count, told) = outcome(RetryLimit::Rounds(3), &errors).await;
             assert_eq!(count, 2, "{told}");
             assert!(told.contains(&error.to_string()) && !told.contains("advice"), "{told}");
-            assert_eq!(told.contains("cluster upgrade"), is_older, "{told}");
         }
     }
 

@@ -11,8 +11,7 @@
 //! 3. Otherwise it repeats this for the parts of the range, until a part cannot be divided or one side has no
 //!    blocks in it. The caller lists the blocks of those parts.
 //!
-//! Holds: a [`Wanted`] block that differs throughout the call lies in a returned range. If the metadata
-//! servers have no summaries, all ids count as different.
+//! Holds: a [`Wanted`] block that differs throughout the call lies in a returned range.
 //! Not here: repairs and deletions. A summary alone is never a reason to delete a block.
 
 use std::time::Duration;
@@ -21,7 +20,6 @@ use super::core::DataCore;
 use super::meta_servers::unexpected;
 use super::store::{BlockStore, StoredBlock};
 use super::worker::Worker;
-use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::BlockId;
 use crate::types::summary::{IdRange, Summary};
@@ -71,14 +69,9 @@ pub(super) async fn differences(
         let absences = core.whole.lock().absences;
         let ask =
             MetaRequest::Background(BackgroundRequest::Summaries { node: core.node, range: asked, part_len });
-        let parts = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await {
-            Ok((MetaReply::Background(BackgroundReply::Summaries(parts)), _)) if !parts.is_empty() => parts,
-            Ok((other, _)) => return Err(unexpected(&other)),
-            Err(error) if Capabilities::is_older_program(&error) => {
-                found.push(DifferingRange { range: asked, block_count: u64::MAX, surplus_count: 0 });
-                continue;
-            }
-            Err(error) => return Err(error),
+        let parts = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await?.0 {
+            MetaReply::Background(BackgroundReply::Summaries(parts)) if !parts.is_empty() => parts,
+            other => return Err(unexpected(&other)),
         };
         worker.listed(parts.len());
         let mut rest = Some(asked);

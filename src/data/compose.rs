@@ -16,10 +16,9 @@ use futures::{StreamExt, stream};
 
 use super::core::DataCore;
 use super::{search, shards};
-use crate::net::Capabilities;
 use crate::placement::coding;
 use crate::runtime::{self, Buffer};
-use crate::types::{BlockRef, Checksum, Level, NodeId};
+use crate::types::{BlockRef, Checksum, NodeId};
 use crate::wire::RpcError;
 use crate::wire::compose::{Composed, Composition, Destination, Span, copy_pieces};
 use crate::wire::message::{DataReply, DataRequest};
@@ -142,13 +141,7 @@ pub(super) async fn send(
         .data
         .get(&to)
         .ok_or_else(|| RpcError::NotReady { reason: format!("its map has no node {to}") })?;
-    let channel = core.peer(keeper).first().clone();
-    channel.settle().await;
-    let request = if Capabilities::peer_knows(&channel, Level::COMPOSING) {
-        DataRequest::PutComposed { block, may_borrow }
-    } else {
-        DataRequest::Put { id: block.id, checksum: block.checksum }
-    };
+    let request = DataRequest::PutComposed { block, may_borrow };
     match search::call(core, keeper, &request, bytes, core.timeout()).await {
         Ok((DataReply::Stored, _)) => Ok(()),
         Ok((other, _)) => Err(search::bad_answer(keeper, &other)),

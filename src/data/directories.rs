@@ -17,7 +17,6 @@ use rustix::process::{getegid, geteuid};
 use super::core::{DataCore, REMOVED};
 use super::store::{BlockStore, StoreError};
 use crate::runtime;
-use crate::types::Level;
 use crate::wire::RpcError;
 use crate::wire::disks::{DiskAnswer, DiskOrder};
 
@@ -102,19 +101,4 @@ fn obey(core: &DataCore, path: &Path, order: DiskOrder) -> Result<bool, StoreErr
     let has_changed = changed?;
     let may_join = order == DiskOrder::Renew && store.cluster().is_none();
     Ok((may_join && !core.has_new_disks.swap(true, Relaxed)) || has_changed)
-}
-
-/// The task that allows each format of the store once the level of the cluster has it. An interrupted
-/// question changes nothing.
-pub(super) async fn await_level(core: Arc<DataCore>) {
-    reach_level(&core, Level::JOURNALS).await;
-    core.store.allow_journals();
-    reach_level(&core, Level::ALIGNED_BLOCKS).await;
-    core.store.allow_aligned_blocks();
-}
-
-async fn reach_level(core: &DataCore, level: Level) {
-    while core.meta.level().await < Some(level) {
-        runtime::sleep(PERIOD).await;
-    }
 }

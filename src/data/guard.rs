@@ -152,8 +152,8 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
     let scope =
         || token.filter(|token| trust.signing.as_ref().is_some_and(|s| s.verifies(key.serial, token)));
     let scope = || scope().map(|token| token.scope);
-    // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. That is always the
-    // case below format level 3. A key that is not confined may then put without a token.
+    // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. A key that is not
+    // confined may then put without a token.
     let needs_token = trust.generation != 0 || key.is_confined();
     let unless_own = |id: BlockId| (needs_token && scope() != Some(Scope::Session(id.session))).then_some(id);
     let lacking = match request {

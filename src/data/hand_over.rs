@@ -35,7 +35,6 @@ use super::runner::{self, DataJob};
 use super::store::StoredBlock;
 use super::worker::{Woken, Worker};
 use super::{reclaim, search};
-use crate::net::Capabilities;
 use crate::placement::{Quorum, domain_count, is_absent};
 use crate::runtime::{self, StopSignal};
 use crate::types::sites::Sites;
@@ -74,17 +73,9 @@ impl DataJob for HandOver {
     /// running, so no other server may rely on them.
     async fn pass(&mut self, core: &DataCore, _: Woken) -> Result<Duration, RpcError> {
         let worker = &core.hand_over;
-        match pass(core).await {
-            Ok(left) => {
-                worker.say(format!("waits; {left} blocks stay until their new servers have them"));
-                Ok(if left > 0 { runner::retry(worker, RETRY_PERIOD) } else { runner::period(worker) })
-            }
-            Err(error) if Capabilities::is_older_program(&error) => {
-                worker.say("waits for metadata servers with a newer program");
-                Ok(runner::PERIOD)
-            }
-            Err(error) => Err(error),
-        }
+        let left = pass(core).await?;
+        worker.say(format!("waits; {left} blocks stay until their new servers have them"));
+        Ok(if left > 0 { runner::retry(worker, RETRY_PERIOD) } else { runner::period(worker) })
     }
 }
 

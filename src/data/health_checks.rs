@@ -18,8 +18,7 @@ use futures::future::join_all;
 use super::core::{DataCore, Whole};
 use super::meta_servers::MetaChannels;
 use super::store::DirectoryUsage;
-use super::{compat, disk_troubles, history_check};
-use crate::net::Feature;
+use super::{disk_troubles, history_check};
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, ClusterMap, DataNode, NodeId, NodeState, SessionId, codec};
 use crate::wire::RpcError;
@@ -81,15 +80,8 @@ pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
 
 /// Tells the leader the current troubles of the server `node`.
 async fn report(meta: &MetaChannels, node: NodeId, troubles: &[Finding]) -> Result<(), RpcError> {
-    if meta.capabilities.offers(Feature::Findings) {
-        let json =
-            serde_json::to_string(troubles).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
-        match meta.ask(&MetaRequest::Findings { node, json }).await {
-            Err(error) if meta.capabilities.learn_lack(Feature::Findings, &error) => {}
-            answer => return answer.map(drop),
-        }
-    }
-    compat::report_troubles(meta, node, troubles).await
+    let json = serde_json::to_string(troubles).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+    meta.ask(&MetaRequest::Findings { node, json }).await.map(drop)
 }
 
 /// What is wrong now, given the state of the directories.

@@ -13,18 +13,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::compat;
 use super::core::DataCore;
 use super::meta_servers::unexpected;
 use super::store::{HighWaterMark, StoreError};
-use crate::net::Capabilities;
 use crate::runtime::{self, Failures};
 use crate::types::LogIndex;
 use crate::wire::RpcError;
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::status::HealthCheckStatus;
 
 /// Time between two looks, and shortest time between two signatures. Each signature costs a command and two
 /// fsyncs.
@@ -102,8 +99,8 @@ pub(super) fn refuse_if_back(core: &DataCore) -> Result<(), RpcError> {
 pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
     let index = (*core.alarm.lock())?;
     let what = format!(
-        "{}: data server {} has seen a newer one (log index {index}), and neither deletes nor takes blocks",
-        HealthCheckStatus::WENT_BACK,
+        "the metadata went back to an older state: data server {} has seen a newer one (log index {index}), \
+         and neither deletes nor takes blocks",
         core.config.name
     );
     Some(Finding::new(HealthCode::MetadataWentBack, what, HINT).on([core.node]))
@@ -185,19 +182,13 @@ async fn keep(core: &DataCore, high_water: &mut HighWaterMark, in_all: bool) {
 /// Raises the signature in the state past `above`, if it is at least `from`.
 async fn sign(core: &DataCore, from: u64, above: u64) -> Result<(), RpcError> {
     let sign = HistoryRequest::Sign { node: core.node, from, to: above.saturating_add(1) };
-    match core.meta.ask(&MetaRequest::History(sign)).await {
-        // The next look shows the outcome. Older programs refuse the request.
-        Ok(_) => Ok(()),
-        Err(error) if Capabilities::is_older_program(&error) => Ok(()),
-        Err(error) => Err(error),
-    }
+    // The next look shows the outcome.
+    core.meta.ask(&MetaRequest::History(sign)).await.map(drop)
 }
 
 async fn ask(core: &DataCore, seen: Mark) -> Result<Mark, RpcError> {
-    match core.meta.ask(&MetaRequest::History(HistoryRequest::Look(core.node))).await {
-        Ok((MetaReply::History(HistoryReply::Mark(mark)), _)) if mark.cluster == seen.cluster => Ok(mark),
-        Ok((other, _)) => Err(unexpected(&other)),
-        Err(error) if Capabilities::is_older_program(&error) => compat::history_mark(core, seen).await,
-        Err(error) => Err(error),
+    match core.meta.ask(&MetaRequest::History(HistoryRequest::Look(core.node))).await?.0 {
+        MetaReply::History(HistoryReply::Mark(mark)) if mark.cluster == seen.cluster => Ok(mark),
+        other => Err(unexpected(&other)),
     }
 }

@@ -27,7 +27,6 @@ mod catch_up;
 mod chunks;
 mod client_load;
 mod compare;
-mod compat;
 mod compose;
 mod core;
 mod directories;

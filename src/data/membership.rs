@@ -15,7 +15,6 @@ use super::disk_troubles::Adviser;
 use super::meta_servers::unexpected;
 use super::store::StoreError;
 use super::{history_check, new_store_check};
-use crate::net::Capabilities;
 use crate::placement::domain_count;
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::{
@@ -285,12 +284,9 @@ async fn learn(core: &DataCore, mut map: ClusterMap) -> Result<(), RpcError> {
         domain_count(&map, map.data.values().filter(|s| s.state != NodeState::Removed).map(|s| &s.node));
     let mut sites = None;
     if count == 2 {
-        match core.meta.ask(&MetaRequest::Sites(SitesRequest::Map { newer_than: Epoch(0) })).await {
-            Ok((MetaReply::Sites(SitesReply::Map(Some(both))), _)) => (map, sites) = *both,
-            Ok((other, _)) => return Err(unexpected(&other)),
-            // A cluster with metadata servers of an older release has no sites.
-            Err(error) if Capabilities::is_older_program(&error) => {}
-            Err(error) => return Err(error),
+        match core.meta.ask(&MetaRequest::Sites(SitesRequest::Map { newer_than: Epoch(0) })).await?.0 {
+            MetaReply::Sites(SitesReply::Map(Some(both))) => (map, sites) = *both,
+            other => return Err(unexpected(&other)),
         }
     }
     core.learn_sites(sites);

@@ -18,9 +18,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::net::{Capabilities, Channel, ChannelOptions, Key};
+use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime::{self, AdaptiveTimeout};
-use crate::types::{ClusterId, ClusterMap, Level, NodeAddress, NodeId, NodeSpec, RetryClass, Tier, codec};
+use crate::types::{ClusterId, ClusterMap, NodeAddress, NodeId, NodeSpec, RetryClass, Tier, codec};
 use crate::wire::history::HistoryRequest;
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
@@ -37,7 +37,6 @@ const HEARTBEAT_MAX: Duration = Duration::from_millis(3200);
 /// The metadata servers, and how to introduce this server to them.
 #[derive(Debug)]
 pub(super) struct MetaChannels {
-    pub(super) capabilities: Capabilities,
     state: Mutex<State>,
     key: Option<Key>,
 }
@@ -80,7 +79,7 @@ impl MetaChannels {
         let channels = given.iter().map(|address| open(address, &hello, key.as_ref())).collect();
         let state =
             State { hello, given, channels, answerer: None, is_interrupted: false, timeouts: HashMap::new() };
-        Self { capabilities: Capabilities::default(), state: Mutex::new(state), key }
+        Self { state: Mutex::new(state), key }
     }
 
     /// True if, since the last call, a request has failed or an answer has come over another connection. The
@@ -142,18 +141,6 @@ impl MetaChannels {
         timeout: Duration,
     ) -> Result<(MetaReply, NodeAddress), RpcError> {
         self.round(request, timeout).await.map_err(|failed| failed.error)
-    }
-
-    /// The format level of the cluster, if the preferred server tells it. A failure changes no preference.
-    pub(super) async fn level(&self) -> Option<Level> {
-        let first = self.state.lock().channels.first().cloned()?;
-        if !Capabilities::peer_knows(&first, Level::JOURNALS) {
-            return None;
-        }
-        match call(&first, &MetaRequest::Level, ATTEMPT_MAX).await {
-            Ok(MetaReply::Level(level)) => Some(level),
-            _ => None,
-        }
     }
 
     /// Registers this server with `cluster`, its current cluster.
@@ -237,8 +224,7 @@ impl MetaChannels {
                 }
                 Err(error) => error,
             };
-            // An older metadata server refuses every unknown request. That is no interruption.
-            self.state.lock().is_interrupted |= !Capabilities::is_older_program(&error);
+            self.state.lock().is_interrupted = true;
             self.put_last(&channel);
             match error {
                 // This address leads to another cluster. That may be just one mistake in the configuration,

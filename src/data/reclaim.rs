@@ -225,8 +225,7 @@ async fn delete_queued(
 }
 
 /// Tells the leader how many blocks are kept for the grace period after a restore, and asks whether that
-/// period is still running. Returns `None` if no grace period is running. Every release answers this
-/// question, so a refusal is an error, and stops the sweep.
+/// period is still running. Returns `None` if no grace period is running. An error stops the sweep.
 async fn grace(core: &DataCore) -> Result<Option<Grace>, RpcError> {
     let kept = *core.kept.lock();
     match core.meta.ask(&MetaRequest::Grace { node: core.node, kept }).await?.0 {

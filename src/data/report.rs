@@ -3,8 +3,7 @@
 //!
 //! Holds: the server reports that it is empty only if it already refuses new blocks and all earlier puts have
 //! ended.
-//! Not here: heartbeats (`membership`). A report is a separate request, because metadata servers of older
-//! releases understand heartbeats but refuse reports.
+//! Not here: heartbeats (`membership`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -14,9 +13,8 @@ use super::core::DataCore;
 use super::meta_servers::unexpected;
 use super::status::spread;
 use super::worker::Worker;
-use crate::net::{Capabilities, Feature};
 use crate::runtime::{self, Instant};
-use crate::types::{Level, Orders};
+use crate::types::Orders;
 use crate::wire::RpcError;
 use crate::wire::background::{BackgroundReply, BackgroundRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -31,18 +29,12 @@ pub(super) async fn run(core: Arc<DataCore>) {
     let mut rate = Rate { is_auto: false, next_question: runtime::now() };
     loop {
         runtime::sleep(Duration::from_millis(core.config.timers.heartbeat_ms)).await;
-        let is_registered = core.standing.lock().registered_with.is_some();
-        if !is_registered || !core.meta.capabilities.offers(Feature::Reports) {
+        if core.standing.lock().registered_with.is_none() {
             continue;
         }
-        match send(&core, &mut rate).await {
-            Ok(()) => {}
-            Err(error) if Capabilities::is_older_program(&error) => {
-                core.workers().iter().for_each(|worker| worker.assume_unpaused());
-                core.meta.capabilities.note_refusal(Feature::Reports, &error);
-            }
+        if let Err(error) = send(&core, &mut rate).await {
             // No warning here: heartbeats fail for the same reason, and `membership` warns of that.
-            Err(error) => logs::debug!(%error, "the leader did not get the report"),
+            logs::debug!(%error, "the leader did not get the report");
         }
     }
 }
@@ -62,9 +54,8 @@ impl Rate {
             self.is_auto = false;
         } else if runtime::now() >= self.next_question {
             self.next_question = runtime::now() + RATE_PERIOD;
-            self.is_auto = core.meta.level().await >= Some(Level::AUTO_RATE)
-                && core.meta.ask(&MetaRequest::Background(BackgroundRequest::IsRateAuto)).await?.0
-                    == MetaReply::Background(BackgroundReply::IsRateAuto(true));
+            let (reply, _) = core.meta.ask(&MetaRequest::Background(BackgroundRequest::IsRateAuto)).await?;
+            self.is_auto = reply == MetaReply::Background(BackgroundReply::IsRateAuto(true));
         }
         Ok(if self.is_auto { of_disks } else { ordered })
     }
@@ -91,6 +82,8 @@ async fn send(core: &DataCore, rate: &mut Rate) -> Result<(), RpcError> {
         MetaReply::Duties(duties) => duties,
         other => return Err(unexpected(&other)),
     };
+    // Only a cluster that serves gives duties. While it migrates, the directories keep their format.
+    core.store.allow_journals();
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {

@@ -242,7 +242,6 @@ fn spawn_tasks(core: &Arc<DataCore>, tasks: &Tasks) {
     tasks.spawn("membership", membership::run(core.clone(), stop()));
     let guarded = core.clone();
     tasks.spawn_until_stop("guard", async move { guarded.guard.follow(&guarded.meta).await });
-    tasks.spawn_until_stop("limits", core.server.allowances().refill(core.clone()));
     let holder = core.clone();
     let stopping = stop();
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
@@ -256,7 +255,6 @@ fn spawn_tasks(core: &Arc<DataCore>, tasks: &Tasks) {
     tasks.spawn("disk-balancer", disk_balancer::run(core.clone(), stop()));
     tasks.spawn("health-checks", health_checks::run(core.clone(), stop()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
-    tasks.spawn_until_stop("level", directories::await_level(core.clone()));
     tasks.spawn_until_stop("directories", directories::run(core.clone()));
 }
 

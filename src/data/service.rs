@@ -19,11 +19,10 @@ use super::core::{DataCore, rpc_error};
 use super::replica_check::{is_meant, replica_state};
 use super::store::{BlockStore, CopyFault, DiskAccess, StoreError};
 use super::{
-    chunks, compat, compose, directories, disk_balancer, disk_users, fetch, history_check, late_replicas,
-    reclaim, relay, runner, search, shards,
+    chunks, compose, directories, disk_balancer, disk_users, fetch, history_check, late_replicas, reclaim,
+    relay, runner, search, shards,
 };
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
-use crate::types::limits::Cost;
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, SECTOR_LEN, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
 use crate::wire::relay::Relay;
@@ -114,10 +113,6 @@ impl Handler for LateEntrance {
     fn is_urgent(&self, request: &Request) -> bool {
         let Ok((DataRequest::PutChunk { block, index, .. }, _)) = detach(&request.meta) else { return false };
         self.0.get().is_some_and(|entrance| entrance.0.chunks.awaits(block, index))
-    }
-
-    fn cost(&self, request: &Request) -> Option<Cost> {
-        compat::cost(&self.0.get()?.0, request)
     }
 
     fn brought_len(&self, request: &Request) -> usize {

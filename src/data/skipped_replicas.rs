@@ -42,7 +42,7 @@ pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
             if core.standing.lock().registered_with.is_none() || core.went_back() {
                 continue;
             }
-            // No warning: either `membership` warns, or the metadata servers run an older program.
+            // No warning here: heartbeats fail for the same reason, and `membership` warns of that.
             if let Err(error) = find(&core).await {
                 logs::debug!(%error, "cannot ask which blocks were published");
             }

@@ -12,12 +12,16 @@ use super::DataServer;
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Request, Server};
 use crate::runtime::{Tasks, timeout};
+use crate::types::summary::{IdRange, Summary};
 use crate::types::{
     BlockId, BlockRef, Checksum, ClusterId, ClusterMap, DataNode, Epoch, Group, GroupId, NodeAddress, NodeId,
-    NodeState, QueryReply, SessionId, Timestamp, Unreferenced, codec,
+    NodeState, Orders, QueryReply, SessionId, Timestamp, Unreferenced, codec,
 };
+use crate::wire::background::{BackgroundReply, BackgroundRequest, RangeSummary};
+use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
 use crate::wire::message::{BlockFate, DataReply, DataRequest, Grace, Kept, MetaReply, MetaRequest, kind};
-use crate::wire::recovery::Home;
+use crate::wire::recovery::{Duties, Home};
+use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::{Class, Hello, Role, RpcError};
 
 /// The group that all servers of a test are members of.
@@ -44,6 +48,17 @@ pub(super) struct Namespace {
     pub(super) down: bool,
     /// If true, each data server is told that its blocks belong on the other data servers.
     pub(super) is_elsewhere: bool,
+}
+
+impl Namespace {
+    /// What a data server should hold in `range`, in one part.
+    fn summary(&self, range: IdRange) -> RangeSummary {
+        let mut expected = Summary::default();
+        for block in self.referenced.values().filter(|block| range.contains(block.id) && !self.is_elsewhere) {
+            expected += Summary::of_block(*block);
+        }
+        RangeSummary { last: range.last, expected, block_count: expected.count, is_divisible: false }
+    }
 }
 
 /// A running fake metadata server.
@@ -182,11 +197,35 @@ impl Door {
                 };
                 MetaReply::Homes(blocks.iter().map(home).collect())
             }
-            other => {
-                return Err(RpcError::Refused {
-                    reason: format!("cannot decode {other:?}: expected variant index"),
-                });
+            MetaRequest::Homes { blocks, .. } => {
+                let home = |id| if n.referenced.contains_key(id) { Home::Here } else { Home::Pending };
+                MetaReply::Homes(blocks.iter().map(home).collect())
             }
+            MetaRequest::Background(BackgroundRequest::Summaries { range, .. }) => {
+                MetaReply::Background(BackgroundReply::Summaries(vec![n.summary(range)]))
+            }
+            // The state never advances, so no change of it raises the alarm of `history_check`.
+            MetaRequest::History(HistoryRequest::Look(_)) => {
+                MetaReply::History(HistoryReply::Mark(Mark { cluster: n.map.cluster, ..Mark::default() }))
+            }
+            MetaRequest::History(HistoryRequest::Published { after, .. }) => {
+                MetaReply::History(HistoryReply::Published { blocks: Some(Vec::new()), until: after })
+            }
+            MetaRequest::History(HistoryRequest::Sign { .. }) | MetaRequest::Findings { .. } => {
+                MetaReply::Done
+            }
+            MetaRequest::Report(_) => MetaReply::Duties(Duties {
+                compare_at: Epoch(0),
+                rate_max: Orders::default().rate_max,
+                paused: BTreeSet::new(),
+            }),
+            MetaRequest::Background(BackgroundRequest::IsRateAuto) => {
+                MetaReply::Background(BackgroundReply::IsRateAuto(false))
+            }
+            MetaRequest::Sites(SitesRequest::Map { .. }) => {
+                MetaReply::Sites(SitesReply::Map(Some(Box::new((n.map.clone(), None)))))
+            }
+            other => return Err(RpcError::Refused { reason: format!("the fake does not answer {other:?}") }),
         })
     }
 }

@@ -318,7 +318,6 @@ async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     fake.tasks.stop().await;
 }
 
-/// Every release answers the question about the grace period, so no refusal means that there is none.
 #[tokio::test]
 async fn a_sweep_stops_if_its_question_about_the_grace_period_is_refused() {
     let place = tempfile::tempdir().unwrap();
@@ -328,11 +327,9 @@ async fn a_sweep_stops_if_its_question_about_the_grace_period_is_refused() {
     let (garbage, data) = block(0, 1000);
     fake.namespace.lock().pending.insert(garbage.id);
     Caller::new(&server).put(garbage, &data).await.unwrap();
-    for reason in ["the request is too long", "cannot decode the request: expected variant index"] {
-        fake.namespace.lock().grace_refusal = Some(reason);
-        let swept = reclaim::sweep(server.core()).await;
-        assert_eq!(swept, Err(RpcError::Refused { reason: reason.into() }));
-    }
+    let reason = "the request is too long";
+    fake.namespace.lock().grace_refusal = Some(reason);
+    assert_eq!(reclaim::sweep(server.core()).await, Err(RpcError::Refused { reason: reason.into() }));
     fake.namespace.lock().grace_refusal = None;
     fake.namespace.lock().pending.clear();
     reclaim::sweep(server.core()).await.unwrap();

@@ -104,14 +104,6 @@ impl Worker {
         self.paused.lock().take_if(|is_paused| !*is_paused && deletes(self.job));
     }
 
-    /// Lets the worker begin without the leader's list of paused workers. Used if the leader runs an old
-    /// release, which cannot send that list. A worker that is known to be paused stays paused.
-    pub(super) fn assume_unpaused(&self) {
-        if !self.is_paused() {
-            self.obey(&BTreeSet::new());
-        }
-    }
-
     /// Sets the status line.
     pub(super) fn say(&self, line: impl Into<String>) {
         *self.line.lock() = line.into();

@@ -242,7 +242,7 @@ async fn only_pages_of_the_cluster_may_read_names() {
         assert!(ask(route, "Host: foreign.example:8001").await.starts_with("HTTP/1.1 403"));
         assert!(ask(route, "Host: [::1]:9").await.starts_with("HTTP/1.1 200"));
     }
-    assert!(ask("/lookup", "Host: alias.example").await.starts_with("HTTP/1.1 200"), "as released");
+    assert!(ask("/lookup", "Host: alias.example").await.starts_with("HTTP/1.1 200"));
     assert_eq!(json(&address, "/files?path=/&after=x").await.0, 400);
 }
 

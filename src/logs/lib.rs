@@ -3,31 +3,10 @@
 //! `tracing` would name the crate: `pohmelfs_transport::net`. Users know that module as `pohmelfs::net`, and
 //! write that into `--log`, into the filters of their own programs, and into searches.
 
-pub mod compat;
-
 pub use tracing;
 
 /// The start of a module's path, and the start of its target. The first row that fits counts.
-///
-/// A module of the client keeps its released target when it moves, because programs that embed the library
-/// have filters of their own, which nothing translates. All other modules log under their present names.
-const TARGETS: &[(&str, &str)] = &[
-    ("pohmelfs_client::blocks::attempt", "pohmelfs::client::blocks::upload"),
-    ("pohmelfs_client::blocks::chunked_upload", "pohmelfs::client::blocks::spread"),
-    ("pohmelfs_client::blocks::wait_for_space", "pohmelfs::client::blocks::room"),
-    ("pohmelfs_client::calls", "pohmelfs::client"),
-    ("pohmelfs_client::coherence::delegations", "pohmelfs::client::owner"),
-    ("pohmelfs_client::coherence::leases", "pohmelfs::client::records"),
-    ("pohmelfs_client::coherence", "pohmelfs::client"),
-    ("pohmelfs_client::connection::metadata", "pohmelfs::client::metadata"),
-    ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),
-    ("pohmelfs_client::core::prefetch", "pohmelfs::client::core::ahead"),
-    ("pohmelfs_client::file::after_outage", "pohmelfs::client::file::next_session"),
-    ("pohmelfs_client::file::memory_limit", "pohmelfs::client::file::kept"),
-    ("pohmelfs_client::file::range_claims", "pohmelfs::client::file::sharing"),
-    ("pohmelfs_transport", "pohmelfs"),
-    ("pohmelfs_", "pohmelfs::"),
-];
+const TARGETS: &[(&str, &str)] = &[("pohmelfs_transport", "pohmelfs"), ("pohmelfs_", "pohmelfs::")];
 
 /// The public path of a module, computed by the compiler. It has at most `N` bytes.
 pub struct Target<const N: usize> {
@@ -119,7 +98,8 @@ mod tests {
             ("pohmelfs_transport::net::server", "pohmelfs::net::server"),
             ("pohmelfs_meta::raft", "pohmelfs::meta::raft"),
             ("pohmelfs_meta::jobs::recovery", "pohmelfs::meta::jobs::recovery"),
-            ("pohmelfs_client::coherence::leases::renewal", "pohmelfs::client::records::renewal"),
+            ("pohmelfs_client::coherence::leases::renewal", "pohmelfs::client::coherence::leases::renewal"),
+            ("pohmelfs_s3::gateway", "pohmelfs::s3::gateway"),
             ("pohmelfs_mount", "pohmelfs::mount"),
             ("pohmelfs::cli::serve", "pohmelfs::cli::serve"),
             ("pohmelfs", "pohmelfs"),

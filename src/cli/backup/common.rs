@@ -34,9 +34,8 @@ pub(super) async fn showing<T>(progress: &Progress, work: impl Future<Output = T
 
 pub(in super::super) fn doubt(snapshot: &Snapshot) -> Option<String> {
     let mounts = text::shown(snapshot.silent.join(", ").as_bytes());
-    (!mounts.is_empty()).then(|| {
-        format!("may lack the last writes of mounts that are silent, cannot store them, or are of an older release: {mounts}")
-    })
+    (!mounts.is_empty())
+        .then(|| format!("may lack the last writes of mounts that are silent or cannot store them: {mounts}"))
 }
 
 /// Warns if the directory at `path` has histories of S3 objects, which no copy carries.

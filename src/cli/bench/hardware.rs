@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::Serialize;
 
-use crate::cli::compat;
 use crate::client::Client;
 use crate::net::Key;
 use crate::net::probe::{self, Target};
@@ -91,9 +90,6 @@ impl Hardware {
 
     async fn add_server(&mut self, name: &str, target: Target) -> Result<(), String> {
         target.channel.settle().await;
-        if let Some(why) = compat::why_no_probes(&target.channel) {
-            return Err(why);
-        }
         let Probed::Disks(disks) = target.ask(Probe::Disks).await.map_err(|e| e.to_string())? else {
             return Err("unexpected answer".into());
         };

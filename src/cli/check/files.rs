@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::{Client, ClientError};
-use crate::net::Capabilities;
 use crate::types::object_versions::{VersionId, VersionListing};
 use crate::types::snapshots::Snapshot;
 use crate::types::{
@@ -241,11 +240,11 @@ impl Search<'_> {
     }
 }
 
-/// Skips what was removed during the walk, what the user may not list, and what older servers do not have.
+/// Skips what was removed during the walk, and what the user may not list.
 fn unless_hidden<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     let is_hidden = |error| matches!(error, FsError::NotFound | FsError::Stale | FsError::Denied);
     match result {
-        Err(error) if error.fs().is_some_and(is_hidden) || Capabilities::is_lacking(&error) => Ok(None),
+        Err(error) if error.fs().is_some_and(is_hidden) => Ok(None),
         other => other.map(Some),
     }
 }

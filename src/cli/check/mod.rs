@@ -28,7 +28,6 @@ use super::status::channels_to;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::net::Capabilities;
 use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 use crate::wire::status::Disks;
@@ -265,10 +264,7 @@ fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
 }
 
 async fn count_snapshots(client: &Client, report: &mut Report) -> Result<(), ClientError> {
-    let snapshots = match client.with_cred(crate::types::Cred::root()).all_snapshots().await {
-        Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
-        listed => listed?,
-    };
+    let snapshots = client.with_cred(crate::types::Cred::root()).all_snapshots().await?;
     report.snapshot_count = snapshots.len();
     report.kept_records = snapshots.iter().map(|snapshot| snapshot.kept_records).sum();
     report.kept_bytes = snapshots.iter().fold(0, |sum, snapshot| snapshot.kept_bytes.saturating_add(sum));

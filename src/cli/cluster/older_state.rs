@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::super::connect::connect;
-use super::super::{Failure, Global, compat};
+use super::super::{Failure, Global};
 use super::workers::{refuse, tell};
 use crate::client::ClientOptions;
 use crate::types::NodeState;
@@ -29,7 +29,7 @@ pub(super) async fn accept(global: &Global, json: bool) -> Result<ExitCode, Fail
     let mut count = 0;
     let mut failed = Vec::new();
     for (server, answer) in servers.iter().zip(answers) {
-        match answer.or_else(compat::or_state_accepted) {
+        match answer {
             Ok(DataReply::StateAccepted(was_older)) => count += usize::from(was_older),
             Ok(other) => failed.push(format!("{} (unexpected answer {other:?})", server.name)),
             Err(error) if error.denial().is_some() => return refuse(&error.to_string(), json),

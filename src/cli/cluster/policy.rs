@@ -16,11 +16,10 @@ use super::operator::Operator;
 use super::workers::tell;
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
-use crate::net::Capabilities;
 use crate::placement::{Exposure, exposure};
 use crate::types::pending::PackingStatus;
 use crate::types::{
-    CodingTime, Cred, Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE,
+    CodingTime, Cred, Erasure, FileKind, FilesOrder, InodeId, Layout, Policy, PolicyOf, ROOT_INODE,
     StorageClass, StoragePolicy, StoragePolicyOf, Tier, TierOrder, TierRule,
 };
 use crate::wire::background::{BackgroundReply, BackgroundRequest};
@@ -307,21 +306,16 @@ fn check_one_site(replicas: Option<u8>, is_accepted: bool, spans_sites: bool) ->
 
 async fn packing(client: &Client) -> Result<PackingStatus, Failure> {
     let request = MetaRequest::Background(BackgroundRequest::Packing);
-    match client.request(&request, ClientOptions::default().call_timeout).await {
-        Ok(MetaReply::Background(BackgroundReply::Packing(packing))) => Ok(packing),
-        Ok(other) => Err(Failure::new(format!("unexpected answer {other:?}"))),
-        Err(error) if Capabilities::is_lacking(&error) => Ok(PackingStatus::default()),
-        Err(error) => Err(error.into()),
+    match client.request(&request, ClientOptions::default().call_timeout).await? {
+        MetaReply::Background(BackgroundReply::Packing(packing)) => Ok(packing),
+        other => Err(Failure::new(format!("unexpected answer {other:?}"))),
     }
 }
 
 /// Follows the change of the other values, whose result is `first`: packing may need their replicas.
 async fn change_packing(operator: &mut Operator, age: PackAfter, first: Ordered) -> Result<Ordered, Failure> {
-    let second = if operator.look().await?.level < Level::PACKS.0 {
-        needs_level("--pack-after", Level::PACKS)
-    } else {
-        operator.until_judged(&MetaRequest::Background(BackgroundRequest::SetPacking(age.0))).await?
-    };
+    let second =
+        operator.until_judged(&MetaRequest::Background(BackgroundRequest::SetPacking(age.0))).await?;
     Ok(match (first, second) {
         (Ordered::Done, Ordered::Refused(reason)) => {
             Ordered::Refused(format!("{reason}. The other values were changed"))
@@ -429,9 +423,6 @@ async fn change_all(
     if new.tier == old.own.tier && class.is_none() {
         return change(operator, dir, old.own.policy, new.policy).await;
     }
-    if operator.look().await?.level < Level::TIERS.0 {
-        return Ok(needs_level("--tier", Level::TIERS));
-    }
     let set = |rule, class| MetaRequest::SetTier(TierOrder { dir, rule, class });
     let first = operator.until_judged(&set(new.tier, class)).await?;
     if !matches!(first, Ordered::Done | Ordered::Already) {
@@ -449,18 +440,7 @@ async fn change_all(
     })
 }
 
-fn needs_level(flag: &str, level: Level) -> Ordered {
-    Ordered::Refused(format!(
-        "{flag} needs format level {level}: install this program on all servers, then run \
-         `pohmelfs cluster upgrade`"
-    ))
-}
-
 async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy) -> Result<Ordered, Failure> {
-    // A server of an older program would take the setting for a time.
-    if new.code_on_write().is_some() && operator.look().await?.level < Level::CODED_WRITES.0 {
-        return Ok(needs_level("--code-on-write", Level::CODED_WRITES));
-    }
     let order = |old, new| Order::Files(FilesOrder::Policy { dir, old, new });
     let Policy { replica_count, durable_min, .. } = new;
     // `check_one_site` has got the operator's consent.

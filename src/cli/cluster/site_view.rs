@@ -12,8 +12,8 @@ use super::operator::Operator;
 use crate::cli::status::advice;
 use crate::cli::{Failure, text};
 use crate::runtime;
+use crate::types::NodeId;
 use crate::types::sites::{ServerPlace, Site, SiteState, Sites};
-use crate::types::{Level, NodeId};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::sites::{SitesReply, SitesRequest, SitesView};
 use crate::wire::status::ClusterStatus;
@@ -71,9 +71,6 @@ pub(super) async fn wait(
 
 async fn ask(operator: &mut Operator) -> Result<(ClusterReport, Option<Box<SitesView>>), Failure> {
     let cluster = operator.look_with_sites().await?;
-    if cluster.status.level < Level::SITES.0 {
-        return Ok((cluster, None));
-    }
     match operator.send(&MetaRequest::Sites(SitesRequest::View)).await? {
         MetaReply::Sites(SitesReply::View(view)) => Ok((cluster, view)),
         other => Err(Failure::new(format!("unexpected answer {other:?}"))),

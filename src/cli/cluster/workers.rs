@@ -131,9 +131,7 @@ async fn look(operator: &mut Operator) -> Result<RecoveryStatus, Failure> {
         }
         runtime::sleep(PAUSE).await;
     }
-    Err(Failure::new(
-        "no metadata leader answers, or metadata servers run an older program: see `pohmelfs status`",
-    ))
+    Err(Failure::new("no metadata leader answers: see `pohmelfs status`"))
 }
 
 /// Prints the answer to an order, with the `effect` that the order has if it was accepted.

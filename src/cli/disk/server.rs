@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::cli::cluster::await_drained;
 use crate::cli::keys::own::of_server;
-use crate::cli::{Failure, compat, text};
+use crate::cli::{Failure, text};
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions};
 use crate::runtime;
@@ -60,10 +60,9 @@ impl LocalServer {
 
     pub(super) async fn order(&self, path: &str, order: DiskOrder) -> Result<DiskAnswer, RpcError> {
         let timeout = if order == DiskOrder::Look { ANSWER_MAX } else { CHANGE_MAX };
-        match self.call(&DataRequest::Disk { path: path.into(), order }, timeout).await {
-            Ok(DataReply::Disk(answer)) => Ok(answer),
-            Ok(other) => Err(internal(format!("{other:?} in answer to Disk"))),
-            Err(error) => Err(compat::advise_restart(&self.name, error)),
+        match self.call(&DataRequest::Disk { path: path.into(), order }, timeout).await? {
+            DataReply::Disk(answer) => Ok(answer),
+            other => Err(internal(format!("{other:?} in answer to Disk"))),
         }
     }
 

@@ -34,7 +34,7 @@ use super::long_request::{self, Unanswered};
 use super::sender::{RequestSender, RetryLimit, call, require_one_cluster};
 use super::status::channels;
 use super::text;
-use super::{Failure, Global, compat};
+use super::{Failure, Global};
 use crate::config;
 use crate::net::Channel;
 use crate::types::NodeAddress;
@@ -361,11 +361,8 @@ async fn attempt(
 
 /// Tells the cluster that the dump is written. Fails unless the cluster confirms that it retains the blocks.
 async fn confirm(channel: &Channel, written: BackupRequest) -> Result<(), String> {
-    let Err(error) = call(channel, &MetaRequest::Backup(written), BLOCK_TIMEOUT).await else {
-        return Ok(());
-    };
-    Err(compat::why_unconfirmed(channel)
-        .unwrap_or_else(|| format!("the cluster has not confirmed the dump ({error})")))
+    let answer = call(channel, &MetaRequest::Backup(written), BLOCK_TIMEOUT).await;
+    answer.map(drop).map_err(|error| format!("the cluster has not confirmed the dump ({error})"))
 }
 
 async fn copy(

@@ -22,7 +22,6 @@ use super::histories::Histories;
 use super::tree::{self, TreeEntry};
 use super::{FILES_IN_FLIGHT, Failures};
 use crate::client::{Client, ClientError, ExtentLocation, Located};
-use crate::net::Capabilities;
 use crate::types::space::{Account, Usage};
 use crate::types::{Attr, FileKind, FsError, InodeId, StorageClass};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -183,7 +182,7 @@ async fn kept_sums(
         Ok::<_, ClientError>(Some(sums))
     };
     match asking.await {
-        Err(error) if error.fs().is_some() || Capabilities::is_lacking(&error) => Ok(None),
+        Err(error) if error.fs().is_some() => Ok(None),
         other => other,
     }
 }

@@ -10,7 +10,6 @@ use super::super::snapshot_path::SnapshotPath;
 use super::super::{progress, text};
 use super::join;
 use crate::client::{Client, ClientError};
-use crate::net::Capabilities;
 use crate::types::{Access, Attr, FileKind, InodeId};
 
 /// Directories listed at the same time.
@@ -32,10 +31,8 @@ pub(super) async fn reader(client: &Client, path: &Path) -> Result<Client, Clien
     if !client.lstat(path).await.is_err_and(|error| error.is_not_found() || error.is_about_key()) {
         return Ok(client.clone());
     }
-    match client.snapshot_part(dir, &name).await {
-        Err(error) if Capabilities::is_lacking(&error) => Ok(client.clone()),
-        part => part.map(|part| client.showing(path, part.snapshot().number, part.inode())),
-    }
+    let part = client.snapshot_part(dir, &name).await?;
+    Ok(client.showing(path, part.snapshot().number, part.inode()))
 }
 
 /// Checks that the caller may read the names in `dir` and use their inodes. The servers leave that to the

@@ -17,7 +17,6 @@ use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::Host;
 use crate::config::sites::SiteFlags;
-use crate::net::Capabilities;
 use crate::runtime::wall_clock;
 use crate::types::limits::LimitedKey;
 use crate::types::{KeyInfo, KeyRole, KeySerial, KeyUsers};
@@ -377,12 +376,8 @@ async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failu
         client = Client::connect_with_key(&global.servers()?, ClientOptions::default(), Some(key)).await?;
         revoked = client.revoke_key(serial).await;
     }
-    // Servers of an earlier release refuse the question, and have no access keys.
-    let has_secrets = revoked.is_ok()
-        && client
-            .access_keys()
-            .await
-            .map_or_else(|error| !Capabilities::is_lacking(&error), |all| !all.is_empty());
+    // Without an answer, there may be some.
+    let has_secrets = revoked.is_ok() && !client.access_keys().await.is_ok_and(|all| all.is_empty());
     client.close().await;
     revoked?;
     let is_client =

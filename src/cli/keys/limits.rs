@@ -15,7 +15,6 @@ use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, status, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
-use crate::net::Capabilities;
 use crate::types::limits::{KeyLimit, LimitedKey};
 use crate::types::{KeyRole, KeySerial};
 use crate::wire::recovery::Ordered;
@@ -82,15 +81,10 @@ impl Rates {
         } else {
             format!("The {title} is limited to {}. Running programs follow within seconds.\n", shown(&limit))
         };
-        match client.set_key_limit(limit).await {
-            Ok(Ordered::Done | Ordered::Already) => Ok(report),
-            Ok(Ordered::Later) => Err(Failure::new("the leader is not ready yet: repeat the command")),
-            Ok(Ordered::Refused(reason)) => Err(Failure::new(format!("cannot limit the {title}: {reason}"))),
-            Err(error) if Capabilities::is_older_program(&error) => Err(Failure::new(
-                "the metadata servers run a program without limits: install this one on all servers, and run \
-                 `pohmelfs cluster upgrade`",
-            )),
-            Err(error) => Err(error.into()),
+        match client.set_key_limit(limit).await? {
+            Ordered::Done | Ordered::Already => Ok(report),
+            Ordered::Later => Err(Failure::new("the leader is not ready yet: repeat the command")),
+            Ordered::Refused(reason) => Err(Failure::new(format!("cannot limit the {title}: {reason}"))),
         }
     }
 

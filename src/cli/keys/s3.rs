@@ -10,7 +10,6 @@ use super::limits::{Limits, Rates, no_access_key};
 use crate::cli::connect::connect;
 use crate::cli::{Failure, Global};
 use crate::client::{Client, ClientOptions};
-use crate::net::Capabilities;
 use crate::s3::new_access_key;
 use crate::types::limits::LimitedKey;
 use crate::types::object_versions::VersionsUpdate;
@@ -189,10 +188,7 @@ fn described(Credential { key, keeps_locks }: &Credential, bypasses: bool) -> Va
 
 async fn list(client: &Client, json: bool) -> Result<String, Failure> {
     let keys = client.s3_credentials().await?;
-    let bypassers = match client.lock_rules().await {
-        Err(error) if Capabilities::is_lacking(&error) => Vec::new(),
-        rules => rules?.bypassers,
-    };
+    let bypassers = client.lock_rules().await?.bypassers;
     let limits = Limits::of(client).await?;
     if json {
         let all = keys.iter().map(|one| {

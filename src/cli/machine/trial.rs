@@ -17,12 +17,12 @@ use super::gateway;
 use super::process::{LOOK_GAP, ServerProcess, stop_all, this_program, why_not_ready};
 use super::trial_dir::TrialDir;
 use crate::cli::cluster::Operator;
-use crate::cli::compat::says_removed;
 use crate::cli::keys::own::of_server;
 use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::config::Part;
+use crate::data::REMOVED;
 use crate::mount::table;
 use crate::runtime;
 use crate::types::{Cred, Level, NodeAddress, SetAttr};
@@ -155,7 +155,7 @@ impl Trial {
                     let why =
                         why_not_ready(&process.server).await.unwrap_or_else(|failure| Some(failure.message));
                     // A data server that was drained never becomes ready, and the cluster does not need it.
-                    let why = why.filter(|why| !says_removed(why));
+                    let why = why.filter(|why| why != REMOVED);
                     waiting = why.map(|why| format!("{name} is not ready after {READY_TIMEOUT:?}: {why}"));
                 }
             }

@@ -1,6 +1,6 @@
 //! The section of `pohmelfs top` that names the busiest users, programs and access keys.
 //!
-//! Holds: without an admin's key, or with older servers, nothing is asked and nothing is added. A failure
+//! Holds: without an admin's key, nothing is asked and nothing is added. A failure
 //! takes only this section away.
 
 use std::time::Duration;
@@ -12,9 +12,9 @@ use serde::Serialize;
 use super::{cut, table};
 use crate::cli::status::{self, known};
 use crate::cli::{Failure, text};
-use crate::net::{Capabilities, Channel, Key};
+use crate::net::{Channel, Key};
 use crate::runtime;
-use crate::types::{Level, NodeAddress};
+use crate::types::NodeAddress;
 use crate::wire::PageTopic;
 use crate::wire::message::MetaRequest;
 use crate::wire::needs::Need;
@@ -43,12 +43,9 @@ pub(super) struct Section {
 }
 
 impl Section {
-    /// Call this after the servers have answered another request, so that their hellos are known.
     pub(super) async fn ask(channels: &[(NodeAddress, Channel)], key: Option<&Key>) -> Self {
         let is_allowed = key.is_none_or(|key| Need::Admin.check(&key.info()).is_ok());
-        let is_known =
-            channels.iter().any(|(_, channel)| Capabilities::peer_knows(channel, Level::CONSUMERS));
-        if !is_allowed || !is_known {
+        if !is_allowed {
             return Self::default();
         }
         let asking = Box::pin(status::report::<Consumers>(channels, MetaRequest::Page(PageTopic::Consumers)));

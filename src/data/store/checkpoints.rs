@@ -5,7 +5,7 @@
 //! in use --crash, failure--> found --blocks written anew--> no journal
 //! ```
 //!
-//! Holds: while a journal exists, the identity file has a version that releases without journals refuse.
+//! Holds: while a journal exists, the identity file has a version that says so.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,7 +30,7 @@ const BATCH: usize = 256;
 const CHECKPOINT_LEN: usize = 1 << 20;
 
 impl BlockStore {
-    /// Lets the directories begin journals. Call this only if the format level of the cluster has them.
+    /// Lets the directories begin journals. [`Self::end_journals`] takes that back.
     pub(crate) fn allow_journals(&self) {
         // A checkpoint occupies a thread for as long as the filesystem needs.
         self.may_journal.store(self.config.threads > 1, SeqCst);

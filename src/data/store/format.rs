@@ -84,13 +84,12 @@ const LARGE_LEN_MIN: usize = 256 << 10;
 pub(super) enum Layout {
     /// Right after the header. Each page of the data lies in two pages of the disk.
     Packed,
-    /// In the second page. It needs the format level `ALIGNED_BLOCKS`.
+    /// In the second page.
     Aligned,
 }
 
 impl Layout {
-    /// The layout of a new block of `len` bytes at the newest format level. In no other layout does the data
-    /// begin later.
+    /// The layout of a new block of `len` bytes. In no other layout does the data begin later.
     pub(super) const fn newest(len: u32) -> Self {
         if (len as usize) < LARGE_LEN_MIN { Self::Packed } else { Self::Aligned }
     }

@@ -279,8 +279,6 @@ pub struct BlockStore {
     compacting: Mutex<()>,
     /// True while directories may have journals in use.
     may_journal: AtomicBool,
-    /// True once puts may write the aligned layout.
-    may_align: AtomicBool,
     node: NodeId,
     missing: Mutex<Vec<Lacking>>,
     index: Mutex<Index>,
@@ -366,7 +364,6 @@ impl BlockStore {
             forgotten: Mutex::default(),
             compacting: Mutex::new(()),
             may_journal: AtomicBool::new(false),
-            may_align: AtomicBool::new(false),
             node: opened.node,
             missing: Mutex::new(opened.missing),
             lately: Mutex::default(),

@@ -5,8 +5,6 @@
 //! same block run one after the other.
 //! Not here: the steps of a write (`files`).
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use bytes::Bytes;
 
 use super::directory::is_full;
@@ -45,9 +43,7 @@ impl BlockStore {
         if computed != checksum {
             return Err(StoreError::BadChecksum { block: id, sent: checksum, computed });
         }
-        if self.may_align.load(Relaxed) {
-            head.layout = Layout::newest(len);
-        }
+        head.layout = Layout::newest(len);
 
         let _guard = self.busy.enter(id);
         let known = self.index.lock().get(id);
@@ -105,12 +101,6 @@ impl BlockStore {
         count(&self.counters.put_count, 1);
         count(&self.counters.put_bytes, u64::from(len));
         Ok(Put::Stored)
-    }
-
-    /// Lets puts write the aligned layout. Call this only if the format level of the cluster has it. Copies
-    /// within this server keep the layout of their source.
-    pub(crate) fn allow_aligned_blocks(&self) {
-        self.may_align.store(true, Relaxed);
     }
 
     /// True if a block could be stored here now, possibly in place of a damaged copy.

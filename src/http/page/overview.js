@@ -10,21 +10,15 @@ function showHealth(health) {
   document.title = `POHMELFS ${health}`;
 }
 
-// Releases up to 0.6 send no findings, and no codes.
-const olderFindings = ({ reasons, notes, level_note }) => [
-  ...reasons.map((reason) => ({ ...reason, severity: reason.health })),
-  ...[level_note, ...notes].filter(Boolean).map((what) => ({ severity: "note", what })),
-];
-
-function findingNotice({ code, severity, what, hint, consequences = [] }) {
+function findingNotice({ code, severity, what, hint, consequences }) {
   const box = notice(COLOR_OF[severity] ?? "ok", what, hint && `What to do: ${hint}`);
-  if (code) box.prepend(el("code", "finding", code));
+  box.prepend(el("code", "finding", code));
   if (consequences.length) box.append(el("span", "", "Consequences:"), el("ul", "", ...consequences.map((text) => el("li", "", ...withCode(text)))));
   return box;
 }
 
 function showAlerts(cluster) {
-  update($("reasons"), ...(cluster.findings ?? olderFindings(cluster)).map(findingNotice));
+  update($("reasons"), ...cluster.findings.map(findingNotice));
 }
 
 function sitesCard({ state, one_copy_since, seconds_left, has_one_site_files }) {

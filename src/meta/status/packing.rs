@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use crate::namespace::rewrite::{InlineSample, replicas_for_packs};
 use crate::namespace::{self, pending};
 use crate::reads::reader::StateReader;
-use crate::types::{INLINE_LEN_MAX, Level};
+use crate::types::INLINE_LEN_MAX;
 use crate::wire::RpcError;
 use crate::wire::health::{Finding, HealthCode};
 
@@ -35,7 +35,7 @@ impl Advisor {
         }
         let Some(all) = reader.read(|view, _| namespace::superblock(view))? else { return Ok(None) };
         let count = all.inode_count;
-        if packing.is_chosen || reader.level()? < Level::PACKS || count < SAVED_MIN / INLINE_LEN_MAX as u64 {
+        if packing.is_chosen || count < SAVED_MIN / INLINE_LEN_MAX as u64 {
             return Ok(None);
         }
         let (sampled_at, mut each) = *self.0.lock();

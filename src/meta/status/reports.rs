@@ -78,7 +78,7 @@ impl MetaStatusSource {
     pub async fn keep_history(&self) {
         let peers = &self.parts.peers;
         let asked = peers.ids().into_iter().map(|node| peers.report(node, Topic::History, INHERIT_PATIENCE));
-        // Servers that are away, or that run an older program, have no history to give.
+        // Servers that are away have no history to give.
         let told = join_all(asked).await.into_iter().flatten();
         let histories = told.filter_map(|json| serde_json::from_str::<History>(&json).ok());
         let longest = histories.max_by_key(|history| (history.day.len(), history.hour.len()));

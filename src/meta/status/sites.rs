@@ -190,7 +190,7 @@ fn describe(status: &ClusterStatus, view: &SitesView, risks: &SiteRisks) -> Verd
             };
             let hint = "keep both sites running until `pohmelfs cluster sites wait` returns; if the \
                         copying stalls in `pohmelfs workers`, restore or remove the files whose blocks \
-                        `pohmelfs check` finds on no server, and upgrade or stop a client that stays \
+                        `pohmelfs check` finds on no server, and stop a client that stays \
                         awaited (see `pohmelfs clients`)";
             let what = format!("{what}; {}", rest(view));
             (SitesHealth::CatchingUp, Some(Finding::new(HealthCode::SitesCatchingUp, what, hint)))

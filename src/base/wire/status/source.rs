@@ -39,10 +39,6 @@ impl StatusError {
     /// The error for a failed exchange with the metadata server that was asked for a report.
     #[must_use]
     pub fn no_report(error: &RpcError) -> Self {
-        if error.is_unknown_request() {
-            let what = "the metadata server runs an older program, which does not have these figures";
-            return Self::unavailable(error.code(), what, "upgrade the metadata servers");
-        }
         Self::unavailable(error.code(), error.to_string(), "see `pohmelfs status`")
     }
 

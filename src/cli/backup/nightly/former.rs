@@ -43,7 +43,7 @@ impl Former {
                 let tags = clusters.iter().map(|cluster| tag_in(cluster)).collect();
                 Ok(Self { tags, removed: read_mark(client, dir).await? })
             }
-            // Old servers and confined keys get here, which must stop no backup.
+            // A confined key gets here, which must stop no backup.
             Err(why) => {
                 logs::debug!(why = %why.message, "snapshots from before a restore are not pruned");
                 Ok(Self::default())

@@ -304,10 +304,10 @@ impl<'a> BackupJob<'a> {
         Ok((copy, base.cloned()))
     }
 
-    /// True if the target cannot vouch for the owners and attributes of a night. Release 0.4 only warns.
+    /// True if the target cannot vouch for the owners and attributes of a night.
     async fn lacks_attributes(&self, copy: Option<&Origin>) -> Result<bool, BackupFault> {
         match (&self.target, copy) {
-            (BackupTarget::Remote(remote), Some(copy)) if self.theirs.takes_more => {
+            (BackupTarget::Remote(remote), Some(copy)) => {
                 Ok(!remote.ask::<bool>(RemoteRequest::HasAllAttributes(copy.name.clone())).await?)
             }
             _ => Ok(false),

@@ -179,9 +179,7 @@ async fn save(job: &mut BackupJob<'_>, args: &BackupArgs) -> Result<ExitCode, Fa
     }
     let mut code = outcome(&saved.copy);
     if saved.lacks_attributes {
-        text::complain(&format!(
-            "{name} lacks owners or attributes: receive as root, or raise the format level of the target"
-        ));
+        text::complain(&format!("{name} lacks owners or attributes: receive as root on the target"));
         code = INCOMPLETE.into();
     }
     text::end(text::print(&lines), code)

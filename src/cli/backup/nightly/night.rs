@@ -49,8 +49,8 @@ pub(super) struct TargetSurvey {
     pub(super) above: Option<(u128, Vec<InodeId>)>,
     /// The oldest first.
     pub(super) nights: Vec<Night>,
-    /// The program takes further requests in this login, and knows those that release 0.4 lacks.
-    #[serde(default)]
+    /// True for a target in a cluster. Unless it says so, a source of release 0.7 logs in for each request.
+    #[serde(skip_deserializing)]
     pub(super) takes_more: bool,
 }
 

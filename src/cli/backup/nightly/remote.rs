@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use super::frames::PIPE_LEN;
 use super::night::{BackupFault, TargetSurvey};
 use super::serve::{RemoteRequest, answer, inspect};
-use super::ssh::{Ssh, SshBody, next_answer};
+use super::ssh::{Ssh, next_answer};
 use crate::client::Client;
 use crate::client::backup::mirror::{MirrorAnswer, MirrorRequest};
 use crate::client::backup::{Inventory, Origin, Progress, Sending};
@@ -24,8 +24,6 @@ pub(in crate::cli::backup) struct Remote {
     name: String,
     transport: Transport,
     force: bool,
-    /// See [`TargetSurvey::takes_more`]. Assumed until the first answer.
-    takes_more: bool,
 }
 
 pub(in crate::cli::backup) enum Transport {
@@ -37,7 +35,7 @@ type Stream<'a> = Option<(Sending, &'a Progress)>;
 
 impl Remote {
     pub(in crate::cli::backup) fn new(transport: Transport, force: bool) -> Self {
-        Self { name: "target".into(), transport, force, takes_more: true }
+        Self { name: "target".into(), transport, force }
     }
 
     pub(in crate::cli::backup) fn called(self, name: String) -> Self {
@@ -51,15 +49,13 @@ impl Remote {
         }
     }
 
-    pub(super) async fn survey(&mut self) -> Result<TargetSurvey, BackupFault> {
-        let survey: TargetSurvey = self.ask_promptly(RemoteRequest::Survey).await?;
-        self.takes_more = survey.takes_more;
-        Ok(survey)
+    pub(super) async fn survey(&self) -> Result<TargetSurvey, BackupFault> {
+        self.ask_promptly(RemoteRequest::Survey).await
     }
 
     /// See [`TargetSurvey::identity`].
     pub(in crate::cli::backup) async fn identity(&self) -> Result<String, BackupFault> {
-        Ok(self.ask_promptly::<TargetSurvey>(RemoteRequest::Survey).await?.identity)
+        Ok(self.survey().await?.identity)
     }
 
     pub(in crate::cli::backup) async fn ask_mirror(
@@ -105,12 +101,7 @@ impl Remote {
         all_attributes: bool,
         progress: &Progress,
     ) -> Result<Origin, BackupFault> {
-        let force = self.force;
-        let request = if self.takes_more {
-            RemoteRequest::ReceiveFrames { force, all_attributes }
-        } else {
-            RemoteRequest::Receive { force }
-        };
+        let request = RemoteRequest::ReceiveFrames { force: self.force, all_attributes };
         Box::pin(self.exchange(request, Some((sending, progress)))).await
     }
 
@@ -135,16 +126,7 @@ impl Remote {
                         .ok_or_else(|| BackupFault::new("no answer"))?
                 }
                 Transport::Ssh(ssh) => {
-                    if !self.takes_more {
-                        ssh.log_out().await;
-                    }
-                    let body = match request {
-                        RemoteRequest::ReceiveFrames { .. } | RemoteRequest::MirrorFrames(_) => {
-                            SshBody::Frames(input)
-                        }
-                        RemoteRequest::Receive { .. } => SshBody::Rest(input),
-                        _ => SshBody::None,
-                    };
+                    let body = request.has_frames().then_some(input);
                     ssh.ask::<T>(&serde_json::to_string(&request).map_err(BackupFault::new)?, body).await
                 }
             }

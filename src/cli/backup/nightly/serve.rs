@@ -35,10 +35,6 @@ pub(super) enum RemoteRequest {
     Survey,
     Resumption,
     Gaps(String),
-    /// The stream ends with the input.
-    Receive {
-        force: bool,
-    },
     Prune(BTreeSet<u128>),
     Inspect(String),
     /// Behind ssh, the stream comes in `frames`.
@@ -50,6 +46,13 @@ pub(super) enum RemoteRequest {
     Mirror(MirrorRequest),
     /// A request of a mirror that a stream follows, as for `ReceiveFrames`.
     MirrorFrames(MirrorRequest),
+}
+
+impl RemoteRequest {
+    /// True if a stream follows the line of the request.
+    pub(super) const fn has_frames(&self) -> bool {
+        matches!(self, Self::ReceiveFrames { .. } | Self::MirrorFrames(_))
+    }
 }
 
 #[derive(Clone, Debug, Args)]
@@ -74,17 +77,17 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
         if (&mut input).take(REQUEST_LEN_MAX).read_until(b'\n', &mut line).await? == 0 {
             return Ok(ExitCode::SUCCESS);
         }
-        let goes_on = match serde_json::from_slice(&line) {
+        let goes_on = match serde_json::from_slice::<RemoteRequest>(&line) {
             _ if line == b"\n" => true,
-            request @ Ok(RemoteRequest::ReceiveFrames { .. } | RemoteRequest::MirrorFrames(_)) => {
+            Ok(request) if request.has_frames() => {
                 let (output, mut stream) = tokio::io::duplex(PIPE_LEN);
-                let serving = async move { serve(global, args, request, &mut stream).await };
+                let serving = async move { serve(global, args, Ok(request), &mut stream).await };
                 let (read, served) = join(frames::read(&mut input, output), serving).await;
                 // The answer reports a stream that is cut.
                 served.map(|()| read.is_ok())?
             }
             request => {
-                let is_last = matches!(request, Err(_) | Ok(RemoteRequest::Receive { .. }));
+                let is_last = request.is_err();
                 serve(global, args, request, &mut input).await.map(|()| !is_last)?
             }
         };
@@ -143,7 +146,6 @@ pub(super) async fn answer(
         RemoteRequest::Gaps(name) => {
             line(out, &Ok(client.gaps_of(&client.snapshot(dir, name).await?).await?))
         }
-        RemoteRequest::Receive { force } => line(out, &Ok(receive(client, dir, *force, false, input).await?)),
         RemoteRequest::ReceiveFrames { force, all_attributes } => {
             line(out, &Ok(receive(client, dir, *force, *all_attributes, input).await?))
         }
@@ -166,15 +168,12 @@ pub(super) async fn answer(
 
 async fn survey(client: &Client, dir: &Path) -> Result<TargetSurvey, ClientError> {
     let path = PathBuf::from_iter(Path::new("/").join(dir).components());
-    let (nearest, which) = match client.stat(path.join("")).await {
-        Ok(dir) => (dir.inode, Which::Of(dir.inode)),
-        // No snapshot has this number, but a cluster without snapshots refuses the question.
-        Err(error) if error.is_not_found() => {
-            (client.stat(path.with_file_name("")).await?.inode, Which::Number(0))
-        }
+    let (nearest, all) = match client.stat(path.join("")).await {
+        Ok(dir) => (dir.inode, client.list_snapshots(Which::Of(dir.inode), None).await?),
+        Err(error) if error.is_not_found() => (client.stat(path.with_file_name("")).await?.inode, Vec::new()),
         Err(error) => return Err(error),
     };
-    let all = client.list_snapshots(which, None).await?.into_iter().filter(|one| one.is_backup);
+    let all = all.into_iter().filter(|one| one.is_backup);
     let nights = all.map(|one| Night { origin: (&one).into(), is_received: one.is_received() }).collect();
     let cluster = client.refresh_map().await?.cluster;
     let above = Some((cluster.0, above(client, nearest).await?));

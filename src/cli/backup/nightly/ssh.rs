@@ -32,14 +32,6 @@ pub(in crate::cli::backup) struct Ssh {
     command: String,
 }
 
-/// What follows the line of a request.
-pub(super) enum SshBody {
-    None,
-    Frames(DuplexStream),
-    /// A stream that ends with the input of the login.
-    Rest(DuplexStream),
-}
-
 struct Login {
     process: Process,
     input: File,
@@ -57,11 +49,12 @@ impl Ssh {
         Self { idle: Mutex::default(), shell: Shell::new(program.unwrap_or("ssh"), login), command }
     }
 
-    /// Sends a request, and keeps the login for the next one. A dropped call ends the login.
+    /// Sends a request, which a `body` follows in frames, and keeps the login for the next one. A dropped call
+    /// ends the login.
     pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         line: &str,
-        body: SshBody,
+        body: Option<DuplexStream>,
     ) -> Result<T, BackupFault> {
         let Login { mut process, input, mut output } =
             self.log_in().map_err(|e| BackupFault::new(format!("cannot start ssh: {e}")))?;
@@ -73,7 +66,7 @@ impl Ssh {
         };
         let (input, (answer, output)) = join(send(input, line, body, &answered), listen).await;
         // If the request could not be written, the answer or the exit code tells why.
-        match (answer.map_err(BackupFault::new)?, input.ok().flatten()) {
+        match (answer.map_err(BackupFault::new)?, input.ok()) {
             (Some(answer), Some(input)) => {
                 *self.idle.lock() = Some(Login { process, input, output });
                 answer
@@ -138,34 +131,25 @@ pub(super) fn wanted_dir() -> Option<String> {
     Some(command.split_once(" backup-target '")?.1.strip_suffix('\'')?.replace(r"'\''", "'"))
 }
 
-/// Writes a request, whose body ends early once it is `answered`. Returns `input` if more can follow.
+/// Writes a request, whose body ends early once it is `answered`. Gives `input` back.
 async fn send(
     mut input: File,
     line: &str,
-    body: SshBody,
+    body: Option<DuplexStream>,
     answered: &CancellationToken,
-) -> io::Result<Option<File>> {
+) -> io::Result<File> {
     input.write_all(format!("{line}\n").as_bytes()).await?;
-    match body {
-        SshBody::None => {}
-        SshBody::Rest(stream) => {
-            let mut stream = tokio::io::BufReader::with_capacity(PIECE_LEN, stream);
-            return tokio::io::copy_buf(&mut stream, &mut input).await.map(|_| None);
+    if let Some(mut stream) = body {
+        let mut piece = vec![0; PIECE_LEN];
+        while let Some(len @ 1..) = answered.run_until_cancelled(stream.read(&mut piece)).await.transpose()? {
+            frames::write(&mut input, &piece[..len]).await?;
         }
-        SshBody::Frames(mut stream) => {
-            let mut piece = vec![0; PIECE_LEN];
-            while let Some(len @ 1..) =
-                answered.run_until_cancelled(stream.read(&mut piece)).await.transpose()?
-            {
-                frames::write(&mut input, &piece[..len]).await?;
-            }
-            frames::write(&mut input, &[]).await?;
-        }
+        frames::write(&mut input, &[]).await?;
     }
     while runtime::timeout(PROBE_PAUSE, answered.cancelled()).await.is_err() {
         input.write_all(b"\n").await?;
     }
-    input.flush().await.map(|()| Some(input))
+    input.flush().await.map(|()| input)
 }
 
 /// Decodes the next whole answer: login scripts may print other lines, and an error may follow half an

@@ -25,7 +25,6 @@ use super::super::name_conflicts::{check_named, overrides_protection};
 use super::sources::{self, OpenedSource};
 use crate::cli::text;
 use crate::client::{Client, ClientError, PutOptions, Replaced};
-use crate::net::Capabilities;
 use crate::runtime;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::snapshots::Schedule;
@@ -293,11 +292,8 @@ impl Putter<'_> {
         if !self.keeper.owns(file.uid) {
             return Ok(Some("owner"));
         }
-        match self.client.tiered_policy(file.inode).await {
-            Ok(policy) => Ok((policy.own != StoragePolicy::default()).then_some("storage policy")),
-            Err(error) if Capabilities::is_lacking(&error) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let policy = self.client.tiered_policy(file.inode).await?;
+        Ok((policy.own != StoragePolicy::default()).then_some("storage policy"))
     }
 
     /// Writes in place, and warns. `why` is what speaks against a new file.

@@ -58,11 +58,11 @@ fn a_short_block_costs_one_sync_with_its_checkpoints_and_its_removal() {
 }
 
 #[test]
-fn older_releases_are_kept_out_only_while_there_is_a_journal() {
+fn the_version_of_the_identity_file_says_whether_there_is_a_journal() {
     let disk = plain_disk();
     let store = reopen(&disk);
     store.look_after(0);
-    assert_eq!(layout(&disk), (1, false), "below the format level");
+    assert_eq!(layout(&disk), (1, false), "not allowed yet");
     store.allow_journals();
     for (total, wanted) in [(1 << 30, (3, true)), (1 << 20, (1, false)), (1 << 30, (3, true))] {
         disk.set_total(total);

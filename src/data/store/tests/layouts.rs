@@ -1,6 +1,7 @@
 //! What a short read costs in each layout of a block's file, and what damage does to an aligned file.
 
 use super::*;
+use crate::store::format::BlockHead;
 use crate::store::{CopyFault, Disk};
 use crate::types::BLOCK_LEN_MAX;
 
@@ -13,11 +14,13 @@ const STARTS: [u32; 2] = [(56 << 16) - 4096, 56 << 16];
 fn stored(len: usize, is_aligned: bool, count: u8) -> (Arc<MemoryDisk>, BlockStore, Bytes) {
     let disk = plain_disk();
     let store = open(&disk, config(Spread::Mirror(count), count)).unwrap();
-    if is_aligned {
-        store.allow_aligned_blocks();
-    }
     let data = bytes_of(id(1, 1), len);
     put(&store, id(1, 1), &data).unwrap();
+    if !is_aligned {
+        // A directory may hold large blocks in the packed layout, which no put writes.
+        let parts = std::slice::from_ref(&data);
+        store.directories[0].write(&BlockHead::of_parts(id(1, 1), parts).unwrap(), parts).unwrap();
+    }
     (disk, store, data)
 }
 
@@ -44,7 +47,7 @@ fn a_page_of_an_aligned_block_is_one_page_of_the_disk() {
 }
 
 #[test]
-fn a_store_reads_both_layouts_and_aligns_only_large_blocks_once_it_may() {
+fn a_store_reads_both_layouts_and_aligns_only_large_blocks() {
     for (len, is_aligned, data_at) in
         [(262_143, true, 512), (262_144, true, 4096), (300_001, true, 4096), (300_001, false, 512)]
     {
