@@ -123,7 +123,7 @@ fn client_row(client: &SessionStatus, now: i64) -> Vec<Cell> {
         (Some(until), _) => format!("{} for {}", client.state, age(until.saturating_sub(now))),
         (None, Some(at)) => format!("{} {} ago", client.state, age(now.saturating_sub(at))),
         (None, None) if client.fence_count > 0 => format!("{}, fenced", client.state),
-        (None, None) => client.state.clone(),
+        (None, None) => client.state.to_string(),
     };
     vec![
         known(Some(client.id)),
@@ -157,7 +157,7 @@ async fn evict(global: &Global, id: u64, barred: Duration) -> Result<ExitCode, F
                 Failure::new(format!("the eviction is ordered, but its end is unknown: {failure}"))
             })?;
         let Some(open) =
-            report.clients.iter().find(|one| one.id == id && one.state() == Some(SessionState::Evicting))
+            report.clients.iter().find(|one| one.id == id && one.state == SessionState::Evicting)
         else {
             note_namesakes(&report.clients, id);
             break;
@@ -177,7 +177,7 @@ async fn evict(global: &Global, id: u64, barred: Duration) -> Result<ExitCode, F
 fn note_namesakes(clients: &[SessionStatus], id: u64) {
     let Some(barred) = clients.iter().find(|one| one.id == id && one.barred_until.is_some()) else { return };
     let is_namesake = |one: &&SessionStatus| {
-        one.state() == Some(SessionState::Active)
+        one.state == SessionState::Active
             && (&one.name, &one.key_serial) == (&barred.name, &barred.key_serial)
     };
     for other in clients.iter().filter(is_namesake).map(|one| one.id) {
@@ -199,7 +199,7 @@ pub(super) async fn locks(global: &Global, args: &LocksArgs) -> Result<ExitCode,
         let rows = report.locks.iter().map(lock_row);
         text::print(&status::table(&header, rows, &["key", "bytes"], status::terminal_width()))?;
     }
-    if !args.json && report.locks.iter().any(|lock| lock.state() == Some(ListedLockState::Fenced)) {
+    if !args.json && report.locks.iter().any(|lock| lock.state == ListedLockState::Fenced) {
         text::note("a fenced lock is lost: end its processes, or make them unlock or close the file\n");
     }
     if !report.complete {
@@ -219,7 +219,7 @@ fn lock_row(lock: &LockStatus) -> Vec<Cell> {
         .as_ref()
         .map(|path| text::shown(&percent_encoding::percent_decode_str(path).collect::<Vec<_>>()));
     vec![
-        stated(&lock.state),
+        stated(lock.state.word()),
         stated(&format!("{} {}", lock.kind, if lock.exclusive { "exclusive" } else { "shared" })),
         Cell::new(bytes),
         known(Some(lock.client)),

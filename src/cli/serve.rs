@@ -22,10 +22,7 @@ use crate::http::{HttpOptions, HttpServer};
 use crate::types::Level;
 use crate::types::{LevelRange, NodeId};
 use crate::wire::message::Topic;
-use crate::wire::status::sites::ClusterReport;
-use crate::wire::status::{
-    ClusterStatus, PathStatus, ServerReport, ServerRole, ServerStatus, StatusError, StatusSource,
-};
+use crate::wire::status::{ClusterStatus, PathStatus, ServerRole, ServerStatus, StatusError, StatusSource};
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::wire::{Program, VersionRange};
 
@@ -225,19 +222,8 @@ impl StatusSource for Switch {
         }
     }
 
-    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
-        match self.role.get() {
-            Some(role) => role.server_report(),
-            None => futures::future::ready(ServerReport::new(self.identity.clone(), Vec::new())).boxed(),
-        }
-    }
-
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
         self.role.get().map_or_else(|| self.not_yet(), |role| role.cluster())
-    }
-
-    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
-        self.role.get().map_or_else(|| self.not_yet(), |role| role.cluster_report())
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -19,12 +19,11 @@ use indicatif::HumanBytes;
 use super::wrap::wrap;
 use super::{Failure, Global, text};
 use crate::net::{Channel, ChannelOptions, Key};
-use crate::types::Tier;
-use crate::types::{NodeAddress, NodeId, NodeState, Timestamp, codec};
+use crate::types::{NodeAddress, NodeId, NodeState, Tier, Timestamp, codec};
 use crate::wire::health::{Finding, HealthCode, Severity};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
-use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
-use crate::wire::status::states::RaftState;
+use crate::wire::status::sites::{SitesHealth, SitesStatus};
+use crate::wire::status::states::{MemberRole, RaftState};
 use crate::wire::status::{
     ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus, StatusError, report_in,
 };
@@ -62,13 +61,13 @@ fn seconds(text: &str) -> Result<f64, String> {
 pub(super) async fn run(global: &Global, args: &StatusArgs) -> Result<ExitCode, Failure> {
     let channels = channels(&global.servers()?, global.key()?.as_ref());
     loop {
-        let mut answer = ask_with_sites(&channels).await;
+        let mut answer = ask(&channels).await;
         if let Ok(told) = &mut answer {
             mirrors::add_names(&channels, &mut told.mirrors).await;
         }
         if !args.watch {
             let told = answer?;
-            let code = if told.status.health == Health::Down { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+            let code = if told.health == Health::Down { ExitCode::FAILURE } else { ExitCode::SUCCESS };
             return text::end(show(&told, args.json), code);
         }
         if !args.json && std::io::stdout().is_terminal() {
@@ -134,18 +133,14 @@ pub(super) async fn report<T: serde::de::DeserializeOwned>(
 
 /// Asks all servers for the status of the cluster. Returns the first answer that has the leader's figures,
 /// or else that of the server with the newest map. A server with an empty disk has none.
+/// Fails if the servers belong to different clusters.
 pub(super) async fn ask(channels: &[(NodeAddress, Channel)]) -> Result<ClusterStatus, Failure> {
-    Ok(ask_with_sites(channels).await?.status)
-}
-
-/// As [`ask`], with the sites. Fails if the servers belong to different clusters.
-pub(super) async fn ask_with_sites(channels: &[(NodeAddress, Channel)]) -> Result<ClusterReport, Failure> {
     let told = best_answer(channels).await?;
-    super::sender::require_one_cluster(channels, &told.status.meta).await?;
+    super::sender::require_one_cluster(channels, &told.meta).await?;
     Ok(told)
 }
 
-async fn best_answer(channels: &[(NodeAddress, Channel)]) -> Result<ClusterReport, Failure> {
+async fn best_answer(channels: &[(NodeAddress, Channel)]) -> Result<ClusterStatus, Failure> {
     let request = codec::encode(&MetaRequest::Status).map_err(Failure::new)?;
     let mut answers: FuturesUnordered<_> =
         channels.iter().map(|(a, c)| ask_one(a, c, request.clone())).collect();
@@ -153,12 +148,12 @@ async fn best_answer(channels: &[(NodeAddress, Channel)]) -> Result<ClusterRepor
     let mut errors = Vec::new();
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok(told) if is_informed(&told.status) => return Ok(told),
+            Ok(told) if is_informed(&told) => return Ok(told),
             Ok(told) => others.push(told),
             Err(error) => errors.push(error),
         }
     }
-    let best = others.into_iter().max_by_key(|told| (told.status.leader.is_some(), told.status.epoch));
+    let best = others.into_iter().max_by_key(|told| (told.leader.is_some(), told.epoch));
     best.ok_or_else(|| Failure::new(unanswered(errors)))
 }
 
@@ -166,10 +161,7 @@ async fn best_answer(channels: &[(NodeAddress, Channel)]) -> Result<ClusterRepor
 fn is_informed(status: &ClusterStatus) -> bool {
     !status.cluster.is_empty()
         && status.meta.iter().any(|m| Some(m.node) == status.leader && m.reachable)
-        && !status
-            .meta
-            .iter()
-            .any(|m| m.name == status.answered_by && m.raft_state() == Some(RaftState::Removed))
+        && !status.meta.iter().any(|m| m.name == status.answered_by && m.raft_state == RaftState::Removed)
 }
 
 /// Why a server gave no status.
@@ -193,7 +185,7 @@ async fn ask_one(
     address: &NodeAddress,
     channel: &Channel,
     request: Vec<u8>,
-) -> Result<ClusterReport, Unanswered> {
+) -> Result<ClusterStatus, Unanswered> {
     let at = |e: &dyn std::fmt::Display| Unanswered { text: format!("{address}: {e}"), is_about_key: false };
     channel.settle().await;
     let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, ANSWER_TIMEOUT).await;
@@ -204,7 +196,7 @@ async fn ask_one(
     }
 }
 
-fn show(told: &ClusterReport, json: bool) -> Result<(), Failure> {
+fn show(told: &ClusterStatus, json: bool) -> Result<(), Failure> {
     let text = if json {
         serde_json::to_string_pretty(told).map_err(Failure::new)? + "\n"
     } else {
@@ -221,9 +213,10 @@ pub(super) fn terminal_width() -> Option<u16> {
         .then(|| Table::new().width().filter(|width| *width > 0).unwrap_or(u16::MAX))
 }
 
-fn render(ClusterReport { status, sites, findings, mirrors }: &ClusterReport, width: Option<u16>) -> String {
+fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     use std::fmt::Write as _;
 
+    let ClusterStatus { sites, findings, mirrors, .. } = status;
     let leader = status.meta.iter().find(|m| Some(m.node) == status.leader);
     let leader = leader.map_or("none", |m| m.name.as_str());
     let mut out = String::new();
@@ -409,11 +402,11 @@ fn colored(word: &str, good: bool, color: bool) -> Cell {
 
 /// The cells of the columns meta, node, role, state and address.
 pub(super) fn who(m: &MetaNodeStatus, color: bool) -> Vec<Cell> {
-    let state = if m.reachable { m.raft_state.as_str() } else { "unreachable" };
+    let state = if m.reachable { m.raft_state.word() } else { "unreachable" };
     vec![
         Cell::new(&m.name),
         number(m.node),
-        Cell::new(if m.role.is_empty() { "-" } else { &m.role }),
+        Cell::new(if m.role == MemberRole::Unknown { "-" } else { m.role.word() }),
         colored(state, m.reachable, color),
         Cell::new(&m.address),
     ]
@@ -472,7 +465,7 @@ fn data_table(status: &ClusterStatus, width: Option<u16>) -> String {
         vec![
             Cell::new(if d.tier == Tier::Fast { format!("{} (fast)", d.name) } else { d.name.clone() }),
             number(d.node),
-            colored(&d.state, d.state() == Some(NodeState::Up), width.is_some()),
+            colored(d.state.word(), d.state == NodeState::Up, width.is_some()),
             Cell::new(&d.address),
             Cell::new(&d.http),
             Cell::new(&d.domain),
@@ -497,18 +490,20 @@ mod tests {
 
     #[test]
     fn the_answer_of_a_removed_or_cut_off_server_is_not_preferred() {
-        let told = |state: &str, reachable| ClusterStatus {
+        let told = |raft_state, reachable| ClusterStatus {
             cluster: "one".into(),
             leader: Some(NodeId(1)),
             answered_by: "meta-2".into(),
             meta: vec![
                 MetaNodeStatus { node: NodeId(1), reachable, ..Default::default() },
-                MetaNodeStatus { name: "meta-2".into(), raft_state: state.into(), ..Default::default() },
+                MetaNodeStatus { name: "meta-2".into(), raft_state, ..Default::default() },
             ],
             ..Default::default()
         };
-        assert!(is_informed(&told("follower", true)));
-        assert!(!is_informed(&told("follower", false)) && !is_informed(&told("removed", true)));
+        assert!(is_informed(&told(RaftState::Follower, true)));
+        assert!(
+            !is_informed(&told(RaftState::Follower, false)) && !is_informed(&told(RaftState::Removed, true))
+        );
     }
 
     #[test]
@@ -516,13 +511,13 @@ mod tests {
         let kept = KeptStatus { replicas: 12, bytes: 3 << 20 };
         let grace = GraceStatus { restored: 1_800_000_000, until: 1_800_086_400, kept, looked: 2 };
         let mut data = vec![DataNodeStatus::default(); 4];
-        data[3].state = "removed".into();
-        let page = render(&ClusterStatus { grace: Some(grace), data, ..Default::default() }.into(), None);
+        data[3].state = NodeState::Removed;
+        let page = render(&ClusterStatus { grace: Some(grace), data, ..Default::default() }, None);
         let words = ["2027-01-15", "2027-01-16", "12 replicas, 3.00 MiB (2 of 3 data servers have reported)"];
         for word in words {
             assert!(page.contains(word), "{word} is missing in:\n{page}");
         }
-        assert!(!render(&ClusterReport::default(), None).contains("restored"));
+        assert!(!render(&ClusterStatus::default(), None).contains("restored"));
     }
 
     #[test]
@@ -533,17 +528,17 @@ mod tests {
             node: NodeId(i),
             name: format!("meta-{i}"),
             reachable: i == 1,
-            raft_state: "leader".into(),
+            raft_state: RaftState::Leader,
             applied: (i == 1).then_some(77),
             ..Default::default()
         };
         let status = ClusterStatus {
             leader: Some(NodeId(1)),
             meta: vec![meta(1), meta(2)],
-            data: vec![DataNodeStatus { name: "data-1".into(), state: "up".into(), ..Default::default() }],
+            data: vec![DataNodeStatus { name: "data-1".into(), state: NodeState::Up, ..Default::default() }],
             ..Default::default()
         };
-        let page = render(&ClusterReport::new(status, None, vec![reason]), None);
+        let page = render(&status.with_findings(vec![reason]), None);
         let lines = [
             "  degraded: meta-2 does not answer [meta-server-down]",
             "    start it again",
@@ -605,10 +600,9 @@ mod tests {
 
     #[test]
     fn a_silent_data_server_has_no_rates() {
-        let of =
-            |state: &str| DataNodeStatus { state: state.into(), read_rate: 7 << 20, ..Default::default() };
+        let of = |state| DataNodeStatus { state, read_rate: 7 << 20, ..Default::default() };
         let table = |state| data_table(&ClusterStatus { data: vec![of(state)], ..Default::default() }, None);
-        assert!(table("up").contains("7.00 MiB") && !table("down").contains("7.00 MiB"));
+        assert!(table(NodeState::Up).contains("7.00 MiB") && !table(NodeState::Down).contains("7.00 MiB"));
     }
 
     #[test]
@@ -624,8 +618,8 @@ mod tests {
             tie_breakers: vec![NodeId(1)],
             ..Default::default()
         };
-        let status = ClusterStatus { meta: meta.collect(), ..Default::default() };
-        let page = render(&ClusterReport::new(status, Some(sites), Vec::new()), None);
+        let status = ClusterStatus { meta: meta.collect(), sites: Some(sites), ..Default::default() };
+        let page = render(&status, None);
         let words = ["site a", "meta-3", "site b", "meta-2", "tie-breaker", "meta-1", "in no site", "meta-4"];
         assert!(words.map(|word| page.find(word).unwrap()).is_sorted(), "{page}");
         assert_eq!(page.matches("meta-").count(), 4);

@@ -21,8 +21,7 @@ use crate::net::Channel;
 use crate::types::NodeAddress;
 use crate::wire::health::Severity;
 use crate::wire::message::{MetaRequest, Topic};
-use crate::wire::status::sites::ClusterReport;
-use crate::wire::status::{Activity, ActivityReport};
+use crate::wire::status::{Activity, ClusterStatus};
 use crate::wire::traffic::{ClientStatus, Latency, Rates};
 
 /// The headings of the rates, padded to the widest figures, so that the columns stay in place between
@@ -127,13 +126,13 @@ fn redraw(lines: &[String], is_first: bool) -> String {
 async fn ask(
     channels: &[(NodeAddress, Channel)],
     order: Option<Column>,
-) -> Result<(ClusterReport, ActivityReport), Failure> {
-    let first = status::report::<ActivityReport>(channels, MetaRequest::Show(Topic::Activity));
-    let (cluster, activity) = futures::join!(status::ask_with_sites(channels), first);
+) -> Result<(ClusterStatus, Activity), Failure> {
+    let first = status::report::<Activity>(channels, MetaRequest::Show(Topic::Activity));
+    let (cluster, activity) = futures::join!(status::ask(channels), first);
     let cluster = cluster?;
     let mut report = activity?;
     if let Some(column) = order {
-        report.activity.clients.sort_by(|a, b| match column {
+        report.clients.sort_by(|a, b| match column {
             Column::Client => a.name.cmp(&b.name),
             Column::Age => a.since.cmp(&b.since),
             Column::Queries => b.rates.queries.total_cmp(&a.rates.queries),
@@ -146,12 +145,11 @@ async fn ask(
 }
 
 /// The lines of one update. The last line of the terminal stays free for the cursor.
-fn frame(cluster: &ClusterReport, report: &ActivityReport, width: Option<u16>, height: usize) -> Vec<String> {
-    let activity = &report.activity;
+fn frame(cluster: &ClusterStatus, activity: &Activity, width: Option<u16>, height: usize) -> Vec<String> {
     let mut lines = summary(cluster, activity);
     // Four lines are needed besides the clients: an empty line, the header, a note, and the cursor's line.
     let room = |used: usize| height.saturating_sub(used + 4);
-    for section in [server_table(report), disk_table(report)] {
+    for section in [server_table(activity), disk_table(activity)] {
         if room(lines.len() + section.len()) >= CLIENT_LINES_MIN {
             lines.extend(section);
         }
@@ -169,15 +167,13 @@ fn frame(cluster: &ClusterReport, report: &ActivityReport, width: Option<u16>, h
     lines.iter().map(|line| cut(line, width)).collect()
 }
 
-fn summary(cluster: &ClusterReport, activity: &Activity) -> Vec<String> {
+fn summary(cluster: &ClusterStatus, activity: &Activity) -> Vec<String> {
     let connected = activity.clients.iter().filter(|client| client.connection_count > 0).count();
-    let used = HumanBytes(cluster.status.totals.used);
-    let free = HumanBytes(cluster.status.totals.free);
+    let used = HumanBytes(cluster.totals.used);
+    let free = HumanBytes(cluster.totals.free);
     let more = if activity.more { "+" } else { "" };
-    let mut lines = vec![format!(
-        "health {}   clients {connected}{more}   used {used}, free {free}",
-        cluster.status.health
-    )];
+    let mut lines =
+        vec![format!("health {}   clients {connected}{more}   used {used}, free {free}", cluster.health)];
     if let Some(worst) = cluster.findings.first().filter(|finding| finding.severity != Severity::Note) {
         lines.push(text::shown(format!("  {} [{}]", worst.what, worst.code_word()).as_bytes()));
     }
@@ -190,8 +186,8 @@ fn summary(cluster: &ClusterReport, activity: &Activity) -> Vec<String> {
 }
 
 /// The latency of a server is that of its slowest kind of request.
-fn server_table(report: &ActivityReport) -> Vec<String> {
-    let rows = report.activity.servers.iter().map(|server| {
+fn server_table(report: &Activity) -> Vec<String> {
+    let rows = report.servers.iter().map(|server| {
         let name = text::shown(server.name.as_bytes());
         let Latency { query, update, read, write } =
             report.latency_of(server).map(|latency| latency.requests).unwrap_or_default();
@@ -202,9 +198,9 @@ fn server_table(report: &ActivityReport) -> Vec<String> {
 }
 
 /// No lines if no server tells the latency of a disk.
-fn disk_table(report: &ActivityReport) -> Vec<String> {
+fn disk_table(report: &Activity) -> Vec<String> {
     let mut rows: Vec<Vec<Cell>> = Vec::new();
-    for server in &report.activity.servers {
+    for server in &report.servers {
         for disk in report.latency_of(server).into_iter().flat_map(|latency| &latency.disks) {
             let name = text::shown(format!("{} {}", server.name, disk.path).as_bytes());
             let times = [disk.read, disk.write, disk.short_wait.max(disk.bulk_wait)].map(millis);
@@ -278,8 +274,7 @@ mod tests {
         let clients = vec![ClientStatus { name, rates, ..Default::default() }; 50];
         let activity =
             Activity { clients, servers: vec![ServerActivity::default(); 6], ..Default::default() };
-        let report = ActivityReport::new(activity, Vec::new());
-        let frame = |width, height| frame(&ClusterReport::default(), &report, width, height);
+        let frame = |width, height| frame(&ClusterStatus::default(), &activity, width, height);
         for (width, height) in [(80, 24), (200, 60), (40, 12), (1, 1)] {
             let lines = frame(Some(width), height);
             let fits = |line: &String| console::measure_text_width(line) <= width.into();

@@ -16,11 +16,10 @@ use crate::config::{DataConfig, DirectoryMode};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, NodeLoad};
 use crate::wire::message::{MetaReply, MetaRequest, Topic};
-use crate::wire::status::sites::ClusterReport;
-use crate::wire::status::states::DiskCondition;
+use crate::wire::status::states::{DiskCondition, DiskState};
 use crate::wire::status::{
-    ClusterStatus, DataCounters, DataStatus, DirectoryStatus, KeptStatus, PathStatus, ServerReport,
-    ServerRole, ServerStatus, StatusError, StatusSource, report_in, state_word,
+    ClusterStatus, DataCounters, DataStatus, DirectoryStatus, KeptStatus, PathStatus, ServerRole,
+    ServerStatus, StatusError, StatusSource, report_in,
 };
 
 /// Shortest time over which rates are computed.
@@ -98,7 +97,7 @@ fn directory(core: &DataCore, usage: &DirectoryUsage) -> DirectoryStatus {
     let leaving =
         core.store.directory_at(usage.path.as_ref()).ok().filter(|index| core.store.is_leaving(*index));
     let refusal = core.store.outcomes(&usage.path).refusal;
-    let state = match usage.state {
+    let condition = match usage.state {
         DirectoryState::Healthy if refusal.is_some() => DiskCondition::Failed,
         DirectoryState::Healthy if leaving.is_some_and(|index| core.store.is_retired(index)) => {
             DiskCondition::Drained
@@ -111,7 +110,7 @@ fn directory(core: &DataCore, usage: &DirectoryUsage) -> DirectoryStatus {
         DirectoryState::Missing => DiskCondition::Missing,
         DirectoryState::Silent => DiskCondition::Silent,
     };
-    let state = state.with_reason(usage.error.as_deref().or(refusal.as_deref()));
+    let state = DiskState { condition, reason: usage.error.clone().or(refusal) };
     let DirectoryUsage { path, total, free, block_count, .. } = usage.clone();
     DirectoryStatus { path, state, total, free, block_count }
 }
@@ -121,7 +120,7 @@ pub(super) async fn for_servers(core: &DataCore) -> serde_json::Result<String> {
     #[derive(serde::Serialize)]
     struct Both {
         #[serde(flatten)]
-        status: ServerReport,
+        status: ServerStatus,
         #[serde(flatten)]
         disks: crate::wire::status::Disks,
     }
@@ -130,7 +129,7 @@ pub(super) async fn for_servers(core: &DataCore) -> serde_json::Result<String> {
 }
 
 /// The server's status now.
-pub(super) async fn server_now(core: &DataCore) -> ServerReport {
+pub(super) async fn server_now(core: &DataCore) -> ServerStatus {
     let usage = core.with_store("usage", |store| store.usage()).await;
     let counters = core.store.counters();
     let (ready, reason) = core.readiness(&usage);
@@ -156,7 +155,7 @@ pub(super) async fn server_now(core: &DataCore) -> ServerReport {
             reclaimed: core.reclaimed.load(Relaxed),
         },
         registered_with: standing.registered_with.map(|address| address.0),
-        state: standing.state.map(|state| state_word(state).to_owned()),
+        state: standing.state.map(|state| state.word().to_owned()),
         in_flight: u64::from(load.in_flight),
         read_rate: load.read_rate,
         write_rate: load.write_rate,
@@ -164,6 +163,10 @@ pub(super) async fn server_now(core: &DataCore) -> ServerReport {
         lacking: load.lacking,
         kept: core.kept.lock().map(KeptStatus::from),
     };
+    let mut disk_latency = Vec::new();
+    for (path, times) in core.store.disk_times() {
+        disk_latency.push(times.latency(path.display().to_string(), runtime::now()));
+    }
     let status = ServerStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: crate::types::LevelRange::OURS.into(),
@@ -181,14 +184,11 @@ pub(super) async fn server_now(core: &DataCore) -> ServerReport {
         traffic: Some(core.server.traffic()),
         keys: core.server.keys_in_use(),
         data: Some(data),
+        disk_latency,
+        links: core.server.links(),
         ..ServerStatus::default()
     };
-    let mut report = ServerReport::new(status, findings);
-    for (path, times) in core.store.disk_times() {
-        report.disk_latency.push(times.latency(path.display().to_string(), runtime::now()));
-    }
-    report.links = core.server.links();
-    report
+    status.with_findings(findings)
 }
 
 /// The status of a running server.
@@ -207,18 +207,10 @@ impl StatusSource for DataStatusSource {
     }
 
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
-        Box::pin(async { server_now(&self.0).await.status })
-    }
-
-    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
         Box::pin(server_now(&self.0))
     }
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
-        Box::pin(async { Ok(self.cluster_report().await?.status) })
-    }
-
-    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
         Box::pin(async {
             let failed = |code, error: String| {
                 StatusError::unavailable(code, error, "ask a metadata server, or see this server's /status")

@@ -14,8 +14,8 @@ use crate::types::seals::SealInfo;
 use crate::types::*;
 use crate::wire::frame::{Decoder, Flags, HEADER_LEN, Header, KIND_HELLO, widest};
 use crate::wire::message::*;
-use crate::wire::status::ServerStatus;
-use crate::wire::status::sites::{ClusterReport, SitesStatus};
+use crate::wire::status::sites::SitesStatus;
+use crate::wire::status::{ClusterStatus, ServerStatus};
 use crate::wire::{Applied, Class, Greeting, Hello, Role, RpcError};
 
 /// Decodes a `T`, encodes it again, and checks that it decodes to the same value.
@@ -134,8 +134,7 @@ pub(super) fn meta_reply(input: &[u8]) {
     drop((again::<VersionedBuckets>(input), again::<LockRules>(input)));
     match again::<MetaReply>(input) {
         Some(MetaReply::Status(json)) => {
-            drop(serde_json::from_str::<ClusterReport>(&json));
-            drop(serde_json::from_str::<crate::wire::status::ServerReport>(&json));
+            drop(serde_json::from_str::<ClusterStatus>(&json));
             drop(serde_json::from_str::<ServerStatus>(&json));
         }
         Some(MetaReply::Registered { map, .. }) => {
@@ -150,7 +149,7 @@ pub(super) fn meta_reply_seeds() -> Vec<Vec<u8>> {
     let epoch = Epoch(3);
     let id = BlockId { session: SessionId(4), index: 2 };
     let block = BlockRef { id, group: GroupId(1), len: 5, checksum: Checksum(6) };
-    let report = ClusterReport { sites: Some(SitesStatus::default()), ..ClusterReport::default() };
+    let report = ClusterStatus { sites: Some(SitesStatus::default()), ..ClusterStatus::default() };
     let replies = encoded([
         MetaReply::Updated { result: Err(FsError::Exists), epoch },
         MetaReply::Answered {

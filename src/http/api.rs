@@ -26,9 +26,8 @@ use crate::wire::message::Topic;
 use crate::wire::status::clients::{Clients, Locks};
 use crate::wire::status::consumers::Consumers;
 use crate::wire::status::holdings::{Holdings, PastFiles, TrashStatus};
-use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
-    ActivityReport, Files, History, PathStatus, ServerReport, StatusError, StatusSource, Usage,
+    Activity, ClusterStatus, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
 };
 
 /// Maximum number of requests that are handled at the same time. It exceeds the number of processors, because
@@ -210,16 +209,16 @@ async fn readyz(State(app): Shared) -> Response {
 }
 
 /// This server: identity, readiness, and the figures of its role.
-#[utoipa::path(get, path = "/status", tag = "status", responses((status = 200, body = ServerReport)))]
+#[utoipa::path(get, path = "/status", tag = "status", responses((status = 200, body = ServerStatus)))]
 async fn status(State(app): Shared) -> Response {
-    json(StatusCode::OK, &app.source.server_report().await)
+    json(StatusCode::OK, &app.source.server().await)
 }
 
 /// The whole cluster: health with reasons, all servers, groups, totals. Every server answers this.
 #[utoipa::path(get, path = "/cluster", tag = "status",
-    responses((status = 200, body = ClusterReport), (status = 503, body = StatusError)))]
+    responses((status = 200, body = ClusterStatus), (status = 503, body = StatusError)))]
 async fn cluster(State(app): Shared) -> Response {
-    match app.source.cluster_report().await {
+    match app.source.cluster().await {
         Ok(status) => json(StatusCode::OK, &status),
         Err(e) => error(&e),
     }
@@ -244,7 +243,7 @@ async fn lookup(State(app): Shared, request: Request) -> Response {
 
 /// Who does what now: clients, servers, background work.
 #[utoipa::path(get, path = "/activity", tag = "status",
-    responses((status = 200, body = ActivityReport), (status = 503, body = StatusError)))]
+    responses((status = 200, body = Activity), (status = 503, body = StatusError)))]
 async fn activity(State(app): Shared) -> Response {
     report(app.source.report(Topic::Activity)).await
 }
@@ -381,10 +380,10 @@ fn bad_query(route: &str, what: &str) -> Response {
 #[utoipa::path(get, path = "/metrics", tag = "status",
     responses((status = 200, body = String, content_type = "text/plain")))]
 async fn prometheus(State(app): Shared) -> Response {
-    let server = app.source.server_report().await;
+    let server = app.source.server().await;
     // Only a metadata server adds the figures of the cluster. A data server would have to ask a metadata
     // server and wait for the answer, and would merely repeat that server's figures.
-    let cluster = if server.status.meta.is_some() { app.source.cluster_report().await.ok() } else { None };
+    let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
     let mut body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
     body += &metrics::render_counters(&app.source.counters());
     body += &metrics::render_written(&app.source.written());

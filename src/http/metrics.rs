@@ -10,11 +10,10 @@ use crate::wire::measures::DiskLatency;
 use crate::wire::metric::{self, Kind};
 use crate::wire::status::holdings::Holdings;
 use crate::wire::status::mirrors::MirrorStatus;
-use crate::wire::status::sites::{ClusterReport, SitesHealth, SitesStatus};
-use crate::wire::status::states::{DiskCondition, RaftState, WorkState};
+use crate::wire::status::sites::{SitesHealth, SitesStatus};
+use crate::wire::status::states::{RaftState, WorkState};
 use crate::wire::status::{
-    ClusterStatus, DataStatus, Health, MetaStatus, RecoveryStatus, ServerReport, ServerRole, ServerStatus,
-    state_word,
+    ClusterStatus, DataStatus, Health, MetaStatus, RecoveryStatus, ServerRole, ServerStatus,
 };
 use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 
@@ -22,14 +21,13 @@ use crate::wire::traffic::{BUCKET_MICROS, RequestKind, Traffic};
 pub(super) type Answered = BTreeMap<(&'static str, u16), u64>;
 
 /// All metrics of a server.
-pub(super) fn render(answered: &Answered, report: &ServerReport, cluster: Option<&ClusterReport>) -> String {
-    let server = &report.status;
+pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option<&ClusterStatus>) -> String {
     let mut out = Out::default();
     for ((path, status), count) in answered {
         out.value(metric::HTTP_REQUESTS, &[("path", path), ("status", &status.to_string())], count);
     }
     of_server(&mut out, server);
-    of_findings(&mut out, metric::FINDINGS, &report.findings, &[]);
+    of_findings(&mut out, metric::FINDINGS, &server.findings, &[]);
     if let Some(traffic) = &server.traffic {
         of_traffic(&mut out, server.role, traffic);
     }
@@ -38,16 +36,16 @@ pub(super) fn render(answered: &Answered, report: &ServerReport, cluster: Option
     }
     if let Some(data) = &server.data {
         of_data(&mut out, data);
-        of_disk_latency(&mut out, &report.disk_latency);
+        of_disk_latency(&mut out, &server.disk_latency);
     }
-    if let Some(ClusterReport { status, sites, findings, mirrors }) = cluster {
+    if let Some(status) = cluster {
         of_members(&mut out, status);
         of_cluster(&mut out, status);
-        of_findings(&mut out, metric::CLUSTER_FINDINGS, findings, HealthCode::ALL);
-        if let Some(sites) = sites {
+        of_findings(&mut out, metric::CLUSTER_FINDINGS, &status.findings, HealthCode::ALL);
+        if let Some(sites) = &status.sites {
             of_sites(&mut out, status, sites);
         }
-        of_mirrors(&mut out, mirrors);
+        of_mirrors(&mut out, &status.mirrors);
     }
     out.text.into_text()
 }
@@ -158,7 +156,7 @@ fn of_traffic(out: &mut Out, role: ServerRole, traffic: &Traffic) {
 }
 
 fn of_meta(out: &mut Out, meta: &MetaStatus) {
-    out.value(metric::META_LEADER, &[], u64::from(meta.raft_state() == Some(RaftState::Leader)));
+    out.value(metric::META_LEADER, &[], u64::from(meta.raft_state == RaftState::Leader));
     out.value(metric::META_REQUESTS, &[], meta.request_count);
     out.value(metric::META_TERM, &[], meta.term);
     out.value(metric::META_LAST_LOG, &[], meta.last_log);
@@ -212,7 +210,7 @@ fn of_data(out: &mut Out, data: &DataStatus) {
     }
     for directory in directories() {
         let mut at_path = all.iter().filter(|other| other.path == directory.path);
-        let ok = u64::from(at_path.all(|other| other.state().is_some_and(DiskCondition::is_ok)));
+        let ok = u64::from(at_path.all(|other| other.state.condition.is_ok()));
         out.value(metric::DATA_DIRECTORY_OK, &[("directory", &directory.path)], ok);
     }
     out.value(metric::DATA_BLOCKS, &[], data.block_count);
@@ -249,8 +247,8 @@ fn of_members(out: &mut Out, cluster: &ClusterStatus) {
         out.value(metric::CLUSTER_SERVER_UP, &labels, u64::from(is_up));
     }
     for state in [NodeState::Up, NodeState::Suspect, NodeState::Down, NodeState::Draining] {
-        let count = cluster.data.iter().filter(|server| server.state() == Some(state)).count();
-        out.value(metric::CLUSTER_DATA_SERVERS, &[("state", state_word(state))], count);
+        let count = cluster.data.iter().filter(|server| server.state == state).count();
+        out.value(metric::CLUSTER_DATA_SERVERS, &[("state", state.word())], count);
     }
 }
 
@@ -330,7 +328,7 @@ fn of_upkeep(out: &mut Out, upkeep: &RecoveryStatus) {
             out.value(
                 metric::CLUSTER_WORK_STATE,
                 &[("work", &work.name), ("state", state.word())],
-                u64::from(work.state() == Some(state)),
+                u64::from(work.state == state),
             );
         }
     }
@@ -376,22 +374,22 @@ impl Out {
 mod tests {
     use super::*;
     use crate::wire::status::sites::SiteStatus;
+    use crate::wire::status::states::DiskCondition;
     use crate::wire::status::{DirectoryStatus, MetaNodeStatus};
 
     #[test]
     fn two_directories_with_one_path_give_one_series() {
-        let directory = |state: &str, total| DirectoryStatus {
+        let directory = |state: DiskCondition, total| DirectoryStatus {
             path: "/a".into(),
             state: state.into(),
             total,
             ..Default::default()
         };
         let data = DataStatus {
-            directories: vec![directory("ok", 7), directory("missing", 0)],
+            directories: vec![directory(DiskCondition::Ok, 7), directory(DiskCondition::Missing, 0)],
             ..Default::default()
         };
-        let text =
-            render(&Answered::new(), &ServerStatus { data: Some(data), ..Default::default() }.into(), None);
+        let text = render(&Answered::new(), &ServerStatus { data: Some(data), ..Default::default() }, None);
         let series = Vec::from_iter(text.lines().filter_map(|l| l.strip_prefix("pohmelfs_data_directory_")));
         let wanted = [("total_bytes", 7), ("free_bytes", 0), ("ok", 0)];
         assert_eq!(series, wanted.map(|(name, value)| format!("{name}{{directory=\"/a\"}} {value}")));
@@ -399,13 +397,16 @@ mod tests {
 
     #[test]
     fn values_have_help_once_and_labels_are_escaped() {
-        let directory =
-            |path: &str| DirectoryStatus { path: path.into(), state: "ok".into(), ..Default::default() };
+        let directory = |path: &str| DirectoryStatus {
+            path: path.into(),
+            state: DiskCondition::Ok.into(),
+            ..Default::default()
+        };
         let data =
             DataStatus { directories: vec![directory("/a\"b"), directory("/c")], ..Default::default() };
         let text = render(
             &Answered::new(),
-            &ServerStatus { data: Some(data), ready: true, ..Default::default() }.into(),
+            &ServerStatus { data: Some(data), ready: true, ..Default::default() },
             None,
         );
         assert!(text.contains("pohmelfs_ready 1\n"), "{text}");
@@ -429,8 +430,8 @@ mod tests {
             is_superseded: true,
             ..Default::default()
         };
-        let report = ClusterReport { mirrors: vec![end], ..Default::default() };
-        let text = render(&Answered::new(), &ServerReport::default(), Some(&report));
+        let report = ClusterStatus { mirrors: vec![end], ..Default::default() };
+        let text = render(&Answered::new(), &ServerStatus::default(), Some(&report));
         let series = Vec::from_iter(text.lines().filter_map(|l| l.strip_prefix("pohmelfs_mirror_")));
         let wanted = [
             r#"lag_seconds{inode="7"} 130"#,
@@ -453,9 +454,8 @@ mod tests {
             ..Default::default()
         };
         let meta = vec![MetaNodeStatus { node: NodeId(1), name: "m".into(), ..Default::default() }];
-        let report =
-            ClusterReport::new(ClusterStatus { meta, ..Default::default() }, Some(sites), Vec::new());
-        let text = render(&Answered::new(), &ServerReport::default(), Some(&report));
+        let report = ClusterStatus { meta, sites: Some(sites), ..Default::default() };
+        let text = render(&Answered::new(), &ServerStatus::default(), Some(&report));
         for line in [
             r#"state{state="in_step"} 0"#,
             r#"state{state="catching_up"} 1"#,

@@ -10,11 +10,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{HttpServer, get};
 use crate::golden;
-use crate::types::{FileKind, FsError, NodeId};
+use crate::types::{FileKind, FsError, NodeId, NodeState};
+use crate::wire::health::{Finding, HealthCode};
 use crate::wire::message::Topic;
+use crate::wire::status::states::{MemberRole, RaftState};
 use crate::wire::status::{
-    ClusterStatus, DataNodeStatus, GroupTotals, Health, HealthReason, MetaNodeStatus, PathStatus, ServerRole,
-    ServerStatus, StatusError, StatusSource, Totals, kind_word, percent_encode,
+    ClusterStatus, DataNodeStatus, GroupTotals, MetaNodeStatus, PathStatus, ServerRole, ServerStatus,
+    StatusError, StatusSource, Totals, kind_word, percent_encode,
 };
 
 const WAIT: Duration = Duration::from_secs(20);
@@ -72,7 +74,7 @@ impl StatusSource for Fake {
 
 fn cluster() -> ClusterStatus {
     let meta = |i: u64| MetaNodeStatus {
-        role: "voter".into(),
+        role: MemberRole::Voter,
         lag: (i != 3).then_some(0),
         node: NodeId(i),
         name: format!("meta-{i}"),
@@ -80,7 +82,8 @@ fn cluster() -> ClusterStatus {
         http: format!("127.0.0.1:{}", 8000 + i),
         reachable: i != 3,
         reason: if i == 3 { "connection refused".into() } else { String::new() },
-        raft_state: ["leader", "follower", ""][usize::try_from(i).unwrap() - 1].into(),
+        raft_state: [RaftState::Leader, RaftState::Follower, RaftState::Unknown]
+            [usize::try_from(i).unwrap() - 1],
         term: Some(4),
         last_log: Some(120_333),
         applied: (i != 3).then_some(120_331),
@@ -95,7 +98,7 @@ fn cluster() -> ClusterStatus {
         address: format!("127.0.0.1:{}", 7100 + i),
         http: format!("127.0.0.1:{}", 8100 + i),
         domain: format!("rack-{i}"),
-        state: ["up", "up", "suspect"][usize::try_from(i).unwrap() - 1].into(),
+        state: [NodeState::Up, NodeState::Up, NodeState::Suspect][usize::try_from(i).unwrap() - 1],
         total: 1 << 40,
         free: (1 << 40) - (i << 38),
         block_count: 40_211 * i,
@@ -104,16 +107,10 @@ fn cluster() -> ClusterStatus {
         write_rate: 44 << 20,
         ..DataNodeStatus::default()
     };
+    let what = "metadata server meta-3 does not answer (connection refused)";
+    let down = Finding::new(HealthCode::MetaServerDown, what, "start it again with the same directory");
     ClusterStatus {
         cluster: "0123456789abcdef0123456789abcdef".into(),
-        health: Health::Degraded,
-        reasons: vec![HealthReason {
-            health: Health::Degraded,
-            what:
-                "metadata server meta-3 does not answer (connection refused); one more and nobody can write"
-                    .into(),
-            hint: "see its log; start it again with the same directory".into(),
-        }],
         epoch: 9,
         leader: Some(NodeId(1)),
         term: 4,
@@ -133,6 +130,7 @@ fn cluster() -> ClusterStatus {
         },
         ..ClusterStatus::default()
     }
+    .with_findings(vec![down])
 }
 
 async fn start() -> (Arc<Fake>, HttpServer, String) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::peer_health::seconds;
 use crate::types::{Layout, Timestamp};
 use crate::wire::health::{Finding, HealthCode, Severity};
-use crate::wire::status::{ServerReport, ServerStatus};
+use crate::wire::status::ServerStatus;
 
 /// [`of_times`] makes a note only if the newest time is more than this many nanoseconds ahead of the clock.
 const AHEAD_MIN: i64 = Timestamp::NANOS;
@@ -72,11 +72,11 @@ pub(super) fn of_dumps(last: Timestamp, clock: Timestamp) -> Option<Finding> {
 }
 
 /// The notes of several servers. A note that several servers have appears once, with all their names.
-pub(super) fn together<'r>(reports: impl IntoIterator<Item = &'r ServerReport>) -> Vec<Finding> {
+pub(super) fn together<'r>(reports: impl IntoIterator<Item = &'r ServerStatus>) -> Vec<Finding> {
     let mut who: BTreeMap<&Finding, Vec<&ServerStatus>> = BTreeMap::new();
     for report in reports {
         for note in report.findings.iter().filter(|finding| finding.severity == Severity::Note) {
-            who.entry(note).or_default().push(&report.status);
+            who.entry(note).or_default().push(report);
         }
     }
     let named = |(note, servers): (&Finding, Vec<&ServerStatus>)| {
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(of_layout(layout(3, 2), layout(3, 2)), None);
         let note = of_layout(layout(2, 1), layout(3, 2)).unwrap();
         let reports = [(1, vec![note.clone()]), (2, vec![note]), (3, vec![])].map(|(node, notes)| {
-            ServerReport::new(ServerStatus { node: NodeId(node), ..ServerStatus::default() }, notes)
+            ServerStatus { node: NodeId(node), ..ServerStatus::default() }.with_findings(notes)
         });
         let said = Vec::from_iter(together(&reports).into_iter().map(|note| (note.code(), note.nodes)));
         assert_eq!(said, [(HealthCode::ConfigDiffers, vec![NodeId(1), NodeId(2)])]);

@@ -16,8 +16,8 @@ use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
 use crate::wire::message::{
     HealthReply, Introduction, MetaReply, MetaRequest, PeerRequest, Process, Topic, kind,
 };
+use crate::wire::status::ClusterStatus;
 use crate::wire::status::report_in;
-use crate::wire::status::sites::ClusterReport;
 use crate::wire::{Class, Hello, Program, RpcError};
 use crate::work_division::Division;
 
@@ -204,7 +204,7 @@ impl Peers {
     }
 
     /// The status of the cluster as another metadata server sees it, if that comes within `patience`.
-    pub(crate) async fn cluster_status(&self, of: NodeId, patience: Duration) -> Option<ClusterReport> {
+    pub(crate) async fn cluster_status(&self, of: NodeId, patience: Duration) -> Option<ClusterStatus> {
         let channel = self.channel(of).ok()?;
         let request = encode(&MetaRequest::Status).ok()?;
         let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, patience).await.ok()?;

@@ -6,10 +6,9 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
-use pohmelfs_base::types::{KeyRole, NodeAddress};
+use pohmelfs_base::types::{KeyRole, NodeAddress, NodeState};
 use pohmelfs_base::wire::health::{Finding, HealthCode};
 use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
-use pohmelfs_base::wire::status::sites::ClusterReport;
 use pohmelfs_base::wire::status::{ClusterStatus, MetaStatus, ServerRole, ServerStatus};
 use pohmelfs_client::{Client, ClientOptions};
 use tempfile::TempDir;
@@ -356,7 +355,14 @@ impl Cluster {
 
     /// Status of the cluster, from one of the running metadata servers.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, String> {
-        Ok(self.cluster_report().await?.status)
+        let mut last = String::from("no metadata server runs");
+        for node in self.meta().iter().filter(|n| n.is_started() && !n.is_paused()) {
+            match http::get_json(&node.http, "/cluster").await {
+                Ok(status) => return Ok(status),
+                Err(e) => last = e,
+            }
+        }
+        Err(last)
     }
 
     /// Waits until the cluster has a finding with this code, and returns the first one.
@@ -367,22 +373,10 @@ impl Cluster {
     /// Waits for a finding with this code that `fits`.
     pub async fn finding_where(&self, code: HealthCode, fits: impl Fn(&Finding) -> bool) -> Finding {
         until(code.word(), async || {
-            let all = self.cluster_report().await?.findings;
+            let all = self.cluster_status().await?.findings;
             all.iter().find(|one| one.code() == code && fits(one)).cloned().ok_or_else(|| format!("{all:?}"))
         })
         .await
-    }
-
-    /// As [`Self::cluster_status`], with the sites and the findings.
-    pub async fn cluster_report(&self) -> Result<ClusterReport, String> {
-        let mut last = String::from("no metadata server runs");
-        for node in self.meta().iter().filter(|n| n.is_started() && !n.is_paused()) {
-            match http::get_json(&node.http, "/cluster").await {
-                Ok(status) => return Ok(status),
-                Err(e) => last = e,
-            }
-        }
-        Err(last)
     }
 
     /// Index (into `nodes`) of the leader. Waits until a majority follows the same one.
@@ -433,7 +427,7 @@ impl Cluster {
             let cluster = self.cluster_status().await?;
             let missing: Vec<_> = up
                 .iter()
-                .filter(|name| !cluster.data.iter().any(|d| d.name == **name && d.state == "up"))
+                .filter(|name| !cluster.data.iter().any(|d| d.name == **name && d.state == NodeState::Up))
                 .collect();
             if missing.is_empty() && (up.is_empty() || cluster.groups.whole > 0) {
                 Ok(())
@@ -452,8 +446,8 @@ impl Cluster {
         let node = &self.nodes[index];
         until(&format!("{} to be up", node.name), async || {
             let cluster = self.cluster_status().await?;
-            let state = cluster.data.iter().find(|d| d.name == node.name).map(|d| d.state.clone());
-            if state.as_deref() == Some("up") { Ok(()) } else { Err(format!("{state:?}")) }
+            let state = cluster.data.iter().find(|d| d.name == node.name).map(|d| d.state);
+            if state == Some(NodeState::Up) { Ok(()) } else { Err(format!("{state:?}")) }
         })
         .await;
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use pohmelfs_base::types::NodeAddress;
-use pohmelfs_base::wire::status::{ServerReport, ServerRole, ServerStatus};
+use pohmelfs_base::wire::status::{ServerRole, ServerStatus};
 use rustix::process::{Pid, Signal};
 
 use super::http;
@@ -230,11 +230,6 @@ impl Node {
 
     /// Its own status.
     pub async fn status(&self) -> Result<ServerStatus, String> {
-        Ok(self.report().await?.status)
-    }
-
-    /// Its own status, with the findings.
-    pub async fn report(&self) -> Result<ServerReport, String> {
         if self.child.is_none() || self.paused {
             return Err(format!("{} does not run", self.name));
         }

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use pohmelfs::wire::health::HealthCode;
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs_kit::node::Node;
 use pohmelfs_kit::{Cluster, until};
 
@@ -86,7 +87,7 @@ async fn a_wiped_founder_waits_for_the_voters_that_it_remembers_until_a_dump_is_
         if status.uptime_ms > 4000 { Ok(meta) } else { Err(status.reason) }
     })
     .await;
-    assert_eq!(waiting.raft_state, "blank");
+    assert_eq!(waiting.raft_state, RaftState::Blank);
 
     run(&cluster, &format!("restore {} --cluster {}", dump.display(), cluster.nodes[FOUNDER].address))
         .unwrap();

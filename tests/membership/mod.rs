@@ -10,6 +10,7 @@ mod refusals;
 mod replace;
 mod transfer;
 
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs_kit::{Cluster, until};
 use serde_json::Value;
 
@@ -20,7 +21,11 @@ async fn stranger(cluster: &mut Cluster, id: u64) -> (usize, String) {
     until("the new server to wait as a stranger", async || {
         let (status, meta) = cluster.meta_status(index).await?;
         let says = status.reason.contains(&format!("pohmelfs cluster add {id}"));
-        if meta.raft_state == "stranger" && says && !status.ready { Ok(()) } else { Err(status.reason) }
+        if meta.raft_state == RaftState::Stranger && says && !status.ready {
+            Ok(())
+        } else {
+            Err(status.reason)
+        }
     })
     .await;
     (index, cluster.nodes[index].address.clone())
@@ -72,7 +77,7 @@ async fn noticed(node: &pohmelfs_kit::node::Node) {
     until(&format!("{} to notice that it was removed", node.name), async || {
         let status = node.status().await?;
         let state = status.meta.unwrap_or_default().raft_state;
-        if state == "removed" && !status.ready { Ok(()) } else { Err(state) }
+        if state == RaftState::Removed && !status.ready { Ok(()) } else { Err(state.to_string()) }
     })
     .await;
     until("its log to say so", async || {

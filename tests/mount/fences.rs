@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::status::clients::Locks;
+use pohmelfs::wire::status::states::ListedLockState;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, seed, until};
 
@@ -70,7 +71,7 @@ async fn mapped_pages_are_fenced_exactly_if_a_holder_may_have_changed_them() {
 async fn until_fenced(cluster: &Cluster, wanted: &[(&str, Vec<u32>)]) {
     until("the report of the fences", async || {
         let locks = report::<Locks>(cluster, &["locks"]).locks;
-        let fenced = locks.iter().filter(|lock| lock.state == "fenced");
+        let fenced = locks.iter().filter(|lock| lock.state == ListedLockState::Fenced);
         let found =
             Vec::from_iter(fenced.map(|lock| (lock.path.as_deref().unwrap(), lock.fenced_pids.clone())));
         if found == wanted { Ok(()) } else { Err(format!("{locks:?}")) }

@@ -1,6 +1,6 @@
 //! One directory of a data server is on a mount whose program stops answering.
 
-use pohmelfs::types::KeyRole;
+use pohmelfs::types::{KeyRole, NodeState};
 use pohmelfs::wire::health::{Finding, HealthCode, Severity};
 use pohmelfs::wire::status::ServerRole;
 use pohmelfs_kit::cluster::free_ports;
@@ -37,20 +37,20 @@ async fn a_hung_directory_does_not_stop_the_data_server() {
     let last = cluster.nodes.len() - 1;
     cluster.nodes[last].start();
     let has = async |cluster: &Cluster, wanted: &[HealthCode]| {
-        let report = cluster.nodes[last].report().await?;
+        let report = cluster.nodes[last].status().await?;
         let troubles = report.findings.iter().filter(|finding| finding.severity != Severity::Note);
         let codes = Vec::from_iter(troubles.map(Finding::code));
         let fits = codes.is_empty() == wanted.is_empty() && wanted.iter().all(|code| codes.contains(code));
-        if report.status.ready && fits { Ok(()) } else { Err(format!("{codes:?} {}", report.status.reason)) }
+        if report.ready && fits { Ok(()) } else { Err(format!("{codes:?} {}", report.reason)) }
     };
     until("the server to use both directories", async || has(&cluster, &[]).await).await;
 
     mount.pause();
     until("the directory to be named", async || has(&cluster, &[HealthCode::DiskSilent]).await).await;
     until("the cluster to say so", async || {
-        let report = cluster.cluster_report().await?;
-        let status = &report.status;
-        let is_up = status.data.iter().any(|node| node.name == "data-9" && node.state == "up");
+        let report = cluster.cluster_status().await?;
+        let status = &report;
+        let is_up = status.data.iter().any(|node| node.name == "data-9" && node.state == NodeState::Up);
         let is_said = report
             .finding(HealthCode::DiskSilent)
             .is_some_and(|disk| hanging.to_str() == Some(&disk.subject));

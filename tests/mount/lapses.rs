@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use pohmelfs::wire::status::clients::{Clients, Locks, SessionStatus};
+use pohmelfs::wire::status::states::ListedLockState;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, Shape, until};
 
@@ -307,7 +308,7 @@ async fn an_evicted_mount_regains_nothing_and_waits_out_its_time() {
         if locks.len() == 2 { Ok(locks) } else { Err(format!("{locks:?}")) }
     })
     .await;
-    assert_eq!([&*locks[0].state, &*locks[1].state], ["held", "waiting"]);
+    assert_eq!([locks[0].state, locks[1].state], [ListedLockState::Held, ListedLockState::Waiting]);
     let id = locks[0].client.to_string();
     assert!(cluster.command(&["clients", "evict", &id, "--for", "1h"]).status.success());
     assert!(sessions_of(&cluster, &a)[0].barred_until.is_some());

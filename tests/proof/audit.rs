@@ -87,7 +87,7 @@ async fn a_log_has_outcomes_and_the_status_knows_when_its_writer_stops_or_fails(
     assert_eq!(fields(&lines, "created", "path"), ["/a", "/b", "/c"]);
     assert!(fields(&lines, "gap", "path").is_empty());
     until("the end of the warning", async || {
-        let findings = cluster.cluster_report().await?.findings;
+        let findings = cluster.cluster_status().await?.findings;
         let codes = [HealthCode::AuditLogBehind, HealthCode::AuditLogStopped];
         if findings.iter().any(|finding| codes.contains(&finding.code())) {
             Err(format!("{findings:?}"))

@@ -1,7 +1,7 @@
 //! Machines join, get fast disks, go into maintenance and retire, by the commands that the program prints.
 
 use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::sites::ClusterReport;
+use pohmelfs::wire::status::ClusterStatus;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -32,7 +32,7 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
     folder.refused(&format!("{maintenance} --for 31d"), 1, "30 days at most");
     let breaks = folder.done(&format!("{maintenance} --for 2h --json"));
     assert!(["unreadable", "stop writes", "majority"].iter().all(|harm| breaks.contains(harm)), "{breaks}");
-    let report: ClusterReport = serde_json::from_str(&folder.done(&admin("status --json"))).unwrap();
+    let report: ClusterStatus = serde_json::from_str(&folder.done(&admin("status --json"))).unwrap();
     let planned = report.finding(HealthCode::Maintenance).unwrap();
     assert_eq!(planned.nodes.len(), 3);
     folder.done(&admin(&format!("cluster maintenance {} --cancel", planned.subject)));

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pohmelfs::wire::status::ServerStatus;
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::http;
 use pohmelfs_kit::judges::invariants::Watch;
@@ -97,7 +98,7 @@ impl Seen {
         let state = self.0.lock();
         let fresh = state.last.iter().filter(|(_, (at, _))| at.elapsed() < FRESH);
         let leaders = fresh.filter_map(|(name, (_, status))| {
-            let meta = status.meta.as_ref().filter(|meta| meta.raft_state == "leader")?;
+            let meta = status.meta.as_ref().filter(|meta| meta.raft_state == RaftState::Leader)?;
             Some((meta.term, name.clone()))
         });
         leaders.max().map(|(_, name)| name)

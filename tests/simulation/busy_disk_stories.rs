@@ -127,8 +127,8 @@ fn a_repair_gets_a_small_but_certain_share() {
 
 fn health(stage: &mut Stage) -> Health {
     let source = stage.servers[&0].lock().source.clone().unwrap();
-    let mut survey = runtime_of(stage, 0).spawn(async move { source.cluster_report().await });
-    stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap().status.health
+    let mut survey = runtime_of(stage, 0).spawn(async move { source.cluster().await });
+    stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap().health
 }
 
 /// The last block waits for six seconds at two servers, and for twice as long at the third.

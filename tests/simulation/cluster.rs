@@ -18,6 +18,7 @@ use pohmelfs::data::DataServer;
 use pohmelfs::meta::MetaServer;
 use pohmelfs::net::simulated::{HostId, Network};
 use pohmelfs::types::{KeyRole, Level, NodeAddress, NodeId};
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs::wire::status::{MetaStatus, StatusSource};
 use pohmelfs_kit::judges::keys;
 use tokio::sync::Notify;
@@ -311,7 +312,7 @@ impl Cluster {
 
     /// The leader of the newest term.
     pub fn leader(&self) -> Option<Look> {
-        let leading = self.looks().into_iter().filter(|look| look.meta.raft_state == "leader");
+        let leading = self.looks().into_iter().filter(|look| look.meta.raft_state == RaftState::Leader);
         leading.max_by_key(|look| look.meta.term)
     }
 

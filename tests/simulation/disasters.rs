@@ -238,7 +238,7 @@ fn healths(cluster: &mut Cluster) -> Result<Vec<Health>, String> {
     run(cluster, async {
         let mut told = Vec::new();
         for address in meta_addresses() {
-            told.extend(status(&channel(&address)).await.map(|report| report.status.health));
+            told.extend(status(&channel(&address)).await.map(|report| report.health));
         }
         told
     })

@@ -11,8 +11,7 @@ use pohmelfs::wire::PageTopic;
 use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
-use pohmelfs::wire::status::sites::ClusterReport;
-use pohmelfs::wire::status::{Health, report_in};
+use pohmelfs::wire::status::{ClusterStatus, Health, report_in};
 use pohmelfs_kit::content_of;
 
 use super::cluster::{META, meta_addresses, operator_at};
@@ -56,10 +55,10 @@ impl Rooms {
     }
 
     /// Asks on the host of a server, because the client may be cut off.
-    fn status(&mut self) -> ClusterReport {
+    fn status(&mut self) -> ClusterStatus {
         let source = self.stage.servers[&0].lock().source.clone().unwrap();
         let runtime = self.stage.hosts[0].ask(async { tokio::runtime::Handle::current() }).unwrap();
-        let mut survey = runtime.spawn(async move { source.cluster_report().await });
+        let mut survey = runtime.spawn(async move { source.cluster().await });
         self.stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap()
     }
 
@@ -67,7 +66,7 @@ impl Rooms {
         let deadline = self.stage.at + STEP_MAX;
         loop {
             let report = self.status();
-            if report.status.health == Health::Ok {
+            if report.health == Health::Ok {
                 assert_eq!(report.finding(HealthCode::ChosenRisk), None);
                 return;
             }
@@ -148,7 +147,7 @@ fn writes_go_on_in_one_room_and_the_health_is_ok_only_when_the_other_has_them() 
     rooms.cut_far_room(false);
     rooms.stage.pass(6000);
     let report = rooms.status();
-    assert_eq!(report.status.health, Health::Degraded);
+    assert_eq!(report.health, Health::Degraded);
     let mut risks = report.findings.iter().filter(|finding| finding.code().is_risk());
     assert!(risks.any(|risk| risk.nodes.contains(&NodeId(101))), "{:?}", report.findings);
     assert!(stop(&mut rooms).contains("unreadable"));

@@ -12,6 +12,7 @@ use std::time::Duration;
 use pohmelfs::net::simulated::{HostId, LinkQuality};
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::MetaRequest;
+use pohmelfs::wire::status::states::RaftState;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
@@ -383,7 +384,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
 
 /// An operator asks the leader to hand leadership to another server; the outcome does not matter.
 fn transfer(cluster: &mut Cluster) {
-    let leading = cluster.looks().into_iter().find(|look| look.meta.raft_state == "leader");
+    let leading = cluster.looks().into_iter().find(|look| look.meta.raft_state == RaftState::Leader);
     let Some(from) = leading.map(|look| look.node) else { return };
     let program: Program = Box::new(move |_disk| {
         Box::pin(async move {

@@ -19,6 +19,7 @@ use pohmelfs::cli::{Failure, Operator, Outcome};
 use pohmelfs::net::simulated::HostId;
 use pohmelfs::types::{NodeAddress, NodeId};
 use pohmelfs::wire::members::Refusal;
+use pohmelfs::wire::status::states::RaftState;
 
 use super::cluster::{Look, META, address_of, operator_at};
 use super::host::Program;
@@ -313,7 +314,7 @@ impl Roll {
     /// server has caught up or was removed.
     pub fn look(&self, looks: &[Look]) {
         let mut book = self.0.lock();
-        book.is_founded |= looks.iter().any(|look| look.meta.raft_state == "leader");
+        book.is_founded |= looks.iter().any(|look| look.meta.raft_state == RaftState::Leader);
         for (node, server) in book.servers.iter_mut().filter(|(_, server)| server.loss.is_some()) {
             let is_removed = looks.iter().any(|look| look.meta.removed.contains(node));
             let own = looks.iter().find(|look| look.host == server.host);
@@ -354,7 +355,14 @@ impl Roll {
 /// True if the server has forgotten none of its raft promises (votes and acknowledged entries). This includes
 /// a server that has not promised anything yet.
 fn remembers(look: &Look) -> bool {
-    matches!(look.meta.raft_state.as_str(), "leader" | "follower" | "candidate" | "learner" | "stranger")
+    matches!(
+        look.meta.raft_state,
+        RaftState::Leader
+            | RaftState::Follower
+            | RaftState::Candidate
+            | RaftState::Learner
+            | RaftState::Stranger
+    )
 }
 
 fn drawn(draw: u64, candidates: &[NodeId]) -> Option<NodeId> {

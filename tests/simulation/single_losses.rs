@@ -16,8 +16,7 @@ use pohmelfs::runtime;
 use pohmelfs::types::{Erasure, FilesOrder, Policy, StorageClass};
 use pohmelfs::wire::health::HealthCode;
 use pohmelfs::wire::recovery::Order;
-use pohmelfs::wire::status::Health;
-use pohmelfs::wire::status::sites::ClusterReport;
+use pohmelfs::wire::status::{ClusterStatus, Health};
 use pohmelfs_kit::content_of;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -143,15 +142,15 @@ impl Model {
         self.stage.pass(self.dice.random_range(0..4000));
     }
 
-    fn await_ok(&mut self) -> ClusterReport {
+    fn await_ok(&mut self) -> ClusterStatus {
         let began = self.stage.at;
         loop {
             let server = self.dice.random_range(0..META);
             let source = self.stage.servers[&server].lock().source.clone().unwrap();
             let runtime = self.stage.hosts[server].ask(async { tokio::runtime::Handle::current() }).unwrap();
-            let mut survey = runtime.spawn(async move { source.cluster_report().await });
+            let mut survey = runtime.spawn(async move { source.cluster().await });
             let report = self.stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap();
-            if report.status.health == Health::Ok {
+            if report.health == Health::Ok {
                 return report;
             }
             assert!(self.stage.at < began + 2 * STEP_MAX, "all servers run, but: {:?}", report.findings);

@@ -25,9 +25,9 @@ fn set_seek(stage: &Stage, number: usize, millis: u64) {
 fn named(stage: &mut Stage) -> Vec<NodeId> {
     let source = stage.servers[&1].lock().source.clone().unwrap();
     let runtime = stage.hosts[1].ask(async { Handle::current() }).unwrap();
-    let mut survey = runtime.spawn(async move { source.cluster_report().await });
+    let mut survey = runtime.spawn(async move { source.cluster().await });
     let report = stage.until(|_| (&mut survey).now_or_never()).unwrap().unwrap();
-    assert_eq!(report.status.health, Health::Ok, "{:?}", report.findings);
+    assert_eq!(report.health, Health::Ok, "{:?}", report.findings);
     let notes = report.findings.into_iter().filter(|finding| finding.code() == HealthCode::DiskSlow);
     notes.flat_map(|note| note.nodes).collect()
 }

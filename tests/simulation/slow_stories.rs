@@ -13,6 +13,7 @@ use pohmelfs::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, R
 use pohmelfs::runtime::{self, Tasks};
 use pohmelfs::types::{KeyRole, NodeAddress, NodeState, ROOT_INODE, SetAttr};
 use pohmelfs::wire::health::HealthCode;
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs::wire::{Applied, Class, Hello, Role, RpcError};
 use pohmelfs_kit::judges::keys;
 
@@ -178,7 +179,7 @@ fn a_leader_makes_way_if_one_follower_is_cut_off_and_the_other_gets_no_entries()
     stage.network.cut(2, 0, true);
     stage.fill_log(&client, 1);
     stage.until(|stage| {
-        (1..META).find(|server| stage.status(*server).unwrap().meta.unwrap().raft_state == "leader")
+        (1..META).find(|server| stage.status(*server).unwrap().meta.unwrap().raft_state == RaftState::Leader)
     });
 }
 
@@ -191,7 +192,7 @@ fn a_leader_that_is_cut_off_no_longer_says_that_it_leads() {
     }
     stage.pass(SHORT * 4);
     let meta = stage.status(0).unwrap().meta.unwrap();
-    assert_eq!((meta.raft_state.as_str(), meta.leader), ("follower", None));
+    assert_eq!((meta.raft_state, meta.leader), (RaftState::Follower, None));
 }
 
 /// Sends each payload back, and keeps the first byte of each request.

@@ -15,6 +15,7 @@ use pohmelfs::types::KeyRole;
 use pohmelfs::wire::health::{Finding, HealthCode};
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::MetaRequest;
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs::wire::status::{ServerStatus, StatusSource};
 use pohmelfs_kit::judges::keys;
 
@@ -202,12 +203,12 @@ impl Stage {
     /// The first trouble or note of a server with this code.
     pub fn finding(&self, server: usize, code: HealthCode) -> Option<Finding> {
         let source = self.servers[&server].lock().source.clone()?;
-        self.hosts[server].ask(async move { source.server_report().await })?.finding(code).cloned()
+        self.hosts[server].ask(async move { source.server().await })?.finding(code).cloned()
     }
 
     /// Waits until a running server leads.
     pub fn leader(&mut self) -> usize {
-        let leads = |status: ServerStatus| status.meta.unwrap().raft_state == "leader";
+        let leads = |status: ServerStatus| status.meta.unwrap().raft_state == RaftState::Leader;
         self.until(|stage| (0..META).find(|server| stage.status(*server).is_some_and(leads)))
     }
 

@@ -8,6 +8,7 @@ use pohmelfs::client::Client;
 use pohmelfs::runtime;
 use pohmelfs::types::{ROOT_INODE, SetAttr};
 use pohmelfs::wire::health::HealthCode;
+use pohmelfs::wire::status::states::RaftState;
 
 use super::cluster::META;
 use super::host::Host;
@@ -334,8 +335,9 @@ fn tolerant_followers_replace_a_killed_leader_at_once_and_a_silent_or_deaf_one_l
                 _ => (1..META).for_each(|follower| stage.network.cut(follower, 0, true)),
             }
             let began = stage.at;
-            let leads =
-                |stage: &Stage, server| stage.status(server).unwrap().meta.unwrap().raft_state == "leader";
+            let leads = |stage: &Stage, server| {
+                stage.status(server).unwrap().meta.unwrap().raft_state == RaftState::Leader
+            };
             stage.until(|stage| (1..META).find(|server| leads(stage, *server)));
             let pause = (stage.at - began).as_millis();
             assert!(expected.contains(&pause), "{fault}: {pause} ms");

@@ -528,7 +528,7 @@ fn golden_status_keys() {
         meta: Some(MetaStatus {
             members: vec![MemberStatus::default()],
             removed: vec![NodeId(1)],
-            heard: vec![HeardStatus { kept, space: Some(SpaceStatus::default()), ..HeardStatus::default() }],
+            heard: vec![HeardStatus { kept, ..HeardStatus::default() }],
             programs: vec![ProgramStatus::default()],
             elsewhere: vec![ElsewhereStatus::default()],
             notes: vec![String::new()],
@@ -556,9 +556,9 @@ fn golden_status_keys() {
     let both = sites::SitesStatus { sites: vec![site], tie_breakers: vec![NodeId(1)], ..Default::default() };
     let findings = vec![Finding::new(HealthCode::DiskFailed, "bad", "mend").on([NodeId(1)]).causing("worse")];
     let disk_latency = vec![crate::wire::measures::DiskLatency::default()];
-    let server = ServerReport { status: server, findings: findings.clone(), disk_latency, links: Vec::new() };
+    let server = ServerStatus { findings: findings.clone(), disk_latency, ..server };
     let mirrors = vec![crate::wire::status::mirrors::MirrorStatus::default()];
-    let cluster = sites::ClusterReport { status: cluster, sites: Some(both), findings, mirrors };
+    let cluster = ClusterStatus { sites: Some(both), findings, mirrors, ..cluster };
     let path = PathStatus {
         servers: vec![ServerAddress::default()],
         extents: vec![ExtentStatus { servers: vec![ServerAddress::default()], ..ExtentStatus::default() }],

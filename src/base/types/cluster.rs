@@ -55,13 +55,14 @@ pub struct NodeLoad {
 }
 
 /// State of a data server, as the cluster sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NodeState {
     /// Its heartbeats arrive.
     Up,
     /// Some heartbeats were missed: new blocks avoid its groups, and reads try it last.
     Suspect,
     /// Many heartbeats were missed: it is not used until it registers again.
+    #[default]
     Down,
     /// An operator is emptying it; blocks are still read from it.
     Draining,

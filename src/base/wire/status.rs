@@ -10,13 +10,16 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use self::states::{MemberRole, RaftState};
-use super::message::{HealthCheck, Kept};
+use self::mirrors::MirrorStatus;
+use self::sites::SitesStatus;
+use self::states::{DiskState, MemberRole, RaftState};
+use super::health::Finding;
+use super::measures::{DiskLatency, LinkLoss};
+use super::message::Kept;
 use super::traffic::Traffic;
 use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
 pub mod clients;
-pub mod compat;
 pub mod consumers;
 mod findings;
 pub mod holdings;
@@ -30,18 +33,16 @@ mod source;
 mod space;
 pub mod states;
 
-pub use findings::ServerReport;
 pub use jobs::{RecoveryStatus, WorkStatus, WorkerStatus};
 pub use key::KeyStatus;
 pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, percent_encode};
 pub use reports::{
-    Activity, EntryStatus, Files, History, HistoryPoint, LackingFile, ServerActivity, Share, Usage,
+    Activity, EntryStatus, Files, History, HistoryPoint, LackingFile, ServerActivity, ServerLatency, Share,
+    Usage,
 };
-pub use reports::{ActivityReport, ServerLatency};
 pub use source::{StatusError, StatusSource, report_in, report_reply};
 pub use space::Disks;
 pub use space::{SpaceStatus, TierStatus};
-pub use states::state_word;
 
 /// The role of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -69,7 +70,7 @@ impl fmt::Display for ServerRole {
 pub struct ServerStatus {
     /// Version of the program.
     pub version: String,
-    /// Format levels that the program knows; only the first level if the program does not report them.
+    /// Format levels that the program knows.
     pub levels: LevelsStatus,
     /// Its role.
     pub role: ServerRole,
@@ -96,7 +97,7 @@ pub struct ServerStatus {
     pub resident_bytes: u64,
     /// Background tasks.
     pub workers: Vec<WorkerStatus>,
-    /// The requests of clients; absent while the server starts, or if its program does not report them.
+    /// The requests of clients; absent while the server starts.
     pub traffic: Option<Traffic>,
     /// Notes for an operator about the keys of the server and of its callers; absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -108,6 +109,12 @@ pub struct ServerStatus {
     pub meta: Option<MetaStatus>,
     /// The values that only a data server has.
     pub data: Option<DataStatus>,
+    /// Its problems and notes, with their codes.
+    pub findings: Vec<Finding>,
+    /// The latency of each directory of a data server.
+    pub disk_latency: Vec<DiskLatency>,
+    /// The loss on the links to other machines.
+    pub links: Vec<LinkLoss>,
 }
 
 /// A problem of a server that runs.
@@ -124,30 +131,21 @@ pub struct HealthCheckStatus {
 }
 
 impl HealthCheckStatus {
-    /// The first words by which releases up to 0.6 know the one trouble that makes a cluster `down`.
-    pub const WENT_BACK: &str = "the metadata went back to an older state";
-
     /// A problem that `node` reports.
     #[must_use]
-    pub fn new(node: NodeId, HealthCheck { what, hint }: HealthCheck) -> Self {
-        Self { node, what, hint }
+    pub fn new(node: NodeId, finding: &Finding) -> Self {
+        Self { node, what: finding.what.clone(), hint: finding.hint_with_consequences() }
     }
 }
 
 /// The format levels that a program knows, both ends included.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct LevelsStatus {
     /// Oldest.
     pub first: u16,
     /// Newest.
     pub last: u16,
-}
-
-impl Default for LevelsStatus {
-    fn default() -> Self {
-        LevelRange::BEFORE.into()
-    }
 }
 
 impl From<LevelRange> for LevelsStatus {
@@ -163,7 +161,7 @@ pub struct ProgramStatus {
     /// The id of the server.
     #[schema(value_type = u64)]
     pub node: NodeId,
-    /// Version of its program; empty if it does not say.
+    /// Version of its program.
     pub version: String,
     /// Format levels that it knows.
     pub levels: LevelsStatus,
@@ -176,7 +174,8 @@ pub struct MetaStatus {
     /// Its raft state: `leader`, `follower`, `candidate`, `learner` or `stopped`. A server that is not a full
     /// member shows `blank` (it does not know its part yet), `stranger` (the cluster does not know it),
     /// `joining` (it came with an empty disk and does not vote yet) or `removed`.
-    pub raft_state: String,
+    #[schema(value_type = String)]
+    pub raft_state: RaftState,
     /// Raft term.
     pub term: u64,
     /// The leader, if known.
@@ -286,8 +285,8 @@ pub struct HeardStatus {
     /// period runs, or if the server has not counted them yet.
     pub kept: Option<KeptStatus>,
     /// The server's space and block count. These are newer than the values in the cluster map, which follows
-    /// only large changes. Absent if the leader's program does not report them.
-    pub space: Option<SpaceStatus>,
+    /// only large changes.
+    pub space: SpaceStatus,
 }
 
 /// What a data server keeps only because of the grace period after a restore.
@@ -377,7 +376,8 @@ pub struct DirectoryStatus {
     pub path: String,
     /// `ok`, `ok, draining`, `ok, drained`, `full`, `read-only`, `failed`, `missing` or `silent`; if there is
     /// a reason, it follows after a colon.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: DiskState,
     /// Size of its filesystem, in bytes.
     pub total: u64,
     /// Bytes that new blocks may still take.
@@ -453,7 +453,7 @@ pub struct ClusterStatus {
     pub reasons: Vec<HealthReason>,
     /// Label that operators gave the cluster; empty: none.
     pub label: String,
-    /// Format level of the cluster. 0: the server that was asked does not say.
+    /// Format level of the cluster.
     pub level: u16,
     /// Newest level that every metadata server knows; absent while one of them does not answer.
     pub level_possible: Option<u16>,
@@ -491,6 +491,14 @@ pub struct ClusterStatus {
     pub notes: Vec<String>,
     /// The policy and the background work; absent if no leader has reported them.
     pub upkeep: Option<RecoveryStatus>,
+    /// Absent in a cluster without sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sites: Option<SitesStatus>,
+    /// All reasons and notes with their codes, the worst first.
+    pub findings: Vec<Finding>,
+    /// The ends of mirrors; absent in a cluster without any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<MirrorStatus>,
 }
 
 /// A metadata server as the cluster sees it.
@@ -511,12 +519,14 @@ pub struct MetaNodeStatus {
     /// Why it is not reachable or not ready; else empty.
     pub reason: String,
     /// `voter`, `learner`, `leaving` (a voter until a change ends); empty if the asked server is no member.
-    pub role: String,
+    #[schema(value_type = String)]
+    pub role: MemberRole,
     /// The number of the leader's log entries that this server may lack; absent if no leader answered, or if
     /// the server is silent and this leader has never reached it.
     pub lag: Option<u64>,
     /// Its raft state; empty if it is not reachable.
-    pub raft_state: String,
+    #[schema(value_type = String)]
+    pub raft_state: RaftState,
     /// Raft term, if known.
     pub term: Option<u64>,
     /// Index of the last entry in its log. If the server is not reachable: the index up to which its log
@@ -546,15 +556,19 @@ impl MetaNodeStatus {
     /// True if it counts in majorities.
     #[must_use]
     pub fn is_voter(&self) -> bool {
-        matches!(self.role(), Some(MemberRole::Voter | MemberRole::Leaving))
+        matches!(self.role, MemberRole::Voter | MemberRole::Leaving)
+    }
+
+    /// True if it is no member any more.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.role == MemberRole::Removed
     }
 
     /// True if it can vote now. A server with a new disk answers, but has no vote until it has caught up.
     #[must_use]
     pub fn may_vote(&self) -> bool {
-        self.reachable
-            && self.is_voter()
-            && !matches!(self.raft_state(), Some(RaftState::Joining | RaftState::Blank))
+        self.reachable && self.is_voter() && !matches!(self.raft_state, RaftState::Joining | RaftState::Blank)
     }
 }
 
@@ -576,7 +590,9 @@ pub struct DataNodeStatus {
     /// Its tier.
     pub tier: crate::types::Tier,
     /// `up`, `suspect`, `down`, `draining`, `removed`.
-    pub state: String,
+    #[serde(with = "states::node_state")]
+    #[schema(value_type = String)]
+    pub state: NodeState,
     /// When `state` last changed, in nanoseconds since 1970.
     pub since: i64,
     /// Bytes that it can hold.
@@ -611,7 +627,13 @@ impl DataNodeStatus {
     /// True if its heartbeats arrive.
     #[must_use]
     pub fn answers(&self) -> bool {
-        matches!(self.state(), Some(NodeState::Up | NodeState::Draining))
+        self.state.answers()
+    }
+
+    /// True if it is no member any more.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.state == NodeState::Removed
     }
 }
 

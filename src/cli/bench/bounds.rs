@@ -153,6 +153,7 @@ mod tests {
     use super::*;
     use crate::types::NodeId;
     use crate::wire::probe::{Flushes, LinkSpeed};
+    use crate::wire::status::states::MemberRole;
 
     /// The leader `a` has a fast disk, `b` has a slow one, and `c` is far away.
     fn cluster() -> (Hardware, ClusterStatus) {
@@ -174,7 +175,7 @@ mod tests {
             meta.push(MetaNodeStatus {
                 node,
                 address: format!("{to}:1"),
-                role: "voter".into(),
+                role: MemberRole::Voter,
                 reachable: true,
                 ..Default::default()
             });

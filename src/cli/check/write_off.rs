@@ -22,7 +22,6 @@ use crate::types::object_versions::{
 use crate::types::objects::Expect;
 use crate::types::{BlockRef, Extent, ExtentSource, FsError, InodeId, Name, NodeId, NodeState, ROOT_INODE};
 use crate::wire::message::{DataReply, DataRequest, ReplicaState};
-use crate::wire::status::states::DiskCondition;
 use crate::wire::status::{DirectoryStatus, ServerStatus};
 
 /// Versions that are examined at a time. The read of a lost block may wait for its whole timeout.
@@ -126,8 +125,8 @@ async fn disks(client: &Client, node: NodeId) -> Result<Vec<DirectoryStatus>, St
 }
 
 fn require_disks(disks: &[DirectoryStatus]) -> Result<(), String> {
-    for disk @ DirectoryStatus { path, state, .. } in disks {
-        if !disk.state().is_some_and(DiskCondition::is_readable) {
+    for DirectoryStatus { path, state, .. } in disks {
+        if !state.condition.is_readable() {
             return Err(format!("bring its disk {path} back ({state}), or run `pohmelfs disk replace`"));
         }
     }
@@ -317,7 +316,7 @@ mod tests {
         for (state, answers) in
             [("ok, draining", true), ("failed: EIO", false), ("missing", false), ("silent", false)]
         {
-            let disk = DirectoryStatus { state: state.into(), ..DirectoryStatus::default() };
+            let disk = DirectoryStatus { state: state.to_owned().into(), ..DirectoryStatus::default() };
             assert_eq!(require_disks(&[disk]).is_ok(), answers);
         }
     }

@@ -45,7 +45,7 @@ pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Fail
     }
     // After a restore, a server of the dump and the server that took over its name are both members.
     let namesakes = status.data.iter().filter(|d| d.name == word && !d.is_removed());
-    let namesakes: Vec<String> = namesakes.map(|d| format!("{} ({})", d.node, d.state)).collect();
+    let namesakes: Vec<String> = namesakes.map(|d| format!("{} ({})", d.node, d.state.word())).collect();
     if namesakes.len() > 1 {
         let ids = namesakes.join(" or ");
         return Err(Failure::usage(format!("several data servers are called {word:?}: give the id, {ids}")));
@@ -151,7 +151,7 @@ fn describe(status: &ClusterStatus, node: NodeId) -> Option<String> {
     // If the server is down, the leader reports the moves of its groups as repair, not as drain.
     let repair = upkeep
         .of(Job::Repair.name())
-        .filter(|work| server.state() == Some(NodeState::Down) && work.state() != Some(WorkState::Idle));
+        .filter(|work| server.state == NodeState::Down && work.state != WorkState::Idle);
     let work = repair.or(upkeep.of(Job::Drain.name()))?;
     Some(format!("{}: {} blocks, {}", server.name, server.block_count, progress(work)))
 }
@@ -169,7 +169,7 @@ pub(super) fn render(status: &ClusterStatus, width: Option<u16>) -> String {
         } else {
             None
         };
-        let words = [&d.name, &d.node.to_string(), &d.state, &d.address, &d.domain];
+        let words = [d.name.as_str(), &d.node.to_string(), d.state.word(), &d.address, &d.domain];
         let mut row = Vec::from(words.map(|word| Cell::new(text::shown(word.as_bytes()))));
         let blocks = known((is_member && d.compared.is_some()).then_some(d.block_count));
         row.extend([program(&d.version), blocks, known(full.map(|percent| format!("{percent} %")))]);

@@ -44,9 +44,7 @@ impl Drain<'_> {
             return refuse(&reason, self.json);
         }
         let shift = status.upkeep.as_ref().and_then(|upkeep| upkeep.of(Job::Shift.name()));
-        if shift.is_some_and(|work| work.state() == Some(WorkState::Paused))
-            && self.order != DirectoryOrder::Keep
-        {
+        if shift.is_some_and(|work| work.state == WorkState::Paused) && self.order != DirectoryOrder::Keep {
             text::note("the job shift is paused: run `pohmelfs workers resume shift` to move blocks\n");
         }
         let client = connect(global, ClientOptions::default()).await?;

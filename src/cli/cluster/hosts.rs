@@ -295,8 +295,9 @@ impl MaintenanceArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::DomainLabel;
     use crate::types::sites::{ServerPlace, SitePlan};
+    use crate::types::{DomainLabel, NodeState};
+    use crate::wire::status::states::MemberRole;
 
     #[test]
     fn a_running_voter_retires_only_if_a_majority_survives_either_site() {
@@ -312,7 +313,7 @@ mod tests {
             let meta = sites.places.keys().map(|node| MetaNodeStatus {
                 node: *node,
                 address: format!("host{}:7000", node.0),
-                role: "voter".into(),
+                role: MemberRole::Voter,
                 reachable,
                 ..Default::default()
             });
@@ -326,21 +327,20 @@ mod tests {
 
     #[test]
     fn one_of_three_voters_retires_if_its_dead_machine_was_given_up() {
-        let may_retire = |runs: bool, state: &str| {
+        let may_retire = |runs: bool, state| {
             let meta = (1..=3).map(|id| MetaNodeStatus {
                 node: NodeId(id),
                 address: format!("host{id}:7000"),
-                role: "voter".into(),
+                role: MemberRole::Voter,
                 reachable: runs || id > 1,
                 ..Default::default()
             });
-            let data =
-                DataNodeStatus { address: "host1:7020".into(), state: state.into(), ..Default::default() };
+            let data = DataNodeStatus { address: "host1:7020".into(), state, ..Default::default() };
             let status = ClusterStatus { meta: meta.collect(), data: vec![data], ..Default::default() };
             keeps_voters(&status, &Servers::on(&status, "host1").unwrap()).is_none()
         };
-        assert!(may_retire(false, "removed"));
-        assert!(!may_retire(false, "down") && !may_retire(true, "removed"));
+        assert!(may_retire(false, NodeState::Removed));
+        assert!(!may_retire(false, NodeState::Down) && !may_retire(true, NodeState::Removed));
     }
 
     #[test]
@@ -349,7 +349,7 @@ mod tests {
             let meta = (1..).zip(runs).map(|(id, runs)| MetaNodeStatus {
                 node: NodeId(id),
                 address: format!("host{id}:7001"),
-                role: "voter".into(),
+                role: MemberRole::Voter,
                 reachable: *runs,
                 ..Default::default()
             });

@@ -447,13 +447,16 @@ fn explained(refusal: &Refusal, wanted: &MembersRequest, status: Option<&Cluster
 
 /// Whether the list of members shows the change.
 fn shows(status: &ClusterStatus, wanted: &MembersRequest) -> bool {
-    let role = |node: NodeId| status.meta.iter().find(|m| m.node == node)?.role();
+    let role = |node: NodeId| {
+        let member = status.meta.iter().find(|m| m.node == node);
+        member.map(|member| member.role).unwrap_or_default()
+    };
     match *wanted {
-        MembersRequest::Add { node, .. } => role(node).is_some(),
-        MembersRequest::Promote { node } => !status.is_changing && role(node) == Some(MemberRole::Voter),
+        MembersRequest::Add { node, .. } => role(node) != MemberRole::Unknown,
+        MembersRequest::Promote { node } => !status.is_changing && role(node) == MemberRole::Voter,
         MembersRequest::Remove { node } => status.removed.contains(&node),
         MembersRequest::Replace { old, new } => {
-            status.removed.contains(&old) && role(new) == Some(MemberRole::Voter)
+            status.removed.contains(&old) && role(new) == MemberRole::Voter
         }
         MembersRequest::RaiseLevel => status.level >= status.level_possible.unwrap_or(Level::SERVED.0),
         MembersRequest::TransferLeader { from, to } => {
@@ -507,21 +510,22 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::status::states::RaftState;
     use crate::wire::status::{DataNodeStatus, MetaNodeStatus};
 
     #[test]
     fn members_are_listed_with_role_lag_and_warnings() {
-        let line = |i: u64, role: &str| MetaNodeStatus {
+        let line = |i: u64, role| MetaNodeStatus {
             node: NodeId(i),
             name: format!("meta-{i}"),
-            role: role.into(),
+            role,
             reachable: i != 2,
-            raft_state: "follower".into(),
+            raft_state: RaftState::Follower,
             lag: (i == 4).then_some(123),
             ..MetaNodeStatus::default()
         };
         let status = ClusterStatus {
-            meta: vec![line(1, "voter"), line(2, "voter"), line(4, "learner")],
+            meta: vec![line(1, MemberRole::Voter), line(2, MemberRole::Voter), line(4, MemberRole::Learner)],
             removed: vec![NodeId(3)],
             is_changing: true,
             warning: Some("2 voters survive 0 failures".into()),

@@ -21,7 +21,6 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::{Order, Ordered};
 use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::status::ClusterStatus;
-use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::states::MemberRole;
 
 /// Longest wait for the outcome of a change, elections included.
@@ -164,16 +163,10 @@ impl Operator {
 
     /// The status of the cluster. Prefers the answer of a server that knows a leader.
     pub(in crate::cli) async fn look(&mut self) -> Result<ClusterStatus, Failure> {
-        Ok(self.look_with_sites().await?.status)
-    }
-
-    /// As [`Self::look`], with the sites.
-    pub(super) async fn look_with_sites(&mut self) -> Result<ClusterReport, Failure> {
-        let told = status::ask_with_sites(&self.channels).await?;
-        let status = &told.status;
+        let status = status::ask(&self.channels).await?;
         // Add new members to `channels`, because the servers that were given at first may leave the cluster.
         // The leader comes first, so that no server has to forward the request.
-        for member in status.meta.iter().filter(|m| m.role() == Some(MemberRole::Voter) && m.reachable) {
+        for member in status.meta.iter().filter(|m| m.role == MemberRole::Voter && m.reachable) {
             let address = NodeAddress(member.address.clone());
             if !self.channels.iter().any(|(known, _)| *known == address) {
                 self.channels.extend(status::channels(&[address], self.key.as_ref()));
@@ -184,7 +177,7 @@ impl Operator {
         let teller = status.meta.iter().find(|m| m.name == status.answered_by).map(|m| &m.address);
         self.channels
             .sort_by_key(|(address, _)| (Some(&address.0) != leader.as_ref(), Some(&address.0) != teller));
-        Ok(told)
+        Ok(status)
     }
 
     /// What stopping these servers would break now, as ends of sentences. Only the leader is asked, because

@@ -444,7 +444,7 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     let order = |old, new| Order::Files(FilesOrder::Policy { dir, old, new });
     let Policy { replica_count, durable_min, .. } = new;
     // `check_one_site` has got the operator's consent.
-    if dir != ROOT_INODE && replica_count == Some(1) && operator.look_with_sites().await?.sites.is_some() {
+    if dir != ROOT_INODE && replica_count == Some(1) && operator.look().await?.sites.is_some() {
         let exception = SitesRequest::Exception(FilesOrder::Policy { dir, old, new });
         return operator.until_judged(&MetaRequest::Sites(exception)).await;
     }

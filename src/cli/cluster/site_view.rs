@@ -17,7 +17,7 @@ use crate::types::sites::{ServerPlace, Site, SiteState, Sites};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::sites::{SitesReply, SitesRequest, SitesView};
 use crate::wire::status::ClusterStatus;
-use crate::wire::status::sites::{ClusterReport, SitesHealth};
+use crate::wire::status::sites::SitesHealth;
 
 pub(in crate::cli) const NO_SITES: &str =
     "the cluster has no sites: `pohmelfs cluster sites set` gives it two";
@@ -52,7 +52,7 @@ pub(super) async fn wait(
                 answered = runtime::now();
                 headline(&view, &cluster)
             }
-            Ok((cluster, None)) if !cluster.status.data.is_empty() => return Err(Failure::new(NO_SITES)),
+            Ok((cluster, None)) if !cluster.data.is_empty() => return Err(Failure::new(NO_SITES)),
             // A new cluster may get its sites only with its first data server.
             Ok((_, None)) => "no data server has joined yet".to_owned(),
             Err(failure) if answered.elapsed() > SILENCE_MAX => return Err(failure),
@@ -69,8 +69,8 @@ pub(super) async fn wait(
     }
 }
 
-async fn ask(operator: &mut Operator) -> Result<(ClusterReport, Option<Box<SitesView>>), Failure> {
-    let cluster = operator.look_with_sites().await?;
+async fn ask(operator: &mut Operator) -> Result<(ClusterStatus, Option<Box<SitesView>>), Failure> {
+    let cluster = operator.look().await?;
     match operator.send(&MetaRequest::Sites(SitesRequest::View)).await? {
         MetaReply::Sites(SitesReply::View(view)) => Ok((cluster, view)),
         other => Err(Failure::new(format!("unexpected answer {other:?}"))),
@@ -78,7 +78,7 @@ async fn ask(operator: &mut Operator) -> Result<(ClusterReport, Option<Box<Sites
 }
 
 /// The judgement of the status, which also knows who lacks blocks. The younger `view` may void an "in step".
-fn verdict<'r>(view: &SitesView, told: &'r ClusterReport) -> (SitesHealth, &'r str) {
+fn verdict<'r>(view: &SitesView, told: &'r ClusterStatus) -> (SitesHealth, &'r str) {
     let is_in_step = view.sites.state == SiteState::InStep && view.halted.is_none();
     match &told.sites {
         Some(sites) if is_in_step || sites.state != SitesHealth::InStep => {
@@ -88,11 +88,11 @@ fn verdict<'r>(view: &SitesView, told: &'r ClusterReport) -> (SitesHealth, &'r s
     }
 }
 
-fn is_safe(view: &SitesView, told: &ClusterReport) -> bool {
+fn is_safe(view: &SitesView, told: &ClusterStatus) -> bool {
     verdict(view, told).0 == SitesHealth::InStep
 }
 
-fn headline(view: &SitesView, told: &ClusterReport) -> String {
+fn headline(view: &SitesView, told: &ClusterStatus) -> String {
     verdict(view, told).1.to_owned()
 }
 
@@ -111,7 +111,7 @@ fn members<'s>(
     meta.chain(data).filter(|(node, ..)| sites.place(*node) == Some(place)).collect()
 }
 
-fn render(view: &SitesView, told: &ClusterReport) -> String {
+fn render(view: &SitesView, told: &ClusterStatus) -> String {
     let sites = &view.sites;
     let mut lines = vec![headline(view, told)];
     if let Some(reason) = told.findings.iter().find(|finding| finding.code().is_about_sites()) {
@@ -120,7 +120,7 @@ fn render(view: &SitesView, told: &ClusterReport) -> String {
     for place in [ServerPlace::In(Site::First), ServerPlace::In(Site::Second), ServerPlace::TieBreaker] {
         let mark = if sites.preferred.map(ServerPlace::In) == Some(place) { " (preferred)" } else { "" };
         lines.push(format!("\n{}{mark}", place_name(sites, place)));
-        for (node, name, address) in members(sites, &told.status, place) {
+        for (node, name, address) in members(sites, told, place) {
             let state = if view.silent.contains(&node) { "silent" } else { "answers" };
             lines.push(text::shown(format!("  {name:<12} {state:<8} {address}").as_bytes()));
         }
@@ -128,10 +128,10 @@ fn render(view: &SitesView, told: &ClusterReport) -> String {
     lines.join("\n")
 }
 
-fn to_json(view: &SitesView, told: &ClusterReport) -> serde_json::Value {
+fn to_json(view: &SitesView, told: &ClusterStatus) -> serde_json::Value {
     let sites = &view.sites;
     let servers = |place: ServerPlace| {
-        Vec::from_iter(members(sites, &told.status, place).into_iter().map(|(node, name, address)| {
+        Vec::from_iter(members(sites, told, place).into_iter().map(|(node, name, address)| {
             json!({ "node": node, "name": name, "address": address, "answers": !view.silent.contains(&node) })
         }))
     };

@@ -124,7 +124,7 @@ async fn look(operator: &mut Operator) -> Result<RecoveryStatus, Failure> {
             upkeep.of(Job::Repair.name()).is_some()
                 || upkeep
                     .of("upkeep")
-                    .is_some_and(|work| work.state() == Some(WorkState::Waiting) && work.error_count > 0)
+                    .is_some_and(|work| work.state == WorkState::Waiting && work.error_count > 0)
         };
         if let Some(upkeep) = operator.look().await?.upkeep.filter(is_told) {
             return Ok(upkeep);
@@ -184,7 +184,7 @@ pub(super) fn progress(work: &WorkStatus) -> String {
     if let Some(time) = time_left(work) {
         line += &format!(" at {}/s, about {time}", text::size(work.rate, false));
     }
-    if work.state() == Some(WorkState::Paused) {
+    if work.state == WorkState::Paused {
         line += &format!("; the {} is paused", work.name);
     } else if !work.waits_for.is_empty() {
         line += &format!("; the {} waits for {}", work.name, work.waits_for);
@@ -198,7 +198,7 @@ fn render(upkeep: &RecoveryStatus, width: Option<u16>) -> String {
     let rows = upkeep.work.iter().map(|work| {
         vec![
             Cell::new(&work.name),
-            Cell::new(&work.state),
+            Cell::new(work.state),
             known(Some(work.blocks_left)),
             size(work.bytes_left, ""),
             size(work.rate, "/s"),

@@ -254,8 +254,7 @@ impl Join<'_> {
                 ));
             }
         }
-        let mut going =
-            old.iter().flat_map(|old| &old.data).filter(|old| old.state() != Some(NodeState::Draining));
+        let mut going = old.iter().flat_map(|old| &old.data).filter(|old| old.state != NodeState::Draining);
         let Some(lacking) = going.find(|old| data.iter().all(|new| new.tier != old.tier)) else {
             return Ok(());
         };

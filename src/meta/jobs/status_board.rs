@@ -69,7 +69,7 @@ impl JobEntry {
     pub(super) fn work(&self) -> WorkStatus {
         WorkStatus {
             name: self.name.into(),
-            state: self.state().word().into(),
+            state: self.state(),
             waits_for: self.waits_for().into(),
             error_count: self.error_count,
             last_error: self.last_error.clone(),

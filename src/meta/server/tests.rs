@@ -255,7 +255,7 @@ fn a_follower_whose_disk_hangs_is_named_in_a_quiet_cluster() {
             let wanted = [crate::types::NodeId(configs[victim].node)];
             let deadline = runtime::now() + Duration::from_mins(1);
             loop {
-                let reasons = asked.cluster_report().await.unwrap().findings;
+                let reasons = asked.cluster().await.unwrap().findings;
                 if reasons.iter().any(|r| r.code() == HealthCode::MetaServerNotReady && r.nodes == wanted)
                     == hangs
                 {

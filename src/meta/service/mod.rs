@@ -80,7 +80,6 @@ use crate::wire::limits::LimitsRequest;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::rights::RightsRequest;
 use crate::wire::sites::SitesRequest::Map;
-use crate::wire::status::compat::of_trouble;
 use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, PageTopic, Program, RpcError};
 
@@ -348,7 +347,7 @@ impl Service {
     }
 
     async fn cluster_status(&self) -> Result<MetaReply, RpcError> {
-        match self.status()?.cluster_report().await {
+        match self.status()?.cluster().await {
             Ok(status) => Ok(MetaReply::Status(json(&status)?)),
             Err(e) => Err(RpcError::NotReady { reason: e.to_string() }),
         }
@@ -589,10 +588,8 @@ impl Service {
             MetaRequest::Delegation(request) => {
                 self.coherence.delegations.answer(request).await.map(MetaReply::Delegation)
             }
-            MetaRequest::Troubles { node, troubles } => {
-                self.recovery()?.heard_from(node)?;
-                let troubles = troubles.iter().map(|told| of_trouble(node, &told.what, &told.hint));
-                self.data_servers.has_troubles(leader, node, troubles)
+            MetaRequest::Troubles { .. } => {
+                Err(RpcError::Refused { reason: "a health check needs its code: send `Findings`".into() })
             }
             MetaRequest::Findings { node, json } => {
                 self.recovery()?.heard_from(node)?;

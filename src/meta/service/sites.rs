@@ -122,8 +122,8 @@ impl Service {
     async fn candidate(&self, allows_one_site: bool) -> Result<Candidate, RpcError> {
         let sizes = self.recovery()?.group_sizes().await?;
         // A data server may call only other metadata servers, and the status asks them all.
-        let report = self.status()?.cluster_report().await;
-        let servers = report.map_err(|error| RpcError::NotReady { reason: error.to_string() })?.status.data;
+        let report = self.status()?.cluster().await;
+        let servers = report.map_err(|error| RpcError::NotReady { reason: error.to_string() })?.data;
         let voters = self.consensus.members().voters.clone();
         let mut cluster = self.read(|view, _| {
             let map = namespace::map(view)?;

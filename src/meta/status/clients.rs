@@ -56,7 +56,7 @@ fn session_status((id, listed): (SessionId, ListedClient)) -> SessionStatus {
     let fenced = BTreeSet::from_iter(listed.fences.iter().flat_map(|fence| fence.processes.iter().copied()));
     SessionStatus {
         id: id.0,
-        state: state.word().into(),
+        state,
         name: name.into(),
         host: host.into(),
         pid,
@@ -182,7 +182,7 @@ fn fenced_locks(view: &dyn View, top: InodeId) -> Result<Vec<LockStatus>, ViewEr
                 rows.push(LockStatus {
                     path: path.as_deref().map(percent_encode),
                     inode: inode.0,
-                    state: ListedLockState::Fenced.word().into(),
+                    state: ListedLockState::Fenced,
                     kind: kind_name(kind),
                     exclusive,
                     first: range.first,
@@ -237,7 +237,7 @@ fn row(file: InodeId, path: Option<String>, (lock, state): ListedLock) -> LockSt
     LockStatus {
         path,
         inode: file.0,
-        state: state.word().into(),
+        state,
         kind: kind_name(lock.owner.kind),
         exclusive: lock.write,
         first: lock.range.first,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::types::{ClusterMap, DataNode, NodeId, NodeLoad, NodeReport, NodeState};
 use crate::wire::message::Kept;
-use crate::wire::status::{DataNodeStatus, HeardStatus, KeptStatus, state_word};
+use crate::wire::status::{DataNodeStatus, HeardStatus, KeptStatus};
 
 /// What the leader has heard of data servers, in the form in which the leader's own status shows it.
 pub(super) fn heard(reports: &[NodeReport], kept: &BTreeMap<NodeId, Kept>) -> Vec<HeardStatus> {
@@ -14,7 +14,7 @@ pub(super) fn heard(reports: &[NodeReport], kept: &BTreeMap<NodeId, Kept>) -> Ve
         let NodeReport { node, capacity, load } = *report;
         let NodeLoad { in_flight, read_rate, write_rate, compared, lacking } = load;
         let kept = kept.get(&node).copied().map(KeptStatus::from);
-        let space = Some(capacity.into());
+        let space = capacity.into();
         HeardStatus { node, in_flight, read_rate, write_rate, compared, lacking, kept, space }
     };
     reports.iter().map(line).collect()
@@ -26,7 +26,7 @@ pub(super) fn data_line(
     heard: Option<&HeardStatus>,
     version: Option<&String>,
 ) -> DataNodeStatus {
-    let space = heard.and_then(|heard| heard.space).unwrap_or_else(|| server.capacity.into());
+    let space = heard.map_or_else(|| server.capacity.into(), |heard| heard.space);
     let load = heard.copied().unwrap_or_default();
     // A server that is not up does nothing now, whatever it reported last.
     let now =
@@ -38,7 +38,7 @@ pub(super) fn data_line(
         http: server.http.0.clone(),
         tier: crate::types::Tier::default(),
         domain: server.domain.0.clone(),
-        state: state_word(server.state).into(),
+        state: server.state,
         since: server.since.0,
         total: space.total,
         free: space.free,
@@ -90,7 +90,6 @@ mod tests {
         server.state = NodeState::Down;
         let line = data_line(&server, told.first(), None);
         assert_eq!((line.block_count, line.read_rate, line.in_flight), (7, 0, 0));
-        let older = HeardStatus { space: None, ..told[0] };
-        assert_eq!(data_line(&server, Some(&older), None).free, 900, "as the map has it");
+        assert_eq!(data_line(&server, None, None).free, 900, "as the map has it");
     }
 }

@@ -9,7 +9,7 @@ use crate::runtime;
 use crate::types::{Cred, ExtentSource, FileKind, NodeId, Query, QueryReply};
 use crate::wire::RpcError;
 use crate::wire::status::{
-    AttrStatus, ExtentStatus, PathStatus, ServerAddress, StatusError, kind_word, percent_encode, state_word,
+    AttrStatus, ExtentStatus, PathStatus, ServerAddress, StatusError, kind_word, percent_encode,
 };
 
 /// Longest wait of a lookup for its linearizable read.
@@ -24,7 +24,7 @@ pub(super) async fn lookup(parts: &Observed, path: Vec<u8>) -> Result<PathStatus
             node: n.node,
             name: n.name.clone(),
             address: n.address.0.clone(),
-            state: state_word(n.state).into(),
+            state: n.state.word().into(),
         })
     };
     let looked = parts.state.read(|view| {

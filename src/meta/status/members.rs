@@ -11,20 +11,19 @@ use crate::wire::status::{MetaNodeStatus, MetaStatus, ServerStatus};
 /// term is taken.
 pub(super) fn led_by(answers: &[&ServerStatus]) -> Option<(NodeId, MetaStatus)> {
     let views = answers.iter().filter_map(|status| Some((status.node, status.meta.as_ref()?)));
-    let leaders = views.filter(|(_, meta)| meta.raft_state() == Some(RaftState::Leader));
+    let leaders = views.filter(|(_, meta)| meta.raft_state == RaftState::Leader);
     leaders.max_by_key(|(_, meta)| meta.term).map(|(node, meta)| (node, meta.clone()))
 }
 
 /// Fills in the role of a server among the members, and how much of the log it lacks.
 pub(super) fn place(line: &mut MetaNodeStatus, members: &Members, leader: Option<&MetaStatus>) {
     line.role = match line.node {
-        node if members.leaving.contains(&node) => MemberRole::Leaving.word(),
-        node if members.voters.contains(&node) => MemberRole::Voter.word(),
-        node if members.addresses.contains_key(&node) => MemberRole::Learner.word(),
-        node if members.removed.contains(&node) => MemberRole::Removed.word(),
-        _ => "",
-    }
-    .to_owned();
+        node if members.leaving.contains(&node) => MemberRole::Leaving,
+        node if members.voters.contains(&node) => MemberRole::Voter,
+        node if members.addresses.contains_key(&node) => MemberRole::Learner,
+        node if members.removed.contains(&node) => MemberRole::Removed,
+        _ => MemberRole::Unknown,
+    };
     if line.address.is_empty() {
         line.address = members.addresses.get(&line.node).map(|a| a.0.clone()).unwrap_or_default();
     }

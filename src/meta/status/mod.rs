@@ -57,11 +57,10 @@ use crate::survival::WritePath;
 use crate::types::{ClusterMap, Cred, Layout, MetaNode, NodeId, NodeState, Query, QueryReply};
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::message::Topic;
-use crate::wire::status::sites::ClusterReport;
 use crate::wire::status::{
     ClusterStatus, DataNodeStatus, ElsewhereStatus, GraceStatus, GroupTotals, HealthCheckStatus, HeardStatus,
-    KeptStatus, MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerReport,
-    ServerRole, ServerStatus, StatusError, StatusSource, Totals, WorkerStatus, cluster_word,
+    KeptStatus, MemberStatus, MetaNodeStatus, MetaStatus, PathStatus, ProgramStatus, ServerRole,
+    ServerStatus, StatusError, StatusSource, Totals, WorkerStatus, cluster_word,
 };
 use crate::wire::{Program, RpcError};
 
@@ -166,7 +165,7 @@ impl MetaStatusSource {
             is_cut_off: raft.failure.is_none()
                 && self.unfit(&raft).is_none()
                 && self.unreached() == Some(Unreached::CutOff),
-            reported: Some(leader.map(|leader| leader.troubles()).unwrap_or_default()),
+            reported: leader.map(|leader| leader.troubles()).unwrap_or_default(),
             unreached: parts.peer_health.unreached(runtime::now()),
             behind: behind.map(|(node, age)| (node, age.as_secs())).collect(),
             called_ms_ago: parts
@@ -194,7 +193,7 @@ impl MetaStatusSource {
     }
 
     /// Asks the other servers. Returns their answers, and the observations of all that have answered.
-    async fn ask_others(&self) -> (Vec<(NodeId, Result<ServerReport, RpcError>)>, peer_observations::All) {
+    async fn ask_others(&self) -> (Vec<(NodeId, Result<ServerStatus, RpcError>)>, peer_observations::All) {
         let peers = &self.parts.peers;
         let ask = |id| async move { (id, peers.status(id, PEER_PATIENCE).await) };
         let texts = join_all(peers.ids().into_iter().map(ask)).await;
@@ -262,7 +261,7 @@ impl MetaStatusSource {
         findings
     }
 
-    fn server_now(&self) -> ServerReport {
+    fn server_now(&self) -> ServerStatus {
         let parts = &self.parts;
         let raft = self.raft_now();
         let (hash_at, hash) = parts.state.hash();
@@ -294,7 +293,7 @@ impl MetaStatusSource {
         let room = parts.consensus.room().unwrap_or_default();
         let leader = parts.leader.borrow().clone();
         let meta = MetaStatus {
-            raft_state: raft.state.word().into(),
+            raft_state: raft.state,
             term: raft.term,
             leader: raft.leader,
             last_log: raft.last_log.0,
@@ -332,7 +331,7 @@ impl MetaStatusSource {
                 leader
                     .troubles()
                     .into_iter()
-                    .map(|(node, told)| HealthCheckStatus::new(node, told.to_trouble()))
+                    .map(|(node, told)| HealthCheckStatus::new(node, &told))
                     .collect()
             }),
         };
@@ -364,11 +363,10 @@ impl MetaStatusSource {
             traffic: self.listener.get().map(Server::traffic),
             keys: self.listener.get().map(Server::keys_in_use).unwrap_or_default(),
             meta: Some(meta),
+            links: self.listener.get().map(Server::links).unwrap_or_default(),
             ..ServerStatus::default()
         };
-        let mut report = ServerReport::new(status, self.own_findings(&map, is_founded));
-        report.links = self.listener.get().map(Server::links).unwrap_or_default();
-        report
+        status.with_findings(self.own_findings(&map, is_founded))
     }
 
     /// If this server is a member but the other servers do not reach it, returns the reason.
@@ -382,14 +380,11 @@ impl MetaStatusSource {
         (is_led && !consensus.hears_leader()).then(|| Unreached::of(&called, &self.address))
     }
 
-    async fn cluster_now(&self) -> ClusterReport {
-        let own_report = self.server_now();
-        let own = &own_report.status;
+    async fn cluster_now(&self) -> ClusterStatus {
+        let own = &self.server_now();
         let parts = &self.parts;
         let (others, seen) = self.ask_others().await;
-        let reports =
-            Vec::from_iter(others.iter().filter_map(|(_, told)| told.as_ref().ok()).chain([&own_report]));
-        let answers = Vec::from_iter(reports.iter().map(|report| &report.status));
+        let answers = Vec::from_iter(others.iter().filter_map(|(_, told)| told.as_ref().ok()).chain([own]));
         if let Some(other) = agreement::better_informed(own, &answers)
             .or_else(|| agreement::better_connected(own, &answers, &seen))
             && let Some(status) = parts.peers.cluster_status(other, RELAY_PATIENCE).await
@@ -407,13 +402,13 @@ impl MetaStatusSource {
         let programs = peer_observations::programs(&answers, &seen);
         let elsewhere = answers.iter().flat_map(|status| status.meta.iter().flat_map(|meta| &meta.elsewhere));
         let elsewhere: Vec<ElsewhereStatus> = elsewhere.cloned().collect();
-        let mut notes = self.reports.notes(&reports);
+        let mut notes = self.reports.notes(&answers);
         let (leading, leads) = led_by(&answers).unzip();
         let leader = agreement::leader(&answers);
         let mut of_servers = agreement::of_states(&answers);
-        of_servers.extend(health::of_own_troubles(&reports));
+        of_servers.extend(health::of_own_troubles(&answers));
         let mut meta = vec![meta_line(&map, parts.node, Ok(own.clone()))];
-        meta.extend(others.into_iter().map(|(id, told)| meta_line(&map, id, told.map(|told| told.status))));
+        meta.extend(others.into_iter().map(|(id, told)| meta_line(&map, id, told)));
         meta.sort_by_key(|m| m.node);
         self.remember_silent(&mut meta);
         let members = parts.consensus.members();
@@ -445,7 +440,7 @@ impl MetaStatusSource {
         let cut_off = Vec::from_iter(seen.iter().filter(|(_, seen)| seen.is_cut_off).map(|(node, _)| *node));
         let mut reasons = health::of_metadata_servers(&meta, leader, &cut_off, &maintenance);
         // Causes come first: a server whose directory has failed also lacks blocks and room.
-        let reported = leading.and_then(|node| seen.get(&node)?.reported.as_deref());
+        let reported = leading.and_then(|node| seen.get(&node)).map(|seen| &seen.reported[..]);
         reasons.extend(health::of_troubles(&map, reported.unwrap_or_default()));
         // A server without a state knows nothing of the data servers, and of the format level.
         let has_state = own.cluster.is_some();
@@ -481,7 +476,7 @@ impl MetaStatusSource {
         notes.extend(parts.state.read(dumps::note).unwrap_or_default());
         let mirrors = mirrors::all(&parts.state, runtime::wall_clock());
         notes.extend(mirrors.iter().filter_map(mirrors::note));
-        let up = data.iter().filter(|server| server.state() == Some(NodeState::Up)).count();
+        let up = data.iter().filter(|server| server.state == NodeState::Up).count();
         if sites.is_none() {
             notes.extend(operator_notes::of_spares(map.layout, up));
         }
@@ -532,13 +527,14 @@ impl MetaStatusSource {
             },
             grace,
             upkeep,
+            mirrors,
             ..ClusterStatus::default()
         };
         let mut findings = [reasons, notes].concat();
         let risks = self.judge_policies(&mut findings, &mut status, &map, &seen);
-        let sites = sites.map(|sites| sites::add(&mut findings, &status, sites, view, risks.as_ref()));
+        status.sites = sites.map(|sites| sites::add(&mut findings, &status, sites, view, risks.as_ref()));
         hosts::add(&mut findings, &status, &maintenance, runtime::wall_clock());
-        ClusterReport { mirrors, ..ClusterReport::new(status, sites, findings) }
+        status.with_findings(findings)
     }
 
     /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides
@@ -586,18 +582,10 @@ impl StatusSource for MetaStatusSource {
     }
 
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
-        Box::pin(async { self.server_now().status })
-    }
-
-    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
         Box::pin(async { self.server_now() })
     }
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
-        Box::pin(async { Ok(self.cluster_now().await.status) })
-    }
-
-    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
         Box::pin(async { Ok(self.cluster_now().await) })
     }
 

@@ -1,7 +1,7 @@
 //! What one metadata server has lately seen of other servers, and what follows from the observations of all.
 //!
-//! Observations travel between metadata servers as further keys of their status. An older program ignores
-//! these keys, and sends none. Holds: of two observations of the same thing, the younger one counts.
+//! Observations travel between metadata servers as further keys of their status.
+//! Holds: of two observations of the same thing, the younger one counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::health::{WRITES_WAIT, name_of};
 use crate::types::{GroupId, NodeId};
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::sites::SitesView;
-use crate::wire::status::{MetaNodeStatus, ServerReport, ServerStatus, compat};
+use crate::wire::status::{MetaNodeStatus, ServerStatus};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -36,32 +36,25 @@ pub(super) struct Observations {
     /// True if this server is not ready only because it hears no leader.
     pub(super) is_cut_off: bool,
     /// The troubles that data servers have reported to this server as the leader, each with its sender.
-    /// Releases up to 0.6 send neither this nor `is_cut_off`.
-    pub(super) reported: Option<Vec<(NodeId, Finding)>>,
+    pub(super) reported: Vec<(NodeId, Finding)>,
 }
 
 /// The status that a server sends to another one.
 #[derive(Serialize)]
 pub(super) struct ForPeer {
     #[serde(flatten)]
-    pub(super) status: ServerReport,
+    pub(super) status: ServerStatus,
     #[serde(flatten)]
     pub(super) observations: Observations,
 }
 
 impl ForPeer {
-    /// Reads the answer of a server of any release.
+    /// Reads the answer of another server.
     pub(super) fn parse(json: &str) -> serde_json::Result<Self> {
-        let report: ServerReport = serde_json::from_str(json)?;
+        let status = serde_json::from_str(json)?;
         // The status counts even if this program cannot read the observations of a newer one.
-        let mut observations: Observations = serde_json::from_str(json).unwrap_or_default();
-        if observations.reported.is_none() {
-            let troubles = report.status.meta.iter().flat_map(|meta| &meta.troubles);
-            let reported = troubles.map(|t| (t.node, compat::of_trouble(t.node, &t.what, &t.hint)));
-            observations.reported = Some(reported.collect());
-            observations.is_cut_off = compat::is_cut_off(&report.status);
-        }
-        Ok(Self { status: report, observations })
+        let observations = serde_json::from_str(json).unwrap_or_default();
+        Ok(Self { status, observations })
     }
 }
 
@@ -74,14 +67,12 @@ pub(super) fn programs(answers: &[&ServerStatus], all: &All) -> BTreeMap<NodeId,
     for status in answers {
         let ages = all.get(&status.node).into_iter().flat_map(|observations| &observations.called_ms_ago);
         let ages: BTreeMap<NodeId, u64> = ages.copied().collect();
-        // An older program tells no ages. Data servers call the leader most often.
-        let leads = status.meta.as_ref().is_some_and(|meta| meta.leader == Some(status.node));
         for program in status.meta.iter().flat_map(|meta| &meta.programs) {
-            seen.push((ages.get(&program.node).copied().unwrap_or(u64::MAX), !leads, program));
+            seen.push((ages.get(&program.node).copied().unwrap_or(u64::MAX), program));
         }
     }
-    seen.sort_by_key(|(age, follows, _)| std::cmp::Reverse((*age, *follows)));
-    seen.into_iter().map(|(.., program)| (program.node, program.version.clone())).collect()
+    seen.sort_by_key(|(age, _)| std::cmp::Reverse(*age));
+    seen.into_iter().map(|(_, program)| (program.node, program.version.clone())).collect()
 }
 
 /// Names the voters that answer, but could not stand in for a lost one: they do not store what the leader
@@ -130,6 +121,7 @@ pub(super) fn fold_links(reasons: &mut Vec<Finding>, leader: Option<NodeId>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::status::states::MemberRole;
     use crate::wire::status::{MetaStatus, ProgramStatus};
 
     #[test]
@@ -137,33 +129,21 @@ mod tests {
         let data = NodeId(101);
         let saw = |node, version: &str| {
             let programs = vec![ProgramStatus { node: data, version: version.into(), ..Default::default() }];
-            let meta = Some(MetaStatus { programs, leader: Some(NodeId(3)), ..Default::default() });
+            let meta = Some(MetaStatus { programs, ..Default::default() });
             ServerStatus { node: NodeId(node), meta, ..Default::default() }
         };
-        let answers = [&saw(1, "new"), &saw(3, "the leader's"), &saw(2, "old")];
+        let answers = [&saw(1, "new"), &saw(3, "silent"), &saw(2, "old")];
         let ago = |ms| Observations { called_ms_ago: vec![(data, ms)], ..Default::default() };
         assert_eq!(programs(&answers, &[(NodeId(1), ago(20)), (NodeId(2), ago(9000))].into())[&data], "new");
-        assert_eq!(programs(&answers, &All::new())[&data], "the leader's");
     }
 
     #[test]
     fn one_text_gives_both_the_status_and_the_observations() {
         let status = ServerStatus { name: "meta-2".into(), ..Default::default() };
         let observations = Observations { unreached: vec![NodeId(3)], ..Default::default() };
-        let text = serde_json::to_string(&ForPeer { status: status.clone().into(), observations }).unwrap();
+        let text = serde_json::to_string(&ForPeer { status: status.clone(), observations }).unwrap();
         assert_eq!(serde_json::from_str::<ServerStatus>(&text).unwrap(), status);
         assert_eq!(serde_json::from_str::<Observations>(&text).unwrap().unreached, [NodeId(3)]);
-    }
-
-    #[test]
-    fn the_sentences_of_an_older_server_become_observations() {
-        let older = serde_json::json!({
-            "reason": "no leader speaks to this server: check that a majority runs",
-            "meta": { "troubles": [{ "node": 101, "what": "the metadata went back to an older state: x" }] },
-        });
-        let seen = ForPeer::parse(&older.to_string()).unwrap().observations;
-        assert!(seen.is_cut_off);
-        assert_eq!(seen.reported.unwrap()[0].1.code(), HealthCode::MetadataWentBack);
     }
 
     #[test]
@@ -190,7 +170,7 @@ mod tests {
             let meta = [1, 2, 3].map(|node| MetaNodeStatus {
                 node: NodeId(node),
                 name: format!("meta-{node}"),
-                role: "voter".into(),
+                role: MemberRole::Voter,
                 reachable: node < 3 || is_third_up,
                 ..Default::default()
             });

@@ -94,10 +94,10 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&RecoveryStatus>) -> Vec<
     for work in upkeep.iter().flat_map(|upkeep| &upkeep.work) {
         let name = &work.name;
         let left = work.blocks_left;
-        let repairs = name == Job::Repair.name() && (left > 0 || work.state() == Some(WorkState::Running));
-        let (code, what) = match work.state() {
-            Some(WorkState::Paused) => (HealthCode::JobPaused, format!("the {name} is paused")),
-            Some(WorkState::Waiting) if left > 0 => {
+        let repairs = name == Job::Repair.name() && (left > 0 || work.state == WorkState::Running);
+        let (code, what) = match work.state {
+            WorkState::Paused => (HealthCode::JobPaused, format!("the {name} is paused")),
+            WorkState::Waiting if left > 0 => {
                 (HealthCode::JobWaiting, format!("the {name} of {left} blocks waits for {}", work.waits_for))
             }
             _ if repairs => (HealthCode::RepairUnfinished, format!("the repair has {left} blocks left")),

@@ -19,8 +19,7 @@ use crate::wire::RpcError;
 use crate::wire::health::Finding;
 use crate::wire::message::Topic;
 use crate::wire::status::{
-    ActivityReport, EntryStatus, Files, History, ServerLatency, ServerReport, StatusError, Usage, kind_word,
-    percent_encode,
+    EntryStatus, Files, History, ServerStatus, StatusError, Usage, kind_word, percent_encode,
 };
 use crate::{namespace, operator_notes, runtime};
 
@@ -45,10 +44,10 @@ pub(super) struct Reports {
 impl Reports {
     /// The notes of the metadata servers in `meta`, and of the data servers that answered when the history
     /// was last sampled. The notes about slow disks and lossy links follow.
-    pub(super) fn notes(&self, meta: &[&ServerReport]) -> Vec<Finding> {
+    pub(super) fn notes(&self, meta: &[&ServerStatus]) -> Vec<Finding> {
         let sampled = self.sampled.lock();
         let answered = sampled.iter().filter_map(|answer| answer.status.as_ref().ok());
-        let data = answered.filter(|report| report.status.data.is_some());
+        let data = answered.filter(|report| report.data.is_some());
         let mut notes = operator_notes::together(meta.iter().copied().chain(data));
         notes.extend(self.slow_parts.lock().notes());
         notes
@@ -62,9 +61,7 @@ impl MetaStatusSource {
             Topic::Activity => {
                 let sessions = self.parts.state.read(namespace::sessions).map_err(unreadable)?;
                 let answers = self.survey().await;
-                let reports = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
-                let latencies = reports.map(ServerLatency::from).collect();
-                json(&ActivityReport::new(activity(&answers, &sessions, at), latencies))
+                json(&activity(&answers, &sessions, at))
             }
             Topic::History => json(&self.reports.recorder.lock().history(at)),
             Topic::Files { path, after } => json(&self.files(path, after).await?),
@@ -104,7 +101,7 @@ impl MetaStatusSource {
         *self.reports.sampled.lock() = answers.clone();
         let reports = Vec::from_iter(answers.iter().filter_map(|answer| answer.status.as_ref().ok()));
         self.reports.slow_parts.lock().step(&reports);
-        let space = self.cluster_now().await.status.totals;
+        let space = self.cluster_now().await.totals;
         let servers = answers.iter().filter_map(SurveyAnswer::told);
         let mut recorder = self.reports.recorder.lock();
         let requests = recorder.requests(servers, span.unwrap_or_default());

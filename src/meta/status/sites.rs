@@ -260,8 +260,9 @@ fn rest(view: &SitesView) -> String {
 mod tests {
     use super::*;
     use crate::types::sites::SitePlan;
-    use crate::types::{DomainLabel, Timestamp};
+    use crate::types::{DomainLabel, NodeState, Timestamp};
     use crate::wire::status::MetaNodeStatus;
+    use crate::wire::status::states::MemberRole;
 
     fn view(state: SiteState, halted: Option<Site>) -> SitesView {
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
@@ -312,12 +313,14 @@ mod tests {
             finding(HealthCode::DataServerDown, &[2]),
             finding(HealthCode::RedundancyExhausted, &[4]),
         ];
-        for (third, count, risk_count) in [("down", 1, 1), ("up", 3, 0)] {
-            let data = [(1, "down"), (2, "down"), (3, third)].map(|(node, state)| DataNodeStatus {
-                node: NodeId(node),
-                name: format!("d{node}"),
-                state: state.into(),
-                ..DataNodeStatus::default()
+        for (third, count, risk_count) in [(NodeState::Down, 1, 1), (NodeState::Up, 3, 0)] {
+            let data = [(1, NodeState::Down), (2, NodeState::Down), (3, third)].map(|(node, state)| {
+                DataNodeStatus {
+                    node: NodeId(node),
+                    name: format!("d{node}"),
+                    state,
+                    ..DataNodeStatus::default()
+                }
             });
             let status = ClusterStatus { data: data.into(), ..ClusterStatus::default() };
             let mut findings = reasons.to_vec();
@@ -364,7 +367,7 @@ mod tests {
         let meta = voters.map(|node| MetaNodeStatus {
             node,
             name: format!("meta-{node}"),
-            role: "voter".into(),
+            role: MemberRole::Voter,
             ..MetaNodeStatus::default()
         });
         let status = ClusterStatus { meta: meta.into(), ..ClusterStatus::default() };

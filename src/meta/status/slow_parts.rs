@@ -11,7 +11,7 @@ use super::outliers::{FACTOR, Floor, Outliers};
 use crate::types::NodeId;
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::measures::{LinkLoss, Sum};
-use crate::wire::status::ServerReport;
+use crate::wire::status::ServerStatus;
 
 /// 100 ms for a call. A hard disk needs about 10 ms for a read, and some tens for a sync.
 const DISK_FLOOR: Floor = Floor { per_1000: 100_000_000, amount: 0 };
@@ -81,15 +81,15 @@ pub(super) struct SlowParts {
 
 impl SlowParts {
     /// Judges what the servers have counted since the last call.
-    pub(super) fn step(&mut self, reports: &[&ServerReport]) {
+    pub(super) fn step(&mut self, reports: &[&ServerStatus]) {
         self.judge_disks(reports);
         self.judge_links(reports);
     }
 
-    fn judge_disks(&mut self, reports: &[&ServerReport]) {
+    fn judge_disks(&mut self, reports: &[&ServerStatus]) {
         let before = std::mem::take(&mut self.disks);
-        for ServerReport { status, disk_latency, .. } in reports {
-            for disk in disk_latency {
+        for status in reports {
+            for disk in &status.disk_latency {
                 self.disks
                     .insert((status.node, status.name.clone(), disk.path.clone()), [disk.reads, disk.writes]);
             }
@@ -103,10 +103,10 @@ impl SlowParts {
         }
     }
 
-    fn judge_links(&mut self, reports: &[&ServerReport]) {
+    fn judge_links(&mut self, reports: &[&ServerStatus]) {
         let before = std::mem::take(&mut self.links);
-        for ServerReport { status, links, .. } in reports {
-            self.links.extend(links.iter().map(|link| ((status.node, (link.from, link.to)), *link)));
+        for status in reports {
+            self.links.extend(status.links.iter().map(|link| ((status.node, (link.from, link.to)), *link)));
         }
         let mut ports = BTreeMap::<Port, PortLoad>::new();
         let mut steps = BTreeMap::<Link, LinkStep>::new();
@@ -214,8 +214,7 @@ mod tests {
         let mut parts = SlowParts::default();
         for step in 0..6 {
             let reports = [1_u8, 2, 3].map(|from| {
-                let mut report = ServerReport::default();
-                report.status.node = NodeId(from.into());
+                let mut report = ServerStatus { node: NodeId(from.into()), ..ServerStatus::default() };
                 for to in [1, 2, 3, CLIENT].into_iter().filter(|to| *to != from) {
                     let total = count(from, to) * step;
                     let sent =

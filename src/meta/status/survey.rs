@@ -20,7 +20,7 @@ use crate::types::{ClusterMap, DataNode, NodeId, NodeState, codec};
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::status::states::DiskCondition;
 use crate::wire::status::{
-    Activity, DirectoryStatus, ServerActivity, ServerReport, ServerRole, ServerStatus,
+    Activity, DirectoryStatus, ServerActivity, ServerLatency, ServerRole, ServerStatus,
 };
 use crate::wire::traffic::{ClientStatus, Tallies};
 use crate::wire::{Class, Hello, Role};
@@ -34,13 +34,13 @@ const FRESH: Duration = Duration::from_millis(500);
 pub(super) struct SurveyAnswer {
     pub(super) name: String,
     pub(super) role: ServerRole,
-    pub(super) status: Result<ServerReport, String>,
+    pub(super) status: Result<ServerStatus, String>,
 }
 
 impl SurveyAnswer {
     /// The status of the server, if it has answered.
     pub(super) fn told(&self) -> Option<&ServerStatus> {
-        self.status.as_ref().ok().map(|report| &report.status)
+        self.status.as_ref().ok()
     }
 }
 
@@ -59,7 +59,7 @@ impl Surveyor {
     /// The answers of all metadata servers and then of all data servers, in order of their ids.
     pub(super) async fn ask(
         &self,
-        own: ServerReport,
+        own: ServerStatus,
         peers: &Peers,
         map: &ClusterMap,
     ) -> Arc<[SurveyAnswer]> {
@@ -67,7 +67,7 @@ impl Surveyor {
         if let Some((_, answers)) = state.last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
             return answers.clone();
         }
-        state.follow(map, &own.status.name, peers.key());
+        state.follow(map, &own.name, peers.key());
         let channels = &state.channels;
         let data = map.data.values().filter(|server| server.state != NodeState::Removed);
         let data = data.map(|server| async move {
@@ -78,12 +78,12 @@ impl Surveyor {
             SurveyAnswer { name: server.name.clone(), role: ServerRole::Data, status }
         });
         let (others, data) = join(peers.statuses(PATIENCE), join_all(data)).await;
-        let mut meta = BTreeMap::from([(own.status.node, Ok(own))]);
+        let mut meta = BTreeMap::from([(own.node, Ok(own))]);
         for (node, told) in others {
             meta.insert(node, told.map_err(|e| e.to_string()).and_then(|json| parse(&json)));
         }
         let meta = meta.into_iter().map(|(node, status)| {
-            let name = status.as_ref().ok().map(|s| &s.status.name).or(map.meta.get(&node).map(|m| &m.name));
+            let name = status.as_ref().ok().map(|s| &s.name).or(map.meta.get(&node).map(|m| &m.name));
             SurveyAnswer {
                 name: name.cloned().unwrap_or_else(|| node.to_string()),
                 role: ServerRole::Meta,
@@ -128,7 +128,7 @@ impl State {
     }
 }
 
-async fn ask_data_server(channel: &Channel) -> Result<ServerReport, String> {
+async fn ask_data_server(channel: &Channel) -> Result<ServerStatus, String> {
     let request = codec::encode(&DataRequest::Status).map_err(|e| e.to_string())?;
     let reply = channel.call_patiently(kind::DATA, request, Bytes::new(), None, PATIENCE).await;
     let reply = reply.map_err(|e| e.to_string())?;
@@ -138,7 +138,7 @@ async fn ask_data_server(channel: &Channel) -> Result<ServerReport, String> {
     }
 }
 
-fn parse(json: &str) -> Result<ServerReport, String> {
+fn parse(json: &str) -> Result<ServerStatus, String> {
     serde_json::from_str(json).map_err(|e| format!("its status cannot be read: {e}"))
 }
 
@@ -166,6 +166,7 @@ pub(super) fn activity(answers: &[SurveyAnswer], sessions: &[SessionInfo], at: i
             client.since = client.since.min(session.opened.secs());
         }
     }
+    all.latencies = answers.iter().filter_map(SurveyAnswer::told).map(ServerLatency::from).collect();
     all.latency = recent.latency();
     all.clients = clients.into_values().collect();
     ClientStatus::rank(&mut all.clients);
@@ -185,10 +186,10 @@ fn merge(sum: &mut ClientStatus, other: &ClientStatus) {
 }
 
 fn server_line(SurveyAnswer { name, role, status }: &SurveyAnswer) -> ServerActivity {
-    let status = status.as_ref().map(|report| &report.status);
+    let status = status.as_ref();
     let (rates, reason) = match status.map(|status| &status.traffic) {
         Ok(Some(traffic)) => (Some(traffic.rates), String::new()),
-        Ok(None) => (None, "its program is too old to count requests".to_owned()),
+        Ok(None) => (None, "it is starting".to_owned()),
         Err(reason) => (None, reason.clone()),
     };
     let workers = status.map(|status| status.workers.clone()).unwrap_or_default();
@@ -200,7 +201,6 @@ fn server_line(SurveyAnswer { name, role, status }: &SurveyAnswer) -> ServerActi
 fn disks_of(server: &ServerStatus) -> Vec<DirectoryStatus> {
     let of_meta = server.meta.iter().filter(|meta| meta.disk_total > 0).map(|meta| DirectoryStatus {
         state: if meta.disk_free < meta.disk_reserve { DiskCondition::Full } else { DiskCondition::Ok }
-            .word()
             .into(),
         total: meta.disk_total,
         free: meta.disk_free,
@@ -223,10 +223,10 @@ mod tests {
             let address = address.into();
             let clients = vec![ClientStatus { name, address, since: 50, rates, ..Default::default() }];
             let traffic = Some(Traffic { rates, clients, ..Default::default() });
-            Ok(ServerStatus { traffic, ..Default::default() }.into())
+            Ok(ServerStatus { traffic, ..Default::default() })
         };
         let said =
-            [seen_from("::1"), seen_from("192.0.2.7"), Ok(ServerReport::default()), Err("down".into())];
+            [seen_from("::1"), seen_from("192.0.2.7"), Ok(ServerStatus::default()), Err("down".into())];
         let answers = said.map(|status| SurveyAnswer { name: String::new(), role: ServerRole::Meta, status });
         let opened = Timestamp::from_parts(40, 0);
         let session = SessionInfo { session: SessionId(1), ttl_ms: 0, label: "a".into(), opened };

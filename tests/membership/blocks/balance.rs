@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use pohmelfs::client::Client;
+use pohmelfs::wire::status::states::WorkState;
 use pohmelfs_kit::rounds;
 use pohmelfs_kit::small_disk::SmallDisk;
 
@@ -76,10 +77,11 @@ async fn writers_go_on_during_a_rebalance() {
         until("room", async || client.write("/first", vec![7; 1 << 20]).await.map_err(|e| e.to_string()))
             .await;
         println!("{percent} % of {mib} MiB: a write succeeds {:.1?} after the start", began.elapsed());
-        work(&cluster, "rebalance", |work| work.state == "running").await;
-        write_until(&client, "during", work(&cluster, "rebalance", |work| work.state == "idle")).await;
+        work(&cluster, "rebalance", |work| work.state == WorkState::Running).await;
+        write_until(&client, "during", work(&cluster, "rebalance", |work| work.state == WorkState::Idle))
+            .await;
         let took = began.elapsed();
-        work(&cluster, "hand_over", |work| work.state == "idle").await;
+        work(&cluster, "hand_over", |work| work.state == WorkState::Idle).await;
         write_until(&client, "after", a_while()).await;
         let mut stored = Vec::new();
         let mut moved = 0;
@@ -132,7 +134,7 @@ async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
         if is_even { Ok(counts) } else { Err(format!("{counts:?}")) }
     })
     .await;
-    work(&cluster, "rebalance", |work| work.state == "idle").await;
+    work(&cluster, "rebalance", |work| work.state == WorkState::Idle).await;
     let mut written = 0;
     for node in cluster.data() {
         written += node.status().await.unwrap().data.unwrap().counters.writes;
@@ -168,7 +170,7 @@ async fn replicas_that_share_a_failure_domain_are_reported_and_then_separated() 
     cluster.nodes[moved].place.variables.push(("POHMELFS_DOMAIN".into(), "data-2".into()));
     cluster.nodes[moved].start();
     let noted = async |cluster: &Cluster, wanted| {
-        let report = cluster.cluster_report().await?;
+        let report = cluster.cluster_status().await?;
         if has_chosen_risk(&report, "writes") == wanted {
             Ok(())
         } else {
@@ -181,7 +183,7 @@ async fn replicas_that_share_a_failure_domain_are_reported_and_then_separated() 
     // The note ends as soon as writes could go on, which may be before the rebalance has begun.
     let has_blocks = || !block_files(&cluster.nodes[new].dir).is_empty();
     until("the move", async || has_blocks().then_some(()).ok_or("no block has arrived".into())).await;
-    work(&cluster, "rebalance", |work| work.state == "idle").await;
+    work(&cluster, "rebalance", |work| work.state == WorkState::Idle).await;
     stored(&cluster, whole(&cluster, 3).await).await;
     assert_eq!(block_files(&cluster.nodes[new].dir).len(), 3);
 }

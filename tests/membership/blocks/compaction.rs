@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use pohmelfs::types::Level;
+use pohmelfs::wire::status::states::WorkState;
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::fragments::{BLOCK, append, layout, overwrite};
 use pohmelfs_kit::wait::until_within;
@@ -52,6 +53,6 @@ async fn overwrites_and_appends_are_folded_into_whole_blocks() {
     super::stored(&cluster, files.iter().map(|(_, bytes)| 3 * bytes.len().div_ceil(BLOCK) as u64).sum())
         .await;
     compare();
-    work(&cluster, "rewrite", |work| work.state == "idle").await;
+    work(&cluster, "rewrite", |work| work.state == WorkState::Idle).await;
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }

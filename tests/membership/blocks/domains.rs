@@ -10,8 +10,8 @@ const EXPOSED: &str = "do not survive the loss of the failure domain data-2";
 
 async fn is_noted(cluster: &Cluster, wanted: bool) {
     until("the note", async || {
-        let report = cluster.cluster_report().await?;
-        let fits = report.status.health == Health::Ok && has_chosen_risk(&report, "files") == wanted;
+        let report = cluster.cluster_status().await?;
+        let fits = report.health == Health::Ok && has_chosen_risk(&report, "files") == wanted;
         if fits { Ok(()) } else { Err(format!("{:?}", report.findings)) }
     })
     .await;

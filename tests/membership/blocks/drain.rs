@@ -4,6 +4,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use pohmelfs::wire::status::states::WorkState;
 use pohmelfs_kit::node::program;
 
 use super::*;
@@ -27,7 +28,7 @@ async fn a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader
 
     run(&cluster, "workers pause drain").unwrap();
     run(&cluster, "cluster replace data-1 data-4 --no-wait").unwrap();
-    work(&cluster, "drain", |work| work.state == "paused" && work.blocks_left > 0).await;
+    work(&cluster, "drain", |work| work.state == WorkState::Paused && work.blocks_left > 0).await;
     run(&cluster, "workers resume drain").unwrap();
     work(&cluster, "drain", |work| work.rate > 0).await;
     for index in [cluster.leader().await, new, old] {

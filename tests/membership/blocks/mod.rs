@@ -18,10 +18,9 @@ mod tiers;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pohmelfs::types::Level;
+use pohmelfs::types::{Level, NodeState};
 use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::sites::ClusterReport;
-use pohmelfs::wire::status::{Health, WorkStatus};
+use pohmelfs::wire::status::{ClusterStatus, Health, WorkStatus};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::{Cluster, Load, Shape, content_of, until};
 use serde_json::Value;
@@ -129,8 +128,8 @@ async fn reason(cluster: &Cluster, code: HealthCode, index: usize) {
 }
 
 /// True if a note says that the loss of the failure domain of data-2 would harm `subject`.
-fn has_chosen_risk(report: &ClusterReport, subject: &str) -> bool {
-    let server = report.status.data.iter().find(|server| server.name == "data-2").unwrap();
+fn has_chosen_risk(report: &ClusterStatus, subject: &str) -> bool {
+    let server = report.data.iter().find(|server| server.name == "data-2").unwrap();
     let mut risks = report.findings.iter().filter(|finding| finding.code() == HealthCode::ChosenRisk);
     risks.any(|risk| risk.subject == subject && risk.nodes.contains(&server.node))
 }
@@ -139,7 +138,8 @@ fn has_chosen_risk(report: &ClusterReport, subject: &str) -> bool {
 async fn repaired(cluster: &Cluster, index: usize) {
     until("the repair", async || {
         let status = cluster.cluster_status().await?;
-        let is_down = status.data.iter().any(|d| d.name == cluster.nodes[index].name && d.state == "down");
+        let is_down =
+            status.data.iter().any(|d| d.name == cluster.nodes[index].name && d.state == NodeState::Down);
         if is_down && status.health == Health::Ok { Ok(()) } else { Err(format!("{:?}", status.reasons)) }
     })
     .await;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pohmelfs::client::{Client, ExtentLocation, OpenOptions, PutOptions};
 use pohmelfs::types::{BlockRef, KeyRole, Level};
 use pohmelfs::wire::health::HealthCode;
+use pohmelfs::wire::status::states::WorkState;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::node::program_at;
@@ -67,7 +68,8 @@ async fn the_replicas_of_a_directory_change_under_load_and_across_a_change_of_le
         for dir in ["/load", "/a"] {
             run(&cluster, &format!("policy {}", order.replace('@', dir))).unwrap();
         }
-        work(&cluster, "rewrite", |work| work.state == "paused" && work.bytes_left >= LEN as u64).await;
+        work(&cluster, "rewrite", |work| work.state == WorkState::Paused && work.bytes_left >= LEN as u64)
+            .await;
         if count == 2 {
             let leader = cluster.leader().await;
             cluster.nodes[leader].kill();
@@ -169,7 +171,7 @@ async fn new_files_follow_a_policy_at_once_and_moved_ones_later() {
     work(&cluster, "rewrite", |work| work.waits_for.contains("a group of 3 data servers")).await;
     cluster.nodes[away].start();
     becomes(&client, "/a/tree/f", "default", 1).await;
-    work(&cluster, "rewrite", |work| work.state == "idle" && work.blocks_left == 0).await;
+    work(&cluster, "rewrite", |work| work.state == WorkState::Idle && work.blocks_left == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -330,7 +332,8 @@ async fn a_file_that_cannot_be_rewritten_shows_as_an_error_while_the_others_foll
     run(&cluster, "policy set /a --replicas 2").unwrap();
     becomes(&client, "/a/whole", "2", 1).await;
     let damaged = blocks(&client, "/a/damaged").await[0].id.to_string();
-    work(&cluster, "rewrite", |work| work.state == "waiting" && work.last_error.contains(&damaged)).await;
+    work(&cluster, "rewrite", |work| work.state == WorkState::Waiting && work.last_error.contains(&damaged))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

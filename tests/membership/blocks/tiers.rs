@@ -37,7 +37,7 @@ async fn start(cluster: &mut Cluster, indexes: &[usize]) {
 /// Waits until the fast tier spills over for this cause, or no longer does.
 async fn spills(cluster: &Cluster, cause: &str, wanted: bool) {
     until(cause, async || {
-        let report = cluster.cluster_report().await?;
+        let report = cluster.cluster_status().await?;
         let spills =
             report.finding(HealthCode::FastTierSpills).is_some_and(|finding| finding.subject == cause);
         if spills == wanted { Ok(()) } else { Err(format!("{:?}", report.findings)) }

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use pohmelfs::runtime::disk::CrashKeeps;
 use pohmelfs::wire::status::ServerRole;
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs_kit::{Cluster, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -471,7 +472,7 @@ impl Nemesis {
         self.seen.aim(&self.cluster);
         let waits = until("the new server to wait", async || {
             let (status, meta) = self.cluster.meta_status(at).await?;
-            if meta.raft_state == "stranger" { Ok(()) } else { Err(status.reason) }
+            if meta.raft_state == RaftState::Stranger { Ok(()) } else { Err(status.reason) }
         });
         waits.await;
         let address = self.cluster.nodes[at].address.clone();

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use pohmelfs::wire::status::Health;
+use pohmelfs::wire::status::states::WorkState;
 
 use super::{Kind, MENDED_WITHIN, Nemesis};
 
@@ -79,7 +80,11 @@ impl Nemesis {
     pub(super) async fn moves_have_ended(&self) -> bool {
         let Ok(status) = self.cluster.cluster_status().await else { return false };
         let is_idle = |job| {
-            status.upkeep.as_ref().and_then(|upkeep| upkeep.of(job)).is_some_and(|work| work.state == "idle")
+            status
+                .upkeep
+                .as_ref()
+                .and_then(|upkeep| upkeep.of(job))
+                .is_some_and(|work| work.state == WorkState::Idle)
         };
         status.health != Health::Down && ["repair", "drain", "rebalance"].into_iter().all(is_idle)
     }

@@ -42,7 +42,7 @@ fn a_tie_breaker_behind_a_slow_uplink_slows_no_write_and_counts_only_when_it_kee
     world.ledger.tell("the burst has ended");
     // The status gets some seconds to tell a backlog from a hiccup.
     world.pass(8000);
-    while world.report().sites.unwrap().state != SitesHealth::InStep {
+    while world.status().sites.unwrap().state != SitesHealth::InStep {
         if world.at > began + STEP_MAX {
             world.fail("the tie-breaker does not catch up");
         }

@@ -252,7 +252,7 @@ fn an_absent_site_keeps_its_share_until_it_is_given_up() {
     // Without sites, repair would begin in this time.
     world.pass(8000);
     assert!(!has_share(&mut world).contains(&false), "repair has replaced the absent site");
-    let reasons = world.report().findings;
+    let reasons = world.status().findings;
     let echoes = [
         HealthCode::MetaServerDown,
         HealthCode::DataServerDown,

@@ -16,7 +16,7 @@ use pohmelfs::types::{Erasure, FilesOrder, NodeState, Policy, StorageClass, Tier
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
 use pohmelfs::wire::sites::{SitesRequest, SitesView};
-use pohmelfs::wire::status::sites::ClusterReport;
+use pohmelfs::wire::status::states::RaftState;
 use pohmelfs::wire::status::{ClusterStatus, Health, MetaStatus};
 use pohmelfs_kit::judges::invariants::{Watch, whole_namespace};
 use pohmelfs_kit::judges::{keys, workload};
@@ -172,7 +172,7 @@ impl World {
         if !broken.is_empty() {
             self.fail(&broken.join("\n"));
         }
-        let leaders = voters.iter().filter(|(_, meta)| meta.raft_state == "leader");
+        let leaders = voters.iter().filter(|(_, meta)| meta.raft_state == RaftState::Leader);
         if let Some((host, meta)) = leaders.max_by_key(|(_, meta)| meta.term)
             && std::mem::replace(&mut self.leader, *host) != *host
         {
@@ -445,15 +445,11 @@ impl World {
     }
 
     pub fn status(&mut self) -> ClusterStatus {
-        self.report().status
-    }
-
-    pub fn report(&mut self) -> ClusterReport {
         let admin = self.admin();
         self.run(OUTSIDE, "the status", async move {
             let reply = admin.request(&MetaRequest::Status, PATIENT).await.unwrap();
             let MetaReply::Status(json) = reply else { panic!("{reply:?}") };
-            serde_json::from_str::<ClusterReport>(&json).unwrap()
+            serde_json::from_str::<ClusterStatus>(&json).unwrap()
         })
     }
 

@@ -1,8 +1,8 @@
 //! Findings: the health reasons and the notes of servers and of the cluster.
 //!
 //! Holds: a decision reads the code, the severity, the servers and the subject of a finding, and never its
-//! sentences. Not here: the checks (`meta/status`, `data/health_checks`), the released fields of the status
-//! (`status/findings`), and the sentences of programs without codes (`status/compat`).
+//! sentences. Not here: the checks (`meta/status`, `data/health_checks`), and the lists of sentences in a
+//! status (`status/findings`).
 
 mod code;
 
@@ -11,7 +11,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::code::{HealthCode, Severity};
-use super::message::HealthCheck;
 use crate::types::NodeId;
 
 /// A health reason or a note. It travels only as JSON, so it can gain fields.
@@ -85,22 +84,22 @@ impl Finding {
         &self.code
     }
 
-    /// Its form in the released types, which have no place for consequences but the hint.
+    /// Its hint and its consequences in one text, for the lists of a status that have no codes.
     #[must_use]
-    pub fn to_trouble(&self) -> HealthCheck {
+    pub fn hint_with_consequences(&self) -> String {
         let mut hint = self.hint.clone();
         if !self.consequences.is_empty() {
             hint.extend([". Consequences: ", &self.consequences.join("; ")]);
         }
-        HealthCheck { what: self.what.clone(), hint }
+        hint
     }
 }
 
-/// One line, for logs and for the released lists of notes.
+/// One line, for logs and for the lists of notes.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let HealthCheck { what, hint } = self.to_trouble();
-        if hint.is_empty() { f.write_str(&what) } else { write!(f, "{what}: {hint}") }
+        let hint = self.hint_with_consequences();
+        if hint.is_empty() { f.write_str(&self.what) } else { write!(f, "{}: {hint}", self.what) }
     }
 }
 

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::states::{ListedLockState, SessionState};
+
 /// The sessions of all clients: `GET /clients`, `pohmelfs clients`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -20,12 +22,13 @@ pub struct SessionStatus {
     /// The number of its session.
     pub id: u64,
     /// `active`, `lapsed`, `evicting` while an evicted session is still open, or `evicted`.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: SessionState,
     /// Its label, such as the mount point and the host.
     pub name: String,
     /// Its machine.
     pub host: String,
-    /// Its process. Absent for an older program, and in the first seconds of a command.
+    /// Its process. Absent in the first seconds of a command.
     pub pid: Option<u32>,
     /// The version of its program; empty if `pid` is absent.
     pub version: String,
@@ -71,7 +74,8 @@ pub struct LockStatus {
     /// Its inode.
     pub inode: u64,
     /// `held`, `waiting`, `lapsed`, or `fenced` for a lost lock that its holders have not given up.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: ListedLockState,
     /// `flock` or `fcntl`.
     pub kind: String,
     /// False for a shared lock.

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::states::WorkState;
+
 /// A background task with its status line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -46,7 +48,8 @@ pub struct WorkStatus {
     /// or a job that cannot be paused, such as `trash`, `schedules` or `retention`.
     pub name: String,
     /// `idle`, `running`, `waiting` or `paused`.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: WorkState,
     /// Blocks that are known to be left.
     pub blocks_left: u64,
     /// Estimate of the bytes that are left.

@@ -58,16 +58,16 @@ mod tests {
     use serde_json::{from_value, to_value};
 
     use super::*;
-    use crate::wire::status::sites::ClusterReport;
+    use crate::wire::status::ClusterStatus;
 
     #[test]
     fn a_report_has_the_key_only_if_there_are_mirrors() {
-        let plain = to_value(ClusterReport::default()).unwrap();
+        let plain = to_value(ClusterStatus::default()).unwrap();
         assert!(plain.get("mirrors").is_none());
-        assert_eq!(from_value::<ClusterReport>(plain).unwrap(), ClusterReport::default());
+        assert_eq!(from_value::<ClusterStatus>(plain).unwrap(), ClusterStatus::default());
 
         let mirrors = vec![MirrorStatus { inode: 7, lag_secs: 3, ..MirrorStatus::default() }];
-        let report = ClusterReport { mirrors, ..ClusterReport::default() };
-        assert_eq!(from_value::<ClusterReport>(to_value(&report).unwrap()).unwrap(), report);
+        let report = ClusterStatus { mirrors, ..ClusterStatus::default() };
+        assert_eq!(from_value::<ClusterStatus>(to_value(&report).unwrap()).unwrap(), report);
     }
 }

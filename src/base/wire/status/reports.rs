@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{AttrStatus, DirectoryStatus, PathStatus, ServerReport, ServerRole, WorkerStatus};
+use super::{AttrStatus, DirectoryStatus, PathStatus, ServerRole, ServerStatus, WorkerStatus};
 use crate::types::NodeId;
 use crate::wire::measures::DiskLatency;
 use crate::wire::traffic::{ClientStatus, Latency, Rates};
@@ -27,6 +27,8 @@ pub struct Activity {
     pub more: bool,
     /// Metadata servers, then data servers.
     pub servers: Vec<ServerActivity>,
+    /// The latency of each server that has answered, and of its disks.
+    pub latencies: Vec<ServerLatency>,
 }
 
 /// What one server does now.
@@ -50,25 +52,7 @@ pub struct ServerActivity {
     pub disks: Vec<DirectoryStatus>,
 }
 
-/// The activity, with the latency of each server and disk.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
-pub struct ActivityReport {
-    /// The keys that every release has.
-    #[serde(flatten)]
-    pub activity: Activity,
-    /// The servers that have answered.
-    #[serde(default)]
-    pub latencies: Vec<ServerLatency>,
-}
-
-impl ActivityReport {
-    /// Joins the parts.
-    #[must_use]
-    pub const fn new(activity: Activity, latencies: Vec<ServerLatency>) -> Self {
-        Self { activity, latencies }
-    }
-
+impl Activity {
     /// The latency of one of the servers, if it has answered.
     #[must_use]
     pub fn latency_of(&self, server: &ServerActivity) -> Option<&ServerLatency> {
@@ -89,14 +73,10 @@ pub struct ServerLatency {
     pub disks: Vec<DiskLatency>,
 }
 
-impl From<&ServerReport> for ServerLatency {
-    fn from(report: &ServerReport) -> Self {
-        let requests = report.status.traffic.as_ref().map(|traffic| traffic.recent.latency());
-        Self {
-            node: report.status.node,
-            requests: requests.unwrap_or_default(),
-            disks: report.disk_latency.clone(),
-        }
+impl From<&ServerStatus> for ServerLatency {
+    fn from(status: &ServerStatus) -> Self {
+        let requests = status.traffic.as_ref().map(|traffic| traffic.recent.latency());
+        Self { node: status.node, requests: requests.unwrap_or_default(), disks: status.disk_latency.clone() }
     }
 }
 

@@ -1,27 +1,9 @@
-//! The status of two sites. It travels beside the keys of [`ClusterStatus`], which can gain no field.
+//! The status of two sites.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::ClusterStatus;
-use super::mirrors::MirrorStatus;
 use crate::types::NodeId;
-use crate::wire::health::Finding;
-
-/// The whole cluster, with its sites if it has any.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
-pub struct ClusterReport {
-    #[serde(flatten)]
-    pub status: ClusterStatus,
-    /// Absent in a cluster without sites.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sites: Option<SitesStatus>,
-    /// All reasons and notes with their codes, the worst first.
-    pub findings: Vec<Finding>,
-    /// The ends of mirrors; absent in a cluster without any.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub mirrors: Vec<MirrorStatus>,
-}
 
 /// Whether a site may be lost, in one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -98,18 +80,16 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::wire::status::ClusterStatus;
 
     #[test]
-    fn the_sites_are_one_more_key_of_the_released_status() {
-        let status = ClusterStatus { leader: Some(NodeId(2)), ..ClusterStatus::default() };
-        let mut report = ClusterReport::from(status.clone());
+    fn a_status_has_the_key_only_if_there_are_sites() {
+        let mut report = ClusterStatus::default();
         assert_eq!(json!(report).get("sites"), None);
-        assert_eq!(from_value::<ClusterReport>(json!(status)).unwrap(), report);
         for (state, word) in SitesHealth::WORDS {
             report.sites = Some(SitesStatus { state, ..SitesStatus::default() });
             assert_eq!(json!(report)["sites"]["state"], word);
-            assert_eq!(from_value::<ClusterReport>(json!(report)).unwrap(), report);
-            assert_eq!(from_value::<ClusterStatus>(json!(report)).unwrap(), status);
+            assert_eq!(from_value::<ClusterStatus>(json!(report)).unwrap(), report);
         }
         assert_eq!(from_value::<SitesHealth>(json!("newer")).unwrap(), SitesHealth::Unknown);
     }

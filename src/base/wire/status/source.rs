@@ -4,8 +4,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::sites::ClusterReport;
-use super::{ClusterStatus, PathStatus, ServerReport, ServerStatus};
+use super::{ClusterStatus, PathStatus, ServerStatus};
 use crate::types::RetryClass;
 use crate::wire::message::{MetaReply, Topic};
 use crate::wire::{PageTopic, RpcError};
@@ -90,16 +89,6 @@ pub trait StatusSource: Send + Sync + 'static {
     /// # Errors
     /// As [`StatusSource::lookup`].
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>>;
-
-    /// As [`StatusSource::server`], with the findings.
-    fn server_report(&self) -> BoxFuture<'_, ServerReport> {
-        Box::pin(async { self.server().await.into() })
-    }
-
-    /// As [`StatusSource::cluster`], with the sites and the findings.
-    fn cluster_report(&self) -> BoxFuture<'_, Result<ClusterReport, StatusError>> {
-        Box::pin(async { Ok(self.cluster().await?.into()) })
-    }
 
     /// Metrics that the status does not have, by their names.
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -1,24 +1,28 @@
-//! States and roles as enums. The released types of the status keep them as words.
+//! The states and roles in a status, with their words.
 //!
 //! Holds: only this file parses and prints these words. An empty word, or one of a newer program, reads as
-//! `None`.
+//! `Unknown`.
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::clients::{LockStatus, SessionStatus};
-use super::{DataNodeStatus, DirectoryStatus, MetaNodeStatus, MetaStatus, WorkStatus};
 use crate::types::NodeState;
 
 macro_rules! words {
     ($(#[$about:meta])+ $kind:ident: $($(#[$doc:meta])+ $name:ident = $word:literal,)+) => {
         $(#[$about])+
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum $kind {
-            $($(#[$doc])+ $name,)+
+            $($(#[$doc])+ #[serde(rename = $word)] $name,)+
+            /// Nobody has told it, or a newer program has.
+            #[default]
+            #[serde(rename = "", other)]
+            Unknown,
         }
 
         impl $kind {
-            /// Every value.
+            /// Every known value.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// Its word in JSON and in metrics.
@@ -26,11 +30,14 @@ macro_rules! words {
             pub const fn word(self) -> &'static str {
                 match self {
                     $(Self::$name => $word,)+
+                    Self::Unknown => "",
                 }
             }
+        }
 
-            fn parse(word: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|value| value.word() == word)
+        impl fmt::Display for $kind {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(self.word())
             }
         }
     };
@@ -38,8 +45,6 @@ macro_rules! words {
 
 words! {
     /// What a metadata server is now in consensus.
-    #[derive(Serialize, Deserialize)]
-    #[serde(rename_all = "snake_case")]
     RaftState:
     /// The node has an empty disk, and does not know yet whether it is a member. It neither votes nor stores
     /// entries.
@@ -136,100 +141,80 @@ words! {
     Fenced = "fenced",
 }
 
-/// The word for the state of a data server in JSON.
-#[must_use]
-pub const fn state_word(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Up => "up",
-        NodeState::Suspect => "suspect",
-        NodeState::Down => "down",
-        NodeState::Draining => "draining",
-        NodeState::Removed => "removed",
+impl NodeState {
+    /// Every value.
+    pub const ALL: [Self; 5] = [Self::Up, Self::Suspect, Self::Down, Self::Draining, Self::Removed];
+
+    /// Its word in a status and in metrics.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Suspect => "suspect",
+            Self::Down => "down",
+            Self::Draining => "draining",
+            Self::Removed => "removed",
+        }
     }
 }
 
-impl DataNodeStatus {
-    /// Its `state`.
-    #[must_use]
-    pub fn state(&self) -> Option<NodeState> {
-        use NodeState::{Down, Draining, Removed, Suspect, Up};
-        [Up, Suspect, Down, Draining, Removed].into_iter().find(|state| state_word(*state) == self.state)
+/// Encodes a [`NodeState`] as its word. A state that only a newer program knows counts as down.
+pub(super) mod node_state {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use crate::types::NodeState;
+
+    pub fn serialize<S: Serializer>(state: &NodeState, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(state.word())
     }
 
-    /// True if it is no member any more.
-    #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.state() == Some(NodeState::Removed)
-    }
-}
-
-impl MetaNodeStatus {
-    /// Its `role`.
-    #[must_use]
-    pub fn role(&self) -> Option<MemberRole> {
-        MemberRole::parse(&self.role)
-    }
-
-    /// Its `raft_state`.
-    #[must_use]
-    pub fn raft_state(&self) -> Option<RaftState> {
-        RaftState::parse(&self.raft_state)
-    }
-
-    /// True if it is no member any more.
-    #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.role() == Some(MemberRole::Removed)
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<NodeState, D::Error> {
+        let word = String::deserialize(from)?;
+        Ok(NodeState::ALL.into_iter().find(|state| state.word() == word).unwrap_or_default())
     }
 }
 
-impl MetaStatus {
-    /// Its `raft_state`.
-    #[must_use]
-    pub fn raft_state(&self) -> Option<RaftState> {
-        RaftState::parse(&self.raft_state)
+/// The condition of a directory, and why it has it. In JSON, the reason follows the word after a colon.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct DiskState {
+    /// What the directory can do.
+    pub condition: DiskCondition,
+    /// The error that has led to it.
+    pub reason: Option<String>,
+}
+
+impl From<DiskCondition> for DiskState {
+    fn from(condition: DiskCondition) -> Self {
+        Self { condition, reason: None }
     }
 }
 
-impl WorkStatus {
-    /// Its `state`.
-    #[must_use]
-    pub fn state(&self) -> Option<WorkState> {
-        WorkState::parse(&self.state)
+impl From<String> for DiskState {
+    fn from(text: String) -> Self {
+        let (word, reason) = text.split_once(": ").unzip();
+        let word = word.unwrap_or(&text);
+        let known = DiskCondition::ALL.iter().find(|condition| condition.word() == word);
+        Self { condition: known.copied().unwrap_or_default(), reason: reason.map(str::to_owned) }
     }
 }
 
-impl DirectoryStatus {
-    /// Its `state`, without the reason that may follow.
-    #[must_use]
-    pub fn state(&self) -> Option<DiskCondition> {
-        DiskCondition::parse(self.state.split(':').next()?)
+impl From<DiskState> for String {
+    fn from(state: DiskState) -> Self {
+        state.to_string()
     }
 }
 
-impl SessionStatus {
-    /// Its `state`.
-    #[must_use]
-    pub fn state(&self) -> Option<SessionState> {
-        SessionState::parse(&self.state)
-    }
-}
-
-impl LockStatus {
-    /// Its `state`.
-    #[must_use]
-    pub fn state(&self) -> Option<ListedLockState> {
-        ListedLockState::parse(&self.state)
+impl fmt::Display for DiskState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.reason {
+            Some(reason) => write!(f, "{}: {reason}", self.condition),
+            None => self.condition.fmt(f),
+        }
     }
 }
 
 impl DiskCondition {
-    /// The value of [`DirectoryStatus::state`].
-    #[must_use]
-    pub fn with_reason(self, reason: Option<&str>) -> String {
-        reason.map_or_else(|| self.word().to_owned(), |reason| format!("{}: {reason}", self.word()))
-    }
-
     /// True if nothing is wrong with the directory.
     #[must_use]
     pub const fn is_ok(self) -> bool {
@@ -245,16 +230,41 @@ impl DiskCondition {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
+    use crate::wire::status::{DataNodeStatus, MetaNodeStatus};
 
     #[test]
     fn the_state_of_a_directory_is_read_whatever_its_reason_says() {
-        let read = |state| DirectoryStatus { state, ..DirectoryStatus::default() }.state();
-        for state in DiskCondition::ALL {
-            for reason in [None, Some("ok: full")] {
-                assert_eq!(read(state.with_reason(reason)), Some(*state));
+        for &condition in DiskCondition::ALL {
+            for reason in [None, Some("ok: full".to_owned())] {
+                let state = DiskState { condition, reason };
+                assert_eq!(from_value::<DiskState>(json!(state)).unwrap(), state);
             }
         }
-        assert_eq!(read("newer".into()), None);
+        let failed = DiskState { condition: DiskCondition::ReadOnly, reason: Some("EROFS".into()) };
+        assert_eq!(json!(failed), "read-only: EROFS");
+        assert_eq!(from_value::<DiskState>(json!("newer")).unwrap().condition, DiskCondition::Unknown);
+    }
+
+    #[test]
+    fn a_state_travels_as_its_word() {
+        let line = MetaNodeStatus { role: MemberRole::Leaving, ..MetaNodeStatus::default() };
+        assert_eq!([&json!(line)["role"], &json!(line)["raft_state"]], ["leaving", ""]);
+        assert_eq!(from_value::<MetaNodeStatus>(json!(line)).unwrap(), line);
+        for (state, word) in NodeState::ALL.into_iter().zip(["up", "suspect", "down", "draining", "removed"])
+        {
+            let line = DataNodeStatus { state, ..DataNodeStatus::default() };
+            assert_eq!(json!(line)["state"], word);
+            assert_eq!(from_value::<DataNodeStatus>(json!(line)).unwrap(), line);
+        }
+    }
+
+    #[test]
+    fn the_word_of_a_newer_program_does_not_spoil_a_status() {
+        let newer = json!({ "role": "newer", "state": "newer" });
+        assert_eq!(from_value::<MetaNodeStatus>(newer.clone()).unwrap().role, MemberRole::Unknown);
+        assert_eq!(from_value::<DataNodeStatus>(newer).unwrap().state, NodeState::Down);
     }
 }

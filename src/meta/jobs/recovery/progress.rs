@@ -15,7 +15,7 @@ const MOVING: [Job; 3] = [Job::Repair, Job::Drain, Job::Rebalance];
 const WORKERS: [Job; 5] = [Job::CatchUp, Job::HandOver, Job::Reclaim, Job::Scrub, Job::Shift];
 
 fn line(name: &str, state: WorkState) -> WorkStatus {
-    WorkStatus { name: name.into(), state: state.word().into(), ..WorkStatus::default() }
+    WorkStatus { name: name.into(), state, ..WorkStatus::default() }
 }
 
 /// The status lines of the jobs that move groups, for a cluster whose format level is too low for moves.
@@ -126,13 +126,13 @@ pub(super) fn mark_paused(work: &mut [WorkStatus], paused: &BTreeSet<Job>) {
             Job::Repair | Job::Drain | Job::Rebalance => &[Job::CatchUp],
             _ => &[],
         };
-        let is_running = line.state() == Some(WorkState::Running);
+        let is_running = line.state == WorkState::Running;
         let needed = if is_running { needs.iter().find(|job| paused.contains(job)) } else { None };
         if paused.contains(&job) {
-            line.state = WorkState::Paused.word().into();
+            line.state = WorkState::Paused;
             line.seconds_left = None;
         } else if let Some(needed) = needed {
-            line.state = WorkState::Waiting.word().into();
+            line.state = WorkState::Waiting;
             line.seconds_left = None;
             line.waits_for = format!("`pohmelfs workers resume {}`", needed.name());
         }

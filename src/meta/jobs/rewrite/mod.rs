@@ -75,11 +75,7 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// The line of a rewriter that has found no work yet.
 pub(crate) fn idle_line() -> WorkStatus {
-    WorkStatus {
-        name: Job::Rewrite.name().into(),
-        state: WorkState::Idle.word().into(),
-        ..WorkStatus::default()
-    }
+    WorkStatus { name: Job::Rewrite.name().into(), state: WorkState::Idle, ..WorkStatus::default() }
 }
 
 /// Keeps offering this server to the leader, and runs a rewriter while the server has the job. `delay` is how

@@ -15,9 +15,7 @@ use crate::types::{ClusterMap, DataNode, NodeAddress, NodeId, NodeState, Storage
 use crate::wire::health::{Finding, HealthCode, Severity};
 use crate::wire::members::{PROMOTE_LAG_MAX, warning};
 use crate::wire::status::states::{MemberRole, RaftState};
-use crate::wire::status::{
-    DataNodeStatus, ElsewhereStatus, GroupTotals, MetaNodeStatus, ServerReport, state_word,
-};
+use crate::wire::status::{DataNodeStatus, ElsewhereStatus, GroupTotals, MetaNodeStatus, ServerStatus};
 
 /// The status warns about the disk of a metadata server once the free space is below the reserve times this
 /// factor.
@@ -104,7 +102,7 @@ pub(super) fn is_majority(meta: &[MetaNodeStatus]) -> bool {
 
 /// The warning about the number of voters, or about those that cannot vote now.
 pub(super) fn of_voters(meta: &[MetaNodeStatus], maintenance: &Maintenance) -> Option<String> {
-    let voters = || meta.iter().filter(|server| server.role() == Some(MemberRole::Voter));
+    let voters = || meta.iter().filter(|server| server.role == MemberRole::Voter);
     let silent = || voters().filter(|server| !server.may_vote());
     let count = voters().count();
     let away = silent().count();
@@ -118,9 +116,7 @@ fn of_no_leader(meta: &[MetaNodeStatus]) -> Finding {
     // A server with an empty disk knows no voters: it has only the servers of its configuration.
     let knows_voters = meta.iter().any(MetaNodeStatus::is_voter);
     let voters = || meta.iter().filter(move |server| server.is_voter() || !knows_voters);
-    let is_in = |server: &MetaNodeStatus, states: &[RaftState]| {
-        server.raft_state().is_some_and(|state| states.contains(&state))
-    };
+    let is_in = |server: &MetaNodeStatus, states: &[RaftState]| states.contains(&server.raft_state);
     let names = |servers: &[&MetaNodeStatus]| Vec::from_iter(servers.iter().copied().map(name_of)).join(", ");
     let (answering, silent): (Vec<_>, Vec<_>) = voters().partition(|server| server.reachable);
     if !silent.is_empty() && answering.iter().all(|server| is_in(server, &[RaftState::Blank])) {
@@ -170,7 +166,7 @@ fn of_no_leader(meta: &[MetaNodeStatus]) -> Finding {
 }
 
 /// Names the troubles that metadata servers report about themselves.
-pub(super) fn of_own_troubles(answers: &[&ServerReport]) -> Vec<Finding> {
+pub(super) fn of_own_troubles(answers: &[&ServerStatus]) -> Vec<Finding> {
     once_each(
         answers
             .iter()
@@ -203,7 +199,7 @@ fn of_metadata_server(
     }
     if !server.may_vote() {
         let what = format!("metadata server {name} has no vote yet: {}", server.reason);
-        let awaits_voter = server.raft_state() == Some(RaftState::Blank)
+        let awaits_voter = server.raft_state == RaftState::Blank
             && all.iter().any(|other| other.is_voter() && !other.reachable);
         let hint = if is_led && awaits_voter {
             "it waits for the voters that do not answer: start them, or take those that are gone for good out \
@@ -387,7 +383,7 @@ fn of_data_states(map: &ClusterMap, meta: &[MetaNodeStatus], maintenance: &Maint
         } else {
             format!("other servers have its blocks: start it again, or take it out with {remove}")
         };
-        let what = format!("data server {} is {}", node.name, state_word(node.state));
+        let what = format!("data server {} is {}", node.name, node.state.word());
         let reason = if is_draining {
             Finding::new(HealthCode::DataServerDraining, what, hint)
         } else if is_missed {
@@ -417,7 +413,7 @@ fn of_data_servers(
 ) -> Vec<Finding> {
     let map = path.map;
     let mut reasons = Vec::new();
-    for server in data.iter().filter(|d| d.state() == Some(NodeState::Up)) {
+    for server in data.iter().filter(|d| d.state == NodeState::Up) {
         let what = match server.compared {
             Some(false) if server.lacking == 0 => {
                 format!("data server {} checks whether it lacks blocks", server.name)

@@ -4,6 +4,7 @@ use super::*;
 use crate::placement;
 use crate::types::sites::{ServerPlace, Site, SitePlan, SiteState};
 use crate::types::{BLOCK_LEN_MAX, Capacity, DomainLabel, MetaNode};
+use crate::wire::status::states::RaftState::{Blank, Candidate, Follower, Joining, Leader, Unknown};
 
 fn path_of(map: &ClusterMap) -> WritePath<'_> {
     static NO_FAST: Nodes = Nodes::new();
@@ -17,13 +18,13 @@ fn of_meta(server: MetaNodeStatus) -> Vec<HealthCode> {
         .collect()
 }
 
-fn leaderless(role: &str, states: [&str; 3]) -> Vec<Finding> {
+fn leaderless(role: MemberRole, states: [RaftState; 3]) -> Vec<Finding> {
     let meta = (1..).zip(states).map(|(node, state)| MetaNodeStatus {
         node: NodeId(node),
         address: format!("host{node}:7000"),
-        reachable: !state.is_empty(),
-        role: role.into(),
-        raft_state: state.into(),
+        reachable: state != Unknown,
+        role,
+        raft_state: state,
         ..MetaNodeStatus::default()
     });
     of_metadata_servers(&Vec::from_iter(meta), None, &[], &Maintenance::new())
@@ -32,12 +33,12 @@ fn leaderless(role: &str, states: [&str; 3]) -> Vec<Finding> {
 #[test]
 fn without_a_leader_the_reason_depends_on_who_has_a_disk() {
     for (role, states, code, nodes) in [
-        ("", ["blank", "blank", ""], HealthCode::FoundersMissing, &[3][..]),
-        ("", ["joining", "follower", "joining"], HealthCode::MajorityLost, &[1, 3]),
-        ("voter", ["joining", "follower", "joining"], HealthCode::MajorityLost, &[1, 3]),
-        ("voter", ["joining", "follower", ""], HealthCode::NoLeader, &[]),
-        ("voter", ["joining", "leader", "joining"], HealthCode::NoLeader, &[]),
-        ("voter", ["blank", "candidate", "blank"], HealthCode::NoLeader, &[]),
+        (MemberRole::Unknown, [Blank, Blank, Unknown], HealthCode::FoundersMissing, &[3][..]),
+        (MemberRole::Unknown, [Joining, Follower, Joining], HealthCode::MajorityLost, &[1, 3]),
+        (MemberRole::Voter, [Joining, Follower, Joining], HealthCode::MajorityLost, &[1, 3]),
+        (MemberRole::Voter, [Joining, Follower, Unknown], HealthCode::NoLeader, &[]),
+        (MemberRole::Voter, [Joining, Leader, Joining], HealthCode::NoLeader, &[]),
+        (MemberRole::Voter, [Blank, Candidate, Blank], HealthCode::NoLeader, &[]),
     ] {
         let first = leaderless(role, states).remove(0);
         assert_eq!((first.code(), first.severity), (code, Severity::Down), "{states:?}");
@@ -47,20 +48,20 @@ fn without_a_leader_the_reason_depends_on_who_has_a_disk() {
 
 #[test]
 fn the_wording_without_a_leader_gives_no_false_hope() {
-    let lost = format!("{:?}", leaderless("voter", ["joining", "follower", "joining"]));
+    let lost = format!("{:?}", leaderless(MemberRole::Voter, [Joining, Follower, Joining]));
     assert!(lost.contains("--from host2:7000 --as-it-is") && !lost.contains("by itself"), "{lost}");
-    let alone = format!("{:?}", leaderless("voter", ["follower", "", ""]));
+    let alone = format!("{:?}", leaderless(MemberRole::Voter, [Follower, Unknown, Unknown]));
     assert!(alone.contains("until a majority runs") && !alone.contains("another loss"), "{alone}");
 }
 
 #[test]
 fn the_wording_for_a_wiped_voter_names_the_silent_one_as_the_obstacle() {
-    let hint = leaderless("voter", ["blank", "follower", ""]).remove(0).hint;
+    let hint = leaderless(MemberRole::Voter, [Blank, Follower, Unknown]).remove(0).hint;
     assert!(hint.contains("empty disks do not count"), "{hint}");
-    let meta = ["blank", "", "leader", "follower", "follower"].map(|state| MetaNodeStatus {
-        reachable: !state.is_empty(),
-        role: "voter".into(),
-        raft_state: state.into(),
+    let meta = [Blank, Unknown, Leader, Follower, Follower].map(|state| MetaNodeStatus {
+        reachable: state != Unknown,
+        role: MemberRole::Voter,
+        raft_state: state,
         ..MetaNodeStatus::default()
     });
     let hint = of_metadata_servers(&meta, Some(NodeId(3)), &[], &Maintenance::new()).remove(0).hint;
@@ -84,21 +85,21 @@ fn the_wording_offers_no_retirement_that_leaves_too_few_data_servers() {
 /// would be no majority.
 #[test]
 fn the_health_names_a_voter_that_cannot_vote_yet() {
-    let server = |role: &str, state: &str| MetaNodeStatus {
+    let server = |role, state| MetaNodeStatus {
         name: "meta-3".into(),
         reachable: true,
-        role: role.into(),
-        raft_state: state.into(),
+        role,
+        raft_state: state,
         ..MetaNodeStatus::default()
     };
-    for state in ["joining", "blank"] {
-        let said = of_meta(server("voter", state));
+    for state in [Joining, Blank] {
+        let said = of_meta(server(MemberRole::Voter, state));
         assert_eq!(said, [HealthCode::MetaServerJoining]);
     }
-    assert!(of_meta(server("voter", "follower")).is_empty());
-    let behind = of_meta(MetaNodeStatus { lag: Some(20_000), ..server("voter", "follower") });
+    assert!(of_meta(server(MemberRole::Voter, Follower)).is_empty());
+    let behind = of_meta(MetaNodeStatus { lag: Some(20_000), ..server(MemberRole::Voter, Follower) });
     assert_eq!(behind, [HealthCode::MetaServerBehind]);
-    assert!(of_meta(server("learner", "joining")).is_empty(), "it is not counted");
+    assert!(of_meta(server(MemberRole::Learner, Joining)).is_empty(), "it is not counted");
 }
 
 #[test]
@@ -211,7 +212,7 @@ fn the_health_names_a_data_server_that_lacks_blocks() {
     let said = |compared, lacking| {
         let data = DataNodeStatus {
             name: "data-2".into(),
-            state: "up".into(),
+            state: NodeState::Up,
             compared,
             lacking,
             ..DataNodeStatus::default()

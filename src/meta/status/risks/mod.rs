@@ -75,7 +75,7 @@ impl MetaStatusSource {
         let silent = Box::pin(self.silent_data_servers());
         let (told, (_, seen), silent) = futures::future::join3(told, self.ask_others(), silent).await;
         let map = self.parts.state.read(namespace::map).map_err(unreadable)?;
-        let facts = self.facts(&told.status, &map, &seen).map_err(unreadable)?;
+        let facts = self.facts(&told, &map, &seen).map_err(unreadable)?;
         let gone: Nodes = nodes.into_iter().chain(self.maintenance().into_keys()).chain(silent).collect();
         Ok(report::of_stop(&Judge::new(&map, &facts), &gone))
     }
@@ -101,7 +101,7 @@ impl MetaStatusSource {
         let mut sighted = sightings(Some(leader), &seen);
         // A voter that lags for want of a route to this leader could follow another one.
         sighted.behind.retain(|node| !sighted.unreached.contains(&(leader, *node)));
-        let data = of_leader.status.meta.iter().flat_map(|meta| &meta.heard);
+        let data = of_leader.meta.iter().flat_map(|meta| &meta.heard);
         sighted.behind.extend(data.filter(|d| d.lacking > 0 || !d.compared).map(|d| d.node));
         Some(sighted)
     }
@@ -153,7 +153,7 @@ fn sightings(leader: Option<NodeId>, seen: &peer_observations::All) -> Sightings
     let Some(of_leader) = leader.and_then(|leader| seen.get(&leader)) else { return sighted };
     sighted.origins = of_leader.origins.iter().cloned().collect();
     sighted.behind.extend(of_leader.behind.iter().map(|(node, _)| *node));
-    for (sender, trouble) in of_leader.reported.iter().flatten() {
+    for (sender, trouble) in &of_leader.reported {
         match trouble.code() {
             HealthCode::DataServerUnreachable => {
                 sighted.unreached.extend(trouble.nodes.iter().map(|node| (*sender, *node)));

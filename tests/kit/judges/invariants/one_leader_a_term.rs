@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pohmelfs_base::wire::status::MetaStatus;
+use pohmelfs_base::wire::status::states::RaftState;
 
 /// The leader that was seen in each term.
 #[derive(Default)]
@@ -10,7 +11,7 @@ pub struct Leaders(BTreeMap<u64, String>);
 
 impl Leaders {
     pub fn look(&mut self, server: &str, status: &MetaStatus) -> Option<String> {
-        if status.raft_state != "leader" {
+        if status.raft_state != RaftState::Leader {
             return None;
         }
         let known = self.0.entry(status.term).or_insert_with(|| server.to_owned());

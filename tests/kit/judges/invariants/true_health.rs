@@ -16,8 +16,7 @@ use pohmelfs_base::types::{
 };
 use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_base::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, UpdateRequest, kind};
-use pohmelfs_base::wire::status::Health;
-use pohmelfs_base::wire::status::sites::ClusterReport;
+use pohmelfs_base::wire::status::{ClusterStatus, Health};
 use pohmelfs_base::wire::{Class, Hello, Role};
 use pohmelfs_client::Client;
 use pohmelfs_transport::net::{Channel, ChannelOptions};
@@ -93,15 +92,15 @@ async fn untruths(
     }
     let told = told.into_iter().flatten();
     if !has_updated.swap(false, Ordering::Relaxed) {
-        let up = told.map(|report| report.status).filter(|status| status.health != Health::Down);
+        let up = told.filter(|status| status.health != Health::Down);
         return up
             .map(|up| {
                 (format!("no update succeeds, but {} does not say `down`", up.answered_by), DOWN_WITHIN)
             })
             .collect();
     }
-    let has_risk = |report: ClusterReport| report.finding(HealthCode::ChosenRisk).is_some();
-    let Some(has_risk) = told.filter(|report| report.status.health == Health::Ok).map(has_risk).min() else {
+    let has_risk = |report: ClusterStatus| report.finding(HealthCode::ChosenRisk).is_some();
+    let Some(has_risk) = told.filter(|report| report.health == Health::Ok).map(has_risk).min() else {
         return Vec::new();
     };
     let short = runtime::timeout(PATIENCE * 2, short_blocks(client, has_risk))
@@ -177,7 +176,7 @@ pub async fn ask(server: &Channel, request: &MetaRequest) -> Option<MetaReply> {
 }
 
 /// The cluster as one server sees it.
-pub async fn status(server: &Channel) -> Option<ClusterReport> {
+pub async fn status(server: &Channel) -> Option<ClusterStatus> {
     match ask(server, &MetaRequest::Status).await? {
         MetaReply::Status(json) => Some(serde_json::from_str(&json).unwrap()),
         other => panic!("{other:?} is no status"),

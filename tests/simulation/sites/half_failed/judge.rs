@@ -11,8 +11,8 @@ use pohmelfs::net::simulated::HostId;
 use pohmelfs::types::sites::Site;
 use pohmelfs::wire::PageTopic;
 use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::Health;
-use pohmelfs::wire::status::sites::{ClusterReport, SitesHealth};
+use pohmelfs::wire::status::sites::SitesHealth;
+use pohmelfs::wire::status::{ClusterStatus, Health};
 
 use super::faults::{Fault, Loss};
 use crate::cluster::node_of;
@@ -26,7 +26,7 @@ const FILE_LEN: usize = 140_000;
 /// What one metadata server says.
 struct Statement {
     host: HostId,
-    report: ClusterReport,
+    report: ClusterStatus,
     /// The losses for which `cluster maintenance` names no harm. Only the leader is asked.
     harmless: Vec<Loss>,
 }
@@ -38,9 +38,9 @@ impl Statement {
         let is_in_step = report.sites.as_ref().is_some_and(|sites| sites.state == SitesHealth::InStep);
         if is_in_step && matches!(loss, Loss::Room(_)) {
             Some("either site may be lost")
-        } else if report.status.health == Health::Ok && report.finding(HealthCode::ChosenRisk).is_none() {
+        } else if report.health == Health::Ok && report.finding(HealthCode::ChosenRisk).is_none() {
             Some("the health is ok")
-        } else if report.status.leader == Some(node_of(self.host)) && self.harmless.contains(&loss) {
+        } else if report.leader == Some(node_of(self.host)) && self.harmless.contains(&loss) {
             Some("the stop breaks nothing")
         } else {
             None
@@ -137,7 +137,7 @@ impl Trial {
             let losses = if host == world.leader { losses.to_vec() } else { Vec::new() };
             world.spawn(host, async move {
                 let ask = |loss: &Loss| source.page(PageTopic::Stop { nodes: loss.servers(shape) });
-                let (report, answers) = join(source.cluster_report(), join_all(losses.iter().map(ask))).await;
+                let (report, answers) = join(source.cluster(), join_all(losses.iter().map(ask))).await;
                 let mut harmless = Vec::new();
                 for (loss, answer) in losses.into_iter().zip(answers) {
                     if answer.is_ok_and(|json| serde_json::from_str::<Vec<String>>(&json).unwrap().is_empty())

@@ -104,7 +104,7 @@ fn a_leader_whose_own_disk_hangs_at_a_cut_gives_way() {
 fn a_preferred_room_whose_data_servers_do_not_reach_each_other_does_not_win_a_cut() {
     let mut trial = assert_goes_on(Shape { has_data_apart: true, ..Shape::FIVE }, &[NoRoute(SPARE, 3)]);
     trial.world.pass(10_000);
-    assert_eq!(trial.world.report().sites.unwrap().state, SitesHealth::AtRisk);
+    assert_eq!(trial.world.status().sites.unwrap().state, SitesHealth::AtRisk);
     assert!(trial.suffer(Cut));
     assert_eq!(trial.world.view().unwrap().sites.state, Only(B));
 }
