@@ -347,8 +347,7 @@ impl DataCore {
 
     /// How many blocks the working directories can write at a time; at least one.
     pub(super) fn disk_count(&self) -> usize {
-        let is_mirror = matches!(self.config.mode, crate::config::DirectoryMode::Mirror);
-        let copy_count = if is_mirror { self.config.mirror_count.max(1) } else { 1 };
+        let copy_count = super::status::spread(&self.config).copy_count().max(1);
         (self.store.working_directories().count() / usize::from(copy_count)).max(1)
     }
 

@@ -1,5 +1,5 @@
-//! The job `shift`, which restores `mirrors`, and then moves blocks between the directories of this server.
-//! This module also carries out an operator's orders for a directory, such as a drain.
+//! The job `shift`, which restores `local_copies`, and then moves blocks between the directories of this
+//! server. This module also carries out an operator's orders for a directory, such as a drain.
 //!
 //! Holds: moves that share no directory run at the same time, together at the rate limit, and give way to
 //! clients. Not here: which copies move, and how (`store/disk_balancer`).
@@ -15,7 +15,7 @@ use futures::future::join_all;
 use super::client_load::give_way;
 use super::compare::PAGE;
 use super::core::DataCore;
-use super::mirrors;
+use super::local_copies;
 use super::runner::{self, DataJob};
 use super::store::{BlockStore, DiskMove, StoreError, StoredBlock};
 use super::worker::{Woken, Worker};
@@ -65,15 +65,15 @@ pub(super) async fn order(
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     core.disk_balancer.say("waits");
-    let job = runner::run(core.clone(), stop.clone(), Shift { pause: PAUSE.min });
-    futures::future::join(job, stop.until(mirrors::watch(&core))).await;
+    let job = runner::run(core.clone(), stop.clone(), DiskBalancer { pause: PAUSE.min });
+    futures::future::join(job, stop.until(local_copies::watch(&core))).await;
 }
 
-struct Shift {
+struct DiskBalancer {
     pause: Duration,
 }
 
-impl DataJob for Shift {
+impl DataJob for DiskBalancer {
     const REST: Duration = PAUSE.min;
 
     fn worker(core: &DataCore) -> &Worker {
@@ -83,10 +83,10 @@ impl DataJob for Shift {
     /// A block that is being moved when the server stops still finishes its move.
     async fn pass(&mut self, core: &DataCore, _: Woken) -> Result<Duration, RpcError> {
         core.disk_balancer.begin();
-        let has_mirrored = mirrors::restore(core).await;
+        let has_restored = local_copies::restore(core).await;
         let mut plans = core.with_store("plan-moves", BlockStore::plan_moves).await;
         let mut moved = 0;
-        // With mirrors, the first plans may move nothing: their targets may have a copy of every block.
+        // With local copies, the first plans may move nothing: their targets may have a copy of every block.
         while moved == 0 && !plans.is_empty() {
             let wave = take_disjoint(&mut plans);
             let count = |plan: &DiskMove| {
@@ -98,10 +98,10 @@ impl DataJob for Shift {
             core.disk_balancer.say(if is_drain { "drains a directory" } else { "evens out the directories" });
             moved = join_all(wave.into_iter().map(|plan| carry_out(core, plan))).await.into_iter().sum();
             if moved == 0 && !is_drain && !core.disk_balancer.is_paused() {
-                core.disk_balancer.set_left(core.store.unmirrored_count());
+                core.disk_balancer.set_left(core.store.lacking_copies_count());
             }
         }
-        self.pause = if moved > 0 || has_mirrored { PAUSE.min } else { PAUSE.after(self.pause) };
+        self.pause = if moved > 0 || has_restored { PAUSE.min } else { PAUSE.after(self.pause) };
         Ok(self.pause)
     }
 }
@@ -157,8 +157,8 @@ async fn carry_out(core: &DataCore, plan: DiskMove) -> u64 {
             room.map(|_| move_one(block))
         };
         runner::each(worker, || MOVES_MAX, next).await;
-        // A drain may take hours, for which newly missing mirrors must not wait.
-        let has_urgent_work = worker.is_called() && core.store.unmirrored_count() > 0;
+        // A drain may take hours, for which newly missing local copies must not wait.
+        let has_urgent_work = worker.is_called() && core.store.lacking_copies_count() > 0;
         if has_urgent_work || worker.is_paused() || has_failed.load(Relaxed) {
             return moved.load(Relaxed);
         }

@@ -3,9 +3,9 @@
 //! answer at its address.
 //!
 //! Each failed check is a `Finding`. It appears in this server's status, and is sent to the leader.
-//! Holds: each trouble comes with advice; the leader hears of a change within seconds, and a new leader hears
-//! of the current troubles as quickly.
-//! Not here: how troubles affect the health of the cluster (`meta/status/health`).
+//! Holds: each failed check comes with advice; the leader hears of a change within seconds, and a new leader
+//! hears of the current failed checks as quickly.
+//! Not here: how failed checks affect the health of the cluster (`meta/status/health`).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,7 +18,7 @@ use futures::future::join_all;
 use super::core::{DataCore, Whole};
 use super::meta_servers::MetaChannels;
 use super::store::DirectoryUsage;
-use super::{disk_troubles, history_check};
+use super::{disk_checks, history_check};
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, ClusterMap, DataNode, NodeId, NodeState, SessionId, codec};
 use crate::wire::RpcError;
@@ -37,10 +37,10 @@ const FAILURES_MIN: u32 = 2;
 /// The default of `timers.down_ms`. An election takes far less.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
-/// Looks for troubles and reports them to the leader, until the server stops.
+/// Looks for failed checks and reports them to the leader, until the server stops.
 pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
     let mut failures: BTreeMap<NodeId, u32> = BTreeMap::new();
-    // The leader may still have the troubles of an earlier process.
+    // The leader may still have the failed checks of an earlier process.
     let mut is_cleared = false;
     let mut looks = 0_u32;
     loop {
@@ -61,39 +61,39 @@ pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
             let usage = core.with_store("usage", |store| store.usage()).await;
             let mut now = failing(&core, &usage);
             now.truncate(TROUBLES_MAX);
-            // Troubles are repeated, because a new leader would not know them.
+            // Failed checks are repeated, because a new leader would not know them.
             if !is_cleared || !now.is_empty() {
                 is_cleared = false;
                 match report(&core.meta, core.node, &now).await {
                     Ok(()) => is_cleared = now.is_empty(),
                     Err(error) => {
-                        logs::debug!(%error, "cannot report this server's troubles to the leader")
+                        logs::debug!(%error, "cannot report this server's failed checks to the leader")
                     }
                 }
             }
         };
-        // A stop may interrupt `work` before the troubles are sent. The server then reports them after
+        // A stop may interrupt `work` before the failed checks are sent. The server then reports them after
         // its next start.
         let Some(()) = stop.until(work).await else { return };
     }
 }
 
-/// Tells the leader the current troubles of the server `node`.
-async fn report(meta: &MetaChannels, node: NodeId, troubles: &[Finding]) -> Result<(), RpcError> {
-    let json = serde_json::to_string(troubles).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+/// Tells the leader the current failed checks of the server `node`.
+async fn report(meta: &MetaChannels, node: NodeId, findings: &[Finding]) -> Result<(), RpcError> {
+    let json = serde_json::to_string(findings).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
     meta.ask(&MetaRequest::Findings { node, json }).await.map(drop)
 }
 
 /// What is wrong now, given the state of the directories.
 pub(super) fn failing(core: &DataCore, usage: &[DirectoryUsage]) -> Vec<Finding> {
-    // Only the first troubles may fit into a report, and this one decides the health of the cluster.
-    let mut troubles = Vec::from_iter(history_check::trouble(core));
-    troubles.extend(disk_troubles::of_store(core, usage));
-    troubles.extend(super::mirrors::trouble(core));
-    troubles.extend(super::scrub::trouble(core));
+    // Only the first failed checks may fit into a report, and this one decides the health of the cluster.
+    let mut findings = Vec::from_iter(history_check::check(core));
+    findings.extend(disk_checks::of_store(core, usage));
+    findings.extend(super::local_copies::check(core));
+    findings.extend(super::scrub::check(core));
     let leftover_count = core.store.leftover_count();
     if leftover_count > 0 {
-        troubles.push(
+        findings.push(
             Finding::new(
                 HealthCode::DeletionsFailing,
                 format!("data server {} cannot delete {leftover_count} files", core.config.name),
@@ -102,10 +102,10 @@ pub(super) fn failing(core: &DataCore, usage: &[DirectoryUsage]) -> Vec<Finding>
             .on([core.node]),
         );
     }
-    troubles
-        .extend(of_catch_up(&core.config.name, &core.whole.lock()).map(|trouble| trouble.on([core.node])));
-    troubles.extend(core.uncallable.lock().iter().cloned());
-    troubles
+    findings
+        .extend(of_catch_up(&core.config.name, &core.whole.lock()).map(|finding| finding.on([core.node])));
+    findings.extend(core.uncallable.lock().iter().cloned());
+    findings
 }
 
 fn of_catch_up(server: &str, whole: &Whole) -> Option<Finding> {
@@ -130,8 +130,8 @@ fn of_catch_up(server: &str, whole: &Whole) -> Option<Finding> {
     })
 }
 
-/// A trouble if the heartbeats of this server have had no answer for so long that the cluster counts it as
-/// down, unless the metadata servers are down themselves.
+/// A failed check if the heartbeats of this server have had no answer for so long that the cluster counts it
+/// as down, unless the metadata servers are down themselves.
 pub(super) fn of_contact(core: &DataCore) -> Option<Finding> {
     let standing = core.standing.lock();
     let silence = standing.answered_at?.elapsed();
@@ -153,11 +153,11 @@ pub(super) fn of_contact(core: &DataCore) -> Option<Finding> {
 /// Keeps telling the leader that this server is starting, so that it is not given up meanwhile.
 pub(super) async fn announce_start(meta: &MetaChannels, node: NodeId, name: &str) -> Infallible {
     let what = format!("data server {name} is starting");
-    let troubles =
+    let findings =
         [Finding::new(HealthCode::DataServerStarting, what, "wait: it reads its directories").on([node])];
     loop {
         runtime::sleep(PERIOD).await;
-        if let Err(error) = report(meta, node, &troubles).await {
+        if let Err(error) = report(meta, node, &findings).await {
             logs::debug!(%error, "cannot tell the leader that this server is starting");
         }
     }
@@ -174,19 +174,19 @@ fn others(map: &ClusterMap, own: NodeId) -> Vec<&DataNode> {
     if others.is_empty() { up().filter(|node| node.node == own).collect() } else { others }
 }
 
-/// Calls the other data servers. Returns a trouble for each server that has failed to answer several times in
-/// a row.
+/// Calls the other data servers. Returns a failed check for each server that has failed to answer several
+/// times in a row.
 pub(super) async fn call_others(core: &DataCore, failures: &mut BTreeMap<NodeId, u32>) -> Vec<Finding> {
     let map = core.map();
     let others = others(&map, core.node);
     let answers = join_all(others.iter().map(|node| is_called(core, node))).await;
     failures.retain(|node, _| others.iter().any(|other| other.node == *node));
-    let mut troubles = Vec::new();
+    let mut findings = Vec::new();
     for (node, is_called) in others.into_iter().zip(answers) {
         let count = failures.entry(node.node).or_default();
         *count = if is_called { 0 } else { count.saturating_add(1) };
         if *count >= FAILURES_MIN {
-            troubles.push(
+            findings.push(
                 Finding::new(
                     HealthCode::DataServerUnreachable,
                     format!(
@@ -201,7 +201,7 @@ pub(super) async fn call_others(core: &DataCore, failures: &mut BTreeMap<NodeId,
             );
         }
     }
-    troubles
+    findings
 }
 
 /// True if `node` answers at its address, even with an error.

@@ -92,11 +92,11 @@ pub(super) async fn confirm(core: &DataCore) -> Result<(), RpcError> {
 
 /// Fails while the alarm lasts.
 pub(super) fn refuse_if_back(core: &DataCore) -> Result<(), RpcError> {
-    trouble(core).map_or(Ok(()), |alarm| Err(RpcError::StoreFailed { reason: alarm.to_string() }))
+    check(core).map_or(Ok(()), |alarm| Err(RpcError::StoreFailed { reason: alarm.to_string() }))
 }
 
 /// The alarm, for the status.
-pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
+pub(super) fn check(core: &DataCore) -> Option<Finding> {
     let index = (*core.alarm.lock())?;
     let what = format!(
         "the metadata went back to an older state: data server {} has seen a newer one (log index {index}), \
@@ -159,7 +159,7 @@ fn set_alarm(core: &DataCore, alarm: Option<LogIndex>) {
     if std::mem::replace(&mut *core.alarm.lock(), alarm) == alarm {
         return;
     }
-    match trouble(core) {
+    match check(core) {
         Some(alarm) => logs::error!("{alarm}"),
         None => logs::info!("this server relies on the metadata again"),
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::core::{DataCore, REMOVED, RegistrationState};
-use super::disk_troubles::Adviser;
+use super::disk_checks::Adviser;
 use super::meta_servers::unexpected;
 use super::store::StoreError;
 use super::{history_check, new_store_check};

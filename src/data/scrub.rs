@@ -4,8 +4,8 @@
 //! Each directory has its own rounds over its blocks, and stores its place. A pass of the job takes all
 //! directories a little further.
 //! Holds: a round spreads its reads over most of the period. One that is behind its schedule reads as fast as
-//! clients allow, and is reported once a block is overdue. Bad copies are repaired from mirrors; for each
-//! block without a good copy, the scrub wakes `catch_up` once.
+//! clients allow, and is reported once a block is overdue. Bad copies are repaired from local copies; for
+//! each block without a good copy, the scrub wakes `catch_up` once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(super) async fn run(core: Arc<DataCore>, stop: StopSignal) {
 }
 
 /// Says so if a block has not been read within the period.
-pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
+pub(super) fn check(core: &DataCore) -> Option<Finding> {
     let late = between(*core.scrub_deadlines.lock().values().min()?, runtime::wall_clock());
     let hint = if core.scrub.is_paused() {
         "run `pohmelfs workers resume scrub`"

@@ -35,7 +35,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 pub(super) fn spread(config: &DataConfig) -> Spread {
     match config.mode {
         DirectoryMode::Spread => Spread::Spread,
-        DirectoryMode::Mirror => Spread::Mirror(config.mirror_count),
+        DirectoryMode::Mirror => Spread::Copies(config.mirror_count),
     }
 }
 
@@ -82,8 +82,8 @@ impl DataCore {
                 standing.problem.clone().unwrap_or_else(|| "no metadata server has answered yet".into());
             return (false, format!("not registered: {problem}"));
         }
-        if let Some(trouble) = health_checks::of_contact(self) {
-            return (false, trouble.what);
+        if let Some(finding) = health_checks::of_contact(self) {
+            return (false, finding.what);
         }
         let mut healthy = directories.iter().filter(|d| d.state == DirectoryState::Healthy);
         if healthy.all(|d| self.store.outcomes(&d.path).refusal.is_some()) {
@@ -142,7 +142,7 @@ pub(super) async fn server_now(core: &DataCore) -> ServerStatus {
         directories: usage.iter().map(|usage| directory(core, usage)).collect(),
         mode: match spread(&core.config) {
             Spread::Spread => "spread".to_owned(),
-            Spread::Mirror(count) => format!("mirror {count}"),
+            Spread::Copies(count) => format!("mirror {count}"),
         },
         block_count: core.store.block_count(),
         counters: DataCounters {

@@ -482,7 +482,7 @@ async fn blocks_that_a_check_finds_missing_are_fetched() {
 }
 
 /// A server sends heartbeats, but cannot be reached at its address. So no client can store or read a block
-/// there. The other data servers report this trouble.
+/// there. The other data servers report this failed check.
 #[tokio::test]
 async fn an_unreachable_data_server_is_reported_by_the_others() {
     let place = tempfile::tempdir().unwrap();
@@ -507,7 +507,7 @@ async fn an_unreachable_data_server_is_reported_by_the_others() {
     }
     assert_eq!(health_checks::call_others(first.core(), &mut failures).await, [], "it may just be starting");
     let said = health_checks::call_others(first.core(), &mut failures).await;
-    std::assert_matches!(&said[..], [trouble] if trouble.nodes == [NodeId(102)], "{said:?}");
+    std::assert_matches!(&said[..], [finding] if finding.nodes == [NodeId(102)], "{said:?}");
     first.stop().await;
     fake.tasks.stop().await;
 }

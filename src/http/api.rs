@@ -187,7 +187,8 @@ struct Ready {
     /// Why the server is not ready; empty if it is.
     reason: String,
     /// Problems that do not stop the server.
-    troubles: Vec<String>,
+    #[serde(rename = "troubles")]
+    failed_checks: Vec<String>,
     /// Name of the server.
     name: String,
 }
@@ -204,8 +205,8 @@ async fn healthz() -> Response {
 async fn readyz(State(app): Shared) -> Response {
     let server = app.source.server().await;
     let status = if server.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let troubles = server.troubles.into_iter().map(|trouble| trouble.what).collect();
-    json(status, &Ready { ready: server.ready, reason: server.reason, troubles, name: server.name })
+    let failed_checks = server.failed_checks.into_iter().map(|check| check.what).collect();
+    json(status, &Ready { ready: server.ready, reason: server.reason, failed_checks, name: server.name })
 }
 
 /// This server: identity, readiness, and the figures of its role.

@@ -117,7 +117,7 @@ fn of_server(out: &mut Out, server: &ServerStatus) {
     ];
     out.value(metric::INFO, info, 1_u64);
     out.value(metric::READY, &[], u64::from(server.ready));
-    out.value(metric::TROUBLES, &[], server.troubles.len());
+    out.value(metric::TROUBLES, &[], server.failed_checks.len());
     #[expect(
         clippy::cast_precision_loss,
         reason = "seconds for people: 285 years of milliseconds are exact"
@@ -308,22 +308,22 @@ fn of_cluster(out: &mut Out, cluster: &ClusterStatus) {
     out.value(metric::CLUSTER_FREE, &[], totals.free);
     out.value(metric::CLUSTER_USED, &[], totals.used);
     out.value(metric::CLUSTER_KEPT, &[], cluster.grace.map_or(0, |grace| grace.kept.bytes));
-    if let Some(upkeep) = &cluster.upkeep {
-        of_upkeep(out, upkeep);
+    if let Some(recovery) = &cluster.recovery {
+        of_recovery(out, recovery);
     }
 }
 
-fn of_upkeep(out: &mut Out, upkeep: &RecoveryStatus) {
-    for work in &upkeep.work {
+fn of_recovery(out: &mut Out, recovery: &RecoveryStatus) {
+    for work in &recovery.work {
         out.value(metric::CLUSTER_WORK_BLOCKS, &[("work", &work.name)], work.blocks_left);
     }
-    for work in &upkeep.work {
+    for work in &recovery.work {
         out.value(metric::CLUSTER_WORK_BYTES, &[("work", &work.name)], work.bytes_left);
     }
-    for work in &upkeep.work {
+    for work in &recovery.work {
         out.value(metric::CLUSTER_WORK_RATE, &[("work", &work.name)], work.rate);
     }
-    for work in &upkeep.work {
+    for work in &recovery.work {
         for &state in WorkState::ALL {
             out.value(
                 metric::CLUSTER_WORK_STATE,
@@ -332,7 +332,7 @@ fn of_upkeep(out: &mut Out, upkeep: &RecoveryStatus) {
             );
         }
     }
-    out.value(metric::CLUSTER_REPLICAS, &[], upkeep.replicas);
+    out.value(metric::CLUSTER_REPLICAS, &[], recovery.replicas);
 }
 
 /// Writes the metrics that [`metric::ALL`] describes.

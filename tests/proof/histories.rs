@@ -63,8 +63,8 @@ async fn a_server_with_a_longer_other_history_stops_and_joins_again_with_an_empt
     cluster.same_state().await;
     cluster.client().await.stat("/new-0").await.unwrap();
     until("the conflict to be forgotten", async || {
-        let troubles = cluster.nodes[0].status().await?.troubles;
-        if troubles.is_empty() { Ok(()) } else { Err(format!("{troubles:?}")) }
+        let failed = cluster.nodes[0].status().await?.failed_checks;
+        if failed.is_empty() { Ok(()) } else { Err(format!("{failed:?}")) }
     })
     .await;
 }

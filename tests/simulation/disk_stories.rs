@@ -121,6 +121,6 @@ fn a_data_server_is_not_ready_while_no_metadata_server_answers_it() {
             stage.run(async move { client.ask_data(NodeId(101), &DataRequest::Status, timeout).await });
         let Ok(DataReply::Status(json)) = reply else { panic!("{reply:?}") };
         let status: ServerStatus = serde_json::from_str(&json).unwrap();
-        assert_eq!([status.ready, status.troubles.is_empty()], [!is_cut; 2], "{}", status.reason);
+        assert_eq!([status.ready, status.failed_checks.is_empty()], [!is_cut; 2], "{}", status.reason);
     }
 }

@@ -84,7 +84,7 @@ fn voters_with_slow_disks_elect_a_leader() {
         let term = stage.term(leader);
         stage.update(&client, 0o702);
         stage.update(&client, 0o703);
-        assert_eq!((stage.term(leader), stage.status(leader).unwrap().troubles), (term, Vec::new()));
+        assert_eq!((stage.term(leader), stage.status(leader).unwrap().failed_checks), (term, Vec::new()));
     }
 }
 
@@ -102,7 +102,7 @@ fn a_disk_that_is_too_slow_is_named_until_it_is_quick_again() {
     stage.pass(6000);
     stage.update(&client, 0o702);
     stage.pass(100);
-    assert_eq!(stage.status(2).unwrap().troubles, []);
+    assert_eq!(stage.status(2).unwrap().failed_checks, []);
 }
 
 #[test]

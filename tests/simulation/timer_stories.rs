@@ -279,7 +279,7 @@ fn two_voters_that_are_150_ms_apart_keep_one_leader() {
         stage.set_mode(&client, mode);
         assert_eq!((stage.mode(&client), term(&stage)), (mode, first));
     }
-    assert_eq!(stage.status(1).unwrap().troubles, []);
+    assert_eq!(stage.status(1).unwrap().failed_checks, []);
 }
 
 #[test]

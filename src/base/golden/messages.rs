@@ -523,7 +523,7 @@ fn golden_status_keys() {
     use crate::wire::status::*;
     let kept = Some(KeptStatus::default());
     let server = ServerStatus {
-        troubles: vec![HealthCheckStatus::default()],
+        failed_checks: vec![HealthCheckStatus::default()],
         workers: vec![WorkerStatus::default()],
         meta: Some(MetaStatus {
             members: vec![MemberStatus::default()],
@@ -532,7 +532,7 @@ fn golden_status_keys() {
             programs: vec![ProgramStatus::default()],
             elsewhere: vec![ElsewhereStatus::default()],
             notes: vec![String::new()],
-            troubles: vec![HealthCheckStatus::default()],
+            failed_checks: vec![HealthCheckStatus::default()],
             ..MetaStatus::default()
         }),
         data: Some(DataStatus {
@@ -547,7 +547,7 @@ fn golden_status_keys() {
         meta: vec![MetaNodeStatus { levels: Some(LevelsStatus::default()), ..MetaNodeStatus::default() }],
         data: vec![DataNodeStatus { kept, ..DataNodeStatus::default() }],
         grace: Some(GraceStatus::default()),
-        upkeep: Some(RecoveryStatus { work: vec![WorkStatus::default()], ..RecoveryStatus::default() }),
+        recovery: Some(RecoveryStatus { work: vec![WorkStatus::default()], ..RecoveryStatus::default() }),
         removed: vec![NodeId(1)],
         notes: vec![String::new()],
         ..ClusterStatus::default()

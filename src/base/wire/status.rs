@@ -88,7 +88,8 @@ pub struct ServerStatus {
     /// Why it is not ready and what it waits for; empty if it is ready.
     pub reason: String,
     /// Problems that it has although it runs, each with what to do.
-    pub troubles: Vec<HealthCheckStatus>,
+    #[serde(rename = "troubles")]
+    pub failed_checks: Vec<HealthCheckStatus>,
     /// Where it serves clients and other servers.
     pub address: String,
     /// Where it serves HTTP.
@@ -244,9 +245,11 @@ pub struct MetaStatus {
     /// Remarks about its configuration.
     pub notes: Vec<String>,
     /// On the leader: problems that data servers report.
-    pub troubles: Vec<HealthCheckStatus>,
+    #[serde(rename = "troubles")]
+    pub failed_checks: Vec<HealthCheckStatus>,
     /// On the leader: the policy and the background work of the cluster.
-    pub upkeep: Option<RecoveryStatus>,
+    #[serde(rename = "upkeep")]
+    pub recovery: Option<RecoveryStatus>,
     /// On the leader: the used part of the table of leases. From 1 on, clients lose their oldest leases.
     pub lease_fill: f64,
 }
@@ -490,7 +493,8 @@ pub struct ClusterStatus {
     /// Remarks that need no action at once.
     pub notes: Vec<String>,
     /// The policy and the background work; absent if no leader has reported them.
-    pub upkeep: Option<RecoveryStatus>,
+    #[serde(rename = "upkeep")]
+    pub recovery: Option<RecoveryStatus>,
     /// Absent in a cluster without sites.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sites: Option<SitesStatus>,

@@ -83,8 +83,8 @@ struct Report {
     replicas_untested: u64,
     /// Blocks that cannot be read from any replica.
     blocks_lost: u64,
-    /// Replicas that lack a mirror inside their server.
-    replicas_unmirrored: u64,
+    /// Replicas that lack a local copy inside their server.
+    replicas_lacking_copies: u64,
     /// The data servers that have answered for their replicas.
     servers: BTreeSet<NodeId>,
     problem_count: u64,
@@ -154,7 +154,7 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
                 "corrupt": report.replicas_corrupt,
                 "untested": report.replicas_untested,
             },
-            "unmirrored": report.replicas_unmirrored,
+            "unmirrored": report.replicas_lacking_copies,
             "blocks_lost": report.blocks_lost,
             "snapshots": {
                 "count": report.snapshot_count,
@@ -274,24 +274,25 @@ async fn count_snapshots(client: &Client, report: &mut Report) -> Result<(), Cli
 async fn check_all(global: &Global, client: &Client, deep: bool) -> Result<Report, Failure> {
     let channels = channels_to(Some(client.map().cluster), &global.servers()?, global.key()?.as_ref());
     let mut report = check(client, long_request::check(&channels).await?, deep).await?;
-    // This comes last, because the check of a replica may find or restore a missing mirror.
+    // This comes last, because the check of a replica may find or restore a missing local copy.
     for node in std::mem::take(&mut report.servers) {
-        match unmirrored_count(client, node).await {
+        match lacking_copies_count(client, node).await {
             Ok(0) => {}
             Ok(count) => {
-                report.replicas_unmirrored += count;
-                report.problem(format!("node {node}: {count} blocks lack a mirror; see `pohmelfs status`"));
+                report.replicas_lacking_copies += count;
+                report
+                    .problem(format!("node {node}: {count} blocks lack a local copy; see `pohmelfs status`"));
             }
-            Err(reason) => report.problem(format!("node {node}: mirrors not tested: {reason}")),
+            Err(reason) => report.problem(format!("node {node}: local copies not tested: {reason}")),
         }
     }
     Ok(report)
 }
 
-async fn unmirrored_count(client: &Client, node: NodeId) -> Result<u64, String> {
+async fn lacking_copies_count(client: &Client, node: NodeId) -> Result<u64, String> {
     match client.ask_data(node, &DataRequest::Status, VERIFY_TIMEOUT).await.map_err(|e| e.to_string())? {
         DataReply::Status(json) => {
-            Ok(serde_json::from_str::<Disks>(&json).map_err(|e| e.to_string())?.unmirrored_count)
+            Ok(serde_json::from_str::<Disks>(&json).map_err(|e| e.to_string())?.lacking_copies_count)
         }
         other => Err(format!("unexpected answer {other:?}")),
     }

@@ -113,7 +113,7 @@ pub(super) async fn await_removal(
                 // looks the same. So report the drain as called off only after it has been unlisted for
                 // `UNORDERED_MAX`.
                 let is_unordered =
-                    status.upkeep.as_ref().is_some_and(|upkeep| !upkeep.draining.contains(&node.0));
+                    status.recovery.as_ref().is_some_and(|recovery| !recovery.draining.contains(&node.0));
                 unordered_count = if is_unordered { unordered_count + 1 } else { 0 };
                 if LOOK * unordered_count > UNORDERED_MAX {
                     return Err(Failure::new("the drain was called off: the server stays in the cluster"));
@@ -147,12 +147,12 @@ pub(super) fn note_background() {
 /// One line about the progress of a drain.
 fn describe(status: &ClusterStatus, node: NodeId) -> Option<String> {
     let server = find(status, node)?;
-    let upkeep = status.upkeep.as_ref()?;
+    let recovery = status.recovery.as_ref()?;
     // If the server is down, the leader reports the moves of its groups as repair, not as drain.
-    let repair = upkeep
+    let repair = recovery
         .of(Job::Repair.name())
         .filter(|work| server.state == NodeState::Down && work.state != WorkState::Idle);
-    let work = repair.or(upkeep.of(Job::Drain.name()))?;
+    let work = repair.or(recovery.of(Job::Drain.name()))?;
     Some(format!("{}: {} blocks, {}", server.name, server.block_count, progress(work)))
 }
 

@@ -43,8 +43,9 @@ impl Drain<'_> {
                 format!("{} is not a data server that is up: see `pohmelfs cluster members`", self.node);
             return refuse(&reason, self.json);
         }
-        let shift = status.upkeep.as_ref().and_then(|upkeep| upkeep.of(Job::Shift.name()));
-        if shift.is_some_and(|work| work.state == WorkState::Paused) && self.order != DirectoryOrder::Keep {
+        let balancer = status.recovery.as_ref().and_then(|recovery| recovery.of(Job::Shift.name()));
+        if balancer.is_some_and(|work| work.state == WorkState::Paused) && self.order != DirectoryOrder::Keep
+        {
             text::note("the job shift is paused: run `pohmelfs workers resume shift` to move blocks\n");
         }
         let client = connect(global, ClientOptions::default()).await?;

@@ -207,7 +207,7 @@ fn is_given_up(status: &ClusterStatus, voter: &MetaNodeStatus) -> bool {
     let address = NodeAddress(voter.address.clone());
     let is_beside = |data: &&DataNodeStatus| NodeAddress(data.address.clone()).host() == address.host();
     let is_taken_out = |data: &&DataNodeStatus| {
-        data.is_removed() || status.upkeep.iter().any(|upkeep| upkeep.draining.contains(&data.node.0))
+        data.is_removed() || status.recovery.iter().any(|recovery| recovery.draining.contains(&data.node.0))
     };
     let beside = Vec::from_iter(status.data.iter().filter(is_beside));
     !voter.reachable && !beside.is_empty() && beside.iter().all(is_taken_out)

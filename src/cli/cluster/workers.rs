@@ -103,11 +103,11 @@ pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Resu
             };
         }
         None => {
-            let upkeep = look(&mut operator).await?;
+            let recovery = look(&mut operator).await?;
             print(&if args.json {
-                format!("{:#}\n", json!(upkeep))
+                format!("{:#}\n", json!(recovery))
             } else {
-                render(&upkeep, terminal_width())
+                render(&recovery, terminal_width())
             })?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -120,14 +120,14 @@ async fn look(operator: &mut Operator) -> Result<RecoveryStatus, Failure> {
     while began.elapsed() < LEADERLESS_MAX {
         // Wait until the status lists the repair job: a new leader lists it only after its first round.
         // If that round fails, show its error.
-        let is_told = |upkeep: &RecoveryStatus| {
-            upkeep.of(Job::Repair.name()).is_some()
-                || upkeep
+        let is_told = |recovery: &RecoveryStatus| {
+            recovery.of(Job::Repair.name()).is_some()
+                || recovery
                     .of("upkeep")
                     .is_some_and(|work| work.state == WorkState::Waiting && work.error_count > 0)
         };
-        if let Some(upkeep) = operator.look().await?.upkeep.filter(is_told) {
-            return Ok(upkeep);
+        if let Some(recovery) = operator.look().await?.recovery.filter(is_told) {
+            return Ok(recovery);
         }
         runtime::sleep(PAUSE).await;
     }
@@ -192,10 +192,10 @@ pub(super) fn progress(work: &WorkStatus) -> String {
     line
 }
 
-fn render(upkeep: &RecoveryStatus, width: Option<u16>) -> String {
+fn render(recovery: &RecoveryStatus, width: Option<u16>) -> String {
     let header = ["work", "state", "blocks left", "bytes left", "rate", "ends in", "errors"];
     let size = |len: u64, unit| known((len > 0).then(|| text::size(len, false) + unit));
-    let rows = upkeep.work.iter().map(|work| {
+    let rows = recovery.work.iter().map(|work| {
         vec![
             Cell::new(&work.name),
             Cell::new(work.state),
@@ -207,12 +207,12 @@ fn render(upkeep: &RecoveryStatus, width: Option<u16>) -> String {
         ]
     });
     let mut out = table(&header, rows, &["blocks left", "errors"], width) + "\n";
-    for work in &upkeep.work {
+    for work in &recovery.work {
         for (what, words) in [(" waits for", &work.waits_for), (", last error:", &work.last_error)] {
             if !words.is_empty() {
                 out += &format!("{}{what} {}\n", work.name, text::shown(words.as_bytes()));
             }
         }
     }
-    out + &limit(if upkeep.rate_is_auto { Rate::Auto } else { Rate::Fixed(upkeep.rate_max) }) + "\n"
+    out + &limit(if recovery.rate_is_auto { Rate::Auto } else { Rate::Fixed(recovery.rate_max) }) + "\n"
 }

@@ -1,16 +1,19 @@
-//! [`BulkQueue`]: which long or background calls a disk works on, and in which pieces. It is pure: each
-//! method takes `now`.
+//! [`BulkQueue`] decides which long or background call a disk works on next, and how many bytes it may move.
+//!
+//! A call waits in a fair queue until it may begin. Then it moves its bytes in pieces, and asks before each:
 //!
 //! ```text
 //! push --> waits in a fair queue --> pop --> next_piece, end_piece, ... --> its syncs --> finish
 //! ```
 //!
-//! A call begins, and goes on, while the older calls leave a part of the `window` free. So a slow disk reads
-//! or writes one block after the other, and a fast disk gets many whole blocks at once. A call that only
-//! syncs takes no part of the window, so that writers still share their flushes.
+//! The *window* is the number of bytes that the disk may have in flight (`window`). A call may begin or go on
+//! only if the calls that began before it do not fill the window. A slow disk has a small window, so it works
+//! on one block after the other. A fast disk has a large one, and gets many whole blocks at once. A call that
+//! only syncs does not count against the window, so that several writers can share one flush.
 //!
-//! Holds: clients get equal shares, and background work gets a fifth beside any number of them. The oldest
-//! call always goes on, and a call that hangs holds up the others only for [`STALL`].
+//! Holds: clients get equal shares of the disk. Background work gets a fifth, however many clients there are.
+//! The oldest call always goes on, and a call that hangs holds up the others only for [`STALL`]. The queue
+//! reads no clock: each method takes `now`.
 //! Not here: threads, and the short calls that pass this queue (`io_pool`).
 
 use std::collections::BTreeMap;
@@ -33,14 +36,20 @@ const WINDOW_PER_SHORT_CALL: usize = 1 << 20;
 /// The whole window, in the unit of [`BulkQueue::load_of`].
 const WHOLE: u64 = 1000;
 
-/// Clients and background work take turns on the first level, which is true for the latter. The second level
-/// has each client, and each kind of background work.
+/// The disk is first shared between these two classes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum WorkClass {
+    Clients,
+    Background,
+}
+
+/// A class divides its share among streams: one for each client, or for each kind of background work.
 type Stream = (DiskUser, Option<DiskAccess>);
 
 /// The calls are named by numbers that grow.
 #[derive(Debug)]
 pub(super) struct BulkQueue<Item> {
-    order: FairQueue<bool, Stream, u64>,
+    order: FairQueue<WorkClass, Stream, u64>,
     waiting: BTreeMap<u64, Waiting<Item>>,
     /// The oldest first.
     running: Vec<DiskTurn>,
@@ -52,7 +61,7 @@ pub(super) struct BulkQueue<Item> {
 
 #[derive(Debug)]
 struct Waiting<Item> {
-    ticket: QueueTicket<bool, Stream>,
+    ticket: QueueTicket<WorkClass, Stream>,
     demand: DiskDemand,
     since: Instant,
     item: Item,
@@ -111,9 +120,10 @@ impl<Item> BulkQueue<Item> {
 
     pub(super) fn push(&mut self, number: u64, demand: DiskDemand, item: Item, now: Instant) {
         let ticket = if demand.user == DiskUser::Background {
-            self.order.push(true, (demand.user, Some(demand.access)), demand.cost() * BACKGROUND_COST, number)
+            let cost = demand.cost() * BACKGROUND_COST;
+            self.order.push(WorkClass::Background, (demand.user, Some(demand.access)), cost, number)
         } else {
-            self.order.push(false, (demand.user, None), demand.cost(), number)
+            self.order.push(WorkClass::Clients, (demand.user, None), demand.cost(), number)
         };
         self.waiting.insert(number, Waiting { ticket, demand, since: now, item });
     }

@@ -22,7 +22,7 @@ runtime::task_local! {
 pub(crate) enum DiskUser {
     /// A mount, a gateway or another program, by a hash of its address and its name.
     Client(u64),
-    /// Data servers that work for a client, and the upkeep of the directory.
+    /// Data servers that work for a client, and the maintenance of the directory.
     Servers,
     /// Repairs, moves, the scrub, rewrites, deletions and checkpoints.
     Background,

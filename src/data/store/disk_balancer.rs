@@ -259,8 +259,8 @@ impl BlockStore {
     /// The moves that are due now. During a drain, there is one for each leaving directory, to empty it.
     /// Otherwise the moves lead from fuller directories to emptier ones, the fullest source first.
     ///
-    /// With mirrors, a plan may find nothing to move: its target may already have a copy of every block in
-    /// its source.
+    /// With local copies, a plan may find nothing to move: its target may already have a copy of every block
+    /// in its source.
     #[must_use]
     pub fn plan_moves(&self) -> Vec<DiskMove> {
         let leaving =
@@ -304,7 +304,7 @@ impl BlockStore {
         copies & 1 << plan.from != 0 && has_target
     }
 
-    /// Moves the copy of a block, if `plan` applies to it. The old copy stays while mirrors are missing.
+    /// Moves the copy of a block, if `plan` applies to it. The old copy stays while local copies are missing.
     ///
     /// # Errors
     /// - If no copy is good, or if no directory takes the new copy. The old copy then stays.
@@ -324,7 +324,7 @@ impl BlockStore {
         if (wanted > 1 || entry()?.copies != from) && had_to_write()? && had_to_write()? {
             return Err(StoreError::BlockCorrupt { block: id, fault: CopyFault::Io });
         }
-        // The repair may have put a missing mirror on the target, or have dropped this copy as a surplus.
+        // The repair may have put a missing local copy on the target, or have dropped this copy as a surplus.
         if !self.is_to_move(id, plan) {
             return Ok(());
         }

@@ -46,7 +46,7 @@ impl IndexedBlock {
     }
 
     /// True if the block has a good copy, but fewer than `copy_count`.
-    pub(super) fn lacks_mirror(&self, copy_count: u8) -> bool {
+    pub(super) fn lacks_copy(&self, copy_count: u8) -> bool {
         (1..u32::from(copy_count)).contains(&(self.copies & !self.bad).count_ones())
     }
 
@@ -99,8 +99,8 @@ struct Page {
     /// skips the other pages.
     holders: DirectorySet,
     had_bad: bool,
-    /// The number of blocks in this page that lack a mirror.
-    unmirrored_count: usize,
+    /// The number of blocks in this page that lack a local copy.
+    lacking_copies_count: usize,
 }
 
 impl Page {
@@ -119,15 +119,15 @@ impl Page {
         self.blocks().filter(|rows| rows.iter().all(Row::is_bad)).map(|rows| rows[0].id)
     }
 
-    fn unmirrored(&self, copy_count: u8) -> impl Iterator<Item = (BlockId, IndexedBlock)> {
+    fn lacking_copies(&self, copy_count: u8) -> impl Iterator<Item = (BlockId, IndexedBlock)> {
         let entries = self.blocks().filter_map(|rows| Some((rows[0].id, IndexedBlock::of(rows)?)));
-        entries.filter(move |(_, entry)| entry.lacks_mirror(copy_count))
+        entries.filter(move |(_, entry)| entry.lacks_copy(copy_count))
     }
 
     fn recount(&mut self, copy_count: u8) {
         if copy_count > 1 {
-            let count = self.unmirrored(copy_count).count();
-            self.unmirrored_count = count;
+            let count = self.lacking_copies(copy_count).count();
+            self.lacking_copies_count = count;
         }
     }
 }
@@ -142,8 +142,8 @@ pub(super) struct Index {
     corrupt_count: usize,
     /// The number of copies that each block should have.
     copy_count: u8,
-    /// The number of blocks that lack a mirror.
-    unmirrored_count: usize,
+    /// The number of blocks that lack a local copy.
+    lacking_copies_count: usize,
     /// Number of copies in each directory, and their bytes.
     usage: Vec<(u64, u64)>,
 }
@@ -185,15 +185,15 @@ impl Index {
         }
         page.holders |= entry.copies;
         page.had_bad |= entry.bad != 0;
-        page.unmirrored_count += usize::from(entry.lacks_mirror(self.copy_count));
-        page.unmirrored_count -= usize::from(old.is_some_and(|old| old.lacks_mirror(self.copy_count)));
+        page.lacking_copies_count += usize::from(entry.lacks_copy(self.copy_count));
+        page.lacking_copies_count -= usize::from(old.is_some_and(|old| old.lacks_copy(self.copy_count)));
         if page.rows.len() > PAGE_LEN_MAX {
             let middle = page.rows[page.rows.len() / 2].id;
             let mut upper = Page { rows: page.rows.split_off(page.place(middle).start), ..*page };
             // Copy the rows, because an allocator may shrink a piece of memory without freeing any of it.
             page.rows = page.rows.clone();
             upper.recount(self.copy_count);
-            page.unmirrored_count -= upper.unmirrored_count;
+            page.lacking_copies_count -= upper.lacking_copies_count;
             self.pages.insert(middle, upper);
         }
         if let Some(old) = old {
@@ -205,7 +205,7 @@ impl Index {
     pub(super) fn remove(&mut self, id: BlockId) -> Option<IndexedBlock> {
         let (&key, page) = self.pages.range_mut(..=id).next_back()?;
         let entry = IndexedBlock::of(page.rows.drain(page.place(id)).as_slice())?;
-        page.unmirrored_count -= usize::from(entry.lacks_mirror(self.copy_count));
+        page.lacking_copies_count -= usize::from(entry.lacks_copy(self.copy_count));
         if page.rows.is_empty() {
             self.pages.remove(&key);
         } else if page.rows.capacity() > page.rows.len() + PAGE_GROWTH {
@@ -256,15 +256,19 @@ impl Index {
         pages.flat_map(Page::corrupt).take(limit.min(self.corrupt_count)).collect()
     }
 
-    /// Up to `limit` blocks after `after` that lack a mirror.
-    pub(super) fn unmirrored(&self, after: Option<BlockId>, limit: usize) -> Vec<(BlockId, IndexedBlock)> {
-        let pages = self.pages_after(after).filter(|page| page.unmirrored_count > 0);
-        let blocks = pages.flat_map(|page| page.unmirrored(self.copy_count));
-        blocks.skip_while(|(id, _)| Some(*id) <= after).take(limit.min(self.unmirrored_count)).collect()
+    /// Up to `limit` blocks after `after` that lack a local copy.
+    pub(super) fn lacking_copies(
+        &self,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Vec<(BlockId, IndexedBlock)> {
+        let pages = self.pages_after(after).filter(|page| page.lacking_copies_count > 0);
+        let blocks = pages.flat_map(|page| page.lacking_copies(self.copy_count));
+        blocks.skip_while(|(id, _)| Some(*id) <= after).take(limit.min(self.lacking_copies_count)).collect()
     }
 
-    pub(super) const fn unmirrored_count(&self) -> usize {
-        self.unmirrored_count
+    pub(super) const fn lacking_copies_count(&self) -> usize {
+        self.lacking_copies_count
     }
 
     /// True if the block has no good copy.
@@ -283,9 +287,9 @@ impl Index {
                 row.packed |= BAD;
             }
             self.corrupt_count += page.corrupt().count();
-            self.unmirrored_count -= page.unmirrored_count;
+            self.lacking_copies_count -= page.lacking_copies_count;
             page.recount(self.copy_count);
-            self.unmirrored_count += page.unmirrored_count;
+            self.lacking_copies_count += page.lacking_copies_count;
         }
         self.usage(directory_index).0
     }
@@ -308,8 +312,8 @@ impl Index {
         if entry.bad == entry.copies {
             self.corrupt_count = self.corrupt_count.wrapping_add_signed(sign.into());
         }
-        if entry.lacks_mirror(self.copy_count) {
-            self.unmirrored_count = self.unmirrored_count.wrapping_add_signed(sign.into());
+        if entry.lacks_copy(self.copy_count) {
+            self.lacking_copies_count = self.lacking_copies_count.wrapping_add_signed(sign.into());
         }
         self.usage.resize(POSITION_COUNT, (0, 0));
         for directory in positions(entry.copies) {
@@ -365,9 +369,9 @@ mod tests {
             let corrupt = Vec::from_iter(map.iter().filter(|(_, e)| e.bad == e.copies).map(|(id, _)| *id));
             assert_eq!((index.corrupt_count, index.corrupt(usize::MAX)), (corrupt.len(), corrupt));
             let single = map.iter().filter(|(_, e)| (e.copies & !e.bad).is_power_of_two());
-            assert_eq!(index.unmirrored_count(), single.clone().count());
+            assert_eq!(index.lacking_copies_count(), single.clone().count());
             let single = single.map(|(id, e)| (*id, *e)).filter(|(other, _)| *other > id);
-            assert_eq!(index.unmirrored(Some(id), 300), Vec::from_iter(single.take(300)));
+            assert_eq!(index.lacking_copies(Some(id), 300), Vec::from_iter(single.take(300)));
             assert_eq!(index.last_ids(9), Vec::from_iter(map.keys().rev().take(9).copied()));
             assert_eq!((index.len(), index.block_bytes() >> 22), (map.len(), map.len() as u64));
         }

@@ -8,7 +8,7 @@
 //!   fsynced (`files` lists the steps); or it is in the fsynced `journal`.
 //! - Returned bytes were verified against the checksum of each sector they come from.
 //! - A block never changes: other bytes under the same id are refused.
-//! - With `Mirror(n)` each block is kept in n directories; a bad copy is rewritten from a good one.
+//! - With `Copies(n)` each block is kept in n directories; a bad copy is rewritten from a good one.
 //! - A directory that fails or does not answer takes no more writes and delays no other directory. It is
 //!   taken back when it works again.
 //!
@@ -18,7 +18,7 @@
 //! `delete`, `read` (get, verify, repair), `reattach`, `disk_balancer`, `high_water_mark`. `journal_format`,
 //! `journal`, `replay` and `checkpoints` make short blocks cheap, and `index_file`, `listings` and
 //! `relisting` a start. `probe` tries writes; `positions` and `hot_swap` change the directories of a running
-//! store, and `mirrors` restores missing copies. `runtime::disk` is the interface to a disk.
+//! store, and `local_copies` restores missing copies. `runtime::disk` is the interface to a disk.
 //! `demand`, `bulk_queue`, `window` and `pieces` share a disk among its users, `disk_times` measures it, and
 //! `simulated_queue` stands in for the threads in a simulation.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
@@ -49,7 +49,7 @@ mod io_pool;
 mod journal;
 mod journal_format;
 mod listings;
-mod mirrors;
+mod local_copies;
 mod open;
 mod open_blocks;
 mod pages;
@@ -127,7 +127,7 @@ pub enum Spread {
     Spread,
     /// Each block is stored in this many directories, at least 1. List slow directories, such as remote
     /// mounts, last in the configuration: a read uses the first directory that has the block.
-    Mirror(u8),
+    Copies(u8),
 }
 
 impl Spread {
@@ -136,7 +136,7 @@ impl Spread {
     pub const fn copy_count(self) -> u8 {
         match self {
             Self::Spread => 1,
-            Self::Mirror(count) => count,
+            Self::Copies(count) => count,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Some errors of a put do not take a directory out of use: no inodes, a quota, no file descriptors. A probe
 //! follows each such error, and is repeated until it succeeds. An idle directory is probed now and then.
-//! Not here: how the status words the results (`data/disk_troubles`).
+//! Not here: how the status words the results (`data/disk_checks`).
 
 use std::time::Duration;
 

@@ -86,7 +86,7 @@ impl BlockStore {
             match self.write_into(candidates, failure, &head, data, lacking) {
                 Ok(more) => copies |= more,
                 Err(error) if copies == 0 => return Err(error),
-                // One copy is durable, so the put succeeds. The missing mirrors are added once there is
+                // One copy is durable, so the put succeeds. The missing local copies are added once there is
                 // room.
                 Err(_) => {}
             }

@@ -156,7 +156,7 @@ impl BlockStore {
         let named = used.filter_map(|(_, directory)| directory.space().ok()).map(|(space, _)| {
             (format!("{:016x}", xxh3_64_with_seed(boot.as_bytes(), space.device)), space.total)
         });
-        Disks { disks: named.collect(), unmirrored_count: self.unmirrored_count() }
+        Disks { disks: named.collect(), lacking_copies_count: self.lacking_copies_count() }
     }
 
     /// The state and space of each directory; missing ones come last.

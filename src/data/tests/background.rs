@@ -53,14 +53,14 @@ async fn a_scrub_goes_on_after_a_restart_and_is_overdue_until_it_has_caught_up()
     config.timers.scrub_ms = 7 * 24 * 3_600_000;
     let server = DataServer::start(config).await.unwrap();
     server.core().scrub.obey(&[Job::Scrub].into());
-    let trouble = server.wait_for("the warning", scrub::trouble).await;
-    assert_eq!((trouble.code(), trouble.nodes), (HealthCode::ScrubOverdue, vec![NodeId(101)]));
+    let finding = server.wait_for("the warning", scrub::check).await;
+    assert_eq!((finding.code(), finding.nodes), (HealthCode::ScrubOverdue, vec![NodeId(101)]));
     server.core().scrub.obey(&[].into());
     server
         .wait_for("a new round", |core| core.store.scrub_cursor(0).filter(|cursor| cursor.done_count == 0))
         .await;
     assert_eq!(server.core().store.corrupt(99), ids[6..], "only the rest of the round was read");
-    assert_eq!(scrub::trouble(server.core()), None);
+    assert_eq!(scrub::check(server.core()), None);
     server.stop().await;
 }
 
@@ -88,7 +88,7 @@ async fn a_catch_up_counts_and_fetches_more_blocks_than_its_queue_holds() {
 }
 
 #[tokio::test]
-async fn missing_mirrors_are_a_trouble_until_the_job_has_restored_them() {
+async fn missing_local_copies_fail_a_health_check_until_the_job_has_restored_them() {
     let place = tempfile::tempdir().unwrap();
     let directories = ["a", "b"].map(|name| place.path().join(name)).to_vec();
     let spread = DataConfig { directories, ..config(101, place.path(), &["127.0.0.1:1"]) };
@@ -96,11 +96,13 @@ async fn missing_mirrors_are_a_trouble_until_the_job_has_restored_them() {
     let server = with_blocks(DataConfig { mode: DirectoryMode::Mirror, mirror_count: 2, ..spread }, 0).await;
     let core = server.core();
     core.disk_balancer.obey(&[Job::Shift].into());
-    let troubles = health_checks::failing(core, &[]);
-    assert!(troubles.iter().any(|trouble| trouble.code() == HealthCode::MirrorsMissing), "{troubles:?}");
-    assert_eq!(core.store.disks().unmirrored_count, 5);
+    let findings = health_checks::failing(core, &[]);
+    assert!(findings.iter().any(|finding| finding.code() == HealthCode::LocalCopiesMissing), "{findings:?}");
+    assert_eq!(core.store.disks().lacking_copies_count, 5);
     core.disk_balancer.obey(&[].into());
-    server.wait_for("the mirrors", |core| health_checks::failing(core, &[]).is_empty().then_some(())).await;
+    server
+        .wait_for("the local copies", |core| health_checks::failing(core, &[]).is_empty().then_some(()))
+        .await;
     assert_eq!([0, 1].map(|index| core.store.held_in(index).0), [5, 5]);
     server.stop().await;
 }

@@ -110,7 +110,7 @@ fn views() -> Html {
         }
         section #view-work hidden {
             h2 { "Missing replicas" } div #missing {} div #lacking {}
-            h2 { "Background work" } div #upkeep {}
+            h2 { "Background work" } div #recovery {}
             div .heading { h2 { "Workers of each server" } span data-feed="activity" {} }
             div #workers {}
         }

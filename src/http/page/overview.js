@@ -94,7 +94,7 @@ function showMissing({ data, groups, leader }) {
   $("lacking").hidden = groups.whole === groups.count;
 }
 
-function showUpkeep({ upkeep }) {
+function showRecovery({ upkeep }) {
   const remarks = (w) => [w.waits_for && `Waits for ${w.waits_for}.`, w.last_error && `Last error: ${w.last_error}`];
   update($("upkeep"), table(upkeep?.work ?? [], "No leader has told the work of the cluster.", [
     ["work", "", (w) => w.name],
@@ -112,5 +112,5 @@ function showCluster() {
   showHealth(cluster.health);
   update($("cluster"), new Text([cluster.label, cluster.cluster].filter(Boolean).join(" · ")));
   $("by").textContent = cluster.answered_by;
-  for (const show of [showAlerts, showCards, showServers, showMissing, showUpkeep]) show(cluster);
+  for (const show of [showAlerts, showCards, showServers, showMissing, showRecovery]) show(cluster);
 }

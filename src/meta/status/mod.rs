@@ -244,7 +244,7 @@ impl MetaStatusSource {
         raft
     }
 
-    /// The troubles and notes of this server.
+    /// The failed checks and notes of this server.
     fn own_findings(&self, map: &ClusterMap, is_founded: bool) -> Vec<Finding> {
         let parts = &self.parts;
         let mut findings = parts.consensus.troubles();
@@ -325,9 +325,9 @@ impl MetaStatusSource {
             heard: leader.as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
             disk_reserve: room.reserve,
             elsewhere: parts.peer_health.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
-            upkeep: parts.recovery.read().clone().and_then(|recovery| recovery.status(&parts.board)),
+            recovery: parts.recovery.read().clone().and_then(|recovery| recovery.status(&parts.board)),
             notes: Vec::new(),
-            troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
+            failed_checks: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader
                     .troubles()
                     .into_iter()
@@ -406,7 +406,7 @@ impl MetaStatusSource {
         let (leading, leads) = led_by(&answers).unzip();
         let leader = agreement::leader(&answers);
         let mut of_servers = agreement::of_states(&answers);
-        of_servers.extend(health::of_own_troubles(&answers));
+        of_servers.extend(health::of_own_checks(&answers));
         let mut meta = vec![meta_line(&map, parts.node, Ok(own.clone()))];
         meta.extend(others.into_iter().map(|(id, told)| meta_line(&map, id, told)));
         meta.sort_by_key(|m| m.node);
@@ -430,7 +430,7 @@ impl MetaStatusSource {
             parts.reader.disks.count_once(view, map.layout, &mut totals).ok().map(|()| totals)
         });
         let totals = totals.unwrap_or_default();
-        let in_use = redundancy::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
+        let in_use = redundancy::in_use(&map, leads.as_ref().and_then(|leader| leader.recovery.as_ref()));
         let mut groups = group_totals(&in_use);
         let own_meta = own.meta.clone().unwrap_or_default();
         let leader = if self.has_majority(&meta).await { leader } else { None };
@@ -441,7 +441,7 @@ impl MetaStatusSource {
         let mut reasons = health::of_metadata_servers(&meta, leader, &cut_off, &maintenance);
         // Causes come first: a server whose directory has failed also lacks blocks and room.
         let reported = leading.and_then(|node| seen.get(&node)).map(|seen| &seen.reported[..]);
-        reasons.extend(health::of_troubles(&map, reported.unwrap_or_default()));
+        reasons.extend(health::of_reported_checks(&map, reported.unwrap_or_default()));
         // A server without a state knows nothing of the data servers, and of the format level.
         let has_state = own.cluster.is_some();
         if has_state {
@@ -466,8 +466,8 @@ impl MetaStatusSource {
             &parts.peer_health.disks(&parts.consensus),
             parts.peer_health.is_full(),
         ));
-        let upkeep = leads.and_then(|leader| leader.upkeep);
-        reasons.extend(redundancy::reasons(&in_use, upkeep.as_ref()));
+        let recovery = leads.and_then(|leader| leader.recovery);
+        reasons.extend(redundancy::reasons(&in_use, recovery.as_ref()));
         // Without a leader, no writer can report.
         if leader.is_some() {
             reasons.extend(audit_logs::findings(&parts.state));
@@ -526,7 +526,7 @@ impl MetaStatusSource {
                 session_count: own_meta.session_count,
             },
             grace,
-            upkeep,
+            recovery,
             mirrors,
             ..ClusterStatus::default()
         };

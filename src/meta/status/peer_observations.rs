@@ -35,7 +35,7 @@ pub(super) struct Observations {
     pub(super) sites: Option<SitesView>,
     /// True if this server is not ready only because it hears no leader.
     pub(super) is_cut_off: bool,
-    /// The troubles that data servers have reported to this server as the leader, each with its sender.
+    /// The failed checks that data servers have reported to this server as the leader, each with its sender.
     pub(super) reported: Vec<(NodeId, Finding)>,
 }
 

@@ -14,11 +14,11 @@ const SEE_WORKERS: &str = "see `pohmelfs workers`";
 
 /// The map without the groups of storage classes that no file uses: if these groups lose their servers, no
 /// file is harmed.
-pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&RecoveryStatus>) -> Cow<'m, ClusterMap> {
+pub(super) fn in_use<'m>(map: &'m ClusterMap, recovery: Option<&RecoveryStatus>) -> Cow<'m, ClusterMap> {
     let mut map = Cow::Borrowed(map);
-    for class in upkeep
+    for class in recovery
         .iter()
-        .flat_map(|upkeep| &upkeep.unused_classes)
+        .flat_map(|recovery| &recovery.unused_classes)
         .filter_map(|name| name.parse::<StorageClass>().ok())
     {
         map.to_mut().groups.retain(|group, _| group.class() != class);
@@ -62,7 +62,7 @@ pub(super) fn count_lost(
 
 /// The reasons that recovery adds to the health: groups that lack servers, unfinished repairs, and work that
 /// is paused or waits.
-pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&RecoveryStatus>) -> Vec<Finding> {
+pub(super) fn reasons(map: &ClusterMap, recovery: Option<&RecoveryStatus>) -> Vec<Finding> {
     let replica_count = map.layout.replica_count;
     let mut reasons = Vec::new();
     let short = map
@@ -91,7 +91,7 @@ pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&RecoveryStatus>) -> Vec<
             "start one of these servers again: `pohmelfs check` names the files that cannot be read",
         ));
     }
-    for work in upkeep.iter().flat_map(|upkeep| &upkeep.work) {
+    for work in recovery.iter().flat_map(|recovery| &recovery.work) {
         let name = &work.name;
         let left = work.blocks_left;
         let repairs = name == Job::Repair.name() && (left > 0 || work.state == WorkState::Running);

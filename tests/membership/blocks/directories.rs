@@ -62,7 +62,7 @@ async fn a_new_directory_takes_its_share_and_then_replaces_the_old_one() {
     load.finish(&cluster).await.assert_clean("load while a directory was drained");
     assert_eq!(block_files(&old).len(), 0);
     restart_with(&mut cluster, &[&new]).await;
-    assert!(cluster.nodes[1].status().await.unwrap().troubles.is_empty(), "the old directory is missed");
+    assert!(cluster.nodes[1].status().await.unwrap().failed_checks.is_empty(), "the old directory is missed");
     whole(&cluster, 1).await;
 }
 

@@ -52,7 +52,7 @@ fn high_water(cluster: &Cluster) -> PathBuf {
 async fn alarm(cluster: &Cluster) {
     until("the alarm", async || {
         assert!(block_files(&cluster.nodes[1].dir).len() >= 2, "blocks were deleted");
-        cluster.nodes[1].status().await?.troubles.first().map(drop).ok_or_else(String::new)
+        cluster.nodes[1].status().await?.failed_checks.first().map(drop).ok_or_else(String::new)
     })
     .await;
     cluster.finding(HealthCode::MetadataWentBack).await;

@@ -93,8 +93,8 @@ impl Files {
 /// Waits until the status of the job `name`, as `pohmelfs workers` shows it, satisfies `is_wanted`.
 async fn work(cluster: &Cluster, name: &str, is_wanted: impl Fn(&WorkStatus) -> bool) {
     until(name, async || {
-        let upkeep = cluster.cluster_status().await?.upkeep.ok_or("no leader")?;
-        if upkeep.of(name).is_some_and(&is_wanted) { Ok(()) } else { Err(format!("{upkeep:?}")) }
+        let recovery = cluster.cluster_status().await?.recovery.ok_or("no leader")?;
+        if recovery.of(name).is_some_and(&is_wanted) { Ok(()) } else { Err(format!("{recovery:?}")) }
     })
     .await;
 }

@@ -81,9 +81,9 @@ impl Nemesis {
         let Ok(status) = self.cluster.cluster_status().await else { return false };
         let is_idle = |job| {
             status
-                .upkeep
+                .recovery
                 .as_ref()
-                .and_then(|upkeep| upkeep.of(job))
+                .and_then(|recovery| recovery.of(job))
                 .is_some_and(|work| work.state == WorkState::Idle)
         };
         status.health != Health::Down && ["repair", "drain", "rebalance"].into_iter().all(is_idle)

@@ -160,7 +160,7 @@ codes! {
     /// A data server cannot delete files.
     DeletionsFailing = "deletions-failing", Degraded;
     /// Blocks of a data server are on fewer disks than `mirror_count` says.
-    MirrorsMissing = "mirrors-missing", Degraded;
+    LocalCopiesMissing = "mirrors-missing", Degraded;
     /// A data server has not verified some blocks within the period.
     ScrubOverdue = "scrub-overdue", Degraded;
 

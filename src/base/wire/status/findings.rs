@@ -13,7 +13,7 @@ impl ServerStatus {
     pub fn with_findings(mut self, findings: Vec<Finding>) -> Self {
         for finding in &findings {
             if finding.severity != Severity::Note {
-                self.troubles.push(HealthCheckStatus::new(self.node, finding));
+                self.failed_checks.push(HealthCheckStatus::new(self.node, finding));
             } else if finding.code().is_about_keys() {
                 self.key_notes.push(finding.to_string());
             } else if let Some(meta) = &mut self.meta {

@@ -30,7 +30,8 @@ pub struct Disks {
     /// The size of each in bytes, by a name that is the same for all servers that use it.
     pub disks: std::collections::BTreeMap<String, u64>,
     /// The number of blocks that are on fewer disks than `mirror_count` says.
-    pub unmirrored_count: u64,
+    #[serde(rename = "unmirrored_count")]
+    pub lacking_copies_count: u64,
 }
 
 /// The data servers of one tier.

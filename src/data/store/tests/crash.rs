@@ -93,8 +93,8 @@ fn a_crash_anywhere_loses_no_acknowledged_block() {
 }
 
 #[test]
-fn a_crash_anywhere_loses_no_mirrored_block() {
-    crash_everywhere(Spread::Mirror(2), 2);
+fn a_crash_anywhere_loses_no_block_with_local_copies() {
+    crash_everywhere(Spread::Copies(2), 2);
 }
 
 #[test]

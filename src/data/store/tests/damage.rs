@@ -119,11 +119,11 @@ fn a_block_is_read_and_verified_without_a_good_page_table() {
 }
 
 #[test]
-fn a_damaged_byte_is_read_and_repaired_from_the_mirror() {
+fn a_damaged_byte_is_read_and_repaired_from_the_other_copy() {
     let block = id(1, 1);
     let data = bytes_of(block, 300);
     let disk = Arc::new(MemoryDisk::new());
-    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 2)).unwrap();
     put(&store, block, &data).unwrap();
     let first = block_file(&disk, "/a");
     let second = block_file(&disk, "/b");
@@ -149,7 +149,7 @@ fn a_block_damaged_everywhere_is_reported_and_replaced_by_a_put() {
     let block = id(1, 1);
     let data = bytes_of(block, 300);
     let disk = Arc::new(MemoryDisk::new());
-    let store = open(&disk, config(Spread::Mirror(2), 3)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 3)).unwrap();
     put(&store, block, &data).unwrap();
     for file in disk.files_below(Path::new("/")).iter().filter(|f| f.to_string_lossy().contains("/blocks/")) {
         disk.flip(file, 700, 1);
@@ -169,7 +169,7 @@ fn a_block_damaged_everywhere_is_reported_and_replaced_by_a_put() {
     assert_eq!(copies, 2, "no stale copy is counted");
     assert!(store.usage().iter().all(|u| u.state == DirectoryState::Healthy));
     drop(store);
-    let store = open(&disk, config(Spread::Mirror(2), 3)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 3)).unwrap();
     assert_eq!(store.usage().iter().map(|u| u.block_count).sum::<u64>(), 2, "nor is one left on the disk");
     assert_eq!(store.get_all(block).unwrap().1, data);
 }

@@ -100,7 +100,7 @@ fn a_file_that_others_have_deleted_is_noticed_without_a_read() {
     use crate::store::Disk;
 
     let disk = plain_disk();
-    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 2)).unwrap();
     let block = stored(&store, 1, 100);
     disk.unlink(&block_file(&disk, "/a")).unwrap();
     store.look_for_files(block.id);

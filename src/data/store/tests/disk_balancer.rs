@@ -13,7 +13,7 @@ fn drain(store: &BlockStore) -> Result<(), StoreError> {
 
 #[test]
 fn a_drain_outlasts_a_power_cut_at_every_call() {
-    for mode in [Spread::Spread, Spread::Mirror(2)] {
+    for mode in [Spread::Spread, Spread::Copies(2)] {
         for calls in 0.. {
             let disk = plain_disk();
             let mut config = config(mode, mode.copy_count() + 1);

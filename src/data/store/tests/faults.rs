@@ -219,9 +219,9 @@ fn blocks_of_two_failed_directories_go_to_the_third() {
 }
 
 #[test]
-fn a_mirrored_put_needs_one_good_copy_and_a_verify_adds_the_others() {
+fn a_put_of_two_copies_needs_one_good_copy_and_a_verify_adds_the_others() {
     let disk = Arc::new(MemoryDisk::new());
-    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 2)).unwrap();
     disk.fail_below(Path::new("/b"), Some(Errno::IO));
     let block = id(1, 1);
     let data = bytes_of(block, 1000);
@@ -229,7 +229,7 @@ fn a_mirrored_put_needs_one_good_copy_and_a_verify_adds_the_others() {
     assert_eq!(store.verify(block).unwrap().copy_count, 1);
     drop(store);
     disk.fail_below(Path::new("/b"), None);
-    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 2)).unwrap();
     let verified = store.verify(block).unwrap();
     assert_eq!((verified.copy_count, verified.mended_count), (2, 1));
     disk.flip(&block_file(&disk, "/a"), 3, 3);

@@ -13,7 +13,7 @@ const STARTS: [u32; 2] = [(56 << 16) - 4096, 56 << 16];
 /// A store with one block of `len` bytes, in `count` directories.
 fn stored(len: usize, is_aligned: bool, count: u8) -> (Arc<MemoryDisk>, BlockStore, Bytes) {
     let disk = plain_disk();
-    let store = open(&disk, config(Spread::Mirror(count), count)).unwrap();
+    let store = open(&disk, config(Spread::Copies(count), count)).unwrap();
     let data = bytes_of(id(1, 1), len);
     put(&store, id(1, 1), &data).unwrap();
     if !is_aligned {
@@ -54,7 +54,7 @@ fn a_store_reads_both_layouts_and_aligns_only_large_blocks() {
         let (disk, store, data) = stored(len, is_aligned, 1);
         assert!(disk.read(&block_file(&disk, "/a")).unwrap()[data_at..][..len] == data[..], "{len} bytes");
         drop(store);
-        let store = open(&disk, config(Spread::Mirror(1), 1)).unwrap();
+        let store = open(&disk, config(Spread::Copies(1), 1)).unwrap();
         let end = u32::try_from(len).unwrap();
         for range in [0..1, 0..70_000, 65_000..66_000, 70_000..end, end - 1..end, 0..end] {
             let wanted = data.slice(range.start as usize..range.end as usize);

@@ -12,7 +12,7 @@ mod index_file;
 mod io_pool;
 mod journal;
 mod layouts;
-mod mirrors;
+mod local_copies;
 mod model;
 mod open_blocks;
 mod opening;

@@ -42,7 +42,7 @@ fn run(mode: Spread, steps: Vec<Step>) {
     let mut store = open(&disk, config.clone()).unwrap();
     let mut model: BTreeMap<BlockId, Bytes> = BTreeMap::new();
     let mut deleted: BTreeMap<BlockId, Bytes> = BTreeMap::new();
-    // At most one file is damaged at a time, so that a mirrored block always has a good copy.
+    // At most one file is damaged at a time, so that a block with two copies always has a good copy.
     let mut damaged: Option<BlockId> = None;
     // Blocks that were once deleted. Their reads are allowed to fail: a crash may bring back just one copy of
     // a deleted block, and that copy may be damaged.
@@ -141,7 +141,7 @@ proptest! {
     }
 
     #[test]
-    fn a_mirrored_store_behaves_as_the_model(steps in prop::collection::vec(step(), 1..60)) {
-        run(Spread::Mirror(2), steps);
+    fn a_store_with_local_copies_behaves_as_the_model(steps in prop::collection::vec(step(), 1..60)) {
+        run(Spread::Copies(2), steps);
     }
 }

@@ -9,7 +9,7 @@ const LEN: usize = 300_000;
 fn with_open_block() -> (Arc<MemoryDisk>, BlockStore, BlockId) {
     let disk = plain_disk();
     let block = id(1, 1);
-    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 2)).unwrap();
     put(&store, block, &bytes_of(block, LEN)).unwrap();
     store.look_after(0);
     read(&store, block);

@@ -115,8 +115,8 @@ fn a_directory_given_twice_is_refused() {
     open(&disk, config(Spread::Spread, 1)).unwrap();
     let error = refusal(&disk, twice(), WHO);
     assert!(error.contains("/a") && error.contains("twice"), "{error}");
-    let mirror = StoreConfig { mode: Spread::Mirror(2), ..config(Spread::Spread, 1) };
-    assert!(refusal(&disk, mirror, WHO).contains("mirror = 2"));
+    let copying = StoreConfig { mode: Spread::Copies(2), ..config(Spread::Spread, 1) };
+    assert!(refusal(&disk, copying, WHO).contains("mirror = 2"));
 }
 
 /// Nothing is created in place of a missing directory. An unmounted disk leaves an empty mount point: a new

@@ -67,13 +67,13 @@ fn a_silent_directory_stops_no_other_and_comes_back_with_its_blocks() {
     assert_eq!(store.list(None, 99).len(), 14, "the deleted block is back, until it is deleted again");
 }
 
-/// A block is mirrored in two directories. One falls silent during the write, so the store stops waiting for
+/// A block has copies in two directories. One falls silent during the write, so the store stops waiting for
 /// that copy, but the disk may still complete it later. Once the directory is back, the block has both its
 /// copies, and no stray file is left.
 #[test]
 fn an_abandoned_write_does_no_harm() {
     let disk = Arc::new(MemoryDisk::new());
-    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), 2)).unwrap();
     let block = id(1, 1);
     let data = bytes_of(id(1, 1), 1000);
     disk.hang_below(Path::new("/b/blocks"), true);

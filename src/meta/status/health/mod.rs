@@ -165,8 +165,8 @@ fn of_no_leader(meta: &[MetaNodeStatus]) -> Finding {
     Finding::new(HealthCode::NoLeader, "no metadata leader is known", hint)
 }
 
-/// Names the troubles that metadata servers report about themselves.
-pub(super) fn of_own_troubles(answers: &[&ServerStatus]) -> Vec<Finding> {
+/// Names the failed checks that metadata servers report about themselves.
+pub(super) fn of_own_checks(answers: &[&ServerStatus]) -> Vec<Finding> {
     once_each(
         answers
             .iter()
@@ -464,16 +464,16 @@ fn of_data_servers(
     reasons
 }
 
-/// Names the troubles that data servers report while they are up. A trouble that several report is named
-/// once.
-pub(super) fn of_troubles(map: &ClusterMap, reported: &[(NodeId, Finding)]) -> Vec<Finding> {
+/// Names the failed checks that data servers report while they are up. A failed check that several report is
+/// named once.
+pub(super) fn of_reported_checks(map: &ClusterMap, reported: &[(NodeId, Finding)]) -> Vec<Finding> {
     let is_up = |sender: &NodeId| map.data.get(sender).is_some_and(|server| server.state.answers());
-    once_each(reported.iter().filter(|(sender, _)| is_up(sender)).map(|(_, trouble)| trouble))
+    once_each(reported.iter().filter(|(sender, _)| is_up(sender)).map(|(_, finding)| finding))
 }
 
-fn once_each<'t>(troubles: impl Iterator<Item = &'t Finding>) -> Vec<Finding> {
+fn once_each<'t>(findings: impl Iterator<Item = &'t Finding>) -> Vec<Finding> {
     let mut seen = BTreeSet::new();
-    troubles.filter(|trouble| seen.insert(*trouble)).cloned().collect()
+    findings.filter(|finding| seen.insert(*finding)).cloned().collect()
 }
 
 /// Names data servers without room for a block, and what this means for new blocks.

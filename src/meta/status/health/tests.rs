@@ -190,16 +190,16 @@ fn the_wording_tells_a_dead_disk_from_a_full_one() {
 }
 
 #[test]
-fn a_trouble_that_several_data_servers_report_is_listed_once() {
+fn a_failed_check_that_several_data_servers_report_is_listed_once() {
     let say = |sender, code, node| (NodeId(sender), Finding::new(code, "what", "hint").on([NodeId(node)]));
     let mut map = map_with([9; 4]);
-    let troubles = [
+    let findings = [
         say(1, HealthCode::DiskFailed, 1),
         say(2, HealthCode::DataServerUnreachable, 4),
         say(3, HealthCode::DataServerUnreachable, 4),
     ];
     let said = |map: &ClusterMap| {
-        of_troubles(map, &troubles).into_iter().map(|reason| reason.code()).collect::<Vec<_>>()
+        of_reported_checks(map, &findings).into_iter().map(|reason| reason.code()).collect::<Vec<_>>()
     };
     assert_eq!(said(&map), [HealthCode::DiskFailed, HealthCode::DataServerUnreachable]);
     map.data.get_mut(&NodeId(1)).unwrap().state = NodeState::Down;

@@ -113,7 +113,7 @@ impl MetaStatusSource {
         seen: &peer_observations::All,
     ) -> Result<Facts, ViewError> {
         let mut facts = Facts::of_policies(map, &self.policies(map.epoch)?);
-        let unused = status.upkeep.iter().flat_map(|upkeep| &upkeep.unused_classes);
+        let unused = status.recovery.iter().flat_map(|recovery| &recovery.unused_classes);
         let unused = unused.filter_map(|name| name.parse::<StorageClass>().ok());
         facts.idle = unused.filter(|class| !facts.wanted.contains(class)).collect();
         facts.fast = self.parts.state.read(namespace::tiers::fast_servers)?;
@@ -153,10 +153,10 @@ fn sightings(leader: Option<NodeId>, seen: &peer_observations::All) -> Sightings
     let Some(of_leader) = leader.and_then(|leader| seen.get(&leader)) else { return sighted };
     sighted.origins = of_leader.origins.iter().cloned().collect();
     sighted.behind.extend(of_leader.behind.iter().map(|(node, _)| *node));
-    for (sender, trouble) in &of_leader.reported {
-        match trouble.code() {
+    for (sender, finding) in &of_leader.reported {
+        match finding.code() {
             HealthCode::DataServerUnreachable => {
-                sighted.unreached.extend(trouble.nodes.iter().map(|node| (*sender, *node)));
+                sighted.unreached.extend(finding.nodes.iter().map(|node| (*sender, *node)));
             }
             // A disk that hangs may come back, so its blocks need not count as lacking yet.
             HealthCode::DiskSilent => sighted.behind.extend([*sender]),

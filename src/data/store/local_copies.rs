@@ -1,8 +1,9 @@
-//! Finds and restores missing mirrors.
+//! Finds and restores missing local copies.
 //!
-//! A block *lacks a mirror* if it has a good copy in this store, but fewer than the configuration asks for.
+//! A block *lacks a local copy* if it has a good copy in this store, but fewer than the configuration asks
+//! for.
 //! Holds: the index counts these blocks at each change, so the queue is complete whatever the cause, and is
-//! the same after a restart. Not here: the pace (`data/mirrors`), and blocks without a good copy.
+//! the same after a restart. Not here: the pace (`data/local_copies`), and blocks without a good copy.
 
 use super::format::file_len;
 use super::index::IndexedBlock;
@@ -10,14 +11,14 @@ use super::{BlockStore, StoreError, StoredBlock, WALK_STEP};
 use crate::types::BlockId;
 
 impl BlockStore {
-    /// The number of blocks that lack a mirror.
-    pub(crate) fn unmirrored_count(&self) -> u64 {
-        self.index.lock().unmirrored_count() as u64
+    /// The number of blocks that lack a local copy.
+    pub(crate) fn lacking_copies_count(&self) -> u64 {
+        self.index.lock().lacking_copies_count() as u64
     }
 
-    /// The next blocks that lack a mirror, and where the next page begins. Leaves out the blocks for which no
-    /// directory has room, so that they are not read in vain.
-    pub(crate) fn to_mirror(&self, after: Option<BlockId>) -> (Vec<StoredBlock>, Option<BlockId>) {
+    /// The next blocks that lack a local copy, and where the next page begins. Leaves out the blocks for
+    /// which no directory has room, so that they are not read in vain.
+    pub(crate) fn to_copy(&self, after: Option<BlockId>) -> (Vec<StoredBlock>, Option<BlockId>) {
         let takers =
             self.working_directories().filter(|at| self.stays(*at) && !self.directories[*at].refuses());
         // An error has taken the directory out of use.
@@ -28,16 +29,16 @@ impl BlockStore {
                     || (entry.copies & 1 << at == 0 && room >= file_len(entry.len as usize))
             })
         };
-        let page = self.index.lock().unmirrored(after, WALK_STEP);
+        let page = self.index.lock().lacking_copies(after, WALK_STEP);
         let blocks = page.iter().filter(|(_, entry)| has_place(entry)).map(|(id, entry)| entry.block(*id));
         (blocks.collect(), page.last().map(|(id, _)| *id))
     }
 
-    /// Writes the mirrors that a block lacks. Fails if it lacks some, and none could be written.
-    pub(crate) fn restore_mirrors(&self, id: BlockId) -> Result<(), StoreError> {
+    /// Writes the local copies that a block lacks. Fails if it lacks some, and none could be written.
+    pub(crate) fn restore_local_copies(&self, id: BlockId) -> Result<(), StoreError> {
         let _guard = self.busy.enter(id);
         let copy_count = self.config.mode.copy_count();
-        let lacking = || self.index.lock().get(id).filter(|entry| entry.lacks_mirror(copy_count));
+        let lacking = || self.index.lock().get(id).filter(|entry| entry.lacks_copy(copy_count));
         let Some(entry) = lacking() else { return Ok(()) };
         let is_stuck = self.repair_locked(id, entry)?.mended_count == 0 && lacking().is_some();
         if is_stuck { Err(StoreError::NoDirectory) } else { Ok(()) }

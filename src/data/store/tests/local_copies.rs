@@ -1,4 +1,4 @@
-//! Missing mirrors are counted and restored, whatever has caused them.
+//! Missing local copies are counted and restored, whatever has caused them.
 
 use super::*;
 use crate::store::{Disk, DiskMove};
@@ -11,42 +11,42 @@ fn filled(mode: Spread, directory_count: u8) -> (Arc<MemoryDisk>, BlockStore) {
         put(&store, id(1, index), &bytes_of(id(1, index), 10)).unwrap();
     }
     drop(store);
-    let store = open(&disk, config(Spread::Mirror(2), directory_count)).unwrap();
+    let store = open(&disk, config(Spread::Copies(2), directory_count)).unwrap();
     (disk, store)
 }
 
 fn assert_restores(store: &BlockStore, count: u64) {
     assert!(count > 0);
-    assert_eq!(store.unmirrored_count(), count);
-    store.to_mirror(None).0.iter().for_each(|block| store.restore_mirrors(block.id).unwrap());
-    assert_eq!((store.unmirrored_count(), store.counters().mended_count), (0, count));
+    assert_eq!(store.lacking_copies_count(), count);
+    store.to_copy(None).0.iter().for_each(|block| store.restore_local_copies(block.id).unwrap());
+    assert_eq!((store.lacking_copies_count(), store.counters().mended_count), (0, count));
 }
 
 #[test]
-fn a_new_disk_gets_the_mirrors_of_the_old_one() {
-    let (disk, store) = filled(Spread::Mirror(2), 2);
+fn a_new_disk_gets_the_local_copies_of_the_old_one() {
+    let (disk, store) = filled(Spread::Copies(2), 2);
     disk.remove_tree("/b".as_ref()).unwrap();
     store.add_directory("/b".as_ref(), true).unwrap();
     assert_restores(&store, 6);
 }
 
 #[test]
-fn a_change_of_the_mode_mirrors_the_old_blocks() {
+fn a_change_of_the_mode_copies_the_old_blocks() {
     assert_restores(&filled(Spread::Spread, 2).1, 6);
 }
 
 #[test]
-fn the_mirrors_of_a_failed_disk_wait_unread_until_there_is_another_disk() {
-    let (_, store) = filled(Spread::Mirror(2), 2);
+fn the_local_copies_of_a_failed_disk_wait_unread_until_there_is_another_disk() {
+    let (_, store) = filled(Spread::Copies(2), 2);
     store.directories[1].condemn("write", &std::io::Error::other("as asked"));
-    assert!(store.distrust_failed() && store.to_mirror(None).0.is_empty());
-    assert!(store.restore_mirrors(id(1, 0)).is_err());
+    assert!(store.distrust_failed() && store.to_copy(None).0.is_empty());
+    assert!(store.restore_local_copies(id(1, 0)).is_err());
     store.add_directory("/c".as_ref(), false).unwrap();
     assert_restores(&store, 6);
 }
 
 #[test]
-fn a_move_deletes_no_copy_of_a_block_that_lacks_a_mirror() {
+fn a_move_deletes_no_copy_of_a_block_that_lacks_a_local_copy() {
     for (directory_count, to) in [(2, Some(1)), (3, Some(1)), (3, None)] {
         let (_, store) = filled(Spread::Spread, directory_count);
         store.set_leaving(0, to.is_none()).unwrap();

@@ -20,7 +20,7 @@ pub(super) struct Adviser<'a> {
     has_one_disk: bool,
 }
 
-/// The troubles of the store, given the state of its directories.
+/// The failed checks of the store, given the state of its directories.
 pub(super) fn of_store(core: &DataCore, usage: &[DirectoryUsage]) -> Vec<Finding> {
     let adviser = Adviser::of(core);
     let store = &core.store;
@@ -32,7 +32,7 @@ pub(super) fn of_store(core: &DataCore, usage: &[DirectoryUsage]) -> Vec<Finding
     of_memory
         .into_iter()
         .chain(usage.iter().filter_map(of_directory))
-        .map(|trouble| trouble.on([core.node]))
+        .map(|finding| finding.on([core.node]))
         .collect()
 }
 

@@ -1,7 +1,7 @@
-//! Restores missing mirrors, as the first part of each pass of the job `shift`.
+//! Restores missing local copies, as the first part of each pass of the job `shift`.
 //!
-//! Holds: while a block lacks a mirror, the server reports a trouble.
-//! Not here: which blocks lack one (`store/mirrors`).
+//! Holds: while a block lacks a local copy, the server reports a failed check.
+//! Not here: which blocks lack one (`store/local_copies`).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::config::DirectoryMode;
 use crate::runtime;
 use crate::wire::health::{Finding, HealthCode};
 
-/// Time between two looks at the number of missing mirrors.
+/// Time between two looks at the number of missing local copies.
 const PERIOD: Duration = Duration::from_secs(1);
 /// A pass ends once its failed writes outnumber its successes by this many. A few bad blocks then hold up no
 /// others, and a disk that takes nothing does not make the server read all blocks.
 const FAILURES_MAX: u64 = 64;
 
-/// Wakes the job whenever more blocks lack a mirror than before.
+/// Wakes the job whenever more blocks lack a local copy than before.
 pub(super) async fn watch(core: &DataCore) {
     if core.config.mode != DirectoryMode::Mirror {
         return;
@@ -28,7 +28,7 @@ pub(super) async fn watch(core: &DataCore) {
     let mut before = 0;
     loop {
         runtime::sleep(PERIOD).await;
-        let count = core.store.unmirrored_count();
+        let count = core.store.lacking_copies_count();
         if count > std::mem::replace(&mut before, count) {
             core.disk_balancer.call();
             core.health_checks_due.notify_one();
@@ -36,21 +36,21 @@ pub(super) async fn watch(core: &DataCore) {
     }
 }
 
-/// Restores the mirrors for which there is room. True if there were any.
+/// Restores the local copies for which there is room. True if there were any.
 pub(super) async fn restore(core: &DataCore) -> bool {
     let worker = &core.disk_balancer;
-    let count = core.store.unmirrored_count();
+    let count = core.store.lacking_copies_count();
     if count == 0 {
         return false;
     }
     worker.set_left(count);
-    worker.say("restores mirrors");
+    worker.say("restores local copies");
     // A block on the only data server, or with one replica, may have no redundancy left.
     let can_wait = core.map().groups.values().all(|group| group.members.len() > 1);
     let done = &AtomicU64::new(0);
     let failed = &AtomicU64::new(0);
     let restore_one = |StoredBlock { id, len, .. }| async move {
-        let writing = core.with_store("mirror", move |store| store.restore_mirrors(id));
+        let writing = core.with_store("local-copy", move |store| store.restore_local_copies(id));
         let paid = runtime::sleep_until(worker.book(core.time_for(len)));
         match futures::join!(give_way(core, can_wait, (&[], len), writing), paid).0 {
             Ok(()) => {
@@ -58,7 +58,7 @@ pub(super) async fn restore(core: &DataCore) -> bool {
                 worker.done(len);
             }
             Err(error) => {
-                worker.failed(format_args!("block={id} step=mirror reason={error}"));
+                worker.failed(format_args!("block={id} step=local-copy reason={error}"));
                 if matches!(error, StoreError::BlockCorrupt { .. }) {
                     core.catch_up.call();
                 } else {
@@ -76,7 +76,7 @@ pub(super) async fn restore(core: &DataCore) -> bool {
     while let Some(after) = cursor
         && goes_on()
     {
-        let (page, next) = core.with_store("list", move |store| store.to_mirror(after)).await;
+        let (page, next) = core.with_store("list", move |store| store.to_copy(after)).await;
         let mut page = page.into_iter();
         let next_restore = || {
             let block = page.next()?;
@@ -85,14 +85,14 @@ pub(super) async fn restore(core: &DataCore) -> bool {
         runner::each(worker, || core.transfers_max(), next_restore).await;
         cursor = next.map(Some);
     }
-    let left = core.store.unmirrored_count();
+    let left = core.store.lacking_copies_count();
     worker.set_left(left);
-    worker.say(if left == 0 { "waits" } else { "waits for a disk that takes the missing mirrors" });
+    worker.say(if left == 0 { "waits" } else { "waits for a disk that takes the missing local copies" });
     done.load(Relaxed) > 0
 }
 
-pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
-    let count = core.store.unmirrored_count();
+pub(super) fn check(core: &DataCore) -> Option<Finding> {
+    let count = core.store.lacking_copies_count();
     let hint = if core.disk_balancer.is_paused() {
         "run `pohmelfs workers resume shift`: that job restores them"
     } else {
@@ -102,8 +102,8 @@ pub(super) fn trouble(core: &DataCore) -> Option<Finding> {
     };
     (count > 0).then(|| {
         Finding::new(
-            HealthCode::MirrorsMissing,
-            format!("{count} blocks of data server {} lack a mirror", core.config.name),
+            HealthCode::LocalCopiesMissing,
+            format!("{count} blocks of data server {} lack a local copy", core.config.name),
             hint,
         )
         .on([core.node])
