@@ -256,7 +256,7 @@ async fn only_get_is_accepted_and_garbage_does_no_harm() {
             let _ = stream.write_all(&request).await;
             let mut answer = Vec::new();
             let _ = stream.read_to_end(&mut answer).await;
-            String::from_utf8_lossy(&answer).into_owned()
+            String::from_utf8_lossy_owned(answer)
         }
     };
     let answer = said(b"POST /status HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".to_vec()).await;

@@ -9,8 +9,6 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::fs::{FlockOperation, flock};
-
 use crate::cli::machine::disks;
 use crate::cli::machine::files::{self, cannot};
 use crate::cli::{Failure, text};
@@ -109,7 +107,7 @@ impl ConfigFile {
         let name = self.path.display();
         let path = fs::canonicalize(&self.path).map_err(cannot("find", &self.path))?;
         let folder = File::open(path.with_file_name("")).map_err(cannot("open the directory of", &path))?;
-        flock(&folder, FlockOperation::LockExclusive).map_err(|e| cannot("lock", &path)(e.into()))?;
+        folder.lock().map_err(cannot("lock", &path))?;
         let before = text_of(&path).map_err(Failure::new)?;
         let elsewhere = || {
             Failure::new(format!(

@@ -72,8 +72,7 @@ fn beside(file: &Path) -> Result<Vec<PathBuf>, Failure> {
 pub(super) fn make_way(file: &Path, new: &DumpContents) -> Result<(), Failure> {
     let is_foreign = |old: &DumpStamp| old.cluster != new.header.stamp.cluster && place(old, new).is_none();
     let Some(old) = stamp_of(file).ok().filter(is_foreign) else { return Ok(()) };
-    let mut aside = file.to_owned();
-    aside.as_mut_os_string().push(format!(".cluster-{}", old.cluster));
+    let aside = file.with_added_extension(format!("cluster-{}", old.cluster));
     let is_free = !aside.exists()
         || stamp_of(&aside).is_ok_and(|kept| kept.cluster == old.cluster && kept.index <= old.index);
     let what = format!("a dump of the cluster {}, whose state this cluster does not have", old.cluster);

@@ -37,7 +37,7 @@ impl Shell {
             return None;
         }
         let output = self.command(&["-G"]).stdin(Stdio::null()).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+        output.status.success().then(|| String::from_utf8_lossy_owned(output.stdout))
     }
 
     /// All but the remote command.

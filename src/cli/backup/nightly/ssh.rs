@@ -49,8 +49,8 @@ impl Ssh {
         Self { idle: Mutex::default(), shell: Shell::new(program.unwrap_or("ssh"), login), command }
     }
 
-    /// Sends a request, which a `body` follows in frames, and keeps the login for the next one. A dropped call
-    /// ends the login.
+    /// Sends a request, which a `body` follows in frames, and keeps the login for the next one. A dropped
+    /// call ends the login.
     pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         line: &str,

@@ -271,7 +271,7 @@ fn lock_id(mut file: &File, may_write: bool) -> io::Result<(String, bool)> {
     let is_unguarded = !is_locked(attempt, "another backup uses this target: wait for its end")?;
     file.take(32).read_to_end(&mut id)?;
     // Without a journal, a power cut may leave any bytes in a new file. They serve as well.
-    let mut id = String::from_utf8_lossy(&id).into_owned();
+    let mut id = String::from_utf8_lossy_owned(id);
     if may_write {
         if id.is_empty() {
             id = format!("{:032x}", runtime::random_u128());

@@ -3,15 +3,14 @@
 //! Holds: a file appears complete or not at all (temporary name, fsync, rename).
 
 use std::ffi::OsStr;
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, TryLockError};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use indicatif::ProgressBar;
-use rustix::fs::{self, CWD, FileType, FlockOperation, Mode};
-use rustix::io::Errno;
+use rustix::fs::{self, CWD, FileType, Mode};
 
 use super::super::attributes::{AttributeKeeper, FileAttributes, Kept};
 use super::super::copy::cluster_tree::ClusterTree;
@@ -140,8 +139,8 @@ impl Copier for Getter<'_> {
     }
 
     async fn is_in_use(&self, route: &CopyRoute) -> bool {
-        let lock = |place: LocalPath| Ok(fs::flock(place.open()?.0, FlockOperation::NonBlockingLockShared));
-        matches!(self.target.at(route, lock).await, Ok(Err(Errno::WOULDBLOCK)))
+        let lock = |place: LocalPath| Ok(place.open()?.0.try_lock_shared());
+        matches!(self.target.at(route, lock).await, Ok(Err(TryLockError::WouldBlock)))
     }
 }
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::{OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{self, AtFlags, CWD, FlockOperation, Mode, OFlags, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{self, AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, XattrFlags};
 
 use super::super::attributes::{FileAttributes, Settable, local_names};
 use super::super::copy::leftovers;
@@ -43,7 +43,7 @@ impl Temporary {
             Ok(unnamed) if path_of(&unnamed).is_some() => return Ok(unnamed.into()),
             _ => File::options().write(true).create_new(true).mode(0o600).open(&self.path)?,
         };
-        if let Err(error) = fs::flock(&named, FlockOperation::NonBlockingLockExclusive) {
+        if let Err(error) = named.try_lock() {
             logs::debug!(%error, "cannot lock a temporary file");
         }
         Ok(named)
