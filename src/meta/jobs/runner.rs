@@ -131,7 +131,7 @@ mod tests {
         ] {
             assert!(runtime::timeout_at(began + Duration::from_millis(ms), &mut running).await.is_err());
             let work = board.work().remove(0);
-            assert_eq!((&*work.state, work.error_count, WARNINGS.get()), (state, error_count, warnings));
+            assert_eq!((work.state.word(), work.error_count, WARNINGS.get()), (state, error_count, warnings));
             assert!(work.last_error.contains(last_error), "{work:?}");
         }
         drop(running);

@@ -234,7 +234,7 @@ mod tests {
         let [client] = &clients[..] else { panic!("{clients:?}") };
         assert_eq!((&*client.address, client.since, client.rates.updates), ("192.0.2.7", 40, 4.0));
         assert_eq!(rates, client.rates);
-        assert!(servers[2].reason.contains("too old") && servers[2].rates.is_none());
+        assert!(servers[2].reason.contains("starting") && servers[2].rates.is_none());
         assert_eq!((servers[3].rates, &*servers[3].reason), (None, "down"));
     }
 }

@@ -39,7 +39,7 @@ pub struct ServerActivity {
     pub name: String,
     /// Its role.
     pub role: ServerRole,
-    /// The rates of client requests; absent if the server does not report them.
+    /// The rates of client requests; absent if the server is silent or starts.
     pub rates: Option<Rates>,
     /// Why there are no rates; else empty.
     pub reason: String,
@@ -62,7 +62,6 @@ impl Activity {
 
 /// How fast one server and its disks answer now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ServerLatency {
     /// Its id.
     #[schema(value_type = u64)]

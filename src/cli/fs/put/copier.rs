@@ -82,7 +82,7 @@ impl Copier for Putter<'_> {
             match is_set {
                 Ok(is_set) => found.extend(is_set.then_some(setting)),
                 Err(error) if error.is_outage() => return Err(error),
-                // The servers are too old for this setting, or the caller may not see it.
+                // The caller may not see this setting.
                 Err(error) => logs::debug!(%error, "cannot read a setting"),
             }
         }

@@ -160,7 +160,7 @@ fn a_running_store_makes_a_removed_index_file_again_and_keeps_it_short() {
     assert_eq!(restart(&disk, store, CrashKeeps::Nothing).1, 0);
 }
 
-/// An older release changes the folders, and ignores the index file.
+/// Another program changes the folders, and ignores the index file.
 #[test]
 fn the_stamps_of_a_real_disk_show_a_change_right_after_a_stop() {
     let dir = tempfile::tempdir().unwrap();
