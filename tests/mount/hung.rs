@@ -48,10 +48,9 @@ async fn a_hung_directory_does_not_stop_the_data_server() {
     mount.pause();
     until("the directory to be named", async || has(&cluster, &[HealthCode::DiskSilent]).await).await;
     until("the cluster to say so", async || {
-        let report = cluster.cluster_status().await?;
-        let status = &report;
+        let status = cluster.cluster_status().await?;
         let is_up = status.data.iter().any(|node| node.name == "data-9" && node.state == NodeState::Up);
-        let is_said = report
+        let is_said = status
             .finding(HealthCode::DiskSilent)
             .is_some_and(|disk| hanging.to_str() == Some(&disk.subject));
         if is_up && is_said { Ok(()) } else { Err(format!("up {is_up}, {:?}", status.reasons)) }

@@ -81,7 +81,7 @@ async fn a_cluster_with_two_sites_migrates_without_one_of_them() {
         cluster.nodes[of_site_b].kill();
     }
     until("site a to go on alone", async || {
-        let sites = cluster.cluster_report().await?.sites.ok_or("no sites")?;
+        let sites = cluster.cluster_status().await?.sites.ok_or("no sites")?;
         if sites.ahead.as_deref() == Some("a") { Ok(()) } else { Err(sites.summary) }
     })
     .await;
